@@ -65,7 +65,7 @@ extern "C" {
 #define DQLITEPY_MISUSE 4
 
 /**
- * No leader was found before the deadline. The message lists each node that was asked, with its reason.
+ * No leader was found before the deadline. The message lists each node that was asked, and why asking that node failed.
  */
 #define DQLITEPY_NOLEADER 5
 
@@ -81,8 +81,8 @@ extern "C" {
 #define DQLITEPY_STOPPED 7
 
 /**
- * The operating system, the engine or this library failed; the message says which. No statement was applied, unless the
- * message speaks of a bug in this library.
+ * The operating system, the embedded dqlite or this library failed. The error message says which. No statement was applied,
+ * unless the message reports a bug in this library.
  */
 #define DQLITEPY_INTERNAL 8
 
@@ -93,21 +93,27 @@ extern "C" {
 
 /**
  * The outcome is unknown, so check the data before you repeat the statement. If the leader is lost during a write, the library
- * asks the next leader for the outcome, and returns this code only if no answer comes in time (docs/reference/errors.md). The
- * message says what ended the call. The code also reports partial success: one of several statements could not run after earlier
- * ones were applied, or a change was applied but its rows cannot be returned. If a COMMIT returns this code, every later call on
- * the session returns it too, until you run ROLLBACK. Since 0.2.0.
+ * asks the next leader for the outcome. It returns this code only if no answer comes in time (docs/reference/errors.md). The
+ * error message says what ended the call. Since 0.2.0.
+ *
+ * The code also reports two kinds of partial success:
+ *
+ * - One of several statements could not run, but the earlier ones were applied.
+ * - A change was applied, but its result rows cannot be returned.
+ *
+ * If a COMMIT returns this code, every later call on the session returns it too, until you run ROLLBACK.
  */
 #define DQLITEPY_UNKNOWN 101
 
 /**
- * The connection was lost while rows were being read, or on every automatic retry of the statement. Nothing was changed, and a
- * retry is safe. Since 0.2.0.
+ * The connection was lost. Either rows were being read at the time, or the library retried the statement and lost the connection
+ * each time. Nothing was changed, and a retry is safe. Since 0.2.0.
  */
 #define DQLITEPY_RETRY 102
 
 /**
- * The transaction was rolled back, and nothing of it was kept. Every call fails until ROLLBACK. Since 0.2.0.
+ * The transaction was rolled back, and nothing of it was kept. Every later call on the session fails until you run ROLLBACK.
+ * Since 0.2.0.
  */
 #define DQLITEPY_TRANSACTION_LOST 103
 
@@ -123,9 +129,10 @@ extern "C" {
 #define DQLITEPY_FULL 105
 
 /**
- * The connection was lost, and with it state that the session cannot restore: temporary tables, attached databases, PRAGMAs that
- * are not plain settings, or a value of changes() that the statement needs (docs/reference/errors.md). Nothing was changed. Only
- * one call returns this code, and later calls run without the lost state. Recreate that state before you continue. Since 0.2.0.
+ * The connection was lost, and the session cannot restore some of the connection's state. This applies to temporary tables,
+ * attached databases, and PRAGMAs that are not plain settings. It also applies to the value of changes() if the statement needs
+ * that value (docs/reference/errors.md). The failed call had no effect. Only one call returns this code, and later calls run
+ * without the lost state. Recreate that state before you continue. Since 0.2.0.
  */
 #define DQLITEPY_SETTINGS_LOST 106
 
@@ -152,32 +159,32 @@ extern "C" {
 #define DQLITEPY_MORE 202
 
 /**
- * SQLite refused the statement. The code is this constant plus SQLite's primary result code: 1001 is a syntax error or a
- * missing table, 1005 "database is locked", 1019 a constraint. Since 0.2.0.
+ * SQLite refused the statement. The code is this constant plus SQLite's primary result code. For example, 1001 means a syntax
+ * error or a missing table, 1005 means "database is locked", and 1019 means a constraint violation. Since 0.2.0.
  *
- * The failed statement was not applied, except that OR FAIL and RAISE(FAIL) keep the rows before the error, as in
- * SQLite. Earlier statements of the same text stay applied.
+ * The failed statement was not applied. As in SQLite, OR FAIL and RAISE(FAIL) are exceptions: they keep the changes made before
+ * the error. If the SQL text has several statements, the earlier ones stay applied.
  */
 #define DQLITEPY_SQL 1000
 
 /**
- * Type of a value: an integer, in the member `integer`. Since 0.2.0.
+ * Type of a value: an integer. It is in the `integer` field of dqlitepy_value. Since 0.2.0.
  */
 #define DQLITEPY_INTEGER 1
 
 /**
- * Type of a value: a double, in the member `real`. Since 0.2.0.
+ * Type of a value: a double. It is in the `real` field of dqlitepy_value. Since 0.2.0.
  */
 #define DQLITEPY_FLOAT 2
 
 /**
- * Type of a value: a text, in the members `data` and `size`. It is UTF-8 unless somebody stored other bytes. Since
- * 0.2.0.
+ * Type of a value: text. It is in the `data` and `size` fields of dqlitepy_value. The text is UTF-8 unless somebody stored other
+ * bytes. Since 0.2.0.
  */
 #define DQLITEPY_TEXT 3
 
 /**
- * Type of a value: a blob, or a text that contains a NUL, in the members `data` and `size`. Since 0.2.0.
+ * Type of a value: a blob, or text that contains a NUL. It is in the `data` and `size` fields of dqlitepy_value. Since 0.2.0.
  */
 #define DQLITEPY_BLOB 4
 
@@ -187,19 +194,20 @@ extern "C" {
 #define DQLITEPY_NULL 5
 
 /**
- * Type of a value: an integer from a column declared DATETIME, DATE or TIMESTAMP. The member `integer` holds it as seconds
- * since 1970. Since 0.2.0.
+ * Type of a value: an integer from a column declared DATETIME, DATE or TIMESTAMP. The `integer` field of dqlitepy_value holds it
+ * as seconds since 1970. Since 0.2.0.
  */
 #define DQLITEPY_UNIXTIME 9
 
 /**
- * Type of a value: a text in a column declared DATETIME, DATE or TIMESTAMP, as it is stored, in the members `data` and
- * `size`. Since 0.2.0.
+ * Type of a value: text from a column declared DATETIME, DATE or TIMESTAMP. The `data` and `size` fields of dqlitepy_value hold
+ * the stored text unchanged. Since 0.2.0.
  */
 #define DQLITEPY_ISO8601 10
 
 /**
- * Type of a value: an integer in a column declared BOOLEAN, as it is stored, in the member `integer`. Since 0.2.0.
+ * Type of a value: an integer from a column declared BOOLEAN. The `integer` field of dqlitepy_value holds the stored number
+ * unchanged. Since 0.2.0.
  */
 #define DQLITEPY_BOOLEAN 11
 
@@ -229,19 +237,19 @@ extern "C" {
 #define DQLITEPY_READ_LEADER 0
 
 /**
- * Read mode: the node's own copy of the database answers, with every write that was acknowledged before the read began. Since
+ * Read mode: the node reads from its local replica. A read sees every write that was acknowledged before the read began. Since
  * 0.2.0.
  */
 #define DQLITEPY_READ_LINEARIZABLE 1
 
 /**
- * Read mode: the node's own copy of the database answers, with data that is no older than a given age. Since 0.2.0.
+ * Read mode: the node reads from its local replica. The data is no older than a maximum age that the caller sets. Since 0.2.0.
  */
 #define DQLITEPY_READ_BOUNDED 2
 
 /**
- * Flag for a read mode: a read that the node's own copy cannot answer returns DQLITEPY_STALE instead of going to the leader.
- * Since 0.2.0.
+ * Flag for a read mode: never send a read to the leader. If the node's local replica cannot serve a read, the call returns
+ * DQLITEPY_STALE. Since 0.2.0.
  */
 #define DQLITEPY_READ_LOCAL_ONLY 256
 
@@ -293,7 +301,7 @@ extern "C" {
 #define DQLITEPY_FOR_STOP 4
 
 /**
- * Liveness probe: passes if the node is starting or its engine responds, even without a quorum. Since 0.2.0.
+ * Liveness probe: passes if the node is starting, or if its embedded dqlite responds. It needs no quorum. Since 0.2.0.
  */
 #define DQLITEPY_PROBE_LIVE 0
 
@@ -303,8 +311,9 @@ extern "C" {
 #define DQLITEPY_PROBE_MEMBER 1
 
 /**
- * Readiness probe: passes if DQLITEPY_PROBE_MEMBER passes, the node has been assigned its role, and it has applied all that the
- * leader has committed. Fails while the node's databases are being replaced with another member's copy. Since 0.2.0.
+ * Readiness probe: passes if the node passes DQLITEPY_PROBE_MEMBER and has caught up. The node must have been assigned its role,
+ * and must have applied every log entry that the leader has committed. The probe fails while the node's databases are being
+ * replaced with another member's copy. Since 0.2.0.
  */
 #define DQLITEPY_PROBE_READY 2
 
@@ -446,7 +455,7 @@ typedef struct {
    */
   uint64_t lineage;
   /**
-   * The index of the last Raft log entry that this snapshot includes.
+   * The index of the last Raft log entry that is included in the snapshot from which these pages come.
    */
   uint64_t index;
   /**
@@ -477,7 +486,7 @@ typedef struct {
  * use the session except for dqlitepy_session_interrupt.
  *
  * @param data the pointer that was given with the callback
- * @param run valid until the callback returns
+ * @param run a sequence of consecutive pages; valid until the callback returns
  * @return 0 to continue, another value to cancel the call
  * @since 0.2.0
  */
@@ -587,7 +596,7 @@ const char *dqlitepy_engine_version(void);
  * @param what DQLITEPY_FOR_CALLS, DQLITEPY_FOR_CLIENTS, DQLITEPY_FOR_START or DQLITEPY_FOR_STOP
  * @param msecs milliseconds; 0 restores the default
  * @note Does not block.
- * @return DQLITEPY_OK or DQLITEPY_INVALID (what)
+ * @return DQLITEPY_OK or DQLITEPY_INVALID (`what` is none of these constants)
  * @since 0.2.0
  */
 int dqlitepy_set_default_timeout(int what,
@@ -634,11 +643,12 @@ char *dqlitepy_version_string(void);
  * Creates a node that forms a single-node cluster. This neither starts the node nor changes the data directory.
  *
  * If the data directory already belongs to a node, starting with a different id fails. Starting with a different address fails
- * too, unless the node is the only member of its cluster (dqlitepy_node_change_address).
+ * too, unless the node is the only member of its cluster. To move any other node to a new address, use
+ * dqlitepy_node_change_address.
  *
  * @param id the node's raft id: not 0, and the same at every start
- * @param address NUL-terminated UTF-8 "host:port" at which other nodes and clients reach the node. With port 0 the
- *   kernel chooses one, which the data directory remembers
+ * @param address NUL-terminated UTF-8 "host:port" at which other nodes and clients reach the node. With port 0 the kernel
+ *   chooses a port, and the node saves that port in the data directory
  * @param data_dir NUL-terminated UTF-8 path; created with mode 0700 at start if it is missing
  * @param handle_out receives the node, which the caller releases with dqlitepy_node_destroy; 0 on failure
  * @note Does not block, unless the disk does not answer.
@@ -671,16 +681,19 @@ int dqlitepy_node_create_with_cluster(dqlitepy_node_id id,
 /**
  * Starts the node. If the same node already runs in this process under another handle, both handles share it.
  *
- * A start that fails leaves the data directory as it was. After DQLITEPY_TIMEOUT (loading the log takes longer, or the
- * disk does not answer), DQLITEPY_NOLEADER (the node has not joined yet) and DQLITEPY_INTERRUPTED the node continues in
- * the background: call this function again to wait, or stop the node.
+ * A start that fails leaves the data directory as it was. After the following results, the node continues to start in the
+ * background. Call this function again to keep waiting, or stop the node.
+ *
+ * - DQLITEPY_TIMEOUT: the node is still loading its Raft log, or the disk does not answer.
+ * - DQLITEPY_NOLEADER: the node has not joined its cluster yet.
+ * - DQLITEPY_INTERRUPTED: the call was interrupted.
  *
  * @param handle the node
  * @note Blocks until the node serves requests, 30 s at most (dqlitepy_node_set_start_timeout).
- * @return DQLITEPY_OK, DQLITEPY_INVALID (address, directory, identity), DQLITEPY_NOTFOUND, DQLITEPY_MISUSE (it runs
- *   already), DQLITEPY_NOLEADER, DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_INTERRUPTED or DQLITEPY_INTERNAL (port or
- *   directory in use, damaged files). If auto-recovery has set damaged files aside, the result is DQLITEPY_OK and
- *   dqlitepy_last_error names them
+ * @return DQLITEPY_OK, DQLITEPY_INVALID (wrong address, directory or identity), DQLITEPY_NOTFOUND, DQLITEPY_MISUSE (the node is
+ *   already running), DQLITEPY_NOLEADER, DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_INTERRUPTED or DQLITEPY_INTERNAL (the
+ *   port or directory is in use, or files are damaged). If auto-recovery has set damaged files aside, the result is DQLITEPY_OK
+ *   and dqlitepy_last_error names them
  * @since 0.1.0
  */
 int dqlitepy_node_start(dqlitepy_handle handle);
@@ -690,11 +703,11 @@ int dqlitepy_node_start(dqlitepy_handle handle);
  * voters is lost for good.
  *
  * Of the remaining members, choose the one with the newest log: the highest `last_term` in dqlitepy_node_metrics, and among
- * those the highest `last_index`. Writes that only the lost members had are gone. Start the other members with empty directories
- * and the cluster list. Never start any other member, remaining or lost, with its old data, because it would still belong to the
- * former cluster. The recovered node may use a different address than before.
+ * those the highest `last_index`. Writes that only the lost members had are gone. Start the other members with empty data
+ * directories and with the list of the cluster's addresses. Never start any other member, remaining or lost, with its old data,
+ * because it would still belong to the former cluster. The recovered node may use a different address than before.
  *
- * @param handle the node, which must not run; later starts use dqlitepy_node_start
+ * @param handle a node that is not running. For later starts, use dqlitepy_node_start
  * @note Blocks as dqlitepy_node_start.
  * @return as dqlitepy_node_start; DQLITEPY_MISUSE also if the directory holds no data or the cluster has a leader
  * @since 0.2.0
@@ -736,7 +749,7 @@ int dqlitepy_node_handover(dqlitepy_handle handle);
  * Running calls return DQLITEPY_SHUTDOWN, or DQLITEPY_UNKNOWN if they may have changed something.
  *
  * @param handle the node
- * @note Blocks until the engine has stopped, 30 s at most (dqlitepy_node_set_stop_timeout).
+ * @note Blocks until the node has stopped, 30 s at most (dqlitepy_node_set_stop_timeout).
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE (never started), DQLITEPY_STOPPED,
  *   DQLITEPY_TIMEOUT (it continues to stop in the background) or DQLITEPY_INTERNAL
  * @since 0.1.0
@@ -744,13 +757,13 @@ int dqlitepy_node_handover(dqlitepy_handle handle);
 int dqlitepy_node_stop(dqlitepy_handle handle);
 
 /**
- * Releases a node's handle. The node stops with its last handle.
+ * Releases a node's handle. If this was the node's last handle, the node stops.
  *
  * Running calls on the handle end as with dqlitepy_node_stop.
  *
  * @param handle the node; an unknown handle is ignored
- * @note Blocks until the engine has stopped, 30 s at most (dqlitepy_node_set_stop_timeout); then it continues to stop in
- *   the background.
+ * @note Blocks until the node has stopped, 30 s at most (dqlitepy_node_set_stop_timeout). After that timeout, the node continues
+ *   to stop in the background.
  * @since 0.1.0
  */
 void dqlitepy_node_destroy(dqlitepy_handle handle);
@@ -776,17 +789,19 @@ int dqlitepy_node_interrupt(dqlitepy_handle handle);
  * Opens a database, creates it if it does not exist, and makes it the one that dqlitepy_node_exec and
  * dqlitepy_node_query use.
  *
- * Each database of a handle has its own session: a transaction in one stays open when another one is opened.
+ * The handle keeps a separate session for each database that it opens. A transaction therefore stays open when you open another
+ * database.
  *
  * @param handle a running node
- * @param db_name NUL-terminated UTF-8 name of 1 to 200 bytes, without '/', ':' and '?', that does not end with -wal or
- *   -journal
+ * @param db_name NUL-terminated UTF-8 name of 1 to 200 bytes. It must not contain '/', ':', '?' or a control character, and must
+ *   not end with -wal or -journal
  * @note Blocks until the leader has answered, for the node's timeout at most.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE (the node does not run), DQLITEPY_NOLEADER,
  *   DQLITEPY_SHUTDOWN, DQLITEPY_STOPPED, DQLITEPY_INTERRUPTED or DQLITEPY_INTERNAL
  * @since 0.1.0
  */
-int dqlitepy_node_open_db(dqlitepy_handle handle, const char *db_name);
+int dqlitepy_node_open_db(dqlitepy_handle handle,
+                          const char *db_name);
 
 /**
  * Sets the read mode (leader or local replica) for later calls of dqlitepy_node_query on this handle. See
@@ -804,16 +819,17 @@ int dqlitepy_node_set_read_mode(dqlitepy_handle handle, int mode, unsigned int m
 /**
  * Executes any number of SQL statements. Result rows are discarded.
  *
- * Outside a transaction each statement is committed on its own: after an error the earlier ones stay applied. Calls of several
- * threads on one handle wait for each other, and writes that wait are committed together, each with its own result. If the
- * leader changes during a statement outside a transaction, the call waits for the next leader and applies the statement exactly
- * once.
+ * Outside a transaction each statement is committed on its own: after an error the earlier ones stay applied. If several threads
+ * use one handle, their calls wait for each other. The waiting writes are committed together, but each gets its own result. If
+ * the leader changes during a statement outside a transaction, the call waits for the next leader and applies the statement
+ * exactly once.
  *
  * @param handle a running node with an open database
  * @param sql NUL-terminated UTF-8
- * @param last_insert_id_out receives the rowid of the last INSERT or REPLACE, 0 without one or on failure; may be NULL
- * @param rows_affected_out receives the number of rows that the last INSERT, REPLACE, UPDATE or DELETE changed, 0
- *   without one or on failure; may be NULL
+ * @param last_insert_id_out receives the rowid of the last INSERT or REPLACE; 0 if there was no such statement or the call
+ *   failed; may be NULL
+ * @param rows_affected_out receives the number of rows that the last INSERT, REPLACE, UPDATE or DELETE changed; 0 if there was
+ *   no such statement or the call failed; may be NULL
  * @note Blocks until a majority has the change, for the node's timeout at most (dqlitepy_node_set_timeout).
  * @return DQLITEPY_OK, DQLITEPY_SQL + SQLite's primary code, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE,
  *   DQLITEPY_NOLEADER, DQLITEPY_SHUTDOWN, DQLITEPY_STOPPED, DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN, DQLITEPY_RETRY,
@@ -828,26 +844,28 @@ int dqlitepy_node_exec(dqlitepy_handle handle,
 /**
  * Executes one SQL statement and returns its rows as a JSON array of objects, with keys in the order of the columns.
  *
- * Integers are exact. Reals are the shortest text that reads back the same, infinities are 9e999. BOOLEAN columns give
- * true or false; DATE, DATETIME and TIMESTAMP columns give RFC 3339. Texts and blobs are strings, in which bytes that
- * are not UTF-8 are escaped as \udc80 to \udcff.
+ * Integers are exact. A real is written as the shortest text that parses back to the same number. Infinity is written as 9e999.
+ * BOOLEAN columns give true or false; DATE, DATETIME and TIMESTAMP columns give RFC 3339. Texts and blobs are strings, in which
+ * bytes that are not UTF-8 are escaped as \udc80 to \udcff.
  *
  * @param handle a running node with an open database
- * @param sql NUL-terminated UTF-8. Several statements are an error; none gives `[]`
+ * @param sql NUL-terminated UTF-8. More than one statement is an error. If the text contains no statement, the result is `[]`
  * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
  * @note Blocks as dqlitepy_node_exec.
  * @return as dqlitepy_node_exec
  * @since 0.1.0
  */
-int dqlitepy_node_query(dqlitepy_handle handle, const char *sql, char **json_out);
+int dqlitepy_node_query(dqlitepy_handle handle,
+                        const char *sql,
+                        char **json_out);
 
 /**
  * Returns a node's lifecycle state and cluster id as JSON.
  *
- * The result is a JSON object such as `{"state": "running", "error": null, "founded": false, "cluster_id": "5f0c..."}`.
- * `state` is stopped, starting, joining, running, removed (from its cluster) or failed. A failed node does not serve
- * again until it is stopped and started; `error` says why. `founded` is true if the present start has created the cluster.
- * `cluster_id` is null until the node knows it.
+ * The result is a JSON object such as `{"state": "running", "error": null, "founded": false, "cluster_id": "5f0c..."}`. `state`
+ * is stopped, starting, joining, running, removed (from its cluster) or failed. A failed node does not serve again until it is
+ * stopped and started; `error` says why. `founded` is true if the node created the cluster when it last started. `cluster_id` is
+ * null until the node knows it.
  *
  * @param handle the node
  * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
@@ -861,17 +879,17 @@ int dqlitepy_node_state(dqlitepy_handle handle,
 /**
  * Runs a liveness, membership or readiness probe on a node. If the probe fails, dqlitepy_last_error says why.
  *
- * A spare (a member without data) is ready if the cluster has its configured number of voters and stand-bys (non-voting
- * replicas).
+ * A spare is a member that neither votes nor holds data. It passes the readiness probe once the cluster has its
+ * configured number of voters and of stand-bys (non-voting replicas).
  *
  * @param handle the node
  * @param probe DQLITEPY_PROBE_LIVE, DQLITEPY_PROBE_MEMBER or DQLITEPY_PROBE_READY
- * @param leader_out receives the leader's address, or "" for DQLITEPY_PROBE_LIVE, which the caller frees with
- *   dqlitepy_free; NULL on failure
+ * @param leader_out receives the leader's address; "" for DQLITEPY_PROBE_LIVE; NULL on failure. The caller frees the string with
+ *   dqlitepy_free
  * @note Blocks for about 3 s at most.
- * @return DQLITEPY_OK if the node passes; DQLITEPY_NOLEADER (no leader or membership), DQLITEPY_STALE (the node is still
- *   catching up), DQLITEPY_MISUSE or DQLITEPY_STOPPED (it does not run), DQLITEPY_INTERNAL (it has failed), DQLITEPY_TIMEOUT,
- *   DQLITEPY_RETRY, DQLITEPY_INTERRUPTED, DQLITEPY_SHUTDOWN, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
+ * @return DQLITEPY_OK if the node passes; DQLITEPY_NOLEADER (no leader was found, or the node is not a member), DQLITEPY_STALE
+ *   (the node is still catching up), DQLITEPY_MISUSE or DQLITEPY_STOPPED (it does not run), DQLITEPY_INTERNAL (it has failed),
+ *   DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED, DQLITEPY_SHUTDOWN, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
  * @since 0.2.0
  */
 int dqlitepy_node_probe(dqlitepy_handle handle,
@@ -903,7 +921,7 @@ int dqlitepy_node_set_bind_address(dqlitepy_handle handle,
  * setting. A write that a crash left incomplete does not count as damage.
  *
  * @param handle a node that is not running
- * @param enabled 0 or another value
+ * @param enabled 0 to disable, any other value to enable
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
  * @since 0.1.0
@@ -926,7 +944,7 @@ int dqlitepy_node_set_busy_timeout(dqlitepy_handle handle, unsigned int msecs);
  * Sets whether snapshots are compressed with LZ4 (default: 1).
  *
  * @param handle a node that is not running
- * @param enabled 0 or another value
+ * @param enabled 0 to disable, any other value to enable
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
  * @since 0.1.0
@@ -1038,28 +1056,30 @@ int dqlitepy_node_set_weight(dqlitepy_handle handle,
 /**
  * Sets whether the node may create a cluster if its data directory is empty.
  *
- * A node with data always keeps its cluster. An empty node joins the cluster of any listed node that already has one. For a
- * cluster on several hosts, use DQLITEPY_BOOTSTRAP_UNANIMOUS at every start. If the first listed node loses its data, that mode
- * makes it wait for the other nodes. In the default mode, the node would create a second cluster if no other node answers. With
- * DQLITEPY_BOOTSTRAP_UNANIMOUS, starting the first listed node of a new cluster blocks until all other listed nodes are starting
- * too.
+ * A node with data always keeps its cluster. An empty node asks the nodes in its member list
+ * (dqlitepy_node_create_with_cluster). If one of them already belongs to a cluster, the empty node joins that cluster.
+ *
+ * For a cluster on several hosts, use DQLITEPY_BOOTSTRAP_UNANIMOUS at every start. This matters if the first node in the list
+ * loses its data and no other node answers. In the default mode, that node would create a new cluster beside the existing one.
+ * With DQLITEPY_BOOTSTRAP_UNANIMOUS, it waits for the other nodes. When you set up a new cluster in this mode, starting the
+ * first node therefore blocks until all other listed nodes are starting too.
  *
  * @param handle a node that is not running
  * @param mode DQLITEPY_BOOTSTRAP_AUTO (default), DQLITEPY_BOOTSTRAP_UNANIMOUS, DQLITEPY_BOOTSTRAP_NEVER, or, on one node
  *   only, DQLITEPY_BOOTSTRAP_FORCE
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running). With
- *   DQLITEPY_BOOTSTRAP_NEVER, a node without data and without a list of others fails at start
+ *   DQLITEPY_BOOTSTRAP_NEVER, a node fails to start if it has no data and no other nodes are listed
  * @since 0.2.0
  */
 int dqlitepy_node_set_bootstrap(dqlitepy_handle handle,
                                 int mode);
 
 /**
- * Pins the node to one cluster.
+ * Restricts the node to the cluster with the given id.
  *
- * An empty node then joins only that cluster and never creates one. A start with data of another cluster fails with
- * DQLITEPY_INVALID. dqlitepy_node_recover gives a cluster a new id.
+ * An empty node then joins only that cluster and never creates one. If the data directory belongs to another cluster, starting
+ * the node fails with DQLITEPY_INVALID. dqlitepy_node_recover gives a cluster a new id.
  *
  * @param handle a node that is not running
  * @param cluster_id NUL-terminated, 32 hexadecimal digits, as dqlitepy_node_state and dqlitepy_client_status return them
@@ -1076,8 +1096,8 @@ int dqlitepy_node_set_cluster_id(dqlitepy_handle handle,
  * With DQLITEPY_STORAGE_FILE, a snapshot writes only the changed pages. A snapshot is also taken when the changed pages fill the
  * memory set aside for them.
  *
- * With DQLITEPY_STORAGE_MEMORY, each snapshot writes all databases. If you call this function, all log entries since the last
- * snapshot stay in memory. If you do not call it, the library writes a snapshot in two cases:
+ * With DQLITEPY_STORAGE_MEMORY, each snapshot writes all databases. If you set the parameters with this function, all log
+ * entries since the last snapshot stay in memory. If you leave them unset, the library writes a snapshot in two cases:
  *
  * - The last snapshot and the log together exceed 120% of the databases' size plus an allowance of 8 to 40 MB.
  * - The log is larger than both the last snapshot and 64 MB.
@@ -1088,9 +1108,9 @@ int dqlitepy_node_set_cluster_id(dqlitepy_handle handle,
  *
  * @param handle a node that is not running
  * @param threshold log entries between two snapshots, 1 or more
- * @param trailing entries before a snapshot that are kept: at least 4, and at least `threshold`
- * @param strategy DQLITEPY_TRAILING_STATIC, or DQLITEPY_TRAILING_DYNAMIC, with which `trailing` is the maximum and
- *   `threshold` the minimum
+ * @param trailing how many log entries to keep after a snapshot has covered them: at least 4, and at least `threshold`
+ * @param strategy DQLITEPY_TRAILING_STATIC or DQLITEPY_TRAILING_DYNAMIC. The dynamic strategy keeps at least `threshold` and at
+ *   most `trailing` entries
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
  * @since 0.2.0
@@ -1130,11 +1150,14 @@ int dqlitepy_node_set_caller_threads(dqlitepy_handle handle,
 /**
  * Sets how much memory the node may use.
  *
- * In file mode (dqlitepy_node_set_storage) the limit sizes the cache, and does not limit the databases. In memory mode the
- * databases may grow to the limit minus 64 MiB and minus a sixteenth of the limit, but at least to half of the limit. The leader
- * refuses a write that would grow them further with SQLITE_FULL (code 1013); reads and deletes go on. A member that cannot hold
- * what its leader sends fails and reports why. The node logs a warning at 80 percent. Set a limit below the cgroup's if the
- * application that embeds the node needs more than about 30 MiB for itself.
+ * In file mode (dqlitepy_node_set_storage), the limit determines the size of the cache. It does not restrict the databases.
+ *
+ * In memory mode, the node reserves 80 MiB plus a sixteenth of the limit, but never more than half of the limit. The rest is the
+ * capacity for the databases. The node logs a warning when they reach 80 percent of the capacity. If a write would exceed the
+ * capacity, the leader refuses it with SQLITE_FULL (code 1013). Reads and deletes still work. If a member has no room for the data
+ * from its leader, that member fails and reports why.
+ *
+ * Set a limit below the cgroup's if the application that embeds the node needs more than about 30 MiB for itself.
  *
  * @param handle a node that is not running
  * @param bytes at least 16 MiB; 0 (default): the limit of the process's cgroup, if it has one; ULLONG_MAX: no limit
@@ -1150,8 +1173,8 @@ int dqlitepy_node_set_memory_limit(dqlitepy_handle handle,
  *
  * Starting the node converts a data directory that uses the other mode. Members of one cluster may use different modes. Neither
  * go-dqlite nor libdqlitepy 0.2 can open a data directory that uses DQLITEPY_STORAGE_FILE. If the node already runs in this
- * process in the other mode, dqlitepy_node_start fails with DQLITEPY_INVALID. A handle with DQLITEPY_STORAGE_DEFAULT joins a
- * running node of either mode.
+ * process in the other mode, dqlitepy_node_start fails with DQLITEPY_INVALID. With DQLITEPY_STORAGE_DEFAULT, the handle shares
+ * the running node, whichever mode that node uses.
  *
  * @param handle a node that is not running
  * @param mode DQLITEPY_STORAGE_DEFAULT, DQLITEPY_STORAGE_MEMORY or DQLITEPY_STORAGE_FILE
@@ -1165,9 +1188,9 @@ int dqlitepy_node_set_storage(dqlitepy_handle handle,
 /**
  * Blocks other processes from opening databases on this node, so that this process can restore a new cluster's databases first.
  *
- * The node answers requests to open a database as if it were not the leader, so those clients retry until their timeout. This
- * does not affect sessions opened with dqlitepy_session_open, databases that are already open, or membership requests. Call this
- * function on every member that may become the leader.
+ * When a client asks to open a database, the node answers as if it were not the leader. The client then retries until it times
+ * out. This does not affect sessions opened with dqlitepy_session_open, databases that are already open, or membership requests.
+ * Call this function on every member that may become the leader.
  *
  * @param handle a node that is not running
  * @param exception NUL-terminated UTF-8: one database that clients may still open, or "" for none
@@ -1194,8 +1217,8 @@ int dqlitepy_node_release_clients(dqlitepy_handle handle);
  * Creates a client for managing the cluster that the given nodes belong to. It does not connect yet.
  *
  * If the listed nodes belong to different clusters, the client uses the cluster with the most listed nodes. A tie is an error.
- * An entry "cluster_id=ID" in the list pins the cluster: nodes of other clusters are refused. These rules apply to the address
- * list of every client and session. dqlitepy_client_status and dqlitepy_node_state return the id.
+ * If the list has an entry "cluster_id=ID", the client accepts only nodes of the cluster with that id. These rules apply to the
+ * address list of every client and session. dqlitepy_client_status and dqlitepy_node_state return a cluster's id.
  *
  * @param addresses_csv NUL-terminated UTF-8 list such as "10.0.0.1:9001,10.0.0.2:9001"
  * @param handle_out receives the client, which the caller closes with dqlitepy_client_close; 0 on failure
@@ -1244,15 +1267,16 @@ int dqlitepy_client_close(dqlitepy_handle handle);
  * Adds a node to the cluster. A reachable node is added as a voter. If the cluster then has more voters than configured
  * (dqlitepy_node_set_voters, default: 3), the leader demotes one of them.
  *
- * An unreachable node is added as a spare (a member without a vote or data), so the majority is unchanged, and the call
- * succeeds; dqlitepy_client_cluster shows the role. Adding a member again succeeds. A running node without data leaves its own
- * cluster and joins this one. A node that holds data, has an open database, or has other members in its cluster is refused.
+ * An unreachable node is added as a spare (a member without a vote or data), so the majority is unchanged. The call still
+ * succeeds, and dqlitepy_client_cluster shows which role the node got. The call also succeeds if the node is already a member. A
+ * running node without data leaves its own cluster and joins this one. A node that holds data, has an open database, or has
+ * other members in its cluster is refused.
  *
  * @param handle the client
  * @param id the node's id
  * @param address NUL-terminated UTF-8 "host:port"
  * @note Blocks until the cluster has agreed, for the client's timeout at most.
- * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND (handle), DQLITEPY_MISUSE (the node is refused),
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND (unknown handle), DQLITEPY_MISUSE (the node is refused),
  *   DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN (dqlitepy_client_cluster tells the outcome), DQLITEPY_RETRY or
  *   DQLITEPY_INTERNAL
  * @since 0.1.0
@@ -1267,12 +1291,13 @@ int dqlitepy_client_add(dqlitepy_handle handle,
  * @param handle the client
  * @param id the node's id
  * @note Blocks until the cluster has agreed, for the client's timeout at most.
- * @return DQLITEPY_OK, DQLITEPY_NOTFOUND (handle, or no such member), DQLITEPY_INVALID, DQLITEPY_MISUSE (the last
- *   member, or a voter without which the reachable voters are no majority), DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT,
- *   DQLITEPY_UNKNOWN, DQLITEPY_RETRY or DQLITEPY_INTERNAL
+ * @return DQLITEPY_OK, DQLITEPY_NOTFOUND (unknown handle or member), DQLITEPY_INVALID, DQLITEPY_MISUSE (the node is the last
+ *   member, or removing this voter would leave no reachable majority), DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN,
+ *   DQLITEPY_RETRY or DQLITEPY_INTERNAL
  * @since 0.1.0
  */
-int dqlitepy_client_remove(dqlitepy_handle handle, dqlitepy_node_id id);
+int dqlitepy_client_remove(dqlitepy_handle handle,
+                           dqlitepy_node_id id);
 
 /**
  * Finds the address of the leader.
@@ -1306,11 +1331,11 @@ int dqlitepy_client_cluster(dqlitepy_handle handle, char **json_out);
  * @param handle the client
  * @param id the member's id
  * @param role DQLITEPY_VOTER, DQLITEPY_STANDBY or DQLITEPY_SPARE
- * @note Blocks until the cluster has agreed, which for a new voter includes catching up with the log, for the client's
- *   timeout at most. DQLITEPY_UNKNOWN then means that the change continues.
- * @return DQLITEPY_OK, DQLITEPY_NOTFOUND (handle, or no such member), DQLITEPY_INVALID (handle or role), DQLITEPY_MISUSE (the
- *   only voter, or a voter without which the reachable voters are no majority), DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT,
- *   DQLITEPY_UNKNOWN, DQLITEPY_RETRY (the node to be made a voter does not answer) or DQLITEPY_INTERNAL
+ * @note Blocks until the cluster has agreed, for the client's timeout at most. A new voter must also catch up with the log in
+ *   that time. If the call times out with DQLITEPY_UNKNOWN, the role change continues in the background.
+ * @return DQLITEPY_OK, DQLITEPY_NOTFOUND (unknown handle or member), DQLITEPY_INVALID (invalid handle or role), DQLITEPY_MISUSE
+ *   (the member is the only voter, or demoting it would leave no reachable majority), DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT,
+ *   DQLITEPY_UNKNOWN, DQLITEPY_RETRY (the new voter does not answer) or DQLITEPY_INTERNAL
  * @since 0.2.0
  */
 int dqlitepy_client_assign(dqlitepy_handle handle,
@@ -1324,12 +1349,13 @@ int dqlitepy_client_assign(dqlitepy_handle handle,
  * @param id the voter's id; 0: any other voter
  * @note Blocks until the leader changes, for the client's timeout at most. Statements that run on the old leader may
  *   fail.
- * @return DQLITEPY_OK, DQLITEPY_NOTFOUND (handle, or no such member), DQLITEPY_INVALID, DQLITEPY_MISUSE (not a voter),
- *   DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN, DQLITEPY_RETRY (no other voter answers) or DQLITEPY_INTERNAL
- *   (the node could not take over, and the old leader continues)
+ * @return DQLITEPY_OK, DQLITEPY_NOTFOUND (unknown handle or member), DQLITEPY_INVALID, DQLITEPY_MISUSE (not a voter),
+ *   DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN, DQLITEPY_RETRY (no other voter answers) or DQLITEPY_INTERNAL (the
+ *   node could not take over, and the old leader continues)
  * @since 0.2.0
  */
-int dqlitepy_client_transfer(dqlitepy_handle handle, dqlitepy_node_id id);
+int dqlitepy_client_transfer(dqlitepy_handle handle,
+                             dqlitepy_node_id id);
 
 /**
  * Reads the failure domain and the weight of a node.
@@ -1366,8 +1392,8 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
                                unsigned long long weight);
 
 /**
- * Asks a node for its position in the Raft log, its databases and its version. The node reports its own state, whether or not it
- * is the leader.
+ * Asks a node for its status: its position in the Raft log, its databases and its software version. The node reports its own
+ * state, whether or not it is the leader.
  *
  * The result is a JSON object such as `{"failure_domain": 0, "weight": 0, "id": 1, "leader": 1, "term": 2, "last_index": 30,
  * "applied_index": 30, "version": "0.3.0", "databases": [{"name": "app.db", "bytes": 8192}]}`. `leader` is the id of the leader
@@ -1377,14 +1403,15 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
  * The object also has `cluster_id`; `tls`, which is "off", "optional" (the node accepts connections without TLS, too) or
  * "required"; and `certificate_expiry` in seconds since 1970. Each is null if the node does not report it.
  *
- * Since 0.3, each database also has a `version`: a Raft log index after which the node has applied no change to that database.
- * It is null if the node runs libdqlitepy 0.2.
+ * Since 0.3, each database also has a `version`, which is a Raft log index. The node has applied no change to the database after
+ * that index. The field is null if the node runs libdqlitepy 0.2.
  *
  * Since 0.3, `recovered_from` lists the ids of the clusters that the node's cluster was recovered from, newest first.
  *
- * Since 0.3, `doubt` is null unless the node may have lost acknowledged writes, and does not vote for that reason. It is then an
- * object such as `{"reason": "...", "waits_for": "answers", "members": ["10.0.0.1:9001"]}`. If `waits_for` is "answers", the
- * node waits for a reply from all of `members`. If it is "entries", the node waits for log entries from any one of them.
+ * Since 0.3, `doubt` shows whether the node refuses to vote because it may have lost acknowledged writes. Normally the field is
+ * null. Otherwise it is an object such as `{"reason": "...", "waits_for": "answers", "members": ["10.0.0.1:9001"]}`. If
+ * `waits_for` is "answers", the node waits for a reply from all of `members`. If it is "entries", the node waits for log entries
+ * from any one of them.
  *
  * Since 0.3, each database has a `checksum`, a string of 16 hexadecimal digits, and `storage` describes the node's pages. Both
  * are null if the node runs go-dqlite or libdqlitepy 0.2. `storage` has these members:
@@ -1440,8 +1467,8 @@ int dqlitepy_client_sessions(dqlitepy_handle handle,
  * @param handle the client
  * @param session_id an id from dqlitepy_client_sessions
  * @note Blocks until the member has answered, for the client's timeout at most. A running statement may end a moment later.
- * @return DQLITEPY_OK, DQLITEPY_NOTFOUND (handle or session), DQLITEPY_UNKNOWN (the answer was lost), DQLITEPY_MISUSE (two members
- *   have this id), or a code of dqlitepy_client_sessions
+ * @return DQLITEPY_OK, DQLITEPY_NOTFOUND (handle or session), DQLITEPY_UNKNOWN (the answer was lost), DQLITEPY_MISUSE (several
+ *   members have a session with this id), or a code of dqlitepy_client_sessions
  * @since 0.3.0
  */
 int dqlitepy_client_end_session(dqlitepy_handle handle,
@@ -1496,23 +1523,25 @@ int dqlitepy_node_set_slow_statement_threshold(dqlitepy_handle handle,
 /* ======== Sessions: databases and transactions, any number at once ======== */
 
 /**
- * Opens a session on a running node: a connection to the leader with one database open, which is created if it does not
- * exist.
+ * Opens a session on a running node. A session is a connection to the leader with one database open. The database is created if
+ * it does not exist.
  *
- * Each session has its own transaction, temporary tables and settings. A process may have any number of them. Calls of
- * several threads on one session wait for each other. When the node is stopped or its handle is destroyed, its sessions
- * end: running calls end as with dqlitepy_node_stop, later ones return DQLITEPY_SHUTDOWN.
+ * Each session has its own transaction, temporary tables and settings. A process may have any number of sessions. If several
+ * threads use one session, their calls run one at a time. When the node is stopped or its handle is destroyed, its sessions end.
+ * Running calls then end as described for dqlitepy_node_stop, and later calls return DQLITEPY_SHUTDOWN.
  *
  * @param node a running node
- * @param db_name NUL-terminated UTF-8 name of 1 to 200 bytes, without '/', ':' and '?', that does not end with -wal or
- *   -journal
+ * @param db_name NUL-terminated UTF-8 name of 1 to 200 bytes. It must not contain '/', ':', '?' or a control character, and must
+ *   not end with -wal or -journal
  * @param session_out receives the session, which the caller closes with dqlitepy_session_close; 0 on failure
- * @note Blocks until the leader has answered, for the node's timeout at most, which is also the session's.
+ * @note Blocks until the leader has answered, for the node's timeout at most. The session uses the same timeout.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE (the node does not run), DQLITEPY_NOLEADER,
  *   DQLITEPY_SHUTDOWN, DQLITEPY_STOPPED, DQLITEPY_TIMEOUT, DQLITEPY_RETRY or DQLITEPY_INTERNAL
  * @since 0.2.0
  */
-int dqlitepy_session_open(dqlitepy_handle node, const char *db_name, dqlitepy_handle *session_out);
+int dqlitepy_session_open(dqlitepy_handle node,
+                          const char *db_name,
+                          dqlitepy_handle *session_out);
 
 /**
  * Opens a session on a remote cluster, which needs no node in this process. The session finds the leader through any of the
@@ -1545,17 +1574,19 @@ int dqlitepy_session_close(dqlitepy_handle session);
 /**
  * Executes any number of SQL statements. Result rows are discarded.
  *
- * Outside a transaction each statement is committed on its own: after an error the earlier ones stay applied. A
- * statement outside a transaction that finds the database locked by another session is retried
- * (dqlitepy_session_set_busy_timeout). If the leader changes during a statement outside a transaction, the call waits for
- * the next leader and applies the statement exactly once.
+ * Outside a transaction, these rules apply:
+ *
+ * - Each statement is committed on its own. After an error, the earlier statements stay applied.
+ * - If another session has locked the database, the statement is retried (see dqlitepy_session_set_busy_timeout).
+ * - If the leader changes during a statement, the call waits for the next leader and applies the statement exactly once.
  *
  * @param session the session
  * @param sql UTF-8 without a NUL inside
  * @param sql_size the length of `sql` in bytes; negative: `sql` ends with a NUL
- * @param last_insert_id_out receives the rowid of the last INSERT or REPLACE, 0 without one or on failure; may be NULL
- * @param rows_affected_out receives the number of rows that the last INSERT, REPLACE, UPDATE or DELETE changed, 0
- *   without one or on failure; may be NULL
+ * @param last_insert_id_out receives the rowid of the last INSERT or REPLACE; 0 if there was no such statement or on failure;
+ *   may be NULL
+ * @param rows_affected_out receives the number of rows changed by the last INSERT, REPLACE, UPDATE or DELETE; 0 if there was no
+ *   such statement or on failure; may be NULL
  * @note Blocks until a majority has the change, for the session's timeout at most (dqlitepy_session_set_timeout).
  * @return DQLITEPY_OK, DQLITEPY_SQL + SQLite's primary code, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE (rows
  *   of this session are still being read), DQLITEPY_NOLEADER, DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN,
@@ -1613,14 +1644,14 @@ int dqlitepy_session_prepare(dqlitepy_handle session,
 /**
  * Begins a transaction.
  *
- * The modes other than DQLITEPY_DEFERRED wait for the transaction of another session
- * (dqlitepy_session_set_busy_timeout). A deferred transaction that writes after another session has written since its
- * first read fails with DQLITEPY_SQL + 5 (extended code 517): begin it again.
+ * With DQLITEPY_IMMEDIATE or DQLITEPY_EXCLUSIVE, the call waits for another session's write transaction to end (see
+ * dqlitepy_session_set_busy_timeout). In a deferred transaction, a write fails if another session has written since the
+ * transaction's first read. The code is DQLITEPY_SQL + 5 (extended code 517). Begin the transaction again in that case.
  *
- * In a local read mode (dqlitepy_session_set_read_mode) a transaction with DQLITEPY_READ_ONLY reads one snapshot of this node's
- * own copy, without the leader. The node may end the transaction after 10 s with DQLITEPY_TRANSACTION_LOST, because newer
- * changes accumulate in memory while the transaction is open. Writes in the transaction fail with DQLITEPY_SQL + 8. The
- * equivalent SQL is BEGIN READ ONLY.
+ * dqlitepy_session_set_read_mode can let the node of this process answer reads. A DQLITEPY_READ_ONLY transaction then reads one
+ * snapshot of that node's own copy, without the leader. The node may end the transaction after 10 s with
+ * DQLITEPY_TRANSACTION_LOST, because newer changes accumulate in memory while the transaction is open. Writes in the transaction
+ * fail with DQLITEPY_SQL + 8. The SQL equivalent of DQLITEPY_READ_ONLY is BEGIN READ ONLY.
  *
  * @param session the session
  * @param mode DQLITEPY_DEFERRED, DQLITEPY_IMMEDIATE, DQLITEPY_EXCLUSIVE or DQLITEPY_READ_ONLY
@@ -1636,9 +1667,10 @@ int dqlitepy_session_begin(dqlitepy_handle session,
  *
  * @param session the session
  * @note Blocks as dqlitepy_session_exec.
- * @return DQLITEPY_OK: a majority has applied it. DQLITEPY_UNKNOWN: the outcome is unknown; call
- *   dqlitepy_session_rollback, then check before you repeat it. Any other code: it was not applied. After
- *   DQLITEPY_TRANSACTION_LOST call dqlitepy_session_rollback; after DQLITEPY_SQL + 5 (SQLITE_BUSY) commit again or roll back
+ * @return DQLITEPY_OK: a majority has applied the transaction. DQLITEPY_UNKNOWN: the outcome is unknown. Call
+ *   dqlitepy_session_rollback, and check whether the transaction was applied before you repeat it. Any other code: the
+ *   transaction was not applied. After DQLITEPY_TRANSACTION_LOST, call dqlitepy_session_rollback. After DQLITEPY_SQL + 5
+ *   (SQLITE_BUSY), commit again or roll back
  * @since 0.2.0
  */
 int dqlitepy_session_commit(dqlitepy_handle session);
@@ -1665,8 +1697,8 @@ int dqlitepy_session_rollback(dqlitepy_handle session);
 int dqlitepy_session_savepoint(dqlitepy_handle session, const char *name);
 
 /**
- * Releases a savepoint and those set after it, and keeps their changes. Releasing the savepoint that began the
- * transaction commits it.
+ * Releases a savepoint and all later savepoints, and keeps their changes. If the savepoint began the transaction, releasing it
+ * commits the transaction.
  *
  * @param session the session
  * @param name as for dqlitepy_session_savepoint
@@ -1674,7 +1706,8 @@ int dqlitepy_session_savepoint(dqlitepy_handle session, const char *name);
  * @return as dqlitepy_session_exec, or as dqlitepy_session_commit if it commits
  * @since 0.2.0
  */
-int dqlitepy_session_release(dqlitepy_handle session, const char *name);
+int dqlitepy_session_release(dqlitepy_handle session,
+                             const char *name);
 
 /**
  * Rolls back the changes made since a savepoint. The savepoint itself stays set.
@@ -1688,7 +1721,8 @@ int dqlitepy_session_release(dqlitepy_handle session, const char *name);
 int dqlitepy_session_rollback_to(dqlitepy_handle session, const char *name);
 
 /**
- * Tells whether the session is inside a transaction, including one that was lost and waits for its rollback.
+ * Tells whether the session is inside a transaction. A transaction that was lost (DQLITEPY_TRANSACTION_LOST) still counts until
+ * the caller rolls it back.
  *
  * @param session the session
  * @param inside_out receives 1 or 0
@@ -1696,14 +1730,15 @@ int dqlitepy_session_rollback_to(dqlitepy_handle session, const char *name);
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
  * @since 0.2.0
  */
-int dqlitepy_session_in_transaction(dqlitepy_handle session, int *inside_out);
+int dqlitepy_session_in_transaction(dqlitepy_handle session,
+                                    int *inside_out);
 
 /**
- * Interrupts the call that another thread makes on the session, and rows that are being read.
+ * Interrupts another thread's running call on the session. It also interrupts the reading of rows.
  *
- * The call returns DQLITEPY_INTERRUPTED if nothing was changed, DQLITEPY_UNKNOWN if something may have been, and inside
- * a transaction DQLITEPY_TRANSACTION_LOST, because the connection is closed; the next call opens a new one. A statement
- * that runs on a node of this process stops at once.
+ * The interrupted call returns DQLITEPY_INTERRUPTED if nothing was changed, and DQLITEPY_UNKNOWN if something may have been
+ * changed. Inside a transaction it returns DQLITEPY_TRANSACTION_LOST, because the interruption closes the connection. The next
+ * call opens a new connection. A statement that runs on a node of this process stops at once.
  *
  * @param session the session
  * @note Does not block.
@@ -1724,8 +1759,8 @@ int dqlitepy_session_interrupt(dqlitepy_handle session);
 int dqlitepy_session_set_timeout(dqlitepy_handle session, unsigned int msecs);
 
 /**
- * Sets how long a statement outside a transaction, or a BEGIN, is retried while other sessions lock the
- * database.
+ * Sets how long the session keeps retrying while another session holds the database lock. The session retries BEGIN, and
+ * statements outside a transaction.
  *
  * In each attempt, the leader also waits for the lock before it reports that the database is locked
  * (dqlitepy_node_set_busy_timeout). `PRAGMA busy_timeout` limits the total of the retries and the leader's waits. This function
@@ -1743,12 +1778,15 @@ int dqlitepy_session_set_busy_timeout(dqlitepy_handle session,
 /**
  * Sets the session's read mode, which decides whether the leader or the local node answers later reads.
  *
- * With DQLITEPY_READ_LINEARIZABLE and DQLITEPY_READ_BOUNDED the node of this process answers from its own copy of the database,
- * even if it is not the leader. In every mode a session sees its own writes. Writes, transactions, and reads that depend on the
- * connection (temporary tables, last_insert_rowid(), PRAGMA) still go to the leader. So does a read for which the local copy is
- * not fresh enough, because the node has just started, is cut off, lags behind or is a spare (holds no data). With
- * DQLITEPY_READ_LOCAL_ONLY such a read returns DQLITEPY_STALE. Sessions without a node in this process always read from the
- * leader. docs/using/reads.md helps to choose a mode.
+ * With DQLITEPY_READ_LINEARIZABLE or DQLITEPY_READ_BOUNDED, the node of this process answers from its own copy of the database,
+ * even if it is not the leader. In every mode a session sees its own writes. Writes still go to the leader, and so do reads that
+ * depend on the connection (temporary tables, last_insert_rowid(), PRAGMA). Transactions also run on the leader, except for
+ * DQLITEPY_READ_ONLY ones (see dqlitepy_session_begin).
+ *
+ * A read also goes to the leader if the local copy is not fresh enough. That happens when the node has just started, is cut off,
+ * lags behind or is a spare (holds no data). With DQLITEPY_READ_LOCAL_ONLY such a read returns DQLITEPY_STALE instead.
+ *
+ * Sessions without a node in this process always read from the leader. docs/using/reads.md helps to choose a mode.
  *
  * @param session the session
  * @param mode DQLITEPY_READ_LEADER (default), DQLITEPY_READ_LINEARIZABLE or DQLITEPY_READ_BOUNDED, optionally combined with the
@@ -1767,21 +1805,22 @@ int dqlitepy_session_set_read_mode(dqlitepy_handle session,
  * Waits until the session's database has changed.
  *
  * Every transaction that changes a database gives it a higher version, which is the same on all members of the cluster. To
- * follow a database, begin with the version 0, and pass each returned version to the next call after you have read what you
- * need: no change is missed, also across a change of the leader or a restart of the node. A call may return without a
- * change after the node has received a snapshot.
+ * follow a database, pass 0 as `since` in the first call. After each call, read the data that you need, then pass the returned
+ * version to the next call. This way you miss no change, even if the leader changes or the node restarts. After the node has
+ * received a snapshot, a call may return although the database has not changed.
  *
  * The node of this process reports a change once it has applied it. From then on, reads in every read mode see the change. Other
  * threads can use the session while this call waits.
  *
- * A session polls the leader every 50 ms instead if it has no node in this process, or if its node is a spare (holds no data) or
- * was removed from the cluster. Such a session may return higher versions than sessions on the members do. Its first call, and
- * its first call after a change of leader, may return although the database has not changed.
+ * Some sessions poll the leader for the version every 50 ms instead. A session does so if it has no node in this process, or if
+ * its node is a spare (holds no data) or was removed from the cluster. Such a session may return higher versions than sessions
+ * on the members do. Its first call may return although the database has not changed. So may its first call after a change of
+ * leader.
  *
  * @param session the session
  * @param since the version that the caller knows; 0 returns at once unless the database was never written to
  * @param version_out receives the new version, larger than `since`; 0 on failure
- * @note Blocks until the database changes. When the session's timeout expires, it asks the leader for the version, as
+ * @note Blocks until the database changes. When the session's timeout expires, the call asks the leader for the version, as
  *   dqlitepy_session_database_version does. dqlitepy_queue_session_await_change does not block.
  * @return DQLITEPY_OK, DQLITEPY_TIMEOUT (no change), DQLITEPY_INTERRUPTED, or as dqlitepy_session_database_version
  * @since 0.2.0
@@ -1797,9 +1836,9 @@ int dqlitepy_session_await_change(dqlitepy_handle session,
  * @param session the session
  * @param version_out receives the version; 0 on failure
  * @note Blocks until the leader has answered, 3 s at most. Other calls on the session run meanwhile.
- * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_NOLEADER (no leader confirms the version, or the node
- *   has not caught up), DQLITEPY_MISUSE (the session is closed, or would have to ask a leader of go-dqlite),
- *   DQLITEPY_SHUTDOWN or DQLITEPY_STOPPED
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_SHUTDOWN or DQLITEPY_STOPPED. DQLITEPY_NOLEADER if no
+ *   leader confirms the version, or if the node has not caught up. DQLITEPY_MISUSE if the session is closed, or if the call
+ *   would have to ask a leader that runs go-dqlite
  * @since 0.2.0
  */
 int dqlitepy_session_database_version(dqlitepy_handle session,
@@ -1808,10 +1847,16 @@ int dqlitepy_session_database_version(dqlitepy_handle session,
 /**
  * Limits the size of the rows that one statement may return.
  *
- * A query with a larger result fails with DQLITEPY_SQL + 18 (SQLITE_TOOBIG), at once or at the step that exceeds the limit, and
- * the session stays usable. Its transaction stays open if the remaining rows can be read within the session's timeout and no
- * single message of rows, about 64 KiB or one row, exceeds the limit; otherwise the code is DQLITEPY_TRANSACTION_LOST. A change
- * whose RETURNING rows are too large returns DQLITEPY_UNKNOWN, and the message says whether it was applied.
+ * A query with a larger result fails with DQLITEPY_SQL + 18 (SQLITE_TOOBIG). It fails either at once or at the step that exceeds
+ * the limit. The session stays usable. Its transaction stays open only if both of these conditions hold:
+ *
+ * - The remaining rows can be read within the session's timeout.
+ * - No single message exceeds the limit. The server sends rows in messages of about 64 KiB, or of one larger row.
+ *
+ * Otherwise the query fails with DQLITEPY_TRANSACTION_LOST.
+ *
+ * If the RETURNING rows of a write are too large, the call returns DQLITEPY_UNKNOWN. The error message says whether the write
+ * was applied.
  *
  * @param session the session
  * @param bytes the limit, for the rows as the protocol encodes them; 0 (default): none
@@ -1834,7 +1879,8 @@ int dqlitepy_session_set_max_result(dqlitepy_handle session,
 int dqlitepy_session_leader(dqlitepy_handle session, char **address_out);
 
 /**
- * Returns the message of the last failed call on the session, its statements and its rows, from any thread.
+ * Returns the error message of the session's last failed call. Calls on the session's statements and rows count too. It does not
+ * matter which thread made the call.
  *
  * @param session the session
  * @note Does not block.
@@ -1946,7 +1992,7 @@ int dqlitepy_statement_bind_double(dqlitepy_handle statement, int index, double 
  *
  * @param statement the statement
  * @param index counts from 1
- * @param value 0 or another value
+ * @param value 0 for false, any other value for true
  * @note Does not block.
  * @return as dqlitepy_statement_bind_null
  * @since 0.2.0
@@ -1985,8 +2031,8 @@ int dqlitepy_statement_bind_blob(dqlitepy_handle statement, int index, const voi
  *
  * @param statement the statement
  * @param index counts from 1
- * @param seconds seconds since 1970, negative before, in the years 0 to 9999
- * @param nanoseconds nanoseconds after that
+ * @param seconds seconds since 1970, negative for earlier times. The year must be between 0 and 9999
+ * @param nanoseconds nanoseconds to add to `seconds`
  * @note Does not block.
  * @return as dqlitepy_statement_bind_null; DQLITEPY_INVALID also for a year outside that range
  * @since 0.2.0
@@ -1997,14 +2043,16 @@ int dqlitepy_statement_bind_time(dqlitepy_handle statement, int index, int64_t s
  * Binds all parameters in one call. If any value is invalid, no parameter is changed.
  *
  * @param statement the statement
- * @param values `count` values, whose bytes are copied. DQLITEPY_UNIXTIME binds as dqlitepy_statement_bind_time,
- *   DQLITEPY_ISO8601 as a text
+ * @param values `count` values, whose bytes are copied. A DQLITEPY_UNIXTIME value is bound as with dqlitepy_statement_bind_time.
+ *   A DQLITEPY_ISO8601 value is bound as text
  * @param count the number of parameters of the statement
  * @note Does not block.
  * @return as the functions that bind one value; DQLITEPY_INVALID also if `count` is not the number of parameters
  * @since 0.2.0
  */
-int dqlitepy_statement_bind_values(dqlitepy_handle statement, const dqlitepy_value *values, uint64_t count);
+int dqlitepy_statement_bind_values(dqlitepy_handle statement,
+                                   const dqlitepy_value *values,
+                                   uint64_t count);
 
 /**
  * Sets all parameters to NULL.
@@ -2044,10 +2092,13 @@ int dqlitepy_statement_finalize(dqlitepy_handle statement);
  * @param last_insert_id_out receives the rowid of an INSERT or REPLACE, else 0; may be NULL
  * @param rows_affected_out receives the number of changed rows, 0 on failure; may be NULL
  * @note Blocks as dqlitepy_session_exec.
- * @return as dqlitepy_session_exec; DQLITEPY_MISUSE also if another thread uses the statement or its session is closed
+ * @return as dqlitepy_session_exec. Also DQLITEPY_MISUSE if the statement's session is closed, or if another thread is using the
+ *   statement
  * @since 0.2.0
  */
-int dqlitepy_statement_exec(dqlitepy_handle statement, int64_t *last_insert_id_out, int64_t *rows_affected_out);
+int dqlitepy_statement_exec(dqlitepy_handle statement,
+                            int64_t *last_insert_id_out,
+                            int64_t *rows_affected_out);
 
 /**
  * Executes the statement with its bound values and returns its rows, which behave as those of dqlitepy_session_query.
@@ -2071,10 +2122,11 @@ int dqlitepy_statement_query(dqlitepy_handle statement, dqlitepy_handle *rows_ou
 int dqlitepy_statement_add_batch(dqlitepy_handle statement);
 
 /**
- * Executes the statement once for each parameter set added with dqlitepy_statement_add_batch. The batch is atomic. The sets are
- * consumed even if it fails.
+ * Executes the statement once for each set of parameters that dqlitepy_statement_add_batch has added. The batch is atomic. The
+ * sets are consumed even if the batch fails.
  *
- * The batch runs in a transaction of its own, or inside a savepoint of the open one. Without sets nothing happens.
+ * If a transaction is open, the batch runs inside a savepoint. Otherwise it runs in a transaction of its own. An empty batch
+ * does nothing.
  *
  * @param statement a statement that writes
  * @param rows_affected_out receives the number of changed rows of all sets, 0 on failure; may be NULL
@@ -2090,20 +2142,19 @@ int dqlitepy_statement_exec_batch(dqlitepy_handle statement,
 /**
  * Moves to the next row.
  *
- * After a failure every further step returns the same code. If the query was submitted to a queue, this function never blocks,
- * and instead returns DQLITEPY_MORE once all rows received so far have been read; dqlitepy_queue_rows_more requests the next
- * ones.
+ * After a failure, every further call returns the same code. If the query was submitted to a queue, this function never blocks.
+ * It returns DQLITEPY_MORE once all rows received so far have been read. Call dqlitepy_queue_rows_more to request more rows.
  *
  * @param rows the rows
  * @note Blocks until the row has arrived, for the session's timeout at most. Most rows are there already.
- * @return DQLITEPY_ROW, DQLITEPY_DONE (after the last row; a write is now final), DQLITEPY_NOTFOUND,
+ * @return DQLITEPY_ROW, DQLITEPY_DONE (no more rows; if the statement writes, its write is now final), DQLITEPY_NOTFOUND,
  *   DQLITEPY_INVALID, DQLITEPY_MISUSE (another thread reads these rows), or as dqlitepy_session_exec
  * @since 0.2.0
  */
 int dqlitepy_rows_step(dqlitepy_handle rows);
 
 /**
- * Returns the number of columns; 0 for a statement without rows.
+ * Returns the number of columns. The number is 0 for a statement that has no result set.
  *
  * @param rows the rows
  * @param count_out receives the number
@@ -2140,7 +2191,7 @@ int dqlitepy_rows_column_name(dqlitepy_handle rows, int column, const char **nam
 int dqlitepy_rows_column_type(dqlitepy_handle rows, int column, int *type_out);
 
 /**
- * Returns an integer, boolean or unix time of the current row.
+ * Returns a value of the current row as an integer. The value must be an integer, a boolean or a Unix time.
  *
  * @param rows the rows
  * @param column counts from 0
@@ -2152,7 +2203,7 @@ int dqlitepy_rows_column_type(dqlitepy_handle rows, int column, int *type_out);
 int dqlitepy_rows_column_int64(dqlitepy_handle rows, int column, int64_t *value_out);
 
 /**
- * Returns a double of the current row, or an integer as the nearest double.
+ * Returns a value of the current row as a double. An integer is converted to the nearest double.
  *
  * @param rows the rows
  * @param column counts from 0
@@ -2164,18 +2215,21 @@ int dqlitepy_rows_column_int64(dqlitepy_handle rows, int column, int64_t *value_
 int dqlitepy_rows_column_double(dqlitepy_handle rows, int column, double *value_out);
 
 /**
- * Returns the bytes of a text, ISO8601 time or blob of the current row, without a copy.
+ * Returns the bytes of a value in the current row, without copying them. The value must be text, an ISO8601 time or a blob.
  *
  * @param rows the rows
  * @param column counts from 0
- * @param text_out receives a pointer to bytes without a final NUL, valid until the next step, fetch or close of these
- *   rows; NULL for NULL
+ * @param text_out receives a pointer to the bytes, or NULL for an SQL NULL. The bytes are not NUL-terminated. They are valid
+ *   until the next dqlitepy_rows_step, dqlitepy_rows_fetch or dqlitepy_rows_close on these rows
  * @param size_out receives the number of bytes
  * @note Does not block.
  * @return as dqlitepy_rows_column_type; DQLITEPY_INVALID also for a value of another type
  * @since 0.2.0
  */
-int dqlitepy_rows_column_text(dqlitepy_handle rows, int column, const char **text_out, uint64_t *size_out);
+int dqlitepy_rows_column_text(dqlitepy_handle rows,
+                              int column,
+                              const char **text_out,
+                              uint64_t *size_out);
 
 /**
  * Returns the bytes of a value in the current row, like dqlitepy_rows_column_text but as a void pointer.
@@ -2194,20 +2248,24 @@ int dqlitepy_rows_column_blob(dqlitepy_handle rows, int column, const void **dat
  * Returns all values of the current row in one call.
  *
  * @param rows the rows
- * @param values room for `count` values. Pointers in them are valid until the next step, fetch or close of these rows
+ * @param values room for `count` values. Pointers in the values are valid until the next dqlitepy_rows_step, dqlitepy_rows_fetch
+ *   or dqlitepy_rows_close on these rows
  * @param count the number of columns
  * @note Does not block.
  * @return as dqlitepy_rows_column_type; DQLITEPY_INVALID also if `count` is not the number of columns
  * @since 0.2.0
  */
-int dqlitepy_rows_row(dqlitepy_handle rows, dqlitepy_value *values, uint64_t count);
+int dqlitepy_rows_row(dqlitepy_handle rows,
+                      dqlitepy_value *values,
+                      uint64_t count);
 
 /**
  * Returns many rows in one call: as many as have arrived, up to `max_rows`.
  *
  * @param rows the rows
- * @param values room for `max_rows` times the number of columns values, row after row; may be NULL without columns.
- *   Pointers in them are valid until the next step, fetch or close of these rows
+ * @param values room for one value per column for each of `max_rows` rows. The values are written row by row. May be NULL if
+ *   there are no columns. Pointers in the values are valid until the next dqlitepy_rows_step, dqlitepy_rows_fetch or
+ *   dqlitepy_rows_close on these rows
  * @param max_rows how many rows to fetch at most
  * @param rows_out receives how many rows were written
  * @note Blocks as dqlitepy_rows_step, and only if no row has arrived.
@@ -2228,8 +2286,8 @@ int dqlitepy_rows_fetch(dqlitepy_handle rows,
  *
  * @param rows the rows, which are closed whatever is returned
  * @note Blocks for the session's timeout at most.
- * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID; for a write or inside a transaction also as
- *   dqlitepy_session_exec
+ * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID. If the statement writes or a transaction is open, the codes of
+ *   dqlitepy_session_exec are possible too
  * @since 0.2.0
  */
 int dqlitepy_rows_close(dqlitepy_handle rows);
@@ -2247,8 +2305,8 @@ int dqlitepy_rows_close(dqlitepy_handle rows);
  * @param path NUL-terminated UTF-8 path
  * @param progress reports progress in bytes; may be NULL
  * @param data passed to `progress`
- * @note Blocks without an overall timeout, but fails when nothing arrives for the session's timeout. If the leader runs
- *   go-dqlite or some builds of libdqlitepy 0.2, it needs extra memory equal to the database's size, and can send at most 2 GiB.
+ * @note Blocks without an overall timeout, but fails if no data arrives within the session's timeout. A leader that runs go-dqlite
+ *   or some builds of libdqlitepy 0.2 can send at most 2 GiB. Such a leader also needs extra memory equal to the database's size.
  * @return DQLITEPY_OK, DQLITEPY_INVALID (path), DQLITEPY_NOTFOUND, DQLITEPY_MISUSE, DQLITEPY_NOLEADER,
  *   DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED (by `progress` or
  *   dqlitepy_session_interrupt), DQLITEPY_SQL + SQLite's code, or DQLITEPY_INTERNAL (a full disk, for example)
@@ -2262,9 +2320,11 @@ int dqlitepy_session_dump(dqlitepy_handle session,
 /**
  * Replaces the session's database with the complete content of a SQLite file.
  *
- * The file is checked first and never written. It may have virtual tables, statistics, and collations or modules that this
- * library lacks. Other page sizes than 4096 are converted, and a WAL is merged, in a temporary copy beside the file. Other
- * sessions see the old database or the new one, also if the leader fails; the restore then continues with the next leader.
+ * The file is checked first and never written. It may have virtual tables, statistics, and collations or modules that this library
+ * lacks. If the file has a non-empty WAL or its page size is not 4096, a temporary copy is made. The copy is placed beside the
+ * file if possible, and otherwise in the system's temporary directory. The WAL is merged and the page size is converted in that
+ * copy. Other sessions see the old database or the new one, even if the leader fails. After such a failure the restore continues
+ * with the next leader.
  *
  * A file of any size can be restored into a database without tables. A database with tables is replaced in one commit, which may
  * exceed neither the leader's memory limit nor 480 MiB. These two limits do not apply if every member stores its databases on
@@ -2283,11 +2343,14 @@ int dqlitepy_session_dump(dqlitepy_handle session,
  * @param data passed to `progress`
  * @note Blocks without an overall timeout; each step has the session's timeout. Writers wait as for any transaction. The leader
  *   needs about four times the size of a commit in free memory.
- * @return as dqlitepy_session_dump; DQLITEPY_MISUSE also if a transaction is open, the database has tables and
- *   DQLITEPY_RESTORE_REPLACE is missing, or this process has locked the file through another SQLite; DQLITEPY_INVALID also
- *   if the file is empty, damaged or no database, `safety_copy` exists, or an older member could not start with the file's
- *   schema; DQLITEPY_SQL + 18 if the file is too large; DQLITEPY_UNKNOWN if the file may have been restored, or the
- *   database was emptied
+ * @return the codes of dqlitepy_session_dump, and also:
+ *   DQLITEPY_MISUSE if a transaction is open, or this process has locked the file through another SQLite;
+ *   DQLITEPY_MISUSE if the database has tables and DQLITEPY_RESTORE_REPLACE is missing;
+ *   DQLITEPY_INVALID if the file is empty, damaged or not a database;
+ *   DQLITEPY_INVALID if `safety_copy` exists;
+ *   DQLITEPY_INVALID if a member that runs an older version would be unable to start with the file's schema;
+ *   DQLITEPY_SQL + 18 if the file is too large;
+ *   DQLITEPY_UNKNOWN if the file may have been restored, or the database was emptied but the file was not restored
  * @since 0.2.0
  */
 int dqlitepy_session_restore(dqlitepy_handle session,
@@ -2311,10 +2374,12 @@ int dqlitepy_session_restore(dqlitepy_handle session,
  * @param progress reports progress in rows; may be NULL
  * @param data passed to `progress`
  * @note Blocks without an overall timeout; each transaction has the session's timeout.
- * @return as dqlitepy_session_dump; DQLITEPY_MISUSE also if a transaction is open, the database already has an object of the
- *   same name, or this process has locked the file through another SQLite; DQLITEPY_INVALID also if the file is damaged, is no
- *   database, or has virtual tables; DQLITEPY_UNKNOWN if the last transaction may have been applied, or in place of a code that
- *   means "nothing was changed" if earlier transactions stay committed
+ * @return the codes of dqlitepy_session_dump, and also:
+ *   DQLITEPY_MISUSE if a transaction is open, or this process has locked the file through another SQLite;
+ *   DQLITEPY_MISUSE if an object in the file has the same name as one in the database;
+ *   DQLITEPY_INVALID if the file is damaged, is not a database, or has virtual tables;
+ *   DQLITEPY_UNKNOWN if the last transaction may have been applied. If earlier transactions stay committed, this code also
+ *   replaces any code that means "nothing was changed"
  * @since 0.2.0
  */
 int dqlitepy_session_load_file(dqlitepy_handle session,
@@ -2351,8 +2416,8 @@ int dqlitepy_session_load_script(dqlitepy_handle session,
  * Executes a long SQL script as if each statement were passed to dqlitepy_session_exec, and reports how much has run.
  *
  * Unlike dqlitepy_session_load_script, it uses the session's own settings and transaction, and begins and ends no transaction.
- * Inside a transaction, consecutive INSERT, REPLACE, UPDATE and DELETE statements share requests, which makes them several times
- * faster. Result rows are discarded. The script ends at its first error.
+ * Inside a transaction, consecutive INSERT, REPLACE, UPDATE and DELETE statements are sent to the leader together, which makes
+ * them several times faster. Result rows are discarded. The script ends at its first error.
  *
  * @param session the session, whose other calls wait until the script is done
  * @param sql UTF-8 without a NUL inside
@@ -2374,9 +2439,9 @@ int dqlitepy_session_exec_script(dqlitepy_handle session,
  * Reads the pages of the session's database that have changed since an earlier call, or all pages.
  *
  * All pages belong to one snapshot, which has everything that was committed before the call and nothing of an open transaction.
- * They arrive in rising order, and `take` is called at least once. The leader begins to track changed pages only when this
- * function is first called. It sends all pages again after a change of leader or a restart, and after the database was deleted
- * or restored.
+ * The pages arrive in ascending order, and `take` is called at least once. The leader begins to track changed pages only when
+ * this function is first called. It sends all pages again after a change of leader or a restart, and after the database was
+ * deleted or restored.
  *
  * @param session the session, whose other calls wait until this one is done
  * @param lineage the `lineage` member of a dqlitepy_page_run from the earlier call; 0 for all pages
@@ -2387,8 +2452,8 @@ int dqlitepy_session_exec_script(dqlitepy_handle session,
  *   leader keeps their changes in memory until the call ends.
  * @return DQLITEPY_OK, DQLITEPY_INVALID (`take` is NULL), DQLITEPY_NOTFOUND, DQLITEPY_MISUSE, DQLITEPY_NOLEADER,
  *   DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED (by `take` or dqlitepy_session_interrupt),
- *   DQLITEPY_INTERNAL, or DQLITEPY_SQL + SQLite's code: 12 if the leader is go-dqlite or another node without this call.
- *   After an error the pages that have arrived are incomplete.
+ *   DQLITEPY_INTERNAL, or DQLITEPY_SQL + SQLite's code. The result is DQLITEPY_SQL + 12 if the leader does not support reading
+ *   pages, for example because it runs go-dqlite. After an error, the callback has received an incomplete set of pages.
  * @since 0.2.0
  */
 int dqlitepy_session_read_pages(dqlitepy_handle session,
@@ -2403,20 +2468,21 @@ int dqlitepy_session_read_pages(dqlitepy_handle session,
  * Opens a queue, which executes requests on threads of the library and collects their results. The caller needs no
  * thread and never blocks.
  *
- * One queue serves any number of sessions. Each request has a `token`, any number, that returns with its result; each submitted
- * request gives exactly one result. Requests on one session, its statements and its rows run in the order of submission. Up to
- * 64 sessions run in parallel. Sessions inside a transaction may exceed that limit.
+ * One queue serves any number of sessions. The caller gives each request a `token`, which can be any number. The request's
+ * result carries the same token. Each submitted request gives exactly one result. Requests on one session, its statements and
+ * its rows run in the order of submission. Up to 64 sessions run in parallel. Sessions inside a transaction may exceed that
+ * limit.
  *
  * All functions dqlitepy_queue_session_..., dqlitepy_queue_statement_... and dqlitepy_queue_rows_... copy their arguments, do
  * not block, and return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_FULL, DQLITEPY_SHUTDOWN (the queue was
- * closed) or DQLITEPY_INTERNAL (no thread). The request was submitted only if they return DQLITEPY_OK. A request for closing
- * something is executed even if no thread is available. The `code` in a request's result is what the equivalent blocking
- * function would return.
+ * closed) or DQLITEPY_INTERNAL (no thread could be started). The request was submitted only if they return DQLITEPY_OK. A
+ * request for closing something is executed even if no thread is available. The `code` in a request's result is what the
+ * equivalent blocking function would return.
  *
  * @param capacity the maximum number of requests whose results have not been polled yet: 1 to 1048576; 0: 4096
  * @param queue_out receives the queue, which the caller closes with dqlitepy_queue_close; 0 on failure
  * @note Does not block.
- * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_INTERNAL (no descriptor is left)
+ * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_INTERNAL (no file descriptor is left)
  * @since 0.2.0
  */
 int dqlitepy_queue_open(uint64_t capacity,
@@ -2453,8 +2519,8 @@ int dqlitepy_queue_poll(dqlitepy_handle queue, dqlitepy_completion *completions,
  * Cancels the requests with this token that have not ended. A waiting request never runs; a running one is interrupted
  * as with dqlitepy_session_interrupt.
  *
- * Their results arrive as usual, with DQLITEPY_INTERRUPTED or the true outcome. Closing a session or rows cannot be
- * cancelled.
+ * Each cancelled request still delivers a result. The result is DQLITEPY_INTERRUPTED, or the request's actual outcome if the
+ * cancellation came too late. A request to close a session or rows cannot be cancelled.
  *
  * @param queue the queue
  * @param token the token of the requests
@@ -2462,7 +2528,8 @@ int dqlitepy_queue_poll(dqlitepy_handle queue, dqlitepy_completion *completions,
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND (no such request, or it has ended) or DQLITEPY_INVALID
  * @since 0.2.0
  */
-int dqlitepy_queue_cancel(dqlitepy_handle queue, uint64_t token);
+int dqlitepy_queue_cancel(dqlitepy_handle queue,
+                          uint64_t token);
 
 /**
  * Closes a queue. Waiting requests never run, running ones are cancelled, and results that were not polled are dropped
@@ -2516,7 +2583,7 @@ int dqlitepy_queue_session_open_addresses(dqlitepy_handle queue,
  * @param certificate as for dqlitepy_set_tls, but not NULL
  * @param key as for dqlitepy_set_tls
  * @param pool as for dqlitepy_set_tls
- * @note Reads the files, and does not block otherwise.
+ * @note Blocks only to read the certificate and key files.
  * @return as described for dqlitepy_queue_open
  * @since 0.2.0
  */
@@ -2568,9 +2635,9 @@ int dqlitepy_queue_session_exec(dqlitepy_handle queue,
  * member holds the database's new version.
  *
  * The request has no time limit and occupies no thread, and other requests on the session run meanwhile. It completes when the
- * database changes or dqlitepy_queue_cancel cancels it. It fails with DQLITEPY_SHUTDOWN when the session's node stops or, if the
- * session has no node in this process, when the session is closed. It fails with DQLITEPY_MISUSE if it needs to ask the leader
- * for the version and the leader runs go-dqlite.
+ * database changes or dqlitepy_queue_cancel cancels it. It fails with DQLITEPY_SHUTDOWN when the session's node stops. If the
+ * session has no node in this process, the request fails with that code when the session is closed. The request fails with
+ * DQLITEPY_MISUSE if it needs to ask the leader for the version and the leader runs go-dqlite.
  *
  * @param queue the queue
  * @param token is returned with the result
@@ -2621,7 +2688,7 @@ int dqlitepy_queue_session_query(dqlitepy_handle queue,
  * @param session the session
  * @param sql one statement
  * @param sql_size as for dqlitepy_session_exec
- * @param values `sets` times `columns` values, set after set
+ * @param values `sets` times `columns` values: all values of the first set, then those of the second, and so on
  * @param columns values in a set, 1 or more
  * @param sets the number of sets
  * @note Does not block.
@@ -2734,49 +2801,64 @@ int dqlitepy_queue_rows_close(dqlitepy_handle queue, uint64_t token, dqlitepy_ha
 /**
  * Inspects a node's data directory without changing it. The node may be running. go-dqlite's directories are supported.
  *
- * The result is a JSON object with these members: `running` (a process holds the directory); `node` (id and address, or
- * null); `members` (id, address and role, from the newest list in the log); `term` and `voted_for`; `last_index` and
- * `last_term` of the newest log entry; `snapshots` (name, index, term, bytes); `segments` (name, open, first_index,
- * entries, bytes); `bytes` of all files; `problems` (`severe`: the node does not start, or only by setting damaged
- * files aside; `file`, `problem`, `advice`); `commands` (lines for a POSIX shell that the advice refers to).
- * Since 0.3, `storage` is "file" if the directory has a page file, and otherwise "memory".
- * Of several directories of one cluster, the one with the highest `last_term`, and among those the
- * highest `last_index`, has everything that was acknowledged. The checksums of the log and of the newest snapshot are
- * verified, and the certificates are read.
+ * The function verifies the checksums of the Raft log and of the newest snapshot, and reads the certificates. The result is a
+ * JSON object with these keys:
+ *
+ * - `running`: true if a process is using the directory.
+ * - `node`: the node's id and address, or null.
+ * - `members`: the id, address and role of each member, from the newest member list in the log.
+ * - `term` and `voted_for`: the node's Raft term and vote.
+ * - `last_index` and `last_term`: the index and term of the newest log entry.
+ * - `snapshots`: the name, index, term and bytes of each snapshot.
+ * - `segments`: the files of the log, each with the keys name, open, first_index, entries and bytes.
+ * - `bytes`: the total size of all files.
+ * - `problems`: a list of objects with the keys `severe`, `file`, `problem` and `advice`. A problem is severe if the node cannot
+ *   start, or can start only by moving damaged files aside.
+ * - `commands`: POSIX shell commands. The `advice` texts refer to them.
+ * - `storage`: "file" if the directory uses DQLITEPY_STORAGE_FILE, and otherwise "memory". Since 0.3.
+ *
+ * To compare the directories of one cluster, look for the highest `last_term`, and break ties by the highest `last_index`. That
+ * directory has every acknowledged write.
  *
  * @param path NUL-terminated UTF-8 path
  * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
  * @note Blocks as long as reading the log and the newest snapshot takes.
- * @return DQLITEPY_OK, DQLITEPY_INVALID (not a data directory) or DQLITEPY_INTERNAL (it cannot be read)
+ * @return DQLITEPY_OK, DQLITEPY_INVALID (not a data directory) or DQLITEPY_INTERNAL (`path` cannot be read)
  * @since 0.2.0
  */
-int dqlitepy_directory_inspect(const char *path, char **json_out);
+int dqlitepy_directory_inspect(const char *path,
+                               char **json_out);
 
 /**
- * Reads the addresses of a cluster's members from a data directory or from a file in the format of its cluster.yaml.
+ * Reads the addresses of a cluster's members from `path`. The path names either a data directory, or a file in the same format
+ * as a data directory's cluster.yaml.
  *
  * @param path NUL-terminated UTF-8 path
- * @param csv_out receives a string such as "10.0.0.1:9001,10.0.0.2:9001", for dqlitepy_client_create and
- *   dqlitepy_session_open_addresses, which the caller frees with dqlitepy_free; NULL on failure
+ * @param csv_out receives a string such as "10.0.0.1:9001,10.0.0.2:9001"; NULL on failure. You can pass it to
+ *   dqlitepy_client_create or dqlitepy_session_open_addresses. The caller frees it with dqlitepy_free
  * @note Does not block, unless the disk does not answer.
- * @return DQLITEPY_OK, DQLITEPY_INVALID (no address was found) or DQLITEPY_INTERNAL (it cannot be read)
+ * @return DQLITEPY_OK, DQLITEPY_INVALID (no address was found, or the given file cannot be read or parsed) or DQLITEPY_INTERNAL
+ *   (the data directory's info.yaml is unreadable or damaged)
  * @since 0.2.0
  */
-int dqlitepy_directory_addresses(const char *path, char **csv_out);
+int dqlitepy_directory_addresses(const char *path,
+                                 char **csv_out);
 
 /**
  * Sets the process-wide callback that receives the library's log messages. Without a callback nothing is logged. The library
  * never writes to stdout or stderr.
  *
- * The calls come from one thread of the library, one at a time, and may use any function of this library. A slow callback does
- * not delay the library: messages are dropped instead, and their number is logged. The previous callback gets up to one second
- * to receive the pending messages, and is never called after this function returns. If the previous callback itself calls this
- * function, the function returns at once, and that callback is not called again. A forked child begins without a callback.
+ * One library thread calls the callback, with one message at a time. The callback may use any function of this library. A slow
+ * callback does not delay the library. Instead, the library drops messages and logs how many it dropped.
+ *
+ * When you replace a callback, the previous callback gets up to one second to receive the pending messages, and is never called
+ * after this function returns. If the previous callback itself calls this function, the function returns at once, and that
+ * callback is not called again. A forked child begins without a callback.
  *
  * @param callback the function; NULL removes the current one
  * @param data passed to each call; must stay valid until the callback is replaced or removed
  * @note Blocks until a running call of the former callback has returned.
- * @return DQLITEPY_OK or DQLITEPY_INTERNAL (no thread)
+ * @return DQLITEPY_OK or DQLITEPY_INTERNAL (the logging thread could not be started)
  * @since 0.2.0
  */
 int dqlitepy_set_log_callback(dqlitepy_log_callback callback,
@@ -2830,10 +2912,10 @@ int dqlitepy_client_metrics(dqlitepy_handle handle, int format, char **text_out)
  * Sets the default TLS certificate of this process. Clients, sessions and nodes that are created later use it, unless they are
  * given their own.
  *
- * Each string is the path of a PEM file or PEM text. Files are read again when they change.
+ * Each string is either PEM text or the path of a PEM file. Files are read again when they change.
  *
- * @param certificate the certificate, followed by those that lead to its authority; NULL: the environment variables
- * DQLITEPY_TLS_CERT, DQLITEPY_TLS_KEY and DQLITEPY_TLS_CA decide, and without them no TLS is used
+ * @param certificate the certificate, followed by its chain of intermediate certificates. If NULL, the environment variables
+ *   DQLITEPY_TLS_CERT, DQLITEPY_TLS_KEY and DQLITEPY_TLS_CA apply. If they are not set either, TLS is not used
  * @param key its private key without a passphrase; a file must not be accessible to other users
  * @param pool the trusted certificates; NULL: those in `certificate`
  * @note Blocks while the files are read.
@@ -2845,7 +2927,7 @@ int dqlitepy_set_tls(const char *certificate,
                      const char *pool);
 
 /**
- * Sets the certificate of a node. The node uses TLS for clients and for other members, and refuses connections without it.
+ * Sets the certificate of a node. The node uses TLS for clients and for other members, and refuses unencrypted connections.
  *
  * Without this call, a node uses `cluster.crt` and `cluster.key` of its data directory. If those files do not exist, it uses the
  * default from dqlitepy_set_tls or the environment. Each other member's certificate must be valid either for the host in that
@@ -2855,8 +2937,8 @@ int dqlitepy_set_tls(const char *certificate,
  * @param certificate as for dqlitepy_set_tls, but not NULL
  * @param key as for dqlitepy_set_tls
  * @param pool as for dqlitepy_set_tls
- * @param clients trusted certificates of clients that may read and write databases, but neither change the membership nor
- * replicate; NULL: none
+ * @param clients the certificates to trust for restricted clients; NULL: none. Such clients may read and write databases, but
+ *   may not change the membership or replicate
  * @note Blocks while the files are read.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
  * @since 0.2.0
@@ -2868,11 +2950,11 @@ int dqlitepy_node_set_tls(dqlitepy_handle handle,
                           const char *clients);
 
 /**
- * Sets whether a node with TLS also allows unencrypted connections (default: 0). If so, the node accepts them, and uses them to
- * reach members without TLS. Enable this while a cluster migrates to TLS; docs/operating/security.md lists the steps.
+ * Sets whether a node with TLS also allows unencrypted connections. If so, the node accepts them, and opens them to members that
+ * do not use TLS. Enable this while a cluster migrates to TLS; docs/operating/security.md lists the steps.
  *
  * @param handle a node that is not running
- * @param accepted 0 or another value
+ * @param accepted 0 (default) refuses unencrypted connections; any other value allows them
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
  * @since 0.2.0
@@ -2924,13 +3006,18 @@ int dqlitepy_session_open_tls(const char *addresses_csv,
  * Loads this library as an extension of the calling program's own SQLite, version 3.37 or later. SQLite calls it; see
  * docs/using/extension.md.
  *
- * It registers the VFS "dqlitepy" as the default. Connections that are opened later use a replicated database if their file is a
- * marker (a small file that names the cluster), or if their URI has the parameter vfs=dqlitepy, address or cluster. All other
- * files work as before. Further calls do nothing, except that they make the VFS the default again after sqlite3_shutdown.
+ * It registers the VFS "dqlitepy" as the default. A connection that is opened afterwards uses a replicated database in two
+ * cases:
+ *
+ * - Its database file is a marker, which is a small text file that names the cluster.
+ * - Its URI has one of the parameters `vfs=dqlitepy`, `address` or `cluster`.
+ *
+ * All other files work as before. Further calls of this function do nothing, except that they make the VFS the default again
+ * after sqlite3_shutdown.
  *
  * @param connection the sqlite3 connection that loads the extension; it may be closed afterwards
  * @param message_out NULL, or receives the reason for a failure, which the caller frees with sqlite3_free
- * @param api the host's sqlite3_api_routines
+ * @param api the sqlite3_api_routines table of the program's SQLite
  * @note Does not block.
  * @return SQLITE_OK (0) or SQLITE_ERROR (1)
  * @since 0.2.0
