@@ -2143,7 +2143,7 @@ int dqlitepy_statement_exec_batch(dqlitepy_handle statement,
  * Moves to the next row.
  *
  * After a failure, every further call returns the same code. If the query was submitted to a queue, this function never blocks.
- * It returns DQLITEPY_MORE once all rows received so far have been read. Call dqlitepy_queue_rows_more to request more rows.
+ * Such a query gives DQLITEPY_MORE once all rows received so far have been read. Call dqlitepy_queue_rows_more to request more.
  *
  * @param rows the rows
  * @note Blocks until the row has arrived, for the session's timeout at most. Most rows are there already.
@@ -3006,7 +3006,7 @@ int dqlitepy_session_open_tls(const char *addresses_csv,
  * Loads this library as an extension of the calling program's own SQLite, version 3.37 or later. SQLite calls it; see
  * docs/using/extension.md.
  *
- * It registers the VFS "dqlitepy" as the default. A connection that is opened afterwards uses a replicated database in two
+ * The extension registers the VFS "dqlitepy" as the default. A connection opened afterwards uses a replicated database in two
  * cases:
  *
  * - Its database file is a marker, which is a small text file that names the cluster.

@@ -42,7 +42,7 @@ impl Running<'_> {
     }
 }
 
-/// What the running statement is expected to do with the database file, such as read it or write it.
+/// The running statement's expected use of the database file, such as reading or writing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Intent {
     Read,

@@ -24,7 +24,7 @@ fn value<T>(handle: dqlitepy_handle, column: c_int, look: impl FnOnce(Value<'_>)
 /// Moves to the next row.
 ///
 /// After a failure, every further call returns the same code. If the query was submitted to a queue, this function never blocks.
-/// It returns DQLITEPY_MORE once all rows received so far have been read. Call dqlitepy_queue_rows_more to request more rows.
+/// Such a query gives DQLITEPY_MORE once all rows received so far have been read. Call dqlitepy_queue_rows_more to request more.
 ///
 /// @param rows the rows
 /// @note Blocks until the row has arrived, for the session's timeout at most. Most rows are there already.

@@ -114,8 +114,8 @@ pub(crate) struct Status<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Doubt<'a> {
     pub(crate) reason: &'a [u8],
-    /// What the node needs before it votes again. If true, it needs log entries from one of the members in `addresses`. If false,
-    /// it needs a reply from each of them.
+    /// True if the node needs log entries from one of the members in `addresses` before it votes again. False if it needs a reply
+    /// from each of them instead.
     pub(crate) awaits_entries: bool,
     pub(crate) addresses: Vec<&'a [u8]>,
 }

@@ -101,8 +101,8 @@ def test_writers_on_followers_do_not_starve(hosts, begin):
             host.send(f"""
 lost = 0
 for _ in range(10):
-    has_lock = False
-    for attempt in range(20):
+    was_outdated = False
+    for _ in range(20):
         try:
             db.execute({begin!r})
             db.execute("INSERT INTO t VALUES (?, {address!r})", [one(db, "SELECT count(*) FROM t")])
@@ -113,8 +113,8 @@ for _ in range(10):
             cause = one(db, "PRAGMA dqlitepy_error")
             assert is_outdated or "the write lock was lost with the leader" in str(cause), (error, cause)
             # A busy machine can cause elections, after which another writer may be first at the new leader.
-            lost += has_lock or not is_outdated
-            has_lock = is_outdated
+            lost += was_outdated or not is_outdated
+            was_outdated = is_outdated
             db.rollback()
 result = lost
 """)

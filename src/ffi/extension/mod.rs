@@ -38,7 +38,7 @@ struct Vfs {
 /// Loads this library as an extension of the calling program's own SQLite, version 3.37 or later. SQLite calls it; see
 /// docs/using/extension.md.
 ///
-/// It registers the VFS "dqlitepy" as the default. A connection that is opened afterwards uses a replicated database in two
+/// The extension registers the VFS "dqlitepy" as the default. A connection opened afterwards uses a replicated database in two
 /// cases:
 ///
 /// - Its database file is a marker, which is a small text file that names the cluster.

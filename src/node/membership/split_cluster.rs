@@ -193,7 +193,7 @@ struct Comparison<'a> {
 
 impl Comparison<'_> {
     /// Asks the node at address `asked` which leader it follows. Returns details of that leader if it leads a separate cluster.
-    /// That is the case if the leader is not a member of our cluster, but its member list contains one of our nodes.
+    /// A cluster counts as separate if its leader is not one of our members, but its member list contains one of our nodes.
     fn through(&self, asked: &str) -> Result<Option<Seen>> {
         let (_, leader) = who_leads(&mut self.dial(asked)?, soon())?;
         if leader.is_empty() || lists(self.own, &leader) {
