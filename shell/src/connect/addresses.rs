@@ -31,10 +31,11 @@ pub(crate) fn prepare(cluster: &str, options: &Connect) -> Result<String> {
     Ok(addresses)
 }
 
-/// Calls `prepare`, and adds the timeout of the options or else `default_seconds`.
+/// Calls `prepare`, and adds the timeouts. Without `--timeout`, a statement may take `default_seconds`.
 pub(crate) fn connection(cluster: &str, options: &Connect, default_seconds: u32) -> Result<Connection> {
     Ok(Connection {
         addresses: prepare(cluster, options)?,
         timeout_ms: options.timeout_ms(default_seconds),
+        leader_timeout_ms: options.timeout_ms(Connection::LEADER_SECONDS),
     })
 }

@@ -7,7 +7,7 @@ use crate::secret::Secret;
 /// How to reach a cluster.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct Connect {
-    /// Seconds that a statement may take, or a command about the cluster [default: 600, or 10]
+    /// Seconds for a statement [default: 600], and for finding the leader or a command about the cluster [default: 10]
     #[arg(long, value_name = "SECONDS", help_heading = "Connection")]
     pub(crate) timeout: Option<u32>,
     /// This program's certificate, for a cluster with TLS [default: as DQLITEPY_TLS_CERT names it]

@@ -6,15 +6,24 @@ use dqlitepy::{Client, Connection as Session, DefaultTimeout};
 
 use crate::failure::{Failure, Result};
 
-/// How long to look for a leader: an election takes up to 6 s.
-const PATIENCE_MS: u32 = 10_000;
-
 /// How to reach a cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct Connection {
     pub(crate) addresses: String,
     /// How long a statement may take, in milliseconds.
     pub(crate) timeout_ms: u32,
+    /// How long the search for the leader or a question about the cluster may take, in milliseconds.
+    pub(crate) leader_timeout_ms: u32,
+}
+
+impl Connection {
+    /// The default of `leader_timeout_ms`, in seconds. An election usually takes up to 6 s.
+    pub(crate) const LEADER_SECONDS: u32 = 10;
+
+    /// Returns a client for questions about the cluster.
+    pub(crate) fn client(&self) -> Result<Client> {
+        client(&self.addresses, self.leader_timeout_ms)
+    }
 }
 
 pub(crate) fn milliseconds(count: u32) -> Duration {
@@ -46,7 +55,7 @@ pub(crate) fn text_rows(session: &Session, sql: &str) -> Result<Vec<Vec<String>>
 
 /// Opens a database. One that does not exist is an error unless `create` is set: a mistyped name would look empty.
 pub(crate) fn open(connection: &Connection, database: &str, create: bool) -> Result<Session> {
-    let session = session(&connection.addresses, database, PATIENCE_MS.min(connection.timeout_ms))?;
+    let session = session(&connection.addresses, database, connection.leader_timeout_ms)?;
     session.set_timeout(milliseconds(connection.timeout_ms))?;
     if !create && !exists(&session)? {
         let names = names(&session).unwrap_or_default();

@@ -67,10 +67,15 @@ pub(crate) fn run(shell: &mut Shell) -> Result<i32> {
             // Each line at once, because the program may be killed. Other shells add theirs.
             let _ = editor.append_history(path);
         }
-        if let Some(code) = execute(shell, &text) {
-            return Ok(code);
-        }
-        stale = true;
+        stale = match execute(shell, &text) {
+            Ok(Flow::Exit(code)) => return Ok(code),
+            Ok(Flow::Continue) => true,
+            Err(failure) => {
+                show(&failure);
+                // The cluster may have no leader. Reading the names for completion would then hold back the prompt.
+                !failure.is_interrupt() && !failure.is_temporary()
+            }
+        };
     }
     if shell.session.in_transaction() {
         eprintln!("The open transaction was rolled back.");
@@ -116,31 +121,24 @@ fn greet(shell: &Shell) {
     );
 }
 
-/// Runs one input, which may hold several statements and dot commands. A failure ends it and is shown.
-fn execute(shell: &mut Shell, text: &str) -> Option<i32> {
+/// Runs one input, which may hold several statements and dot commands. Stops at the first failure.
+fn execute(shell: &mut Shell, text: &str) -> Result<Flow> {
     let mut splitter = Splitter::default();
     splitter.push(text.as_bytes());
     let mut statements: Vec<Statement> = std::iter::from_fn(|| splitter.next()).collect();
     statements.extend(splitter.rest());
     for statement in statements {
         let text = String::from_utf8_lossy(&statement.text);
-        let done = if terminal::is_interrupted() {
-            Err(Failure::interrupted())
-        } else if statement.is_dot_command {
-            script::run_dot_command(shell, &text)
-        } else {
-            shell.statement(&text).map(|()| Flow::Continue)
-        };
-        match done {
-            Ok(Flow::Continue) => {}
-            Ok(Flow::Exit(code)) => return Some(code),
-            Err(failure) => {
-                show(&failure);
-                return None;
-            }
+        if terminal::is_interrupted() {
+            return Err(Failure::interrupted());
+        }
+        if !statement.is_dot_command {
+            shell.statement(&text)?;
+        } else if let Flow::Exit(code) = script::run_dot_command(shell, &text)? {
+            return Ok(Flow::Exit(code));
         }
     }
-    None
+    Ok(Flow::Continue)
 }
 
 fn show(failure: &Failure) {

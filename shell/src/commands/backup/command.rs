@@ -14,7 +14,7 @@ use super::moment::Moment;
 use super::source::Remote;
 use super::task::{RetryLog, Stop, Task, spawn};
 use super::time_arguments::parse_duration;
-use super::{databases, follow, inspect, single, store};
+use super::{follow, inspect, single, store};
 use crate::connect::{self, Connect};
 use crate::failure::{Failure, Result};
 use crate::output::for_terminal;
@@ -93,7 +93,7 @@ pub(super) fn backup(options: &Backup) -> Result<i32> {
     }
     if options.follow {
         // A wrong address is reported now. A cluster or a store that does not answer is waited for.
-        databases::client(&connection)?;
+        connection.client()?;
     }
     let source = Box::new(Remote::new(connection, &options.databases));
     let job = Job::new(source, target, &options.databases, options.full_every);

@@ -63,14 +63,10 @@ pub(super) fn cannot_list() -> Failure {
     )
 }
 
-pub(super) fn client(connection: &Connection) -> Result<Client> {
-    connect::client(&connection.addresses, connection.timeout_ms.min(10_000))
-}
-
 /// Returns the databases that have any content.
 pub(super) fn existing(connection: &Connection) -> Result<Vec<Listed>> {
     let mut existing = Vec::new();
-    for database in ask_leader(&client(connection)?)?.ok_or_else(cannot_list)? {
+    for database in ask_leader(&connection.client()?)?.ok_or_else(cannot_list)? {
         if database.has_tables() || has_content(&open(connection, &database.name)?)? {
             existing.push(database);
         }

@@ -195,7 +195,7 @@ impl FirstStart {
 /// Runs `work`, and meanwhile takes the leadership back whenever another member has it.
 fn as_leader(connection: &Connection, work: impl FnOnce() -> Result<()>) -> Result<()> {
     let take_leadership = || -> Result<()> {
-        let (client, address) = (databases::client(connection)?, &connection.addresses);
+        let (client, address) = (connection.client()?, &connection.addresses);
         if client.leader()? == *address {
             return Ok(());
         }
@@ -233,7 +233,7 @@ enum Claim {
 }
 
 fn read_claim(connection: &Connection) -> Result<Claim> {
-    let Some(mut listed) = databases::ask_leader(&databases::client(connection)?)? else {
+    let Some(mut listed) = databases::ask_leader(&connection.client()?)? else {
         return Ok(Claim::None { is_empty: false });
     };
     listed.retain(databases::Listed::has_tables);
@@ -355,7 +355,7 @@ fn record_options(claim: &Session, options: &str, complete: &[String]) -> Result
 
 /// Records in the store that this cluster has the data of `source`. No member backs up before the restore is complete.
 fn record_descent(origin: &Origin, member: &Member<'_>, source: ClusterId) -> Result<()> {
-    let status = databases::client(member.connection)?.status(&member.connection.addresses)?;
+    let status = member.connection.client()?.status(&member.connection.addresses)?;
     let Some(cluster) = status["cluster_id"].as_str().and_then(|id| ClusterId::parse(id).ok()) else {
         return Ok(());
     };

@@ -191,5 +191,6 @@ fn connection(address: &str, timeout_ms: u32) -> Connection {
     Connection {
         addresses: address.to_owned(),
         timeout_ms,
+        leader_timeout_ms: timeout_ms.min(Connection::LEADER_SECONDS * 1000),
     }
 }

@@ -144,7 +144,7 @@ impl Remote {
 
     fn ask(&self, leader: String, asked: Moment, memory: &mut Memory) -> Result<Survey> {
         let status = match self.may_ask(&leader, memory)? {
-            true => databases::client(&self.connection)?.status(&leader)?,
+            true => self.connection.client()?.status(&leader)?,
             false => serde_json::Value::Null,
         };
         let listed = databases::listed_in(&status).map(|listed| {
@@ -198,16 +198,16 @@ impl Source for Remote {
     }
 
     fn leader(&self) -> Result<String> {
-        Ok(databases::client(&self.connection)?.leader()?)
+        Ok(self.connection.client()?.leader()?)
     }
 
     fn members(&self) -> Result<Vec<String>> {
-        let members = databases::client(&self.connection)?.members()?;
+        let members = self.connection.client()?.members()?;
         Ok(members.into_iter().map(|member| member.address).collect())
     }
 
     fn recovered_from(&self) -> Result<Vec<ClusterId>> {
-        let client = databases::client(&self.connection)?;
+        let client = self.connection.client()?;
         let status = client.status(&client.leader()?)?;
         let ids = status["recovered_from"].as_array().into_iter().flatten();
         Ok(ids.filter_map(|id| ClusterId::parse(id.as_str()?).ok()).collect())
@@ -224,7 +224,7 @@ impl Source for Remote {
         let pin = cluster.known().map(|cluster| format!(",cluster_id={cluster}"));
         let connection = Connection {
             addresses: format!("{}{}", self.connection.addresses, pin.unwrap_or_default()),
-            timeout_ms: self.connection.timeout_ms,
+            ..self.connection
         };
         read_pages(&databases::open(&connection, database)?, since, take, progress)
     }

@@ -1,23 +1,27 @@
 //! The dot commands about the cluster, as go-dqlite's and rqlite's shells have them.
 
-use dqlitepy::ValueRef;
+use dqlitepy::{Client, ValueRef};
 
 use super::arguments::Arguments;
-use crate::connect;
 use crate::failure::{Result, output_failed};
 use crate::output::{Format, Printer};
 use crate::repl::shell::Shell;
+use crate::terminal::Running;
 
-/// How long one of these commands may take.
-const TIMEOUT_MS: u32 = 10_000;
+/// Asks the cluster a question. Ctrl-C ends the wait for the answer.
+pub(super) fn ask<T>(shell: &Shell, question: impl FnOnce(&Client) -> dqlitepy::Result<T>) -> Result<T> {
+    let client = shell.connection.client()?;
+    let _running = Running::client(&client);
+    Ok(question(&client)?)
+}
 
 pub(super) fn leader(shell: &mut Shell, _: &[String]) -> Result<()> {
-    let leader = connect::client(&shell.connection.addresses, TIMEOUT_MS)?.leader()?;
+    let leader = ask(shell, Client::leader)?;
     shell.write_text(&format!("{leader}\n"))
 }
 
 pub(super) fn members(shell: &mut Shell, _: &[String]) -> Result<()> {
-    let members = connect::client(&shell.connection.addresses, TIMEOUT_MS)?.members()?;
+    let members = ask(shell, Client::members)?;
     let rows = members.iter().map(|member| {
         [
             member.id.to_string(),
@@ -31,7 +35,7 @@ pub(super) fn members(shell: &mut Shell, _: &[String]) -> Result<()> {
 pub(super) fn describe(shell: &mut Shell, words: &[String]) -> Result<()> {
     let words = Arguments::new(words).rest(1, 1, ".describe ADDRESS")?;
     let address = &words[0];
-    let node = connect::client(&shell.connection.addresses, TIMEOUT_MS)?.describe(address)?;
+    let node = ask(shell, |client| client.describe(address))?;
     let row = [
         address.clone(),
         node.failure_domain.to_string(),

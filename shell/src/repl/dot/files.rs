@@ -1,6 +1,9 @@
 //! Commands that read and write files.
 
+use dqlitepy::Client;
+
 use super::arguments::Arguments;
+use super::cluster::ask;
 use crate::connect;
 use crate::failure::{Failure, Result};
 use crate::repl::shell::Shell;
@@ -47,6 +50,8 @@ pub(super) fn open(shell: &mut Shell, words: &[String]) -> Result<()> {
     if create {
         shell.check_writable(".open --create")?;
     }
+    // Ctrl-C cannot interrupt the opening itself, so the wait for a leader comes first.
+    ask(shell, Client::leader)?;
     let was_inside = shell.session.in_transaction();
     shell.session = connect::open(&shell.connection, &words[0], create)?;
     if was_inside {
