@@ -111,6 +111,15 @@ def test_history_and_completion(alone: Cluster, terminal: Terminal, tmp_path: Pa
     assert again.wait() == 0
 
 
+def test_completion_knows_the_tables_that_a_dot_command_has_created(terminal: Terminal, tmp_path: Path) -> None:
+    script = tmp_path / "schema.sql"
+    script.write_text("CREATE TABLE IF NOT EXISTS suppliers(a); SELECT 6 * 7;")
+    terminal.line(f".read {script}")
+    terminal.expect("│ 42 .*> ")
+    terminal.type("SELECT count(*) AS n FROM suppl\t;\r")
+    terminal.expect("│ 0 │.*> ")
+
+
 def test_long_results_go_through_a_pager(alone: Cluster, tmp_path: Path) -> None:
     paged = tmp_path / "paged"
     terminal = Terminal(tmp_path, "--create", alone.list, "app.db", environment={"DQLITEPY_PAGER": f"cat > {paged}"})

@@ -58,3 +58,19 @@ def test_ctrl_c_ends_the_wait_for_a_leader_and_the_prompt_returns(tmp_path, comm
                 prompt.expect("(?i)interrupted.*> ")
         prompt.line(".quit")
         assert prompt.wait() == 0
+
+
+def test_commands_that_need_no_leader_do_not_wait_for_one(tmp_path):
+    with servers(tmp_path, 1) as cluster:
+        prompt = Terminal(tmp_path, "--create", "--timeout", 300, cluster.list, "app.db")
+        prompt.expect("> ")
+        cluster.nodes[0].stop()
+        for command, answer in [
+            (".help leader", "Show the address"),
+            (".nonsense", "unknown command"),
+            (".read missing.sql", "Error"),
+        ]:
+            prompt.line(command)
+            prompt.expect(f"{answer}.*> ")
+        prompt.line(".quit")
+        assert prompt.wait() == 0

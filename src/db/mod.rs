@@ -246,7 +246,7 @@ fn endable<T>(session: &mut Session, call: impl FnOnce(&mut Session) -> Result<T
     session.wake().enter()?;
     let done = call(session);
     if session.wake().leave() {
-        session.drop_connection("the call was interrupted by another thread");
+        session.drop_connection("the call was interrupted");
     }
     done
 }

@@ -47,9 +47,11 @@ pub(crate) fn run(shell: &mut Shell) -> Result<i32> {
     }
     terminal::stay();
     greet(shell);
-    let mut stale = true;
+    // Without a leader, reading the names for completion would hold back the prompt. So they are read only after the
+    // leader has answered.
+    let mut refresh = true;
     loop {
-        if std::mem::take(&mut stale)
+        if std::mem::take(&mut refresh)
             && let Some(words) = editor.helper_mut()
         {
             words.refresh(shell);
@@ -67,15 +69,14 @@ pub(crate) fn run(shell: &mut Shell) -> Result<i32> {
             // Each line at once, because the program may be killed. Other shells add theirs.
             let _ = editor.append_history(path);
         }
-        stale = match execute(shell, &text) {
+        match execute(shell, &text, &mut refresh) {
             Ok(Flow::Exit(code)) => return Ok(code),
-            Ok(Flow::Continue) => true,
+            Ok(Flow::Continue) => {}
             Err(failure) => {
                 show(&failure);
-                // The cluster may have no leader. Reading the names for completion would then hold back the prompt.
-                !failure.is_interrupt() && !failure.is_temporary()
+                refresh &= !failure.is_interrupt() && !failure.is_temporary();
             }
-        };
+        }
     }
     if shell.session.in_transaction() {
         eprintln!("The open transaction was rolled back.");
@@ -121,8 +122,9 @@ fn greet(shell: &Shell) {
     );
 }
 
-/// Runs one input, which may hold several statements and dot commands. Stops at the first failure.
-fn execute(shell: &mut Shell, text: &str) -> Result<Flow> {
+/// Runs one input, which may hold several statements and dot commands. Stops at the first failure. Sets
+/// `used_database` if a statement or a command that uses the database has succeeded.
+fn execute(shell: &mut Shell, text: &str, used_database: &mut bool) -> Result<Flow> {
     let mut splitter = Splitter::default();
     splitter.push(text.as_bytes());
     let mut statements: Vec<Statement> = std::iter::from_fn(|| splitter.next()).collect();
@@ -137,6 +139,7 @@ fn execute(shell: &mut Shell, text: &str) -> Result<Flow> {
         } else if let Flow::Exit(code) = script::run_dot_command(shell, &text)? {
             return Ok(Flow::Exit(code));
         }
+        *used_database |= !statement.is_dot_command || dot::uses_schema(&text);
     }
     Ok(Flow::Continue)
 }

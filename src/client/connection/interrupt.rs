@@ -98,7 +98,7 @@ impl Cancel {
 
 /// Returns the error for an interrupted call.
 pub(crate) fn interrupted() -> Error {
-    Error::new(Kind::Interrupted, "the call was interrupted by another thread")
+    Error::new(Kind::Interrupted, "the call was interrupted")
 }
 
 /// Returns the error for a call that was cancelled before it began.

@@ -420,7 +420,7 @@ impl SharedSession {
         }
         if self.wake.leave() {
             // The call may not have noticed; its connection is ended all the same.
-            core.drop_connection("the call was interrupted by another thread");
+            core.drop_connection("the call was interrupted");
         }
         if self.closed.load(Ordering::Acquire) {
             core.drop_connection("the session was closed");

@@ -85,6 +85,15 @@ pub(crate) fn list() -> impl Iterator<Item = (String, &'static str)> {
         .map(|command| (format!(".{} {}", command.name, command.arguments), command.help))
 }
 
+/// Returns true if the command on this line reads the schema or may find it changed.
+pub(crate) fn uses_schema(line: &str) -> bool {
+    const NAMES: [&str; 7] = ["await", "import", "open", "read", "restore", "schema", "tables"];
+    let name = without_semicolon(line.trim_start_matches('.').trim_end())
+        .split_whitespace()
+        .next();
+    name.is_some_and(|name| find(name).is_ok_and(|command| NAMES.contains(&command.name)))
+}
+
 /// Runs a line that begins with a dot.
 pub(crate) fn run(shell: &mut Shell, line: &str) -> Result<Next> {
     let words = arguments::split(without_semicolon(line.trim_start_matches('.').trim_end()))?;
