@@ -85,7 +85,8 @@ pub(crate) fn list() -> impl Iterator<Item = (String, &'static str)> {
         .map(|command| (format!(".{} {}", command.name, command.arguments), command.help))
 }
 
-/// Returns true if the command on this line reads the schema or may find it changed.
+/// Returns true if completion may need new names after the command on this line: the command can create tables, open
+/// another database, or reveal another session's changes.
 pub(crate) fn uses_schema(line: &str) -> bool {
     const NAMES: [&str; 7] = ["await", "import", "open", "read", "restore", "schema", "tables"];
     let name = without_semicolon(line.trim_start_matches('.').trim_end())
