@@ -2,10 +2,8 @@
 //! tests/architecture.rs checks the dependencies between them.
 
 mod client;
-mod consensus;
 mod db;
 mod engine;
-mod error;
 mod extension;
 mod ffi;
 #[cfg(any(test, fuzzing))]
@@ -21,15 +19,13 @@ mod metrics;
 mod micro;
 mod net;
 mod node;
-mod pages;
 mod queue;
-mod receipts;
 mod render;
-mod secret;
 mod sessions;
 mod statements;
-mod store;
 #[cfg(any(test, fuzzing))]
 mod testing;
 mod tls;
-mod wire;
+
+use dqlitepy_common::secret;
+use dqlitepy_core::{consensus, error, pages, receipts, store, wire};

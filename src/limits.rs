@@ -3,28 +3,6 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-/// Marks `limit` as a value that tests may lower, so that small test databases reach it. In normal builds this returns `limit`
-/// unchanged. The simulation tests lower such limits at random.
-#[cfg(not(test))]
-pub(crate) const fn tunable(limit: usize) -> usize {
-    limit
-}
-
-#[cfg(test)]
-thread_local! {
-    /// The limits that the unit test on this thread has lowered, as (default value, lowered value) pairs. `tunable` applies them.
-    pub(crate) static LOWERED: std::cell::RefCell<Vec<(usize, usize)>> = const { std::cell::RefCell::new(Vec::new()) };
-}
-
-#[cfg(test)]
-pub(crate) fn tunable(limit: usize) -> usize {
-    LOWERED.with_borrow(|all| {
-        all.iter()
-            .find(|(usual, _)| *usual == limit)
-            .map_or(limit, |(_, lowered)| *lowered)
-    })
-}
-
 /// A process-wide timeout that the host application can override.
 pub(crate) struct Settable {
     usual_ms: u32,

@@ -3,12 +3,10 @@
 
 mod budget;
 mod cgroup;
-mod frames;
 mod limit;
 mod statement;
 
 pub(crate) use budget::{Budget, Figures};
-pub(crate) use frames::{Frame, Pool};
 pub(crate) use limit::Refusal;
 pub(crate) use statement::StatementMemory;
 

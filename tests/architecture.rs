@@ -70,7 +70,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ),
     ("sessions", &["wire"]),
     ("statements", &[]),
-    ("store", &["pages", "net"]),
+    ("store", &["pages", "frames", "variation"]),
     ("pages", &[]),
     ("consensus", &[]),
     ("net", &["tls"]),
@@ -114,7 +114,6 @@ const PARTS: &[(&str, &[&str])] = &[
 
 /// The layers of the program, from the bottom up. A module may use those of the layers before its own.
 const PROGRAM_LAYERS: &[&[&str]] = &[
-    &["secret"],
     &["failure"],
     &["output", "sql"],
     &["terminal"],
@@ -128,10 +127,26 @@ const PROGRAM_LAYERS: &[&[&str]] = &[
 const LEAVES: &[&str] = &["error", "limits", "log", "memory", "metrics", "secret"];
 
 /// Modules and files that may hold `unsafe`.
-const UNSAFE: &[&str] = &["ffi/", "engine/", "net/sys.rs", "net/fork.rs", "memory/frames.rs"];
+const UNSAFE: &[&str] = &[
+    "ffi/",
+    "engine/",
+    "net/sys.rs",
+    "net/fork.rs",
+    "frames.rs",
+    "variation.rs",
+];
 
+/// Returns the sources of the library and of its core. The library names the core's modules as its own.
 fn sources() -> Vec<(String, String)> {
-    sources_in("src")
+    [sources_in("src"), sources_in("crates/core/src")].concat()
+}
+
+/// Returns the source folder of each crate in `crates`.
+fn crate_sources() -> Vec<String> {
+    let crates = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("crates")).unwrap();
+    crates
+        .map(|it| format!("crates/{}/src", it.unwrap().file_name().display()))
+        .collect()
 }
 
 /// Returns the names, relative to `folder`, and the texts of the Rust files in it.
@@ -245,13 +260,15 @@ fn the_programs_files_import_no_cycle() {
 /// In the library a file may use the items of the modules that contain it, which often define the type that their files implement.
 #[test]
 fn the_librarys_files_import_no_cycle() {
-    let mut imports = imports_in("src");
-    for (file, imported) in &mut imports {
-        let folder_of = |used: &str| format!("{}/", used.trim_end_matches(".rs").trim_end_matches("/mod"));
-        imported.retain(|used| !file.starts_with(&folder_of(used)));
+    for folder in crate_sources().iter().chain([&"src".to_owned()]) {
+        let mut imports = imports_in(folder);
+        for (file, imported) in &mut imports {
+            let folder_of = |used: &str| format!("{}/", used.trim_end_matches(".rs").trim_end_matches("/mod"));
+            imported.retain(|used| !file.starts_with(&folder_of(used)));
+        }
+        let cycles = imports::cycles(&imports);
+        assert!(cycles.is_empty(), "{cycles:#?}");
     }
-    let cycles = imports::cycles(&imports);
-    assert!(cycles.is_empty(), "{cycles:#?}");
 }
 
 /// A tag such as `[protocol 11.3]` names a heading, or a numbered item below one.
@@ -277,7 +294,7 @@ fn comments_cite_only_existing_sections_of_the_protocol() {
 
 #[test]
 fn every_module_begins_with_its_description() {
-    for folder in ["src", "shell/src"] {
+    for folder in crate_sources().iter().map(String::as_str).chain(["src", "shell/src"]) {
         for (name, text) in sources_in(folder) {
             assert!(text.starts_with("//! "), "{folder}/{name}");
         }

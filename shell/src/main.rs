@@ -22,14 +22,13 @@ mod failure;
 mod output;
 mod repl;
 mod report;
-#[path = "../../src/secret.rs"]
-mod secret;
 mod sql;
 mod terminal;
 
 use cli::options::{Command, Options, Sql};
 use cli::{invocation, manual};
 use commands::{certs, cluster, doctor, marker, recover, run, serve};
+use dqlitepy_common::secret;
 use failure::{Failure, Result, output_failed};
 use output::{Mode, for_terminal};
 use repl::prompt;

@@ -428,4 +428,38 @@ mod tests {
         assert!(!is_ours("1: POSIX  ADVISORY  WRITE 1 08:01:7 0 EOF", 7));
         assert!(!is_ours("", 0));
     }
+
+    #[test]
+    fn an_empty_database_of_any_size_is_intact() {
+        use std::os::unix::fs::FileExt;
+
+        use crate::pages::{EmptyDatabase, LOCK_PAGE, PAGE_SIZE, for_file};
+
+        let path = std::env::temp_dir().join(format!("dqlitepy-empty-{}.db", std::process::id()));
+        for filled in [
+            1,
+            2,
+            1017,
+            1018,
+            LOCK_PAGE - 100,
+            LOCK_PAGE - 1,
+            LOCK_PAGE,
+            LOCK_PAGE + 1,
+        ] {
+            // A sparse file: free pages are never read.
+            let file = std::fs::File::create(&path).unwrap();
+            let empty = EmptyDatabase::new(filled);
+            let mut first = empty.first_page(1000);
+            for_file(&mut first);
+            for (number, page) in [(1, first)].into_iter().chain(empty.trunks()) {
+                file.write_all_at(&page, u64::from(number - 1) * PAGE_SIZE as u64)
+                    .unwrap();
+            }
+            let database = SqliteFile::open(&path, Access::Own).unwrap();
+            let mut verdict = database.query("PRAGMA integrity_check").unwrap();
+            assert!(verdict.step().unwrap());
+            assert_eq!(verdict.text(0).unwrap(), "ok", "{filled} pages");
+        }
+        std::fs::remove_file(&path).unwrap();
+    }
 }

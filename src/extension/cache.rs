@@ -1,9 +1,9 @@
 //! Caches the pages of one database for all connections of a process. A commit drops only the pages that it has changed.
 
 use crate::db::Source;
-use crate::limits::tunable;
 use crate::pages::{Field, PAGE_SIZE, Page, PageSource, Position, new_page};
 use crate::wire::Update;
+use dqlitepy_core::variation::tunable;
 
 /// The cache's capacity: 64 MiB.
 const MOST_PAGES: usize = (64 << 20) / PAGE_SIZE;

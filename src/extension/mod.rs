@@ -1,10 +1,8 @@
 //! Presents a replicated database as a file of pages to the host, which is the application's own SQLite
 //! (docs/using/extension.md). `ffi::extension` builds the VFS on this module.
 
-mod aliases;
 mod cache;
 mod database;
-mod directory;
 mod file;
 mod handover;
 mod holder;
@@ -13,13 +11,13 @@ mod journal;
 mod keeper;
 mod locking;
 mod lookup;
-mod marker;
 mod page_map;
 mod pragmas;
 mod schema;
 mod settings;
 mod snapshot;
 
+use dqlitepy_common::{aliases, directory, marker};
 pub(crate) use file::{File, Level};
 pub(crate) use host::{Host, Place, Running};
 pub(crate) use journal::Journal;

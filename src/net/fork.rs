@@ -5,11 +5,10 @@
 //! objects. vendor/glue/node/descriptors.c closes their file descriptors in the child. docs/internals/architecture.md describes
 //! the rest of the fork handling.
 
-use std::hash::{BuildHasher, RandomState};
 use std::marker::PhantomData;
 use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU64, Ordering};
-use std::time::Instant;
 
+pub(crate) use dqlitepy_core::variation::random;
 use parking_lot::Mutex;
 
 use crate::error::{Error, Result};
@@ -36,11 +35,6 @@ extern "C" fn watch_forks() {
 #[inline]
 pub(crate) fn generation() -> u64 {
     GENERATION.load(Ordering::Relaxed)
-}
-
-/// Returns a non-cryptographic random number. `RandomState` alone would give the same numbers in all children of a process.
-pub(crate) fn random() -> u64 {
-    RandomState::new().hash_one((std::process::id(), Instant::now()))
 }
 
 /// Records that SQLite's global mutexes may be locked forever, so that this process and its children do not use SQLite.

@@ -229,7 +229,7 @@ def test_only_a_refused_question_starts_a_new_term(three):
     term = three.status(b)["term"]
     refuse_vote_as_leader(leader_id, a, b, term, answered=term)
     assert three.status(b)["term"] == term
-    question = 2**21 + 0x2D7  # see is_question in src/consensus/doubt.rs
+    question = 2**21 + 0x2D7  # see is_question in crates/core/src/consensus/doubt.rs
     refuse_vote_as_leader(leader_id, a, b, term, answered=question)
     assert three.status(b)["term"] == term + 1
 

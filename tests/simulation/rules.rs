@@ -5,10 +5,6 @@
 mod c_functions;
 #[path = "../../src/engine/receipts.rs"]
 mod c_functions_of_receipts;
-#[path = "../../src/consensus/mod.rs"]
-mod consensus;
-#[path = "../../src/receipts/mod.rs"]
-mod receipts;
 
 // The page protocol. The modules of the folder `pages` hold the library's files and replace what those need of sockets and threads.
 
@@ -18,33 +14,20 @@ mod client;
 mod db;
 #[path = "pages/engine.rs"]
 mod engine;
-#[path = "../../src/error.rs"]
-mod error;
 #[path = "pages/extension.rs"]
 mod extension;
 #[path = "pages/model.rs"]
 mod model;
-#[path = "../../src/pages/mod.rs"]
-mod pages;
-#[path = "../../src/store/mod.rs"]
-mod store;
-#[path = "../../src/wire/mod.rs"]
-mod wire;
 #[path = "pages/world.rs"]
 mod world;
 
-#[path = "../../src/memory/frames.rs"]
-mod frames;
+use dqlitepy_core::{consensus, error, pages, receipts, store, wire};
 
 mod limits {
-    pub(crate) use crate::world::simulated_limit as tunable;
-
     pub(crate) const REPEATS: u32 = 5;
 }
 
 mod memory {
-    pub(crate) use crate::frames::{Frame, Pool};
-
     pub(crate) fn reserve<T>(vec: &mut Vec<T>, more: usize, _what: &str) -> crate::error::Result<()> {
         vec.reserve(more);
         Ok(())
@@ -64,12 +47,6 @@ mod net {
     pub(crate) mod sys {
         pub(crate) fn since_boot() -> std::time::Duration {
             std::time::Duration::from_micros(crate::world::true_time())
-        }
-    }
-
-    pub(crate) mod fork {
-        pub(crate) fn random() -> u64 {
-            crate::world::below(u64::MAX)
         }
     }
 }

@@ -1,5 +1,5 @@
 /*
- * Declares the parts of the simulator, which runs the patched raft, its glue and src/consensus in one thread, on a simulated
+ * Declares the parts of the simulator, which runs the patched raft, its glue and crates/core/src/consensus in one thread, on a simulated
  * network, disk and clock. A seed decides everything. docs/internals/simulation.md describes its use.
  */
 #ifndef DQLITEPY_SIMULATION_H

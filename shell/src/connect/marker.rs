@@ -1,17 +1,11 @@
 //! Markers: the small files through which the SQLite extension finds a replicated database (docs/using/extension.md).
 
-// The extension's own parser, so that both accept the same files.
-#[path = "../../../src/extension/aliases.rs"]
-mod aliases;
-#[path = "../../../src/extension/marker.rs"]
-#[expect(dead_code, reason = "only the extension checks where a marker was written")]
-mod format;
-
 use std::fs::{self, File, Permissions};
 use std::io::Write;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use dqlitepy_common::{aliases, marker as format};
 use tempfile::NamedTempFile;
 
 use super::arguments::Connect;

@@ -2,13 +2,11 @@
 
 mod convert;
 mod create;
-// Shared with the extension, so that both give a new directory the same owner.
-#[path = "../../../../src/extension/directory.rs"]
-mod directory;
 mod options;
 pub(crate) mod paths;
 pub(crate) mod users;
 
 pub(crate) use convert::convert;
 pub(crate) use create::create;
+use dqlitepy_common::directory;
 pub(crate) use options::MarkerOptions;

@@ -1,0 +1,1 @@
+//! Backs up a cluster to a store, and restores it.

@@ -1,0 +1,29 @@
+//! Creates the data directory of a node that is configured in a marker file (a text file that names a replicated database).
+
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, fchown};
+use std::path::Path;
+
+/// Opens the directory `dir`, first creating it and its parents if they are missing. If the process runs as root, each new
+/// directory gets the owner of its parent, so that the application's user can still access it.
+pub fn open(dir: &Path) -> io::Result<File> {
+    let parent = match (File::open(dir), dir.parent()) {
+        (Err(error), Some(parent)) if error.kind() == io::ErrorKind::NotFound => parent,
+        (opened, _) => return opened,
+    };
+    let parent = fs::metadata(parent).or_else(|_| open(parent)?.metadata())?;
+    match DirBuilder::new().mode(0o700).create(dir) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return File::open(dir),
+        created => created?,
+    }
+    let opened = File::open(dir)?;
+    let (created, named) = (opened.metadata()?, dir.symlink_metadata()?);
+    // The parent's owner may have put a link there meanwhile.
+    let is_new = (created.dev(), created.ino()) == (named.dev(), named.ino());
+    if is_new && created.uid() == 0 && parent.uid() != 0 {
+        // A file system that refuses this has no owners that could lock anybody out.
+        let _ = fchown(&opened, Some(parent.uid()), Some(parent.gid()));
+    }
+    Ok(opened)
+}

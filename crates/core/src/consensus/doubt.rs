@@ -1,0 +1,290 @@
+//! Decides when a member that may have lost acknowledged log entries may vote again (docs/internals/adr/0020).
+//!
+//! Raft is safe because a voter refuses any candidate that lacks an entry which the voter has acknowledged. A member that may
+//! have lost entries (it is *in doubt*) cannot make that check. So it first asks the other members where their logs end. It then
+//! votes only for a candidate whose log is at least as new as all of theirs.
+
+use super::cluster::{record, record_mut};
+
+/// The term and index of a log's last entry, ordered as raft compares logs. C's `struct glue_log_end` has the same layout.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(C)]
+pub struct LogEnd {
+    pub term: u64,
+    pub index: u64,
+}
+
+/// A query that asks a peer where its log ends. It is sent as a Raft pre-vote request, which every implementation answers without
+/// changing its state. C's `struct glue_doubt_question` has the same layout.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[repr(C)]
+pub struct Question {
+    /// A nonce, sent in the term field of the pre-vote request. Replies echo it, which matches them to this query.
+    pub number: u64,
+    /// The last log term and index that this member claims in its pre-vote request. By granting the request, a peer confirms that
+    /// its own log is not newer. Peers that run go-dqlite or version 0.2 of this library grant it only while they have no leader.
+    pub bound: LogEnd,
+    /// The leader's id if the leader must also be asked where its log ends, or else 0. Set only if the leader was elected after
+    /// this member's data loss.
+    ///
+    /// Normally this member knows that it has caught up once it stores an entry of such a leader's term. But older go-dqlite
+    /// leaders write no entry when elected, so they must be asked.
+    ///
+    /// A leader rejects ordinary pre-vote requests, so this request carries Raft's leadership-transfer flag. The leader grants it
+    /// if its own log is not newer than `bound`.
+    pub leader: u64,
+}
+
+/// The minimum gap between the current term and the fake term of a `Question`. A `Question` is a pre-vote request that only asks
+/// where a peer's log ends. The receiver recognises it by two signs: this gap, and `SUFFIX` in the low bits of the term.
+const DISTANCE: u64 = 1 << 20;
+const SUFFIX_BITS: u32 = 10;
+const SUFFIX: u64 = 0x2d7;
+/// The number of random bits in the fake term of a `Question`. A `Question` is a pre-vote request that only asks where a peer's
+/// log ends. Few bits are used, because members refuse a term that is more than 2^32 above their own.
+const RANDOM_BITS: u32 = 20;
+
+/// Returns true if a pre-vote request for `term` is really a `Question`: a member that may have lost log entries uses such a
+/// request, with a fake term, to ask where this node's log ends.
+pub fn is_question(term: u64, current_term: u64) -> bool {
+    term % (1 << SUFFIX_BITS) == SUFFIX && term > current_term.saturating_add(DISTANCE)
+}
+
+/// The minimum number of terms that a member skips after losing its stored term and vote (see `leap`). The member must skip every
+/// term in which it may have voted. The value therefore exceeds any realistic number of consecutive elections without a new log
+/// entry.
+///
+/// The value must not be much larger, for two reasons:
+/// * A new member refuses terms above 2^32.
+/// * Peers treat a pre-vote request as a query for their log end (`Question`) only if its term is more than `DISTANCE` ahead.
+///   After a skip of that size, they could mistake this member's real pre-vote requests for such queries.
+const SHORTEST_LEAP: u64 = 1 << 16;
+const LEAP_SPREAD: u64 = 1 << 19;
+/// The most terms by which ordinary elections can put a peer ahead of a member that has just skipped terms. A member skips terms
+/// after losing its stored term (see `leap`). If a peer is further ahead than this, the member must raise its term again (see
+/// `term_beyond`).
+const AFTER_LEAP: u64 = 256;
+/// The safety margin that `term_beyond` adds to a peer's term. It is needed because the peer may be a deposed leader or a
+/// candidate that has missed the latest elections, so that its term is lower than the cluster's.
+const STEP: u64 = 64;
+
+/// Returns the term at which a member restarts after losing its stored term and vote. The term is far above `known`, the highest
+/// one in the member's files, so that the member cannot vote twice in one term. The distance is random, so that restoring the
+/// same backup twice gives different terms.
+pub fn leap(known: u64, random: u64) -> u64 {
+    known.saturating_add(SHORTEST_LEAP + random % LEAP_SPREAD)
+}
+
+/// Checks whether this member has skipped enough terms after losing its stored term and vote. Returns a higher term to move to if
+/// it has not, or None if it has. `leapt_to` is the term that the member skipped to (see `leap`), and `heard` is a peer's term.
+///
+/// If `heard` is far above `leapt_to`, this member may already have voted or acknowledged entries in term `heard` before the
+/// loss. The returned term is therefore above `heard`.
+pub fn term_beyond(leapt_to: u64, heard: u64) -> Option<u64> {
+    (heard.saturating_sub(leapt_to) > AFTER_LEAP).then(|| heard.saturating_add(STEP))
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    Voter,
+    StandBy,
+    Spare,
+}
+
+#[derive(Default)]
+struct Peer {
+    /// The term and index of the peer's last log entry, as most recently reported by the peer.
+    end: LogEnd,
+    /// An upper bound for the position of the peer's last log entry. It comes from the peer's reply to this member's latest
+    /// `Question`. None until the peer replies.
+    answer: Option<LogEnd>,
+}
+
+#[derive(Default)]
+pub struct Doubt {
+    /// The latest term in which this member may have acknowledged an entry that it has lost.
+    last_term: u64,
+    highest_term: u64,
+    /// The members that must report their log end before this member may vote again, by id.
+    peers: Vec<(u64, Peer)>,
+    /// Whether this member knows which peers must report their last log entry before it may vote again.
+    knows_peers: bool,
+    question: Question,
+    was_refused: bool,
+    /// True once every peer has replied that it is not the leader.
+    ///
+    /// This member asks the peers twice where their logs end, and uses only the second replies. The first replies show that no
+    /// old leader is left. Such a leader could still commit an entry by counting an acknowledgement that this member sent before
+    /// its data loss.
+    leaders_have_ended: bool,
+    /// The newest log end (last term and index) that any peer has reported, or None while a report is missing. A log that is at
+    /// least this new contains every committed entry that this member has lost.
+    end_by_peers: Option<LogEnd>,
+    /// The log end that a leader has reported, if any. Once this member's log reaches it, the member has recovered its lost
+    /// entries.
+    end_by_leader: Option<LogEnd>,
+}
+
+impl Doubt {
+    /// Creates the state of a member that may have lost log entries. `term` must be at least the last term in which the member
+    /// voted or acknowledged an entry.
+    pub fn new(term: u64) -> Self {
+        Self {
+            last_term: term,
+            highest_term: term,
+            ..Self::default()
+        }
+    }
+
+    /// Chooses the peers that must report where their logs end. This member may have lost log entries, so it needs their reports
+    /// before it votes again. The peers are the other voters. If there is no other voter, they are the non-voting replicas
+    /// (stand-bys).
+    ///
+    /// `members` must combine the member lists from the log and from cluster.yaml, because the log may have lost membership
+    /// changes.
+    pub fn set_members(&mut self, own_id: u64, members: impl Iterator<Item = (u64, Role)> + Clone) {
+        let others = |role| (members.clone()).filter_map(move |(id, of)| (of == role && id != own_id).then_some(id));
+        let has_voters = others(Role::Voter).next().is_some();
+        let wanted = others(if has_voters { Role::Voter } else { Role::StandBy });
+        self.knows_peers = has_voters || members.clone().any(|member| member == (own_id, Role::Voter));
+        self.peers.retain(|(id, _)| wanted.clone().any(|other| other == *id));
+        for id in wanted {
+            if record(&self.peers, id).is_some() {
+                continue;
+            }
+            self.leaders_have_ended = false;
+            match self.peers.try_reserve(1) {
+                Ok(()) => self.peers.push((id, Peer::default())),
+                Err(_) => self.knows_peers = false,
+            }
+        }
+        if self.knows_peers && self.peers.is_empty() {
+            self.end_by_peers = Some(LogEnd::default());
+        }
+    }
+
+    /// Returns the query that asks the peers where their logs end. Creates a new query if the last one is outdated or fully
+    /// answered. `own` is the end of this member's log.
+    ///
+    /// The caller sends the query to each peer for which `lacks_answer` is true, and to `Question::leader` unless that is 0.
+    pub fn question(&mut self, term: u64, leader: u64, own: LogEnd, random: u64) -> Question {
+        self.highest_term = self.highest_term.max(term);
+        let bound = self.peers.iter().map(|(_, peer)| peer.end).fold(own, LogEnd::max);
+        let is_too_low = self.was_refused && bound > self.question.bound;
+        let leader = if term > self.last_term { leader } else { 0 };
+        let is_outdated = is_too_low || (leader != 0 && leader != self.question.leader);
+        if is_outdated || !is_question(self.question.number, self.highest_term) || self.all_have_answered() {
+            let base = (self.highest_term.saturating_add(2 * DISTANCE) >> SUFFIX_BITS) + random % (1 << RANDOM_BITS);
+            let number = base << SUFFIX_BITS | SUFFIX;
+            self.question = Question { number, bound, leader };
+            self.was_refused = false;
+            self.peers.iter_mut().for_each(|(_, peer)| peer.answer = None);
+        }
+        self.question
+    }
+
+    pub fn lacks_answer(&self, id: u64) -> bool {
+        record(&self.peers, id).is_some_and(|peer| peer.answer.is_none())
+    }
+
+    /// Records the term and last log entry from a peer's vote request. They serve as a hint when this member next asks the peers
+    /// where their logs end. The vote request does not count as the peer's answer, because it may be stale.
+    pub fn hear_candidate(&mut self, from: u64, term: u64, end: LogEnd) {
+        self.highest_term = self.highest_term.max(term);
+        if let Some(peer) = record_mut(&mut self.peers, from) {
+            peer.end = end;
+        }
+    }
+
+    /// Processes a peer's reply to a pre-vote request, which this member uses to ask where the peer's log ends. Returns true if
+    /// the next such request should be sent immediately.
+    pub fn take_vote(&mut self, from: u64, term: u64, granted: bool) -> bool {
+        if !is_question(term, 0) {
+            self.highest_term = self.highest_term.max(term);
+        }
+        self.was_refused |= !granted && term == self.question.number;
+        if !granted || term != self.question.number {
+            return false;
+        }
+        if from == self.question.leader {
+            self.take_leader_report(self.last_term, term, self.question.bound);
+        }
+        self.take_answer(from, self.question.bound)
+    }
+
+    /// Processes a reply in which a non-leader reports where its log ends. `number` identifies the query that it answers. Only
+    /// libdqlitepy 0.3 and later send such a report. Returns true if the next query should be sent immediately.
+    pub fn take_report(&mut self, from: u64, number: u64, end: LogEnd) -> bool {
+        if number != self.question.number {
+            return false;
+        }
+        self.hear_candidate(from, 0, end);
+        self.take_answer(from, end)
+    }
+
+    /// Records a reply in which a leader reports where its log ends. `number` identifies the query that it answers.
+    ///
+    /// This member has recovered its lost entries once its own log reaches `end`. That is because the leader's log holds every
+    /// committed entry, and every entry that this leader can still commit.
+    pub fn take_leader_report(&mut self, term: u64, number: u64, end: LogEnd) {
+        if number == self.question.number && term >= self.last_term {
+            // The first report counts, because a busy leader's log grows as fast as this member's.
+            self.end_by_leader = Some(self.end_by_leader.map_or(end, |earlier| earlier.min(end)));
+        }
+    }
+
+    fn take_answer(&mut self, from: u64, end: LogEnd) -> bool {
+        match record_mut(&mut self.peers, from) {
+            Some(peer) if peer.answer.is_none() => peer.answer = Some(end),
+            _ => return false,
+        }
+        if !self.all_have_answered() {
+            return false;
+        }
+        if self.leaders_have_ended {
+            self.end_by_peers = self.peers.iter().filter_map(|(_, peer)| peer.answer).max();
+        }
+        !std::mem::replace(&mut self.leaders_have_ended, true)
+    }
+
+    fn all_have_answered(&self) -> bool {
+        self.knows_peers && self.peers.iter().all(|(_, peer)| peer.answer.is_some())
+    }
+
+    /// Returns true if this member, which may have lost log entries, must force an election in order to recover. That is the case
+    /// if the leader of `term` may have been elected before the loss and has not said where its own log ends. Such a leader may
+    /// still count the lost entries as stored on this member, whereas a new leader would not.
+    pub fn needs_new_term(&self, term: u64) -> bool {
+        term <= self.last_term && self.end_by_leader.is_none()
+    }
+
+    /// Returns true if this member may vote for a candidate with this log. Raft's own conditions apply too.
+    pub fn may_vote_for(&self, candidate: LogEnd) -> bool {
+        self.end_by_peers.is_some_and(|end| candidate >= end)
+    }
+
+    /// Returns true if this member has recovered all log entries that it may have lost. `stored` is the end of its log on disk.
+    ///
+    /// The member has recovered once `stored` reaches the log end that the peers or a leader have reported. It has also recovered
+    /// once its log has an entry with a term above `last_term` (the last term in which entries may have been lost), because all
+    /// earlier committed entries precede such an entry.
+    pub fn is_over(&self, stored: LogEnd) -> bool {
+        stored.term > self.last_term || self.may_vote_for(stored) || self.end_by_leader.is_some_and(|end| stored >= end)
+    }
+
+    pub fn has_heard_all(&self) -> bool {
+        self.end_by_peers.is_some()
+    }
+
+    /// Returns true if this member needs peer `id` in order to recover lost log entries while there is no leader. The member
+    /// first waits for every peer to report where its log ends. It then waits for entries from the peers with the newest log.
+    pub fn waits_for(&self, id: u64) -> bool {
+        match self.end_by_peers {
+            None => self.lacks_answer(id),
+            Some(end) => record(&self.peers, id).is_some_and(|peer| peer.end >= end),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

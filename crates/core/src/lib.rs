@@ -1,0 +1,12 @@
+//! Holds the library's decisions: the rules of consensus, receipts, the protocol's messages and the page store.
+//!
+//! The crate opens no file or socket and links no C, so the simulator and the property tests can drive all of it.
+
+pub mod consensus;
+pub mod error;
+pub mod frames;
+pub mod pages;
+pub mod receipts;
+pub mod store;
+pub mod variation;
+pub mod wire;

@@ -1,0 +1,54 @@
+//! Defines pages and the formats around them, without I/O: the database header, commit validation and log positions.
+
+mod commit;
+mod empty;
+mod formats;
+mod header;
+mod shared;
+
+pub use commit::{Commit, LARGEST_COMMIT, PageSource};
+pub use empty::{EmptyDatabase, mark_deleted, unwritten_page};
+pub use formats::{
+    FRAMES, LAST_PART, MOST_FETCHED, OFFER_FORMAT, PART, Room, StoreFigures, UNKNOWN, Version, offer_in,
+};
+pub use header::{Field, HEADER_SIZE, for_file, for_replication, is_in_wal_mode, is_unused, show_as_file, to_commit};
+pub use shared::{Seen, SharedState};
+
+/// The page size in bytes. dqlite's C code, as used here, supports no other size.
+pub const PAGE_SIZE: usize = 4096;
+
+/// The page at 1 GiB. SQLite reserves its bytes for file locks and never stores data in it.
+pub const LOCK_PAGE: u32 = (1 << 30) / PAGE_SIZE as u32 + 1;
+
+pub type Page = [u8; PAGE_SIZE];
+
+/// A position in the raft log, which identifies a state of a database.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Position {
+    /// The 64-bit form of the id of the cluster that owns the log, or 0 if the answering node did not know the id. The protocol
+    /// does not send this id with each position. Instead, a client requests it once per connection.
+    pub cluster: u64,
+    /// The random id of the database's change history on the node that issued this position. Only that node uses the id. Other
+    /// members identify the position by `index` and `term`.
+    pub lineage: u64,
+    pub index: u64,
+    pub term: u64,
+}
+
+impl Position {
+    /// Encodes this log position as `[self.lineage, index, term]` for a request. `cluster` is the cluster id of the receiving
+    /// node. A position from another cluster gets term 0, so that it cannot match an unrelated log entry with the same index and
+    /// term.
+    pub fn words_for(&self, cluster: u64) -> [u64; 3] {
+        let term = if cluster == self.cluster { self.term } else { 0 };
+        [self.lineage, self.index, term]
+    }
+}
+
+/// Returns a page of zeros, or None if memory is short.
+pub fn new_page() -> Option<Box<Page>> {
+    let mut bytes = Vec::new();
+    bytes.try_reserve_exact(PAGE_SIZE).ok()?;
+    bytes.resize(PAGE_SIZE, 0);
+    bytes.into_boxed_slice().try_into().ok()
+}

@@ -1,0 +1,74 @@
+//! Defines the shared memory in which a leader publishes its applied log index. Other processes on its host use the index to
+//! check that their cached pages are current without sending a request (docs/internals/adr/0018, protocol 5.10).
+
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicU32, AtomicU64};
+
+/// Readers stop using `SharedState` this many milliseconds before the leader's lease ends, and send requests instead. The lease
+/// is the period in which no other leader can be elected. The leader renews it only when a request arrives in the lease's last 50
+/// ms, so the readers' requests keep it from expiring.
+const RENEWAL_MS: u64 = 40;
+/// The maximum time in ms for which readers may rely on the log index that a leader has published in `SharedState`. They may rely
+/// on it only while no other leader can be elected. If the leader is the only voter, that period never ends, so this limit is
+/// needed.
+const LONGEST_MS: u64 = 1000;
+/// The value of `SharedState::index` while the node's state may be changing.
+const CHANGING: u64 = 0;
+const UNKNOWN: u64 = u64::MAX;
+/// The mask for the thread id in `SharedState::owner` (FUTEX_TID_MASK in linux/futex.h).
+const THREAD_ID: u32 = 0x3fff_ffff;
+
+/// The state that a node publishes in shared memory: its applied log index, and the time until which readers may rely on that
+/// index. Only the node writes this state, while holding the event loop's lock. Times are milliseconds since boot.
+#[derive(Default)]
+#[repr(C)]
+pub struct SharedState {
+    /// A random number with which another process verifies that it has mapped this node's shared memory and not an unrelated one.
+    pub token: AtomicU64,
+    /// The last applied log index.
+    index: AtomicU64,
+    valid_until: AtomicU64,
+    /// The id of the node's event loop thread. The kernel clears this field when the thread ends, so readers notice a dead node
+    /// before another node can take over its data directory.
+    pub owner: AtomicU32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Seen {
+    /// The node's last applied log index. No write with a higher index has been acknowledged or read anywhere in the cluster.
+    Current(u64),
+    /// The node is processing an event, so its state may be changing. That usually takes microseconds.
+    Changing,
+    Unknown,
+}
+
+impl SharedState {
+    /// Tells the readers of this shared memory that the node's applied log index may be changing. Call it before the node
+    /// processes any event.
+    pub fn withdraw(&self) {
+        self.index.store(CHANGING, SeqCst);
+    }
+
+    /// Publishes the applied log index. Call it when the node becomes idle. `lease_ms` is the time, counted from `now`, during
+    /// which no other leader can be elected. Pass 0 if the node is not the leader or has not applied all committed entries.
+    pub fn publish(&self, applied: u64, lease_ms: u64, now: u64) {
+        let valid_ms = lease_ms.saturating_sub(RENEWAL_MS).min(LONGEST_MS);
+        self.valid_until.store(now + valid_ms, SeqCst);
+        self.index.store(if valid_ms > 0 { applied } else { UNKNOWN }, SeqCst);
+    }
+
+    /// Reads the published state. The caller must take the time `now` after its database read has begun, because an earlier time
+    /// could make an expired state appear valid.
+    pub fn look(&self, now: u64) -> Seen {
+        let index = self.index.load(SeqCst);
+        let is_valid = now < self.valid_until.load(SeqCst);
+        if self.owner.load(SeqCst) & THREAD_ID == 0 || index == UNKNOWN || !is_valid {
+            Seen::Unknown
+        } else if index == CHANGING || index != self.index.load(SeqCst) {
+            // The time may belong to a later index.
+            Seen::Changing
+        } else {
+            Seen::Current(index)
+        }
+    }
+}

@@ -1,0 +1,258 @@
+//! Answers the requests of clients that read pages: SNAPSHOT and PAGES for backups, VERSION and FETCH for the SQLite extension,
+//! and DUMP (docs/reference/protocol.md, 5.5 and 5.8).
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::Store;
+use super::blocks::{Access, Blocks};
+use super::catalog::Catalog;
+use super::fault::{Fault, Result, Wait};
+use super::history::{MOST_LISTED, Record};
+use super::node::Entry;
+use super::tree::Tree;
+use super::words::Room;
+use crate::pages::{PAGE_SIZE, Position, StoreFigures, UNKNOWN, Version};
+use crate::variation::random;
+use crate::variation::tunable;
+
+/// If at most this many pages have changed, a VERSION response includes their content as well as their numbers, so that the
+/// client need not request them with FETCH.
+const MOST_SENT: usize = 8;
+
+/// The maximum number of pages in a PAGES response, chosen so that it fits into a client's 1 MiB buffer.
+pub(super) const PAGES_OF_ANSWER: usize = 240;
+
+/// The maximum size in bytes of a VERSION response, which tells a client which pages of a database have changed.
+pub const LARGEST_VERSION: usize = (6 + MOST_LISTED) * 8 + MOST_SENT * PAGE_SIZE;
+
+type Write = dyn Fn(&Blocks, &mut Room<'_>, Wait) -> Result<()> + Send;
+
+/// A response that is encoded later, because encoding it may need to read the disk. It owns the page trees that it reads, so any
+/// thread can encode it. Encoding may be retried after it fails with `Fault::WouldBlock`.
+pub struct Answer {
+    /// The maximum size of the response in bytes.
+    pub most: usize,
+    write: Box<Write>,
+}
+
+impl Answer {
+    pub(super) fn new(
+        most: usize,
+        write: impl Fn(&Blocks, &mut Room<'_>, Wait) -> Result<()> + Send + 'static,
+    ) -> Self {
+        let write = Box::new(write);
+        Self { most, write }
+    }
+
+    /// Writes the response into `room`, which must have at least `self.most` bytes. Returns the number of bytes written.
+    pub fn write(&self, store: &Store, room: &mut [u8], wait: Wait) -> Result<usize> {
+        let mut out = Room::new(room);
+        (self.write)(&store.blocks, &mut out, wait).map(|()| out.size)
+    }
+}
+
+/// A read-only view of a database for one backup. Later writes do not change the view.
+#[derive(Clone)]
+pub struct Pin {
+    tree: Tree,
+    version: Version,
+    /// The log index of the previous backup; only pages changed after it are sent. None for a full backup.
+    since: Option<u64>,
+    /// The backup's progress: the page number at which the next response starts, and the number of pages left to send.
+    progress: Arc<Mutex<(u32, usize)>>,
+}
+
+impl Pin {
+    pub fn is_done(&self) -> bool {
+        self.progress.lock().1 == 0
+    }
+
+    fn walk(
+        &self,
+        from: (&Blocks, Wait),
+        first: u32,
+        visit: &mut dyn FnMut(u32, &Entry) -> Result<bool>,
+    ) -> Result<()> {
+        let is_wanted = |entry: &Entry| self.since.is_none_or(|since| entry.changed > since);
+        self.tree
+            .walk((from.0, Access::cached(from.1)), first, &is_wanted, visit)
+    }
+
+    /// Returns the response to a SNAPSHOT request, which starts a backup. It holds the `Version` of the state that is backed up,
+    /// the database's size in pages, and the number of pages that will be sent.
+    pub fn describe(&self) -> Answer {
+        let pin = self.clone();
+        Answer::new(4 * 8, move |blocks, out, wait| {
+            let mut count = if pin.since.is_some() { 0 } else { pin.tree.size as usize };
+            if pin.since.is_some() {
+                pin.walk((blocks, wait), 1, &mut |_, _| {
+                    count += 1;
+                    Ok(true)
+                })?;
+            }
+            *pin.progress.lock() = (1, count);
+            let Version { lineage, index } = pin.version;
+            out.words([lineage, index, pin.tree.size.into(), count as u64]);
+            Ok(())
+        })
+    }
+
+    /// Returns the response to a PAGES request, which asks for the next pages of this backup. The response holds a page count,
+    /// the page numbers, and the pages' contents.
+    pub fn next_pages(&self) -> Answer {
+        let pin = self.clone();
+        Answer::new(8 + PAGES_OF_ANSWER * (8 + PAGE_SIZE), move |blocks, out, wait| {
+            let (first, left) = *pin.progress.lock();
+            let mut pages = Vec::new();
+            pin.walk((blocks, wait), first, &mut |number, entry| {
+                pages.push((number, entry.clone()));
+                Ok(pages.len() < PAGES_OF_ANSWER)
+            })?;
+            out.words([pages.len() as u64]);
+            out.words(pages.iter().map(|(number, _)| u64::from(*number)));
+            for (number, entry) in &pages {
+                blocks.read(entry, *number, out.next(), Access::once(wait))?;
+            }
+            let next = pages.last().map_or(first, |(number, _)| number.saturating_add(1));
+            *pin.progress.lock() = (next, left.saturating_sub(pages.len()));
+            Ok(())
+        })
+    }
+}
+
+impl Catalog {
+    fn tree_of(&self, name: &[u8]) -> Option<Tree> {
+        Some(self.databases.get(name)?.inner.lock().state.tree.clone())
+    }
+}
+
+impl Store {
+    /// Returns a stable view of a database's current state for a backup, or None if the database is unknown. `since` identifies
+    /// the state that the previous backup read, so that unchanged pages can be skipped.
+    pub fn pin(&self, name: &[u8], since: Version) -> Option<Pin> {
+        let catalog = self.catalog.lock();
+        let mut inner = catalog.databases.get(name)?.inner.lock();
+        if inner.lineage == 0 {
+            inner.lineage = random().max(1);
+        }
+        Some(Pin {
+            tree: inner.state.tree.clone(),
+            version: Version {
+                lineage: inner.lineage,
+                index: catalog.applied.0,
+            },
+            since: (since.lineage == inner.lineage).then(|| inner.stamp_at(since.index)),
+            progress: Arc::new(Mutex::new((1, usize::MAX))),
+        })
+    }
+
+    /// Returns the response to a STORE request. The response holds:
+    ///
+    /// * the store's statistics
+    /// * the two sizes in `room`, in bytes: how much the databases may still grow, and the memory left under the cgroup limit
+    /// * whether large transactions are allowed
+    /// * the log index of the last change
+    /// * the combined checksum of all databases, and the checksum of each one
+    pub fn report(&self, room: [u64; 2]) -> Answer {
+        let (figures, takes_large) = (self.figures(), self.check_large_transactions().is_ok());
+        let catalog = self.catalog.lock();
+        let ((changed, checksum), databases) = (catalog.newest_checksum(), catalog.summaries());
+        let names: usize = databases.iter().map(|database| database.name.len() + 2 * 8).sum();
+        Answer::new((StoreFigures::WORDS + 6) * 8 + names, move |_, out, _| {
+            out.words(figures.words());
+            out.words(room);
+            out.words([takes_large.into(), changed, checksum, databases.len() as u64]);
+            for database in &databases {
+                out.text(&database.name);
+                out.words([database.checksum]);
+            }
+            Ok(())
+        })
+    }
+
+    /// Returns the response to a DUMP request: the database file and an empty WAL, each with its name and length. Returns None if
+    /// the database is unknown.
+    pub fn dump(&self, name: &[u8]) -> Option<Answer> {
+        let (tree, name) = (self.catalog.lock().tree_of(name)?, name.to_vec());
+        let bytes = tree.size as usize * PAGE_SIZE;
+        Some(Answer::new(bytes + 2 * name.len() + 6 * 8, move |blocks, out, wait| {
+            // Copying a large database would stall the event loop.
+            if wait == Wait::No && tree.size as usize > PAGES_OF_ANSWER {
+                return Err(Fault::WouldBlock);
+            }
+            out.words([2]);
+            out.text(&name);
+            out.words([bytes as u64]);
+            (1..=tree.size).try_for_each(|number| tree.read(blocks, number, out.next(), Access::once(wait)))?;
+            out.text(&[&name[..], b"-wal"].concat());
+            out.words([0]);
+            Ok(())
+        }))
+    }
+
+    /// Starts keeping the database's history (its earlier states), unless the history is kept already. Returns (the history's id,
+    /// the earliest log index at which the database can be read), or None if the database is unknown.
+    pub fn open_history(&self, name: &[u8]) -> Option<(u64, u64)> {
+        let catalog = &mut *self.catalog.lock();
+        if catalog.history.get(name).is_none() {
+            catalog
+                .history
+                .open(&catalog.databases.get(name)?.name, catalog.applied.0);
+        }
+        catalog.history.get(name).map(|record| (record.lineage, record.oldest))
+    }
+
+    /// Answers a VERSION request, which asks which pages have changed after the log index `since`. `since` is 0 if the client
+    /// knows no earlier index. Never waits for the disk.
+    ///
+    /// Writes the response into the buffer `room`, which has `LARGEST_VERSION` bytes. The response holds the current log position
+    /// `now` and lists the changed pages. Returns the response's size, or None if the store does not track this database's
+    /// changes.
+    pub fn describe(&self, name: &[u8], since: u64, now: Position, room: &mut [u8]) -> Option<usize> {
+        let catalog = self.catalog.lock();
+        let record: &Record = catalog.history.get(name)?;
+        let changed = (since != 0).then(|| record.changed(since)).flatten();
+        let count = changed.as_ref().map_or(UNKNOWN, |numbers| numbers.len() as u64);
+        let numbers = changed.unwrap_or_default();
+        let (head, rest) = room.split_at_mut(6 * 8);
+        let mut out = Room::new(rest);
+        out.words(numbers.iter().copied().map(u64::from));
+        let (listed, mut sent) = (out.size, 0);
+        if (1..=tunable(MOST_SENT)).contains(&numbers.len()) {
+            let tree = catalog.tree_of(name)?;
+            // A client of 0.2 would cache a page beyond the end, and would not be told to drop it when the database grows again.
+            let within = numbers.iter().take_while(|number| **number <= tree.size);
+            let mut read = |number| tree.read(&self.blocks, number, out.next(), Access::cached(Wait::No));
+            sent = within.take_while(|number| read(**number).is_ok()).count();
+        }
+        let words = [
+            now.lineage,
+            now.index,
+            now.term,
+            record.last_change(),
+            count,
+            sent as u64,
+        ];
+        Room::new(head).words(words);
+        Some(head.len() + listed + sent * PAGE_SIZE)
+    }
+
+    /// Returns the response to a FETCH request: `count` pages from page `first` on, as of log index `index`. The store must still
+    /// hold the database's version at that index. Returns None if the database is unknown or its changes are not tracked.
+    pub fn fetch(&self, name: &[u8], index: u64, first: u32, count: u32) -> Option<Answer> {
+        let catalog = self.catalog.lock();
+        let earlier = catalog.history.get(name)?.tree_at(index).cloned();
+        let tree = earlier.or_else(|| catalog.tree_of(name))?;
+        Some(Answer::new(
+            8 + count as usize * (8 + PAGE_SIZE),
+            move |blocks, out, wait| {
+                let mut numbers = (0..count).map(|offset| first + offset);
+                out.words([count.into()]);
+                out.words(numbers.clone().map(u64::from));
+                numbers.try_for_each(|number| tree.read(blocks, number, out.next(), Access::cached(wait)))
+            },
+        ))
+    }
+}

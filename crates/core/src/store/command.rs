@@ -1,0 +1,113 @@
+//! Decodes the log entries that change pages, and encodes the parts of a large transaction (docs/reference/protocol.md, 5.12).
+
+use super::fault::{Fault, Result};
+use super::image::plain_name;
+use super::words::{Reader, Room};
+use super::written::Transaction;
+use crate::pages::{FRAMES, LAST_PART, PAGE_SIZE, PART, Page};
+use crate::variation::tunable;
+
+const FORMAT: u8 = 1;
+/// The command types OPEN, UNDO and CHECKPOINT. Only old versions of dqlite wrote them, and they change nothing.
+const UNUSED: [u8; 3] = [1, 3, 4];
+
+/// The number of pages (2 MiB) in each log entry of a large transaction. A write to another database waits for at most one such
+/// entry. The entries are small to keep that wait short.
+const PART_PAGES: usize = 512;
+
+pub(super) struct Command<'a> {
+    pub(super) database: &'a [u8],
+    /// Set if this log entry is one of several into which a large transaction was split. None if it holds a whole transaction.
+    pub(super) part: Option<Part>,
+    numbers: &'a [[u8; 8]],
+    pages: &'a [Page],
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Part {
+    /// The zero-based position of this log entry among the entries into which a large transaction is split.
+    pub(super) number: u64,
+    pub(super) is_last: bool,
+    /// The number of pages of the database after the transaction.
+    pub(super) size: u32,
+}
+
+impl<'a> Command<'a> {
+    /// Decodes a log entry. Returns None for an obsolete command type that changes nothing.
+    pub(super) fn decode(bytes: &'a [u8]) -> Result<Option<Self>> {
+        match bytes {
+            [FORMAT, kind, ..] if UNUSED.contains(kind) => Some(None),
+            [FORMAT, kind @ (FRAMES | PART | LAST_PART), ..] => Self::decode_pages(*kind, bytes).map(Some),
+            _ => None,
+        }
+        .ok_or(Fault::Malformed("a log entry"))
+    }
+
+    fn decode_pages(kind: u8, bytes: &'a [u8]) -> Option<Self> {
+        let mut from = Reader(bytes.get(8..)?);
+        let length = from.0.iter().position(|byte| *byte == 0)?;
+        let database = plain_name(&from.bytes((length + 1).next_multiple_of(8))?[..length]);
+        let [number, end, sizes] = from.words()?;
+        let (count, page_size) = (sizes as u32 as usize, usize::from((sizes >> 32) as u16));
+        let numbers = from.bytes(count * 8)?.as_chunks().0;
+        let pages = from.bytes(count * PAGE_SIZE)?.as_chunks().0;
+        let part = (kind != FRAMES).then_some(Part {
+            number,
+            is_last: kind == LAST_PART,
+            size: end as u32,
+        });
+        let is_commit = (end >> 32) as u8 != 0;
+        (is_commit && page_size == PAGE_SIZE).then_some(Self {
+            database,
+            part,
+            numbers,
+            pages,
+        })
+    }
+
+    pub(super) fn pages(&self) -> impl DoubleEndedIterator<Item = (u32, &'a Page)> + ExactSizeIterator + use<'a> {
+        let numbers = self.numbers.iter().map(|word| u64::from_le_bytes(*word) as u32);
+        numbers.zip(self.pages)
+    }
+
+    /// Returns the page number and content of this log entry's page at index `at`, or None if `at` is out of range.
+    pub(super) fn page(&self, at: usize) -> Option<(u32, &'a Page)> {
+        Some((u64::from_le_bytes(*self.numbers.get(at)?) as u32, self.pages.get(at)?))
+    }
+}
+
+impl Transaction {
+    pub fn parts(&self) -> usize {
+        self.count().div_ceil(tunable(PART_PAGES))
+    }
+
+    /// Returns the maximum size in bytes of one log entry of a large transaction, as written by `encode_part`.
+    pub fn part_size(database: &[u8]) -> usize {
+        5 * 8 + database.len() + tunable(PART_PAGES) * (8 + PAGE_SIZE)
+    }
+
+    /// Encodes one of the log entries into which a large transaction is split, and returns its size in bytes. `number` counts
+    /// these entries from 0. May block, because the transaction's pages may be in a temporary file.
+    pub fn encode_part(&self, database: &[u8], number: usize, into: &mut [u8]) -> Result<usize> {
+        let items = self
+            .pages
+            .items
+            .chunks(tunable(PART_PAGES))
+            .nth(number)
+            .unwrap_or_default();
+        let kind = if number + 1 == self.parts() { LAST_PART } else { PART };
+        let mut out = Room::new(into);
+        out.bytes(&[FORMAT, kind, 0, 0, 0, 0, 0, 0]);
+        out.text(database);
+        out.words([
+            number as u64,
+            u64::from(self.sizes.1) | 1 << 32,
+            items.len() as u64 | (PAGE_SIZE as u64) << 32,
+        ]);
+        out.words(items.iter().map(|item| item.number.into()));
+        for item in items {
+            self.pages.read(item, out.next())?;
+        }
+        Ok(out.size)
+    }
+}

@@ -1,0 +1,326 @@
+//! Gives one SQLite connection its view of a database and a private WAL. Turns each SQLite commit into a transaction for Raft to
+//! replicate.
+
+use std::sync::Arc;
+
+use super::Store;
+use super::blocks::Access;
+use super::database::{Busy, Database, View};
+use super::fault::{Fault, Result, Wait};
+use super::written::{self, Transaction, Written};
+use crate::pages::{self, PAGE_SIZE, Page};
+
+pub struct Connection {
+    store: Arc<Store>,
+    database: Arc<Database>,
+    /// The snapshot of the database that the connection reads. None unless SQLite holds its read lock.
+    view: Option<View>,
+    /// The id and page count of the database version that SQLite's page cache holds. That is the version that the connection
+    /// reads (`view`), or the one that its last commit produced.
+    cached: (u64, u32),
+    /// A copy of page 1, from the database version in `cached`. None if SQLite has neither read nor committed that page.
+    ///
+    /// SQLite rereads page 1 during a rollback, and the copy ensures that this read cannot fail. If it failed, SQLite would keep
+    /// the other rolled-back pages in its cache and might commit them later.
+    first_page: Option<Page>,
+    /// Whether the connection also sees transactions that Raft has not committed yet. This lets it start a write without waiting
+    /// for those transactions.
+    is_behind: bool,
+    has_write_lock: bool,
+    /// Whether new read transactions see an empty database instead of the real content.
+    is_hidden: bool,
+    /// The WAL frames written since `view` was taken. If a query stays open while its connection commits, SQLite reads the
+    /// committed pages from these frames.
+    wal: Written,
+    /// The number of frames in `wal` that belong to earlier commits.
+    committed_frames: usize,
+    /// Database pages that a client has sent directly, for example to restore a backup. They are committed as they are, without
+    /// SQLite writing them.
+    staged: Written,
+    /// None until the client has sent all pages of its commit (see `staged`). Then it holds the database's new page count, and a
+    /// flag that is true if the pages restore a backup.
+    seal: Option<(u32, bool)>,
+    /// The transaction that SQLite has committed and `submit` has not taken yet, or the error from building that transaction. The
+    /// connection keeps the database's write lock until `submit` is called.
+    committed: Option<Result<Transaction>>,
+    /// The id of the last transaction that `submit` has returned.
+    submitted: u64,
+}
+
+impl Connection {
+    /// Opens a connection to a database. A database that does not exist appears empty.
+    pub fn open(store: &Arc<Store>, name: &[u8]) -> Self {
+        let mut catalog = store.catalog.lock();
+        let database = store.database(&mut catalog, name);
+        database.inner.lock().connections += 1;
+        Self {
+            store: Arc::clone(store),
+            database,
+            view: None,
+            cached: (0, 1),
+            first_page: None,
+            is_behind: false,
+            has_write_lock: false,
+            is_hidden: false,
+            wal: Written::default(),
+            committed_frames: 0,
+            staged: Written::default(),
+            seal: None,
+            committed: None,
+            submitted: 0,
+        }
+    }
+
+    pub fn name(&self) -> &[u8] {
+        &self.database.name
+    }
+
+    /// Returns the number of pages that the connection sees.
+    pub fn size(&self) -> u32 {
+        self.cached.1
+    }
+
+    /// Returns the database's page count as of the last applied log entry.
+    pub fn applied_size(&self) -> u32 {
+        self.database.inner.lock().state.tree.size
+    }
+
+    pub fn has_write_lock(&self) -> bool {
+        self.has_write_lock
+    }
+
+    /// Takes a snapshot of the database for reading. Returns true if SQLite's page cache is outdated.
+    pub fn begin_read(&mut self) -> bool {
+        if self.is_hidden {
+            return false;
+        }
+        let view = self.view.insert(self.database.inner.lock().view(self.is_behind));
+        let seen = view.id_and_size();
+        let is_outdated = std::mem::replace(&mut self.cached, seen) != seen;
+        if is_outdated {
+            self.first_page = None;
+        }
+        is_outdated
+    }
+
+    /// Sets whether this connection sees an empty database instead of the real content. Call it only on a connection that has not
+    /// read the real content yet.
+    pub fn hide(&mut self, is_hidden: bool) {
+        self.is_hidden = is_hidden;
+    }
+
+    /// Returns true if page 1 can be read without waiting for the disk. A successful read also caches the page.
+    pub fn has_first_page(&self) -> bool {
+        let (blocks, mut page) = (&self.store.blocks, [0; PAGE_SIZE]);
+        let mut read = |view: &View| view.read(blocks, 1, &mut page, Access::cached(Wait::No)).is_ok();
+        match &self.view {
+            Some(view) => read(view),
+            None => {
+                let view = self.database.inner.lock().view(false);
+                read(&view)
+            }
+        }
+    }
+
+    pub fn end_read(&mut self) {
+        self.view = None;
+        self.wal.clear();
+        self.committed_frames = 0;
+    }
+
+    /// Reads a page from the connection's snapshot. If SQLite holds no read lock, there is no snapshot, and the page comes from
+    /// an empty database. That suffices, because SQLite reads without a lock only to learn the page size.
+    pub fn read(&mut self, number: u32, into: &mut Page, wait: Wait) -> Result<()> {
+        let (blocks, access) = (&self.store.blocks, Access::cached(wait));
+        match &self.view {
+            None => self.store.blank.read(blocks, number, into, access),
+            Some(_) if self.serves_rollback(number, into) => Ok(()),
+            Some(view) => {
+                view.read(blocks, number, into, access)?;
+                if number == 1 && self.committed_frames == 0 {
+                    self.first_page = Some(*into);
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// Serves a read of page 1 from the copy in `first_page`. If `number` is 1, the copy exists and this connection holds the
+    /// write lock, fills `into` and returns true. Otherwise returns false.
+    ///
+    /// Such a read happens only during a rollback, because SQLite keeps page 1 in memory throughout a transaction.
+    fn serves_rollback(&self, number: u32, into: &mut Page) -> bool {
+        let kept = self.first_page.as_ref().filter(|_| number == 1 && self.has_write_lock);
+        kept.map(|page| *into = *page).is_some()
+    }
+
+    /// Lets the connection's next transaction see the transactions that Raft has not committed yet, so that it can write without
+    /// waiting for them. Returns false if there are none, or if that is not possible now.
+    pub fn write_behind(&mut self) -> bool {
+        self.is_behind = self.view.is_none() && self.database.inner.lock().admits_behind();
+        self.is_behind
+    }
+
+    pub fn stop_writing_behind(&mut self) {
+        self.is_behind = false;
+    }
+
+    pub fn lock(&mut self) -> std::result::Result<(), Busy> {
+        self.database.inner.lock().lock(self.cached.0, self.is_behind)?;
+        self.has_write_lock = true;
+        Ok(())
+    }
+
+    /// Returns the number of frames that the open transaction has written to the WAL.
+    pub fn frames_written(&self) -> usize {
+        self.wal.items.len() - self.committed_frames
+    }
+
+    /// Returns the page number of the WAL's frame at position `at`.
+    pub fn frame_number(&self, at: usize) -> Option<u32> {
+        self.wal.items.get(at).map(|item| item.number)
+    }
+
+    /// Writes the WAL frame at index `at`. It must either overwrite an uncommitted frame or append to the WAL.
+    pub fn write_frame(&mut self, at: usize, number: u32, page: &Page) -> Result<()> {
+        if !(self.committed_frames..=self.wal.items.len()).contains(&at) {
+            return Err(Fault::Malformed("a write to the WAL"));
+        }
+        let spills = self.spills(at - self.committed_frames + 1);
+        self.wal.set(&self.store.blocks, at, number, page, spills)
+    }
+
+    pub fn read_frame(&self, at: usize, into: &mut Page) -> Result<()> {
+        let item = self.wal.items.get(at).ok_or(Fault::Malformed("a read of the WAL"))?;
+        match at < self.committed_frames && self.serves_rollback(item.number, into) {
+            true => Ok(()),
+            false => self.wal.read(item, into),
+        }
+    }
+
+    /// Returns true if a transaction of `pages` pages spills to a temporary file and is split into several log entries.
+    pub fn spills(&self, pages: usize) -> bool {
+        written::is_large(pages) && self.store.check_large_transactions().is_ok()
+    }
+
+    /// Buffers a database page that a client has sent directly. The buffered pages are later committed as they are, without
+    /// SQLite writing them.
+    pub fn stage(&mut self, number: u32, page: &Page) -> Result<()> {
+        let at = self.staged.items.len();
+        let spills = self.spills(at + 1);
+        self.staged.set(&self.store.blocks, at, number, page, spills)
+    }
+
+    pub fn pages_staged(&self) -> usize {
+        self.staged.items.len()
+    }
+
+    /// Records that the client has sent all pages of its commit (see `stage`). `unlock` then commits those pages instead of
+    /// dropping them. `size` is the database's new page count, and `replaces` is true if the pages restore a backup.
+    pub fn seal(&mut self, size: u32, replaces: bool) {
+        self.seal = Some((size, replaces));
+    }
+
+    pub fn unstage(&mut self) {
+        self.staged.clear();
+        self.seal = None;
+    }
+
+    /// Ends SQLite's write transaction. `frames` is the number of committed WAL frames, and `size` is the resulting page count.
+    /// The first case that applies decides what is committed:
+    ///
+    /// 1. If SQLite has committed new frames, those frames are committed.
+    /// 2. If `deletes` is true, the deletion of the database is committed.
+    /// 3. If a client has sent pages (see `stage`) and `seal` has been called, those pages are committed.
+    pub fn unlock(&mut self, frames: usize, size: u32, deletes: bool) {
+        self.has_write_lock = false;
+        self.wal.items.truncate(frames);
+        if frames > self.committed_frames {
+            let pages = self.keep_first_page();
+            let pages = pages.and_then(|()| self.wal.share_from(self.committed_frames));
+            let transaction = pages.map(|pages| self.transaction(pages, size, false));
+            // SQLite keeps its cache, which is right if this transaction is applied.
+            self.cached = (transaction.as_ref().map_or(0, |transaction| transaction.id), size);
+            (self.committed_frames, self.committed) = (frames, Some(transaction));
+        } else if deletes {
+            self.committed = Some(self.deletion());
+        } else if let Some((size, replaces)) = self.seal.filter(|_| self.pages_staged() > 0) {
+            let pages = std::mem::take(&mut self.staged);
+            self.committed = Some(Ok(self.transaction(pages, size, replaces)));
+        } else {
+            self.database.inner.lock().has_writer = false;
+        }
+        self.unstage();
+    }
+
+    /// Updates `first_page` if the frames that SQLite has just committed include page 1.
+    fn keep_first_page(&mut self) -> Result<()> {
+        let frames = &self.wal.items[self.committed_frames..];
+        match frames.iter().rfind(|item| item.number == 1) {
+            Some(item) => self.wal.read(item, self.first_page.get_or_insert([0; PAGE_SIZE])),
+            None => Ok(()),
+        }
+    }
+
+    fn transaction(&self, pages: Written, size: u32, replaces: bool) -> Transaction {
+        Transaction {
+            id: self.store.new_id(),
+            base: self.cached.0,
+            pages,
+            sizes: (self.cached.1, size),
+            replaces,
+        }
+    }
+
+    fn deletion(&mut self) -> Result<Transaction> {
+        let (mut page, mut pages) = ([0; PAGE_SIZE], Written::default());
+        match self.wal.items.iter().rfind(|item| item.number == 1) {
+            Some(item) => self.wal.read(item, &mut page)?,
+            None => self.read(1, &mut page, Wait::Disk)?,
+        }
+        pages::mark_deleted(&mut page);
+        pages.set(&self.store.blocks, 0, 1, &page, false)?;
+        Ok(self.transaction(pages, 1, false))
+    }
+
+    /// Returns true if SQLite has committed a transaction that has not been passed on by `submit` yet.
+    pub fn has_committed(&self) -> bool {
+        self.committed.is_some()
+    }
+
+    /// Adds the transaction that SQLite has committed, if any, to the database's pending queue, and returns that transaction.
+    /// Releases the write lock. On an error, the transaction is discarded.
+    pub fn submit(&mut self) -> Result<Option<Arc<Transaction>>> {
+        let Some(committed) = self.committed.take() else {
+            return Ok(None);
+        };
+        self.is_behind = false;
+        let mut inner = self.database.inner.lock();
+        inner.has_writer = false;
+        let transaction = Arc::new(committed?);
+        if !inner.submit(&transaction) {
+            return Err(Fault::Refused(
+                "another leader has changed the database meanwhile".into(),
+            ));
+        }
+        self.submitted = transaction.id;
+        Ok(Some(transaction))
+    }
+
+    /// Drops the submitted transaction, unless it was applied.
+    pub fn abort(&mut self) {
+        self.database.inner.lock().abort(self.submitted);
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        let mut catalog = self.store.catalog.lock();
+        let mut inner = self.database.inner.lock();
+        inner.abort(self.submitted);
+        inner.has_writer &= !self.has_write_lock && self.committed.is_none();
+        inner.connections -= 1;
+        drop(inner);
+        catalog.drop_if_unused(&self.database.name);
+    }
+}

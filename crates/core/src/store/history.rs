@@ -1,0 +1,133 @@
+//! Keeps earlier versions of the databases that clients read through the SQLite extension. A client can therefore read a
+//! consistent snapshot by naming a Raft log index in its requests.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+
+use super::image::Name;
+use super::tree::Tree;
+use crate::pages::PAGE_SIZE;
+use crate::variation::random;
+use crate::variation::tunable;
+
+/// The maximum number of pages (64 MiB) that are kept in memory so that clients can still read earlier versions of a database.
+/// All databases share this maximum. A memory limit may lower it.
+const MOST_KEPT: usize = (64 << 20) / PAGE_SIZE;
+
+/// The maximum number of changed pages that are listed for a client. If more have changed, the client drops its whole cache.
+pub(super) const MOST_LISTED: usize = 4096;
+
+/// The change that one log entry made to a database.
+pub(super) struct Step {
+    pub(super) index: u64,
+    pub(super) before: Tree,
+    /// The numbers of the pages that the log entry overwrote or removed by truncation, or None if they are too many to list.
+    pub(super) numbers: Option<Vec<u32>>,
+    /// The memory, in pages, that it costs to keep the database's previous version (the field `before`).
+    pub(super) cost: usize,
+}
+
+/// The changes of one database after the log index `oldest`.
+pub(super) struct Record {
+    /// The random id of this change history. A client may compare two log indexes only if it has received both with the same id.
+    pub(super) lineage: u64,
+    /// The earliest log index at which the database can still be read.
+    pub(super) oldest: u64,
+    steps: VecDeque<Step>,
+}
+
+impl Record {
+    fn steps_after(&self, index: u64) -> impl Iterator<Item = &Step> {
+        self.steps
+            .range(self.steps.partition_point(|step| step.index <= index)..)
+    }
+
+    /// Returns the highest log index whose entry may have changed the database.
+    pub(super) fn last_change(&self) -> u64 {
+        self.steps.back().map_or(self.oldest, |step| step.index)
+    }
+
+    /// Returns the numbers of the pages that were overwritten or truncated after the log index `since`, in ascending order.
+    /// Returns None if there are too many.
+    pub(super) fn changed(&self, since: u64) -> Option<Vec<u32>> {
+        let mut numbers = Vec::new();
+        for step in self.steps_after(since) {
+            numbers.extend(step.numbers.as_ref()?);
+            if numbers.len() > tunable(MOST_LISTED) {
+                return None;
+            }
+        }
+        numbers.sort_unstable();
+        numbers.dedup();
+        Some(numbers)
+    }
+
+    /// Returns the database's pages as of log index `index`, which must be at least `self.oldest`. Returns None if the database
+    /// has not changed after `index`, in which case the current pages apply.
+    pub(super) fn tree_at(&self, index: u64) -> Option<&Tree> {
+        self.steps_after(index).next().map(|step| &step.before)
+    }
+}
+
+#[derive(Default)]
+pub(super) struct History {
+    records: HashMap<Name, Record>,
+    /// The database name of each recorded change (`Step`), oldest first. Changes are evicted in this order, so that the old
+    /// changes of an idle database go before the recent changes of a busy one.
+    order: VecDeque<Name>,
+    /// The total memory, in pages, that is used to keep earlier versions of the databases.
+    pub(super) kept: usize,
+}
+
+impl History {
+    /// Returns the change history of a database. If there is none, starts one that records the changes after log index `applied`.
+    pub(super) fn open(&mut self, database: &Name, applied: u64) -> &Record {
+        self.records.entry(Arc::clone(database)).or_insert_with(|| Record {
+            lineage: random().max(1),
+            oldest: applied,
+            steps: VecDeque::new(),
+        })
+    }
+
+    pub(super) fn get(&self, database: &[u8]) -> Option<&Record> {
+        self.records.get(database)
+    }
+
+    pub(super) fn forget(&mut self, database: &[u8]) {
+        self.drop_steps(database);
+        self.records.remove(database);
+    }
+
+    fn drop_steps(&mut self, database: &[u8]) {
+        if let Some(record) = self.records.get_mut(database) {
+            self.kept -= record.steps.drain(..).map(|step| step.cost).sum::<usize>();
+            self.order.retain(|other| **other != *database);
+        }
+    }
+
+    /// Records a change, and evicts the oldest changes if the history is too large. `allowance` is an additional cap in bytes.
+    pub(super) fn add(&mut self, database: &Name, step: Step, allowance: Option<u64>) {
+        let allowed = allowance.map_or(usize::MAX, |bytes| bytes as usize / PAGE_SIZE);
+        let most = tunable(MOST_KEPT).min(allowed);
+        if step.cost > most {
+            self.drop_steps(database);
+        }
+        let Some(record) = self.records.get_mut(database) else {
+            return;
+        };
+        if step.cost > most {
+            record.oldest = step.index;
+            return;
+        }
+        self.kept += step.cost;
+        record.steps.push_back(step);
+        self.order.push_back(Arc::clone(database));
+        while self.kept > most
+            && let Some(record) = self.order.pop_front().and_then(|name| self.records.get_mut(&name))
+            && let Some(step) = record.steps.pop_front()
+        {
+            record.oldest = step.index;
+            self.kept -= step.cost;
+        }
+    }
+}

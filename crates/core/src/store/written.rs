@@ -1,0 +1,169 @@
+//! Holds the pages that a transaction has written. The first `LARGE` pages stay in memory. Further pages go to a temporary file
+//! if all members store their databases on disk.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use super::blocks::Blocks;
+use super::disk::Disk;
+use super::fault::{Fault, Result};
+use super::node;
+use crate::frames::Frame;
+use crate::pages::{Field, Page};
+use crate::variation::tunable;
+
+/// The number of pages (8 MiB) above which a transaction is *large*. A large transaction is split into several log entries if all
+/// members store their databases on disk (file mode).
+const LARGE: usize = 2048;
+
+/// The step size, in pages, of the store's counter of uncommitted pages in memory. A transaction adds this many pages at a time.
+const COUNTED_AT_ONCE: usize = 64;
+
+pub fn is_large(pages: usize) -> bool {
+    pages > tunable(LARGE)
+}
+
+#[derive(Clone)]
+pub(super) struct Item {
+    pub(super) number: u32,
+    pub(super) hash: u64,
+    /// The page's content. None if the page was written to the transaction's temporary file instead, at position `slot`.
+    pub(super) frame: Option<Frame>,
+    slot: u32,
+}
+
+/// A guard for `COUNTED_AT_ONCE` pages that were added to the store's counter of uncommitted pages. Dropping the guard subtracts
+/// them again.
+struct Tally(Arc<AtomicUsize>);
+
+impl Drop for Tally {
+    fn drop(&mut self) {
+        self.0.fetch_sub(COUNTED_AT_ONCE, Relaxed);
+    }
+}
+
+/// Pages in the order in which they were written. A later page replaces an earlier one of the same number.
+#[derive(Default)]
+pub(super) struct Written {
+    pub(super) items: Vec<Item>,
+    scratch: Option<Arc<dyn Disk>>,
+    tallies: Vec<Tally>,
+}
+
+impl Written {
+    /// Stores `page` at position `at` of `items`, or appends it if `at` equals the length of `items`. `number` is its page
+    /// number. If `spills` is true and the databases are kept on disk, the page's content goes to a temporary file instead of
+    /// memory.
+    pub(super) fn set(&mut self, blocks: &Blocks, at: usize, number: u32, page: &Page, spills: bool) -> Result<()> {
+        self.items.try_reserve(1)?;
+        let slot = at as u32;
+        let frame = match blocks.file.as_ref().filter(|_| spills) {
+            Some(file) => {
+                let scratch = self.scratch.clone().map_or_else(|| file.disk.scratch(), Ok);
+                let written = scratch.and_then(|scratch| self.scratch.insert(scratch).write(slot, page));
+                written.map_err(|error| Fault::of_write(&error))?;
+                None
+            }
+            None => Some(blocks.frame(page)?),
+        };
+        if frame.is_some() && at / COUNTED_AT_ONCE > self.tallies.len() {
+            blocks.uncommitted.fetch_add(COUNTED_AT_ONCE, Relaxed);
+            self.tallies.push(Tally(Arc::clone(&blocks.uncommitted)));
+        }
+        let hash = node::hash(number, page);
+        let item = Item {
+            number,
+            hash,
+            frame,
+            slot,
+        };
+        match self.items.get_mut(at) {
+            Some(earlier) => *earlier = item,
+            None => self.items.push(item),
+        }
+        Ok(())
+    }
+
+    /// Copies a page into `into` and verifies it.
+    pub(super) fn read(&self, item: &Item, into: &mut Page) -> Result<()> {
+        let is_read = match (&item.frame, &self.scratch) {
+            (Some(frame), _) => {
+                *into = **frame;
+                true
+            }
+            (None, scratch) => scratch
+                .as_ref()
+                .is_some_and(|file| file.read(item.slot, into, true).is_ok()),
+        };
+        match is_read && node::hash(item.number, into) == item.hash {
+            true => Ok(()),
+            false => Err(Fault::Write(
+                "an uncommitted page was damaged in memory or in a temporary file".into(),
+            )),
+        }
+    }
+
+    pub(super) fn has_spilled(&self) -> bool {
+        self.items.iter().any(|item| item.frame.is_none())
+    }
+
+    /// Returns a new list of the pages from index `first` on, without copying their content. They stay readable in `self` too.
+    pub(super) fn share_from(&mut self, first: usize) -> Result<Self> {
+        let mut items = Vec::new();
+        items.try_reserve_exact(self.items.len() - first)?;
+        items.extend_from_slice(&self.items[first..]);
+        Ok(Self {
+            items,
+            scratch: self.scratch.clone(),
+            tallies: std::mem::take(&mut self.tallies),
+        })
+    }
+
+    /// Removes all pages. Keeps the allocation of `items` for the next transaction, unless that allocation is large.
+    pub(super) fn clear(&mut self) {
+        if self.items.capacity() > COUNTED_AT_ONCE {
+            *self = Self::default();
+        }
+        self.items.clear();
+        self.scratch = None;
+    }
+}
+
+/// A transaction that SQLite has committed and raft has not.
+pub struct Transaction {
+    /// The id of the database state that results from this transaction.
+    pub(super) id: u64,
+    /// The id of the database state that the transaction builds on.
+    pub(super) base: u64,
+    pub(super) pages: Written,
+    /// The number of pages of the database before and after the transaction.
+    pub(super) sizes: (u32, u32),
+    /// Whether the transaction restores the database from a backup. If so, the next backup cannot be incremental.
+    pub(super) replaces: bool,
+}
+
+impl Transaction {
+    pub fn count(&self) -> usize {
+        self.pages.items.len()
+    }
+
+    /// Returns the number of pages of the database before and after the transaction.
+    pub fn sizes(&self) -> (u32, u32) {
+        self.sizes
+    }
+
+    /// Returns the numbers and contents of the pages that are in memory.
+    pub fn resident_pages(&self) -> impl Iterator<Item = (u32, &Page)> {
+        let items = self.pages.items.iter();
+        items.filter_map(|item| Some((item.number, &**item.frame.as_ref()?)))
+    }
+
+    pub fn has_spilled(&self) -> bool {
+        self.pages.has_spilled()
+    }
+}
+
+/// Returns the database's page count from the header in page 1. A deleted database stores 0 there, which counts as 1 page.
+pub(super) fn size_in(first_page: &Page) -> u32 {
+    Field::Size.get(first_page).max(1)
+}

@@ -1,0 +1,129 @@
+//! Encodes and decodes a node's profile: a self-description that this library's nodes can append to their answer to a LEADER
+//! request. [protocol 5.7]
+//!
+//! The client asks for the profile in the request's unused 8-byte field, which other dqlite implementations ignore. Asking
+//! therefore costs no extra round trip and is safe with every node.
+
+use super::cursor::{Cursor, Malformed, begin, finish, put_text, put_u64};
+use super::table::Request;
+
+/// The magic value with which a client asks for the node's `Profile`. It is sent in the otherwise unused field of a LEADER
+/// request, and must match vendor/glue/connections/node_profile.c.
+const MARK: u64 = u64::from_le_bytes(*b"profile?");
+/// The magic value with which a LEADER request asks for the location of a shared memory segment. The node publishes its applied
+/// log index in that segment. [protocol 5.10]
+const SHARING_MARK: u64 = u64::from_le_bytes(*b"sharing?");
+
+const NEW: u64 = 1;
+const EMPTY: u64 = 2;
+const TLS: u64 = 4;
+const PLAIN: u64 = 8;
+
+/// A node's description of itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Profile {
+    /// The node started with an empty directory and has not found a cluster to join yet.
+    pub is_new: bool,
+    /// The node has no data and knows no other member.
+    pub is_empty: bool,
+    /// The expiry time of the node's certificate, in seconds since 1970. None without TLS.
+    pub certificate_expiry: Option<u64>,
+    /// The node accepts connections without TLS.
+    pub accepts_plain: bool,
+    /// The identity of the node's cluster as text. Empty if the node does not know it.
+    pub identity: String,
+}
+
+impl Profile {
+    /// Appends a LEADER request that also asks the node for a description of itself (its `Profile`).
+    pub fn encode_request(out: &mut Vec<u8>) {
+        encode_marked(MARK, out);
+    }
+
+    /// Appends a LEADER request that also asks for the location of a shared memory segment. The node publishes its applied log
+    /// index in that segment.
+    pub fn encode_location_request(out: &mut Vec<u8>) {
+        encode_marked(SHARING_MARK, out);
+    }
+
+    /// Decodes the location of the shared memory segment in which a node publishes its applied log index. `body` is the response
+    /// to `encode_location_request`. Returns None if the node has not sent a location.
+    ///
+    /// The first three values are the arguments for `Segment::open`: the segment's id, the random number that the segment must
+    /// contain, and the user id of the segment's creator. The fourth is the node's clock reading, in ms since boot.
+    pub fn decode_location(body: &[u8]) -> Result<Option<[u64; 4]>, Malformed> {
+        let Some(mut from) = appendix(body)? else {
+            return Ok(None);
+        };
+        Ok(Some([
+            from.u64("segment")?,
+            from.u64("token")?,
+            from.u64("user")?,
+            from.u64("time")?,
+        ]))
+    }
+
+    /// Appends the encoded profile (the node's description of itself) to `out`, after the standard fields of a NODE response.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        let flags = [
+            (self.is_new, NEW),
+            (self.is_empty, EMPTY),
+            (self.certificate_expiry.is_some(), TLS),
+            (self.accepts_plain, PLAIN),
+        ];
+        put_u64(flags.iter().filter(|(set, _)| *set).map(|(_, bit)| bit).sum(), out);
+        put_u64(self.certificate_expiry.unwrap_or(0), out);
+        put_text(self.identity.as_bytes(), out);
+    }
+
+    /// Decodes a node's description of itself from the body of a NODE response. Returns None if the node has sent no description.
+    pub fn decode(body: &[u8]) -> Result<Option<Self>, Malformed> {
+        let Some(mut from) = appendix(body)? else {
+            return Ok(None);
+        };
+        let (flags, expiry) = (from.u64("profile flags")?, from.u64("certificate expiry")?);
+        Ok(Some(Self {
+            is_new: flags & NEW != 0,
+            is_empty: flags & EMPTY != 0,
+            certificate_expiry: (flags & TLS != 0).then_some(expiry),
+            accepts_plain: flags & PLAIN != 0,
+            identity: String::from_utf8_lossy(from.text("cluster identity")?).into_owned(),
+        }))
+    }
+}
+
+fn encode_marked(mark: u64, out: &mut Vec<u8>) {
+    let start = begin(Request::Leader.kind(), 0, out);
+    put_u64(mark, out);
+    finish(start, out);
+}
+
+/// Returns a cursor over the bytes that follow the standard fields of a NODE response, or None if there are none.
+fn appendix(body: &[u8]) -> Result<Option<Cursor<'_>>, Malformed> {
+    let mut from = Cursor::new(body);
+    from.u64("node id")?;
+    from.text("node address")?;
+    Ok((!from.is_empty()).then_some(from))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_profile_is_optional_and_survives_the_wire() {
+        let mut body = Vec::new();
+        put_u64(7, &mut body);
+        put_text(b"10.0.0.7:9001", &mut body);
+        assert_eq!(Profile::decode(&body).unwrap(), None);
+        let profile = Profile {
+            is_empty: true,
+            certificate_expiry: Some(1_800_000_000),
+            identity: "text\n".to_owned(),
+            ..Profile::default()
+        };
+        profile.encode(&mut body);
+        assert_eq!(Profile::decode(&body).unwrap(), Some(profile));
+        assert!(Profile::decode(&body[..body.len() - 8]).is_err());
+    }
+}

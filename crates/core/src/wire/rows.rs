@@ -1,0 +1,187 @@
+//! Decodes the rows of a query result. A result arrives as one or more ROWS messages, called parts. [protocol 7]
+
+use super::cursor::{Cursor, Malformed};
+use super::value::Value;
+
+/// The end marker of a result's last ROWS message.
+const COMPLETE: u64 = u64::MAX;
+/// The end marker of a ROWS message that is not the last of its result.
+const MORE: u64 = 0xeeee_eeee_eeee_eeee;
+
+/// The number of 4-bit column type codes in each 8-byte word of a row header. [protocol 4.2]
+const CODES_PER_WORD: usize = 16;
+
+/// The end marker of a ROWS message, which tells whether the result continues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum End {
+    /// The ROWS message is the last one of the query result. If the query writes, only this end marker confirms that the write
+    /// has succeeded.
+    Complete,
+    /// Another ROWS message or a FAILURE follows.
+    More,
+}
+
+/// The highest column limit that SQLite can be built with. Without this bound, a bogus column count could cause a huge
+/// allocation. [sqlite.org/limits.html, 2]
+const MOST_COLUMNS: usize = 32767;
+
+/// A cursor over the rows and values in one ROWS message. Values are decoded lazily. Only the list of column names is allocated.
+///
+/// After a decoding error, every later read fails.
+#[derive(Clone, Debug)]
+pub struct Rows<'a> {
+    body: &'a [u8],
+    columns: usize,
+    names: Vec<&'a [u8]>,
+    cursor: Cursor<'a>,
+    /// The rest of the current row's header: the column type codes not yet loaded into `codes`.
+    header: Cursor<'a>,
+    /// The type codes of the next values, 4 bits each. The lowest bits belong to the next value.
+    codes: u64,
+    /// The index of the next column. Between rows it equals the number of columns.
+    column: usize,
+    end: Option<End>,
+}
+
+impl<'a> Rows<'a> {
+    /// Reads the column count and the names, and stops in front of the first row.
+    pub fn parse(body: &'a [u8]) -> Result<Self, Malformed> {
+        let mut cursor = Cursor::new(body);
+        let count = cursor.u64("column count")?;
+        // Each name takes a word or more.
+        let columns = match usize::try_from(count) {
+            Ok(columns) if columns <= MOST_COLUMNS.min(cursor.rest().len() / 8) => columns,
+            _ => return cursor.malformed("column count"),
+        };
+        let mut names = Vec::with_capacity(columns);
+        for _ in 0..columns {
+            names.push(cursor.text("column name")?);
+        }
+        Ok(Self {
+            body,
+            columns,
+            names,
+            cursor,
+            header: Cursor::new(&[]),
+            codes: 0,
+            column: columns,
+            end: None,
+        })
+    }
+
+    /// Resumes reading a body at `position`, which is the start of a row. The column names are not available.
+    #[inline]
+    pub fn resume(body: &'a [u8], columns: usize, position: usize) -> Self {
+        Self {
+            body,
+            columns,
+            names: Vec::new(),
+            cursor: Cursor::at(body, position),
+            header: Cursor::new(&[]),
+            codes: 0,
+            column: columns,
+            end: None,
+        }
+    }
+
+    /// Returns true if `body` is the last ROWS message of its result, without decoding the rows.
+    pub fn is_last(body: &[u8]) -> bool {
+        body.ends_with(&COMPLETE.to_le_bytes())
+    }
+
+    /// Returns the whole message body. [`Self::position`] is an offset into it.
+    pub fn body(&self) -> &'a [u8] {
+        self.body
+    }
+
+    #[inline]
+    pub fn columns(&self) -> usize {
+        self.columns
+    }
+
+    /// Returns the column names in order. They may contain duplicates.
+    pub fn names(&self) -> impl ExactSizeIterator<Item = &'a [u8]> {
+        self.names.iter().copied()
+    }
+
+    /// Moves to the next row, skipping any unread values of the current one. Returns false at the end of the message.
+    #[inline]
+    pub fn next_row(&mut self) -> Result<bool, Malformed> {
+        self.skip_row()?;
+        if self.end.is_some() {
+            return Ok(false);
+        }
+        let mut ahead = self.cursor;
+        // No type code is 0xe or 0xf, so no row header looks like an end word.
+        let end = match ahead.u64("row or end word")? {
+            COMPLETE => End::Complete,
+            MORE => End::More,
+            _ => return self.open_row(),
+        };
+        if !ahead.is_empty() {
+            return ahead.malformed("bytes behind the end word");
+        }
+        self.cursor = ahead;
+        self.end = Some(end);
+        Ok(false)
+    }
+
+    #[inline]
+    fn open_row(&mut self) -> Result<bool, Malformed> {
+        let columns = self.columns();
+        // A result without columns has no rows; its headers would have no bytes, without end.
+        if columns == 0 {
+            return self.cursor.malformed("row without columns");
+        }
+        let words = columns.div_ceil(CODES_PER_WORD) as u64;
+        self.header = Cursor::new(self.cursor.bytes(words * 8, "row header")?);
+        self.column = 0;
+        Ok(true)
+    }
+
+    /// Reads the next value of the current row. Call it once per column.
+    #[inline(always)]
+    pub fn next_value(&mut self) -> Result<Value<'a>, Malformed> {
+        if self.column >= self.columns() {
+            return Err(self.past_the_last());
+        }
+        if self.column.is_multiple_of(CODES_PER_WORD) {
+            self.codes = self.header.u64("row header")?;
+        }
+        let code = (self.codes & 0xf) as u8;
+        self.codes >>= 4;
+        self.column += 1;
+        // The state is moved on first, so that the result is not copied: twice as fast.
+        Value::read(code, &mut self.cursor)
+    }
+
+    /// Returns the error for reading past a row's last column. The remaining rows can still be read after this error, whereas
+    /// any other error makes all later reads fail.
+    #[cold]
+    fn past_the_last(&self) -> Malformed {
+        Malformed {
+            what: "value past the last column",
+            at: self.position(),
+        }
+    }
+
+    /// Skips the unread values of the current row.
+    #[inline]
+    pub(super) fn skip_row(&mut self) -> Result<(), Malformed> {
+        while self.column < self.columns() {
+            self.next_value()?;
+        }
+        Ok(())
+    }
+
+    /// Returns the offset of the next read in the body.
+    pub fn position(&self) -> usize {
+        self.cursor.position()
+    }
+
+    /// Returns the message's end marker, or None until `next_row` has returned false.
+    #[inline]
+    pub fn end(&self) -> Option<End> {
+        self.end
+    }
+}

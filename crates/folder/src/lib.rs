@@ -1,0 +1,1 @@
+//! Maps the paths of a folder to replicated databases.

@@ -1,0 +1,1 @@
+//! Finds the rows that differ between two states of a SQLite database.
