@@ -112,8 +112,9 @@ impl File {
 
     /// Returns an error if the node has no room for a transaction that writes `pages` pages and enlarges its database by `growth`
     /// pages.
-    fn admit(&self, pages: usize, growth: u32) -> Result<()> {
+    pub(super) fn admit(&self, pages: usize, growth: u32) -> Result<()> {
         let store = &self.storage.store;
+        let growth = store.with_reservations(growth);
         store.check_room()?;
         if self.connection.spills(pages) {
             return Ok(());
@@ -127,9 +128,13 @@ impl File {
         })
     }
 
-    fn admit_submitted(&self, transaction: &Transaction) -> Result<()> {
+    fn admit_submitted(&mut self, transaction: &Transaction) -> Result<()> {
+        let reserved = self.connection.reservation.take().map(|it| it.pages);
         if transaction.has_spilled() {
             self.storage.store.check_large_transactions()?;
+        }
+        if reserved == Some(transaction.count()) {
+            return Ok(());
         }
         // What the transactions before this one have added was admitted already.
         let growth = match transaction.sizes() {

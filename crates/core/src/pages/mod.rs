@@ -2,12 +2,14 @@
 
 mod commit;
 mod empty;
+mod fence;
 mod formats;
 mod header;
 mod shared;
 
 pub use commit::{Commit, LARGEST_COMMIT, PageSource};
 pub use empty::{EmptyDatabase, mark_deleted, unwritten_page};
+pub use fence::{FENCED_OFF, Fence};
 pub use formats::{
     FRAMES, LAST_PART, MOST_FETCHED, OFFER_FORMAT, PART, Room, StoreFigures, UNKNOWN, Version, offer_in,
 };

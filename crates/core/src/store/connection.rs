@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::Store;
 use super::blocks::Access;
+use super::conditions::{Fences, Reservation};
 use super::database::{Busy, Database, View};
 use super::fault::{Fault, Result, Wait};
 use super::written::{self, Transaction, Written};
@@ -45,6 +46,9 @@ pub struct Connection {
     committed: Option<Result<Transaction>>,
     /// The id of the last transaction that `submit` has returned.
     submitted: u64,
+    pub fences: Fences,
+    /// The room for the staged pages, if the leader has admitted them in advance.
+    pub reservation: Option<Reservation>,
 }
 
 impl Connection {
@@ -68,6 +72,8 @@ impl Connection {
             seal: None,
             committed: None,
             submitted: 0,
+            fences: Fences::default(),
+            reservation: None,
         }
     }
 
@@ -224,6 +230,7 @@ impl Connection {
     pub fn unstage(&mut self) {
         self.staged.clear();
         self.seal = None;
+        self.reservation.take_if(|_| self.committed.is_none());
     }
 
     /// Ends SQLite's write transaction. `frames` is the number of committed WAL frames, and `size` is the resulting page count.

@@ -8,7 +8,7 @@
 //! | --- | --- |
 //! | `node`, `tree`, `blocks`, `cache`, `damage` | trees, and verified reads of their pages |
 //! | `slots`, `writer`, `checkpoint` | the page file |
-//! | `written`, `database`, `connection` | transactions before they are committed |
+//! | `written`, `database`, `conditions`, `connection` | transactions before they are committed |
 //! | `command`, `catalog`, `history`, `apply` | applying the log |
 //! | `image`, `snapshots` | snapshots |
 //! | `answers` | pages for clients |
@@ -21,6 +21,7 @@ mod cache;
 mod catalog;
 mod checkpoint;
 mod command;
+mod conditions;
 mod connection;
 mod damage;
 mod database;
@@ -53,6 +54,7 @@ pub use answers::{Answer, LARGEST_VERSION, Pin};
 pub use apply::{Committed, Limit};
 pub use catalog::Summary;
 pub use checkpoint::FORMAT as CHECKPOINT_FORMAT;
+pub use conditions::{Fences, Reservation};
 pub use connection::Connection;
 pub use database::Busy;
 pub use disk::Disk;
@@ -94,6 +96,8 @@ pub struct Store {
     /// log entries (see `FileMode::most_unsaved`).
     most_unsaved: usize,
     last_id: AtomicU64,
+    /// The pages by which commits that were admitted in advance will enlarge the databases.
+    reserved_growth: AtomicU64,
     /// Whether this node's databases are known to differ from the other members' copies.
     is_unsound: AtomicBool,
     /// The log index that this node must apply before reads resume, or 0 if there is none. It is set when a repair installs a
@@ -130,6 +134,7 @@ impl Store {
             blank,
             most_unsaved,
             last_id: AtomicU64::new(0),
+            reserved_growth: AtomicU64::new(0),
             is_unsound: AtomicBool::new(false),
             serves_from: AtomicU64::new(0),
         }))
