@@ -12,6 +12,7 @@
     checkers.py      what must hold for the records of writers
     wire.py          a raw client of the wire protocol
     godqlite.py      go-dqlite's programs
+    tools.py         optional tools, without which a test is skipped
     plugin.py        fixtures and time limits; selection.py chooses and orders the tests
 
 Tests run side by side. Each one takes its addresses from `free_address` or a `Cluster`, and keeps its files in `tmp_path`.

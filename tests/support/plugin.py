@@ -14,6 +14,7 @@ import pytest
 from . import LIBRARY, free_address, network
 from .godqlite import GoDqlite, Missing
 from .harness import SLOW_TIMERS, Cluster, voters
+from .tools import need
 
 pytest_plugins = ["support.selection"]
 
@@ -35,6 +36,11 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_report_header() -> str:
     return f"library: {LIBRARY}"
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    for marker in item.iter_markers("needs"):
+        need(*marker.args)
 
 
 def pytest_collection_finish() -> None:
