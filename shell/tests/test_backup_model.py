@@ -1,4 +1,4 @@
-"""Checks that the model test of backups (shell/src/commands/backup/tests/model.rs) finds planted bugs."""
+"""Checks that the model test of backups (crates/backup/src/tests/model.rs) finds planted bugs."""
 
 import os
 import re

@@ -2,9 +2,6 @@
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-/// Receives how much of a long operation is done, and the total (0: unknown). It ends the operation with false.
-pub(crate) type Progress<'a> = &'a mut dyn FnMut(u64, u64) -> bool;
-
 use super::interrupt::is_interrupted;
 
 #[derive(Clone, Copy, Debug)]

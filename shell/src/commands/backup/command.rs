@@ -4,17 +4,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
-use serde_json::json;
+use dqlitepy_backup::cluster::source::Remote;
+use dqlitepy_backup::continuous::follow;
+use dqlitepy_backup::continuous::task::{RetryLog, Stop, Task, spawn};
+use dqlitepy_backup::format::codec::{Identities, Recipients};
+use dqlitepy_backup::moment::Moment;
+use dqlitepy_backup::store;
+use dqlitepy_backup::writing::job::{Job, Target};
+use dqlitepy_backup::writing::single::{self, Copied};
+use serde_json::{Value, json};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use super::codec::{Identities, Recipients};
-use super::job::{Job, Target};
-use super::moment::Moment;
-use super::source::Remote;
-use super::task::{RetryLog, Stop, Task, spawn};
+use super::inspect;
 use super::time_arguments::parse_duration;
-use super::{follow, inspect, single, store};
+use super::wiring::bars;
 use crate::connect::{self, Connect};
 use crate::failure::{Failure, Result};
 use crate::output::for_terminal;
@@ -95,7 +99,7 @@ pub(super) fn backup(options: &Backup) -> Result<i32> {
         // A wrong address is reported now. A cluster or a store that does not answer is waited for.
         connection.client()?;
     }
-    let source = Box::new(Remote::new(connection, &options.databases));
+    let source = Box::new(Remote::new(connection.into(), &options.databases));
     let job = Job::new(source, target, &options.databases, options.full_every);
     if options.follow {
         follow_until_signal(options, job)
@@ -108,7 +112,10 @@ fn back_up_once(options: &Backup, job: &Job) -> Result<i32> {
     if options.take_over {
         single::take_over(job)?;
     }
-    let summary = single::run(job, options.json)?;
+    let mut summary = Summary::default();
+    single::run(job, &bars("back up"), &mut |name, copied| {
+        summary.add(name, copied, options.json)
+    })?;
     // After a failure the file keeps the time of the last good backup.
     if let Some(path) = options.metrics_file.as_ref().filter(|_| summary.exit_code == 0) {
         job.metrics.write(path)?;
@@ -154,4 +161,38 @@ fn listen() -> Result<Stop> {
         }
     })?;
     Ok(stop)
+}
+
+/// What a backup has stored, for its output and exit code.
+#[derive(Default)]
+struct Summary {
+    stored: Vec<Value>,
+    deleted: Vec<String>,
+    exit_code: i32,
+}
+
+impl Summary {
+    fn add(&mut self, name: &str, copied: Copied, is_quiet: bool) {
+        let mut line = None;
+        if let Some(step) = copied.step {
+            let (time, bytes) = (step.time.to_string(), step.database_bytes());
+            (self.stored).push(json!({"name": name, "time": time, "bytes": bytes, "stored_bytes": step.file_bytes}));
+            let (size, stored) = (report::size(bytes), report::size(step.file_bytes));
+            line = Some(format!(
+                "{name} was stored as of {time} ({size}, {stored} in the store)."
+            ));
+        }
+        if copied.was_deleted {
+            self.deleted.push(name.to_owned());
+            line = Some(format!("{name} was deleted; its backups stay."));
+        }
+        if let Some(line) = line.filter(|_| !is_quiet) {
+            // A closed output must not end the backup.
+            let _ = report::line(&line);
+        }
+        if let Some(failure) = copied.failure {
+            eprintln!("Error: {}", for_terminal(&format!("{name}: {failure}")));
+            self.exit_code = Failure::from(failure).exit_code();
+        }
+    }
 }

@@ -1,19 +1,19 @@
 //! `dqlitepy backup --list` and `--verify`: what a store can restore.
 
+use dqlitepy_backup::archive::catalog::{Catalog, PRECISION, damaged_times, gaps, is_only_deletion};
+use dqlitepy_backup::archive::history::{History, State};
+use dqlitepy_backup::archive::verify::{self, Checked};
+use dqlitepy_backup::clock::{Time, describe};
+use dqlitepy_backup::format::codec::Identities;
+use dqlitepy_backup::ownership::owners::Owners;
+use dqlitepy_backup::ownership::roster::{self, Entry};
+use dqlitepy_backup::store::Store;
 use serde_json::{Value, json};
 
-use super::catalog::{Catalog, PRECISION, Period};
-use super::clock::{Time, describe};
-use super::codec::Identities;
-use super::history::{History, State};
-use super::owners::Owners;
-use super::rebuild::Chain;
-use super::roster::{self, Entry};
-use super::store::Store;
-use crate::failure::{Failure, Result};
+use super::wiring::bars;
+use crate::failure::Result;
 use crate::output::for_terminal;
 use crate::report;
-use crate::terminal::{Bar, Unit};
 
 pub(super) fn list(store: &dyn Store, named: &[String], as_json: bool) -> Result<i32> {
     let owners = Owners::load(store)?;
@@ -54,27 +54,6 @@ fn report_damage<'a>(messages: impl Iterator<Item = &'a str>) -> i32 {
         .inspect(|message| eprintln!("Error: {}", for_terminal(message)))
         .count();
     i32::from(count > 0)
-}
-
-/// Returns the gaps between periods. The time after a deletion does not count as a gap.
-pub(super) fn gaps(periods: &[Period]) -> impl Iterator<Item = (Time, Time)> {
-    let pairs = periods.iter().zip(periods.iter().skip(1));
-    pairs
-        .filter(|(before, _)| !before.ends_with_deletion)
-        .map(|(before, after)| (before.to, after.from))
-}
-
-/// Whether a period is only the record of a deletion that happened in the gap before it.
-pub(super) fn is_only_deletion(catalog: &Catalog, period: &Period) -> bool {
-    let mut states = catalog.histories.iter().flat_map(History::restorable);
-    period.ends_with_deletion
-        && !states.any(|state| !state.is_deletion() && (period.from..=period.to).contains(&state.time))
-}
-
-/// Returns, for each damaged history, the times of the states that it cannot restore.
-pub(super) fn damaged_times(catalog: &Catalog) -> impl Iterator<Item = (Time, Time)> {
-    let span = |history: &History| Some((history.states.get(history.intact)?.time, history.states.last()?.end()));
-    catalog.histories.iter().filter_map(span)
 }
 
 fn rows(catalog: &Catalog) -> Vec<Vec<String>> {
@@ -146,53 +125,23 @@ fn history_json(history: &History) -> Value {
 }
 
 pub(super) fn verify(store: &dyn Store, named: &[String], identities: &Identities, as_json: bool) -> Result<i32> {
-    let catalogs = Catalog::load_all(store, named, &Owners::load(store)?.successions())?;
-    if catalogs.is_empty() {
-        return Err(Failure::new(format!("there is no backup in {}", store.name())));
-    }
     let (mut entries, mut rows, mut damages) = (Vec::new(), Vec::new(), Vec::new());
-    for Catalog {
-        database, histories, ..
-    } in &catalogs
-    {
-        for history in histories {
-            let steps = history.steps(usize::MAX);
-            let chain = Chain {
-                store,
-                database,
-                history: history.id,
-                steps: &steps,
-            };
-            let bar = Bar::new(&format!("verify {}", for_terminal(database)), Unit::Bytes);
-            let verify = || {
-                chain
-                    .verify(identities, &mut |done, total| bar.update(done, total))
-                    .err()
-            };
-            let damage = history
-                .damage
-                .clone()
-                .or_else(|| verify().map(|failure| failure.message));
-            // Retention may have deleted the history since it was listed.
-            if damage.is_some() && History::load(store, database, history.id).is_ok_and(|now| now.states.is_empty()) {
-                continue;
-            }
-            let is_decoded = !(chain.is_encrypted() && identities.is_empty());
-            let result = match (&damage, is_decoded) {
-                (Some(_), _) => "failed",
-                (None, true) => "ok",
-                (None, false) => "files ok, not decrypted without --identity",
-            };
-            rows.push(vec![
-                database.clone(),
-                history.id.name(),
-                steps.len().to_string(),
-                result.to_owned(),
-            ]);
-            entries
-                .push(json!({"database": database, "id": history.id.name(), "decoded": is_decoded, "damage": damage}));
-            damages.extend(damage);
-        }
+    for checked in verify::all(store, named, identities, &bars("verify"))? {
+        let Checked {
+            database,
+            history,
+            files,
+            is_decoded,
+            damage,
+        } = checked;
+        let result = match (&damage, is_decoded) {
+            (Some(_), _) => "failed",
+            (None, true) => "ok",
+            (None, false) => "files ok, not decrypted without --identity",
+        };
+        entries.push(json!({"database": database, "id": history.name(), "decoded": is_decoded, "damage": damage}));
+        rows.push(vec![database, history.name(), files.to_string(), result.to_owned()]);
+        damages.extend(damage);
     }
     if as_json {
         report::json(&json!({"histories": entries}))?;

@@ -7,18 +7,21 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use dqlitepy::Node;
+use dqlitepy_backup::clock::Time;
+use dqlitepy_backup::cluster::connection::Connection;
+use dqlitepy_backup::cluster::source::Remote;
+use dqlitepy_backup::continuous::election;
+use dqlitepy_backup::continuous::overview::Overview;
+use dqlitepy_backup::continuous::task::Task;
+use dqlitepy_backup::format::codec::Recipients;
+use dqlitepy_backup::format::names::ClusterId;
+use dqlitepy_backup::restore::founding::{FirstStart, Member};
+use dqlitepy_backup::store;
+use dqlitepy_backup::temporary;
+use dqlitepy_backup::writing::job::{Job, Target};
 
-use super::clock::Time;
-use super::codec::Recipients;
-use super::format::ClusterId;
-use super::founding::{FirstStart, Member};
-use super::job::{Job, Target};
-use super::overview::Overview;
-use super::source::Remote;
-use super::task::Task;
 use super::time_arguments::{parse_date, parse_duration};
-use super::{election, store, temporary};
-use crate::connect::{self, Connect, Connection};
+use crate::connect::{self, Connect};
 use crate::failure::Result;
 use crate::secret::Secret;
 use crate::terminal::{notify, say};
@@ -89,6 +92,7 @@ pub(crate) struct NodeBackup {
 impl NodeBackup {
     /// Checks the options. Must be called before the node is created.
     pub(crate) fn prepare(options: &NodeOptions, directory: &str, address: &str) -> Result<Self> {
+        super::wiring::install();
         temporary::use_data_directory(directory);
         let job = options.backup.as_ref().map(|store| -> Result<_> {
             let target = Target {
@@ -121,7 +125,7 @@ impl NodeBackup {
     pub(crate) fn hold_clients(&self, node: &Node) -> Result<()> {
         self.first_start
             .as_ref()
-            .map_or(Ok(()), |first_start| first_start.hold_clients(node))
+            .map_or(Ok(()), |first_start| Ok(first_start.hold_clients(node)?))
     }
 
     /// Returns a function that writes the backup's metrics, if the node has `--backup`.
@@ -190,7 +194,7 @@ impl NodeBackup {
 fn connection(address: &str, timeout_ms: u32) -> Connection {
     Connection {
         addresses: address.to_owned(),
-        timeout_ms,
-        leader_timeout_ms: timeout_ms.min(Connection::LEADER_SECONDS * 1000),
+        timeout: connect::milliseconds(timeout_ms),
+        leader_timeout: connect::milliseconds(timeout_ms.min(connect::Connection::LEADER_SECONDS * 1000)),
     }
 }

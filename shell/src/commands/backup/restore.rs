@@ -3,16 +3,16 @@
 use std::fs;
 
 use clap::Args;
+use dqlitepy_backup::clock::Time;
+use dqlitepy_backup::cluster::databases;
+use dqlitepy_backup::format::codec::Identities;
+use dqlitepy_backup::format::names::ClusterId;
+use dqlitepy_backup::restore::plan::{Choice, Plan};
+use dqlitepy_backup::store::{self, Store};
+use dqlitepy_backup::temporary::TemporaryFile;
 use serde_json::{Value, json};
 
-use super::clock::Time;
-use super::codec::Identities;
-use super::databases;
-use super::format::ClusterId;
 use super::missing_rows::{PastState, RowCopy};
-use super::plan::{Choice, Plan};
-use super::store::{self, Store};
-use super::temporary::TemporaryFile;
 use super::time_arguments::parse_time;
 use crate::connect::{self, Confirm, Connect, Connection};
 use crate::failure::{Failure, Result};
@@ -160,7 +160,7 @@ impl Run<'_> {
         });
         fetched.map(|()| file).map_err(|failure| Failure {
             message: format!("nothing was changed: {failure}"),
-            ..failure
+            ..failure.into()
         })
     }
 
@@ -233,7 +233,7 @@ impl Run<'_> {
             .collect();
         let mut destinations = Vec::new();
         for name in &names {
-            destinations.push(if databases::has_content(&databases::open(connection, name)?)? {
+            destinations.push(if databases::has_content(&connect::open(connection, name, true)?)? {
                 format!("in place of the cluster's {name}, of which a copy is kept in the current folder")
             } else {
                 format!("as the new database {name}")

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
+use dqlitepy_backup::clock::Time;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
-
-use super::clock::Time;
 
 const WEEKDAYS: [&str; 7] = ["MON", "TUE", "WED", "THU", "FRI", "SAT", "SUN"];
 const MONTHS: [&str; 12] = [

@@ -7,10 +7,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use dqlitepy::{Connection as Session, Node, Tls};
+use dqlitepy_backup::temporary::{self, TemporaryFile};
 use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
 use tempfile::TempDir;
 
-use crate::commands::backup::temporary::{self, TemporaryFile};
 use crate::failure::{Failure, Result};
 use crate::terminal;
 

@@ -1,0 +1,6 @@
+//! Reads what a store holds: histories, their states and their files.
+
+pub mod catalog;
+pub mod history;
+pub mod rebuild;
+pub mod verify;

@@ -1,0 +1,93 @@
+//! Lists, opens and deletes the databases of a cluster.
+
+use dqlitepy::{Client, Connection as Session};
+use serde_json::Value;
+
+use super::connection::{Connection, text_rows};
+use crate::failure::{Failure, Result};
+use crate::format::names::PAGE;
+
+/// A database in the leader's list. It may be empty, because opening a name is enough to add it to that list.
+#[derive(Clone)]
+pub struct Listed {
+    pub name: String,
+    pub bytes: u64,
+    /// No entry of the raft log after this one has changed the database. None from a leader that runs 0.2.
+    pub version: Option<u64>,
+}
+
+impl Listed {
+    /// Judges by the size, because a table needs a second page. A smaller database is usually empty, but may have a view or a user_version.
+    pub fn has_tables(&self) -> bool {
+        self.bytes > PAGE as u64
+    }
+}
+
+/// Returns the leader's databases, sorted; None if the leader cannot list them, like go-dqlite.
+pub fn ask_leader(client: &Client) -> Result<Option<Vec<Listed>>> {
+    Ok(listed_in(&client.status(&client.leader()?)?))
+}
+
+/// Returns the databases in a node's status, sorted; None if it has no list.
+pub fn listed_in(status: &Value) -> Option<Vec<Listed>> {
+    let databases = status["databases"].as_array()?;
+    let listed = databases.iter().filter_map(|database| {
+        Some(Listed {
+            name: database["name"].as_str()?.to_owned(),
+            bytes: database["bytes"].as_u64()?,
+            version: database["version"].as_u64(),
+        })
+    });
+    let mut listed: Vec<Listed> = listed.collect();
+    listed.sort_by(|a, b| a.name.cmp(&b.name));
+    Some(listed)
+}
+
+pub fn cannot_list() -> Failure {
+    Failure::new(
+        "the leader runs go-dqlite or version 0.2, and cannot list its databases. What to do: upgrade it to 0.3, or for a \
+         backup, name each database",
+    )
+}
+
+/// Returns the databases that have any content.
+pub fn existing(connection: &Connection) -> Result<Vec<Listed>> {
+    let mut existing = Vec::new();
+    for database in ask_leader(&connection.client()?)?.ok_or_else(cannot_list)? {
+        if database.has_tables() || has_content(&open(connection, &database.name)?)? {
+            existing.push(database);
+        }
+    }
+    Ok(existing)
+}
+
+/// Opens a database whether it exists or not.
+pub fn open(connection: &Connection, database: &str) -> Result<Session> {
+    dqlitepy::set_default_timeout(dqlitepy::DefaultTimeout::Calls, connection.leader_timeout)?;
+    let session = Session::open(&[&connection.addresses], database)?;
+    session.set_timeout(connection.timeout)?;
+    Ok(session)
+}
+
+pub fn is_zero(session: &Session, query: &str) -> Result<bool> {
+    Ok(text_rows(session, query)?.concat().concat() == "0")
+}
+
+/// Whether the database has a schema, a user_version or an application_id. The schema's version does not tell, because a
+/// deleted database keeps it while a session is open.
+pub fn has_content(session: &Session) -> Result<bool> {
+    for query in [
+        "SELECT count(*) FROM sqlite_schema",
+        "PRAGMA user_version",
+        "PRAGMA application_id",
+    ] {
+        if !is_zero(session, query)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+pub fn remove(session: &Session) -> Result<()> {
+    Ok(session.execute_batch("BEGIN IMMEDIATE; PRAGMA delete_database; COMMIT")?)
+}

@@ -1,0 +1,176 @@
+//! Decides which of the members with `serve --backup` runs the backup.
+//!
+//! The active member renews a lease, a small file in the store, and the others take over when it stops. This only saves
+//! work: each process writes histories of its own, so two active members do no harm.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dqlitepy::{Client, Member};
+use serde_json::{Value, json};
+
+use super::follow;
+use super::task::{RetryLog, Stop, Task};
+use crate::cluster::connection;
+use crate::failure::{Failure, Result};
+use crate::hooks::say;
+use crate::moment::Moment;
+use crate::ownership::claim::{EXPIRY, LEASE, RENEW_EVERY, Standing, read_json};
+use crate::writing::job::Job;
+
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// After writing the lease, a member waits this long to see whether another member overwrites it.
+const SETTLE: Duration = Duration::from_millis(200);
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+
+/// This member, which runs the backup or is ready to.
+struct Candidate {
+    job: Arc<Job>,
+    /// This member's address.
+    address: String,
+    /// The backup, while this member runs it.
+    active: Option<Task>,
+    /// The lease as it was last read, and since when it has had that content.
+    lease: Value,
+    changed: Moment,
+    /// When the lease was last read.
+    read: Option<Moment>,
+    /// The cluster waits for the store's previous owner, and looks at the store more often meanwhile.
+    is_waiting: bool,
+}
+
+/// Runs the backup whenever no other member does, until `stop`.
+pub fn run(job: &Arc<Job>, address: String, stop: &Stop) {
+    let mut candidate = Candidate {
+        job: Arc::clone(job),
+        address,
+        active: None,
+        lease: Value::Null,
+        changed: Moment::now(),
+        read: None,
+        is_waiting: false,
+    };
+    let mut log = RetryLog::new(format!("the backup to {}", job.target.store.name()));
+    loop {
+        if let Some(result) = candidate.take_turn() {
+            log.note(&job.metrics, result);
+        }
+        if stop.wait(LOOK_EVERY) {
+            break;
+        }
+    }
+    candidate.active.map(Task::finish);
+}
+
+impl Candidate {
+    /// The address in the lease, unless it is this member's own.
+    fn holder(&self) -> Option<&str> {
+        self.lease["member"].as_str().filter(|member| *member != self.address)
+    }
+
+    /// Decides anew who runs the backup, or returns None if that is not due. After a failure the member keeps its role.
+    fn take_turn(&mut self) -> Option<Result<()>> {
+        let is_due = self.is_waiting || self.read.is_none_or(|read| read.elapsed() >= RENEW_EVERY);
+        (is_due || self.is_holder_down()).then(|| self.decide())
+    }
+
+    fn client(&self) -> Result<Client> {
+        connection::client(&self.address, ANSWER_WITHIN)
+    }
+
+    /// Whether the member that holds the lease does not answer. Only an address from the cluster's own list is contacted,
+    /// not whatever the store names.
+    fn is_holder_down(&self) -> bool {
+        let (Some(holder), Ok(client)) = (self.holder(), self.client()) else {
+            return false;
+        };
+        let is_member = client
+            .members()
+            .is_ok_and(|members| members.iter().any(|member| member.address == holder));
+        is_member && client.status(holder).is_err()
+    }
+
+    /// Checks that the cluster may use the store, and then leaves the backup to the holder of the lease or takes the lease.
+    fn decide(&mut self) -> Result<()> {
+        // A member that cannot reach its cluster fails here, and so lets its lease expire.
+        let members = self.client()?.members()?;
+        let verdict = self.job.claim_store(self.job.source.survey()?.cluster)?;
+        self.job.log_standing(&verdict);
+        self.is_waiting = verdict.standing == Standing::Waiting;
+        let path = match verdict.standing {
+            // Two clusters that both write need a lease each.
+            Standing::Shared => format!(
+                "{}/{}.lease.json",
+                crate::ownership::descent::FOLDER,
+                verdict.succession.cluster
+            ),
+            _ => LEASE.to_owned(),
+        };
+        if !verdict.may_write() {
+            (self.active, self.lease, self.read) = (None, Value::Null, Some(Moment::now()));
+            return Ok(());
+        }
+        self.read_lease(&path, &members)?;
+        if let Some(holder) = self.holder().map(str::to_owned)
+            && self.changed.elapsed() < EXPIRY
+        {
+            let is_member = members.iter().any(|member| member.address == holder);
+            if is_member && !self.is_holder_down() {
+                if self.active.take().is_some() {
+                    say("info", &format!("the member at {holder} has taken over the backup"));
+                }
+                return Ok(());
+            }
+            // Without an id, the lease is the only sign that the store belongs to another cluster.
+            if !is_member && verdict.cluster.known().is_none() {
+                self.active = None;
+                return Err(Failure::new(format!(
+                    "{holder}, which is no member of this cluster, was writing to the store. Each cluster needs its own"
+                )));
+            }
+        }
+        let now = Moment::now();
+        let confirmed = self
+            .job
+            .metrics
+            .confirmed()
+            .map_or(0, |moment| moment.by_clock_of(now).wall.0);
+        let lease = json!({"member": self.address, "renewed": now.wall.0, "confirmed": confirmed});
+        self.job.target.store.write(&path, lease.to_string().as_bytes())?;
+        if self.active.as_ref().is_some_and(|task| !task.is_finished()) {
+            return Ok(());
+        }
+        // A stop does not end this wait, or the writes of a program that runs only briefly would reach no backup.
+        std::thread::sleep(SETTLE);
+        self.read_lease(&path, &members)?;
+        if self.holder().is_none() {
+            say(
+                "info",
+                &format!("this member runs the backup to {}", self.job.target.store.name()),
+            );
+            let job = Arc::clone(&self.job);
+            self.active = Some(Task::start(move |stop| follow::run(&job, &stop))?);
+        }
+        Ok(())
+    }
+
+    /// Reads the lease. If another member has renewed it, this member's metrics take over the age of that one's backup.
+    fn read_lease(&mut self, path: &str, members: &[Member]) -> Result<()> {
+        let asked = Moment::now();
+        let lease = read_json(&*self.job.target.store, path)?.unwrap_or_default();
+        let previous_read = self.read.replace(asked).filter(|_| !self.lease.is_null());
+        if lease == self.lease {
+            return Ok(());
+        }
+        (self.lease, self.changed) = (lease, Moment::now());
+        let is_from_member = members.iter().any(|member| self.holder() == Some(&member.address));
+        // The other host's clock may be wrong, so only the difference of its two times is used. The lease was written
+        // after the previous read.
+        let time = |key: &str| self.lease[key].as_u64().filter(|time| *time > 0 && is_from_member);
+        if let (Some(read), Some(renewed), Some(confirmed)) = (previous_read, time("renewed"), time("confirmed")) {
+            let age = Duration::from_millis(renewed.saturating_sub(confirmed));
+            self.job.metrics.confirm(read.minus(age));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,320 @@
+//! The continuous backup of a cluster.
+//!
+//! One thread surveys the cluster twice a second, and gives the databases that have changed to a fixed number of other
+//! threads. An unchanged database costs the cluster no request.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::follower::{Follower, Turn};
+use super::pool::{Pending, Pool};
+use super::task::{RetryLog, Stop};
+use super::upkeep::Allowance;
+use crate::archive::catalog;
+use crate::cluster::databases::cannot_list;
+use crate::cluster::source::Survey;
+use crate::failure::Result;
+use crate::format::names::ClusterId;
+use crate::hooks::say;
+use crate::moment::Moment;
+use crate::ownership::claim::{RENEW_EVERY, Standing, Verdict, last_single_backup, note_stop, write_heartbeat};
+use crate::writing::job::Job;
+use crate::writing::writer::Origin;
+
+const SURVEY_EVERY: Duration = Duration::from_millis(500);
+/// After a stop, the last marks are written for at most this long. A missing one only makes a history seem shorter.
+const LAST_MARKS: Duration = Duration::from_secs(3);
+
+/// Separate threads for each kind of work, so that long copies do not delay the changes of other databases.
+pub struct Pools {
+    pub changes: Pool,
+    pub first_copies: Pool,
+    pub upkeep: Pool,
+}
+
+/// Holds the `Follower` that backs up one database. While a worker thread runs it, `follower` is None and `turn` is pending.
+struct Followed {
+    follower: Option<Box<Follower>>,
+    turn: Pending<Box<Follower>>,
+    /// The backup has every write that was acknowledged before this moment. It is a copy of `Follower::confirmed`, which cannot
+    /// be read while a worker thread runs the follower.
+    confirmed: Option<Moment>,
+}
+
+impl Followed {
+    fn start(&mut self, turn: Turn, origin: &Origin, pools: &Pools) {
+        let Some(mut follower) = self.follower.take_if(|_| turn != Turn::default()) else {
+            return;
+        };
+        let pool = if follower.lacks_history() {
+            &pools.first_copies
+        } else {
+            &pools.changes
+        };
+        let origin = origin.for_database(follower.database());
+        self.turn = pool.start(move || {
+            follower.take_turn(turn, &origin);
+            Ok(follower)
+        });
+    }
+}
+
+/// Keeps a follower for each database, and decides after each survey which of them have work.
+pub struct Supervisor {
+    job: Arc<Job>,
+    stop: Stop,
+    pub pools: Pools,
+    followed: BTreeMap<String, Followed>,
+    /// Whether the cluster may write to the store, and when that was last checked.
+    verdict: Option<(Verdict, Moment)>,
+    /// The store was searched for databases that were deleted while no backup ran.
+    has_searched: bool,
+    /// `last_single_backup` as of the last search.
+    single_backup: Option<Value>,
+    /// When the last survey began whose databases all have a follower.
+    surveyed: Option<Moment>,
+    survey_log: RetryLog,
+    store_log: RetryLog,
+}
+
+/// Follows the cluster until `stop`, then stores the last changes.
+pub fn run(job: &Arc<Job>, stop: &Stop) {
+    let pools = || -> Result<Pools> {
+        Ok(Pools {
+            changes: Pool::new(8)?,
+            first_copies: Pool::new(4)?,
+            upkeep: Pool::new(2)?,
+        })
+    };
+    let mut supervisor = match pools() {
+        Ok(pools) => Supervisor::new(job, stop, pools),
+        Err(failure) => return say("error", &failure.message),
+    };
+    while !stop.is_requested() {
+        let began = Moment::now();
+        supervisor.tick();
+        stop.wait(SURVEY_EVERY.saturating_sub(began.elapsed()).max(SURVEY_EVERY / 5));
+    }
+    supervisor.finish(&|_| thread::sleep(Duration::from_millis(5)));
+}
+
+impl Supervisor {
+    pub fn new(job: &Arc<Job>, stop: &Stop, pools: Pools) -> Self {
+        Self {
+            job: Arc::clone(job),
+            stop: stop.clone(),
+            pools,
+            followed: BTreeMap::new(),
+            verdict: None,
+            has_searched: false,
+            single_backup: None,
+            surveyed: None,
+            survey_log: RetryLog::new("listing the databases for the backup".to_owned()),
+            store_log: RetryLog::new(format!("the check of {}", job.target.store.name())),
+        }
+    }
+
+    /// Surveys the cluster, and starts the work that is due.
+    pub fn tick(&mut self) {
+        self.collect();
+        if let Some(origin) = self.survey() {
+            let mut allowance = Allowance::new(self.followed.len());
+            for followed in self.followed.values_mut() {
+                if let Some(follower) = &mut followed.follower {
+                    follower.maintain(&origin, &self.pools.upkeep, &mut allowance, &self.stop);
+                    let turn = follower.next_turn(&origin.survey, &mut allowance);
+                    followed.confirmed = follower.confirmed();
+                    followed.start(turn, &origin, &self.pools);
+                }
+            }
+        }
+        // None sorts first, so one database without a backup keeps the metrics from advancing.
+        let moments = self.followed.values().map(|followed| followed.confirmed);
+        let oldest = (moments.chain([self.surveyed])).min_by_key(|moment| moment.map(|moment| moment.steady));
+        if let Some(oldest) = oldest.flatten() {
+            self.job.metrics.confirm(oldest);
+        }
+    }
+
+    /// Collects each database's `Follower` from the worker thread that has finished running it. Returns true if none is still
+    /// queued or running.
+    fn collect(&mut self) -> bool {
+        for (database, followed) in &mut self.followed {
+            if let Some(result) = followed.turn.result() {
+                let new = |_| Box::new(Follower::new(Arc::clone(&self.job), database, false));
+                let follower = followed.follower.insert(result.unwrap_or_else(new));
+                followed.confirmed = follower.confirmed();
+            }
+        }
+        self.followed.values().all(|followed| followed.turn.is_idle())
+    }
+
+    /// Surveys the cluster and gives each database a follower. Returns None if nothing can be backed up at present.
+    fn survey(&mut self) -> Option<Origin> {
+        let survey = self.job.source.survey();
+        let can_list = |survey: &Survey| survey.databases.is_some() || !self.job.databases.is_empty();
+        let listed = match &survey {
+            Ok(survey) if can_list(survey) => Ok(()),
+            Ok(_) => Err(cannot_list()),
+            Err(failure) => Err(failure.clone()),
+        };
+        let has_listed = self.survey_log.note(&self.job.metrics, listed).is_some();
+        // In a mixed cluster the known databases are still followed while go-dqlite leads.
+        let survey = survey.ok().filter(|_| has_listed || !self.followed.is_empty())?;
+        if let Some(checked) = self.check_store(&survey) {
+            self.store_log.note(&self.job.metrics, checked);
+        }
+        let (verdict, _) = self.verdict.as_ref().filter(|(verdict, _)| verdict.may_write())?;
+        let succession = verdict.succession.clone();
+        let job = Arc::clone(&self.job);
+        if job.databases.is_empty() {
+            self.followed
+                .retain(|_, followed| !followed.follower.as_ref().is_some_and(|it| it.is_done(&survey)));
+            (survey.databases.iter().flat_map(BTreeMap::keys)).for_each(|name| self.add(name, false));
+        }
+        if has_listed && self.has_searched {
+            self.surveyed = Some(survey.asked);
+        }
+        Some(Origin { survey, succession })
+    }
+
+    /// Checks who owns the store, and writes the heartbeat. Returns None if that is not due. After a failure the previous
+    /// verdict still holds.
+    fn check_store(&mut self, survey: &Survey) -> Option<Result<()>> {
+        // A leader of go-dqlite reports no id, although its cluster may have one.
+        let known = self.verdict.as_ref().map(|(verdict, _)| verdict.cluster);
+        let cluster = survey.cluster.known().or(known).unwrap_or(survey.cluster);
+        if known.is_some_and(|known| known != cluster) {
+            self.forget_followers();
+            self.verdict = None;
+        }
+        let is_due = self.verdict.as_ref().is_none_or(|(verdict, checked)| {
+            let is_starting = verdict.standing == Standing::Waiting || (verdict.may_write() && !self.has_searched);
+            is_starting || checked.elapsed() >= RENEW_EVERY
+        });
+        is_due.then(|| {
+            let job = Arc::clone(&self.job);
+            let verdict = job.claim_store(cluster)?;
+            job.log_standing(&verdict);
+            let (may_write, writer) = (verdict.may_write(), verdict.succession.cluster);
+            // A cluster without an id writes in the name of the owner, which may have changed.
+            let has_other_name = |(old, _): &(Verdict, Moment)| old.succession.cluster != writer;
+            if !may_write || self.verdict.as_ref().is_some_and(has_other_name) {
+                self.forget_followers();
+            }
+            self.verdict = Some((verdict, Moment::now()));
+            if may_write {
+                write_heartbeat(&*job.target.store, writer, &survey.leader)?;
+                self.search_store(survey, writer)?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Adds followers for the named databases, or for all in the store: those that are gone record their deletion. It does so
+    /// once, and again after a single backup, which may have copied a database that existed only between two surveys.
+    fn search_store(&mut self, survey: &Survey, writer: ClusterId) -> Result<()> {
+        // A file that cannot be read must not stop this backup. The next check tries again.
+        let single_backup = last_single_backup(&*self.job.target.store, writer);
+        let single_backup = single_backup.unwrap_or_else(|_| self.single_backup.clone());
+        if !self.has_searched || single_backup != self.single_backup {
+            let mut names = self.job.databases.clone();
+            if names.is_empty() {
+                names = catalog::databases(&*self.job.target.store)?;
+            }
+            let inherits = !self.has_searched && survey.has_tables();
+            names.iter().for_each(|name| self.add(name, inherits));
+            (self.has_searched, self.single_backup) = (true, single_backup);
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, database: &str, inherits: bool) {
+        if !self.followed.contains_key(database) {
+            let followed = Followed {
+                follower: Some(Box::new(Follower::new(Arc::clone(&self.job), database, inherits))),
+                turn: Pending::default(),
+                confirmed: None,
+            };
+            self.followed.insert(database.to_owned(), followed);
+        }
+    }
+
+    /// Ends all histories, because the cluster has changed or may not write any more.
+    fn forget_followers(&mut self) {
+        let Pools {
+            changes,
+            first_copies,
+            upkeep,
+        } = &self.pools;
+        [changes, first_copies, upkeep].into_iter().for_each(Pool::clear);
+        self.followed.clear();
+        (self.has_searched, self.surveyed) = (false, None);
+    }
+
+    /// Stores the last changes. The metrics reach the moment of this call only if that succeeds for all databases. `idle`
+    /// is called while the pools work.
+    pub fn finish(mut self, idle: &dyn Fn(&Pools)) {
+        let stopped = Moment::now();
+        self.pools.upkeep.clear();
+        self.collect();
+        let origin = self.survey();
+        if let Some(origin) = &origin {
+            // A follower that is lent may have read too early, so it gets its last turn when it is back.
+            let mut waiting: Vec<String> = self.followed.keys().cloned().collect();
+            while !(self.collect() && waiting.is_empty()) {
+                waiting.retain(|database| !self.start_last_read(database, origin));
+                idle(&self.pools);
+            }
+        }
+        let is_missing = |followed: &Followed| followed.confirmed.is_none_or(|moment| moment.is_before(stopped));
+        let mut is_complete = self.surveyed.is_some_and(|surveyed| !surveyed.is_before(stopped));
+        for (database, _) in self.followed.iter().filter(|(_, followed)| is_missing(followed)) {
+            say(
+                "warning",
+                &format!("the last changes of {database} may be missing in the backup"),
+            );
+            is_complete = false;
+        }
+        if is_complete {
+            self.job.metrics.confirm(stopped);
+        }
+        self.write_last_marks(idle);
+        if let Some(Origin { survey, succession }) = &origin {
+            note_stop(&*self.job.target.store, succession.cluster, &survey.leader);
+        }
+    }
+
+    /// Reads the database once more unless the survey confirms it. Returns false if its follower is still lent.
+    fn start_last_read(&mut self, database: &str, origin: &Origin) -> bool {
+        let Some(followed) = self.followed.get_mut(database) else {
+            return true;
+        };
+        let Some(follower) = &mut followed.follower else {
+            return false;
+        };
+        let reads = !follower.confirm(&origin.survey);
+        followed.confirmed = follower.confirmed();
+        followed.start(Turn { reads, marks: reads }, origin, &self.pools);
+        true
+    }
+
+    fn write_last_marks(&mut self, idle: &dyn Fn(&Pools)) {
+        let began = Moment::now();
+        for followed in self.followed.values_mut() {
+            if let Some(mut follower) = followed.follower.take() {
+                followed.turn = self.pools.changes.start(move || {
+                    let _ = follower.write_marks();
+                    Ok(follower)
+                });
+            }
+        }
+        while !self.collect() && began.elapsed() < LAST_MARKS {
+            idle(&self.pools);
+        }
+    }
+}

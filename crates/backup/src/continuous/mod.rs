@@ -1,0 +1,9 @@
+//! Follows a cluster: chooses the member that backs up, and schedules reads, full copies and checks.
+
+pub mod election;
+pub mod follow;
+pub mod follower;
+pub mod overview;
+pub mod pool;
+pub mod task;
+pub mod upkeep;

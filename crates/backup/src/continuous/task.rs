@@ -1,0 +1,106 @@
+//! Background threads that can be asked to stop, and a log for operations that are retried.
+
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use crate::failure::{Failure, Result};
+use crate::hooks::say;
+use crate::writing::metrics::Metrics;
+
+/// A flag that asks threads to stop, and wakes them if they sleep in `wait`.
+#[derive(Clone, Default)]
+pub struct Stop(Arc<(Mutex<bool>, Condvar)>);
+
+impl Stop {
+    pub fn request(&self) {
+        *self.0.0.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        self.0.1.notify_all();
+    }
+
+    pub fn is_requested(&self) -> bool {
+        self.wait(Duration::ZERO)
+    }
+
+    /// Sleeps, unless a stop is requested. Returns whether a stop is requested.
+    pub fn wait(&self, duration: Duration) -> bool {
+        let requested = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let waited = self
+            .0
+            .1
+            .wait_timeout_while(requested, duration, |requested| !*requested);
+        *waited.unwrap_or_else(PoisonError::into_inner).0
+    }
+}
+
+pub fn spawn<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<JoinHandle<T>> {
+    let thread = thread::Builder::new().name("backup".to_owned()).spawn(work);
+    thread.map_err(|error| Failure::new(format!("cannot start a thread for the backup: {error}")))
+}
+
+/// A thread that is asked to stop when this is dropped.
+pub struct Task {
+    stop: Stop,
+    thread: JoinHandle<()>,
+}
+
+impl Task {
+    pub fn start(work: impl FnOnce(Stop) + Send + 'static) -> Result<Self> {
+        let stop = Stop::default();
+        let shared = stop.clone();
+        let thread = spawn(move || work(shared))?;
+        Ok(Self { stop, thread })
+    }
+
+    pub fn is_finished(&self) -> bool {
+        self.thread.is_finished()
+    }
+
+    /// Stops the thread and waits for it. Gives up after 8 s, before a service manager would kill the process. Returns
+    /// whether the thread has ended.
+    pub fn finish(self) -> bool {
+        self.stop.request();
+        let deadline = Instant::now() + Duration::from_secs(8);
+        while !self.is_finished() && Instant::now() < deadline {
+            thread::sleep(Duration::from_millis(10));
+        }
+        self.is_finished()
+    }
+}
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        self.stop.request();
+    }
+}
+
+/// Logs the failures of an operation that is retried: the first one, then one a minute, and the recovery.
+pub struct RetryLog {
+    subject: String,
+    logged: Option<Instant>,
+}
+
+impl RetryLog {
+    pub fn new(subject: String) -> Self {
+        Self { subject, logged: None }
+    }
+
+    /// Counts and logs the result if it is a failure, and otherwise returns its value.
+    pub fn note<T>(&mut self, metrics: &Metrics, result: Result<T>) -> Option<T> {
+        match &result {
+            Ok(_) if self.logged.take().is_some() => say("info", &format!("{} works again", self.subject)),
+            Ok(_) => {}
+            Err(failure) => {
+                metrics.count_failure();
+                if self
+                    .logged
+                    .is_none_or(|logged| logged.elapsed() > Duration::from_secs(60))
+                {
+                    say("warning", &format!("{} failed and is retried: {failure}", self.subject));
+                    self.logged = Some(Instant::now());
+                }
+            }
+        }
+        result.ok()
+    }
+}

@@ -1,0 +1,75 @@
+//! The store's record of the clusters from which a cluster has got its data.
+//!
+//! Owning a store after another cluster does not prove that: the operator may have forgotten `--restore-from`. Without a
+//! record, the missing databases are not deletions, and the other cluster's last backups are the only copy of its data.
+
+use crate::failure::Result;
+use crate::format::names::{ClusterId, Format, database_folder};
+use crate::store::Store;
+
+/// No database has this folder, because a leading dot in a database's name is escaped.
+pub const FOLDER: &str = "v2/.clusters";
+
+/// One cluster began with the data of another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Descent {
+    pub cluster: ClusterId,
+    /// `UNKNOWN` if the backups named no cluster, like those of 0.2.
+    pub source: ClusterId,
+    /// It began with the state of an earlier time, and so may never have had some of the source's databases.
+    pub is_rewound: bool,
+}
+
+impl Descent {
+    fn name(self) -> String {
+        let ending = if self.is_rewound { "rewound" } else { "descends" };
+        format!("{}-{}.{ending}", self.cluster, self.source)
+    }
+
+    pub fn parse(name: &str) -> Option<Self> {
+        let (cluster, rest) = name.split_once('-')?;
+        let (source, ending) = rest.split_once('.')?;
+        let descent = Self {
+            cluster: ClusterId::parse(cluster).ok()?,
+            source: ClusterId::parse(source).ok()?,
+            is_rewound: ending == "rewound",
+        };
+        (descent.name() == name).then_some(descent)
+    }
+
+    pub fn record(self, store: &dyn Store) -> Result<()> {
+        store.write(&format!("{FOLDER}/{}", self.name()), &[])
+    }
+}
+
+/// Returns the clusters whose last state has led to that of `cluster`, directly or through others, and `cluster` itself.
+pub fn ancestors(descents: &[Descent], cluster: ClusterId) -> Vec<ClusterId> {
+    let mut found = vec![cluster];
+    while let Some(next) = (descents.iter())
+        .find(|descent| !descent.is_rewound && found.contains(&descent.cluster) && !found.contains(&descent.source))
+    {
+        found.push(next.source);
+    }
+    found
+}
+
+/// Tells the operator that `cluster` lacks the data of the store's previous owner, and how to get it.
+pub fn warning(store: &dyn Store, cluster: ClusterId, previous: ClusterId) -> String {
+    let store = store.name();
+    format!(
+        "the cluster {cluster} follows the cluster {previous} in {store}, but did not get its data by --restore-from or \
+         a recovery. A restore prefers the newer cluster's databases; the last backups of the older one stay. What to \
+         do, if its data is missing: `dqlitepy restore CLUSTER {store} --from-cluster {previous}`"
+    )
+}
+
+/// Tells the operator that the cluster lacks a database whose backup names no cluster.
+pub fn absence_warning(store: &dyn Store, database: &str) -> String {
+    let (store, folder) = (store.name(), database_folder(Format::V1, database));
+    format!(
+        "the cluster lacks {database}, which {store} has from 0.2 or from a cluster without an id; a restore brings it \
+         back. What to do, if its data is missing: `dqlitepy restore CLUSTER {store} --database {database}`. If it was \
+         deleted on purpose, remove {folder} and {} from the store",
+        database_folder(Format::V2, database)
+    )
+}

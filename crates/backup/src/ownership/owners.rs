@@ -1,0 +1,267 @@
+//! The store's record of the clusters that have written to it: which one owns it, and whose backups belong together.
+//!
+//! The record is a folder of empty files that are only ever added, so it needs no locks. Each change of the owner begins a
+//! new generation. `claim` decides when a cluster adds a file.
+
+use super::descent::FOLDER;
+use super::descent::{self, Descent};
+use crate::failure::Result;
+use crate::format::names::ClusterId;
+use crate::store::Store;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Event {
+    /// The cluster became the owner, because the store had none or the owner showed no sign of life.
+    Claimed,
+    /// The cluster became the owner by `--take-over`. Earlier owners may not write any more.
+    Forced,
+    /// The cluster was alive while another one owned the store.
+    Rival,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Record {
+    generation: u32,
+    cluster: ClusterId,
+    event: Event,
+}
+
+impl Record {
+    fn name(self) -> String {
+        let event = match self.event {
+            Event::Claimed => "claimed",
+            Event::Forced => "forced",
+            Event::Rival => "rival",
+        };
+        format!("{:010}-{}.{event}", self.generation, self.cluster)
+    }
+
+    fn parse(name: &str) -> Option<Self> {
+        let (generation, rest) = name.split_once('-')?;
+        let (generation, cluster) = (generation.parse().ok()?, ClusterId::parse(rest.get(..32)?).ok()?);
+        let records = [Event::Claimed, Event::Forced, Event::Rival].map(|event| Self {
+            generation,
+            cluster,
+            event,
+        });
+        records.into_iter().find(|record| record.name() == name)
+    }
+}
+
+/// A cluster and the dead clusters whose backups it has continued after a rebuild or a recovery.
+#[derive(Clone, Debug)]
+pub struct Succession {
+    /// The newest cluster, in whose name new histories are written.
+    pub cluster: ClusterId,
+    /// That cluster and its predecessors.
+    members: Vec<ClusterId>,
+    /// All clusters that have ever owned the store.
+    owners: Vec<ClusterId>,
+    /// The oldest member is the store's first owner, which has also inherited the histories without a known owner.
+    has_first_owner: bool,
+    /// The newest cluster and those from whose last state it descends.
+    ancestors: Vec<ClusterId>,
+    /// The predecessors whose data no later member has got, the newest first. `UNKNOWN` stands for the writer of
+    /// the histories that name no cluster, such as those of 0.2.
+    pub abandoned: Vec<ClusterId>,
+}
+
+impl Succession {
+    /// Whether the histories of this cluster belong to the succession.
+    pub fn contains(&self, cluster: ClusterId) -> bool {
+        self.members.contains(&cluster) || (self.has_first_owner && !self.owners.contains(&cluster))
+    }
+
+    /// Whether the newest cluster has had the databases that this one has stored. Histories that name no cluster need a
+    /// record of descent too, because nothing tells an upgraded cluster from a new one.
+    pub fn descends_from(&self, cluster: ClusterId) -> bool {
+        let writer = match self.owners.first() {
+            _ if cluster == ClusterId::UNKNOWN => cluster,
+            Some(first) if !self.owners.contains(&cluster) => *first,
+            Some(_) => cluster,
+            None => self.cluster,
+        };
+        self.ancestors.contains(&writer)
+    }
+}
+
+pub struct Owners {
+    /// Oldest first.
+    records: Vec<Record>,
+    descents: Vec<Descent>,
+}
+
+impl Owners {
+    pub fn load(store: &dyn Store) -> Result<Self> {
+        let files = store.list(FOLDER)?.files;
+        let mut records: Vec<Record> = files.iter().filter_map(|(name, _)| Record::parse(name)).collect();
+        records.sort();
+        let descents = files.iter().filter_map(|(name, _)| Descent::parse(name)).collect();
+        Ok(Self { records, descents })
+    }
+
+    /// Adds a record to the store.
+    pub fn record(&mut self, store: &dyn Store, cluster: ClusterId, event: Event) -> Result<()> {
+        let record = Record {
+            generation: self.generation().saturating_add(u32::from(event != Event::Rival)),
+            cluster,
+            event,
+        };
+        store.write(&format!("{FOLDER}/{}", record.name()), &[])?;
+        self.records.push(record);
+        Ok(())
+    }
+
+    /// Records that `cluster` was recovered from those of `sources` that have owned the store.
+    pub fn record_recovery(&mut self, store: &dyn Store, cluster: ClusterId, sources: &[ClusterId]) -> Result<()> {
+        for source in self.all().into_iter().filter(|owner| sources.contains(owner)) {
+            let descent = Descent {
+                cluster,
+                source,
+                is_rewound: false,
+            };
+            descent.record(store)?;
+            self.descents.push(descent);
+        }
+        Ok(())
+    }
+
+    /// All clusters that have owned the store, the newest first.
+    pub fn all(&self) -> Vec<ClusterId> {
+        let is_last = |claim: &&Record| self.last_claim(claim.cluster) == Some(claim.generation);
+        self.claims().rev().filter(is_last).map(|claim| claim.cluster).collect()
+    }
+
+    /// The clusters that may write and have no successor, the newest first.
+    pub fn living(&self) -> Vec<ClusterId> {
+        let (writers, mut living) = (self.writers(), self.all());
+        let replaced: Vec<ClusterId> = (writers.iter())
+            .flat_map(|writer| self.succession(*writer).members.split_off(1))
+            .collect();
+        living.retain(|cluster| writers.contains(cluster) && !replaced.contains(cluster));
+        living
+    }
+
+    /// Whether another owner began with the data of this cluster.
+    pub fn has_heir(&self, cluster: ClusterId) -> bool {
+        (self.descents.iter()).any(|descent| descent.source == cluster && self.last_claim(descent.cluster).is_some())
+    }
+
+    /// Returns the predecessor of a cluster that has not got its data from any cluster of the store.
+    pub fn unrelated_predecessor(&self, cluster: ClusterId) -> Option<ClusterId> {
+        let has_source = self.descents.iter().any(|descent| descent.cluster == cluster);
+        self.succession(cluster).members.get(1).copied().filter(|_| !has_source)
+    }
+
+    /// The records that made a cluster the owner.
+    fn claims(&self) -> impl DoubleEndedIterator<Item = &Record> {
+        self.records.iter().filter(|record| record.event != Event::Rival)
+    }
+
+    fn generation(&self) -> u32 {
+        self.claims().next_back().map_or(0, |claim| claim.generation)
+    }
+
+    /// The generation in which a cluster last became the owner.
+    fn last_claim(&self, cluster: ClusterId) -> Option<u32> {
+        Some(self.claims().rfind(|claim| claim.cluster == cluster)?.generation)
+    }
+
+    /// The newest owner; `UNKNOWN` if the store has none.
+    pub fn current(&self) -> ClusterId {
+        self.claims()
+            .next_back()
+            .map_or(ClusterId::UNKNOWN, |claim| claim.cluster)
+    }
+
+    /// The clusters that may write: the owners from the last `--take-over` on. Usually all but the newest are dead.
+    pub fn writers(&self) -> Vec<ClusterId> {
+        let forced = self.records.iter().rfind(|record| record.event == Event::Forced);
+        let first = forced.map_or(0, |record| record.generation);
+        let claims = self.claims().filter(|claim| claim.generation >= first);
+        let mut writers: Vec<ClusterId> = claims.map(|claim| claim.cluster).collect();
+        writers.dedup();
+        writers
+    }
+
+    /// Whether the cluster has owned the store, and another one has become the owner since.
+    pub fn has_displaced(&self, cluster: ClusterId) -> bool {
+        self.last_claim(cluster).is_some_and(|last| last < self.generation())
+    }
+
+    /// Whether the cluster was alive beside another owner, after it last owned the store itself, if it ever did.
+    pub fn is_rival(&self, cluster: ClusterId) -> bool {
+        let claimed = self.last_claim(cluster);
+        let mut records = self.records.iter().filter(|record| record.event == Event::Rival);
+        records.any(|record| record.cluster == cluster && Some(record.generation) > claimed)
+    }
+
+    /// Whether two living clusters may write, so that nothing tells which of them has the right data.
+    pub fn is_shared(&self) -> bool {
+        let writers = self.writers();
+        let is_twin = |one: ClusterId, other: ClusterId| one != other && self.last_claim(one) == self.last_claim(other);
+        (writers.iter()).any(|one| self.is_rival(*one) || writers.iter().any(|other| is_twin(*one, *other)))
+    }
+
+    /// Returns a cluster with its predecessors. An earlier owner that has turned out to be alive is no predecessor.
+    pub fn succession(&self, cluster: ClusterId) -> Succession {
+        let first_claim = |cluster| Some(self.claims().find(|claim| claim.cluster == cluster)?.generation);
+        let mut members = vec![cluster];
+        let mut generation = first_claim(cluster).unwrap_or(1);
+        while generation > 1 {
+            let mut before = self.claims().filter(|claim| claim.generation == generation - 1);
+            let (Some(Record { cluster: previous, .. }), None) = (before.next(), before.next()) else {
+                break;
+            };
+            if (self.records.iter()).any(|record| record.cluster == *previous && record.generation >= generation) {
+                break;
+            }
+            members.push(*previous);
+            generation = first_claim(*previous).unwrap_or(1);
+        }
+        let is_abandoned = |old: &&ClusterId| {
+            !(self.descents.iter()).any(|descent| descent.source == **old && members.contains(&descent.cluster))
+        };
+        let has_first_owner = generation <= 1;
+        let unnamed = (has_first_owner && cluster != ClusterId::UNKNOWN).then_some(&ClusterId::UNKNOWN);
+        let predecessors = members.iter().skip(1).chain(unnamed);
+        Succession {
+            cluster,
+            ancestors: descent::ancestors(&self.descents, cluster),
+            abandoned: predecessors.filter(is_abandoned).copied().collect(),
+            members,
+            owners: self.claims().map(|claim| claim.cluster).collect(),
+            has_first_owner,
+        }
+    }
+
+    /// Returns the part of a cluster's succession that a restore reads. It lacks the owners that a later one has passed
+    /// over by taking its data from an earlier one.
+    pub fn lineage(&self, cluster: ClusterId) -> Succession {
+        let mut succession = self.succession(cluster);
+        let (mut sources, mut takes_next) = (Vec::new(), true);
+        succession.members.retain(|member| {
+            let is_read = takes_next || sources.contains(member);
+            if is_read {
+                let known = sources.len();
+                let descents = self.descents.iter().filter(|descent| descent.cluster == *member);
+                sources.extend(descents.map(|descent| descent.source));
+                // A cluster without a source continues its predecessor.
+                takes_next = sources.len() == known;
+            }
+            is_read
+        });
+        succession
+    }
+
+    /// Returns the successions that together hold all histories of the store, the current owner's first.
+    pub fn successions(&self) -> Vec<Succession> {
+        let mut successions = vec![self.succession(self.current())];
+        for claim in self.claims().rev() {
+            if !successions.iter().any(|known| known.members.contains(&claim.cluster)) {
+                successions.push(self.succession(claim.cluster));
+            }
+        }
+        successions
+    }
+}

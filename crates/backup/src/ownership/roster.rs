@@ -1,0 +1,78 @@
+//! Describes the clusters that have owned a store, so that an operator can tell them apart.
+
+use serde_json::{Value, json};
+
+use super::claim::last_sign;
+use super::owners::{Owners, Succession};
+use crate::clock::Time;
+use crate::failure::{Failure, Result};
+use crate::format::names::ClusterId;
+use crate::store::Store;
+
+pub const COLUMNS: [&str; 4] = ["cluster", "state", "leader", "last wrote"];
+
+/// One cluster that has owned the store.
+pub struct Entry {
+    id: ClusterId,
+    state: &'static str,
+    /// When it last wrote, and its leader's address then.
+    sign: Option<(Time, String)>,
+}
+
+impl Entry {
+    pub fn row(&self) -> Vec<String> {
+        let (time, leader) = match &self.sign {
+            Some((time, leader)) => (time.to_string(), leader.clone()),
+            None => ("unknown".to_owned(), "unknown".to_owned()),
+        };
+        vec![self.id.to_string(), self.state.to_owned(), leader, time]
+    }
+
+    pub fn json(&self) -> Value {
+        json!({
+            "id": self.id.to_string(),
+            "state": self.state,
+            "leader": self.sign.as_ref().map(|(_, leader)| leader),
+            "last_wrote": self.sign.as_ref().map(|(time, _)| time.to_string()),
+        })
+    }
+}
+
+/// Returns all clusters that have owned the store, the newest first.
+pub fn entries(store: &dyn Store, owners: &Owners) -> Vec<Entry> {
+    let living = owners.living();
+    let entry = |id| Entry {
+        id,
+        state: match (living.contains(&id), owners.is_shared()) {
+            (true, true) => "living",
+            (true, false) => "owner",
+            (false, _) if owners.has_heir(id) => "former",
+            (false, _) => "former, not carried over",
+        },
+        sign: last_sign(store, id),
+    };
+    owners.all().into_iter().map(entry).collect()
+}
+
+/// Returns the succession that a restore reads: that of the cluster that the user has chosen, or else the owner's.
+pub fn choose(store: &dyn Store, owners: &Owners, chosen: Option<ClusterId>) -> Result<Succession> {
+    let name = store.name();
+    match chosen {
+        Some(cluster) if owners.all().contains(&cluster) => Ok(owners.lineage(cluster)),
+        Some(cluster) => Err(Failure::new(format!(
+            "{name} has no backups of the cluster {cluster}. What to do: see `dqlitepy backup --list`"
+        ))),
+        None if owners.is_shared() => {
+            let describe = |id| match last_sign(store, id) {
+                Some((time, leader)) => format!("{id} (leader {leader}, last wrote at {time})"),
+                None => id.to_string(),
+            };
+            Err(Failure::new(format!(
+                "more than one living cluster has written to {name}: {}. What to do: compare them with `dqlitepy backup \
+                 --list`, and choose one with --from-cluster ID (for serve: --restore-from-cluster ID)",
+                owners.living().into_iter().map(describe).collect::<Vec<_>>().join(", ")
+            )))
+        }
+        None => Ok(owners.lineage(owners.current())),
+    }
+}

@@ -1,0 +1,4 @@
+//! Chooses the states that a restore brings back, and fills a new cluster with them.
+
+pub mod founding;
+pub mod plan;

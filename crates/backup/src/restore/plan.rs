@@ -1,0 +1,216 @@
+//! Chooses the state of each database that a restore brings back, and explains the choice.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::archive::catalog::{Catalog, Found, PRECISION};
+use crate::archive::history::{History, State};
+use crate::archive::rebuild::Chain;
+use crate::clock::{Time, describe};
+use crate::failure::{Failure, Result};
+use crate::format::codec::Identities;
+use crate::format::names::{ClusterId, HistoryId, Step};
+use crate::hooks::Progress;
+use crate::moment::Moment;
+use crate::ownership::claim::{RENEW_EVERY, last_heartbeat};
+use crate::ownership::descent;
+use crate::ownership::owners::Owners;
+use crate::ownership::roster;
+use crate::store::Store;
+use crate::temporary::TemporaryFile;
+
+/// A running backup confirms an idle database in the store every 10 s, and needs a moment for that.
+const IDLE_LAG: Duration = Duration::from_secs(13);
+
+/// The state that is restored of one database.
+pub struct Choice {
+    pub database: String,
+    history: HistoryId,
+    steps: Vec<Step>,
+    state: State,
+    /// Some if the backup did not see the database at the wanted time. The inner value is when it saw it next, if ever.
+    gap: Option<Option<Time>>,
+    /// The backup's times contradict the order of its states, so they do not tell what this state contains.
+    has_wrong_clock: bool,
+    /// This is the newest state of a backup that runs and keeps up.
+    is_followed: bool,
+}
+
+/// What a restore will bring back.
+pub struct Plan {
+    pub choices: Vec<Choice>,
+    /// Why other databases of the store are left out.
+    pub omitted: Vec<String>,
+    /// The cluster whose backups are read.
+    pub cluster: ClusterId,
+    /// Is set if the user has not chosen that cluster, and it may lack the data of the store's previous owner.
+    pub warning: Option<String>,
+}
+
+impl Plan {
+    /// Plans to restore the named databases, or all, to `time` or to their newest state. `cluster` chooses between
+    /// clusters that have written to the same store. A store without backups gives an empty plan.
+    pub fn new(store: &dyn Store, named: &[String], time: Option<Time>, cluster: Option<ClusterId>) -> Result<Self> {
+        let owners = Owners::load(store)?;
+        let succession = roster::choose(store, &owners, cluster)?;
+        let unrelated = owners
+            .unrelated_predecessor(succession.cluster)
+            .filter(|_| cluster.is_none());
+        let mut plan = Self {
+            choices: Vec::new(),
+            omitted: Vec::new(),
+            cluster: succession.cluster,
+            warning: unrelated.map(|previous| descent::warning(store, succession.cluster, previous)),
+        };
+        let is_recent = |heartbeat| Moment::now().wall.since(heartbeat) <= RENEW_EVERY + PRECISION;
+        let is_running = time.is_none() && last_heartbeat(store, plan.cluster).is_some_and(is_recent);
+        for catalog in Catalog::load_all(store, named, &[succession])? {
+            let database = &catalog.database;
+            let reason = match time.map_or_else(|| catalog.newest(), |time| catalog.find(time)) {
+                Some(found) if !found.is_intact() => return Err(damaged(&catalog, found)),
+                Some(found) if found.state().is_deletion() => {
+                    let advice =
+                        time_before(&catalog, found).map(|time| format!("; --time {time} restores its last state"));
+                    format!(
+                        "{database} was deleted by {}{}",
+                        found.state().time,
+                        advice.unwrap_or_default()
+                    )
+                }
+                Some(found) => {
+                    plan.choices.push(Choice::new(&catalog, found, time, is_running));
+                    continue;
+                }
+                None => match catalog.periods().first() {
+                    Some(period) => format!("the earliest backup of {database} is of {}", period.from),
+                    None => format!("{database} has no backup of that time"),
+                },
+            };
+            if !named.is_empty() {
+                return Err(Failure::new(format!("nothing was restored: {reason}")));
+            }
+            plan.omitted.push(reason);
+        }
+        Ok(plan)
+    }
+}
+
+/// Returns the time of the last state with content that can be restored and precedes `found`.
+fn time_before(catalog: &Catalog, found: Found<'_>) -> Option<Time> {
+    let states = catalog.histories.iter().flat_map(History::restorable);
+    let times = states.filter(|state| !state.is_deletion()).map(|state| state.time);
+    times.filter(|time| *time < found.state().time).max()
+}
+
+fn damaged(catalog: &Catalog, found: Found<'_>) -> Failure {
+    let earlier = time_before(catalog, found);
+    let advice = earlier.map(|time| format!(". What to do: --time {time} restores the last state before the damage"));
+    Failure::new(format!(
+        "{} cannot be restored: {}{}",
+        catalog.database,
+        found.history.damage.as_deref().unwrap_or_default(),
+        advice.unwrap_or_default()
+    ))
+}
+
+impl Choice {
+    /// `time` is None for the newest state. `is_running` if that is wanted and a continuous backup is alive.
+    fn new(catalog: &Catalog, found: Found<'_>, time: Option<Time>, is_running: bool) -> Self {
+        let (state, now) = (*found.state(), Moment::now().wall);
+        let next = || {
+            let periods = catalog.periods();
+            (periods.iter().map(|period| period.from)).find(|from| time.is_some_and(|time| *from > time))
+        };
+        Self {
+            database: catalog.database.clone(),
+            history: found.history.id,
+            steps: found.history.steps(found.number),
+            state,
+            gap: (time.unwrap_or(now).since(state.confirmed) > PRECISION).then(next),
+            is_followed: is_running && now.since(state.confirmed) <= IDLE_LAG,
+            has_wrong_clock: state.time.since(now) > PRECISION
+                || catalog.is_out_of_order(&state)
+                || time.is_some_and(|time| catalog.has_disorder_at(time)),
+        }
+    }
+
+    fn bytes(&self) -> u64 {
+        self.steps.last().map_or(0, Step::database_bytes)
+    }
+
+    fn chain<'a>(&'a self, store: &'a dyn Store) -> Chain<'a> {
+        Chain {
+            store,
+            database: &self.database,
+            history: self.history,
+            steps: &self.steps,
+        }
+    }
+
+    pub fn is_encrypted(&self) -> bool {
+        self.steps.iter().any(|step| step.is_encrypted)
+    }
+
+    /// Writes the state to an empty file and checks it.
+    pub fn fetch(
+        &self,
+        store: &dyn Store,
+        keys: &Identities,
+        file: &TemporaryFile,
+        progress: Progress<'_>,
+    ) -> Result<()> {
+        self.chain(store).rebuild(keys, Some(file.file()), progress)
+    }
+
+    pub fn describe(&self) -> String {
+        format!(
+            "{} as of {} ({} ago, {})",
+            self.database,
+            self.state.time,
+            describe(Time::now().since(self.state.time)),
+            indicatif::BinaryBytes(self.bytes())
+        )
+    }
+
+    /// Tells the user if the state may not be the one of the wanted time.
+    pub fn warning(&self) -> Option<String> {
+        let (database, confirmed) = (&self.database, self.state.confirmed);
+        // A state is confirmed before it is read. The difference matters only after a slow read.
+        let is_slow = self.state.time.since(confirmed) > PRECISION;
+        let end = if is_slow { confirmed } else { self.state.end() };
+        let gap = self.gap.filter(|_| !self.is_followed).map(|next| match next {
+            Some(next) => format!(
+                "the backup of {database} has a gap from {confirmed} to {next}; writes in the gap are not restored"
+            ),
+            None => format!("the backup of {database} ends at {end}; later writes, if any, are not restored"),
+        });
+        let clock = self.has_wrong_clock.then(|| {
+            format!(
+                "a clock was wrong during the backup of {database}, so its times are unreliable; without a time, a \
+                 restore still brings the newest state"
+            )
+        });
+        [gap, clock]
+            .into_iter()
+            .flatten()
+            .reduce(|gap, clock| format!("{gap}; {clock}"))
+    }
+
+    pub fn json(&self) -> Value {
+        let gap = self
+            .gap
+            .map(|next| json!({"from": self.state.confirmed.to_string(), "to": next.map(|time| time.to_string())}));
+        json!({
+            "name": self.database,
+            "time": self.state.time.to_string(),
+            "confirmed": self.state.confirmed.to_string(),
+            "bytes": self.bytes(),
+            "history": self.history.name(),
+            "files": self.steps.len(),
+            "gap": gap,
+            "wrong_clock": self.has_wrong_clock,
+            "cluster_id": self.history.cluster.known().map(|cluster| cluster.to_string()),
+        })
+    }
+}

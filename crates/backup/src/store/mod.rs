@@ -1,0 +1,51 @@
+//! Reads and writes the files of a store, which is a folder or a bucket at S3, Google Cloud Storage or Azure.
+
+mod folder;
+mod interface;
+mod name;
+mod remote;
+
+use std::path::Path;
+use std::thread;
+
+use crate::failure::{Failure, Result};
+pub use interface::{Listing, PARALLEL, Store, Upload};
+use name::Location;
+
+/// Opens a store without contacting it. `create` makes a missing folder.
+pub fn open(name: &str, create: bool) -> Result<Box<dyn Store>> {
+    Ok(match Location::parse(name)? {
+        Location::Folder(path) => Box::new(folder::Folder::new(&path, create)?),
+        Location::Bucket(location) => Box::new(remote::Bucket::new(name, &location)?),
+    })
+}
+
+/// Returns a warning if the store is a folder in a node's data directory.
+pub fn location_warning(store: &dyn Store) -> Option<String> {
+    let folder = Path::new(store.name()).canonicalize().ok()?;
+    let directory = folder.ancestors().find(|folder| folder.join("info.yaml").is_file())?;
+    Some(format!(
+        "the store {} is in the data directory {}, and is lost together with that node. What to do: use a folder on \
+         another disk, or a bucket",
+        store.name(),
+        directory.display()
+    ))
+}
+
+/// Makes one request for each item, several at a time, because a remote store's latency dominates small requests.
+pub fn in_parallel<T: Sync, R: Send>(items: &[T], request: impl Fn(&T) -> Result<R> + Sync) -> Result<Vec<R>> {
+    let failed = || Failure::new("a thread for requests to the store failed");
+    let request = &request;
+    thread::scope(|scope| {
+        let mut threads = Vec::new();
+        for share in items.chunks(items.len().div_ceil(PARALLEL).max(1)) {
+            let work = move || share.iter().map(request).collect::<Result<Vec<R>>>();
+            threads.push(thread::Builder::new().spawn_scoped(scope, work).map_err(|_| failed())?);
+        }
+        let mut results = Vec::new();
+        for thread in threads {
+            results.extend(thread.join().map_err(|_| failed())??);
+        }
+        Ok(results)
+    })
+}

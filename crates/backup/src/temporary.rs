@@ -1,0 +1,135 @@
+//! Chooses the folder for temporary files, and creates files there that are private and removed even after a signal.
+
+use std::env;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use tempfile::{NamedTempFile, TempPath};
+
+use crate::failure::{Failure, Result};
+use crate::hooks;
+
+/// The beginning of the names of temporary files.
+pub const PREFIX: &str = ".dqlitepy-";
+
+static DATA_DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
+
+/// Makes a node's data directory the default folder for temporary files.
+pub fn use_data_directory(directory: &str) {
+    DATA_DIRECTORY.get_or_init(|| directory.into());
+}
+
+/// Removes the temporary files that a killed node has left in its data directory. The node must be running, because only
+/// its lock proves that no other process uses them.
+pub fn remove_leftovers(directory: &str) {
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        if entry.file_name().to_string_lossy().starts_with(PREFIX) {
+            let _ = fs::remove_file(entry.path());
+        }
+    }
+}
+
+/// Returns the folder for temporary files: TMPDIR if it is set, or else the data directory of this process's node, or else
+/// /tmp. In a container with a read-only root, the current folder replaces /tmp.
+pub fn folder() -> PathBuf {
+    let named = env::var_os("TMPDIR").filter(|name| !name.is_empty()).map(PathBuf::from);
+    named.or_else(|| DATA_DIRECTORY.get().cloned()).unwrap_or_else(|| {
+        let is_writable = rustix::fs::access("/tmp", rustix::fs::Access::WRITE_OK).is_ok();
+        PathBuf::from(if is_writable { "/tmp" } else { "." })
+    })
+}
+
+pub struct TemporaryFile {
+    file: NamedTempFile,
+    path: Registered,
+}
+
+/// A temporary file that uses no descriptor.
+pub struct ClosedFile {
+    _file: TempPath,
+    path: Registered,
+}
+
+impl ClosedFile {
+    pub fn path(&self) -> &str {
+        &self.path.0
+    }
+}
+
+/// A path that the program removes when it exits, for as long as this value lives.
+struct Registered(String);
+
+impl Drop for Registered {
+    fn drop(&mut self) {
+        (hooks::get().forget_file)(PathBuf::from(&self.0));
+    }
+}
+
+impl TemporaryFile {
+    /// Creates a file in the folder for temporary files.
+    pub fn new() -> Result<Self> {
+        Self::inside(&folder())
+    }
+
+    pub fn inside(folder: &Path) -> Result<Self> {
+        let failed = |reason: &str| {
+            Failure::new(format!(
+                "cannot create a temporary file in {}: {reason}",
+                folder.display()
+            ))
+        };
+        let file = NamedTempFile::with_prefix_in(PREFIX, folder).map_err(|error| failed(&error.kind().to_string()))?;
+        let path = file
+            .path()
+            .to_str()
+            .ok_or_else(|| failed("its name is not UTF-8"))?
+            .to_owned();
+        (hooks::get().remember_file)(PathBuf::from(&path));
+        Ok(Self {
+            file,
+            path: Registered(path),
+        })
+    }
+
+    pub fn path(&self) -> &str {
+        &self.path.0
+    }
+
+    pub fn file(&self) -> &File {
+        self.file.as_file()
+    }
+
+    /// Closes the file, and keeps it until the result is dropped.
+    pub fn close(self) -> ClosedFile {
+        ClosedFile {
+            _file: self.file.into_temp_path(),
+            path: self.path,
+        }
+    }
+
+    /// Makes the file durable under another name in its folder. An existing file is replaced only with `replace`.
+    pub fn keep_as(self, path: &str, replace: bool) -> Result<()> {
+        let Self {
+            file,
+            path: _registered,
+        } = self;
+        let folder = file.path().with_file_name(".");
+        let keep = || {
+            file.as_file().sync_all()?;
+            if replace {
+                file.persist(path)?
+            } else {
+                file.persist_noclobber(path)?
+            };
+            File::open(folder)?.sync_all()
+        };
+        keep().map_err(|error| Failure::new(format!("cannot write {path}: {error}")))
+    }
+
+    /// Creates a file in the folder of `path`.
+    pub fn beside(path: &str) -> Result<Self> {
+        let folder = Path::new(path).parent().filter(|folder| !folder.as_os_str().is_empty());
+        Self::inside(folder.unwrap_or(Path::new(".")))
+    }
+}

@@ -1,0 +1,569 @@
+//! Drives writers, backups, retention, restarts, wrong clocks, a second cluster and a faulty store at random, and compares
+//! restores with what really happened. DQLITEPY_BACKUP_SEED sets the first seed, and DQLITEPY_BACKUP_SEEDS their number.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::FileExt;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use dqlitepy::Version;
+use twox_hash::XxHash3_64;
+
+use super::simulation::{Address, Cluster, Database, Stored, World};
+use crate::archive::catalog;
+use crate::archive::verify;
+use crate::clock::Time;
+use crate::continuous::follow::{Pools, Supervisor};
+use crate::continuous::pool::Pool;
+use crate::continuous::task::Stop;
+use crate::failure::{Failure, Result};
+use crate::format::codec::{Identities, Recipients};
+use crate::format::names::{ClusterId, PAGE};
+use crate::moment::SIMULATED;
+use crate::ownership::claim::{Standing, note_single_backup};
+use crate::ownership::descent::Descent;
+use crate::restore::plan::{Choice, Plan};
+use crate::temporary::TemporaryFile;
+use crate::writing::job::{Job, Target};
+use crate::writing::retention;
+use crate::writing::single;
+use crate::writing::writer::Origin;
+
+const HOUR: i64 = 3_600_000;
+const KEEP: i64 = 12 * HOUR;
+/// The first database is never deleted.
+const NAMES: [&str; 3] = ["a", "b", "c"];
+const PRODUCTION: usize = 0;
+const STAGING: usize = 1;
+
+/// What the second cluster has achieved.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Staging {
+    Absent,
+    /// It must not store anything more. The number is how many reads it has stored.
+    Refused(usize),
+    /// It took the store while production was silent, and production has returned.
+    Shared,
+}
+
+/// A cluster, and its continuous backup if one runs.
+struct Site {
+    address: Address,
+    follower: Option<(Supervisor, Arc<Job>)>,
+}
+
+struct Model {
+    seed: u64,
+    draws: u64,
+    world: World,
+    sites: [Site; 2],
+    staging: Staging,
+    /// The ids that production has had.
+    production: Vec<ClusterId>,
+    /// For each of production's databases, the true times of its changes and the new values.
+    changes: BTreeMap<&'static str, Vec<(i64, Option<u64>)>>,
+    /// The values that single backups have stored beside a continuous one, which may not have noticed them yet.
+    stored_beside: Vec<u64>,
+}
+
+fn work(pools: &Pools) {
+    while pools.first_copies.run_next() || pools.changes.run_next() || pools.upkeep.run_next() {}
+}
+
+impl Model {
+    fn new(seed: u64) -> Self {
+        let world = World::new();
+        let site = || Site {
+            address: Address {
+                world: world.clone(),
+                cluster: Arc::new(Mutex::default()),
+            },
+            follower: None,
+        };
+        let mut model = Self {
+            seed,
+            draws: 0,
+            sites: [site(), site()],
+            world,
+            staging: Staging::Absent,
+            production: Vec::new(),
+            stored_beside: Vec::new(),
+            changes: NAMES.map(|name| (name, vec![(0, None)])).into(),
+        };
+        model.found(PRODUCTION, Cluster::default());
+        NAMES.into_iter().for_each(|name| model.write(PRODUCTION, name, true));
+        model.back_up(PRODUCTION).unwrap();
+        model
+    }
+
+    fn below(&mut self, limit: u64) -> u64 {
+        self.draws += 1;
+        XxHash3_64::oneshot_with_seed(self.seed, &self.draws.to_le_bytes()) % limit
+    }
+
+    fn id(&self, site: usize) -> ClusterId {
+        self.sites[site].address.id()
+    }
+
+    /// Puts a cluster with a new id at a site's address.
+    fn found(&mut self, site: usize, mut cluster: Cluster) {
+        let id = ClusterId(1 + u128::from(self.below(u64::MAX)));
+        cluster.is_old = self.below(4) == 0;
+        let mut state = self.world.state();
+        state.clusters.remove(&self.id(site));
+        state.clusters.insert(id, cluster);
+        *self.sites[site].address.cluster.lock().unwrap() = id;
+        self.production.extend((site == PRODUCTION).then_some(id));
+    }
+
+    /// Gives a database a new value, or deletes it.
+    fn write(&mut self, site: usize, name: &'static str, exists: bool) {
+        self.draws += 1;
+        self.set(site, name, exists.then_some(self.draws));
+    }
+
+    fn set(&mut self, site: usize, name: &'static str, value: Option<u64>) {
+        let mut state = self.world.state();
+        let now = state.pass(1).steady;
+        let Some(cluster) = state
+            .clusters
+            .get_mut(&self.id(site))
+            .filter(|cluster| !cluster.is_down)
+        else {
+            return;
+        };
+        cluster.index += 1;
+        let index = cluster.index;
+        let lineage = cluster.databases.remove(name).map_or(index, |old| old.version.lineage);
+        let version = Version { lineage, index };
+        (cluster.databases).extend(value.map(|value| (name.to_owned(), Database { value, version })));
+        if site == PRODUCTION {
+            self.changes.get_mut(name).unwrap().push((now, value));
+        }
+    }
+
+    fn job(&self, site: usize) -> Job {
+        let mut store = self.world.clone();
+        store.user = site;
+        let target = Target {
+            store: Box::new(store),
+            recipients: Recipients::parse(&[]).unwrap(),
+            keep: Some(Duration::from_millis(KEEP as u64)),
+        };
+        let source = Box::new(self.sites[site].address.clone());
+        Job::new(source, target, &[], Some(Duration::from_secs(3600)))
+    }
+
+    /// A single backup. It copies one database after the other, because the simulated clock belongs to this thread.
+    fn back_up(&mut self, site: usize) -> Result<()> {
+        let job = self.job(site);
+        while job.claim_store(self.id(site))?.standing == Standing::Waiting {
+            self.run(2);
+        }
+        let verdict = job.claim_store(self.id(site))?;
+        if !verdict.may_write() {
+            return Err(Failure::new("refused"));
+        }
+        let origin = Origin {
+            survey: job.source.survey()?,
+            succession: verdict.succession,
+        };
+        let names = single::names(&job, &origin)?;
+        let before = self.world.state().stored.len();
+        let copies = names
+            .iter()
+            .map(|name| single::copy(&job, &origin, name, &mut |_, _| true));
+        let failure = copies.filter_map(|copied| copied.failure).last();
+        note_single_backup(&*job.target.store, origin.succession.cluster, &origin.survey.leader);
+        if self.sites[site].follower.is_some() {
+            let stored = &self.world.state().stored[before..];
+            self.stored_beside.extend(stored.iter().filter_map(|read| read.value));
+        }
+        failure.map_or(Ok(()), Err)
+    }
+
+    fn follow(&mut self, site: usize) {
+        let job = Arc::new(self.job(site));
+        let pools = Pools {
+            changes: Pool::new(0).unwrap(),
+            first_copies: Pool::new(0).unwrap(),
+            upkeep: Pool::new(0).unwrap(),
+        };
+        self.sites[site].follower = Some((Supervisor::new(&job, &Stop::default(), pools), job));
+    }
+
+    /// Lets the continuous backups run for so many half seconds. Sometimes their threads lag.
+    fn run(&mut self, ticks: u64) {
+        for _ in 0..ticks {
+            self.world.state().pass(500);
+            let lags = self.below(8) == 0;
+            for (supervisor, _) in self.sites.iter_mut().filter_map(|site| site.follower.as_mut()) {
+                supervisor.tick();
+                if !lags {
+                    work(&supervisor.pools);
+                }
+            }
+        }
+    }
+
+    /// Repairs the store and starts both clusters.
+    fn heal(&mut self) {
+        let mut state = self.world.state();
+        state.fault_percent = 0;
+        state.clusters.values_mut().for_each(|cluster| cluster.is_down = false);
+    }
+
+    /// Backs production up in one of the two ways. Afterwards a restore must bring exactly its present content.
+    fn back_up_completely(&mut self) {
+        self.heal();
+        if self.below(2) == 0 {
+            self.back_up(PRODUCTION).unwrap();
+        } else {
+            if self.sites[PRODUCTION].follower.is_none() {
+                self.follow(PRODUCTION);
+            }
+            self.run(40);
+        }
+        self.stored_beside.clear();
+        self.check_newest(self.changes.values().flatten().map(|change| change.0).max().unwrap());
+    }
+
+    fn stored_by_staging(&self) -> usize {
+        let id = self.id(STAGING);
+        self.world
+            .state()
+            .stored
+            .iter()
+            .filter(|read| read.cluster == id)
+            .count()
+    }
+
+    /// Starts a copy of production with the same store, while production's backup runs or while it is silent.
+    fn start_staging(&mut self) {
+        self.heal();
+        let copy = self.world.state().clusters[&self.id(PRODUCTION)].clone();
+        self.found(STAGING, copy);
+        self.write(STAGING, "a", true);
+        self.write(STAGING, "only in staging", true);
+        self.sites[PRODUCTION].follower = None;
+        self.staging = [Staging::Refused(0), Staging::Shared][self.below(2) as usize];
+        if self.staging != Staging::Shared {
+            self.follow(PRODUCTION);
+            self.run(1);
+        }
+        self.follow(STAGING);
+        self.run(44);
+        let has_stored = self.stored_by_staging() > 0;
+        assert_eq!(
+            has_stored,
+            self.staging == Staging::Shared,
+            "whether another cluster has written to the store"
+        );
+        // Until production has returned, staging looks like its successor and may apply retention to its backups.
+        self.world.state().deleted.clear();
+        self.back_up_completely();
+    }
+
+    fn take_over(&mut self) {
+        self.heal();
+        single::take_over(&self.job(PRODUCTION)).unwrap();
+        self.run(14);
+        self.staging = Staging::Refused(self.stored_by_staging());
+    }
+
+    /// Replaces production by a recovered cluster, or by one that is rebuilt from the store.
+    fn replace_production(&mut self) {
+        self.heal();
+        let source = self.id(PRODUCTION);
+        if self.below(2) == 0 {
+            let mut recovered = self.world.state().clusters[&self.id(PRODUCTION)].clone();
+            recovered.index += 1;
+            recovered.recovered_from.push(source);
+            self.found(PRODUCTION, recovered);
+        } else {
+            let restored = self.restore(None).unwrap();
+            self.found(PRODUCTION, Cluster::default());
+            (NAMES.into_iter()).for_each(|name| self.set(PRODUCTION, name, restored.get(name).map(|it| it.0)));
+            let descent = Descent {
+                cluster: self.id(PRODUCTION),
+                source,
+                is_rewound: false,
+            };
+            descent.record(&self.world).unwrap();
+        }
+        self.back_up_completely();
+    }
+
+    fn step(&mut self) {
+        let site = if self.staging != Staging::Absent && self.below(3) == 0 {
+            STAGING
+        } else {
+            PRODUCTION
+        };
+        match self.below(100) {
+            0..30 => {
+                let name = NAMES[self.below(3) as usize];
+                let exists = name == "a" || self.below(3) > 0;
+                self.write(site, name, exists);
+                let ticks = self.below(3);
+                self.run(ticks);
+            }
+            30..38 => self.run(24),
+            38..50 => {
+                let pause = 1 + self.below(4 * HOUR as u64) as i64;
+                self.world.state().pass(pause);
+            }
+            50..58 => drop(self.back_up(site)),
+            58..65 => self.follow(site),
+            65..68 => self.sites[site].follower = None,
+            68..72 => {
+                if let Some((supervisor, job)) = self.sites[site].follower.take() {
+                    supervisor.finish(&work);
+                    if let Some(confirmed) = job.metrics.confirmed().filter(|_| site == PRODUCTION) {
+                        self.check_newest(confirmed.steady);
+                    }
+                }
+            }
+            72..74 => self.world.state().clusters.get_mut(&self.id(site)).unwrap().is_down ^= true,
+            74..79 => self.world.state().fault_percent = [0, 10, 40, 100][self.below(4) as usize],
+            79..85 if self.world.state().clock_error != 0 => self.set_clock(0),
+            79..85 => {
+                // Retention withstands a clock that is wrong in one direction, and right between two errors.
+                self.heal();
+                self.back_up(PRODUCTION).unwrap();
+                let error = [24 * HOUR, 365 * 24 * HOUR][self.below(2) as usize];
+                self.set_clock(if self.seed.is_multiple_of(3) { -error } else { error });
+            }
+            85..88 => match self.staging {
+                Staging::Absent => self.start_staging(),
+                Staging::Shared => self.take_over(),
+                Staging::Refused(_) => (self.staging, self.sites[STAGING].follower) = (Staging::Absent, None),
+            },
+            88..90 if self.staging != Staging::Shared => self.replace_production(),
+            88..94 => self.back_up_completely(),
+            _ => self.check_times(),
+        }
+        if let Staging::Refused(stored) = self.staging {
+            assert_eq!(
+                self.stored_by_staging(),
+                stored,
+                "another cluster has written to the store"
+            );
+        }
+        for (site, path) in self.world.state().deleted.drain(..) {
+            let is_of_production = self.production.iter().any(|id| path.contains(&id.to_string()));
+            assert_eq!(
+                is_of_production,
+                site == PRODUCTION,
+                "another cluster has deleted {path}"
+            );
+        }
+        if self.below(4) == 0 {
+            let job = self.sites[PRODUCTION].follower.as_ref().map(|(_, job)| job);
+            self.check_newest(
+                job.and_then(|job| job.metrics.confirmed())
+                    .map_or(0, |moment| moment.steady),
+            );
+        }
+    }
+
+    fn set_clock(&self, error: i64) {
+        let mut state = self.world.state();
+        state.clock_error = error;
+        state.pass(0);
+    }
+
+    /// Restores production's databases on a host with a right clock. Returns None if a fault of the store prevents that.
+    fn restore(&self, time: Option<i64>) -> Option<BTreeMap<String, (u64, Choice)>> {
+        let error = self.world.state().clock_error;
+        self.set_clock(0);
+        let plan = |cluster| Plan::new(&self.world, &[], time.map(|time| Time(time as u64)), cluster);
+        let fetch = |choice: Choice| -> Result<_> {
+            let (file, mut value) = (TemporaryFile::new()?, [0; 8]);
+            choice.fetch(&self.world, &Identities::read(None)?, &file, &mut |_, _| true)?;
+            file.file().read_exact_at(&mut value, PAGE as u64).unwrap();
+            Ok((choice.database.clone(), (u64::from_le_bytes(value), choice)))
+        };
+        let chosen = (self.staging == Staging::Shared).then(|| {
+            let refusal = plan(None)
+                .err()
+                .expect("a restore did not make the user choose")
+                .message;
+            assert!(
+                refusal.contains("--from-cluster") || refusal.contains("simulated"),
+                "{refusal}"
+            );
+            self.id(PRODUCTION)
+        });
+        let restored = plan(chosen).and_then(|plan| plan.choices.into_iter().map(fetch).collect());
+        self.set_clock(error);
+        (restored.inspect_err(|failure| assert!(failure.message.contains("simulated"), "{failure}"))).ok()
+    }
+
+    /// Whether production's database had this value at some time from `from` to `to`.
+    fn had(&self, name: &str, value: Option<u64>, from: i64, to: i64) -> bool {
+        let changes = &self.changes[name];
+        let ends = changes.iter().skip(1).map(|change| change.0).chain([i64::MAX]);
+        (changes.iter().zip(ends)).any(|(change, end)| change.1 == value && change.0 <= to && end > from)
+    }
+
+    /// The stored reads of one of production's databases, oldest first.
+    fn stored(&self, name: &str) -> Vec<Stored> {
+        let is_wanted = |read: &&Stored| read.database == name && self.production.contains(&read.cluster);
+        self.world.state().stored.iter().filter(is_wanted).cloned().collect()
+    }
+
+    /// A restore brings production's newest stored state, which has all writes before `complete_until`.
+    fn check_newest(&self, complete_until: i64) {
+        let Some(mut restored) = self.restore(None) else {
+            return;
+        };
+        for name in NAMES {
+            let value = restored.remove(name).map(|(value, _)| value);
+            let newest = self.stored(name).pop().and_then(|read| read.value);
+            assert_eq!(value, newest, "{name} is not restored to its newest stored state");
+            let is_current = |value| self.had(name, value, complete_until, i64::MAX);
+            let is_unnoticed = value.is_some_and(|value| self.stored_beside.contains(&value));
+            assert!(
+                is_current(value) || (is_unnoticed && is_current(None)),
+                "{name} is outdated: {value:?}"
+            );
+        }
+        assert!(restored.is_empty(), "another cluster's database was restored");
+    }
+
+    /// A restore to any time of the retention period has no later write and all that was stored before, or it warns.
+    fn check_times(&mut self) {
+        let stored = self.stored("a");
+        let now = self.world.state().now;
+        let first = (now - KEEP).max(stored[0].at + 1);
+        for _ in 0..6 {
+            // Most of the simulated time lies in pauses, so half of the times are taken near a read.
+            let near = stored[stored.len() - 1 - self.below(stored.len().min(20) as u64) as usize].at;
+            let time = match self.below(2) {
+                0 => near - 3000 + self.below(9000) as i64,
+                _ => now - self.below(KEEP as u64) as i64,
+            };
+            let time = time.min(now).max(first);
+            let Some(restored) = self.restore(Some(time)) else {
+                continue;
+            };
+            let before = stored
+                .iter()
+                .rfind(|read| read.at < time && read.shown == read.at && !read.has_failed)
+                .unwrap()
+                .at;
+            // A clock that is ahead for longer than the period leaves only states whose times lie in the future.
+            let has_replaced_it = |read: &Stored| read.shown > read.at && (before..now - KEEP).contains(&read.at);
+            if stored.iter().any(has_replaced_it) {
+                continue;
+            }
+            let Some((value, choice)) = restored.get("a") else {
+                let ids = catalog::history_ids(&self.world, "a").unwrap_or_default();
+                let names: Vec<String> = ids.iter().map(|id| id.name()).collect();
+                panic!("retention has deleted {}, and left {names:#?}", Time(time as u64));
+            };
+            let (plan, value) = (choice.json(), Some(*value));
+            let shown = |key: &str| {
+                let compact = plan[key].as_str().unwrap().replace(['-', ':'], "");
+                Time::from_compact(&compact).unwrap().0 as i64
+            };
+            if stored
+                .iter()
+                .any(|read| read.shown + 1 == shown("time") && read.shown != read.at)
+            {
+                assert!(
+                    plan["wrong_clock"] == true || self.had("a", value, before, time),
+                    "{time}: {plan}"
+                );
+            } else {
+                let promised = if plan["gap"].is_null() {
+                    time - 2000
+                } else {
+                    shown("confirmed")
+                };
+                assert!(self.had("a", value, promised.max(before), time), "{time}: {plan}");
+            }
+            let was_clock_right = stored.iter().all(|read| read.shown == read.at);
+            assert!(!(was_clock_right && plan["wrong_clock"] == true), "{time}: {plan}");
+        }
+    }
+
+    /// Retention catches up when the clock is right again, also with the histories of production's predecessors.
+    fn check_retention_ends(&mut self) {
+        self.set_clock(0);
+        self.heal();
+        self.sites.iter_mut().for_each(|site| site.follower = None);
+        let own = |model: &Self| {
+            let ids = catalog::history_ids(&model.world, "a").unwrap();
+            ids.iter().filter(|id| model.production.contains(&id.cluster)).count()
+        };
+        for _ in 0..30 {
+            self.world.state().pass(KEEP);
+            self.write(PRODUCTION, "a", true);
+            self.back_up(PRODUCTION).unwrap();
+            if own(self) <= 4 {
+                return;
+            }
+        }
+        panic!("retention keeps {} histories", own(self));
+    }
+}
+
+#[test]
+fn restores_bring_what_was_stored() {
+    let number = |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().unwrap());
+    let first = number("DQLITEPY_BACKUP_SEED", 1);
+    for seed in first..first + number("DQLITEPY_BACKUP_SEEDS", 6) {
+        // Each seed has a thread, whose name a failed assertion shows.
+        let thread = std::thread::Builder::new().name(format!("seed {seed}"));
+        let run = thread.spawn(move || {
+            let mut model = Model::new(seed);
+            (0..250).for_each(|_| model.step());
+            model.check_retention_ends();
+        });
+        assert!(run.unwrap().join().is_ok(), "repeat with DQLITEPY_BACKUP_SEED={seed}");
+    }
+}
+
+#[test]
+fn a_continuous_backup_records_the_deletion_of_a_database_that_only_a_single_one_has_seen() {
+    let mut model = Model::new(1);
+    model.write(PRODUCTION, "b", false);
+    model.follow(PRODUCTION);
+    model.run(40);
+    model.write(PRODUCTION, "b", true);
+    model.back_up(PRODUCTION).unwrap();
+    model.write(PRODUCTION, "b", false);
+    model.run(40);
+    assert!(!model.restore(None).unwrap().contains_key("b"));
+}
+
+#[test]
+fn verify_leaves_out_histories_that_retention_deletes_meanwhile() {
+    let mut model = Model::new(1);
+    let mut unlimited = model.job(PRODUCTION);
+    unlimited.target.keep = None;
+    let origin = Origin {
+        survey: unlimited.source.survey().unwrap(),
+        succession: unlimited.claim_store(model.id(PRODUCTION)).unwrap().succession,
+    };
+    for _ in 0..4 {
+        model.world.state().pass(2 * KEEP);
+        model.write(PRODUCTION, "a", true);
+        assert!(
+            single::copy(&unlimited, &origin, "a", &mut |_, _| true)
+                .failure
+                .is_none()
+        );
+    }
+    let (job, cluster, now) = (model.job(PRODUCTION), model.id(PRODUCTION), model.world.state().pass(0));
+    model.world.state().before_next_read = Some(Box::new(move || {
+        SIMULATED.set(Some(now));
+        assert_eq!(retention::apply(&job.target, cluster, "a").unwrap(), 2);
+    }));
+    let checked = verify::all(&model.world, &[], &Identities::read(None).unwrap(), &|_| {
+        Box::new(|_, _| true)
+    });
+    assert!(checked.unwrap().iter().all(|history| history.damage.is_none()));
+}

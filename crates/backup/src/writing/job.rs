@@ -1,0 +1,84 @@
+//! The settings and the shared state of a backup.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use super::metrics::Metrics;
+use crate::cluster::source::Source;
+use crate::failure::Result;
+use crate::format::codec::{Encoder, Recipients};
+use crate::format::names::ClusterId;
+use crate::hooks::say;
+use crate::moment::Moment;
+use crate::ownership::claim::{Claimant, Standing, Verdict};
+use crate::store::Store;
+
+/// The default time between full copies.
+pub const FULL_EVERY: Duration = Duration::from_secs(6 * 3600);
+/// How often a conflict with another cluster is logged again.
+const REMIND_EVERY: Duration = Duration::from_secs(60);
+
+/// Where and how backups are stored.
+pub struct Target {
+    pub store: Box<dyn Store>,
+    pub recipients: Recipients,
+    /// How long past states stay restorable; None for ever.
+    pub keep: Option<Duration>,
+}
+
+impl Target {
+    pub fn encoder(&self) -> Result<Encoder<'_>> {
+        Encoder::new(&*self.store, &self.recipients)
+    }
+}
+
+/// What a backup reads and where it writes, shared by its threads.
+pub struct Job {
+    pub source: Box<dyn Source>,
+    pub target: Target,
+    /// The databases that the user has named; empty for all.
+    pub databases: Vec<String>,
+    pub full_every: Duration,
+    pub metrics: Arc<Metrics>,
+    claimant: Mutex<Claimant>,
+    /// The standing that was last logged, and when.
+    logged: Mutex<Option<(Standing, Moment)>>,
+}
+
+impl Job {
+    pub fn new(source: Box<dyn Source>, target: Target, databases: &[String], full_every: Option<Duration>) -> Self {
+        Self {
+            source,
+            target,
+            databases: databases.to_vec(),
+            full_every: full_every.unwrap_or(FULL_EVERY),
+            metrics: Arc::new(Metrics::new()),
+            claimant: Mutex::default(),
+            logged: Mutex::default(),
+        }
+    }
+
+    /// Finds out whether the cluster may write to the store, and claims the store if that is allowed.
+    pub fn claim_store(&self, cluster: ClusterId) -> Result<Verdict> {
+        let mut claimant = self.claimant.lock().unwrap_or_else(PoisonError::into_inner);
+        let verdict = claimant.look(&*self.target.store, &*self.source, cluster)?;
+        self.metrics.set_conflict(verdict.is_conflict());
+        Ok(verdict)
+    }
+
+    /// Logs a new standing, and repeats a conflict from time to time.
+    pub fn log_standing(&self, verdict: &Verdict) {
+        if let Some(warning) = &verdict.warning {
+            say("warning", warning);
+        }
+        let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_known = |(standing, at): (Standing, Moment)| standing == verdict.standing && at.elapsed() < REMIND_EVERY;
+        if logged.is_some_and(is_known) {
+            return;
+        }
+        *logged = Some((verdict.standing, Moment::now()));
+        if let Some(message) = verdict.message(&*self.target.store) {
+            say(if verdict.is_conflict() { "error" } else { "info" }, &message);
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Records how current the backup is, and writes that in Prometheus' text format.
+
+use std::fs::Permissions;
+use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use crate::failure::{Failure, Result};
+use crate::moment::Moment;
+use crate::temporary::TemporaryFile;
+
+pub struct Metrics {
+    began: Moment,
+    /// The store has every write to every database that was acknowledged before this moment.
+    confirmed: Mutex<Option<Moment>>,
+    failures: AtomicU64,
+    has_conflict: AtomicBool,
+}
+
+impl Metrics {
+    pub(crate) fn new() -> Self {
+        Self {
+            began: Moment::now(),
+            confirmed: Mutex::new(None),
+            failures: AtomicU64::new(0),
+            has_conflict: AtomicBool::new(false),
+        }
+    }
+
+    /// Records that the store has every write that was acknowledged before this moment.
+    pub fn confirm(&self, moment: Moment) {
+        let mut confirmed = self.confirmed.lock().unwrap_or_else(PoisonError::into_inner);
+        if confirmed.is_none_or(|confirmed| confirmed.is_before(moment)) {
+            *confirmed = Some(moment);
+        }
+    }
+
+    pub fn confirmed(&self) -> Option<Moment> {
+        *self.confirmed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The age of the last good backup; before the first one, the time since the start.
+    pub fn age(&self) -> Duration {
+        self.confirmed().unwrap_or(self.began).elapsed()
+    }
+
+    /// Records whether another cluster owns or shares the store.
+    pub fn set_conflict(&self, has_conflict: bool) {
+        self.has_conflict.store(has_conflict, Ordering::Relaxed);
+    }
+
+    pub fn has_conflict(&self) -> bool {
+        self.has_conflict.load(Ordering::Relaxed)
+    }
+
+    pub fn count_failure(&self) {
+        self.failures.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn text(&self) -> String {
+        let confirmed = self.confirmed().map(|moment| moment.by_clock_of(Moment::now()).wall);
+        let metrics = [
+            (
+                "age_seconds",
+                "gauge",
+                "Age of the last good backup of all databases; before the first one, the time since the start.",
+                self.age().as_secs_f64(),
+            ),
+            (
+                "last_success_timestamp_seconds",
+                "gauge",
+                "The store has every write that was acknowledged before this time; 0 before the first backup.",
+                confirmed.unwrap_or_default().0 as f64 / 1000.0,
+            ),
+            (
+                "failures_total",
+                "counter",
+                "Failed attempts to read from the cluster or to use the store.",
+                self.failures.load(Ordering::Relaxed) as f64,
+            ),
+            (
+                "store_conflict",
+                "gauge",
+                "1 if another cluster owns the store or writes to it too, otherwise 0.",
+                f64::from(u8::from(self.has_conflict())),
+            ),
+        ];
+        let lines = metrics.map(|(name, kind, help, value)| {
+            let name = format!("dqlitepy_backup_{name}");
+            format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
+        });
+        lines.concat()
+    }
+
+    /// Replaces a file atomically. A collector that runs as another user can read it.
+    pub fn write(&self, path: &str) -> Result<()> {
+        let new = TemporaryFile::beside(path)?;
+        let written = new.file().write_all(self.text().as_bytes());
+        let written = written.and_then(|()| new.file().set_permissions(Permissions::from_mode(0o644)));
+        written.map_err(|error| Failure::new(format!("cannot write {path}: {error}")))?;
+        new.keep_as(path, true)
+    }
+}

@@ -1,0 +1,8 @@
+//! Writes histories and deletes old ones. A single backup needs no more than this.
+
+pub mod ages;
+pub mod job;
+pub mod metrics;
+pub mod retention;
+pub mod single;
+pub mod writer;

@@ -1,0 +1,149 @@
+//! A single backup: one full copy of each database, and a record of each database that was deleted since the last one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::thread;
+use std::time::Duration;
+
+use super::job::Job;
+use super::retention;
+use super::writer::{Begun, Origin, Writer};
+use crate::archive::catalog;
+use crate::cluster::databases::cannot_list;
+use crate::failure::{Failure, Result};
+use crate::format::names::Step;
+use crate::hooks::{NewProgress, Progress, warn};
+use crate::ownership::claim::{Standing, note_single_backup};
+use crate::ownership::descent;
+use crate::ownership::owners::{Event, Owners};
+use crate::store::{PARALLEL, in_parallel};
+
+/// Databases up to this size are copied several at a time, because waiting for the store takes most of their time.
+const SMALL_BYTES: u64 = 16 << 20;
+
+/// What the backup has done for one database.
+#[derive(Default)]
+pub struct Copied {
+    /// None if the database is empty, or the copy has failed.
+    pub step: Option<Step>,
+    pub was_deleted: bool,
+    /// A failure of retention comes together with a step.
+    pub failure: Option<Failure>,
+}
+
+/// Makes the cluster the store's only owner, whoever owns it now.
+pub fn take_over(job: &Job) -> Result<()> {
+    let cluster = job.source.survey()?.cluster.known().ok_or_else(|| {
+        Failure::new(
+            "--take-over needs a cluster with an id, and the leader reports none. What to do: upgrade all members",
+        )
+    })?;
+    let store = &*job.target.store;
+    let mut owners = Owners::load(store)?;
+    let is_new = !owners.all().contains(&cluster);
+    owners.record_recovery(store, cluster, &job.source.recovered_from()?)?;
+    owners.record(store, cluster, Event::Forced)?;
+    if let Some(previous) = owners.unrelated_predecessor(cluster).filter(|_| is_new) {
+        warn(&format!("Warning: {}.", descent::warning(store, cluster, previous)));
+    }
+    Ok(())
+}
+
+/// Surveys the cluster, and claims the store. That takes 15 s if another cluster has followed into the store before.
+fn claim(job: &Job) -> Result<Origin> {
+    let (store, mut has_waited) = (&*job.target.store, false);
+    loop {
+        let survey = job.source.survey()?;
+        if survey.databases.is_none() && job.databases.is_empty() {
+            return Err(cannot_list());
+        }
+        // A new cluster that was named by mistake must not get the store.
+        if survey.databases.as_ref().is_some_and(BTreeMap::is_empty) && Owners::load(store)?.current() != survey.cluster
+        {
+            return Err(no_databases());
+        }
+        let verdict = job.claim_store(survey.cluster)?;
+        let message = verdict.message(store).unwrap_or_default();
+        match verdict.standing {
+            Standing::Refused => return Err(Failure::new(message)),
+            Standing::Shared => warn(&format!("Warning: {message}.")),
+            Standing::Waiting if !std::mem::replace(&mut has_waited, true) => warn(&format!("Waiting: {message}.")),
+            Standing::Waiting | Standing::Owner => {}
+        }
+        if let Some(warning) = &verdict.warning {
+            warn(&format!("Warning: {warning}."));
+        }
+        if verdict.may_write() {
+            let succession = verdict.succession;
+            return Ok(Origin { survey, succession });
+        }
+        thread::sleep(Duration::from_secs(1));
+    }
+}
+
+fn no_databases() -> Failure {
+    Failure::new("nothing was stored: the cluster has no databases")
+}
+
+/// Returns the named databases, or else those of the cluster and those of the store, which may have been deleted.
+pub fn names(job: &Job, origin: &Origin) -> Result<Vec<String>> {
+    if !job.databases.is_empty() {
+        return Ok(job.databases.clone());
+    }
+    let mut names: BTreeSet<String> = catalog::databases(&*job.target.store)?.into_iter().collect();
+    names.extend(origin.survey.databases.iter().flat_map(BTreeMap::keys).cloned());
+    Ok(names.into_iter().collect())
+}
+
+/// Stores a full copy of one database or its deletion, and applies retention.
+pub fn copy(job: &Job, origin: &Origin, database: &str, progress: Progress<'_>) -> Copied {
+    let mut copied = Copied::default();
+    let begun = Writer::begin(job, origin, database, origin.survey.has_tables(), progress);
+    let done = begun.and_then(|begun| match begun {
+        Begun::Copy(mut writer) => {
+            writer.mark(&job.target)?;
+            copied.step = Some(*writer.last());
+            retention::apply(&job.target, origin.succession.cluster, database).map(drop)
+        }
+        Begun::Nothing { was_deleted, .. } => {
+            copied.was_deleted = was_deleted;
+            match job.databases.is_empty() {
+                true => Ok(()),
+                false => Err(Failure::new("the cluster has no such database")),
+            }
+        }
+    });
+    copied.failure = done.err();
+    copied
+}
+
+/// Backs up all databases, and passes the result for each to `report`. One failure does not stop the others.
+pub fn run(job: &Job, progress: NewProgress<'_>, report: &mut dyn FnMut(&str, Copied)) -> Result<()> {
+    let origin = claim(job)?;
+    let names = names(job, &origin)?;
+    let survey = &origin.survey;
+    let is_small = |name: &String| survey.lacks(name) || survey.find(name).is_some_and(|it| it.bytes <= SMALL_BYTES);
+    note_single_backup(&*job.target.store, origin.succession.cluster, &survey.leader);
+    let (mut has_stored, mut has_failed) = (false, false);
+    let runs = names.chunk_by(|one, next| is_small(one) && is_small(next));
+    for batch in runs.flat_map(|run| run.chunks(8 * PARALLEL)) {
+        let results = if let [name] = batch {
+            vec![copy(job, &origin, name, &mut progress(name))]
+        } else {
+            in_parallel(batch, |name| Ok(copy(job, &origin, name, &mut |_, _| true)))?
+        };
+        for (name, copied) in batch.iter().zip(results) {
+            has_stored |= copied.step.is_some() || copied.was_deleted;
+            has_failed |= copied.failure.is_some();
+            report(name, copied);
+        }
+    }
+    // A continuous backup now looks for copies of databases that it has never seen.
+    note_single_backup(&*job.target.store, origin.succession.cluster, &survey.leader);
+    if !has_stored && !has_failed {
+        return Err(no_databases());
+    }
+    if !has_failed {
+        job.metrics.confirm(survey.asked);
+    }
+    Ok(())
+}
