@@ -3,7 +3,7 @@ CARGO := scripts/cargo
 
 # Recipes of one run share target/ and ports, so they follow one another; cargo and cc use all processors by themselves.
 .NOTPARALLEL:
-.PHONY: all lib static header demo check test test-long asan cluster-test simulate storm power-loss peer-test setup fmt clean distclean help
+.PHONY: all lib static header demo check test test-long asan cluster-test simulate storm soak power-loss peer-test setup fmt clean distclean help
 .PHONY: bench bench-peer bench-micro bench-instructions bench-growth bench-reads bench-extension bench-tls bench-failover bench-counts hot-functions
 .PHONY: cures leave-one-out fuzz-short fuzz kill9 valgrind tsan
 .PHONY: shell wheel manylinux crate dist python-test install uninstall deb arm64 check-install upgrade lint
@@ -49,7 +49,7 @@ check-install: setup ## try every way of installing the library, in minimal syst
 upgrade: ## move to another dqlite: VERSION=1.18.8, VERSION=newest, or VERSION=path/of/a/source
 	vendor/upgrade $(VERSION)
 
-header: setup ## write include/dqlitepy.h anew from the sources
+header: setup ## write the headers in include/ and vendor/glue/rust_functions.h anew from the sources
 	scripts/header
 
 demo: shell ## load real data, kill -9, and find all of it; a cluster that loses its leader; the same for an unmodified program
@@ -61,7 +61,7 @@ check: setup ## format, lints, unit tests and a short test of each area
 test: setup ## a test of every feature: Rust, C, Python
 	scripts/test
 
-test-long: setup ## what `make test` leaves out: the other cluster tests, public suites, storms, mixed versions, old Rust and glibc, sanitizers (root only)
+test-long: setup ## what `make test` leaves out: the other cluster tests, public suites, storms, go-dqlite 2.0, mixed versions, old Rust and glibc, sanitizers (root only)
 	scripts/test long
 
 python-test: lib ## the Python package, with SQLAlchemy's own test suite
@@ -99,14 +99,17 @@ cluster-test: shell ## clusters in network namespaces: joins, failover, faults, 
 storm: lib ## writers under kills, pauses and partitions, with checkers; STORM="--seconds 3600 --seed 7"
 	build/venv/bin/python tests/cluster/storm.py $(STORM)
 
+soak: shell ## three hosts under `run` with churn, backups and restarts; fails if their use of resources keeps growing; SOAK="--seconds 3600 --seed 7"
+	PYTHONPATH=tests build/venv/bin/python -m run.soak $(SOAK)
+
 simulate: lib ## raft and the lease in a deterministic simulation; SIMULATE="--seconds 3600 --seed 7"
 	tests/simulation/run $(SIMULATE)
 
 power-loss: lib ## power losses with a disk that forgets unflushed writes (root only); ROUNDS=200 SEED=7
 	CLUSTER_TEST_SECONDS=86400 build/venv/bin/python -m pytest -q -s -rs tests/cluster/test_power_loss.py
 
-peer-test: lib ## against go-dqlite 2.0 in a Debian 13 chroot (root only, minutes to set up the first time)
-	tests/interop/peer-test || [ $$? = 77 ]
+peer-test: shell ## against go-dqlite 2.0 in a Debian 13 chroot (root only, minutes to set up the first time)
+	tests/interop/peer-test
 
 bench: lib ## speed against the bare engine, into build/bench; BENCH="--rounds 15 --seconds 1"
 	build/venv/bin/python benches/run.py $(BENCH)
@@ -118,7 +121,7 @@ bench-growth: lib ## cost against size and connections, into build/bench, minute
 	build/venv/bin/python benches/growth.py $(GROWTH)
 
 bench-micro: setup ## single steps of a call
-	$(CARGO) test --release --locked --lib -- --ignored --exact micro::run --nocapture
+	DQLITEPY_TEST_OPTIMIZED=1 $(CARGO) test --release --locked --lib -- --ignored --exact micro::run --nocapture
 
 bench-reads: lib ## reads on every member against reads through the leader
 	mkdir -p build/bench
@@ -139,14 +142,14 @@ bench-failover: lib ## time until the next write after each kind of fault, again
 
 bench-counts: lib ## system calls, wake-ups and short delays of statements, writes and idle nodes, on a quiet machine
 	CHECK_BENCHMARKS=1 JOBS=1 tests-c/run reads replication turn writers
-	CHECK_BENCHMARKS=1 RUST_MIN_STACK=8388608 $(CARGO) test --release --locked --lib -- --test-threads=1 ::timed_
+	CHECK_BENCHMARKS=1 RUST_MIN_STACK=8388608 DQLITEPY_TEST_OPTIMIZED=1 $(CARGO) test --release --locked --lib -- --test-threads=1 ::timed_
 	build/venv/bin/python benches/idle.py
 
 bench-instructions: lib ## instructions per call against benches/instructions.json; WRITE=--write renews it
 	build/venv/bin/python benches/instructions.py $(WRITE) || [ $$? = 77 ]
 
-hot-functions: setup ## renew the list of functions that the linker places together (needs perf)
-	build/venv/bin/python benches/hot_functions.py
+hot-functions: ## does nothing: the linker no longer orders functions
+	@echo 'hot-functions: nothing to do, because the linker no longer orders functions'
 
 setup: ## get what is missing: packages (as root), the engine's sources, crates, a Python environment
 	@scripts/setup
@@ -155,7 +158,7 @@ fmt: ## format the Rust sources
 	$(CARGO) fmt --all
 
 clean: ## remove what was built
-	rm -rf target build/static build/asan build/tsan build/leave-one-out build/upgrade build/dist build/check build/fuzz build/hot-functions build/kill9 build/released build/logs build/libdqlitepy.a
+	rm -rf target build/static build/asan build/tsan build/leave-one-out build/upgrade build/dist build/check build/fuzz build/kill9 build/released build/logs build/libdqlitepy.a
 
 distclean: clean ## also what was downloaded
 	rm -rf build vendor/dqlite vendor/sqlite vendor/.fetch

@@ -4,8 +4,6 @@
 
 #[path = "build-steps/header.rs"]
 mod header;
-#[path = "build-steps/hot_functions.rs"]
-mod hot_functions;
 #[path = "build-steps/linker.rs"]
 mod linker;
 
@@ -87,7 +85,6 @@ fn build() -> Result<()> {
     bind(&root, &engine, &out, &flags)?;
     header::write(&root, &out)?;
     linker::configure(&without);
-    hot_functions::place(&root, &out)?;
     linker::link_soname(&out)
 }
 
@@ -100,6 +97,10 @@ fn engine_source(root: &Path, out: &Path, without: &[String]) -> Result<PathBuf>
         .success()
     {
         return Err("the engine's source is not as it should be (see above)".into());
+    }
+    let stamp = fs::read_to_string(engine.join(".fetched"))?;
+    if let Some(origin) = stamp.lines().find(|line| line.contains("differs from the pinned")) {
+        println!("cargo:warning=the engine is {origin}");
     }
     if without.is_empty() {
         return Ok(engine);
@@ -158,6 +159,9 @@ fn compile(root: &Path, engine: &Path, flags: &[String]) -> Result<()> {
     );
     let mut ours = compiler(true);
     ours.flag("-Wno-unused-parameter")
+        // A call that does not fit its Rust function (vendor/glue/rust_functions.h) must stop the build.
+        .flag("-Werror=incompatible-pointer-types")
+        .flag("-Werror=int-conversion")
         .files(sources(&root.join("vendor/glue"))?);
     // One archive, because engine and glue need each other and GNU ld reads every archive only once.
     let mut library = cc::Build::new();

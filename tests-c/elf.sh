@@ -37,13 +37,5 @@ report no_executable_stack "$(readelf -lW "$LIB" | awk '/GNU_STACK/ && $7 ~ /E/ 
 report no_text_relocations "$(readelf -d "$LIB" | grep TEXTREL)"
 report no_paths_in_it "$(readelf -d "$LIB" | grep -E 'RPATH|RUNPATH')"
 
-# The functions of build-steps/hot_functions.txt take about 400 kB. Much less means that the linker did not place them.
-if readelf -W -S -p .comment "$LIB" | grep -qE 'gold-version|mold '; then
-  echo 'skip hot_functions_are_together: this linker does not accept the script'
-else
-  hot=$(size -A "$LIB" | awk '$1 == ".text.hot" { print $2 }')
-  report hot_functions_are_together "$([ "${hot:-0}" -gt 100000 ] || echo ".text.hot has ${hot:-0} bytes; run make hot-functions")"
-fi
-
 echo "$passed passed, $failed failed, 0 skipped"
 [ "$failed" = 0 ]

@@ -16,8 +16,7 @@ pub(crate) fn checksum(bytes: &[u8], crc: u32) -> u32 {
     digest.finalize() as u32
 }
 
-/// Exposes `checksum` to the C code. vendor/glue/storage/storage_glue.h declares this function with hidden visibility, so the
-/// library does not export it.
+/// Exposes `checksum` to the C code.
 ///
 /// # Safety
 /// `data` points to `size` bytes, unless `size` is 0.

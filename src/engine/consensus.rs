@@ -1,7 +1,7 @@
-//! Exposes the `consensus` module to the C glue code. vendor/glue/raft/rules.h declares and documents these functions.
+//! Exposes the `consensus` module to the C glue code.
 //!
-//! That header declares them as hidden, so the library does not export them. The C code passes only pointers that are valid during
-//! the call. It is therefore sound to declare these parameters as references.
+//! vendor/glue/rust_functions.h declares the functions as hidden, so the library does not export them. The C code passes only
+//! pointers that are valid during the call. It is therefore sound to declare these parameters as references.
 
 use std::alloc::{Layout, alloc};
 use std::ffi::{c_char, c_int};
@@ -42,7 +42,7 @@ const _: () = assert!(STORED_SIZE == 784);
 #[repr(C)]
 struct View {
     standing: Standing,
-    members: Option<NonNull<Member>>,
+    members: *const Member,
     count: usize,
 }
 
@@ -50,9 +50,9 @@ struct View {
 ///
 /// # Safety
 /// `first` points to `count` values, which do not change while the result lives.
-unsafe fn list<'a, T>(first: Option<NonNull<T>>, count: usize) -> &'a [T] {
+unsafe fn list<'a, T>(first: *const T, count: usize) -> &'a [T] {
     // SAFETY: the caller's promise.
-    first.map_or(&[], |first| unsafe { slice::from_raw_parts(first.as_ptr(), count) })
+    NonNull::new(first.cast_mut()).map_or(&[], |first| unsafe { slice::from_raw_parts(first.as_ptr(), count) })
 }
 
 fn id_and_role(member: &Member) -> (u64, Role) {
@@ -71,6 +71,7 @@ fn observe(rules: &mut Rules, view: &View, heard_leader: bool, now: u64) {
     rules.observe(view.standing, voters.map(|member| member.id), heard_leader, now);
 }
 
+/// NULL: memory is short.
 // SAFETY: no other symbol begins with glue_rules_.
 #[unsafe(no_mangle)]
 extern "C" fn glue_rules_new() -> Option<Box<Shared>> {
@@ -104,12 +105,14 @@ extern "C" fn glue_rules_is_question(term: u64, current_term: u64) -> bool {
     or_fail_node(|| is_question(term, current_term))
 }
 
+/// The term in which a member continues that has lost its term and vote. `known`: the highest term in its files.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_rules_leap(known: u64, random: u64) -> u64 {
     or_fail_node(|| leap(known, random))
 }
 
+/// 0: `heard` is a consequence of the member's own leap.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_rules_term_beyond(leapt_to: u64, heard: u64) -> u64 {
@@ -136,12 +139,14 @@ with_rules! {
         observe(rules, view, heard_leader, now);
     }
 
+    // Sets `renew` if the caller should begin a round.
     fn glue_rules_has_lease(rules, view: &View, now: u64, renew: &mut bool) -> bool {
         observe(rules, view, false, now);
         let left = rules.lease.time_left(&rules.cluster, now);
         *renew = rules.lease.needs_renewal(&rules.cluster, left, now);
         left > 0
     }
+    // For how many ms no other leader can be elected; 0 on a node that does not lead.
     fn glue_rules_lease_left(rules, view: &View, now: u64) -> u64 {
         observe(rules, view, false, now);
         rules.lease.time_left(&rules.cluster, now)
@@ -159,6 +164,7 @@ with_rules! {
     fn glue_rules_begin_round(rules, now: u64) {
         rules.lease.begin_round(now);
     }
+    // The previous index for a lease request; 0: the member gets none.
     fn glue_rules_request_for(rules, view: &View, to: u64, now: u64) -> u64 {
         observe(rules, view, false, now);
         rules.lease.request_for(to).unwrap_or(0)
@@ -186,12 +192,14 @@ with_rules! {
     fn glue_rules_take_over(rules, now: u64) {
         rules.silence.take_over(&rules.cluster, now);
     }
+    // 0: none.
     fn glue_rules_loop_deadline(rules) -> u64 {
         rules.silence.loop_deadline(&rules.cluster).unwrap_or(0)
     }
     fn glue_rules_thread_deadline(rules) -> u64 {
         rules.silence.thread_deadline(&rules.cluster).unwrap_or(0)
     }
+    // Returns the same as the next function.
     fn glue_rules_notice_silence(rules, now: u64) -> bool {
         rules.silence.notice(now);
         rules.silence.has_lost_leader(&rules.cluster, now)
@@ -242,7 +250,7 @@ with_rules! {
     fn glue_rules_doubt_begin(rules, term: u64) {
         rules.doubt = Doubt::new(term);
     }
-    fn glue_rules_doubt_members(rules, view: &View, stored: Option<NonNull<Member>>, count: usize) {
+    fn glue_rules_doubt_members(rules, view: &View, stored: *const Member, count: usize) {
         // SAFETY: both are lists of members with their lengths, and the caller holds the loop lock, so they do not change.
         let (in_log, stored) = unsafe { (list(view.members, view.count), list(stored, count)) };
         rules.doubt.set_members(view.standing.id, in_log.iter().chain(stored).map(id_and_role));
@@ -256,9 +264,11 @@ with_rules! {
     fn glue_rules_doubt_hear_candidate(rules, from: u64, term: u64, end: &LogEnd) {
         rules.doubt.hear_candidate(from, term, *end);
     }
+    // Returns true if the next question should follow at once.
     fn glue_rules_doubt_take_vote(rules, from: u64, term: u64, granted: bool) -> bool {
         rules.doubt.take_vote(from, term, granted)
     }
+    // Returns true if the next question should follow at once.
     fn glue_rules_doubt_take_report(rules, from: u64, number: u64, end: &LogEnd) -> bool {
         rules.doubt.take_report(from, number, *end)
     }
@@ -281,7 +291,7 @@ with_rules! {
         rules.doubt.waits_for(id)
     }
 
-    fn glue_rules_begin_start(rules, stored: Option<NonNull<u8>>, size: usize, has_log: bool, random: u64) {
+    fn glue_rules_begin_start(rules, stored: *const u8, size: usize, has_log: bool, random: u64) {
         // SAFETY: the glue passes a buffer of its stack and the number of bytes in it.
         rules.starts = Starts::begin(unsafe { list(stored, size) }, has_log, random);
     }
@@ -291,9 +301,11 @@ with_rules! {
     fn glue_rules_is_set_back(rules, from: u64, greeting: &Greeting) -> bool {
         rules.starts.is_set_back(from, *greeting)
     }
+    // True: the sender needs an answer.
     fn glue_rules_take_greeting(rules, from: u64, greeting: &Greeting) -> bool {
         rules.starts.take(from, *greeting)
     }
+    // False: the file is up to date.
     fn glue_rules_starts_to_store(rules, bytes: &mut [u8; STORED_SIZE]) -> bool {
         rules.starts.to_store().map(|content| *bytes = content).is_some()
     }

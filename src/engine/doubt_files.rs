@@ -2,10 +2,9 @@
 //! member that may have lost entries is *in doubt*. It does not vote, because its vote could elect a leader that lacks those
 //! entries.
 //!
-//! The file `in-doubt` is also called the *mark*. Its first line says what may be lost, and the second says why. An optional third
-//! line gives the last log index before the loss. The file `starts` records the members' startups, and `consensus::starts` defines
-//! its content. go-dqlite and version 0.2 of this library ignore both files. vendor/glue/raft/doubt_files.h declares and documents
-//! the C functions.
+//! The file `in-doubt` is also called the *mark*. Its first line says what may be lost, and the second says why. An optional
+//! third line gives the last log index before the loss. The file `starts` records the members' startups, and `consensus::starts`
+//! defines its content. go-dqlite and version 0.2 of this library ignore both files.
 
 use std::ffi::{CStr, OsStr, c_char};
 use std::fs::{self, File, OpenOptions};
@@ -139,6 +138,8 @@ unsafe fn path_of<'a>(dir: *const c_char) -> &'a Path {
 }
 
 /// Records a possible loss of log entries in the `in-doubt` file (see `mark`). On failure, logs the error and returns false.
+/// Notes durably that this member may have lost acknowledged entries, and with `lost_term` also its term and vote. Call it before
+/// anything is dropped. False: the mark could not be written, which is logged, and nothing may be dropped.
 ///
 /// # Safety
 /// Both strings are NUL-terminated.
@@ -153,6 +154,7 @@ unsafe extern "C" fn glue_doubt_mark(dir: *const c_char, reason: *const c_char, 
 
 /// Reads the file `in-doubt`, which records that this member may have lost log entries. Copies the recorded cause to `reason`,
 /// truncated to fit, and sets `lost_term` if the term and vote may be lost too. Returns false if the file does not exist.
+/// False: there is no mark. A long reason is cut to `size`.
 ///
 /// # Safety
 /// `dir` is NUL-terminated, and `reason` has room for `size` bytes, at least one.
@@ -176,6 +178,7 @@ unsafe extern "C" fn glue_doubt_read(dir: *const c_char, reason: *mut u8, size: 
 
 /// Logs an error if log entries after `last_index` are permanently lost. It detects this from the file `in-doubt`, which records
 /// the last log index before a possible loss.
+/// Logs an error if the mark says that the log once reached beyond `last_index`.
 ///
 /// # Safety
 /// `dir` is NUL-terminated.
@@ -189,6 +192,7 @@ unsafe extern "C" fn glue_doubt_report_loss(dir: *const c_char, last_index: u64)
 
 /// Deletes the `in-doubt` file durably. Errors are ignored, because a leftover file is safe: it only delays the member's voting
 /// after the next restart.
+/// A mark that cannot be removed only makes the next start wait again.
 ///
 /// # Safety
 /// `dir` is NUL-terminated.
@@ -201,6 +205,7 @@ unsafe extern "C" fn glue_doubt_unmark(dir: *const c_char) {
 }
 
 /// Logs that the node may have lost acknowledged writes because of `reason`. If `reason` is NULL, logs that the node has recovered.
+/// Logs the beginning of a doubt, or with NULL its end.
 ///
 /// # Safety
 /// `address` is NUL-terminated, and so is `reason` unless it is NULL.
@@ -229,6 +234,7 @@ unsafe extern "C" fn glue_doubt_log(id: u64, address: *const c_char, reason: *co
 
 /// Reads the record of the members' startups (the file `starts`) into `bytes`. Returns false if the file is missing, unreadable or
 /// not exactly `size` bytes long.
+/// False: the file of the starts is missing, unreadable or of another size.
 ///
 /// # Safety
 /// `dir` is NUL-terminated, and `bytes` has room for `size` bytes.
@@ -248,6 +254,7 @@ unsafe extern "C" fn glue_starts_read(dir: *const c_char, bytes: *mut u8, size: 
 }
 
 /// Atomically and durably replaces the file `starts`, which records the members' startups. Returns false on failure.
+/// Replaces that file durably.
 ///
 /// # Safety
 /// `dir` is NUL-terminated, and `bytes` points to `size` bytes.
@@ -259,6 +266,7 @@ unsafe extern "C" fn glue_starts_write(dir: *const c_char, bytes: *const u8, siz
     matches!(catch_unwind(|| replace(dir, STARTS, bytes)), Ok(Ok(())))
 }
 
+/// Differs between starts, also between those of copies of one directory.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_doubt_random() -> u64 {

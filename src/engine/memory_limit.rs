@@ -46,6 +46,7 @@ extern "C" fn glue_budget_started(node: Node, last_index: u64) {
     with(node, |budget| budget.started(last_index));
 }
 
+/// False: `reason` says why it does not fit.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_budget_admits_snapshot(node: Node, size: u64, reason: &mut Reason) -> bool {
@@ -68,12 +69,14 @@ extern "C" fn glue_budget_spare(node: Node) -> u64 {
     with(node, Budget::spare).flatten().unwrap_or(u64::MAX)
 }
 
+/// False: readers may not keep so many bytes, and a warning was logged.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_budget_admits_readers(node: Node, kept: u64) -> bool {
     with(node, |budget| budget.admits_readers(kept)).unwrap_or(true)
 }
 
+/// `growing` is the connection if the statement may add to its temporary tables, and otherwise NULL.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_budget_begin_statement(node: Node, growing: *mut ffi::sqlite3, taken: u64) {
@@ -94,6 +97,7 @@ unsafe extern "C" fn glue_budget_begin_statement(node: Node, growing: *mut ffi::
     });
 }
 
+/// True: an allocation was refused.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_budget_end_statement(taken: &mut u64) -> bool {
@@ -111,6 +115,7 @@ extern "C" fn glue_budget_explain_statement(node: Node, reason: &mut Reason) {
     admits(node, reason, |budget| Err(budget.refuse_statement()));
 }
 
+/// Whether this thread's statement may build an answer of this size.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_budget_admits_answer(size: u64) -> bool {

@@ -1,9 +1,9 @@
 //! Exposes the `receipts` module to the C glue code. A receipt is the result of a write, stored in the write's log entry so that
-//! a client that has lost the response can ask for the result later. vendor/glue/gateway/receipts.h declares and documents these
-//! functions.
+//! a client that has lost the response can ask for the result later.
 //!
-//! That header declares them as hidden, so the library does not export them. The glue holds the event loop's lock during each
-//! call and passes only pointers that are valid for the call, which makes the references in the signatures sound.
+//! vendor/glue/rust_functions.h declares the functions as hidden, so the library does not export them. The glue holds the event
+//! loop's lock during each call and passes only pointers that are valid for the call, which makes the references in the
+//! signatures sound.
 
 use std::alloc::{Layout, alloc};
 use std::ffi::{c_int, c_void};
@@ -57,6 +57,7 @@ impl RawReceipt {
     }
 }
 
+/// NULL: memory is short.
 // SAFETY: no other symbol begins with glue_receipts_.
 #[unsafe(no_mangle)]
 extern "C" fn glue_receipts_new() -> Option<Box<Table>> {
@@ -78,6 +79,7 @@ extern "C" fn glue_receipts_free(table: Option<Box<Table>>) {
     });
 }
 
+/// Returns the size of the bytes that follow an entry's pages, and writes them unless `out` is NULL.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_receipts_encode(receipts: *const RawReceipt, count: usize, out: *mut u8) -> usize {
@@ -97,6 +99,7 @@ unsafe extern "C" fn glue_receipts_encode(receipts: *const RawReceipt, count: us
     })
 }
 
+/// This entry was applied. Without a command, a snapshot has replaced all entries up to it.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_receipts_note(table: &mut Table, index: u64, command: Bytes) {
@@ -109,6 +112,8 @@ unsafe extern "C" fn glue_receipts_note(table: &mut Table, index: u64, command: 
     });
 }
 
+/// Sets the question's fence for GLUE_NOT_YET, and `found` for GLUE_APPLIED. `command` returns an entry of `log` if it is in
+/// memory, with a size of 0 if it is no command.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_receipts_outcome(

@@ -135,7 +135,7 @@ pub(crate) fn differ(one: &[u8], other: &[u8]) -> bool {
 }
 
 /// Returns true if two log segment files hold different entries. An unreadable file counts as different, so that the caller does
-/// not delete it as a duplicate. vendor/glue/storage/storage_glue.h declares this function with hidden visibility.
+/// not delete it as a duplicate.
 ///
 /// # Safety
 /// All three arguments are NUL-terminated strings.
@@ -170,7 +170,7 @@ fn last_term(segment: &File) -> Option<u64> {
     term.filter(|_| at == end)
 }
 
-/// Returns the term of the last entry in a finished log segment, or 0 if it cannot be read. storage_glue.h declares this function.
+/// Returns the term of the last entry in a finished log segment, or 0 if it cannot be read.
 ///
 /// # Safety
 /// Both arguments are NUL-terminated strings.

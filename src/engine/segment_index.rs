@@ -60,8 +60,8 @@ fn mismatch(segment: &[u8], expected: u64) -> Option<String> {
     })
 }
 
-/// Stores the first entry's index in a log segment, for the C code. vendor/glue/storage/storage_glue.h declares this function and
-/// the next with hidden visibility, so the library does not export them.
+/// Stores the first entry's index in a log segment, for the C code.
+/// `segment` begins with the format and the first batch.
 ///
 /// # Safety
 /// `segment` points to `size` bytes that nothing else uses during the call.
@@ -75,6 +75,7 @@ unsafe extern "C" fn glue_store_first_index(segment: *mut u8, size: usize, index
 }
 
 /// Returns true if the segment stores a first index other than `expected`, and then writes an error message to `reason`.
+/// Fills `reason` if the segment stores another index than `expected`.
 ///
 /// # Safety
 /// `segment` points to `size` bytes, and `reason` to `reason_size` writable ones.

@@ -188,8 +188,8 @@ fn prepare_to_drop(dir: &Path, segment: &str, at: usize) -> bool {
     true
 }
 
-/// Stores the number of non-zero sectors in a batch's header, for the C code. vendor/glue/storage/storage_glue.h declares and
-/// documents this function and the next two.
+/// Stores the number of non-zero sectors in a batch's header, for the C code.
+/// `buffer` begins at a block of the segment.
 ///
 /// # Safety
 /// `buffer` points to `size` bytes that nothing else uses during the call.
@@ -203,6 +203,7 @@ unsafe extern "C" fn glue_store_sector_count(buffer: *mut u8, size: usize, at: u
 
 /// The C entry point of `judge`, which decides whether the unreadable end of a log segment is an interrupted write or corruption.
 /// Returns `Tail::Damaged` after a panic.
+/// Judges an open segment that is unreadable from `at` on. `has_counts`: this library wrote it.
 ///
 /// # Safety
 /// `segment` points to `size` bytes.
@@ -216,6 +217,7 @@ unsafe extern "C" fn glue_judge_tail(segment: *const u8, size: usize, at: usize,
 
 /// The C entry point of `prepare_to_drop`, which records a possible data loss before the unreadable end of a log segment is cut
 /// off. Returns false if recording failed. The caller must then not truncate the segment.
+/// Puts the member in doubt, and keeps a copy of an unclear tail. False: the tail must not be dropped.
 ///
 /// # Safety
 /// Both strings are NUL-terminated.

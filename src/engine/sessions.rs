@@ -1,8 +1,8 @@
-//! Exposes the `sessions` module to the C glue code. vendor/glue/gateway/sessions.h declares and documents these functions.
+//! Exposes the `sessions` module to the C glue code.
 //!
-//! That header declares them as hidden, so the library does not export them. The glue holds the event loop's lock during each
-//! call and passes only pointers that are valid for the call. `node` is NULL if the C engine runs without a Rust node, as in
-//! benches/engine.rs.
+//! vendor/glue/rust_functions.h declares the functions as hidden, so the library does not export them. The glue holds the event
+//! loop's lock during each call and passes only pointers that are valid for the call. `node` is NULL if the C engine runs without
+//! a Rust node, as in benches/engine.rs.
 
 use std::ffi::{CStr, c_char, c_int, c_uint};
 use std::net::SocketAddr;
@@ -103,6 +103,7 @@ fn with<T: Default>(node: Node, body: impl FnOnce(&Monitor) -> T) -> T {
     node.and_then(|node| caught(|| body(&node.monitor))).unwrap_or_default()
 }
 
+/// Returns the interval at which sessions are to be checked.
 // SAFETY: no other symbol begins with glue_monitor_.
 #[unsafe(no_mangle)]
 extern "C" fn glue_monitor_tick_ms(node: Node, limits_idleness: &mut bool) -> c_uint {
@@ -117,6 +118,7 @@ extern "C" fn glue_monitor_serial_of(node: Node, id: u64) -> u64 {
     with(node, |monitor| monitor.serial_of(id))
 }
 
+/// Counts a statement that has ended. True: it is to be logged as slow.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_monitor_count_statement(node: Node, times: &Times, writes: bool) -> bool {
@@ -149,6 +151,7 @@ extern "C" fn glue_monitor_check(node: Node, view: &View, times: &mut Times) -> 
     with(node, |monitor| monitor.check(&view.facts, times, || view.texts()))
 }
 
+/// Writes a session's entry in the answer to SESSIONS, and returns its size; 0: error.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_monitor_encode(node: Node, view: &View, room: *mut u8) -> usize {
@@ -162,6 +165,7 @@ unsafe extern "C" fn glue_monitor_encode(node: Node, view: &View, room: *mut u8)
     })
 }
 
+/// Writes the error message for a lock that `holder` has.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_monitor_explain_lock(node: Node, holder: &View, message: &mut Message) {
@@ -169,6 +173,7 @@ extern "C" fn glue_monitor_explain_lock(node: Node, holder: &View, message: &mut
     write_text(&text, message.as_mut_ptr(), message.len());
 }
 
+/// Writes the error message for a stopped statement or session.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_monitor_explain_stop(node: Node, cause: c_uint, message: &mut Message) {

@@ -105,7 +105,8 @@ unsafe fn content_of(pieces: *const Piece, count: usize) -> Content {
     content
 }
 
-/// Builds a snapshot's trailer. vendor/glue/storage/storage_glue.h declares and documents this function.
+/// Builds a snapshot's trailer.
+/// `pieces` are the snapshot's databases.
 ///
 /// # Safety
 /// `pieces` points to `count` valid buffers.

@@ -1,8 +1,8 @@
-//! Exposes the `statements` module to the C glue code. vendor/glue/leader/statements.h declares and documents these functions.
+//! Exposes the `statements` module to the C glue code.
 //!
-//! That header declares them as hidden, so the library does not export them. The glue passes only pointers that are valid for the
-//! call, and uses a connection's state only while it holds the event loop's lock. This makes the references in the signatures
-//! sound.
+//! vendor/glue/rust_functions.h declares the functions as hidden, so the library does not export them. The glue passes only
+//! pointers that are valid for the call, and uses a connection's state only while it holds the event loop's lock. This makes the
+//! references in the signatures sound.
 //!
 //! When an assertion fails in dqlite's VFS, a longjmp exits the running SQLite call (vendor/glue/node/assertions.c). So no value
 //! with a destructor may be alive here or in `statements` while SQLite runs.
@@ -224,6 +224,7 @@ impl Statements {
     }
 }
 
+/// NULL: memory is short. The state has to be freed before the connection is closed.
 // SAFETY: no other symbol begins with glue_statement.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statements_new(conn: *mut ffi::sqlite3) -> Option<NonNull<Statements>> {
@@ -259,6 +260,7 @@ unsafe extern "C" fn glue_statements_free(state: *mut Statements) {
     });
 }
 
+/// Replaces SQLite's trim, instr, replace and unhex. Returns SQLite's code.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statements_define_functions(state: &Statements) -> c_int {
@@ -268,6 +270,7 @@ unsafe extern "C" fn glue_statements_define_functions(state: &Statements) -> c_i
     })
 }
 
+/// Hands over the kept statement for this whole text, and sets `tail` to its end. NULL: there is none.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statements_take(
@@ -285,6 +288,7 @@ unsafe extern "C" fn glue_statements_take(
     })
 }
 
+/// sqlite3_prepare_v2, which also defines REGEXP if the statement needs it.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statements_compile(
@@ -318,6 +322,7 @@ unsafe extern "C" fn glue_statements_compile(
     })
 }
 
+/// sqlite3_finalize, which keeps the statement if its text repeats.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statements_release(state: &mut Statements, stmt: Statement) -> c_int {
@@ -335,6 +340,7 @@ unsafe extern "C" fn glue_statements_release(state: &mut Statements, stmt: State
     })
 }
 
+/// The statement is about to run.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statements_enter(state: &mut Statements, stmt: Statement) {
@@ -344,6 +350,7 @@ unsafe extern "C" fn glue_statements_enter(state: &mut Statements, stmt: Stateme
     });
 }
 
+/// Adds to the time that the open transaction has taken.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_statements_spent(state: &mut Statements, ns: u64) {
@@ -352,6 +359,7 @@ extern "C" fn glue_statements_spent(state: &mut Statements, ns: u64) {
     });
 }
 
+/// The statement ends soon whatever the database holds. Only for one that runs at once, and has the write lock if it writes.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statements_is_bounded(state: &mut Statements, stmt: Statement) -> bool {
@@ -371,24 +379,28 @@ unsafe extern "C" fn glue_statements_extent(state: &Statements, stmt: Statement)
     .unwrap_or(Extent::Tables)
 }
 
+/// The connection has temporary objects or attached databases.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_statements_has_own_objects(state: &Statements) -> bool {
     or_fail_node(|| state.bounds.has_own_objects())
 }
 
+/// The database has so few pages that counting rows takes no longer than finding one.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_statements_has_small_database(state: &Statements) -> bool {
     or_fail_node(|| program::is_small_database(&state.conn))
 }
 
+/// The last failure on the connection was a pattern of LIKE or GLOB beyond the limit.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_statements_pattern_was_long(state: &mut Statements) -> bool {
     or_fail_node(|| state.conn.pattern_was_long())
 }
 
+/// Returns the same hash for statements on a database that differ only in digits and in text between single quotes.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statement_kind(stmt: Statement, database: *const c_char) -> u32 {
@@ -398,6 +410,7 @@ unsafe extern "C" fn glue_statement_kind(stmt: Statement, database: *const c_cha
     })
 }
 
+/// The statement may do all its work in one instruction, which nothing can interrupt.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statement_is_one_step(stmt: Statement) -> bool {
@@ -425,6 +438,7 @@ unsafe extern "C" fn glue_is_pragma(stmt: Statement, name: *const c_char) -> boo
     })
 }
 
+/// sqlite3_stmt_readonly, but false for PRAGMA optimize.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_stmt_readonly(stmt: Statement) -> bool {
@@ -434,6 +448,7 @@ unsafe extern "C" fn glue_stmt_readonly(stmt: Statement) -> bool {
     })
 }
 
+/// The text begins with the verb of a statement that reads or changes rows.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_works_on_rows(sql: *const c_char) -> bool {
@@ -443,6 +458,7 @@ unsafe extern "C" fn glue_works_on_rows(sql: *const c_char) -> bool {
     })
 }
 
+/// Takes the arguments of SQLite's authorizer.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_judge_action(action: c_int, third: *const c_char, fourth: *const c_char) -> Verdict {

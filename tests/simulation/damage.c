@@ -6,7 +6,6 @@
  */
 #include "damage.h"
 
-#include "glue/raft/doubt_files.h"
 #include "raft/configuration.h"
 #include "raft/membership.h"
 #include "raft/replication.h"
@@ -274,9 +273,9 @@ bool glue_doubt_mark(const char *dir, const char *reason, bool lost_term)
 	return true;
 }
 
-bool glue_doubt_read(const char *dir, char *reason, size_t size, bool *lost_term)
+bool glue_doubt_read(const char *dir, void *reason, size_t size, bool *lost_term)
 {
-	reason[0] = '\0';
+	*(char *)reason = '\0';
 	*lost_term = directories[here->id].has_lost_term;
 	return directories[here->id].is_marked;
 }
@@ -302,18 +301,18 @@ void glue_doubt_log(uint64_t id, const char *address, const char *reason)
 	aim_at(here);
 }
 
-bool glue_starts_read(const char *dir, uint8_t *bytes, size_t size)
+bool glue_starts_read(const char *dir, void *bytes, size_t size)
 {
 	for (size_t i = 0; i < size; i++) {
-		bytes[i] = directories[here->id].starts.bytes[i];
+		((uint8_t *)bytes)[i] = directories[here->id].starts.bytes[i];
 	}
 	return directories[here->id].has_starts;
 }
 
-bool glue_starts_write(const char *dir, const uint8_t *bytes, size_t size)
+bool glue_starts_write(const char *dir, const void *bytes, size_t size)
 {
 	for (size_t i = 0; i < size; i++) {
-		directories[here->id].starts.bytes[i] = bytes[i];
+		directories[here->id].starts.((const uint8_t *)bytes)[i] = bytes[i];
 	}
 	return directories[here->id].has_starts = true;
 }

@@ -1,7 +1,7 @@
 //! Exposes `Recorder` to the C code. The recorder maintains the file `manifest`, which describes Raft's files.
 //!
-//! vendor/glue/storage/manifest.h declares and documents the functions. The C code passes only pointers that are valid during the
-//! call. It is therefore sound to declare these parameters as references.
+//! The C code passes only pointers that are valid during the call. It is therefore sound to declare these parameters as
+//! references.
 
 use std::ffi::{CStr, OsStr, c_char};
 use std::os::unix::ffi::OsStrExt;
@@ -12,6 +12,7 @@ use super::Vote;
 use super::recorder::Recorder;
 use crate::engine::boundary::or_default;
 
+/// Reads the file. The caller holds the directory's lock. Returns NULL on failure.
 // SAFETY: no other symbol begins with glue_manifest_.
 #[unsafe(no_mangle)]
 extern "C" fn glue_manifest_open(dir: *const c_char) -> Option<Box<Recorder>> {
@@ -20,24 +21,28 @@ extern "C" fn glue_manifest_open(dir: *const c_char) -> Option<Box<Recorder>> {
     or_default(|| Some(Box::new(Recorder::open(dir))))
 }
 
+/// Waits until the last facts are written. NULL is allowed.
 // SAFETY: see above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_manifest_free(recorder: Option<Box<Recorder>>) {
     or_default(|| recorder.iter().for_each(|recorder| recorder.close(true)));
 }
 
+/// For a failed node: ends the recorder's thread without waiting, and frees nothing. NULL is allowed.
 // SAFETY: see above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_manifest_abandon(recorder: Option<&Recorder>) {
     or_default(|| recorder.iter().for_each(|recorder| recorder.close(false)));
 }
 
+/// True: this library has written all open segments.
 // SAFETY: see above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_manifest_is_current(recorder: &Recorder) -> bool {
     or_default(|| recorder.is_current())
 }
 
+/// `segment` ends with its last whole batch. False: the node wrote other entries. After the start it always returns true.
 // SAFETY: see above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_manifest_load_segment(recorder: &Recorder, first: u64, segment: *const u8, size: usize) -> bool {
@@ -52,18 +57,21 @@ extern "C" fn glue_manifest_load_snapshot(recorder: &Recorder, index: u64) {
     or_default(|| recorder.load_snapshot(index));
 }
 
+/// True: the entries from `first` to `last` were on the disk, and were not loaded.
 // SAFETY: see above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_manifest_misses(recorder: &Recorder, first: &mut u64, last: &mut u64) -> bool {
     or_default(|| recorder.missing().map(|missing| (*first, *last) = missing).is_some())
 }
 
+/// Ends the start, when all loaded segments are closed. `last` is raft's last index.
 // SAFETY: see above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_manifest_begin(recorder: &Recorder, last: u64, has_entries: bool) {
     or_default(|| recorder.begin(last, has_entries));
 }
 
+/// Does no I/O. `first` is the first index of the segment open-`open`, and `last` that of the last entry in `batches`.
 // SAFETY: see above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_manifest_log_written(
@@ -97,6 +105,7 @@ extern "C" fn glue_manifest_vote_written(recorder: &Recorder, version: u64, term
     or_default(|| recorder.vote_written(vote));
 }
 
+/// Call it before the entries from `index` on are removed. Waits for the disk. False: they must stay.
 // SAFETY: see above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_manifest_forget_from(recorder: &Recorder, index: u64) -> bool {

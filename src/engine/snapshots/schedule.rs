@@ -2,8 +2,7 @@
 //!
 //! At startup a node loads the last snapshot and all later log entries into memory. To bound that memory, a new snapshot is due
 //! when their total size exceeds 120% of the database size plus some *slack*. Larger databases thus get rarer snapshots, so the
-//! average snapshot cost per write does not grow with the database. vendor/glue/storage/snapshot_rules.h declares the functions
-//! that C calls.
+//! average snapshot cost per write does not grow with the database.
 
 use crate::engine::boundary::or_fail_node;
 
@@ -78,6 +77,7 @@ extern "C" fn glue_schedule_is_due(sizes: &Sizes) -> bool {
     or_fail_node(|| sizes.is_due())
 }
 
+/// True: a snapshot would remove much from the disk. Asked every few seconds, not after each entry.
 // SAFETY: see above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_schedule_frees_disk(sizes: &Sizes) -> bool {

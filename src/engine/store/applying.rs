@@ -54,6 +54,7 @@ struct Effect {
 
 /// Returns the node's storage as a raw `Arc` pointer, or NULL on failure. `glue_store_close` releases the pointer. If `node` is
 /// NULL, as in benches/engine.rs, creates an in-memory store without a memory limit.
+/// Returns NULL if memory is short.
 // SAFETY: the C code defines no function whose name begins with glue_store_.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_open(node: Option<&Callbacks>) -> *const Storage {
@@ -71,6 +72,7 @@ extern "C" fn glue_store_close(storage: Option<NonNull<Storage>>) {
     or_default(|| drop(storage.map(|storage| unsafe { Arc::from_raw(storage.as_ptr()) })));
 }
 
+/// After anything but GLUE_DONE with `is_applied` nothing has changed.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_apply(storage: &Storage, entry: &Entry, effect: &mut Effect, reason: Reason) -> Outcome {
@@ -98,12 +100,14 @@ extern "C" fn glue_store_apply(storage: &Storage, entry: &Entry, effect: &mut Ef
     })
 }
 
+/// A job that loads what the entry needs, after GLUE_WOULD_BLOCK. NULL: there is nothing to load.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_load_for(storage: &Storage, entry: &Entry) -> Option<Box<Answer>> {
     or_default(|| storage.store.load_for(entry.bytes()).map(Box::new))
 }
 
+/// An entry of any kind was applied.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_advance(storage: &Storage, index: u64, term: u64) {
@@ -112,18 +116,20 @@ extern "C" fn glue_store_advance(storage: &Storage, index: u64, term: u64) {
 
 // SAFETY: as above.
 #[unsafe(no_mangle)]
-extern "C" fn glue_store_set_members(storage: &Storage, others: NonNull<u64>, count: usize) {
+extern "C" fn glue_store_set_members(storage: &Storage, others: *const u64, count: usize) {
     // SAFETY: the glue passes `count` ids.
-    let others = unsafe { slice::from_raw_parts(others.as_ptr(), count) };
+    let others = unsafe { slice::from_raw_parts(others, count) };
     or_fail_node(|| storage.store.set_members(others));
 }
 
+/// Counts the databases that exist or are open.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_count(storage: &Storage) -> u64 {
     or_fail_node(|| storage.store.count() as u64)
 }
 
+/// Visits the databases that exist or are open.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_list(
@@ -145,12 +151,14 @@ extern "C" fn glue_store_is_in_files(storage: &Storage) -> bool {
     or_default(|| storage.store.is_in_files())
 }
 
+/// The bytes of replaced pages that only readers and snapshots keep in memory.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_surplus(storage: &Storage) -> u64 {
     or_default(|| storage.store.surplus())
 }
 
+/// Returns the memory of some free pages to the kernel. True: there may be more.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_trim(storage: &Storage) -> bool {

@@ -2,7 +2,6 @@
 //! databases. The member then fetches that version's pages from the leader. This module passes the offer from the event loop to the
 //! thread that fetches the pages, and passes the result back.
 
-use std::ptr::NonNull;
 use std::slice;
 
 use super::Storage;
@@ -63,18 +62,20 @@ impl Storage {
     }
 }
 
+/// If the snapshot only names an offer, has its pages fetched. GLUE_WOULD_BLOCK until that has ended, and GLUE_DONE for a whole
+/// snapshot.
 // SAFETY: the C code defines no function whose name begins with glue_store_.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_catch_up(
     storage: &Storage,
-    snapshot: NonNull<u8>,
+    snapshot: *const u8,
     size: usize,
     leader: Text,
     reason: Reason,
 ) -> Outcome {
     reported(reason, || {
         // SAFETY: the glue passes so many bytes.
-        let Some(offer) = offer_in(unsafe { slice::from_raw_parts(snapshot.as_ptr(), size) }) else {
+        let Some(offer) = offer_in(unsafe { slice::from_raw_parts(snapshot, size) }) else {
             return Ok(());
         };
         let mut catch_up = storage.catch_up.lock();
@@ -102,10 +103,12 @@ extern "C" fn glue_store_cancel_catch_up(storage: &Storage) {
     });
 }
 
+/// Before `glue_store_catch_up`, newest first: an entry that is not applied, whose pages need not be fetched. False: `most` bytes
+/// are reached.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
-extern "C" fn glue_store_keep_unapplied(storage: &Storage, entry: NonNull<u8>, size: usize, most: u64) -> bool {
+extern "C" fn glue_store_keep_unapplied(storage: &Storage, entry: *const u8, size: usize, most: u64) -> bool {
     // SAFETY: the glue passes so many bytes.
-    let entry = unsafe { slice::from_raw_parts(entry.as_ptr(), size) };
+    let entry = unsafe { slice::from_raw_parts(entry, size) };
     or_default(|| storage.store.keep_unapplied(entry, most))
 }

@@ -1,8 +1,7 @@
 //! Connects the page store (`crate::store`) to dqlite's C code, to SQLite and to the data directory.
 //!
-//! vendor/glue/store/store_glue.h declares and documents the `extern "C"` functions of this module and its submodules. It declares
-//! them as hidden, so the library does not export them. The C code passes only pointers that are valid for the call, so these
-//! functions can soundly take references.
+//! vendor/glue/rust_functions.h declares the `extern "C"` functions as hidden, so the library does not export them. The C code
+//! passes only pointers that are valid for the call, so these functions can soundly take references.
 
 mod applying;
 mod catch_up;

@@ -25,24 +25,28 @@ impl Text {
     }
 }
 
+/// In pages. 0: the database neither exists nor is open.
 // SAFETY: the C code defines no function whose name begins with glue_store_, glue_job_ or glue_pin_.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_size(storage: &Storage, name: Text) -> u32 {
     or_fail_node(|| storage.store.size_of(name.bytes()).unwrap_or(0))
 }
 
+/// Whether an entry after this index has changed or deleted the database.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_has_changed(storage: &Storage, name: Text, index: u64) -> bool {
     or_default(|| storage.store.has_changed(name.bytes(), index))
 }
 
+/// False: the databases differ from the other members', and nobody may use them until they are repaired.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_is_sound(storage: &Storage) -> bool {
     or_default(|| storage.store.is_sound())
 }
 
+/// Starts to keep the database's earlier states, if necessary. False: there is no such database.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_open_history(storage: &Storage, name: Text, record: &mut sys::glue_record) -> bool {
@@ -53,6 +57,7 @@ extern "C" fn glue_store_open_history(storage: &Storage, name: Text, record: &mu
     })
 }
 
+/// Writes the answer to VERSION into GLUE_LARGEST_VERSION bytes, and returns its size; 0: error.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_describe(
@@ -73,6 +78,7 @@ extern "C" fn glue_store_describe(
     })
 }
 
+/// NULL: there is no such database.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_fetch(
@@ -85,12 +91,14 @@ extern "C" fn glue_store_fetch(
     or_default(|| storage.store.fetch(name.bytes(), index, first, count).map(Box::new))
 }
 
+/// NULL: there is no such database.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_dump(storage: &Storage, name: Text) -> Option<Box<Answer>> {
     or_default(|| storage.store.dump(name.bytes()).map(Box::new))
 }
 
+/// The answer to STORE.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_report(storage: &Storage) -> Option<Box<Answer>> {
@@ -99,24 +107,26 @@ extern "C" fn glue_store_report(storage: &Storage) -> Option<Box<Answer>> {
 
 /// Answers a REPLICA request, with which another member asks for this node's checksums or pages. `question` is the request's body,
 /// and has `size` bytes.
+/// The answer to REPLICA. NULL: the question is refused.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_answer(
     storage: &Storage,
-    question: NonNull<u8>,
+    question: *const u8,
     size: usize,
     reason: Reason,
 ) -> Option<Box<Answer>> {
     let mut answer = None;
     reported(reason, || {
         // SAFETY: the glue passes so many bytes.
-        let question = unsafe { slice::from_raw_parts(question.as_ptr(), size) };
+        let question = unsafe { slice::from_raw_parts(question, size) };
         answer = Some(Box::new(storage.store.answer(question)?));
         Ok(())
     });
     answer
 }
 
+/// The backup already has the version with this lineage and index. NULL: there is no such database.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_pin(storage: &Storage, name: Text, lineage: u64, index: u64) -> Option<Box<Pin>> {
@@ -128,6 +138,7 @@ extern "C" fn glue_store_pin(storage: &Storage, name: Text, lineage: u64, index:
     })
 }
 
+/// The answer to SNAPSHOT if it `is_first`, otherwise that to PAGES.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_pin_answer(pin: &Pin, is_first: bool) -> Option<Box<Answer>> {
@@ -146,12 +157,14 @@ extern "C" fn glue_pin_free(pin: Option<Box<Pin>>) {
     or_default(|| drop(pin));
 }
 
+/// The bytes that the job writes at most.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_job_room(job: &Answer) -> usize {
     or_default(|| job.most)
 }
 
+/// Any thread. After GLUE_WOULD_BLOCK it runs again with `may_wait`.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_job_run(
@@ -176,6 +189,7 @@ extern "C" fn glue_job_free(job: Option<Box<Answer>>) {
     or_default(|| drop(job));
 }
 
+/// Adds a page to a commit, or with NULL checks that the commit is whole. Returns a static reason for a refusal, or NULL.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_check_page(

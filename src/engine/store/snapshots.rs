@@ -169,6 +169,7 @@ impl Storage {
     }
 }
 
+/// Loads a snapshot file for glue_store_restore.
 // SAFETY: the C code defines no function whose name begins with glue_store_ or glue_image_.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_load(storage: &Storage, dir: Text, name: Text, reason: Reason) -> Outcome {
@@ -178,6 +179,7 @@ extern "C" fn glue_store_load(storage: &Storage, dir: Text, name: Text, reason: 
     })
 }
 
+/// Replaces all databases by the snapshot that was loaded or received last. False: there is none.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_restore(storage: &Storage) -> bool {
@@ -189,12 +191,14 @@ extern "C" fn glue_store_restore(storage: &Storage) -> bool {
     })
 }
 
+/// `is_idle` adds the reasons that can wait for a timer.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_wants_snapshot(storage: &Storage, is_idle: bool) -> bool {
     or_fail_node(|| storage.store.wants_snapshot(is_idle))
 }
 
+/// False: no snapshot can be taken now.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_begin_snapshot(storage: &Storage) -> bool {
@@ -218,6 +222,7 @@ struct Job {
     content: Option<Box<Image>>,
 }
 
+/// On a thread for the disk.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_write_snapshot(storage: &Storage, job: &mut Job, reason: Reason) -> Outcome {
@@ -239,6 +244,7 @@ extern "C" fn glue_store_write_snapshot(storage: &Storage, job: &mut Job, reason
     })
 }
 
+/// Holds the applied state for a member. NULL: it must not be sent now.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_offer(storage: &Storage) -> Option<Box<Image>> {
@@ -249,6 +255,7 @@ extern "C" fn glue_store_offer(storage: &Storage) -> Option<Box<Image>> {
     })
 }
 
+/// Makes the bytes to send: the whole state, or only its id if it `is_fetched`. On a thread that may block.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_image_prepare(image: &mut Image, storage: &Storage, is_fetched: bool, reason: Reason) -> Outcome {
@@ -276,6 +283,7 @@ extern "C" fn glue_image_prepare(image: &mut Image, storage: &Storage, is_fetche
     })
 }
 
+/// Any thread may read the bytes until the image is freed.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_image_pieces(image: &mut Image, count: &mut usize) -> *mut Piece {
@@ -315,6 +323,7 @@ extern "C" fn glue_image_fetching(image: &Image) -> Fetching {
     })
 }
 
+/// NULL is allowed.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_image_free(image: Option<Box<Image>>) {

@@ -145,12 +145,14 @@ impl File {
     }
 }
 
+/// `owner` is passed to glue_statement_must_wait.
 // SAFETY: the C code defines no function whose name begins with glue_file_ or glue_parts_.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_set_owner(file: &mut File, owner: *mut c_void) {
     or_default(|| file.owner = owner);
 }
 
+/// False: statements have recently had to wait for the disk.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_is_cached(file: &File) -> bool {
@@ -160,18 +162,21 @@ extern "C" fn glue_file_is_cached(file: &File) -> bool {
     })
 }
 
+/// The connection can read the first page without waiting for the disk.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_has_first_page(file: &File) -> bool {
     or_default(|| file.connection.has_first_page())
 }
 
+/// Transactions that begin while the database `is_hidden` see an empty one.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_hide(file: &mut File, is_hidden: bool) {
     or_fail_node(|| file.connection.hide(is_hidden));
 }
 
+/// Lets the next transaction run on top of those that are not applied yet, or ends that. False: it has to wait for them.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_write_behind(file: &mut File, begins: bool) -> bool {
@@ -181,6 +186,7 @@ extern "C" fn glue_file_write_behind(file: &mut File, begins: bool) -> bool {
     })
 }
 
+/// The connection has committed changes that were not polled.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_has_committed(file: &File) -> bool {
@@ -217,6 +223,7 @@ fn list(transaction: &Transaction, polled: &mut Polled) -> bool {
     true
 }
 
+/// Makes those changes pending, and lists them. A large transaction's list may be incomplete. Returns SQLite's code.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_poll(file: &mut File, polled: &mut Polled) -> c_int {
@@ -240,6 +247,7 @@ extern "C" fn glue_file_abort(file: &mut File) {
     or_fail_node(|| file.connection.abort());
 }
 
+/// False: the polled transaction exceeds a limit.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_admits_polled(file: &mut File) -> bool {
@@ -249,6 +257,7 @@ extern "C" fn glue_file_admits_polled(file: &mut File) -> bool {
     })
 }
 
+/// Returns SQLite's code of the file's last failure, or 0, and forgets it.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_take_fault(file: &mut File, reason: Reason) -> c_int {
@@ -257,6 +266,7 @@ extern "C" fn glue_file_take_fault(file: &mut File, reason: Reason) -> c_int {
     code
 }
 
+/// Adds a page to those that the connection, which has the write lock, commits in place of SQLite's. Returns SQLite's code.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_stage(file: &mut File, number: u32, page: &Page) -> c_int {
@@ -273,6 +283,7 @@ extern "C" fn glue_file_has_staged(file: &File) -> bool {
     or_fail_node(|| file.connection.pages_staged() > 0)
 }
 
+/// The staged pages become a transaction when the write lock is released. Without this call they are dropped then.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_seal(file: &mut File, size: u32, replaces: bool) {
@@ -292,6 +303,7 @@ struct Parts {
     next: usize,
 }
 
+/// NULL: the polled transaction goes into one entry.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_parts(file: &File) -> Option<Box<Parts>> {
@@ -314,6 +326,7 @@ extern "C" fn glue_parts_room(parts: &Parts) -> usize {
     or_default(|| Transaction::part_size(&parts.database))
 }
 
+/// Writes the next entry. On a thread that may block.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_parts_next(parts: &mut Parts, room: NonNull<u8>, size: &mut usize, reason: Reason) -> Outcome {

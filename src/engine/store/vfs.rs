@@ -77,6 +77,7 @@ extern "C" fn glue_store_make_vfs(storage: *const Storage, vfs: *mut ffi::sqlite
     })
 }
 
+/// NULL: the file belongs to another VFS.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_of(raw: Raw) -> *mut File {

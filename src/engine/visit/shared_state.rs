@@ -140,8 +140,7 @@ impl Drop for Publisher {
     }
 }
 
-// The functions below are declared in vendor/glue/gateway/shared_state.h.
-
+/// NULL: the system has no shared memory for it.
 #[unsafe(no_mangle)]
 extern "C" fn glue_publisher_new() -> Option<Box<Publisher>> {
     or_default(Publisher::new)
@@ -152,6 +151,7 @@ extern "C" fn glue_publisher_free(publisher: Option<Box<Publisher>>) {
     or_default(|| drop(publisher));
 }
 
+/// Writes three words.
 #[unsafe(no_mangle)]
 extern "C" fn glue_publisher_locate(publisher: &Publisher, words: &mut [u64; 3]) {
     or_default(|| *words = publisher.location);
