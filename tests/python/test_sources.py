@@ -1,9 +1,11 @@
 """vendor/fetch and vendor/fetch-sqlite where apt lacks the pinned sources.
 
-A local HTTP server stands in for the makers' addresses, and scripts for apt. The copied lock files lose their real addresses.
+A local HTTP server stands in for the makers' addresses, and for Debian's mirror. Most tests replace apt by scripts.
+The copied lock files lose their real addresses.
 """
 
 import functools
+import hashlib
 import http.server
 import io
 import os
@@ -17,6 +19,7 @@ import threading
 
 import pytest
 from support import ROOT
+from support.tools import need
 
 APT_GET = """#!/bin/sh
 case "$*" in
@@ -84,6 +87,7 @@ class Checkout:
             (top / name).chmod(0o755)
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith(("DQLITE_", "SQLITE3_"))}
         self.environment |= {"PATH": f"{top}/bin:{os.environ['PATH']}", "no_proxy": "*", "OFFERED": str(top / "nothing")}
+        self.environment["XDG_CACHE_HOME"] = str(top / "cache")
 
     def serve(self, name, files, **options):
         pack(self.served / f"{name}-{locked(name, 'version')}.tar.gz", files, **options)
@@ -116,6 +120,106 @@ def checkout(tmp_path):
             yield Checkout(tmp_path, f"http://127.0.0.1:{server.server_port}")
         finally:
             server.shutdown()
+
+
+@pytest.fixture
+def publish(checkout):
+    """Points the real apt at a signed mirror on the local server. Yields a function that gives a suite its one package."""
+    need("apt-get", "gpg")
+    top, mirror = checkout.top, checkout.served / "debian"
+    shutil.rmtree(top / "bin")
+    (top / "etc").mkdir(mode=0o700)
+    gpg = ["gpg", "--homedir", top / "etc", "--batch", "--quiet"]
+    (top / "etc/sources.list").write_text(f"deb [signed-by={top}/etc/key.gpg] {checkout.address}/debian stable main\n")
+    (top / "apt.conf").write_text(f'Dir::Etc "{top}/etc"; Dir::State "{top}"; Dir::Cache "{top}"; APT::Sandbox::User "";')
+    (top / "lists/partial").mkdir(parents=True)
+    checkout.environment["APT_CONFIG"] = str(top / "apt.conf")
+
+    def entry(file, folder):
+        return f" {hashlib.sha256(file.read_bytes()).hexdigest()} {file.stat().st_size} {file.relative_to(folder)}\n"
+
+    def add(suite, name, version, files):
+        pool, lists = f"pool/main/{name[0]}/{name}", mirror / "dists" / suite
+        archive, sources = mirror / pool / f"{name}_{version}.orig.tar.gz", lists / "main/source/Sources"
+        for file in archive, sources:
+            file.parent.mkdir(parents=True, exist_ok=True)
+        pack(archive, files)
+        fields = f"Package: {name}\nBinary: {name}\nVersion: {version}-1\nDirectory: {pool}\n"
+        sources.write_text(f"{fields}Checksums-Sha256:\n{entry(archive, archive.parent)}")
+        release = f"Suite: {suite}\nComponents: main\nDate: Thu, 01 Jan 2026 00:00:00 UTC\nSHA256:\n{entry(sources, lists)}"
+        (lists / "InRelease").write_bytes(subprocess.check_output([*gpg, "--clearsign"], input=release.encode()))
+        return archive
+
+    try:
+        subprocess.run([*gpg, "--passphrase", "", "--quick-generate-key", "mirror", "ed25519"], check=True)
+        subprocess.run([*gpg, "--output", top / "etc/key.gpg", "--export"], check=True)
+        yield add
+    finally:
+        subprocess.run(["gpgconf", "--homedir", top / "etc", "--kill", "gpg-agent"], check=False)
+
+
+def test_every_suite_is_searched_although_the_mirror_lacks_some(checkout, publish):
+    publish("sid", "dqlite", "1.18.99", newer_dqlite())
+    publish("oldstable", "dqlite", VERSION, pinned_files("dqlite"))
+    checkout.run("fetch", DQLITE_URLS="")
+    assert checkout.engine() == pinned_files("dqlite")
+
+
+def test_the_pinned_file_is_found_in_a_suite_of_any_name(checkout, publish):
+    archive, lock = publish("unheard-of", "dqlite", VERSION, pinned_files("dqlite")), checkout.vendor / "dqlite.lock"
+    lock.write_text(lock.read_text().replace(locked("dqlite", "sha256"), hashlib.sha256(archive.read_bytes()).hexdigest()))
+    checkout.run("fetch", DQLITE_URLS="")
+    assert checkout.engine() == pinned_files("dqlite")
+
+
+def test_another_sqlite_is_taken_if_it_leads_to_the_same_parser(checkout, publish):
+    files = pinned_files("sqlite3")
+    publish("sid", "sqlite3", "3.99.0", files | {"src/parse.y": files["src/parse.y"].replace(b"SQLITE_ENABLE_UPDATE_DEL", b"X")})
+    publish("testing", "sqlite3", "3.98.0", files | {"tool/lemon.c": files["tool/lemon.c"] + b"/* changed */\n"})
+    said = checkout.run("fetch-sqlite", SQLITE3_URLS="")
+    assert "3.99.0.orig.tar.gz has other content" in said
+    assert (checkout.vendor / "sqlite/sqlite3.c").read_bytes() == (ROOT / "vendor/sqlite/sqlite3.c").read_bytes()
+
+
+def test_an_unsigned_sqlite_must_be_the_pinned_one(checkout):
+    files = pinned_files("sqlite3")
+    checkout.serve("sqlite3", files | {"tool/lemon.c": files["tool/lemon.c"] + b"/* changed */\n"})
+    assert "has other content" in checkout.run("fetch-sqlite", code=1)
+
+
+@pytest.mark.parametrize("name", ["dqlite", "sqlite3"])
+def test_the_permanent_address_names_the_checksum(checkout, name):
+    (checkout.served / "file").mkdir()
+    pack(checkout.served / "file" / locked(name, "sha1"), pinned_files(name))
+    path = locked(name, "urls").split()[0].split("/", 3)[3]
+    checkout.run("download", f"{name}.lock", **{f"{name.upper()}_URLS": f"{checkout.address}/{path}"})
+
+
+def test_the_users_cache_outlives_a_checkout_and_is_verified(checkout):
+    def fetch_anew(**options):
+        for folder in ("dqlite", ".fetch"):
+            shutil.rmtree(checkout.vendor / folder, ignore_errors=True)
+        return checkout.run("fetch", **options)
+
+    checkout.serve("dqlite", pinned_files("dqlite"))
+    fetch_anew()
+    fetch_anew(DQLITE_URLS="")
+    assert checkout.engine() == pinned_files("dqlite")
+    (kept,) = (checkout.top / "cache/libdqlitepy").iterdir()
+    pack(kept, newer_dqlite())
+    assert "has other content" in fetch_anew(code=1, DQLITE_URLS="")
+    # A cache that cannot be written does not stop the build.
+    fetch_anew(XDG_CACHE_HOME=str(kept))
+
+
+def test_an_edited_source_is_reported(checkout):
+    source, report = checkout.top / "own.tar.gz", f"differs from the pinned {VERSION}"
+    pack(source, pinned_files("dqlite"))
+    assert report not in checkout.run("fetch", DQLITE_SOURCE=str(source))
+    tree = shutil.copytree(checkout.vendor / "dqlite", checkout.top / "tree")
+    (tree / "src/server.c").write_text("edited")
+    assert report in checkout.run("fetch", DQLITE_SOURCE=str(tree))
+    assert report in (checkout.vendor / "dqlite/.fetched").read_text()
 
 
 @pytest.mark.parametrize("top", ["makers-v1/", "./", ""])
@@ -192,7 +296,8 @@ def test_an_upgrade_pins_the_new_content(checkout):
     checkout.offer_by_apt("1.18.99", newer_dqlite())
     checkout.run("upgrade", "newest")
     assert checkout.engine() == newer_dqlite()
-    assert "version=1.18.99\n" in (checkout.vendor / "dqlite.lock").read_text()
+    lock = (checkout.vendor / "dqlite.lock").read_text()
+    assert "version=1.18.99\n" in lock and locked("dqlite", "sha1") not in lock
 
 
 def test_another_version_that_was_stamped_as_pinned_is_replaced(checkout):
