@@ -95,7 +95,7 @@ class Place:
     def start(self, program, *arguments, **options):
         command = [self.inside(self.base / program), *map(str, arguments)]
         if self.root:
-            command = ["chroot", str(self.root), *command]
+            command = [TOP / "benches/peer/chroot", *command]
         return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, **options)
 
     def clean(self):
@@ -226,10 +226,8 @@ class Run:
 
 
 def peer_libraries(place, folder):
-    """Builds the Go client where the peer lives; the stand-in itself is there already (tests/interop/peer-test)."""
+    """Builds the Go client where the peer lives; the stand-in itself is there already (benches/peer/chroot)."""
     stand_in = "/peer/goshim/build/libdqlitepy-ordered.so"
-    if not Path(f"{place.root}{stand_in}").exists():
-        raise Failed(f"{place.root} has no stand-in. What to do: make peer-test sets it up (root, network)")
     for mount in ("proc", "dev", "dev/shm"):
         if not os.path.ismount(place.root / mount):
             subprocess.run(["mount", "--bind", f"/{mount}", place.root / mount], check=True)
@@ -244,7 +242,7 @@ def peer_libraries(place, folder):
         export GO111MODULE=off GOFLAGS= GOPATH={inside}:/usr/share/gocode GOCACHE=/tmp/go-cache HOME=/tmp
         export CGO_LDFLAGS_ALLOW='-Wl,-z,now'
         go build -o client ./src/client"""
-    subprocess.run(["chroot", place.root, "sh", "-ec", script], check=True)
+    subprocess.run([TOP / "benches/peer/chroot", "sh", "-ec", script], check=True)
     return {"peer": stand_in}
 
 
@@ -268,6 +266,8 @@ def main():
     given = parser.parse_args()
     cache = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache"))
     root = Path(os.environ.get("ROOT", cache / "dqlitepy-peer")) if given.peer else None
+    if given.peer and subprocess.run([TOP / "benches/peer/chroot", "true"]).returncode:
+        sys.exit("bench: the peer's chroot cannot be made; the reason is above")
     build_driver()
     if not given.inside:
         build_engine()
