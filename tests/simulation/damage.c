@@ -312,7 +312,7 @@ bool glue_starts_read(const char *dir, void *bytes, size_t size)
 bool glue_starts_write(const char *dir, const void *bytes, size_t size)
 {
 	for (size_t i = 0; i < size; i++) {
-		directories[here->id].starts.((const uint8_t *)bytes)[i] = bytes[i];
+		directories[here->id].starts.bytes[i] = ((const uint8_t *)bytes)[i];
 	}
 	return directories[here->id].has_starts = true;
 }
