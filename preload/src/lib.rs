@@ -9,18 +9,17 @@
 //! | `files` | replaces `unlink`, `rename` and `link` |
 //! | `link` | reads the settings, and talks to `run` |
 //! | `symbols`, `sqlite` | declare what is used of the dynamic linker and of SQLite |
-//! | `protocol` | defines the messages; the program `dqlitepy` compiles the same file |
 
 mod file;
 mod files;
 mod java;
 mod link;
 mod loader;
-#[allow(dead_code, reason = "the other half is used by the program")]
-mod protocol;
 mod sqlite;
 mod symbols;
 mod vfs;
+
+use dqlitepy_run_protocol as protocol;
 
 // The unwinder is linked statically. The system's libgcc_s would otherwise take the place of a newer one that the program brings.
 #[link(name = "gcc_eh", kind = "static", modifiers = "-bundle,+whole-archive")]

@@ -8,11 +8,11 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use dqlitepy::{Node, RestoreMode, Role};
+use dqlitepy_folder::{refuse_others, with_suffix};
 use tempfile::NamedTempFile;
 
+use super::directory;
 use super::options::MarkerOptions;
-use super::paths::with_suffix;
-use super::{directory, users};
 use crate::connect::{self, Connect, Marker, text_rows};
 use crate::failure::{Failure, Result, file_failed};
 use crate::report;
@@ -27,7 +27,7 @@ pub(crate) fn convert(options: &MarkerOptions) -> Result<i32> {
     let path = fs::canonicalize(&options.file).map_err(file_failed(&options.file))?;
     let original = with_suffix(&path, ".original");
     check_files(&path, &original)?;
-    users::refuse_others(&path)?;
+    refuse_others(&path)?;
     let marker = options.marker(path.clone())?;
     let draft = marker.draft_converted()?;
     terminal::remember(draft.path().to_owned());
@@ -44,7 +44,7 @@ pub(crate) fn convert(options: &MarkerOptions) -> Result<i32> {
     restored?;
 
     let replace = || {
-        users::refuse_others(&path)?;
+        refuse_others(&path)?;
         if state(&path) != before {
             return Err(Failure::new(format!("{} changed during the copy", path.display())));
         }

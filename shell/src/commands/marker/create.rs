@@ -3,8 +3,9 @@
 use std::fs;
 use std::path::Path;
 
+use dqlitepy_folder::with_suffix;
+
 use super::options::MarkerOptions;
-use super::paths::with_suffix;
 use crate::failure::{Failure, Result, file_failed};
 use crate::{report, terminal};
 

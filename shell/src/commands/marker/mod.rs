@@ -3,8 +3,6 @@
 mod convert;
 mod create;
 mod options;
-pub(crate) mod paths;
-pub(crate) mod users;
 
 pub(crate) use convert::convert;
 pub(crate) use create::create;

@@ -11,10 +11,11 @@ use std::sync::OnceLock;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use dqlitepy_folder::protocol::{self, Message, variable};
+use dqlitepy_folder::{Record, data_directory};
+
 use super::parts::Parts;
 use super::program;
-use super::protocol::{self, Message, variable};
-use super::record::{Record, data_directory};
 use super::starting;
 use super::status::{Exit, NEEDS_OPERATOR, NOT_RUNNING, WRONG_ARGUMENTS};
 use super::supervisor::Supervisor;

@@ -5,25 +5,19 @@ use std::io;
 use std::net::TcpListener;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dqlitepy::NodeState;
+use dqlitepy_folder::protocol::DEFAULT_DIRECTORY;
+use dqlitepy_folder::{Options, Rule, Served, utf8};
 
-use super::alarms::Alarms;
-use super::catalog::Catalog;
-use super::first_start::{self, Waiting};
-use super::folder::Folder;
-use super::guard::Guard;
 use super::options::Run;
 use super::parts::Parts;
-use super::protocol::DEFAULT_DIRECTORY;
-use super::record::{Record, utf8};
-use super::rule::Rule;
-use super::socket::Socket;
+use super::reporter::Reporter;
 use super::status::{Exit, NEEDS_OPERATOR, NODE_FAILED};
 use super::supervisor::{GRACE, Supervisor};
-use super::{program, starting, upkeep};
+use super::{program, starting};
 use crate::commands::serve::{Server, forward_log};
 use crate::connect::{CERTIFICATE, KEY};
 use crate::failure::{Failure, Result};
@@ -89,15 +83,10 @@ fn host(
     if server.service.is_stopping() {
         return Ok(None);
     }
-    let (folder, guard, record) = prepared?;
-    let must_stop = || {
-        folder
-            .alarms
-            .reason_to_stop()
-            .map(|reason| Exit(NEEDS_OPERATOR, reason))
-    };
+    let folder = prepared?;
+    let must_stop = || folder.reason_to_stop().map(|reason| Exit(NEEDS_OPERATOR, reason));
     server.announce()?;
-    let child = supervisor.start(&options.program, parts.environment(&record))?;
+    let child = supervisor.start(&options.program, parts.environment(&folder.record))?;
     let ended = supervisor.wait(child, || {
         must_stop().map(Some).or(server.service.is_stopping().then_some(None))
     });
@@ -109,7 +98,7 @@ fn host(
         );
     }
     if ended.is_ok() {
-        guard.finish();
+        folder.finish();
     }
     must_stop().map_or(Ok(ended.ok()), Err)
 }
@@ -120,29 +109,17 @@ fn prepare(
     options: &Run,
     rule: Rule,
     listed: &[String],
-) -> Result<(Arc<Folder>, Arc<Guard>, Record)> {
-    let record = Record::new(&rule.directory, &rule.root)?;
-    let settings = extension_settings(&rule.directory, listed)?;
-    let catalog = Waiting::new(&server.service).until_done(|| {
-        let node = Arc::clone(&server.node);
-        Catalog::open(Box::new(move |name| Ok(node.open(name)?)), true)
-    })?;
-    let (alarms, service) = (Alarms::new(supervisor.waker()), Arc::clone(&server.service));
-    let folder = Arc::new(Folder::new(rule, catalog, alarms, service, &server.address)?);
-    // `folder export` needs it as soon as the first file is replaced.
-    record.write(&folder.rule.directory)?;
-    first_start::prepare(&folder, options, listed)?;
-    let jobs = upkeep::start(&folder, &server.node, options.keep_deleted)?;
-    let guard = Guard::start(Arc::clone(&folder), jobs)?;
-    let socket = Socket {
-        folder: Arc::clone(&folder),
-        guard: Arc::clone(&guard),
-        record: record.clone(),
-        settings,
-        outside: Mutex::default(),
+) -> Result<Served> {
+    let options = Options {
+        address: server.address.clone(),
+        listed: listed.to_vec(),
+        import_from: options.import_from.clone(),
+        keep_cluster: options.keep_cluster,
+        keep_deleted: options.keep_deleted,
+        extension: extension_settings(&rule.directory, listed)?,
     };
-    socket.listen()?;
-    Ok((folder, guard, record))
+    let reporter = Reporter::new(&server.service, supervisor.waker());
+    Ok(Served::start(reporter, &server.node, rule, options)?)
 }
 
 fn create_folders(options: &Run) -> Result<Rule> {
@@ -170,7 +147,7 @@ fn create_folders(options: &Run) -> Result<Rule> {
         .mode(0o700)
         .create(&directory)
         .map_err(|error| failed(&directory, option, error))?;
-    Rule::new(root, &directory, &options.except)
+    Ok(Rule::new(root, &directory, &options.except)?)
 }
 
 /// Chooses a free port by the folder's path, so that programs which run at different times rarely get the same one.

@@ -1,22 +1,20 @@
 //! `dqlitepy folder`: lists the databases of `dqlitepy run`, brings deleted ones back, purges them, and exports all.
 
-use std::env;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::{Args, Subcommand};
 use dqlitepy::Node;
+use dqlitepy_folder::{Catalog, Record, Rule, data_directory, undelete, utf8};
 use serde_json::json;
 
-use super::catalog::Catalog;
-use super::export;
-use super::record::{Record, data_directory, utf8};
-use super::rule::is_relative;
-use crate::commands::serve::ServerOptions;
+use super::reporter::Reporter;
+use super::supervisor::Supervisor;
+use crate::commands::serve::{Server, ServerOptions, forward_log};
 use crate::connect::{self, Confirm, Connect};
 use crate::failure::{Failure, Result};
 use crate::report;
-use crate::terminal::confirm;
+use crate::terminal::{confirm, say};
 
 const TIMEOUT_MS: u32 = 30_000;
 
@@ -72,11 +70,12 @@ impl FolderCommand {
     pub(crate) fn run(&self) -> Result<i32> {
         match self {
             Self::List { place, json } => place.with_catalog(|catalog, _| list(catalog, *json)),
-            Self::Undelete { place, path, new_path } => {
-                place.with_catalog(|catalog, root| undelete(catalog, root, path, new_path.as_deref()))
-            }
+            Self::Undelete { place, path, new_path } => place.with_catalog(|catalog, root| {
+                let back = undelete(catalog, root, path, new_path.as_deref())?;
+                report::line(&format!("{} is back, as it was at {}.", back.path, back.time))
+            }),
             Self::Purge { place, confirm } => place.with_catalog(|catalog, _| purge(catalog, confirm.yes)),
-            Self::Export { place, node } => export::export(&data_directory(&place.dir), node),
+            Self::Export { place, node } => export(&data_directory(&place.dir), node),
         }
     }
 }
@@ -97,10 +96,10 @@ impl Place {
         };
         let addresses = connect::prepare(name, &Connect::default())?;
         let catalog = Catalog::open(
-            Box::new(move |name| connect::session(&addresses, name, TIMEOUT_MS)),
+            Box::new(move |name| Ok(connect::session(&addresses, name, TIMEOUT_MS)?)),
             false,
         );
-        let done = catalog.and_then(|catalog| body(&catalog, &root));
+        let done = catalog.map_err(Failure::from).and_then(|catalog| body(&catalog, &root));
         node.map(|node| node.shut_down()).transpose()?;
         done.map(|()| 0)
     }
@@ -124,40 +123,41 @@ fn list(catalog: &Catalog, as_json: bool) -> Result<()> {
     report::table(&["path", "database", "deleted"], &rows)
 }
 
-fn undelete(catalog: &Catalog, root: &Path, wanted: &str, new_path: Option<&str>) -> Result<()> {
-    let relative = |path: &str| {
-        // From outside the folder, `data/app.db` is what the shell completes. Other relative paths begin at the folder.
-        let here = env::current_dir().ok().filter(|here| !here.starts_with(root));
-        let full = here.unwrap_or_default().join(path);
-        let inside = full.strip_prefix(root).ok().and_then(Path::to_str).unwrap_or(path);
-        let inside = Some(inside.to_owned()).filter(|it| is_relative(it));
-        inside.ok_or_else(|| Failure::new(format!("{path} is no path below {}", root.display())))
-    };
-    let all = catalog.deleted()?;
-    let is_listed = all.iter().any(|it| it.path == wanted);
-    let wanted = if is_listed {
-        wanted.to_owned()
-    } else {
-        relative(wanted)?
-    };
-    let deleted = all.into_iter().find(|it| it.path == wanted || it.name == wanted);
-    let deleted = deleted.ok_or_else(|| {
-        Failure::new(format!(
-            "no deleted database is {wanted}. What to do: see `dqlitepy folder list`"
-        ))
-    })?;
-    let path = new_path.map_or(Ok(deleted.path), relative)?;
-    // A stale placeholder of a stopped host is no obstacle.
-    let is_taken = root
-        .join(&path)
-        .symlink_metadata()
-        .is_ok_and(|it| it.len() != super::protocol::PLACEHOLDER_SIZE);
-    if is_taken || !catalog.undelete(&deleted.name, &path)? {
+fn export(directory: &Path, options: &ServerOptions) -> Result<i32> {
+    let root = Record::read(directory)?.folder;
+    if dqlitepy::inspect_directory(directory)?["running"] == true {
         return Err(Failure::new(format!(
-            "{path} is in use. What to do: choose another path with --as, or move that file first"
+            "the node in {} runs, so a program may still write. What to do: stop `dqlitepy run` on all hosts",
+            directory.display()
         )));
     }
-    report::line(&format!("{path} is back, as it was at {}.", deleted.time))
+    let mut server = Server::new(utf8(directory)?, options)?;
+    let service = Arc::clone(&server.service);
+    let _signals = Supervisor::new(false, move || service.begin_stopping())?;
+    forward_log(|| {})?;
+    if dqlitepy::directory_addresses(directory)?.len() > 1 {
+        say(
+            "info",
+            "this needs a majority of the members: run `dqlitepy serve DIR` on the other hosts meanwhile",
+        );
+    }
+    let exported = server.start().and_then(|is_started| match is_started {
+        true => Ok(dqlitepy_folder::export(
+            &*Reporter::new(&server.service, || {}),
+            &server.node,
+            &Rule::new(&root, directory, &[])?,
+        )?),
+        false => Err(Failure::interrupted()),
+    });
+    server.stop()?;
+    exported?;
+    report::line(&format!(
+        "{} has plain SQLite files again. Start your program without `dqlitepy run`, and on this host only. The cluster in {} \
+         still has the databases as they are now; move that directory away before you use `dqlitepy run` again.",
+        root.display(),
+        directory.display()
+    ))?;
+    Ok(0)
 }
 
 fn purge(catalog: &Catalog, yes: bool) -> Result<()> {

@@ -4,40 +4,21 @@
 //!
 //! | modules | job |
 //! | --- | --- |
-//! | `host`, `attach`, `manage`, `export` | the commands `run`, `run --attach` and `folder` |
-//! | `socket`, `first_start` | answer the preloaded library; import the files that exist at a start |
-//! | `guard`, `requests`, `agreement` | watch for local databases; open, delete and rename; choose whose files are imported |
-//! | `upkeep` | follows the catalog, and purges deleted databases |
-//! | `folder`, `supervisor` | keep the placeholders in step with the catalog; wait for the program and pass signals on |
-//! | `plain`, `placeholder`, `catalog`, `program` | SQLite files; their stand-ins; the list of databases; the program's start |
-//! | `rule`, `readers`, `record`, `starting`, `parts`, `alarms`, `options`, `status`, `protocol` | which paths are replicated, and other basics |
+//! | `host`, `attach`, `manage` | the commands `run`, `run --attach` and `folder` |
+//! | `supervisor` | waits for the program and passes signals on |
+//! | `program` | checks and starts the program |
+//! | `reporter`, `starting`, `parts`, `options`, `status` | the messages of the crate `dqlitepy-folder`, and other basics |
 
-mod agreement;
-mod alarms;
 mod attach;
-mod catalog;
-mod export;
-mod first_start;
-mod folder;
-mod guard;
 mod host;
 mod manage;
 mod options;
 mod parts;
-mod placeholder;
-mod plain;
 mod program;
-#[path = "../../../../preload/src/protocol.rs"]
-mod protocol;
-mod readers;
-mod record;
-mod requests;
-mod rule;
-mod socket;
+mod reporter;
 mod starting;
 mod status;
 mod supervisor;
-mod upkeep;
 
 pub(crate) use manage::FolderCommand;
 pub(crate) use options::{Launch, Run};

@@ -5,8 +5,9 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::protocol::variable;
-use super::record::{Record, utf8};
+use dqlitepy_folder::protocol::variable;
+use dqlitepy_folder::{Record, utf8};
+
 use crate::failure::{Failure, Result};
 
 const FOLDER: &str = "dqlitepy-run";

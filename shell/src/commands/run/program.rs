@@ -9,17 +9,13 @@ use std::os::unix::process::{CommandExt, parent_id};
 use std::path::{Path, PathBuf};
 use std::process::{self, Command};
 
+use dqlitepy_folder::ADVICE;
+use dqlitepy_folder::protocol::SQLITE_HEADER;
 use rustix::process::{Pid, Signal, geteuid, set_parent_process_death_signal};
 
 use super::options::Launch;
 use super::parts::Environment;
-use super::protocol::SQLITE_HEADER;
 use super::status::{Exit, NEEDS_OPERATOR, NODE_FAILED, NOT_EXECUTABLE, NOT_FOUND};
-
-/// What to do about a program that `run` cannot cover.
-pub(super) const ADVICE: &str = "use a build of the program that links the system's libsqlite3 dynamically (Go with mattn/go-sqlite3: \
-    -tags libsqlite3), and let its processes keep LD_PRELOAD and DQLITEPY_RUN_*; or make it load the extension, and use markers \
-    in place of `dqlitepy run`";
 
 /// Refuses a program that is missing, or that has SQLite and cannot load the library. A static launcher without SQLite passes.
 pub(super) fn check(program: &[OsString]) -> Result<(), Exit> {

@@ -28,3 +28,9 @@ impl From<Failure> for Exit {
         Self(if is_setting { NEEDS_OPERATOR } else { NODE_FAILED }, failure.message)
     }
 }
+
+impl From<dqlitepy_folder::Error> for Exit {
+    fn from(error: dqlitepy_folder::Error) -> Self {
+        Failure::from(error).into()
+    }
+}

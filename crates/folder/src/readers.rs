@@ -9,17 +9,17 @@ use std::sync::Mutex;
 
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 
-use crate::commands::serve::lock;
-use crate::failure::{Failure, Result};
+use crate::error::{Error, Result};
+use crate::host::lock;
 
-pub(super) struct Readers {
-    pub(super) inotify: OwnedFd,
+pub(crate) struct Readers {
+    pub(crate) inotify: OwnedFd,
     /// The path of each watch.
     watched: Mutex<BTreeMap<i32, String>>,
 }
 
 impl Readers {
-    pub(super) fn new() -> Result<Self> {
+    pub(crate) fn new() -> Result<Self> {
         Ok(Self {
             inotify: new_inotify()?,
             watched: Mutex::default(),
@@ -27,7 +27,7 @@ impl Readers {
     }
 
     /// Watches `file`, which is or becomes the placeholder at `relative`. Returns None at the kernel's limit.
-    pub(super) fn watch(&self, file: &Path, relative: &str) -> Option<i32> {
+    pub(crate) fn watch(&self, file: &Path, relative: &str) -> Option<i32> {
         let mut watched = lock(&self.watched);
         let watch = inotify::add_watch(&self.inotify, file, WatchFlags::ACCESS).ok()?;
         watched.insert(watch, relative.to_owned());
@@ -35,12 +35,12 @@ impl Readers {
     }
 
     /// Ends a watch. Reads that have happened are still reported.
-    pub(super) fn unwatch(&self, watch: i32) {
+    pub(crate) fn unwatch(&self, watch: i32) {
         let _ = inotify::remove_watch(&self.inotify, watch);
     }
 
     /// Returns the placeholders that were read since the last call.
-    pub(super) fn take(&self) -> Vec<String> {
+    pub(crate) fn take(&self) -> Vec<String> {
         let (mut watched, mut read) = (lock(&self.watched), Vec::new());
         each_event(&self.inotify, |watch, flags, _| {
             if flags.contains(ReadFlags::IGNORED) {
@@ -53,16 +53,16 @@ impl Readers {
     }
 }
 
-pub(super) fn new_inotify() -> Result<OwnedFd> {
+pub(crate) fn new_inotify() -> Result<OwnedFd> {
     inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).map_err(|error| {
-        Failure::new(format!(
+        Error::new(format!(
             "the folder cannot be watched: {error}. What to do: raise fs.inotify.max_user_instances"
         ))
     })
 }
 
 /// Calls `handle` with the watch, the flags and the file name of each queued event, up to the kernel's usual queue length.
-pub(super) fn each_event(inotify: &OwnedFd, mut handle: impl FnMut(i32, ReadFlags, Option<&CStr>)) {
+pub(crate) fn each_event(inotify: &OwnedFd, mut handle: impl FnMut(i32, ReadFlags, Option<&CStr>)) {
     let mut buffer = [MaybeUninit::uninit(); 8192];
     let mut reader = inotify::Reader::new(inotify, &mut buffer);
     for count in 0.. {

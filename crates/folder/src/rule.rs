@@ -5,27 +5,27 @@ use std::path::{Component, Path, PathBuf};
 
 use glob::{MatchOptions, Pattern};
 
-use crate::failure::{Failure, Result, file_failed};
+use crate::error::{Error, Result, file_failed};
 
 /// The end of the name of a file that was imported or set aside.
-pub(super) const ORIGINAL: &str = ".original";
+pub(crate) const ORIGINAL: &str = ".original";
 /// The beginning of the names of the temporary files of all commands.
 const OWN_PREFIX: &str = ".dqlitepy-";
 
-pub(super) struct Rule {
+pub struct Rule {
     /// The folder and the node's data directory, without symbolic links.
-    pub(super) root: PathBuf,
-    pub(super) directory: PathBuf,
+    pub root: PathBuf,
+    pub directory: PathBuf,
     except: Vec<Pattern>,
 }
 
 impl Rule {
     /// Both paths exist.
-    pub(super) fn new(root: &Path, directory: &Path, except: &[String]) -> Result<Self> {
+    pub fn new(root: &Path, directory: &Path, except: &[String]) -> Result<Self> {
         let [root, directory] = [root, directory].map(|path| fs::canonicalize(path).map_err(file_failed(path)));
         let (root, directory) = (root?, directory?);
         if root.starts_with(&directory) {
-            return Err(Failure::new(
+            return Err(Error::new(
                 "--databases names the data directory or a folder in it. What to do: choose another one",
             ));
         }
@@ -34,7 +34,7 @@ impl Rule {
             let relative = path
                 .strip_prefix(&root)
                 .map_or(text.clone(), |it| format!("./{}", it.display()));
-            let wrong = |why: &str| Failure::new(format!("--except {text}: {why}"));
+            let wrong = |why: &str| Error::new(format!("--except {text}: {why}"));
             if relative.starts_with('/') || path.components().any(|part| part == Component::ParentDir) {
                 return Err(wrong(&format!("it is not below {}", root.display())));
             }
@@ -50,12 +50,12 @@ impl Rule {
         })
     }
 
-    pub(super) fn path(&self, relative: &str) -> PathBuf {
+    pub(crate) fn path(&self, relative: &str) -> PathBuf {
         self.root.join(relative)
     }
 
     /// Returns whether a SQLite database at this path, or below it, is replicated.
-    pub(super) fn covers(&self, relative: &str) -> bool {
+    pub(crate) fn covers(&self, relative: &str) -> bool {
         let options = MatchOptions {
             require_literal_separator: true,
             ..MatchOptions::new()
@@ -73,7 +73,7 @@ impl Rule {
 
     /// Calls `visit` for everything below `start` that the rule covers, and for a directory before it is read. Does not follow
     /// symbolic links. Returns what could not be examined.
-    pub(super) fn walk(&self, start: &str, visit: &mut dyn FnMut(&str, &Metadata)) -> Vec<String> {
+    pub(crate) fn walk(&self, start: &str, visit: &mut dyn FnMut(&str, &Metadata)) -> Vec<String> {
         let (mut folders, mut faults) = (vec![start.to_owned()], Vec::new());
         while let Some(folder) = folders.pop() {
             let entries = fs::read_dir(self.path(&folder)).inspect_err(|error| {
@@ -96,7 +96,14 @@ impl Rule {
     }
 }
 
-pub(super) fn join(folder: &str, name: &str) -> String {
+/// Returns the name of a file that SQLite keeps beside a database.
+pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+pub(crate) fn join(folder: &str, name: &str) -> String {
     if folder.is_empty() {
         name.to_owned()
     } else {
@@ -105,7 +112,7 @@ pub(super) fn join(folder: &str, name: &str) -> String {
 }
 
 /// Returns whether the path stays below the folder, and is the only spelling of its file.
-pub(super) fn is_relative(path: &str) -> bool {
+pub(crate) fn is_relative(path: &str) -> bool {
     path.split('/')
         .all(|name| !["", ".", ".."].contains(&name) && !name.contains('\0'))
 }

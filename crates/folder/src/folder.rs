@@ -8,25 +8,24 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use super::alarms::Alarms;
-use super::catalog::Catalog;
-use super::placeholder::{self, Found};
-use super::plain::{self, PlainFile};
-use super::protocol::PLACEHOLDER_SIZE;
-use super::readers::Readers;
-use super::rule::{Rule, is_relative};
-use crate::commands::serve::{Service, lock};
-use crate::failure::{Failure, Result, file_failed};
-use crate::terminal::say;
+use crate::alarms::Alarms;
+use crate::catalog::Catalog;
+use crate::error::{Error, Result, file_failed};
+use crate::host::{Host, lock};
+use crate::placeholder::{self, Found};
+use crate::plain::{self, PlainFile};
+use crate::protocol::PLACEHOLDER_SIZE;
+use crate::readers::Readers;
+use crate::rule::{Rule, is_relative};
 
-pub(super) struct Folder {
-    pub(super) rule: Rule,
-    pub(super) catalog: Catalog,
-    pub(super) alarms: Alarms,
-    pub(super) readers: Readers,
-    pub(super) service: Arc<Service>,
+pub(crate) struct Folder {
+    pub(crate) rule: Rule,
+    pub(crate) catalog: Catalog,
+    pub(crate) alarms: Alarms,
+    pub(crate) readers: Readers,
+    pub(crate) host: Arc<dyn Host>,
     /// The address of this host's node.
-    pub(super) address: String,
+    pub(crate) address: String,
     placed: Mutex<BTreeMap<String, Placed>>,
     /// The paths whose trouble has been logged. Its lock is that of `Change`.
     troubled: Mutex<BTreeSet<String>>,
@@ -40,17 +39,17 @@ struct Placed {
 }
 
 /// The exclusive right, on this host, to change the catalog and the placeholders.
-pub(super) struct Change<'a> {
+pub(crate) struct Change<'a> {
     folder: &'a Folder,
     troubled: MutexGuard<'a, BTreeSet<String>>,
 }
 
 impl Folder {
-    pub(super) fn new(
+    pub(crate) fn new(
         rule: Rule,
         catalog: Catalog,
         alarms: Alarms,
-        service: Arc<Service>,
+        host: Arc<dyn Host>,
         address: &str,
     ) -> Result<Self> {
         Ok(Self {
@@ -58,14 +57,14 @@ impl Folder {
             catalog,
             alarms,
             readers: Readers::new()?,
-            service,
+            host,
             address: address.to_owned(),
             placed: Mutex::default(),
             troubled: Mutex::default(),
         })
     }
 
-    pub(super) fn change(&self) -> Change<'_> {
+    pub(crate) fn change(&self) -> Change<'_> {
         Change {
             folder: self,
             troubled: lock(&self.troubled),
@@ -73,28 +72,28 @@ impl Folder {
     }
 
     /// Returns the database that the path had when its placeholder was placed.
-    pub(super) fn placed(&self, relative: &str) -> Option<String> {
+    pub(crate) fn placed(&self, relative: &str) -> Option<String> {
         lock(&self.placed).get(relative).map(|placed| placed.database.clone())
     }
 
     /// Returns whether a database at this path is replicated. Another host may have given one to a path that is excepted here.
-    pub(super) fn covers(&self, relative: &str) -> bool {
+    pub(crate) fn covers(&self, relative: &str) -> bool {
         self.rule.covers(relative) || self.placed(relative).is_some()
     }
 
     /// Returns whether the placed file is still there. Does not read it.
-    pub(super) fn is_intact(&self, relative: &str) -> bool {
+    pub(crate) fn is_intact(&self, relative: &str) -> bool {
         let inode = lock(&self.placed).get(relative).map(|placed| placed.inode);
         fs::symlink_metadata(self.rule.path(relative))
             .is_ok_and(|it| Some(it.ino()) == inode && it.len() == PLACEHOLDER_SIZE)
     }
 
-    pub(super) fn display(&self, relative: &str) -> String {
+    pub(crate) fn display(&self, relative: &str) -> String {
         self.rule.path(relative).display().to_string()
     }
 
     /// Returns the reason why a plain file cannot be imported at a path that has a database.
-    pub(super) fn conflict(&self, relative: &str) -> String {
+    pub(crate) fn conflict(&self, relative: &str) -> String {
         format!(
             "{} is a local SQLite file, and the cluster has another database for that path. Both are unchanged. What to do: to \
              use the cluster's, start once with --keep-cluster. To use the file, move it out of the folder, start again, and move \
@@ -108,7 +107,7 @@ impl Folder {
 impl Change<'_> {
     /// Makes the placeholders match the catalog. Of the files that were placed, it looks only at `suspects`. Returns the
     /// paths of all databases.
-    pub(super) fn sync(&mut self, suspects: &BTreeSet<String>) -> Result<BTreeSet<String>> {
+    pub(crate) fn sync(&mut self, suspects: &BTreeSet<String>) -> Result<BTreeSet<String>> {
         let folder = self.folder;
         let live = folder.catalog.live()?;
         let placed: BTreeSet<String> = lock(&folder.placed).keys().chain(suspects).cloned().collect();
@@ -129,7 +128,7 @@ impl Change<'_> {
                     self.troubled.remove(path);
                     continue;
                 }
-                Err(failure) => failure.message,
+                Err(error) => error.message,
             };
             if self.troubled.insert(path.clone()) {
                 folder.alarms.warn(format!(
@@ -141,10 +140,10 @@ impl Change<'_> {
     }
 
     /// Places or removes one placeholder, and never replaces a file with content. Returns what is at the path afterwards.
-    pub(super) fn sync_path(&self, relative: &str, database: Option<&str>) -> Result<Found> {
+    pub(crate) fn sync_path(&self, relative: &str, database: Option<&str>) -> Result<Found> {
         let folder = self.folder;
         if !is_relative(relative) {
-            return Err(Failure::new(format!("{relative:?} is no path below the folder")));
+            return Err(Error::new(format!("{relative:?} is no path below the folder")));
         }
         let (path, before) = (folder.rule.path(relative), folder.placed(relative));
         let is_intact = folder.is_intact(relative);
@@ -181,7 +180,7 @@ impl Change<'_> {
     }
 
     /// Writes a placeholder, with the owner and the permissions of `model`.
-    pub(super) fn place(&self, relative: &str, database: &str, replaces: bool, model: &Path) -> Result<()> {
+    pub(crate) fn place(&self, relative: &str, database: &str, replaces: bool, model: &Path) -> Result<()> {
         let (folder, path) = (self.folder, self.folder.rule.path(relative));
         let draft =
             placeholder::draft(&folder.rule.root, relative, &folder.catalog.id, model).map_err(file_failed(&path))?;
@@ -205,16 +204,15 @@ impl Change<'_> {
             watch: self.folder.readers.watch(file, relative),
         };
         if placed.watch.is_none() {
-            say(
-                "warning",
-                &format!("copies of {relative} go unnoticed. What to do: raise fs.inotify.max_user_watches"),
-            );
+            self.folder.host.warn(&format!(
+                "copies of {relative} go unnoticed. What to do: raise fs.inotify.max_user_watches"
+            ));
         }
         lock(&self.folder.placed).insert(relative.to_owned(), placed);
         Ok(())
     }
 
-    pub(super) fn forget(&self, relative: &str) {
+    pub(crate) fn forget(&self, relative: &str) {
         if let Some(watch) = lock(&self.folder.placed)
             .remove(relative)
             .and_then(|placed| placed.watch)
@@ -224,21 +222,18 @@ impl Change<'_> {
     }
 
     /// Fills a new database from the SQLite file `source`, and calls `finish` with its name. Frees it unless that returns true.
-    pub(super) fn import(
+    pub(crate) fn import(
         &self,
         relative: &str,
         source: &Path,
         finish: impl FnOnce(&str) -> Result<bool>,
     ) -> Result<bool> {
         let Folder {
-            catalog,
-            address,
-            service,
-            ..
+            catalog, address, host, ..
         } = self.folder;
         let name = catalog.begin_import(relative, address)?;
-        let finished = plain::fill(catalog, &name, source, &|| !service.is_stopping()).and_then(|()| finish(&name));
-        if !matches!(finished, Ok(true)) && !service.is_stopping() {
+        let finished = plain::fill(catalog, &name, source, &|| !host.is_stopping()).and_then(|()| finish(&name));
+        if !matches!(finished, Ok(true)) && !host.is_stopping() {
             // Otherwise the next start does it.
             let _ = catalog.abandon_imports(address);
         }
@@ -246,26 +241,25 @@ impl Change<'_> {
     }
 
     /// Imports a plain file unless its path has a database. Returns whether the file may now be set aside.
-    pub(super) fn import_plain(&self, file: &PlainFile) -> Result<bool> {
+    pub(crate) fn import_plain(&self, file: &PlainFile) -> Result<bool> {
         let (folder, relative) = (self.folder, file.relative.as_str());
         if folder.catalog.find(relative)?.is_none() {
-            say(
-                "info",
-                &format!("importing {} ({})", file.path.display(), file.description()),
-            );
+            self.folder
+                .host
+                .info(&format!("importing {} ({})", file.path.display(), file.description()));
             let scratch = plain::scratch(&folder.rule.directory)?;
             let finish = |name: &str| {
                 file.check_unchanged()?;
                 folder.catalog.finish_import(name, relative, Some(&file.hash), false)
             };
             let imported = self.import(relative, &file.copy_into(scratch.path())?, finish);
-            imported.map_err(|failure| Failure {
+            imported.map_err(|error| Error {
                 message: format!(
-                    "{} was not imported, and is unchanged: {failure}. What to do: check it with `sqlite3 FILE 'PRAGMA quick_check'`, \
+                    "{} was not imported, and is unchanged: {error}. What to do: check it with `sqlite3 FILE 'PRAGMA quick_check'`, \
                      which also ends an interrupted transaction, or keep it local with --except",
                     file.path.display()
                 ),
-                ..failure
+                ..error
             })?;
         }
         Ok(folder
@@ -275,32 +269,29 @@ impl Change<'_> {
     }
 
     /// Keeps a plain file as an original, and puts the placeholder of the path's database in its place.
-    pub(super) fn set_aside(&self, file: &PlainFile) -> Result<()> {
+    pub(crate) fn set_aside(&self, file: &PlainFile) -> Result<()> {
         let database = self.folder.catalog.find(&file.relative)?;
         let database =
-            database.ok_or_else(|| Failure::new(format!("another host has just deleted {}", file.relative)))?;
+            database.ok_or_else(|| Error::new(format!("another host has just deleted {}", file.relative)))?;
         let original = file.keep()?;
         self.place(&file.relative, &database, true, &file.path)?;
         plain::remove_parts(&file.path, true)?;
-        say(
-            "info",
-            &format!(
-                "{} is replicated, and the local file is kept as {}",
-                file.path.display(),
-                original.display()
-            ),
-        );
+        self.folder.host.info(&format!(
+            "{} is replicated, and the local file is kept as {}",
+            file.path.display(),
+            original.display()
+        ));
         Ok(())
     }
 
     /// Imports a SQLite file that was copied into the folder while the program runs. Stops the program if its path is taken.
-    pub(super) fn adopt(&self, relative: &str) -> Result<()> {
+    pub(crate) fn adopt(&self, relative: &str) -> Result<()> {
         let file = PlainFile::examine(relative, self.folder.rule.path(relative))?;
         if self.import_plain(&file)? {
             return self.set_aside(&file);
         }
         let conflict = self.folder.conflict(relative);
         self.folder.alarms.stop(conflict.clone());
-        Err(Failure::new(conflict))
+        Err(Error::new(conflict))
     }
 }

@@ -3,45 +3,43 @@
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex, OnceLock};
 
-use super::protocol::Message;
-use crate::commands::serve::lock;
-use crate::terminal::say;
+use crate::host::{Event, Host, lock};
+use crate::protocol::Message;
 
-pub(super) struct Alarms {
+pub(crate) struct Alarms {
     attached: Mutex<Vec<Arc<UnixStream>>>,
     reason_to_stop: OnceLock<String>,
-    wake: Box<dyn Fn() + Send + Sync>,
+    host: Arc<dyn Host>,
 }
 
 impl Alarms {
-    /// `wake` makes the main thread look at `reason_to_stop`.
-    pub(super) fn new(wake: impl Fn() + Send + Sync + 'static) -> Self {
+    pub(crate) fn new(host: Arc<dyn Host>) -> Self {
         Self {
             attached: Mutex::default(),
             reason_to_stop: OnceLock::new(),
-            wake: Box::new(wake),
+            host,
         }
     }
 
-    pub(super) fn warn(&self, message: String) {
-        say("warning", &message);
+    pub(crate) fn warn(&self, message: String) {
+        self.host.warn(&message);
         self.broadcast(&Message::Warning(message));
     }
 
     /// Has all programs killed. Only the first reason counts.
-    pub(super) fn stop(&self, reason: String) {
+    pub(crate) fn stop(&self, reason: String) {
         if self.reason_to_stop.set(reason.clone()).is_ok() {
             self.broadcast(&Message::Stop(reason));
-            (self.wake)();
+            self.host.report(Event::MustStop);
         }
     }
 
-    pub(super) fn reason_to_stop(&self) -> Option<String> {
+    pub(crate) fn reason_to_stop(&self) -> Option<String> {
         self.reason_to_stop.get().cloned()
     }
 
     /// Sends `Done`, and from then on each alarm. The stream has a timeout for writes.
-    pub(super) fn attach(&self, stream: &Arc<UnixStream>) {
+    pub(crate) fn attach(&self, stream: &Arc<UnixStream>) {
         let mut attached = lock(&self.attached);
         if self
             .reason_to_stop()
@@ -53,7 +51,7 @@ impl Alarms {
         }
     }
 
-    pub(super) fn detach(&self, stream: &Arc<UnixStream>) {
+    pub(crate) fn detach(&self, stream: &Arc<UnixStream>) {
         lock(&self.attached).retain(|other| !Arc::ptr_eq(other, stream));
     }
 

@@ -10,8 +10,8 @@ use std::time::SystemTime;
 
 use tempfile::NamedTempFile;
 
-use super::protocol::{PLACEHOLDER_SIZE, SQLITE_HEADER, TEMPORARY_PREFIX};
-use super::record::hex;
+use crate::protocol::{PLACEHOLDER_SIZE, SQLITE_HEADER, TEMPORARY_PREFIX};
+use crate::record::hex;
 
 /// Some programs look for SQLite's first bytes before they open a file. SQLite itself refuses the bytes that follow.
 const FIRST_LINES: &str = "SQLite format 3\0\ndqlitepy placeholder 1\n";
@@ -22,7 +22,7 @@ Back it up with:  dqlitepy run --attach DIR -- sqlite3 FILE '.backup COPY'
 
 /// What is at a path in the folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Found {
+pub(crate) enum Found {
     Missing,
     Empty,
     /// The placeholder of this path in this catalog.
@@ -35,7 +35,7 @@ pub(super) enum Found {
     Other,
 }
 
-pub(super) fn examine(path: &Path, relative: &str, catalog: &str) -> io::Result<Found> {
+pub(crate) fn examine(path: &Path, relative: &str, catalog: &str) -> io::Result<Found> {
     let found = match fs::symlink_metadata(path) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             return Ok(Found::Missing);
@@ -57,7 +57,7 @@ pub(super) fn examine(path: &Path, relative: &str, catalog: &str) -> io::Result<
 }
 
 /// Returns the header of a plain SQLite file. Never reads a placeholder.
-pub(super) fn sqlite_header(path: &Path, found: &Metadata) -> Option<[u8; 100]> {
+pub(crate) fn sqlite_header(path: &Path, found: &Metadata) -> Option<[u8; 100]> {
     let mut header = [0; 100];
     if found.is_file() && found.len() != PLACEHOLDER_SIZE {
         let mut options = File::options();
@@ -79,7 +79,7 @@ fn text(relative: &str, catalog: &str) -> String {
 
 /// Writes a placeholder under a temporary name beside its path, and creates the directories above it. It gets the owner and the
 /// permissions of the file at `model`, or else of its directory.
-pub(super) fn draft(root: &Path, relative: &str, catalog: &str, model: &Path) -> io::Result<NamedTempFile> {
+pub(crate) fn draft(root: &Path, relative: &str, catalog: &str, model: &Path) -> io::Result<NamedTempFile> {
     let mut parent = root.to_owned();
     fs::create_dir_all(root)?;
     for name in Path::new(relative).parent().into_iter().flatten() {
@@ -107,7 +107,7 @@ pub(super) fn draft(root: &Path, relative: &str, catalog: &str, model: &Path) ->
 }
 
 /// Removes the temporary files that a killed process has left in a directory. None of them is the only copy of its data.
-pub(super) fn remove_drafts(directory: &Path) {
+pub(crate) fn remove_drafts(directory: &Path) {
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         if entry.file_name().to_string_lossy().starts_with(TEMPORARY_PREFIX) {
             let _ = fs::remove_file(entry.path());
@@ -116,11 +116,11 @@ pub(super) fn remove_drafts(directory: &Path) {
 }
 
 /// Gives a file the permissions of `model`, and its owner if this user may.
-pub(super) fn imitate(file: &File, model: &Metadata) -> io::Result<()> {
+pub(crate) fn imitate(file: &File, model: &Metadata) -> io::Result<()> {
     let _ = fchown(file, Some(model.uid()), Some(model.gid()));
     file.set_permissions(Permissions::from_mode(model.mode() & 0o666))
 }
 
-pub(super) fn sync_parent(path: &Path) -> io::Result<()> {
+pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
     File::open(path.parent().unwrap_or(path))?.sync_all()
 }

@@ -2,19 +2,19 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use dqlitepy::ErrorKind;
+use dqlitepy::{ErrorKind, Node};
 
-use super::agreement::{self, Verdict};
-use super::folder::Folder;
-use super::options::Run;
-use super::placeholder::{self, Found};
-use super::plain::{self, PlainFile};
-use crate::commands::serve::Service;
-use crate::failure::{Failure, Result, file_failed};
-use crate::terminal::{notify, say};
+use crate::agreement::{self, Verdict};
+use crate::catalog::Catalog;
+use crate::error::{Error, Result, file_failed};
+use crate::folder::Folder;
+use crate::host::{Event, Host, Options};
+use crate::placeholder::{self, Found};
+use crate::plain::{self, PlainFile};
 
 const POLL: Duration = Duration::from_millis(100);
 /// How long a wait lasts before it is logged, and how often that is repeated.
@@ -22,49 +22,45 @@ const FIRST_NOTICE: Duration = Duration::from_secs(2);
 const REPEAT: Duration = Duration::from_secs(30);
 /// How long a refused host stays, so that the others still have a majority to learn the reason from.
 const LINGER: Duration = Duration::from_secs(20);
-/// How much more time systemd is asked for while files are hashed and imported.
-const EXTEND_US: u32 = 3_600_000_000;
 
 /// Logs what the start waits for, and ends the wait when a signal comes.
-pub(super) struct Waiting<'a> {
-    service: &'a Service,
+pub(crate) struct Waiting<'a> {
+    host: &'a dyn Host,
     next_notice: Instant,
 }
 
 impl<'a> Waiting<'a> {
-    pub(super) fn new(service: &'a Service) -> Self {
+    pub(crate) fn new(host: &'a dyn Host) -> Self {
         let next_notice = Instant::now() + FIRST_NOTICE;
-        Self { service, next_notice }
+        Self { host, next_notice }
     }
 
     fn pause(&mut self, reason: &str) -> Result<()> {
         if Instant::now() >= self.next_notice {
             self.next_notice = Instant::now() + REPEAT;
-            say("warning", &format!("waiting {reason}"));
-            // Otherwise `systemctl start`, and the boot of this host, would wait for the other hosts.
-            notify("READY=1\nSTATUS=waiting for the other members");
+            self.host.report(Event::Waiting(reason));
         }
         thread::sleep(POLL);
-        if self.service.is_stopping() {
-            Err(Failure::interrupted())
+        if self.host.is_stopping() {
+            Err(Error::interrupted())
         } else {
             Ok(())
         }
     }
 
     /// Repeats `step`, which must be idempotent, while it fails for lack of a leader.
-    pub(super) fn until_done<T>(&mut self, mut step: impl FnMut() -> Result<T>) -> Result<T> {
+    pub(crate) fn until_done<T>(&mut self, mut step: impl FnMut() -> Result<T>) -> Result<T> {
         use ErrorKind::{NoLeader, Retry, Sqlite, Timeout, TransactionLost, Unknown};
         const BUSY: i32 = 5;
         loop {
-            match self.service.member().and_then(|_| step()) {
-                Err(failure)
+            match self.host.leader().and_then(|_| step()) {
+                Err(error)
                     if matches!(
-                        failure.kind,
-                        Some(NoLeader | Timeout | Retry | Unknown | TransactionLost | Sqlite(BUSY))
+                        error.kind,
+                        NoLeader | Timeout | Retry | Unknown | TransactionLost | Sqlite(BUSY)
                     ) =>
                 {
-                    self.pause(&format!("for a majority of the members: {failure}"))?;
+                    self.pause(&format!("for a majority of the members: {error}"))?;
                 }
                 done => return done,
             }
@@ -72,23 +68,31 @@ impl<'a> Waiting<'a> {
     }
 }
 
-pub(super) fn prepare(folder: &Folder, options: &Run, listed: &[String]) -> Result<()> {
-    notify(&format!("EXTEND_TIMEOUT_USEC={EXTEND_US}\nSTATUS=examining the folder"));
+/// Opens the catalog, and waits for a leader to do so.
+pub(crate) fn open_catalog(host: &dyn Host, node: &Arc<Node>, creates: bool) -> Result<Catalog> {
+    Waiting::new(host).until_done(|| {
+        let node = Arc::clone(node);
+        Catalog::open(Box::new(move |name| Ok(node.open(name)?)), creates)
+    })
+}
+
+pub(crate) fn prepare(folder: &Folder, options: &Options) -> Result<()> {
+    folder.host.report(Event::Examining);
     plain::remove_scratch(&folder.rule.directory);
     let (files, placeholders) = survey(folder)?;
-    let (catalog, mut waiting) = (&folder.catalog, Waiting::new(&folder.service));
+    let (catalog, mut waiting) = (&folder.catalog, Waiting::new(&*folder.host));
     waiting.until_done(|| catalog.abandon_imports(&folder.address))?;
     if let Some(path) = waiting
         .until_done(|| catalog.live())?
         .keys()
         .find(|path| !folder.rule.covers(path))
     {
-        return Err(Failure::new(format!(
+        return Err(Error::new(format!(
             "--except matches {path}, which is replicated, and the program would find an empty file. What to do: start without \
              that pattern, and move the database out of the folder with `dqlitepy run --attach DIR -- mv`"
         )));
     }
-    agree(folder, options, listed, &files, &mut waiting)?;
+    agree(folder, options, &files, &mut waiting)?;
 
     // The operator's choice covers a host that comes after the import.
     let may_set_aside = |file: &PlainFile| -> Result<bool> {
@@ -98,21 +102,18 @@ pub(super) fn prepare(folder: &Folder, options: &Run, listed: &[String]) -> Resu
     };
     for file in &files {
         if !waiting.until_done(|| Ok(catalog.find(&file.relative)?.is_none() || may_set_aside(file)?))? {
-            return Err(Failure::new(folder.conflict(&file.relative)));
+            return Err(Error::new(folder.conflict(&file.relative)));
         }
     }
     for file in &files {
         if !waiting.until_done(|| folder.change().import_plain(file))? {
             if !waiting.until_done(|| may_set_aside(file))? {
-                return Err(Failure::new(folder.conflict(&file.relative)));
+                return Err(Error::new(folder.conflict(&file.relative)));
             }
-            say(
-                "warning",
-                &format!(
-                    "{} is NOT imported, because the cluster's database was chosen",
-                    file.path.display()
-                ),
-            );
+            folder.host.warn(&format!(
+                "{} is NOT imported, because the cluster's database was chosen",
+                file.path.display()
+            ));
         }
         waiting.until_done(|| folder.change().set_aside(file))?;
     }
@@ -122,7 +123,7 @@ pub(super) fn prepare(folder: &Folder, options: &Run, listed: &[String]) -> Resu
     let live = waiting.until_done(|| folder.change().sync(&placeholders))?;
     // The program would take a missing file for a new installation.
     match live.iter().find(|path| folder.placed(path).is_none()) {
-        Some(path) => Err(Failure::new(format!(
+        Some(path) => Err(Error::new(format!(
             "{} cannot be placed; the reason is above",
             folder.display(path)
         ))),
@@ -158,7 +159,7 @@ fn survey(folder: &Folder) -> Result<(Vec<PlainFile>, BTreeSet<String>)> {
             Ok(Found::Sqlite) => files.push(PlainFile::examine(&relative, path)?),
             Ok(Found::Own) => drop(placeholders.insert(relative)),
             Ok(Found::Foreign) => {
-                return Err(Failure::new(format!(
+                return Err(Error::new(format!(
                     "{} stands for a database of another cluster than the one in {}, so the program would find no data. What to \
                      do: correct --dir and --cluster; or remove this new data directory and use --restore-from; or delete the \
                      placeholder to begin without that database",
@@ -167,30 +168,23 @@ fn survey(folder: &Folder) -> Result<(Vec<PlainFile>, BTreeSet<String>)> {
                 )));
             }
             Ok(_) => {}
-            Err(failure) => faults.push(failure.message),
+            Err(error) => faults.push(error.message),
         }
     }
     for fault in faults {
-        say(
-            "warning",
-            &format!("{fault}. Databases there are NOT replicated; --except silences this"),
-        );
+        folder.host.warn(&format!(
+            "{fault}. Databases there are NOT replicated; --except silences this"
+        ));
     }
     Ok((files, placeholders))
 }
 
 /// Returns when the first start of the cluster is complete, after importing the files that fall to this host.
-fn agree(
-    folder: &Folder,
-    options: &Run,
-    listed: &[String],
-    files: &[PlainFile],
-    waiting: &mut Waiting<'_>,
-) -> Result<()> {
+fn agree(folder: &Folder, options: &Options, files: &[PlainFile], waiting: &mut Waiting<'_>) -> Result<()> {
     let (catalog, address) = (&folder.catalog, &folder.address);
     waiting.until_done(|| agreement::report(catalog, address, options.import_from.as_deref(), files))?;
     loop {
-        match waiting.until_done(|| agreement::verdict(catalog, address, listed))? {
+        match waiting.until_done(|| agreement::verdict(catalog, address, &options.listed))? {
             Verdict::Settled => return Ok(()),
             Verdict::Wait(hosts) => waiting.pause(&format!(
                 "for `dqlitepy run` on {}, which may have files to import. --import-from ADDRESS waits only for that host",
@@ -207,13 +201,13 @@ fn agree(
             Verdict::Refuse(reason) => {
                 let began = Instant::now();
                 while began.elapsed() < LINGER
-                    && !folder.service.is_stopping()
-                    && folder.service.member().is_ok()
+                    && !folder.host.is_stopping()
+                    && folder.host.leader().is_ok()
                     && agreement::leave(catalog, address).is_ok_and(|all_know| !all_know)
                 {
                     thread::sleep(POLL);
                 }
-                return Err(Failure::new(reason));
+                return Err(Error::new(reason));
             }
         }
     }

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use dqlitepy::{Connection as Session, params};
 
-use super::catalog::{Catalog, rows};
-use super::plain::PlainFile;
-use crate::failure::Result;
+use crate::catalog::{Catalog, rows};
+use crate::error::Result;
+use crate::plain::PlainFile;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Host {
@@ -27,7 +27,7 @@ struct Offer {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(crate) enum Verdict {
     /// These hosts have not reported their files.
     Wait(Vec<String>),
     Refuse(String),
@@ -38,7 +38,7 @@ pub(super) enum Verdict {
 }
 
 /// Records this host's files in place of those that it has reported before.
-pub(super) fn report(catalog: &Catalog, address: &str, choice: Option<&str>, files: &[PlainFile]) -> Result<()> {
+pub(crate) fn report(catalog: &Catalog, address: &str, choice: Option<&str>, files: &[PlainFile]) -> Result<()> {
     catalog.write(|session| {
         if is_settled(session)? {
             return Ok(());
@@ -54,7 +54,7 @@ pub(super) fn report(catalog: &Catalog, address: &str, choice: Option<&str>, fil
 }
 
 /// Returns what this host has to do. A refusal is recorded for all hosts, and so is the end of the first start.
-pub(super) fn verdict(catalog: &Catalog, address: &str, listed: &[String]) -> Result<Verdict> {
+pub(crate) fn verdict(catalog: &Catalog, address: &str, listed: &[String]) -> Result<Verdict> {
     catalog.write(|session| {
         if is_settled(session)? {
             return Ok(Verdict::Settled);
@@ -83,7 +83,7 @@ pub(super) fn verdict(catalog: &Catalog, address: &str, listed: &[String]) -> Re
 }
 
 /// Takes this host's report back after a refusal. Returns whether all other hosts have seen that refusal too.
-pub(super) fn leave(catalog: &Catalog, address: &str) -> Result<bool> {
+pub(crate) fn leave(catalog: &Catalog, address: &str) -> Result<bool> {
     catalog.write(|session| {
         withdraw(session, address)?;
         session.query_row("SELECT count(refusal) = 0 FROM hosts", &[], |row| row.get(0))

@@ -10,35 +10,34 @@ use dqlitepy::RestoreMode;
 use ring::digest::{Context, SHA256};
 use tempfile::TempDir;
 
-use super::catalog::Catalog;
-use super::placeholder::sync_parent;
-use super::record::hex;
-use super::rule::ORIGINAL;
-use crate::commands::marker::paths::with_suffix;
-use crate::commands::marker::users::refuse_others;
-use crate::failure::{Failure, Result, file_failed};
-use crate::report;
+use crate::catalog::Catalog;
+use crate::error::{Error, Result, file_failed};
+use crate::placeholder::sync_parent;
+use crate::record::hex;
+use crate::rule::ORIGINAL;
+use crate::rule::with_suffix;
+use crate::users::refuse_others;
 
 /// The suffixes of the files that hold a database's content.
 const PARTS: [&str; 3] = ["", "-wal", "-journal"];
 const SCRATCH_PREFIX: &str = "run-scratch-";
 /// How long one step of copying a database may take.
-pub(super) const COPY_STEP: Duration = Duration::from_secs(600);
+pub(crate) const COPY_STEP: Duration = Duration::from_secs(600);
 
 /// Changes with every write. An empty WAL, which a mere read creates, is ignored.
 type State = [Option<(u64, u64, SystemTime)>; 3];
 
 /// A SQLite file that no process had open when it was examined.
-pub(super) struct PlainFile {
-    pub(super) relative: String,
-    pub(super) path: PathBuf,
+pub(crate) struct PlainFile {
+    pub(crate) relative: String,
+    pub(crate) path: PathBuf,
     /// The SHA-256 of the file, its WAL and its journal.
-    pub(super) hash: String,
+    pub(crate) hash: String,
     state: State,
 }
 
 impl PlainFile {
-    pub(super) fn examine(relative: &str, path: PathBuf) -> Result<Self> {
+    pub(crate) fn examine(relative: &str, path: PathBuf) -> Result<Self> {
         refuse_others(&path)?;
         let (state, mut hash) = (state(&path), Context::new(&SHA256));
         for (suffix, part) in PARTS.into_iter().zip(state) {
@@ -58,18 +57,21 @@ impl PlainFile {
     }
 
     /// Returns the size and the time of the last change, for people.
-    pub(super) fn description(&self) -> String {
+    pub(crate) fn description(&self) -> String {
         let parts = self.state.iter().flatten();
         let modified = parts.clone().map(|part| part.2).max().unwrap_or(SystemTime::UNIX_EPOCH);
         let modified = humantime::format_rfc3339_seconds(modified.max(SystemTime::UNIX_EPOCH));
-        format!("{}, changed {modified}", report::size(parts.map(|part| part.1).sum()))
+        format!(
+            "{}, changed {modified}",
+            indicatif::BinaryBytes(parts.map(|part| part.1).sum())
+        )
     }
 
-    pub(super) fn check_unchanged(&self) -> Result<()> {
+    pub(crate) fn check_unchanged(&self) -> Result<()> {
         refuse_others(&self.path)?;
         match state(&self.path) == self.state {
             true => Ok(()),
-            false => Err(Failure::new(format!(
+            false => Err(Error::new(format!(
                 "{} has changed meanwhile. What to do: stop the programs that use it",
                 self.path.display()
             ))),
@@ -77,7 +79,7 @@ impl PlainFile {
     }
 
     /// Copies the file into `scratch`, because even reading it with SQLite would create files beside it.
-    pub(super) fn copy_into(&self, scratch: &Path) -> Result<PathBuf> {
+    pub(crate) fn copy_into(&self, scratch: &Path) -> Result<PathBuf> {
         let copy = scratch.join("copy");
         for suffix in self.suffixes() {
             let to = with_suffix(&copy, suffix);
@@ -95,7 +97,7 @@ impl PlainFile {
     }
 
     /// Gives the file a second name that ends in `.original`, and returns it. Then the path may be replaced.
-    pub(super) fn keep(&self) -> Result<PathBuf> {
+    pub(crate) fn keep(&self) -> Result<PathBuf> {
         self.check_unchanged()?;
         let inode = |path: PathBuf| fs::symlink_metadata(path).ok().map(|found| found.ino());
         // An interrupted attempt may have made some of the links.
@@ -107,8 +109,7 @@ impl PlainFile {
         let original = numbers
             .map(|number| with_suffix(&self.path, &format!("{number}{ORIGINAL}")))
             .find(fits);
-        let original =
-            original.ok_or_else(|| Failure::new(format!("{} has too many originals", self.path.display())))?;
+        let original = original.ok_or_else(|| Error::new(format!("{} has too many originals", self.path.display())))?;
         for suffix in self.suffixes() {
             let (part, kept) = (with_suffix(&self.path, suffix), with_suffix(&original, suffix));
             if !kept.exists() {
@@ -131,7 +132,7 @@ impl PlainFile {
 
 /// Removes the files that SQLite had beside a database whose path now has a placeholder. Unless `is_kept` says that
 /// `PlainFile::keep` has run, only those go that are empty or have a second name.
-pub(super) fn remove_parts(path: &Path, is_kept: bool) -> Result<()> {
+pub(crate) fn remove_parts(path: &Path, is_kept: bool) -> Result<()> {
     for suffix in ["-wal", "-journal", "-shm"] {
         let part = with_suffix(path, suffix);
         if fs::symlink_metadata(&part).is_ok_and(|it| is_kept || suffix == "-shm" || it.len() == 0 || it.nlink() > 1) {
@@ -144,19 +145,19 @@ pub(super) fn remove_parts(path: &Path, is_kept: bool) -> Result<()> {
 }
 
 /// Fills a new database from a SQLite file. `proceed` cancels with false.
-pub(super) fn fill(catalog: &Catalog, name: &str, file: &Path, proceed: &dyn Fn() -> bool) -> Result<()> {
+pub(crate) fn fill(catalog: &Catalog, name: &str, file: &Path, proceed: &dyn Fn() -> bool) -> Result<()> {
     let session = catalog.session(name)?;
     session.set_timeout(COPY_STEP)?;
     Ok(session.restore_with(file, RestoreMode::IntoEmpty, |_, _| proceed())?)
 }
 
 /// Creates a private folder in the data directory.
-pub(super) fn scratch(directory: &Path) -> Result<TempDir> {
+pub(crate) fn scratch(directory: &Path) -> Result<TempDir> {
     (tempfile::Builder::new().prefix(SCRATCH_PREFIX).tempdir_in(directory)).map_err(file_failed(directory))
 }
 
 /// Removes the folders that a killed process has left. The node must be running, which proves that no other one uses them.
-pub(super) fn remove_scratch(directory: &Path) {
+pub(crate) fn remove_scratch(directory: &Path) {
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         if entry.file_name().to_string_lossy().starts_with(SCRATCH_PREFIX) {
             let _ = fs::remove_dir_all(entry.path());

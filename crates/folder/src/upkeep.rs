@@ -7,19 +7,16 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 use std::time::Duration;
 
-use dqlitepy::{Node, Probe};
-
-use super::folder::Folder;
-use super::placeholder::sqlite_header;
-use crate::failure::{Failure, Result};
-use crate::terminal::say;
+use crate::error::{Error, Result};
+use crate::folder::Folder;
+use crate::placeholder::sqlite_header;
 
 /// The pause after each round, in which further changes gather.
 const PAUSE: Duration = Duration::from_millis(20);
 const RETRY: Duration = Duration::from_secs(1);
 const LONGEST_TICK: Duration = Duration::from_secs(600);
 
-pub(super) enum Job {
+pub(crate) enum Job {
     /// The catalog has changed.
     Sync,
     /// The file at this path has changed.
@@ -31,19 +28,19 @@ pub(super) enum Job {
 }
 
 /// Starts the threads, which end when the service stops.
-pub(super) fn start(folder: &Arc<Folder>, node: &Arc<Node>, keep_deleted: Duration) -> Result<Sender<Job>> {
+pub(crate) fn start(folder: &Arc<Folder>, keep_deleted: Duration) -> Result<Sender<Job>> {
     let (jobs, queue) = mpsc::channel();
-    let (changes, node) = (jobs.clone(), Arc::clone(node));
+    let changes = jobs.clone();
     let spawn = |name: &str, work: Box<dyn FnOnce(&Folder) + Send>| {
         let folder = Arc::clone(folder);
         let thread = thread::Builder::new()
             .name(name.to_owned())
             .spawn(move || work(&folder));
-        thread.map_err(|error| Failure::new(format!("starting a thread: {error}")))
+        thread.map_err(|error| Error::new(format!("starting a thread: {error}")))
     };
     spawn("run-follow", Box::new(move |folder| follow(folder, &changes)))?;
     spawn("run-sync", Box::new(move |folder| work(folder, &queue)))?;
-    spawn("run-purge", Box::new(move |folder| purge(folder, &node, keep_deleted)))?;
+    spawn("run-purge", Box::new(move |folder| purge(folder, keep_deleted)))?;
     Ok(jobs)
 }
 
@@ -57,14 +54,14 @@ fn follow(folder: &Folder, jobs: &Sender<Job>) {
         Ok(())
     };
     // The node logs why it has no leader.
-    while watch().is_err() && !folder.service.is_stopping() {
+    while watch().is_err() && !folder.host.is_stopping() {
         thread::sleep(RETRY);
     }
 }
 
 fn work(folder: &Folder, queue: &Receiver<Job>) {
     let (mut live, mut suspects, mut is_due) = (BTreeSet::new(), BTreeSet::new(), false);
-    while !folder.service.is_stopping() {
+    while !folder.host.is_stopping() {
         let first = queue.recv_timeout(RETRY).ok();
         thread::sleep(PAUSE);
         for job in first.into_iter().chain(queue.try_iter()) {
@@ -87,22 +84,22 @@ fn work(folder: &Folder, queue: &Receiver<Job>) {
 }
 
 /// Imports the SQLite file that was copied to this path, if it is still there.
-pub(super) fn adopt(folder: &Folder, relative: &str) {
+pub(crate) fn adopt(folder: &Folder, relative: &str) {
     let (change, path) = (folder.change(), folder.rule.path(relative));
     if fs::symlink_metadata(&path).is_ok_and(|found| sqlite_header(&path, &found).is_some())
-        && let Err(failure) = change.adopt(relative)
+        && let Err(error) = change.adopt(relative)
         && folder.alarms.reason_to_stop().is_none()
     {
-        folder.alarms.warn(format!("{relative} is NOT replicated: {failure}"));
+        folder.alarms.warn(format!("{relative} is NOT replicated: {error}"));
     }
 }
 
 /// The leader's host counts how long each database has been deleted.
-fn purge(folder: &Folder, node: &Node, keep: Duration) {
+fn purge(folder: &Folder, keep: Duration) {
     let tick = (keep / 10).clamp(RETRY, LONGEST_TICK);
-    while !folder.service.is_stopping() {
+    while !folder.host.is_stopping() {
         thread::sleep(tick);
-        if node.probe(Probe::Member).is_ok_and(|leader| leader == folder.address) {
+        if folder.host.leader().is_ok_and(|leader| leader == folder.address) {
             // A database's first tick began before its deletion.
             let purged = folder
                 .catalog
@@ -111,9 +108,9 @@ fn purge(folder: &Folder, node: &Node, keep: Duration) {
             match purged {
                 Ok(paths) => paths
                     .iter()
-                    .for_each(|path| say("info", &format!("the deleted database {path} was purged"))),
-                Err(_) if folder.service.is_stopping() => {}
-                Err(failure) => say("warning", &format!("purging deleted databases: {failure}")),
+                    .for_each(|path| folder.host.info(&format!("the deleted database {path} was purged"))),
+                Err(_) if folder.host.is_stopping() => {}
+                Err(error) => folder.host.warn(&format!("purging deleted databases: {error}")),
             }
         }
     }

@@ -7,11 +7,14 @@ use std::sync::Mutex;
 
 use dqlitepy::{Connection as Session, OptionalExtension, ReadMode, Row, Value, params};
 
-use super::record::random_hex;
-use crate::commands::serve::lock;
-use crate::failure::{Failure, Result};
+use crate::error::{Error, Result};
+use crate::host::lock;
+use crate::record::random_hex;
 
-const NAME: &str = "dqlitepy-run";
+/// The name of the catalog among the cluster's databases.
+pub const CATALOG: &str = "dqlitepy-run";
+/// The query behind `live_paths`, for a catalog that is read as a SQLite file.
+pub const LIVE_PATHS: &str = "SELECT path, name FROM databases WHERE state = 'live'";
 const FORMAT: i64 = 1;
 const MOST_IDLE_SESSIONS: usize = 8;
 const SCHEMA: &str = "
@@ -26,25 +29,25 @@ const SCHEMA: &str = "
     CREATE TABLE offers(host TEXT, path TEXT, hash TEXT NOT NULL, description TEXT NOT NULL, PRIMARY KEY (host, path));";
 
 /// Opens a database of the cluster by its name.
-pub(super) type Opener = Box<dyn Fn(&str) -> Result<Session> + Send + Sync>;
+pub type Opener = Box<dyn Fn(&str) -> Result<Session> + Send + Sync>;
 
-pub(super) struct Catalog {
+pub struct Catalog {
     opener: Opener,
     idle: Mutex<Vec<Session>>,
     /// Random, and kept by backups and recoveries, unlike the cluster's id.
-    pub(super) id: String,
+    pub id: String,
 }
 
-pub(super) struct Deleted {
-    pub(super) name: String,
-    pub(super) path: String,
+pub struct Deleted {
+    pub name: String,
+    pub path: String,
     /// In UTC by the leader's clock, and only for people.
-    pub(super) time: String,
+    pub time: String,
 }
 
 impl Catalog {
     /// Opens the catalog. If the cluster has none, creates it or fails.
-    pub(super) fn open(opener: Opener, creates: bool) -> Result<Self> {
+    pub fn open(opener: Opener, creates: bool) -> Result<Self> {
         let mut catalog = Self {
             opener,
             idle: Mutex::default(),
@@ -73,31 +76,31 @@ impl Catalog {
         catalog.id = match found {
             Some((FORMAT, id)) => id,
             Some(_) => {
-                return Err(Failure::new(
+                return Err(Error::new(
                     "a later release has written the catalog. What to do: upgrade this host",
                 ));
             }
-            None => return Err(Failure::new("`dqlitepy run` has not been used with this cluster")),
+            None => return Err(Error::new("`dqlitepy run` has not been used with this cluster")),
         };
         Ok(catalog)
     }
 
-    pub(super) fn session(&self, database: &str) -> Result<Session> {
+    pub(crate) fn session(&self, database: &str) -> Result<Session> {
         (self.opener)(database)
     }
 
-    pub(super) fn own_session(&self) -> Result<Session> {
-        let session = self.session(NAME)?;
+    pub(crate) fn own_session(&self) -> Result<Session> {
+        let session = self.session(CATALOG)?;
         session.set_read_mode(ReadMode::Linearizable)?;
         Ok(session)
     }
 
-    pub(super) fn read<T>(&self, body: impl FnOnce(&Session) -> dqlitepy::Result<T>) -> Result<T> {
+    pub(crate) fn read<T>(&self, body: impl FnOnce(&Session) -> dqlitepy::Result<T>) -> Result<T> {
         self.with_session(|session| body(session))
     }
 
     /// Runs `body` in a transaction, and again if the leader is lost meanwhile.
-    pub(super) fn write<T>(&self, body: impl Fn(&Session) -> dqlitepy::Result<T>) -> Result<T> {
+    pub(crate) fn write<T>(&self, body: impl Fn(&Session) -> dqlitepy::Result<T>) -> Result<T> {
         self.with_session(|session| session.run_transaction(|transaction| body(transaction)))
     }
 
@@ -112,19 +115,17 @@ impl Catalog {
         Ok(result)
     }
 
-    pub(super) fn find(&self, path: &str) -> Result<Option<String>> {
+    pub fn find(&self, path: &str) -> Result<Option<String>> {
         self.read(|session| find(session, path))
     }
 
     /// Returns each path with the name of its database.
-    pub(super) fn live(&self) -> Result<BTreeMap<String, String>> {
-        let sql = "SELECT path, name FROM databases WHERE state = 'live'";
-        let pairs = self.read(|session| rows(session, sql, &[], |row| Ok((row.get(0)?, row.get(1)?))))?;
-        Ok(pairs.into_iter().collect())
+    pub fn live(&self) -> Result<BTreeMap<String, String>> {
+        self.read(live_paths)
     }
 
     /// Returns the deleted databases, the last deletion first.
-    pub(super) fn deleted(&self) -> Result<Vec<Deleted>> {
+    pub fn deleted(&self) -> Result<Vec<Deleted>> {
         let sql = "SELECT name, path, deleted_at FROM databases WHERE state = 'deleted' ORDER BY deletion DESC";
         let deleted = |row: &Row<'_>| {
             let (name, path, time) = (row.get(0)?, row.get(1)?, row.get(2)?);
@@ -134,7 +135,7 @@ impl Catalog {
     }
 
     /// Returns the path's database, which is new unless another host came first.
-    pub(super) fn create(&self, path: &str) -> Result<String> {
+    pub(crate) fn create(&self, path: &str) -> Result<String> {
         let name = new_name(path)?;
         self.write(|session| {
             let sql = "INSERT OR IGNORE INTO databases(name, path, state) VALUES (?, ?, 'live')";
@@ -144,12 +145,12 @@ impl Catalog {
     }
 
     /// Marks the path's database as deleted, and returns its name. Its content stays.
-    pub(super) fn delete(&self, path: &str) -> Result<Option<String>> {
+    pub fn delete(&self, path: &str) -> Result<Option<String>> {
         self.write(|session| delete(session, path))
     }
 
     /// Gives the database at `from` another path, and deletes the one that had it.
-    pub(super) fn rename(&self, from: &str, to: &str, replaces: bool) -> Result<Renamed> {
+    pub(crate) fn rename(&self, from: &str, to: &str, replaces: bool) -> Result<Renamed> {
         self.write(|session| {
             let Some(name) = find(session, from)? else {
                 return Ok(Renamed::NoSource);
@@ -164,20 +165,20 @@ impl Catalog {
     }
 
     /// Moves all databases below a directory. Fails if a new path is in use.
-    pub(super) fn rename_directory(&self, from: &str, to: &str) -> Result<()> {
+    pub(crate) fn rename_directory(&self, from: &str, to: &str) -> Result<()> {
         let sql = "UPDATE databases SET path = ?2 || substr(path, length(?1) + 1) \
                    WHERE state = 'live' AND substr(path, 1, length(?1) + 1) = ?1 || '/'";
         self.write(|session| session.execute(sql, params![from, to]).map(drop))
     }
 
     /// Returns false if the path is in use, or if the database is no longer there.
-    pub(super) fn undelete(&self, name: &str, path: &str) -> Result<bool> {
+    pub(crate) fn undelete(&self, name: &str, path: &str) -> Result<bool> {
         let sql = "UPDATE OR IGNORE databases SET state = 'live', path = ? WHERE name = ? AND state = 'deleted'";
         self.write(|session| Ok(session.execute(sql, params![path, name])? > 0))
     }
 
     /// Records a database before it is filled, so that an interrupted import leaves nothing unknown behind.
-    pub(super) fn begin_import(&self, path: &str, importer: &str) -> Result<String> {
+    pub fn begin_import(&self, path: &str, importer: &str) -> Result<String> {
         let name = new_name(path)?;
         let sql = "INSERT INTO databases(name, path, state, importer) VALUES (?, ?, 'importing', ?)";
         self.write(|session| session.execute(sql, params![name, path, importer]))?;
@@ -185,7 +186,7 @@ impl Catalog {
     }
 
     /// Gives a filled database its path. Returns false if the path is in use and may not be replaced.
-    pub(super) fn finish_import(&self, name: &str, path: &str, hash: Option<&str>, replaces: bool) -> Result<bool> {
+    pub fn finish_import(&self, name: &str, path: &str, hash: Option<&str>, replaces: bool) -> Result<bool> {
         self.write(|session| {
             let sql = "SELECT importer FROM databases WHERE name = ? AND state = 'importing'";
             let importer: String = session.query_row(sql, params![name], |row| row.get(0))?;
@@ -204,29 +205,29 @@ impl Catalog {
     }
 
     /// Returns the host that has imported the path, and whether that import has settled a file with this hash.
-    pub(super) fn import_of(&self, path: &str, hash: &str) -> Result<Option<(String, bool)>> {
+    pub(crate) fn import_of(&self, path: &str, hash: &str) -> Result<Option<(String, bool)>> {
         let sql = "SELECT importer, hash = ?2 FROM imports WHERE path = ?1 ORDER BY 2 DESC";
         let row = |row: &Row<'_>| Ok((row.get(0)?, row.get(1)?));
         self.read(|session| session.query_row(sql, params![path, hash], row).optional())
     }
 
     /// Frees the unfinished imports of a host, none of which may be in progress.
-    pub(super) fn abandon_imports(&self, importer: &str) -> Result<()> {
+    pub fn abandon_imports(&self, importer: &str) -> Result<()> {
         self.purge("state = 'importing' AND importer = ?", params![importer])
             .map(drop)
     }
 
     /// Adds `seconds` to the age of each deleted database. Ages count running time, so a wrong clock purges nothing.
-    pub(super) fn age(&self, seconds: f64) -> Result<()> {
+    pub(crate) fn age(&self, seconds: f64) -> Result<()> {
         let sql = "UPDATE databases SET age = age + ? WHERE state = 'deleted'";
         self.read(|session| session.execute(sql, params![seconds]).map(drop))
     }
 
-    pub(super) fn purge_older(&self, seconds: f64) -> Result<Vec<String>> {
+    pub(crate) fn purge_older(&self, seconds: f64) -> Result<Vec<String>> {
         self.purge("state = 'deleted' AND age >= ?", params![seconds])
     }
 
-    pub(super) fn purge_named(&self, name: &str) -> Result<Vec<String>> {
+    pub fn purge_named(&self, name: &str) -> Result<Vec<String>> {
         self.purge("state = 'deleted' AND name = ?", params![name])
     }
 
@@ -248,13 +249,36 @@ impl Catalog {
     }
 }
 
-pub(super) enum Renamed {
+/// Returns each path with the name of its database, from a session on `CATALOG` or on a copy of it. The result is empty if
+/// the cluster has no folder.
+pub fn live_paths(session: &Session) -> dqlitepy::Result<BTreeMap<String, String>> {
+    if is_empty(session)? {
+        return Ok(BTreeMap::new());
+    }
+    let pairs = rows(session, LIVE_PATHS, &[], |row| Ok((row.get(0)?, row.get(1)?)))?;
+    Ok(pairs.into_iter().collect())
+}
+
+/// Returns the name and the path of every database that the catalog knows, and whether it is live.
+pub fn all_databases(session: &Session) -> dqlitepy::Result<Vec<(String, String, bool)>> {
+    if is_empty(session)? {
+        return Ok(Vec::new());
+    }
+    let sql = "SELECT name, path, state = 'live' FROM databases";
+    rows(session, sql, &[], |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?)))
+}
+
+fn is_empty(session: &Session) -> dqlitepy::Result<bool> {
+    session.query_row("SELECT count(*) = 0 FROM sqlite_schema", &[], |row| row.get(0))
+}
+
+pub(crate) enum Renamed {
     Done { name: String, replaced: bool },
     NoSource,
     TargetExists,
 }
 
-pub(super) fn rows<T>(
+pub(crate) fn rows<T>(
     session: &Session,
     sql: &str,
     parameters: &[Value],

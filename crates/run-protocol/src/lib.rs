@@ -1,40 +1,42 @@
-//! The messages between the preloaded library and `dqlitepy run`. Both compile this file, so it uses only the standard library.
+//! The messages between the preloaded library and `dqlitepy run`. Every process loads that library, so this crate has no dependency.
 //!
 //! A connection carries one request: the token, the request, and then the replies. A message is a count of fields and the
 //! fields, each behind its length. The content of a file follows its `File` message.
+
+#![forbid(unsafe_code)]
 
 use std::io::{self, ErrorKind, Read, Write};
 
 /// The size of every placeholder in bytes. It is no multiple of 512, so no SQLite file has it, and `unlink` needs only a `stat`
 /// to pass on other files.
-pub(crate) const PLACEHOLDER_SIZE: u64 = 1499;
-pub(crate) const SQLITE_HEADER: &[u8; 16] = b"SQLite format 3\0";
+pub const PLACEHOLDER_SIZE: u64 = 1499;
+pub const SQLITE_HEADER: &[u8; 16] = b"SQLite format 3\0";
 /// The beginning of the names of temporary files. `run` ignores them, and removes them at its start.
-pub(crate) const TEMPORARY_PREFIX: &str = ".dqlitepy-run-";
+pub const TEMPORARY_PREFIX: &str = ".dqlitepy-run-";
 
 /// The name of the node's data directory in the folder, unless `--dir` is given.
-pub(crate) const DEFAULT_DIRECTORY: &str = ".dqlitepy";
+pub const DEFAULT_DIRECTORY: &str = ".dqlitepy";
 
 /// The variables that `run` sets for its program.
-pub(crate) mod variable {
+pub mod variable {
     /// The replicated folder, without symbolic links.
-    pub(crate) const FOLDER: &str = "DQLITEPY_RUN_FOLDER";
+    pub const FOLDER: &str = "DQLITEPY_RUN_FOLDER";
     /// The abstract socket's name, the id of the user who listens there, and the token, separated by spaces.
-    pub(crate) const SOCKET: &str = "DQLITEPY_RUN_SOCKET";
+    pub const SOCKET: &str = "DQLITEPY_RUN_SOCKET";
     /// The path of libdqlitepy.so.
-    pub(crate) const EXTENSION: &str = "DQLITEPY_RUN_EXTENSION";
+    pub const EXTENSION: &str = "DQLITEPY_RUN_EXTENSION";
     /// Is set under `run --attach`, whose user does not see the log.
-    pub(crate) const ATTACHED: &str = "DQLITEPY_RUN_ATTACHED";
+    pub const ATTACHED: &str = "DQLITEPY_RUN_ATTACHED";
 }
 
 const LONGEST_FIELD: usize = 64 << 10;
 
 /// One end of a rename: a path relative to the folder, or None for one outside it.
-pub(crate) type End = Option<String>;
+pub type End = Option<String>;
 
 /// What the source of a rename is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Content {
+pub enum Content {
     Sqlite,
     /// It has the size of a placeholder.
     Placeholder,
@@ -42,7 +44,7 @@ pub(crate) enum Content {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Message {
+pub enum Message {
     /// The first message of a connection.
     Token(String),
 
@@ -88,7 +90,7 @@ pub(crate) enum Message {
 }
 
 impl Message {
-    pub(crate) fn send(&self, to: &mut impl Write) -> io::Result<()> {
+    pub fn send(&self, to: &mut impl Write) -> io::Result<()> {
         let fields = self.fields();
         let mut bytes = vec![u8::try_from(fields.len()).map_err(|_| ErrorKind::InvalidInput)?];
         for field in fields {
@@ -98,7 +100,7 @@ impl Message {
         to.write_all(&bytes)
     }
 
-    pub(crate) fn receive(from: &mut impl Read) -> io::Result<Self> {
+    pub fn receive(from: &mut impl Read) -> io::Result<Self> {
         let mut count = [0];
         from.read_exact(&mut count)?;
         let field = |_| -> io::Result<String> {
@@ -177,14 +179,14 @@ impl Message {
 }
 
 /// Copies exactly `size` bytes.
-pub(crate) fn copy(from: &mut impl Read, to: &mut impl Write, size: u64) -> io::Result<()> {
+pub fn copy(from: &mut impl Read, to: &mut impl Write, size: u64) -> io::Result<()> {
     match io::copy(&mut from.take(size), to)? == size {
         true => Ok(()),
         false => Err(ErrorKind::UnexpectedEof.into()),
     }
 }
 
-pub(crate) fn unexpected() -> io::Error {
+pub fn unexpected() -> io::Error {
     io::Error::new(
         ErrorKind::InvalidData,
         "an unexpected message: the program dqlitepy and its libraries may be of different releases",

@@ -15,16 +15,20 @@ use std::time::{Duration, Instant};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::inotify::{self, ReadFlags, WatchFlags};
 
-use super::folder::Folder;
-use super::placeholder::sqlite_header;
-use super::program::ADVICE;
-use super::readers::{each_event, new_inotify};
-use super::rule::join;
-use super::upkeep::{Job, adopt};
-use crate::commands::marker::paths::with_suffix;
-use crate::commands::marker::users::refuse_others;
-use crate::commands::serve::lock;
-use crate::failure::{Failure, Result};
+use crate::error::{Error, Result};
+use crate::folder::Folder;
+use crate::host::lock;
+use crate::placeholder::sqlite_header;
+use crate::readers::{each_event, new_inotify};
+use crate::rule::join;
+use crate::rule::with_suffix;
+use crate::upkeep::{Job, adopt};
+use crate::users::refuse_others;
+
+/// What to do about a program that `run` cannot cover.
+pub const ADVICE: &str = "use a build of the program that links the system's libsqlite3 dynamically (Go with mattn/go-sqlite3: \
+    -tags libsqlite3), and let its processes keep LD_PRELOAD and DQLITEPY_RUN_*; or make it load the extension, and use markers \
+    in place of `dqlitepy run`";
 
 /// The pause between two looks at the events, which limits the cost of busy files.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -36,7 +40,7 @@ const RESCAN: Duration = Duration::from_secs(1);
 const REPEAT: Duration = Duration::from_secs(3600);
 const SUFFIXES: [&str; 2] = ["-journal", "-wal"];
 
-pub(super) struct Guard {
+pub(crate) struct Guard {
     folder: Arc<Folder>,
     jobs: Sender<Job>,
     inotify: OwnedFd,
@@ -64,7 +68,7 @@ struct Seen {
 }
 
 impl Guard {
-    pub(super) fn start(folder: Arc<Folder>, jobs: Sender<Job>) -> Result<Arc<Self>> {
+    pub(crate) fn start(folder: Arc<Folder>, jobs: Sender<Job>) -> Result<Arc<Self>> {
         let state = State {
             rescan: Some(Instant::now()),
             ..State::default()
@@ -80,17 +84,17 @@ impl Guard {
         let thread = thread::Builder::new()
             .name("run-guard".to_owned())
             .spawn(move || watcher.watch());
-        thread.map_err(|error| Failure::new(format!("starting a thread: {error}")))?;
+        thread.map_err(|error| Error::new(format!("starting a thread: {error}")))?;
         Ok(guard)
     }
 
     /// Lets warnings be repeated, for a program that has not seen them.
-    pub(super) fn warn_again(&self) {
+    pub(crate) fn warn_again(&self) {
         lock(&self.state).warned.clear();
     }
 
     /// Handles all that has happened so far, and imports copied files at once. Call it when a program has ended.
-    pub(super) fn finish(&self) {
+    pub(crate) fn finish(&self) {
         let copied = {
             let mut state = lock(&self.state);
             state.rescan = state.rescan.map(|_| Instant::now());
@@ -103,7 +107,7 @@ impl Guard {
     }
 
     fn watch(&self) {
-        while !self.folder.service.is_stopping() {
+        while !self.folder.host.is_stopping() {
             let mut sources = [&self.inotify, &self.folder.readers.inotify].map(|it| PollFd::new(it, PollFlags::IN));
             let _ = poll(&mut sources, Timespec::try_from(RESCAN).ok().as_ref());
             let mut state = lock(&self.state);

@@ -6,23 +6,22 @@ use std::io::{self, Read, Write};
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
-use super::catalog::Renamed;
-use super::folder::{Change, Folder};
-use super::placeholder::Found;
-use super::plain::{self, COPY_STEP};
-use super::protocol::{self, Content, Message};
-use super::rule::is_relative;
-use crate::failure::Failure;
-use crate::terminal::say;
+use crate::catalog::Renamed;
+use crate::error::Error;
+use crate::folder::{Change, Folder};
+use crate::placeholder::Found;
+use crate::plain::{self, COPY_STEP};
+use crate::protocol::{self, Content, Message};
+use crate::rule::is_relative;
 
 /// The `errno` for the program, and a message unless the error is an ordinary one.
-pub(super) struct Refusal(pub(super) i32, pub(super) String);
+pub(crate) struct Refusal(pub(crate) i32, pub(crate) String);
 
 type Answer<T = Message> = Result<T, Refusal>;
 
-impl From<Failure> for Refusal {
-    fn from(failure: Failure) -> Self {
-        Self(libc::EIO, failure.message)
+impl From<Error> for Refusal {
+    fn from(error: Error) -> Self {
+        Self(libc::EIO, error.message)
     }
 }
 
@@ -37,7 +36,7 @@ fn ordinary(errno: i32) -> Refusal {
 }
 
 /// Returns the name of the path's database, or None if SQLite is to open the file itself.
-pub(super) fn open(folder: &Folder, path: &str, creates: bool) -> Answer<Option<String>> {
+pub(crate) fn open(folder: &Folder, path: &str, creates: bool) -> Answer<Option<String>> {
     if !folder.covers(path) {
         return Ok(None);
     }
@@ -77,7 +76,7 @@ pub(super) fn open(folder: &Folder, path: &str, creates: bool) -> Answer<Option<
     folder.placed(path).map(Some).ok_or_else(|| ordinary(libc::EEXIST))
 }
 
-pub(super) fn remove(folder: &Folder, path: &str) -> Answer {
+pub(crate) fn remove(folder: &Folder, path: &str) -> Answer {
     if !folder.covers(path) {
         return Ok(Message::Pass);
     }
@@ -100,14 +99,13 @@ fn delete(folder: &Folder, change: &Change<'_>, path: &str) -> Answer<bool> {
 
 fn log_deletion(folder: &Folder, path: &str) {
     let directory = folder.rule.directory.display();
-    say(
-        "info",
-        &format!("the database {path} was deleted; `dqlitepy folder undelete {directory} {path}` brings it back"),
-    );
+    folder.host.info(&format!(
+        "the database {path} was deleted; `dqlitepy folder undelete {directory} {path}` brings it back"
+    ));
 }
 
 /// Refuses a second name for a database, and an exchange of names: neither can be replicated.
-pub(super) fn alias(folder: &Folder, path: &str) -> Answer {
+pub(crate) fn alias(folder: &Folder, path: &str) -> Answer {
     let below = format!("{path}/");
     if !folder
         .catalog
@@ -125,14 +123,14 @@ pub(super) fn alias(folder: &Folder, path: &str) -> Answer {
 }
 
 /// A rename. Its paths are None outside the folder.
-pub(super) struct Rename<'a> {
-    pub(super) from: Option<&'a str>,
-    pub(super) to: Option<&'a str>,
-    pub(super) replaces: bool,
-    pub(super) content: Content,
+pub(crate) struct Rename<'a> {
+    pub(crate) from: Option<&'a str>,
+    pub(crate) to: Option<&'a str>,
+    pub(crate) replaces: bool,
+    pub(crate) content: Content,
 }
 
-pub(super) fn rename(folder: &Folder, request: &Rename<'_>, link: &mut (impl Read + Write)) -> Answer {
+pub(crate) fn rename(folder: &Folder, request: &Rename<'_>, link: &mut (impl Read + Write)) -> Answer {
     if request
         .from
         .is_some_and(|from| !is_relative(from) || folder.rule.directory.starts_with(folder.rule.path(from)))
@@ -241,11 +239,11 @@ fn rename_directory(folder: &Folder, from: &str, request: &Rename<'_>) -> Answer
 fn move_out(folder: &Folder, from: &str, database: &str, link: &mut (impl Read + Write)) -> Answer {
     let scratch = plain::scratch(&folder.rule.directory)?;
     let (session, dump) = (folder.catalog.session(database)?, scratch.path().join("dump"));
-    let version = session.database_version().map_err(Failure::from)?;
+    let version = session.database_version().map_err(Error::from)?;
     session
         .set_timeout(COPY_STEP)
         .and_then(|()| session.dump(&dump))
-        .map_err(Failure::from)?;
+        .map_err(Error::from)?;
     let mut file = File::open(&dump)?;
     let size = file.metadata()?.len();
     Message::File(size).send(link)?;

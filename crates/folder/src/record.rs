@@ -7,24 +7,24 @@ use std::path::{Path, PathBuf};
 use ring::rand::{SecureRandom, SystemRandom};
 use serde_json::{Value, json};
 
-use super::protocol::{DEFAULT_DIRECTORY, TEMPORARY_PREFIX};
-use crate::failure::{Failure, Result, file_failed};
+use crate::error::{Error, Result, file_failed};
+use crate::protocol::{DEFAULT_DIRECTORY, TEMPORARY_PREFIX};
 
 const FILE: &str = "run.json";
 
 #[derive(Clone)]
-pub(super) struct Record {
-    pub(super) folder: PathBuf,
+pub struct Record {
+    pub folder: PathBuf,
     /// The abstract socket's name, and the secret that its clients send. Both outlast a restart, as attached programs may.
-    pub(super) socket: String,
-    pub(super) token: String,
+    pub socket: String,
+    pub token: String,
     /// The user who runs `run`.
-    pub(super) user: u32,
+    pub user: u32,
 }
 
 impl Record {
     /// Takes the socket and the token from an earlier record, if there is one.
-    pub(super) fn new(directory: &Path, folder: &Path) -> Result<Self> {
+    pub(crate) fn new(directory: &Path, folder: &Path) -> Result<Self> {
         // A copy of the directory must not take the socket of the original.
         let earlier = Self::read(directory).ok().filter(|earlier| earlier.folder == folder);
         let (socket, token) = match earlier {
@@ -40,18 +40,18 @@ impl Record {
     }
 
     /// Returns false if the user may not look into the directory.
-    pub(super) fn is_missing(directory: &Path) -> bool {
+    pub fn is_missing(directory: &Path) -> bool {
         matches!(directory.join(FILE).try_exists(), Ok(false))
     }
 
-    pub(super) fn read(directory: &Path) -> Result<Self> {
+    pub fn read(directory: &Path) -> Result<Self> {
         if Self::is_missing(directory) {
             let remark = if directory.exists() {
                 ""
             } else {
                 ", and there is no such folder"
             };
-            return Err(Failure::new(format!(
+            return Err(Error::new(format!(
                 "`dqlitepy run` has not served {} yet{remark}. What to do: name its --dir, or its --databases if it has no \
                  --dir; or start it, and wait until its log says \"serves\"",
                 directory.display()
@@ -59,7 +59,7 @@ impl Record {
         }
         let path = directory.join(FILE);
         let bytes = fs::read(&path).map_err(|error| {
-            Failure::new(format!(
+            Error::new(format!(
                 "{}: {error}. What to do: name the data directory of `dqlitepy run`, as its user or as root",
                 path.display()
             ))
@@ -74,14 +74,14 @@ impl Record {
             })
         };
         parse().ok_or_else(|| {
-            Failure::new(format!(
+            Error::new(format!(
                 "{} is damaged. What to do: restart `dqlitepy run`",
                 path.display()
             ))
         })
     }
 
-    pub(super) fn write(&self, directory: &Path) -> Result<()> {
+    pub(crate) fn write(&self, directory: &Path) -> Result<()> {
         let json =
             json!({"folder": utf8(&self.folder)?, "socket": self.socket, "token": self.token, "user": self.user});
         let path = directory.join(FILE);
@@ -99,22 +99,22 @@ impl Record {
 }
 
 /// Returns the data directory that an argument names: itself, or the default one in a folder.
-pub(super) fn data_directory(given: &Path) -> PathBuf {
+pub fn data_directory(given: &Path) -> PathBuf {
     Some(given.join(DEFAULT_DIRECTORY))
         .filter(|inner| inner.exists())
         .unwrap_or_else(|| given.to_owned())
 }
 
-pub(super) fn utf8(path: &Path) -> Result<&str> {
-    (path.to_str()).ok_or_else(|| Failure::new(format!("{} is not UTF-8", path.display())))
+pub fn utf8(path: &Path) -> Result<&str> {
+    (path.to_str()).ok_or_else(|| Error::new(format!("{} is not UTF-8", path.display())))
 }
 
-pub(super) fn random_hex(bytes: usize) -> Result<String> {
+pub(crate) fn random_hex(bytes: usize) -> Result<String> {
     let mut random = vec![0; bytes];
-    (SystemRandom::new().fill(&mut random)).map_err(|_| Failure::new("the system gives no random numbers"))?;
+    (SystemRandom::new().fill(&mut random)).map_err(|_| Error::new("the system gives no random numbers"))?;
     Ok(hex(&random))
 }
 
-pub(super) fn hex(bytes: &[u8]) -> String {
+pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

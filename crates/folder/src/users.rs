@@ -8,17 +8,17 @@ use std::process;
 use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
 
-use crate::failure::{Failure, Result, file_failed};
+use crate::error::{Error, Result, file_failed};
 
 /// Fails if another process has the file open or locked. It sees the descriptors of processes that this user may
 /// inspect, and all locks. SQLite holds a lock during a transaction, and in WAL mode as long as it is connected.
-pub(crate) fn refuse_others(path: &Path) -> Result<()> {
+pub fn refuse_others(path: &Path) -> Result<()> {
     let user = match holder(path)? {
         Some(pid) => format!("process {pid}"),
         None if is_locked(path) => "another process".to_owned(),
         None => return Ok(()),
     };
-    Err(Failure::new(format!(
+    Err(Error::new(format!(
         "{user} has {} open. What to do: stop the programs that use it",
         path.display()
     )))

@@ -8,15 +8,14 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use super::folder::Folder;
-use super::guard::Guard;
-use super::plain::COPY_STEP;
-use super::protocol::{self, Message};
-use super::record::Record;
-use super::requests::{self, Refusal, Rename};
-use crate::commands::serve::lock;
-use crate::failure::{Failure, Result};
-use crate::terminal::say;
+use crate::error::{Error, Result};
+use crate::folder::Folder;
+use crate::guard::Guard;
+use crate::host::lock;
+use crate::plain::COPY_STEP;
+use crate::protocol::{self, Message};
+use crate::record::Record;
+use crate::requests::{self, Refusal, Rename};
 
 /// How long a client may take to send its request. It may be suspended, or starved on a busy host.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -25,20 +24,20 @@ const ALARM_PATIENCE: Duration = Duration::from_secs(1);
 /// How many databases outside the folder are logged.
 const MOST_OUTSIDE: usize = 100;
 
-pub(super) struct Socket {
-    pub(super) folder: Arc<Folder>,
-    pub(super) guard: Arc<Guard>,
-    pub(super) record: Record,
+pub(crate) struct Socket {
+    pub(crate) folder: Arc<Folder>,
+    pub(crate) guard: Arc<Guard>,
+    pub(crate) record: Record,
     /// The extension's settings besides the database's name: keys and values in turn.
-    pub(super) settings: Vec<String>,
+    pub(crate) settings: Vec<String>,
     /// The databases outside the folder that have been logged.
-    pub(super) outside: Mutex<BTreeSet<String>>,
+    pub(crate) outside: Mutex<BTreeSet<String>>,
 }
 
 impl Socket {
-    pub(super) fn listen(self) -> Result<()> {
+    pub(crate) fn listen(self) -> Result<()> {
         let name = self.record.socket.clone();
-        let failed = |error: io::Error| Failure::new(format!("listening at the socket @{name}: {error}"));
+        let failed = |error: io::Error| Error::new(format!("listening at the socket @{name}: {error}"));
         let listener = SocketAddr::from_abstract_name(&name).and_then(|at| UnixListener::bind_addr(&at));
         let (listener, socket) = (listener.map_err(failed)?, Arc::new(self));
         let accept = move || {
@@ -100,7 +99,7 @@ impl Socket {
                 )
             }
             Message::Warning(text) => {
-                say("warning", text);
+                self.folder.host.warn(text);
                 // The sender waits for the end of the connection, so that its warning precedes its exit.
                 return Ok(());
             }
@@ -114,7 +113,7 @@ impl Socket {
         let refused = |Refusal(errno, mut message)| {
             if !message.is_empty() {
                 message = format!("{what}: {message}");
-                say("warning", &message);
+                self.folder.host.warn(&message);
             }
             Message::Refused { errno, message }
         };
@@ -127,12 +126,11 @@ impl Socket {
             let folder = self.folder.rule.root.display();
             let text = format!("the program has opened {path}, which is outside {folder} and so NOT replicated");
             if self.folder.catalog.live().is_ok_and(|live| live.is_empty()) {
-                say(
-                    "warning",
-                    &format!("{text}. That folder has no database yet: check --databases"),
-                );
+                self.folder
+                    .host
+                    .warn(&format!("{text}. That folder has no database yet: check --databases"));
             } else {
-                say("info", &text);
+                self.folder.host.info(&text);
             }
         }
     }

@@ -1,0 +1,60 @@
+//! What the folder needs from the process that serves it: options, the node's state, and a receiver of messages.
+
+use std::path::Path;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use crate::error::Result;
+
+pub struct Options {
+    /// The address of this host's node.
+    pub address: String,
+    /// The hosts that compare their files at the first start, this one included.
+    pub listed: Vec<String>,
+    /// The host whose files count where the hosts' files differ.
+    pub import_from: Option<String>,
+    /// Sets a local SQLite file aside if the cluster has a database for its path.
+    pub keep_cluster: bool,
+    pub keep_deleted: Duration,
+    /// The extension's settings besides the database's name: keys and values in turn.
+    pub extension: Vec<String>,
+}
+
+/// Progress and messages.
+pub enum Event<'a> {
+    Info(&'a str),
+    Warning(&'a str),
+    /// The start hashes and imports files, which may take long.
+    Examining,
+    /// The start waits for other hosts. The text begins with "for".
+    Waiting(&'a str),
+    Exported(&'a Path),
+    /// `Served::reason_to_stop` has a reason now.
+    MustStop,
+}
+
+/// Any thread may call these functions.
+pub trait Host: Send + Sync {
+    fn report(&self, event: Event<'_>);
+
+    /// Ends waits, copies and the folder's threads when it returns true.
+    fn is_stopping(&self) -> bool;
+
+    /// Returns the leader's address, or fails at once if this node knows none.
+    fn leader(&self) -> Result<String>;
+}
+
+impl dyn Host + '_ {
+    pub(crate) fn info(&self, message: &str) {
+        self.report(Event::Info(message));
+    }
+
+    pub(crate) fn warn(&self, message: &str) {
+        self.report(Event::Warning(message));
+    }
+}
+
+/// Locks a mutex even if it is poisoned: the lists stay valid after a panic.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,56 @@
+//! Starts the parts that serve a folder on one host.
+
+use std::sync::{Arc, Mutex};
+
+use dqlitepy::Node;
+
+use crate::alarms::Alarms;
+use crate::error::Result;
+use crate::folder::Folder;
+use crate::guard::Guard;
+use crate::host::{Host, Options};
+use crate::record::Record;
+use crate::rule::Rule;
+use crate::socket::Socket;
+use crate::{first_start, upkeep};
+
+/// A folder that is ready for the program. Its threads end when the host stops.
+pub struct Served {
+    folder: Arc<Folder>,
+    guard: Arc<Guard>,
+    pub record: Record,
+}
+
+impl Served {
+    /// Waits for a leader, imports the files in the folder, places the placeholders, and listens for the preloaded library.
+    pub fn start(host: Arc<dyn Host>, node: &Arc<Node>, rule: Rule, options: Options) -> Result<Self> {
+        let record = Record::new(&rule.directory, &rule.root)?;
+        let catalog = first_start::open_catalog(&*host, node, true)?;
+        let alarms = Alarms::new(Arc::clone(&host));
+        let folder = Arc::new(Folder::new(rule, catalog, alarms, host, &options.address)?);
+        // `export` needs it as soon as the first file is replaced.
+        record.write(&folder.rule.directory)?;
+        first_start::prepare(&folder, &options)?;
+        let jobs = upkeep::start(&folder, options.keep_deleted)?;
+        let guard = Guard::start(Arc::clone(&folder), jobs)?;
+        let socket = Socket {
+            folder: Arc::clone(&folder),
+            guard: Arc::clone(&guard),
+            record: record.clone(),
+            settings: options.extension,
+            outside: Mutex::default(),
+        };
+        socket.listen()?;
+        Ok(Self { folder, guard, record })
+    }
+
+    /// Returns why the program has to be killed, if it has.
+    pub fn reason_to_stop(&self) -> Option<String> {
+        self.folder.alarms.reason_to_stop()
+    }
+
+    /// Examines what the program has left in the folder. Call it when the program has ended.
+    pub fn finish(&self) {
+        self.guard.finish();
+    }
+}
