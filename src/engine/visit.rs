@@ -33,6 +33,8 @@ pub(crate) struct Limits {
 /// An event on the connection of a client in another process.
 #[derive(Debug)]
 pub(crate) enum Event<'a> {
+    /// The client has connected. The answer false keeps it, and closes idle connections of the SQLite extension to make room.
+    Arrived,
     /// A request's header has arrived, but not its body.
     Header(&'a [u8; 8]),
     /// The body of a request has arrived, after its `Header` event.
@@ -253,6 +255,7 @@ pub(super) unsafe extern "C" fn check(
             None => return false,
         },
         sys::GLUE_REQUEST => Event::Body(bytes),
+        sys::GLUE_ARRIVED => Event::Arrived,
         sys::GLUE_PAUSED => Event::Paused,
         _ => Event::Flooded,
     };

@@ -24,7 +24,7 @@ const NODE_KEYS: [&str; 8] = [
     "slow_statement_ms",
 ];
 /// The keys of the settings that apply to every process, even one that runs no node and is only a client.
-const CLIENT_KEYS: [&str; 8] = [
+const CLIENT_KEYS: [&str; 9] = [
     "database",
     "cluster",
     "read_mode",
@@ -33,6 +33,7 @@ const CLIENT_KEYS: [&str; 8] = [
     "tls_key",
     "tls_ca",
     "alias",
+    "private_key",
 ];
 /// URI parameters that SQLite handles itself. They are ignored here, as are drivers' parameters, which begin with an underscore.
 const SQLITE_KEYS: [&str; 7] = ["vfs", "mode", "cache", "psow", "modeof", "nolock", "immutable"];
@@ -95,7 +96,7 @@ impl Settings {
     }
 
     fn new(path: &Path, pairs: &[(&str, &str)]) -> Result<Self> {
-        let keys = [NODE_KEYS, CLIENT_KEYS].concat();
+        let keys = [&NODE_KEYS[..], &CLIENT_KEYS].concat();
         for (at, (key, value)) in pairs.iter().enumerate() {
             if !keys.contains(key) {
                 return Err(Error::invalid(format!(
@@ -124,6 +125,7 @@ impl Settings {
                 "set address and dir for a node on this host, cluster for nodes elsewhere, or all three",
             ));
         }
+        get("private_key").map(net::key::remember).transpose()?;
         if get("alias").is_some_and(|value| !["yes", "no"].contains(&value)) {
             return Err(Error::invalid("alias is yes or no"));
         }

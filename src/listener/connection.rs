@@ -2,16 +2,18 @@
 
 use std::io;
 use std::mem;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use socket2::Socket;
 
+use crate::net::IS_FULL;
+use crate::net::key::IS_PRIVATE;
 use crate::net::sys::{Interest, Ready};
 use crate::tls::{FIRST_BYTE, Fault, NEEDS_TLS, Reason, Tls};
 use crate::wire::{self, Refused};
 
 use super::context::Context;
+use super::hold::NOT_LEADER;
 use super::inbound::{Greeting, PARSE, Step};
 use super::permissions::NOT_AUTHORISED;
 use super::served;
@@ -31,6 +33,8 @@ pub(super) struct Connection {
     /// Whether the connection counts towards the connection limit, which it does once it has been handed to the dqlite engine.
     is_counted: bool,
     manner: Encryption,
+    /// The node is private, and serves this client only if it shows the key or a certificate.
+    needs_key: bool,
     deadline: Option<Instant>,
 }
 
@@ -74,6 +78,7 @@ impl Connection {
         let takes_plain = cx.takes_plain(&client);
         Ok(Self {
             id,
+            needs_key: cx.private.as_ref().is_some_and(|it| !it.serves_user_of(&client)),
             client: End::new(client, id, &cx.epoll)?,
             phase: Phase::Greeting(Greeting::default()),
             is_counted: false,
@@ -89,6 +94,11 @@ impl Connection {
     /// Returns true until the first request has arrived and passed the checks.
     pub(super) fn in_handshake(&self) -> bool {
         matches!(self.phase, Phase::Greeting(_))
+    }
+
+    /// Returns true if all has been said, and only the client has not closed yet.
+    pub(super) fn lingers(&self) -> bool {
+        matches!(self.phase, Phase::Lingering)
     }
 
     pub(super) fn is_counted(&self) -> bool {
@@ -142,6 +152,9 @@ impl Connection {
                 };
                 continue;
             }
+            if let (Some(key), Some(private)) = (greeting.take_key(), &cx.private) {
+                self.needs_key &= !private.has_key(&key);
+            }
             let step = greeting.step(cx.limits.first_request);
             if self.manner == Encryption::Unwanted
                 && matches!(step, Step::Request | Step::Link { .. } | Step::Join { .. })
@@ -152,6 +165,14 @@ impl Connection {
                 return self.refuse(NOT_AUTHORISED, &message, cx);
             }
             if matches!(step, Step::Request | Step::Link { .. } | Step::Join { .. }) {
+                if self.needs_key && self.client.session().is_none() {
+                    cx.tell_refused("the node is private, and the client is not known to have its user");
+                    let message = format!(
+                        "{IS_PRIVATE}: it serves only its own user, root and the program of `dqlitepy run`. What to do: \
+                         connect as one of these users, or start `run` with --address"
+                    );
+                    return self.refuse(NOT_AUTHORISED, &message, cx);
+                }
                 let permitted = match self.client.rights() {
                     Ok(rights) => greeting
                         .check_rights(rights)
@@ -179,6 +200,12 @@ impl Connection {
                         Read::End => return Next::Close,
                         Read::Failed(fault) => return self.fail(&fault, cx),
                     }
+                }
+                // Clients take the refusal of some other requests for the sign of an older node.
+                Step::Request if cx.is_full() && greeting.asks_for_leader() => {
+                    let message = format!("{IS_FULL} of {}", cx.most);
+                    cx.tell_refused(&message);
+                    return self.refuse(NOT_LEADER, &message, cx);
                 }
                 Step::Request | Step::Join { .. } | Step::Refused(_) if cx.is_full() => return turn_away(cx),
                 Step::Request => return self.hand_over(cx),
@@ -234,7 +261,7 @@ impl Connection {
             _ => return turn_away(cx),
         };
         let first = mem::take(greeting.buffer());
-        let check = served::check(self.id, cx.limits.request, rights, Arc::clone(&cx.shared));
+        let check = served::check(self.id, rights, cx);
         // Without an engine the connection is closed, which a client takes as a reason to look for another node.
         match (cx.engine)(copy, &first, check, session) {
             Ok(()) => {

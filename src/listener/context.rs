@@ -10,7 +10,7 @@ use crate::log;
 use crate::net::sys::{self, Epoll};
 use crate::tls::{Reason, Tls};
 
-use super::{Admit, Engine, Join, Limits, ListenerState};
+use super::{Admit, Engine, Join, Limits, ListenerState, Private};
 
 /// The shortest interval between two log lines about refused connections.
 const TELL_AGAIN: Duration = Duration::from_secs(10);
@@ -35,6 +35,7 @@ pub(super) struct Context {
     pub(super) join: Join,
     pub(super) engine: Engine,
     pub(super) tls: Option<Arc<Tls>>,
+    pub(super) private: Option<Private>,
     pub(super) told: Told,
     /// The number of open connections that were handed to the dqlite engine.
     pub(super) served: usize,
@@ -55,6 +56,11 @@ impl Context {
     /// Returns true if the connection limit is reached. Only Raft connections from other nodes are then admitted.
     pub(super) fn is_full(&self) -> bool {
         self.served >= self.most
+    }
+
+    /// Returns true if idle connections of the SQLite extension have to make room.
+    pub(super) fn is_crowded(&self) -> bool {
+        self.served >= self.most - self.most / 4
     }
 
     /// Returns true if the client may connect without TLS: if the node has no TLS, if the cluster is migrating to TLS, or if the

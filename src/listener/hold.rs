@@ -11,7 +11,7 @@ const OPEN: u8 = 3;
 const DUMP: u8 = 15;
 /// The dqlite engine's error code for "not the leader". A client that receives it searches for the leader again and retries the
 /// request until the client's timeout expires.
-const NOT_LEADER: u64 = 10250;
+pub(super) const NOT_LEADER: u64 = 10250;
 
 #[derive(Default)]
 pub(crate) struct Hold {

@@ -5,6 +5,7 @@
 
 use super::hold::Hold;
 use super::permissions;
+use crate::net::key::{self, Key};
 use crate::tls::Rights;
 use crate::wire::{self, HEADER_LEN, Header, Refused, Request};
 
@@ -37,12 +38,27 @@ pub(super) enum Step {
 #[derive(Default)]
 pub(super) struct Greeting {
     bytes: Vec<u8>,
+    has_sent_key: bool,
 }
 
 impl Greeting {
     /// Returns the buffer for arriving bytes. Append no more than [`Step::More`] asked for.
     pub(super) fn buffer(&mut self) -> &mut Vec<u8> {
         &mut self.bytes
+    }
+
+    /// Removes and returns the key for a private node, once it has arrived in front of the protocol version.
+    pub(super) fn take_key(&mut self) -> Option<Key> {
+        let key = self.bytes.strip_prefix(key::WORD)?.try_into().ok()?;
+        self.bytes.clear();
+        self.has_sent_key = true;
+        Some(key)
+    }
+
+    pub(super) fn asks_for_leader(&self) -> bool {
+        const LEADER: u8 = 0;
+        let head = self.bytes.get(WORD..).and_then(<[u8]>::first_chunk);
+        head.is_some_and(|head| Header::parse(head).kind == LEADER)
     }
 
     /// Fails if `rights` do not permit the connection's first request. Call it once that request is complete.
@@ -63,6 +79,9 @@ impl Greeting {
         let Some((version, rest)) = self.bytes.split_first_chunk() else {
             return missing(WORD);
         };
+        if version == key::WORD && !self.has_sent_key && rest.len() < size_of::<Key>() {
+            return missing(WORD + size_of::<Key>());
+        }
         if !matches!(u64::from_le_bytes(*version), wire::VERSION | wire::VERSION_LEGACY) {
             return Step::Stranger;
         }

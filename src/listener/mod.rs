@@ -12,6 +12,7 @@
 //! | --- | --- |
 //! | `inbound` | checking requests, without I/O |
 //! | `permissions` | what each kind of certificate allows |
+//! | `private` | which users a private node serves |
 //! | `hold` | makes clients wait while a new cluster is restored |
 //! | `connection` | one client: its first request, the handover to the engine, the final error |
 //! | `context` | what all connections share |
@@ -31,6 +32,7 @@ pub(crate) mod fuzz;
 mod hold;
 mod inbound;
 mod permissions;
+mod private;
 mod reactor;
 mod served;
 mod socket;
@@ -53,6 +55,7 @@ use crate::net::sys::{self, EventFd};
 use crate::tls::{SharedSession, Tls};
 
 pub(crate) use hold::Hold;
+pub(crate) use private::Private;
 
 /// Decides whether the node with this id and address may open a raft connection.
 pub(crate) type Admit = Box<dyn Fn(u64, &str) -> bool + Send + Sync>;
@@ -72,6 +75,7 @@ pub(crate) struct Options {
     pub(crate) join: Join,
     pub(crate) engine: Engine,
     pub(crate) hold: Arc<Hold>,
+    pub(crate) private: Option<Private>,
     /// The TLS configuration, or None if the node does not use TLS.
     pub(crate) tls: Option<Arc<Tls>>,
 }

@@ -73,6 +73,7 @@ impl Reactor {
                 join: options.join,
                 engine: options.engine,
                 tls: options.tls,
+                private: options.private,
                 told: Told::default(),
                 served: 0,
                 most,
@@ -191,6 +192,12 @@ impl Reactor {
     /// Registers a newly accepted connection. At the connection limit, first closes an existing connection that is half-closed or
     /// has not sent its first request. If there is still no room, closes the new connection.
     fn admit(&mut self, stream: Socket) {
+        if self.cx.is_crowded() {
+            let lingering = self.connections.iter().filter(|(_, connection)| connection.lingers());
+            for id in lingering.map(|(id, _)| *id).collect::<Vec<_>>() {
+                self.remove(id);
+            }
+        }
         if self.cx.is_full() {
             self.evict(Connection::has_ended);
         }

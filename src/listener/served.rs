@@ -7,6 +7,7 @@ use crate::engine::visit::{Check, Event, ReadOnly};
 use crate::tls::Rights;
 use crate::wire::{self, Refused};
 
+use super::context::Context;
 use super::inbound::LaterRequests;
 use super::permissions::ReaderPragmas;
 use super::{Closed, ListenerState};
@@ -18,21 +19,23 @@ struct Served {
     id: u64,
     limit: u64,
     rights: Rights,
+    /// Whether the node was near its connection limit when this client arrived.
+    is_crowded: bool,
     later: LaterRequests,
     last_words: Vec<u8>,
     shared: Arc<ListenerState>,
 }
 
-/// Creates the checks that the dqlite engine calls for each request of connection `id`. `limit` is the maximum body size in
-/// bytes, and `rights` are the client's permissions.
-pub(super) fn check(id: u64, limit: u64, rights: Rights, shared: Arc<ListenerState>) -> Check {
+/// Creates the checks that the dqlite engine calls for each request of connection `id`. `rights` are the client's permissions.
+pub(super) fn check(id: u64, rights: Rights, cx: &Context) -> Check {
     let mut visit = Served {
         id,
-        limit,
+        limit: cx.limits.request,
         rights,
+        is_crowded: cx.is_crowded(),
         later: LaterRequests::default(),
         last_words: Vec::new(),
-        shared,
+        shared: Arc::clone(&cx.shared),
     };
     Check {
         ask: Box::new(move |moment| visit.ask(moment)),
@@ -43,6 +46,7 @@ pub(super) fn check(id: u64, limit: u64, rights: Rights, shared: Arc<ListenerSta
 impl Served {
     fn ask(&mut self, moment: Event<'_>) -> bool {
         let checked = match moment {
+            Event::Arrived => return !self.is_crowded,
             Event::Header(bytes) => self.later.header(bytes, self.limit, self.rights),
             Event::Body(body) => self
                 .later

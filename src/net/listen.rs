@@ -10,6 +10,9 @@ use socket2::{Domain, Socket, Type};
 use crate::error::{Error, Kind, Result};
 use crate::net::{Address, neighbour};
 
+/// The start of a node's answer to a client for which it has no room.
+pub(crate) const IS_FULL: &str = "the node has reached its connection limit";
+
 /// The listen backlog. It is large enough for all clients of a restarted node to reconnect at once.
 const BACKLOG: i32 = 512;
 
@@ -28,6 +31,12 @@ impl ListenSocket {
     #[cfg(test)]
     fn sockets(&self) -> &[Listening] {
         &self.sockets
+    }
+
+    /// Returns true if only this host can connect.
+    pub(crate) fn is_loopback(&self) -> bool {
+        let mut addresses = self.sockets.iter().filter_map(|it| it.local_addr().ok()?.as_socket());
+        addresses.all(|at| at.ip().to_canonical().is_loopback())
     }
 
     pub(crate) fn into_sockets(self) -> Vec<Listening> {

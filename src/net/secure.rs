@@ -5,6 +5,7 @@ use std::io;
 use parking_lot::Mutex;
 
 use crate::error::{Error, Kind, Result};
+use crate::net::key::IS_PRIVATE;
 use crate::tls::{Fault, NEEDS_TLS, NOT_ACCEPTED, Reason, Session, Tls};
 
 /// The size of one read: a whole TLS record with its overhead.
@@ -95,11 +96,11 @@ pub(crate) fn was_refused(error: &io::Error) -> bool {
     fault(error).is_some_and(|fault| fault.is_first)
 }
 
-/// Returns true if `error` reports mismatched TLS settings or a rejected certificate, so that a retry is useless. The check uses
-/// the message text, because nodes report `NEEDS_TLS` and `NOT_ACCEPTED` as ordinary error responses.
+/// Returns true if `error` reports mismatched TLS settings, a rejected certificate or a private node, so that a retry is useless.
+/// The check uses the message text, because nodes report these as ordinary error responses.
 pub(crate) fn is_tls_mismatch(error: &Error) -> bool {
     let says = |text| error.message().contains(text);
-    says(NEEDS_TLS) || says(NOT_ACCEPTED) || (error.kind() == Kind::Invalid && says(HANDSHAKE))
+    says(NEEDS_TLS) || says(IS_PRIVATE) || says(NOT_ACCEPTED) || (error.kind() == Kind::Invalid && says(HANDSHAKE))
 }
 
 impl Secure {

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
 
 use crate::error::{Error, Kind, Result};
+use crate::net::key;
 use crate::net::neighbour::{self, Owner};
 use crate::net::secure::{Raw, Secure, shake_hands};
 use crate::net::{Address, sys};
@@ -277,6 +278,12 @@ impl Stream {
     /// the node would grant it all rights on the Unix socket.
     pub(crate) fn connect(address: &Address, tls: Option<&Tls>, deadline: Instant) -> Result<Self> {
         let hosts = address.resolve(deadline)?;
+        if let (None, Some(credential)) = (tls, key::credential_for(address)) {
+            let socket = credential
+                .connect(&hosts)
+                .map_err(|error| explain(address, Some(&error)))?;
+            return Ok(Self::new(socket.into(), false));
+        }
         let owner = if tls.is_some() {
             Owner::SameUser
         } else {

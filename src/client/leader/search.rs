@@ -283,6 +283,17 @@ impl<'a> Search<'a> {
             0 => String::new(),
             _ => format!(" ({answered} of {all} voters answered; {} needed)", all / 2 + 1),
         };
+        let saying = |text| tried.iter().find(|why| why.contains(text));
+        if let Some(why) = saying(crate::net::key::IS_PRIVATE) {
+            return Error::new(kind, why.as_str());
+        }
+        if saying(crate::net::IS_FULL).is_some() {
+            let advice = "What to do: close connections, or raise the node's `ulimit -n` to 4096";
+            return Error::new(
+                kind,
+                format!("a node is full{votes}; tried {}. {advice}", tried.join("; ")),
+            );
+        }
         if kind == Kind::Invalid {
             return Error::invalid(format!(
                 "no connection is possible with these settings; tried {}. Check the certificate, the key and the trusted \

@@ -153,6 +153,7 @@ pub(super) fn open(engine: listener::Engine, limits: Limits) -> (Listener, Socke
         }),
         engine,
         hold: std::sync::Arc::default(),
+        private: None,
         tls: None,
     };
     (Listener::open(listener, options).unwrap(), at)

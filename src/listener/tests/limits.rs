@@ -112,7 +112,8 @@ fn clients_never_keep_a_link_out() {
     good.iter().for_each(expect_answer);
     let mut third = setup.client();
     third.write_all(&hello(&[Request::Leader])).unwrap();
-    assert_eq!(read_to_end(&mut third), b"", "a third client finds no room");
+    assert!(String::from_utf8_lossy(&read_to_end(&mut third)).contains("connection limit of 2"));
+    drop(third);
     wait_until("it is gone", || setup.listener.stats().open == 2);
     let (mut older, mut newer) = (setup.client(), setup.client());
     wait_until("they came in", || setup.listener.stats().open == 4);

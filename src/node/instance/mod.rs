@@ -232,6 +232,7 @@ impl Instance {
             admit: Box::new(admit),
             join: Box::new(join),
             hold: Arc::clone(&self.config.hold),
+            private: listener::Private::read(&self.config.dir, &socket)?,
             engine: Box::new(move |socket, first, check, session| {
                 upgrade(&server)?.take(socket, first, traffic.count(first, check), session)
             }),
