@@ -2,25 +2,16 @@
 
 import json
 import os
-import shutil
 import sqlite3
 import subprocess
 from contextlib import closing
-from pathlib import Path
 
-import pytest
 from support import BUSY, PROGRAM, ROOT, wait_until
 from support.program import Server
+from support.tools import need as need
 
 PROGRAMS = ROOT / "build/programs"
 IDLE = ("sleep", "3600")
-
-
-def need(*tools):
-    """Skips the test unless these programs (strings) and files (paths) exist."""
-    for tool in tools:
-        if not (tool.exists() if isinstance(tool, Path) else shutil.which(tool)):
-            pytest.skip(f"{tool} is missing; scripts/fetch-recipe-tools installs it")
 
 
 def execute(*command, cwd=None, check=True, **variables):

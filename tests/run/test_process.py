@@ -2,6 +2,7 @@
 
 import os
 import pty
+import re
 import shutil
 import signal
 import socket
@@ -80,6 +81,47 @@ def test_no_process_outlasts_run(host):
     wait_until(lambda: is_gone(pid))
 
 
+STUBBORN = """
+import os, signal, sys
+signal.signal(signal.SIGTERM, lambda *_: os.write(1, b"told to stop\\n"))
+os.setsid()
+if sys.argv[1] == "setuid":
+    os.setuid(12345)
+print(f"pid {os.getpid()} .", flush=True)
+signal.alarm(300)
+while True:
+    signal.pause()
+"""
+
+
+@pytest.mark.parametrize("case", ["setuid", "shell", "process group", "attached"])
+def test_all_processes_end_when_run_is_killed(host, case):
+    if case == "setuid" and os.geteuid():
+        pytest.skip("changing the user needs root")
+    program = [*([] if case == "setuid" else ["sh", "-c", '"$@"; true', "sh"]), sys.executable, "-c", STUBBORN, case]
+    words = host.run_words([], program)
+    if case == "attached":
+        words = [PROGRAM, "run", "--attach", host.start().ready().dir, "--", *program]
+    run = Process(words, host.cluster.work / "killed.log", start_new_session=True)
+    host.cluster.workers.append(run)
+    pid = int(wait_until(lambda: re.search(r"pid (\d+) \.", run.log.read_text()), 30, run.log.read_text)[1])
+    (os.killpg if case == "process group" else os.kill)(run.process.pid, signal.SIGKILL)
+    wait_until(lambda: is_gone(pid), 3, "the end of the program")
+    assert "told to stop" in run.log.read_text()
+
+
+def test_all_processes_end_when_the_reaper_is_killed(host):
+    done = host.once(program=["sh", "-c", "trap '' TERM; sleep 300 & echo $!; kill -9 $PPID; wait"], check=False)
+    assert done.returncode == 137 and is_gone(int(done.stdout))
+
+
+def test_the_program_gets_systemds_sockets_and_the_original_descriptor_limit(host):
+    before = ["sh", "-c", 'ulimit -Sn 200; LISTEN_PID=$$ RUN=$$ exec "$@" 3>&1', "sh"]
+    script = "echo $((LISTEN_PID - $$)) $(ulimit -Sn) $(grep 'open files' /proc/$RUN/limits) >&3"
+    difference, own, *_, soft, hard, _ = execute(*before, *host.run_words([], ["sh", "-c", script])).stdout.split()
+    assert (difference, own, soft) == ("0", "200", hard)
+
+
 def test_a_failed_node_stops_the_program(host):
     script = "trap 'echo told to stop; exit' TERM; echo program is ready; while sleep 0.1; do :; done"
     host.start(program=["sh", "-c", script]).wait_for_log("program is ready")
@@ -143,9 +185,9 @@ def test_process_1_reaps_orphans_and_stops_on_sigterm(host):
     if execute(*unshare, "true", check=False).returncode:
         pytest.skip("no PID namespaces here")
     script = "orphan=$(sh -c 'sleep 0.1 & echo $!'); while [ -e /proc/$orphan ]; do sleep 0.05; done"
-    script += "; echo reaped by $PPID; exec sleep 3600"
+    script += "; echo reaped below $(cut -d' ' -f4 /proc/$PPID/stat); exec sleep 3600"
     host.spawn_command(*unshare, *host.run_words([], ["sh", "-c", script]))
-    host.wait_for_log("reaped by 1\n")
+    host.wait_for_log("reaped below 1\n")
     pid = host.worker.process.pid
     os.kill(int(Path(f"/proc/{pid}/task/{pid}/children").read_text()), signal.SIGTERM)
     assert host.wait_for_exit() == 143

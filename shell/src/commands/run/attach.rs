@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use dqlitepy_folder::protocol::{self, Message, variable};
 use dqlitepy_folder::{Record, data_directory};
 
+use super::descendants;
 use super::parts::Parts;
 use super::program;
 use super::starting;
@@ -51,7 +52,7 @@ pub(super) fn run(directory: &Path, program: &[OsString]) -> Result<i32, Exit> {
         });
         let ended = supervisor.wait(child, must_stop);
         if ended.is_err() {
-            supervisor.end_all(Duration::ZERO);
+            descendants::kill_all();
         }
         let _ = stream.shutdown(Shutdown::Write);
         ended

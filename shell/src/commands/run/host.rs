@@ -6,7 +6,6 @@ use std::net::TcpListener;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use dqlitepy::NodeState;
 use dqlitepy_folder::protocol::DEFAULT_DIRECTORY;
@@ -16,12 +15,11 @@ use super::options::Run;
 use super::parts::Parts;
 use super::reporter::Reporter;
 use super::status::{Exit, NEEDS_OPERATOR, NODE_FAILED};
-use super::supervisor::{GRACE, Supervisor};
-use super::{program, starting};
-use crate::commands::serve::{Server, forward_log};
+use super::supervisor::Supervisor;
+use super::{descendants, privacy, program, starting};
+use crate::commands::serve::{Server, StorageMode, forward_log};
 use crate::connect::{CERTIFICATE, KEY};
 use crate::failure::{Failure, Result};
-use crate::terminal::say;
 
 /// The ports for a node without `--address`. They lie below those that the kernel hands out.
 const PORTS: std::ops::Range<u16> = 19_000..20_000;
@@ -31,7 +29,14 @@ pub(super) fn run(mut options: Run) -> std::result::Result<i32, Exit> {
     let parts = Parts::find()?;
     let rule = create_folders(&options)?;
     let mark = starting::mark(&rule.directory);
-    if options.node.address.is_none() && options.node.cluster.is_empty() && !rule.directory.join("info.yaml").exists() {
+    let has = |name| rule.directory.join(name).exists();
+    let has_address = has("info.yaml");
+    privacy::decide(&options, &rule.directory, !has_address)?;
+    // A program that had a file expects no memory limit. A directory of dqlite's C library has only raft's files.
+    if !has_address && !has("metadata1") {
+        options.node.storage.get_or_insert(StorageMode::File);
+    }
+    if options.node.address.is_none() && options.node.cluster.is_empty() && !has_address {
         options.node.address = Some(loopback_address(&rule.root)?);
     }
     let directory = utf8(&rule.directory)?.to_owned();
@@ -39,6 +44,8 @@ pub(super) fn run(mut options: Run) -> std::result::Result<i32, Exit> {
     let service = Arc::clone(&server.service);
     let supervisor = Supervisor::new(true, move || service.begin_stopping())?;
     forward_log(supervisor.waker())?;
+    // The node has the connections of all of the program's processes.
+    program::set_descriptor_limit(u64::MAX);
 
     let ended = host(&mut server, &supervisor, &options, rule, &parts, mark);
     let interruption = supervisor.interruption();
@@ -90,15 +97,10 @@ fn host(
     let ended = supervisor.wait(child, || {
         must_stop().map(Some).or(server.service.is_stopping().then_some(None))
     });
-    let is_killed = matches!(ended, Err(Some(_)));
-    if supervisor.end_all(if is_killed { Duration::ZERO } else { GRACE }) && ended.is_ok() {
-        say(
-            "warning",
-            "the program has left processes behind, which were ended. It has to stay in the foreground",
-        );
-    }
-    if ended.is_ok() {
-        folder.finish();
+    match ended {
+        Ok(_) => folder.finish(),
+        Err(Some(_)) => descendants::kill_all(),
+        Err(None) => supervisor.terminate(child),
     }
     must_stop().map_or(Ok(ended.ok()), Err)
 }
@@ -116,7 +118,11 @@ fn prepare(
         import_from: options.import_from.clone(),
         keep_cluster: options.keep_cluster,
         keep_deleted: options.keep_deleted,
-        extension: extension_settings(&rule.directory, listed)?,
+        extension: [
+            extension_settings(&rule.directory, listed)?,
+            privacy::extension_setting(&rule.directory, &server.address),
+        ]
+        .concat(),
     };
     let reporter = Reporter::new(&server.service, supervisor.waker());
     Ok(Served::start(reporter, &server.node, rule, options)?)

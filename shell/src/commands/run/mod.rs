@@ -6,15 +6,19 @@
 //! | --- | --- |
 //! | `host`, `attach`, `manage` | the commands `run`, `run --attach` and `folder` |
 //! | `supervisor` | waits for the program and passes signals on |
-//! | `program` | checks and starts the program |
+//! | `reaper` | the process that ends the program's processes, also if `run` dies |
+//! | `program`, `descendants`, `privacy` | check and start the program; find and end its processes; decide whom the node serves |
 //! | `reporter`, `starting`, `parts`, `options`, `status` | the messages of the crate `dqlitepy-folder`, and other basics |
 
 mod attach;
+mod descendants;
 mod host;
 mod manage;
 mod options;
 mod parts;
+mod privacy;
 mod program;
+mod reaper;
 mod reporter;
 mod starting;
 mod status;
@@ -22,7 +26,7 @@ mod supervisor;
 
 pub(crate) use manage::FolderCommand;
 pub(crate) use options::{Launch, Run};
-pub(crate) use program::launch;
+pub(crate) use reaper::launch;
 
 /// Runs the program to its end, and returns the exit code.
 pub(crate) fn run(options: Run) -> i32 {

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 
 use crate::commands::serve::ServerOptions;
 
@@ -13,6 +13,9 @@ use crate::commands::serve::ServerOptions;
 #[command(mut_arg("address", |it| it.help(
     "Address at which other nodes and clients reach this node (\"10.0.0.1:9001\") [default: the one that the directory knows, or \
      one on loopback]"
+)))]
+#[command(mut_arg("storage", |it| it.help(
+    "Where the node keeps its databases [default: as the directory does; file for a new one]"
 )))]
 pub(crate) struct Run {
     /// Replicate every SQLite database below this folder, which is created if it is missing
@@ -36,6 +39,9 @@ pub(crate) struct Run {
     /// If the cluster has a database for the path of a local SQLite file, use that database and set the file aside
     #[arg(long)]
     pub(super) keep_cluster: bool,
+    /// Serve only this user, root and the program's processes. A new node without --address, --bind and --cluster does so anyway
+    #[arg(long)]
+    pub(super) private: bool,
     #[command(flatten)]
     pub(super) node: ServerOptions,
     /// The program and its arguments
@@ -43,10 +49,21 @@ pub(crate) struct Run {
     pub(super) program: Vec<OsString>,
 }
 
-/// The arguments of the process that `run` starts, and that becomes the program.
+/// What a process on the way from `run` to the program becomes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum Stage {
+    Reaper,
+    AttachedReaper,
+    Program,
+}
+
+/// The arguments of such a process.
 #[derive(Args, Debug)]
 pub(crate) struct Launch {
     pub(super) parent: u32,
+    pub(super) stage: Stage,
+    /// The soft limit on file descriptors with which `run` was started
+    pub(super) descriptors: u64,
     #[arg(last = true, required = true)]
     pub(super) program: Vec<OsString>,
 }

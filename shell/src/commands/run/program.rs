@@ -9,13 +9,18 @@ use std::os::unix::process::{CommandExt, parent_id};
 use std::path::{Path, PathBuf};
 use std::process::{self, Command};
 
+use clap::ValueEnum;
 use dqlitepy_folder::ADVICE;
 use dqlitepy_folder::protocol::SQLITE_HEADER;
-use rustix::process::{Pid, Signal, geteuid, set_parent_process_death_signal};
+use rustix::process::{Pid, Resource, Signal, geteuid, getrlimit, set_parent_process_death_signal, setrlimit};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH};
 
-use super::options::Launch;
+use super::options::Stage;
 use super::parts::Environment;
 use super::status::{Exit, NEEDS_OPERATOR, NODE_FAILED, NOT_EXECUTABLE, NOT_FOUND};
+
+/// The signals that ask a process to end.
+pub(super) const ENDING: [i32; 4] = [SIGTERM, SIGINT, SIGHUP, SIGQUIT];
 
 /// Refuses a program that is missing, or that has SQLite and cannot load the library. A static launcher without SQLite passes.
 pub(super) fn check(program: &[OsString]) -> Result<(), Exit> {
@@ -117,11 +122,50 @@ fn interpreter(file: &File) -> io::Result<Option<String>> {
     Ok(None)
 }
 
-/// Starts the program through `launch`. Call it on the main thread, because the program gets SIGTERM when that thread ends.
-pub(super) fn start(program: &[OsString], environment: Environment) -> Result<Pid, Exit> {
+/// Returns the signals that are passed on to the program.
+pub(super) fn forwarded_signals() -> impl Iterator<Item = i32> {
+    let all = ENDING.into_iter().chain([SIGUSR1, SIGUSR2, SIGWINCH]);
+    all.filter(|signal| *signal != SIGHUP || !ignores_hangup())
+}
+
+/// Returns whether this process was started by nohup. The program then inherits that.
+fn ignores_hangup() -> bool {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
+        .is_some_and(|mask| mask & (1 << (SIGHUP - 1)) != 0)
+}
+
+/// Returns the variable by which this process takes over the sockets that systemd has passed to its parent.
+pub(super) fn socket_activation(parent: u32) -> Environment {
+    let is_passed = env::var("LISTEN_PID").is_ok_and(|pid| pid == parent.to_string());
+    Vec::from_iter(is_passed.then(|| ("LISTEN_PID", process::id().to_string().into())))
+}
+
+/// Returns this process's soft limit on file descriptors.
+pub(super) fn descriptor_limit() -> u64 {
+    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
+}
+
+/// Sets that limit, as far as the hard limit allows.
+pub(super) fn set_descriptor_limit(wanted: u64) {
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = Some(wanted.min(limit.maximum.unwrap_or(wanted)));
+    let _ = setrlimit(Resource::Nofile, limit);
+}
+
+/// Starts the next process on the way to the program. Call it on the main thread, whose end the child takes for this process's.
+pub(super) fn start(
+    stage: Stage,
+    descriptors: u64,
+    program: &[OsString],
+    environment: Environment,
+) -> Result<Pid, Exit> {
     let mut command = Command::new("/proc/self/exe");
     command
-        .args(["run-program", &process::id().to_string(), "--"])
+        .args(["run-program", &process::id().to_string()])
+        .args(stage.to_possible_value().as_ref().map(|it| it.get_name()))
+        .args([&descriptors.to_string(), "--"])
         .args(program);
     // Only `run` reports to systemd.
     let child = command.envs(environment).env_remove("NOTIFY_SOCKET").spawn();
@@ -130,19 +174,17 @@ pub(super) fn start(program: &[OsString], environment: Environment) -> Result<Pi
 }
 
 /// Ties this process to its parent, and replaces it with the program. Returns the exit code if that fails.
-pub(crate) fn launch(Launch { parent, program }: &Launch) -> i32 {
+pub(super) fn execute(parent: u32, program: &[OsString]) -> i32 {
     let Some((name, arguments)) = program.split_first() else {
         return NOT_FOUND;
     };
-    if set_parent_process_death_signal(Some(Signal::TERM)).is_err() || parent_id() != *parent {
+    if set_parent_process_death_signal(Some(Signal::TERM)).is_err() || parent_id() != parent {
         return NODE_FAILED;
     }
-    let mut command = Command::new(name);
-    // systemd has passed its sockets to `run`, and they are meant for the program.
-    if env::var("LISTEN_PID").is_ok_and(|pid| pid == parent.to_string()) {
-        command.env("LISTEN_PID", process::id().to_string());
-    }
-    let error = command.args(arguments).exec();
+    let error = Command::new(name)
+        .args(arguments)
+        .envs(socket_activation(parent))
+        .exec();
     // `check` has found the program itself.
     let (code, advice) = if error.kind() == ErrorKind::NotFound {
         (

@@ -1,30 +1,28 @@
-//! Runs the program: passes signals on, reaps orphans, and ends all of its processes when necessary.
+//! Runs the program below its reaper: passes signals on, and waits for its end.
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{fs, thread};
 
-use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, set_child_subreaper};
-use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2, SIGWINCH};
+use rustix::process::{Pid, Signal, kill_process};
+use signal_hook::consts::{SIGCHLD, SIGHUP, SIGTSTP};
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 
+use super::descendants::{self, GRACE};
+use super::options::Stage;
 use super::parts::Environment;
-use super::program;
+use super::program::{self, ENDING};
+use super::reaper;
 use super::status::Exit;
 use crate::failure::{Failure, Result};
 use crate::terminal::{self, say};
 
-const ENDING: [i32; 4] = [SIGTERM, SIGINT, SIGHUP, SIGQUIT];
-const OTHERS: [i32; 3] = [SIGUSR1, SIGUSR2, SIGWINCH];
 /// How often `must_end` is asked without an event.
 const CHECK: Duration = Duration::from_secs(5);
-/// The time between SIGTERM and SIGKILL.
-pub(super) const GRACE: Duration = Duration::from_secs(10);
 
 /// A signal for the program, or None to look at the state again.
 type Event = Option<i32>;
@@ -36,6 +34,8 @@ pub(super) struct Supervisor {
     /// The signal that came while no program ran, or 0.
     interruption: Arc<AtomicI32>,
     has_node: bool,
+    /// The limit on file descriptors before the node raises it. A program that calls `select` depends on it.
+    descriptors: u64,
 }
 
 impl Supervisor {
@@ -43,9 +43,8 @@ impl Supervisor {
     pub(super) fn new(has_node: bool, interrupt: impl Fn() + Send + 'static) -> Result<Self> {
         let failed = |error: std::io::Error| Failure::new(format!("listening for signals: {error}"));
         // Ctrl-Z would stop the node too, and the cluster would lack a member.
-        let wanted = ENDING.into_iter().chain(OTHERS).chain(has_node.then_some(SIGTSTP));
-        let wanted = wanted
-            .filter(|signal| *signal != SIGHUP || !ignores_hangup())
+        let wanted = program::forwarded_signals()
+            .chain(has_node.then_some(SIGTSTP))
             .chain([SIGCHLD]);
         let mut signals = SignalsInfo::<WithRawSiginfo>::new(wanted).map_err(failed)?;
         let (sender, events) = mpsc::channel();
@@ -77,6 +76,7 @@ impl Supervisor {
             program_runs,
             interruption,
             has_node,
+            descriptors: program::descriptor_limit(),
         })
     }
 
@@ -93,28 +93,30 @@ impl Supervisor {
             .map(|signal| 128 + signal)
     }
 
+    /// Returns the reaper, which stands for the program.
     pub(super) fn start(&self, program: &[OsString], environment: Environment) -> std::result::Result<Pid, Exit> {
-        // Orphans stay descendants, so that they can be found and ended.
-        let _ = set_child_subreaper(Some(getpid()));
+        descendants::adopt_orphans();
         self.program_runs.store(true, Ordering::SeqCst);
-        program::start(program, environment)
+        let stage = if self.has_node {
+            Stage::Reaper
+        } else {
+            Stage::AttachedReaper
+        };
+        program::start(stage, self.descriptors, program, environment)
     }
 
     /// Returns the program's exit code, or the result of `must_end` as soon as it has one.
-    pub(super) fn wait<T>(&self, program: Pid, must_end: impl Fn() -> Option<T>) -> std::result::Result<i32, T> {
+    pub(super) fn wait<T>(&self, reaper: Pid, must_end: impl Fn() -> Option<T>) -> std::result::Result<i32, T> {
         let ended = loop {
             if let Some(reason) = must_end() {
                 break Err(reason);
             }
-            let statuses = self.reap();
-            let mut own = statuses
-                .iter()
-                .filter(|(pid, _)| *pid == program)
-                .map(|(_, status)| status);
-            if let Some(code) =
-                own.find_map(|it| it.exit_status().or(it.terminating_signal().map(|signal| 128 + signal)))
-            {
-                break Ok(code);
+            if let Some(status) = descendants::reap(self.has_node).get(&reaper) {
+                // Somebody has killed the reaper, so nothing would end the program if this process died too.
+                if status.signaled() {
+                    descendants::kill_all();
+                }
+                break Ok(descendants::exit_code(*status));
             }
             match self.events.recv_timeout(CHECK).ok().flatten() {
                 Some(SIGTSTP) => {
@@ -122,9 +124,9 @@ impl Supervisor {
                         "warning",
                         "the program cannot be suspended, because this process runs a node",
                     );
-                    signal_all(Signal::CONT);
+                    descendants::signal_all(Signal::CONT);
                 }
-                Some(signal) => drop(Signal::from_named_raw(signal).map(|signal| kill_process(program, signal))),
+                Some(signal) => drop(Signal::from_named_raw(signal).map(|signal| kill_process(reaper, signal))),
                 None => {}
             }
         };
@@ -132,84 +134,13 @@ impl Supervisor {
         ended
     }
 
-    /// Ends all descendants with SIGTERM, and after `grace` with SIGKILL. Returns whether there were any.
-    pub(super) fn end_all(&self, grace: Duration) -> bool {
+    /// Ends the program's processes with SIGTERM, and later with SIGKILL. `wait` must not have returned an exit code.
+    pub(super) fn terminate(&self, reaper: Pid) {
         let began = Instant::now();
-        let were_any = signal_all(if grace.is_zero() { Signal::KILL } else { Signal::TERM });
-        // A process in the kernel, or of another user, may outlast both.
-        while !descendants().is_empty() && began.elapsed() < grace + GRACE {
-            if began.elapsed() >= grace {
-                signal_all(Signal::KILL);
-            }
-            let _ = self.events.recv_timeout(Duration::from_millis(50));
+        let _ = kill_process(reaper, reaper::END_ALL);
+        while descendants::are_left() && began.elapsed() < GRACE {
+            let _ = self.events.recv_timeout(GRACE.saturating_sub(began.elapsed()));
         }
-        self.reap();
-        were_any
+        descendants::kill_all();
     }
-
-    fn reap(&self) -> Vec<(Pid, WaitStatus)> {
-        // Orphans go to the main thread. Other threads wait for their own children, such as the backup's credential process.
-        let own_thread = WaitOptions::from_bits_retain(libc::__WNOTHREAD.cast_unsigned());
-        let next = || {
-            rustix::process::wait(WaitOptions::NOHANG | WaitOptions::UNTRACED | own_thread)
-                .ok()
-                .flatten()
-        };
-        let statuses: Vec<_> = std::iter::from_fn(next).collect();
-        // A program that handles Ctrl-Z stops itself later.
-        for (pid, _) in statuses
-            .iter()
-            .filter(|(_, it)| self.has_node && it.stopping_signal() == Some(SIGTSTP))
-        {
-            let _ = kill_process(*pid, Signal::CONT);
-        }
-        statuses
-    }
-}
-
-/// Returns whether this process was started by nohup. The program then inherits that.
-fn ignores_hangup() -> bool {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
-        .is_some_and(|mask| mask & (1 << (SIGHUP - 1)) != 0)
-}
-
-/// Sends a signal to all descendants. Returns whether there are any.
-fn signal_all(signal: Signal) -> bool {
-    let all = descendants();
-    for pid in &all {
-        let _ = kill_process(*pid, signal);
-    }
-    !all.is_empty()
-}
-
-/// Returns the descendants of this process that have not ended.
-fn descendants() -> Vec<Pid> {
-    let own = getpid().as_raw_pid();
-    // The numbers in the /proc of another PID namespace mean other processes here.
-    if fs::read_link("/proc/self").is_ok_and(|it| it.as_os_str() != own.to_string().as_str()) {
-        return Vec::new();
-    }
-    let mut children: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
-    for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
-        let family = || {
-            let pid = entry.file_name().to_str()?.parse().ok()?;
-            let stat = fs::read(entry.path().join("stat")).ok()?;
-            let stat = String::from_utf8_lossy(&stat);
-            let mut fields = stat.rsplit_once(") ")?.1.split(' ');
-            fields.next().filter(|state| *state != "Z")?;
-            Some((fields.next()?.parse().ok()?, pid))
-        };
-        if let Some((parent, pid)) = family() {
-            children.entry(parent).or_default().push(pid);
-        }
-    }
-    let (mut found, mut parents) = (Vec::new(), vec![own]);
-    while let Some(parent) = parents.pop() {
-        let own = children.remove(&parent).unwrap_or_default();
-        found.extend(own.iter().filter_map(|pid| Pid::from_raw(*pid)));
-        parents.extend(own);
-    }
-    found
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use crate::failure::Result;
 pub(crate) use events::forward_log;
-pub(crate) use options::{Serve, ServerOptions};
+pub(crate) use options::{Serve, ServerOptions, StorageMode};
 pub(crate) use server::Server;
 pub(crate) use service::Service;
 

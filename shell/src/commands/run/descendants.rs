@@ -1,0 +1,97 @@
+//! Finds, reaps and ends the processes below this one.
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+
+use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, set_child_subreaper, wait};
+
+/// The time between SIGTERM and SIGKILL.
+pub(super) const GRACE: Duration = Duration::from_secs(10);
+const POLL: Duration = Duration::from_millis(5);
+/// Orphans go to the main thread. Other threads wait for their own children, such as the backup's credential process.
+const OWN_CHILDREN: WaitOptions =
+    WaitOptions::from_bits_retain(libc::__WNOTHREAD.cast_unsigned()).union(WaitOptions::NOHANG);
+
+/// Makes orphans children of this process, so that it can find and end them.
+pub(super) fn adopt_orphans() {
+    let _ = set_child_subreaper(Some(getpid()));
+}
+
+/// Returns the children that have ended. With `resumes`, it continues those that have stopped themselves after Ctrl-Z.
+pub(super) fn reap(resumes: bool) -> HashMap<Pid, WaitStatus> {
+    let mut ended = HashMap::new();
+    while let Ok(Some((pid, status))) = wait(OWN_CHILDREN | WaitOptions::UNTRACED) {
+        match status.stopping_signal() {
+            None => drop(ended.insert(pid, status)),
+            Some(libc::SIGTSTP) if resumes => drop(kill_process(pid, Signal::CONT)),
+            Some(_) => {}
+        }
+    }
+    ended
+}
+
+/// Returns the code that a shell reports for a process that has ended.
+pub(super) fn exit_code(status: WaitStatus) -> i32 {
+    let signalled = status.terminating_signal().map(|signal| 128 + signal);
+    status.exit_status().or(signalled).unwrap_or_default()
+}
+
+/// Reaps children, and returns whether any is left. Unlike a search of /proc, this cannot miss a process that forks and exits.
+pub(super) fn are_left() -> bool {
+    loop {
+        match wait(OWN_CHILDREN) {
+            Ok(Some(_)) => {}
+            waited => return waited.is_ok(),
+        }
+    }
+}
+
+/// Kills all descendants and waits for them, but not for ever: a process may hang in the kernel, or belong to another user.
+pub(super) fn kill_all() {
+    let began = Instant::now();
+    while are_left() && began.elapsed() < GRACE {
+        signal_all(Signal::KILL);
+        thread::sleep(POLL + began.elapsed() / 4);
+    }
+}
+
+/// Sends a signal to all descendants. Returns whether there are any.
+pub(super) fn signal_all(signal: Signal) -> bool {
+    let all = descendants();
+    for pid in &all {
+        let _ = kill_process(*pid, signal);
+    }
+    !all.is_empty()
+}
+
+/// Returns the descendants of this process that have not ended.
+fn descendants() -> Vec<Pid> {
+    let own = getpid().as_raw_pid();
+    // The numbers in the /proc of another PID namespace mean other processes here.
+    if fs::read_link("/proc/self").is_ok_and(|it| it.as_os_str() != own.to_string().as_str()) {
+        return Vec::new();
+    }
+    let mut children: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
+    for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
+        let family = || {
+            let pid = entry.file_name().to_str()?.parse().ok()?;
+            let stat = fs::read(entry.path().join("stat")).ok()?;
+            let stat = String::from_utf8_lossy(&stat);
+            let mut fields = stat.rsplit_once(") ")?.1.split(' ');
+            let (state, parent, threads) = (fields.next()?, fields.next()?, fields.nth(15)?);
+            // A process whose main thread has ended looks like a zombie.
+            (state != "Z" || threads != "1").then_some((parent.parse().ok()?, pid))
+        };
+        if let Some((parent, pid)) = family() {
+            children.entry(parent).or_default().push(pid);
+        }
+    }
+    let (mut found, mut parents) = (Vec::new(), vec![own]);
+    while let Some(parent) = parents.pop() {
+        let own = children.remove(&parent).unwrap_or_default();
+        found.extend(own.iter().filter_map(|pid| Pid::from_raw(*pid)));
+        parents.extend(own);
+    }
+    found
+}

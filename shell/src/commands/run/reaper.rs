@@ -1,0 +1,119 @@
+//! The *reaper*: the process between `run` and the program, which ends all of the program's processes if `run` dies.
+//!
+//! The kernel's signal for a parent's death cannot do that. It misses grandchildren, and `setuid` clears it. The reaper adopts
+//! orphans, passes signals on, and exits with the program's code.
+
+use std::ffi::OsString;
+use std::os::unix::process::parent_id;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal, setsid};
+use signal_hook::consts::SIGCHLD;
+use signal_hook::iterator::Signals;
+
+use super::descendants::{self, GRACE};
+use super::options::{Launch, Stage};
+use super::program;
+use super::status::{Exit, NODE_FAILED};
+use crate::terminal::say;
+
+/// Makes the reaper end all processes with SIGTERM, and after `GRACE` with SIGKILL.
+pub(super) const END_ALL: Signal = Signal::ALARM;
+/// The time until SIGKILL after `run` has died. It is short, because a new `run` may start a second instance.
+const ORPHAN_GRACE: Duration = Duration::from_secs(1);
+const POLL: Duration = Duration::from_millis(20);
+
+/// Runs a process that `run` or its reaper has started, and returns its exit code.
+pub(crate) fn launch(
+    &Launch {
+        parent,
+        stage,
+        descriptors,
+        ref program,
+    }: &Launch,
+) -> i32 {
+    match stage {
+        Stage::Program => {
+            program::set_descriptor_limit(descriptors);
+            program::execute(parent, program)
+        }
+        _ => (Reaper {
+            parent,
+            has_node: stage == Stage::Reaper,
+        })
+        .run(program, descriptors)
+        .unwrap_or_else(Exit::report),
+    }
+}
+
+struct Reaper {
+    parent: u32,
+    has_node: bool,
+}
+
+impl Reaper {
+    fn run(&self, program: &[OsString], descriptors: u64) -> Result<i32, Exit> {
+        let failed = |error: std::io::Error| Exit(NODE_FAILED, format!("watching the program: {error}"));
+        let wanted = program::forwarded_signals().chain([SIGCHLD, END_ALL.as_raw()]);
+        let mut signals = Signals::new(wanted).map_err(failed)?;
+        // This signal only wakes `wait`.
+        set_parent_process_death_signal(Some(Signal::CHILD)).map_err(|errno| failed(errno.into()))?;
+        if self.is_orphan() {
+            return Ok(NODE_FAILED);
+        }
+        descendants::adopt_orphans();
+        let child = program::start(
+            Stage::Program,
+            descriptors,
+            program,
+            program::socket_activation(self.parent),
+        )?;
+        // The program stays in the process group of `run`. Signals for that group, even SIGKILL, now miss the reaper.
+        let _ = setsid();
+        let code = self.wait(child, &mut signals);
+        // An attached command may leave a job in the background, as it can in a shell.
+        if let (Some(code), false) = (code, self.has_node) {
+            return Ok(code);
+        }
+        match (code, descendants::signal_all(Signal::TERM)) {
+            (Some(_), true) => say(
+                "warning",
+                "the program has left processes behind, which were ended. It has to stay in the foreground",
+            ),
+            // /proc may be that of another PID namespace.
+            (None, false) => drop(kill_process(child, Signal::TERM)),
+            _ => {}
+        }
+        self.kill_after_grace();
+        Ok(code.unwrap_or(NODE_FAILED))
+    }
+
+    fn is_orphan(&self) -> bool {
+        parent_id() != self.parent
+    }
+
+    /// Returns the program's exit code, or None as soon as the program has to be ended.
+    fn wait(&self, program: Pid, signals: &mut Signals) -> Option<i32> {
+        for signal in signals.forever().filter_map(Signal::from_named_raw) {
+            if signal == END_ALL || self.is_orphan() {
+                break;
+            }
+            if signal != Signal::CHILD {
+                let _ = kill_process(program, signal);
+            } else if let Some(status) = descendants::reap(self.has_node).get(&program) {
+                return Some(descendants::exit_code(*status));
+            }
+        }
+        None
+    }
+
+    fn kill_after_grace(&self) {
+        let began = Instant::now();
+        let grace = || if self.is_orphan() { ORPHAN_GRACE } else { GRACE };
+        while descendants::are_left() && began.elapsed() < grace() {
+            thread::sleep(POLL);
+        }
+        descendants::kill_all();
+    }
+}
