@@ -10,7 +10,6 @@ import ctypes
 import json
 import random
 import shutil
-import socket
 import sqlite3
 import statistics
 import subprocess
@@ -24,7 +23,9 @@ from datetime import datetime
 from functools import partial
 from pathlib import Path
 
-TOP = Path(__file__).resolve().parent.parent
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
+from support import ROOT, free_address, wait_until
+
 ROW_BYTES = 1000
 
 
@@ -44,14 +45,6 @@ def timed(*command: object) -> float:
     start = time.perf_counter()
     subprocess.run([str(word) for word in command], check=True, capture_output=True)
     return time.perf_counter() - start
-
-
-def wait_until(what: str, done: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 600
-    while not done():
-        if time.monotonic() > deadline:
-            sys.exit(f"backup: {what} did not happen")
-        time.sleep(0.1)
 
 
 @contextmanager
@@ -113,15 +106,14 @@ class Bench:
         self.program, self.library = build / "dqlitepy", ctypes.CDLL(str(build / "libdqlitepy.so"))
         self.folder, self.file, self.store = folder, folder / "app.db", folder / "store"
         self.rows = create_database(self.file, megabytes)
-        with socket.create_server(("127.0.0.1", 0)) as unused:
-            self.address = f"127.0.0.1:{unused.getsockname()[1]}"
+        self.address = free_address()
 
     @contextmanager
     def node(self, *options: object) -> Iterator[int]:
         """Runs the node, and yields its pid once it answers."""
         with running(self.program, "serve", self.folder / "node", "--address", self.address, *options) as process:
             command = [str(self.program), "databases", "--json", self.address]
-            wait_until("the node's start", lambda: subprocess.run(command, check=False, capture_output=True).returncode == 0)
+            wait_until(lambda: subprocess.run(command, check=False, capture_output=True).returncode == 0, 100, "the node's start")
             yield process.pid
 
     def sqlite_backup(self) -> float:
@@ -139,7 +131,7 @@ class Bench:
             shutil.rmtree(self.folder / "node")
             with self.node() as pid:
                 restore = timed(self.program, "restore", self.address, self.store, "--yes")
-                wait_until("the end of the node's snapshots", partial(is_idle, pid))
+                wait_until(partial(is_idle, pid), 100, "the end of the node's snapshots")
                 sqlite = self.sqlite_backup()
                 check = timed("sqlite3", self.file, "PRAGMA cell_size_check = ON; PRAGMA quick_check(1)")
                 seconds = {"restore into a node without the check": restore - check}
@@ -177,7 +169,7 @@ class Bench:
                 before = self.write_rate(seconds / 2)
                 shutil.rmtree(self.store)
                 with running(self.program, "backup", self.address, self.store, "--follow"):
-                    wait_until("the full copy", lambda: newest_state(self.store))
+                    wait_until(lambda: newest_state(self.store), 100, "the full copy")
                     with sampling(partial(age, self.store, time.time()), 0.1) as sampled:
                         rate = self.write_rate(seconds)
                 rates.append((before + self.write_rate(seconds / 2)) / 2)
@@ -195,7 +187,7 @@ def main() -> None:
     parser.add_argument("--megabytes", type=int, default=1000, help="the size of the database")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=10, help="how long each round writes while following")
-    parser.add_argument("--build", type=Path, default=TOP / "target/release", help="the folder of the program and the library")
+    parser.add_argument("--build", type=Path, default=ROOT / "target/release", help="the folder of the program and the library")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:

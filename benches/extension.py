@@ -7,7 +7,6 @@ DQLITEPY_LIBRARY the library.
 
 import argparse
 import os
-import socket
 import sqlite3
 import statistics
 import subprocess
@@ -19,10 +18,11 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
-TOP = Path(__file__).resolve().parent.parent
-os.environ.setdefault("DQLITEPY_LIBRARY", str(TOP / "target/release/libdqlitepy.so"))
-sys.path.insert(0, str(TOP / "bindings/python"))
-import libdqlitepy  # noqa: E402
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
+from support import free_address, wait_until
+
+# isort: split
+import libdqlitepy  # support has made it importable
 
 ROWS = 100_000
 WORKERS = 16
@@ -32,12 +32,6 @@ TEXT = "a value of the usual length"
 Work = Callable[[], int]
 Process = subprocess.Popen[bytes]
 Compare = Callable[[str, Work, Work, Sequence[Process]], None]
-
-
-def free_addresses(count: int) -> list[str]:
-    with ExitStack() as stack:
-        held = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [f"127.0.0.1:{each.getsockname()[1]}" for each in held]
 
 
 def marker(path: Path, address: str, **more: str) -> Path:
@@ -143,15 +137,12 @@ def compare(rounds: int, name: str, work: Work, baseline: Work, others: Sequence
 def wait_for_voters(addresses: list[str]) -> str:
     """Returns the leader's address."""
     with libdqlitepy.Client(addresses) as client:
-        for _ in range(600):
-            if [member.role for member in client.cluster()] == [libdqlitepy.VOTER] * len(addresses):
-                return str(client.leader())
-            time.sleep(0.1)
-    raise TimeoutError("not all members vote")
+        wait_until(lambda: [member.role for member in client.cluster()] == [libdqlitepy.VOTER] * len(addresses))
+        return str(client.leader())
 
 
 def files(folder: Path, row: Compare) -> None:
-    alone, shared, *three = free_addresses(5)
+    alone, shared, *three = [free_address() for _ in range(5)]
     plain = open_filled(folder / "plain.db")
     db = open_filled(marker(folder / "alone.db", alone))
     for name, work in [
@@ -182,7 +173,7 @@ def files(folder: Path, row: Compare) -> None:
 
 
 def sessions(folder: Path, row: Compare) -> None:
-    three = free_addresses(3)
+    three = [free_address() for _ in range(3)]
     with ExitStack() as stack:
         nodes = {
             address: stack.enter_context(libdqlitepy.Node(address, folder / f"node{at}", cluster=three))

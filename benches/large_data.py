@@ -10,7 +10,6 @@ import json
 import os
 import resource
 import shutil
-import socket
 import statistics
 import subprocess
 import sys
@@ -19,10 +18,14 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
-TOP = Path(__file__).resolve().parent.parent
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
+import support
+
+TOP = support.ROOT
 MB = 1_000_000
 PATIENCE = 1800
 MOST_LOG_MB = 20_000
@@ -42,12 +45,7 @@ def change(rows: int) -> str:
     return f"UPDATE big SET b = {ROW} WHERE id <= {rows}"
 
 
-def wait_until(ready: Callable[[], object]) -> None:
-    end = time.monotonic() + PATIENCE
-    while not ready():
-        if time.monotonic() > end:
-            raise RuntimeError("timed out")
-        time.sleep(0.02)
+wait_until = partial(support.wait_until, seconds=PATIENCE / support.BUSY)
 
 
 class Node:
@@ -169,7 +167,7 @@ def serve(node: Node) -> None:
         method, *arguments = json.loads(line)
         try:
             print(json.dumps({"value": getattr(node, method)(*arguments)}), flush=True)
-        except RuntimeError as error:
+        except (AssertionError, RuntimeError) as error:
             print(json.dumps({"error": str(error)}), flush=True)
 
 
@@ -177,11 +175,7 @@ class Cluster:
     """Starts nodes in processes. The first one creates the cluster."""
 
     def __init__(self, library: Path, folder: Path) -> None:
-        self.library, self.folder, self.addresses = library, folder, []
-        listeners = [socket.create_server(("127.0.0.1", 0)) for _ in range(3)]
-        for listener in listeners:
-            self.addresses.append(f"127.0.0.1:{listener.getsockname()[1]}")
-            listener.close()
+        self.library, self.folder, self.addresses = library, folder, [support.free_address() for _ in range(3)]
 
     @contextmanager
     def node(self, number: int, program: str = __file__, variables: dict[str, str] | None = None) -> Iterator[Callable[..., Any]]:
@@ -312,7 +306,7 @@ def table(given: argparse.Namespace, folder: Path) -> str:
             work = Path(tempfile.mkdtemp(prefix="large-", dir=folder))
             try:
                 measure(Cluster(library.resolve(), work), size, columns[-1])
-            except RuntimeError as error:
+            except (AssertionError, RuntimeError) as error:
                 if name == "library":
                     raise
                 print(f"{title}: the earlier library fails: {error}", file=sys.stderr)

@@ -15,9 +15,12 @@ import sys
 import tempfile
 import time
 from pathlib import Path
-from typing import Self
 
-TOP = Path(__file__).resolve().parent.parent
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
+from support import LIBRARY, PROGRAM, harness, host_and_port, wait_until
+from support.network import Loopback
+from support.program import Server
+
 HOSTS = ["10.9.0.1", "10.9.0.2", "10.9.0.3"]  # one for each node, because clients resume TLS sessions by host
 NAMESPACE = "ip link set lo up && " + "".join(f"ip addr add {host}/32 dev lo && " for host in HOSTS) + 'exec "$@"'
 UNKNOWN, RETRY = 101, 103  # DQLITEPY_UNKNOWN, DQLITEPY_RETRY
@@ -25,54 +28,29 @@ UNKNOWN, RETRY = 101, 103  # DQLITEPY_UNKNOWN, DQLITEPY_RETRY
 CASES = {"SELECT 1": (1, b"SELECT 1", 3000), "INSERT, 3 nodes": (3, b"INSERT INTO t VALUES (1)", 400)}
 
 
-class Cluster:
-    """Nodes that run until the end of the `with` block."""
+class Hosts(Loopback):
+    def address(self, number: int) -> str:
+        return f"{HOSTS[number - 1]}:{host_and_port(super().address(number))[1]}"
 
-    def __init__(self, program: Path, folder: Path, port: int, nodes: int, certificate: Path | None) -> None:
-        self.program, self.folder, self.certificate = program, folder, certificate
-        self.environment = dict(os.environ)
+
+class Cluster(harness.Cluster):
+    def __init__(self, program: Path, folder: Path, nodes: int, certificate: Path | None) -> None:
+        super().__init__(folder / ("tls" if certificate else "tcp"), nodes, network=Hosts, node=Server)
+        self.program, self.certificate, self.variables = program, certificate, {}
         if certificate:
-            self.environment["DQLITEPY_TLS_CERT"] = str(certificate)
-            self.environment["DQLITEPY_TLS_KEY"] = str(certificate.with_suffix(".key"))
-        each = [f"{host}:{port}" for host in HOSTS[:nodes]]
-        self.addresses = ",".join(each)
-        self.nodes: dict[str, subprocess.Popen[bytes]] = {}
-        for address in each:
-            self.start(address)
+            self.variables = {"DQLITEPY_TLS_CERT": str(certificate), "DQLITEPY_TLS_KEY": str(certificate.with_suffix(".key"))}
+        for node in self.nodes:
+            node.serve(program=program, **self.variables)
 
-    def start(self, address: str) -> None:
-        command: list[str | Path] = [
-            self.program,
-            "serve",
-            self.folder / address,
-            "--address",
-            address,
-            "--cluster",
-            self.addresses,
-        ]
-        with open(self.folder / f"{address}.log", "ab") as log:
-            self.nodes[address] = subprocess.Popen(command, stderr=log, env=self.environment)
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        for process in self.nodes.values():
-            process.kill()
-            process.wait()
-
-    def leader(self) -> str:
-        """Its address, once all members vote and have everything that it has."""
-        for _ in range(600):
-            command: list[str | Path] = [self.program, "status", "--json", self.addresses]
-            answer = subprocess.run(command, env=self.environment, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
-            found = json.loads(answer.stdout or "{}")
-            members = found.get("members", [])
-            settled = [member for member in members if (member["role"], member["behind"]) == ("voter", 0)]
-            if found.get("leader") and len(settled) == len(self.nodes):
-                return str(found["leader"])
-            time.sleep(0.1)
-        sys.exit(f"tls: no settled leader of {self.addresses} after a minute: {found}")
+    def settled_leader(self) -> Server | None:
+        """Asks the program, because the harness's observer has no certificate."""
+        answer = subprocess.run(
+            [self.program, "status", "--json", self.list], env=os.environ | self.variables, capture_output=True
+        )
+        found = json.loads(answer.stdout or "{}")
+        if [(member["role"], member["behind"]) for member in found.get("members", [])] != [("voter", 0)] * len(self.nodes):
+            return None
+        return next((node for node in self.nodes if node.address == found["leader"]), None)
 
 
 class Session:
@@ -80,7 +58,7 @@ class Session:
 
     def __init__(self, library: ctypes.CDLL, cluster: Cluster) -> None:
         self.library, self.handle = library, ctypes.c_uint64()
-        addresses, certificate = cluster.addresses.encode(), cluster.certificate
+        addresses, certificate = cluster.list.encode(), cluster.certificate
         if certificate:
             files = (str(certificate).encode(), str(certificate.with_suffix(".key")).encode(), None)
             code = library.dqlitepy_session_open_tls(addresses, b"app.db", *files, ctypes.byref(self.handle))
@@ -108,11 +86,10 @@ class Session:
 
 
 def measure_calls(program: Path, library: ctypes.CDLL, folder: Path, certificate: Path, rounds: int) -> None:
-    for port, (name, (nodes, sql, calls)) in zip(range(7000, 8000, 100), CASES.items(), strict=False):
-        (folder / name).mkdir()
+    for name, (nodes, sql, calls) in CASES.items():
         with (
-            Cluster(program, folder / name, port, nodes, None) as plain,
-            Cluster(program, folder / name, port + 50, nodes, certificate) as encrypted,
+            Cluster(program, folder / name, nodes, None) as plain,
+            Cluster(program, folder / name, nodes, certificate) as encrypted,
         ):
             sessions = [Session(library, plain), Session(library, encrypted)]
             found: list[list[float]] = [[], []]
@@ -126,21 +103,21 @@ def measure_calls(program: Path, library: ctypes.CDLL, folder: Path, certificate
 
 def failover_ms(cluster: Cluster, session: Session) -> float:
     """From the leader's death to the next acknowledged write."""
-    leader = cluster.leader()
+    leader = wait_until(cluster.settled_leader)
     session.execute(b"INSERT INTO t VALUES (1)")
     start = time.perf_counter_ns()
-    cluster.nodes[leader].kill()
+    leader.worker.process.kill()
     session.execute(b"INSERT INTO t VALUES (2)", repeat_on=(UNKNOWN, RETRY))
     end = time.perf_counter_ns()
-    cluster.nodes[leader].wait()
-    cluster.start(leader)
+    leader.wait_for_exit()
+    leader.serve(program=cluster.program, **cluster.variables)
     return (end - start) / 1e6
 
 
 def measure_failovers(program: Path, library: ctypes.CDLL, folder: Path, certificate: Path, rounds: int) -> None:
     with (
-        Cluster(program, folder, 8000, 3, None) as plain,
-        Cluster(program, folder, 8050, 3, certificate) as encrypted,
+        Cluster(program, folder, 3, None) as plain,
+        Cluster(program, folder, 3, certificate) as encrypted,
     ):
         clusters = [(cluster, Session(library, cluster)) for cluster in (plain, encrypted)]
         found: list[list[float]] = [[], []]
@@ -154,8 +131,8 @@ def measure_failovers(program: Path, library: ctypes.CDLL, folder: Path, certifi
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--library", default=TOP / "target/release/libdqlitepy.so", type=Path)
-    parser.add_argument("--program", default=TOP / "target/release/dqlitepy", type=Path)
+    parser.add_argument("--library", default=LIBRARY, type=Path)
+    parser.add_argument("--program", default=PROGRAM, type=Path)
     parser.add_argument("--rounds", default=12, type=int)
     parser.add_argument("--failovers", default=0, type=int, help="rounds of killing the leader, instead of the others")
     given = parser.parse_args()
