@@ -14,6 +14,9 @@ use crate::wire::{HEADER_LEN, Header, Params, Request, Response, Rows};
 #[test]
 #[ignore = "measures instead of testing"]
 fn run() {
+    // Reading the variable here makes cargo compile the tests again when it changes (scripts/rustc).
+    let is_optimized = option_env!("DQLITEPY_TEST_OPTIMIZED").is_some();
+    assert!(is_optimized, "this build is not optimized; run make bench-micro");
     divan::Divan::default().run_benches();
 }
 

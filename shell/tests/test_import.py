@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import subprocess
 from pathlib import Path
 
@@ -23,7 +22,7 @@ def rows(db: tuple[str, str], table: str) -> str:
     return run(*db, ".mode quote", f"SELECT * FROM {table}").stdout
 
 
-@pytest.mark.skipif(shutil.which("sqlite3") is None, reason="sqlite3 is not installed")
+@pytest.mark.needs("sqlite3")
 def test_the_same_rows_as_in_sqlite3(db: tuple[str, str], tmp_path: Path) -> None:
     path = tmp_path / "t.csv"
     path.write_bytes(b'name,"the age",city\r\n"O\'Neil, ""Bob""",41,"New\nYork"\r\nAnn,,\r\nshort\r\nlong,1,2,3\r\n')

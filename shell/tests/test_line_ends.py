@@ -1,6 +1,5 @@
 """Scripts with CR LF store what the sqlite3 shell stores, and a dump keeps a CR LF that belongs to the schema."""
 
-import shutil
 import subprocess
 import uuid
 
@@ -17,7 +16,7 @@ SCRIPT = (
     "SELECT hex(sql) FROM sqlite_schema;\r\n"
     ".print 'end'\r\n"
 )
-needs_sqlite3 = pytest.mark.skipif(not shutil.which("sqlite3"), reason="sqlite3 is not installed")
+needs_sqlite3 = pytest.mark.needs("sqlite3")
 
 
 def new(alone):

@@ -11,7 +11,7 @@ from support.harness import Cluster
 from support.program import run
 
 SQLITE3 = shutil.which("sqlite3")
-pytestmark = pytest.mark.skipif(SQLITE3 is None, reason="sqlite3 is not installed")
+pytestmark = pytest.mark.needs("sqlite3")
 
 SCHEMA = """
 CREATE TABLE t(a INTEGER PRIMARY KEY, b TEXT, c REAL, d BLOB);

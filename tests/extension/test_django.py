@@ -1,6 +1,5 @@
 """The Django backend: its settings, its errors and the commands of manage.py."""
 
-import shutil
 import sqlite3
 from contextlib import closing
 
@@ -124,6 +123,6 @@ def test_the_test_name_cannot_be_a_marker(path, tmp_path):
     assert path.exists()
 
 
-@pytest.mark.skipif(not shutil.which("sqlite3"), reason="needs the sqlite3 shell")
+@pytest.mark.needs("sqlite3")
 def test_dbshell_opens_the_replicated_database(site):
     assert manage(site[0], "dbshell", "--", "SELECT text FROM notes_note") == "real\n"

@@ -13,6 +13,7 @@ import pytest
 import support
 from support import ROOT
 from support.harness import voters
+from support.tools import need
 
 from .hosts import marker
 
@@ -36,19 +37,6 @@ def run(command, folder, **variables):
     return result.stdout
 
 
-def need(*tools):
-    """Skips the test unless these programs (strings) and files (paths) exist."""
-    for tool in tools:
-        if not (tool.exists() if isinstance(tool, Path) else shutil.which(tool)):
-            pytest.skip(f"{tool} is missing; scripts/fetch-recipe-tools installs it")
-
-
-def need_success(what, *command):
-    need(command[0])
-    if subprocess.run(command, capture_output=True, timeout=120).returncode:
-        pytest.skip(f"{what} is missing; scripts/fetch-recipe-tools installs it")
-
-
 def saved(path, code):
     path.parent.mkdir(exist_ok=True)
     path.write_text(code)
@@ -64,7 +52,7 @@ def python(code, folder):
 
 def nodejs(code, folder):
     modules = TOOLS / "node/node_modules"
-    need("node", modules / "better-sqlite3/build/Release/better_sqlite3.node")
+    need("better-sqlite3")
     return ["env", f"NODE_PATH={modules}", "node", saved(folder / "main.js", code)]
 
 
@@ -85,12 +73,12 @@ def go(code, folder):
 
 
 def ruby(code, folder):
-    need_success("the gem sqlite3", "ruby", "-rsqlite3", "-e", "")
+    need("ruby")
     return ["ruby", saved(folder / "main.rb", code)]
 
 
 def php(code, folder):
-    need_success("PHP's SQLite", "php", "--ri", "pdo_sqlite")
+    need("php")
     return ["sh", "-c", 'php -d sqlite3.extension_dir="$LD_LIBRARY_PATH" "$0"', saved(folder / "main.php", code)]
 
 

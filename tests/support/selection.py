@@ -1,6 +1,7 @@
 """Chooses the tests of a run and puts them in order: the longest first, so that the workers end together."""
 
 import fcntl
+import hashlib
 import re
 import time
 from collections import Counter
@@ -14,6 +15,8 @@ from .paths import ROOT
 DURATIONS = Path(__file__).with_name("durations.txt")
 SHORTEST_LISTED = 3.0
 UNKNOWN_LONG = 120.0  # the estimate for a long test that is not listed
+UNKNOWN_OF_CLUSTERS = 12.0
+SAMPLE_SECONDS = 750.0  # five minutes with three workers, which also set the tests up
 # scripts/test sets them for each build of scripts/build-released.
 RELEASED_BUILD = re.compile("CLUSTER_EARLIER_LIBRARY|DQLITEPY_EARLIER_PROGRAM|DQLITEPY_OLD_PROGRAM")
 BEGAN = time.monotonic()
@@ -24,6 +27,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("libdqlitepy")
     group.addoption("--patches", choices=["only", "without"], help="the tests that the engine's fixes name, or all others")
     group.addoption("--mixed-versions", choices=["only", "without"], help="the tests that need a released build, or all others")
+    group.addoption("--sample", metavar="SEED", help="five minutes of the tests, chosen by this text")
     group.addoption("--budget", type=float, metavar="SECONDS", help="skip the tests that would end later; shortest first")
     group.addoption("--write-durations", action="store_true", help=f"update {DURATIONS.name} from this run")
 
@@ -70,6 +74,22 @@ def choose(config: pytest.Config, items: list[pytest.Item], choice: str, is_mean
     items[:] = [item for item in items if item not in left_out]
 
 
+def seconds_in_sample(item: pytest.Item) -> float | None:
+    """Tests of clusters are short even if they are not listed. Other unlisted ones compile or run whole suites, and stay out."""
+    is_of_clusters = item.nodeid.startswith(("tests/cluster/", "tests/interop/"))
+    return durations.get(function_of(item.nodeid), UNKNOWN_OF_CLUSTERS if is_of_clusters else None)
+
+
+def sample(seconds: dict[str, float], seed: str, total: float) -> set[str]:
+    """Chooses tests that take `total` seconds together. No clock takes part, so a seed always chooses the same ones."""
+    chosen = set()
+    for name in sorted(seconds, key=lambda name: hashlib.sha256(f"{seed} {name}".encode()).digest()):
+        if seconds[name] <= total:
+            chosen.add(name)
+            total -= seconds[name]
+    return chosen
+
+
 def group_of(item: pytest.Item) -> str:
     """Tests that share a module's cluster stay together, so that it is started once."""
     if named := item.get_closest_marker("xdist_group"):
@@ -87,11 +107,16 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if choice := config.getoption("mixed_versions"):
         choose(config, items, choice, needs_released_build)
     is_worker = hasattr(config, "workerinput")
+    names = {item: item.nodeid for item in items}  # before xdist appends the groups
     groups = {item: group_of(item) for item in items}
     for item, group in groups.items():
         if is_worker and group != item.nodeid and not item.get_closest_marker("xdist_group"):
             item.add_marker(pytest.mark.xdist_group(group.replace("/", ".")))
     yield
+    if (seed := config.getoption("sample")) is not None:
+        seconds = {names[item]: estimate for item in items if (estimate := seconds_in_sample(item))}
+        chosen = sample(seconds, seed, SAMPLE_SECONDS)
+        choose(config, items, "only", lambda item: names[item] in chosen)
     has_budget = config.getoption("budget") is not None
     if is_worker or has_budget:
         totals: Counter[str] = Counter()
@@ -128,7 +153,7 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:
     if report.when == "call" and report.passed:
         name = function_of(report.nodeid)
-        measured[name] = max(measured.get(name, 0.0), report.duration)
+        measured[name] = max(measured.get(name, 0.0), report.duration, SHORTEST_LISTED if "long" in report.keywords else 0.0)
 
 
 def pytest_sessionfinish(session: pytest.Session) -> None:

@@ -1,0 +1,53 @@
+"""A missing tool skips its tests, CI fails on such a skip, and CI's sample of the long tests can be repeated."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+from support import ROOT
+from support.selection import sample
+
+
+def judge(log, strict):
+    environment = os.environ | {"DQLITEPY_TEST_NO_SKIPS": "1" if strict else ""}
+    return subprocess.run([ROOT / "scripts/skips", log], capture_output=True, text=True, env=environment)
+
+
+def test_a_ruby_without_its_gem_is_a_skip_that_only_ci_refuses(tmp_path):
+    (tmp_path / "ruby").write_text('#!/bin/sh\n[ "$1" != -rsqlite3 ]\n')
+    (tmp_path / "ruby").chmod(0o755)
+    (tmp_path / "test_it.py").write_text("import pytest\n@pytest.mark.needs('ruby')\ndef test_it(): assert False")
+    command = [sys.executable, "-m", "pytest", "-q", "-rs", "-p", "support.plugin", "test_it.py"]
+    output = subprocess.check_output(command, cwd=tmp_path, env=os.environ | {"PATH": str(tmp_path)})
+    (tmp_path / "log").write_bytes(output)
+    for strict in (False, True):
+        done = judge(tmp_path / "log", strict)
+        assert done.returncode == strict and "ruby is missing" in done.stdout
+        assert "scripts/fetch-tools" in done.stdout.splitlines()[-1]
+
+
+@pytest.mark.parametrize(
+    ("line", "fails"),
+    [
+        ("disk: skip full: no mount here: Operation not permitted", True),
+        ("raft, storage, streams: skip: lib.so was not built here", True),
+        ("wheel: skipped, the reason is above", True),
+        ("== style of C: skipped, the reason is above", True),
+        ("turn: skip wakeups: a benchmark: make bench-counts", False),
+        ("SKIPPED [2] tests/cluster/test_doubt.py:9: DQLITEPY_OLD_PROGRAM names no build of 0.2", False),
+        ("basic: 7 passed, 0 failed, 0 skipped", False),
+    ],
+    ids=range(7),
+)
+def test_the_skips_of_every_runner_are_judged(tmp_path, line, fails):
+    (tmp_path / "log").write_text(f"before\n{line}\nafter\n")
+    assert judge(tmp_path / "log", strict=True).returncode == fails
+
+
+def test_a_sample_depends_only_on_its_seed_and_all_tests_get_their_turn():
+    seconds = {f"test_{number}": float(number) for number in range(1, 41)}
+    samples = [sample(seconds, str(seed), 200) for seed in range(50)]
+    assert samples[0] == sample(dict(reversed(seconds.items())), "0", 200) != samples[1]
+    assert all(160 < sum(map(seconds.get, chosen)) <= 200 for chosen in samples)
+    assert set().union(*samples) == set(seconds)
