@@ -1,6 +1,8 @@
 //! Lists the nodes that run in this process, so that a second handle attaches to a node instead of starting it again.
 
 use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
@@ -12,19 +14,35 @@ use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::metrics::Metrics;
 use crate::net::Address;
-use crate::net::fork::PerProcess;
+use crate::net::fork::{self, PerProcess};
 use crate::node::config::{Config, Goal};
-use crate::node::directory::node_id;
+use crate::node::directory::{files, node_id};
 use crate::node::instance::Instance;
 
 /// The nodes that run in this process.
-static RUNNING: PerProcess<Mutex<Vec<Weak<Instance>>>> = PerProcess::new();
+static RUNNING: PerProcess<Mutex<Vec<Listed>>> = PerProcess::new();
+
+/// Held while orphans are being stopped. An *orphan* is a running node whose data directory was deleted, emptied or replaced.
+static STOPPING_ORPHANS: PerProcess<Mutex<()>> = PerProcess::new();
+
+struct Listed {
+    instance: Weak<Instance>,
+    /// The result of `lock_file` when the node had started.
+    lock_file: Option<(u64, u64)>,
+}
+
+/// Returns the device and inode of a data directory's lock file. They identify the directory: a running node keeps that file open,
+/// so no later file gets the same numbers.
+fn lock_file(dir: &Path) -> io::Result<(u64, u64)> {
+    fs::metadata(dir.join("dqlite-lock")).map(|found| (found.dev(), found.ino()))
+}
 
 impl Instance {
     /// Makes a node that has started available to the other handles of this process.
     pub(crate) fn publish(self: &Arc<Self>) {
         self.callbacks.reads().set_connector(self.connector(Metrics::new()));
-        RUNNING.get().lock().push(Arc::downgrade(self));
+        let (instance, lock_file) = (Arc::downgrade(self), lock_file(&self.dir).ok());
+        RUNNING.get().lock().push(Listed { instance, lock_file });
     }
 
     /// Returns the node of this process that runs on the data directory `dir`, if any.
@@ -49,13 +67,95 @@ impl Instance {
     /// Returns all nodes of this process, including stopped ones that still have a handle.
     fn known() -> Vec<Arc<Self>> {
         let mut running = RUNNING.get().lock();
-        running.retain(|instance| instance.strong_count() > 0);
-        running.iter().filter_map(Weak::upgrade).collect()
+        running.retain(|it| it.instance.strong_count() > 0);
+        running.iter().filter_map(|it| it.instance.upgrade()).collect()
+    }
+
+    fn is_orphan(&self) -> bool {
+        let is_me = |it: &&Listed| std::ptr::eq(it.instance.as_ptr(), self);
+        let before = RUNNING.get().lock().iter().find(is_me).and_then(|it| it.lock_file);
+        match lock_file(&self.dir) {
+            Ok(now) => before.is_some_and(|before| before != now),
+            Err(error) => error.kind() == ErrorKind::NotFound,
+        }
+    }
+
+    /// Stops the orphans that have the directory or an address of `config`, and the orphans in their clusters, which would hand
+    /// the deleted data to the new node. The package dqlitepy leaves orphans, because it never stops a node.
+    ///
+    /// The directories of unrelated nodes are not examined, because their disk may hang.
+    fn stop_orphans(config: &Config) -> Result<()> {
+        let through_parent = || Some(config.dir.parent()?.canonicalize().ok()?.join(config.dir.file_name()?));
+        let here = fs::canonicalize(&config.dir).ok().or_else(through_parent);
+        let mut addresses: Vec<_> = config
+            .cluster
+            .iter()
+            .chain([&config.address])
+            .map(ToString::to_string)
+            .collect();
+        let (mut nodes, mut orphans) = (Self::running(), Vec::new());
+        while let Some(at) = nodes
+            .iter()
+            .position(|it| Some(&it.dir) == here.as_ref() || addresses.contains(&it.me.address))
+        {
+            let node = nodes.swap_remove(at);
+            if node.is_orphan() {
+                addresses.extend(node.callbacks.others().iter().map(ToString::to_string));
+                orphans.push(node);
+            }
+        }
+        // Also without orphans: another start may have moved this directory aside for the moment.
+        let _stopping = STOPPING_ORPHANS.get().lock();
+        orphans.retain(|orphan| !orphan.is_stopped());
+        for orphan in &orphans {
+            orphan.callbacks.lose(Error::internal(format!(
+                "the node is lost: its data directory {} was deleted, moved or replaced while it ran, and another node starts",
+                orphan.dir.display()
+            )));
+        }
+        orphans
+            .iter()
+            .try_for_each(|orphan| files::check_unlocked(&orphan.dir))?;
+        Self::stop_without_directories(&orphans)
+    }
+
+    /// Stops `orphans` while the new directories at their paths are moved aside. An engine that stops cuts, renames and removes
+    /// files by their paths, which would damage a restored copy.
+    fn stop_without_directories(orphans: &[Arc<Self>]) -> Result<()> {
+        let mut moved = Vec::new();
+        for Self { dir, .. } in orphans.iter().map(Arc::as_ref) {
+            let mut aside = dir.clone().into_os_string();
+            aside.push(format!(".starting-{:016x}", fork::random()));
+            // This fails if there is no new directory, or if it is a mount point.
+            if fs::rename(dir, &aside).is_ok() {
+                moved.push((aside, dir));
+            }
+        }
+        let deadline = Instant::now() + limits::STOP.get();
+        let mut outcome = Ok(());
+        for orphan in orphans {
+            // Other errors only say that its files are missing.
+            if let Err(late) = orphan.stop(deadline)
+                && late.kind() == Kind::Timeout
+            {
+                outcome = Err(late);
+            }
+        }
+        for (aside, dir) in moved {
+            if let Err(error) = fs::rename(&aside, dir) {
+                let (aside, dir) = (aside.display(), dir.display());
+                outcome = Err(Error::internal(format!(
+                    "{aside} cannot get its name {dir} back: {error}; rename it before the next start"
+                )));
+            }
+        }
+        outcome
     }
 
     /// Attaches to the node that runs in this process on `config.dir`. Returns None if there is no such node. If the node has
-    /// failed, stops it and returns None, so that the caller can start it again.
+    /// failed or is an orphan, stops it and returns None, so that the caller can start it again.
     pub(crate) fn attach_to_running(config: &Config) -> Result<Option<Arc<Self>>> {
+        Self::stop_orphans(config)?;
         let here = fs::canonicalize(&config.dir).ok();
         // Who is being stopped, or gives its history up to join another cluster, is done soon.
         for known in Self::known().iter().filter(|known| Some(&known.dir) == here.as_ref()) {

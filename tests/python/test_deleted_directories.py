@@ -1,0 +1,87 @@
+"""dqlitepy never stops a node, so test suites delete and replace the directories of nodes that still run."""
+
+import shutil
+import subprocess
+
+import pytest
+from dqlitepy import Client, Node, NodeError
+
+import support
+
+
+@pytest.fixture
+def start():
+    """Starts nodes, which nobody stops before the end of the test."""
+    nodes = []
+
+    def start(*arguments, **options):
+        nodes.append(support.running_node(*arguments, **options))
+        return nodes[-1]
+
+    yield start
+    for node in nodes:
+        support.end(node)
+
+
+def tables(node):
+    return [row["name"] for row in node.query("SELECT name FROM sqlite_schema ORDER BY name")]
+
+
+def delete(directory, *options):
+    """The running node may create a file meanwhile."""
+    support.wait_until(lambda: subprocess.run(["find", directory, *options, "-delete"], check=False).returncode == 0)
+
+
+@pytest.mark.parametrize("storage", ["memory", "file"])
+@pytest.mark.parametrize("how", ["deleted", "emptied", "other address", "other directory"])
+def test_the_second_start_gets_an_empty_node(start, address, tmp_path, monkeypatch, how, storage):
+    monkeypatch.setenv("DQLITEPY_STORAGE", storage)
+    directory = tmp_path / "node"
+    old = start(address, directory)
+    old.exec("CREATE TABLE old (a)")
+    delete(directory, *(["-mindepth", "1"] if how == "emptied" else []))
+    address = support.free_address() if how == "other address" else address
+    directory = tmp_path / "other" if how == "other directory" else directory
+    new = start(address, directory)
+    assert tables(new) == []
+    with pytest.raises(NodeError, match="deleted, moved or replaced"):
+        old.exec("INSERT INTO old VALUES (1)")
+    support.end(old)
+    new.exec("CREATE TABLE new (a);" + "INSERT INTO new VALUES (1);" * 30)
+    new.stop()
+    assert start(address, directory).query("SELECT count(*) AS n FROM new") == [{"n": 30}]
+    assert list(tmp_path.iterdir()) == [directory]
+
+
+def test_the_old_node_leaves_a_restored_copy_alone(start, address, tmp_path):
+    """The copy has an open log segment, which the old node would take for its own."""
+    directory, copy = tmp_path / "node", tmp_path / "copy"
+    code = f"support.running_node({address!r}, {str(copy)!r}).exec('CREATE TABLE kept (a);' + 'INSERT INTO kept VALUES (1);' * 9)"
+    support.run_python(f"import os, support; {code}; os._exit(0)")
+    assert (copy / "open-1").exists()
+    start(address, directory).exec("CREATE TABLE old (a)")
+    directory.rename(tmp_path / "old")
+    shutil.move(copy, directory)
+    assert start(address, directory).query("SELECT count(*) AS n FROM kept") == [{"n": 9}]
+
+
+def test_the_old_members_do_not_bring_the_data_back(start, tmp_path):
+    addresses = [support.free_address() for _ in range(3)]
+    for _ in range(2):
+        nodes = [start(address, tmp_path / "all" / str(at), cluster=addresses) for at, address in enumerate(addresses)]
+        with Client(addresses) as client:
+            support.wait_until(lambda: [member.role for member in client.cluster()] == [0] * 3)
+        assert [tables(node) for node in nodes] == [[]] * 3
+        nodes[0].exec("CREATE TABLE t (a)")
+        delete(tmp_path / "all")
+
+
+def test_with_shares_a_node_until_its_directory_is_deleted(start, address, tmp_path):
+    for expected in ([], ["t"], [], ["t"]):
+        with Node(address, tmp_path / "node") as node:
+            node.open_db("test.db")
+            assert tables(node) == expected
+            node.exec("CREATE TABLE IF NOT EXISTS t (a)")
+        if expected:
+            delete(tmp_path / "node")
+    assert tables(start(address, tmp_path / "node")) == []
