@@ -19,10 +19,34 @@ pub(crate) fn write(root: &Path, out: &Path) -> Result<()> {
     builder.generate()?.write(&mut generated);
     let text = with_topics(without_safety(&String::from_utf8(generated)?))?;
     let text = text.replace("@VERSION@", &env::var("CARGO_PKG_VERSION")?);
+    fs::write(out.join("dqlitepy_ffi.h"), for_ffi_parsers(&text)?)?;
     let header = out.join("dqlitepy.h");
     fs::write(&header, text)?;
     println!("cargo:rustc-env=DQLITEPY_GENERATED_HEADER={}", header.display());
     Ok(())
+}
+
+/// Returns the header's declarations, one on each line, without comments and with enums in place of `#define`.
+fn for_ffi_parsers(header: &str) -> Result<String> {
+    let marked = header
+        .split("/* dqlitepy:cdef:")
+        .nth(1)
+        .ok_or("the header has no cdef markers")?;
+    let mut text = String::from(
+        "/* The declarations of dqlitepy.h for FFI parsers, which have no preprocessor. C programs include dqlitepy.h. */\n\
+         /* Generated; do not edit. SPDX-License-Identifier: Apache-2.0 */\n",
+    );
+    let code = marked.split("/*").filter_map(|part| Some(part.split_once("*/")?.1));
+    let mut in_struct = false;
+    for line in code.flat_map(str::lines).map(str::trim).filter(|line| !line.is_empty()) {
+        if let Some((name, value)) = line.strip_prefix("#define ").and_then(|rest| rest.split_once(' ')) {
+            text.extend(["enum { ", name, " = ", value, " };\n"]);
+        } else {
+            in_struct = line.ends_with('{') || (in_struct && !line.starts_with('}'));
+            text.extend([line, if line.ends_with(';') && !in_struct { "\n" } else { " " }]);
+        }
+    }
+    Ok(text)
 }
 
 /// The first function of each topic of the header, in the order of src/ffi/mod.rs, and the heading in front of it.

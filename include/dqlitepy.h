@@ -34,6 +34,10 @@
 extern "C" {
 #endif
 
+/*
+ * Between the two cdef markers stand only integer #defines, types and prototypes, which cffi's cdef accepts as they are. For parsers
+ * that reject #define, such as LuaJIT's, dqlitepy_ffi.h has the same declarations with enums (docs/using/bindings.md).
+ */
 /* dqlitepy:cdef:begin */
 
 
@@ -637,6 +641,73 @@ int dqlitepy_version_number(void);
  */
 char *dqlitepy_version_string(void);
 
+/**
+ * Copies a JSON document of this library, and turns each integer into a string: `{"id": 1}` becomes `{"id": "1"}`.
+ *
+ * Ids have 64 bits, which the parsers of JavaScript, Lua and PHP round. Pass the results of dqlitepy_client_cluster,
+ * dqlitepy_client_status, dqlitepy_client_sessions and dqlitepy_directory_inspect through this function before such a parser.
+ *
+ * @param json NUL-terminated UTF-8; its syntax is not checked
+ * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOMEM
+ * @since 0.4.0
+ */
+int dqlitepy_json_quote_integers(const char *json,
+                                 char **json_out);
+
+/**
+ * Returns the message of the last failed call on this node handle. It does not matter which thread made the call.
+ *
+ * dqlitepy_session_open counts, but calls on sessions do not. Like dqlitepy_last_error, it also returns the warning of a start.
+ *
+ * @param handle the node
+ * @note Does not block.
+ * @return a copy, which the caller frees with dqlitepy_free; NULL if no call has failed yet or the handle is not a node
+ * @since 0.4.0
+ */
+char *dqlitepy_node_last_error(dqlitepy_handle handle);
+
+/**
+ * Returns the code of the last failed call on this node handle.
+ *
+ * @param handle the node
+ * @note Does not block.
+ * @return the code; DQLITEPY_OK if no call has failed yet; DQLITEPY_NOTFOUND or DQLITEPY_INVALID if the handle is not a node
+ * @since 0.4.0
+ */
+int dqlitepy_node_error_code(dqlitepy_handle handle);
+
+/**
+ * Returns SQLite's extended result code of the last failed call on this node handle, such as 2067 for a UNIQUE constraint.
+ *
+ * @param handle the node
+ * @note Does not block.
+ * @return the code; 0 if the error did not come from SQLite, no call has failed yet, or the handle is not a node
+ * @since 0.4.0
+ */
+int dqlitepy_node_sqlite_code(dqlitepy_handle handle);
+
+/**
+ * Returns the message of the last failed call on this client handle. It does not matter which thread made the call.
+ *
+ * @param handle the client
+ * @note Does not block.
+ * @return a copy, which the caller frees with dqlitepy_free; NULL if no call has failed yet or the handle is not a client
+ * @since 0.4.0
+ */
+char *dqlitepy_client_last_error(dqlitepy_handle handle);
+
+/**
+ * Returns the code of the last failed call on this client handle.
+ *
+ * @param handle the client
+ * @note Does not block.
+ * @return the code; DQLITEPY_OK if no call has failed yet; DQLITEPY_NOTFOUND or DQLITEPY_INVALID if the handle is not a client
+ * @since 0.4.0
+ */
+int dqlitepy_client_error_code(dqlitepy_handle handle);
+
 /* ======== Nodes: create, start, stop, and SQL on one database ======== */
 
 /**
@@ -679,7 +750,8 @@ int dqlitepy_node_create_with_cluster(dqlitepy_node_id id,
                                       dqlitepy_handle *handle_out);
 
 /**
- * Starts the node. If the same node already runs in this process under another handle, both handles share it.
+ * Starts the node. If the same node already runs in this process under another handle, both handles share it. If that
+ * node's data directory was deleted or replaced, it is stopped instead, and this one starts with what the directory holds now.
  *
  * A start that fails leaves the data directory as it was. After the following results, the node continues to start in the
  * background. Call this function again to keep waiting, or stop the node.
@@ -790,7 +862,8 @@ int dqlitepy_node_interrupt(dqlitepy_handle handle);
  * dqlitepy_node_query use.
  *
  * The handle keeps a separate session for each database that it opens. A transaction therefore stays open when you open another
- * database.
+ * database. Since 0.4, the database stays the current one after dqlitepy_node_stop and dqlitepy_node_start on this handle, unless
+ * its session had a transaction, settings or temporary objects.
  *
  * @param handle a running node
  * @param db_name NUL-terminated UTF-8 name of 1 to 200 bytes. It must not contain '/', ':', '?' or a control character, and must
@@ -817,7 +890,7 @@ int dqlitepy_node_open_db(dqlitepy_handle handle,
 int dqlitepy_node_set_read_mode(dqlitepy_handle handle, int mode, unsigned int max_age_ms);
 
 /**
- * Executes any number of SQL statements. Result rows are discarded.
+ * Executes any number of SQL statements. Result rows are discarded, which the log says once.
  *
  * Outside a transaction each statement is committed on its own: after an error the earlier ones stay applied. If several threads
  * use one handle, their calls wait for each other. The waiting writes are committed together, but each gets its own result. If
@@ -825,7 +898,7 @@ int dqlitepy_node_set_read_mode(dqlitepy_handle handle, int mode, unsigned int m
  * exactly once.
  *
  * @param handle a running node with an open database
- * @param sql NUL-terminated UTF-8
+ * @param sql NUL-terminated UTF-8. If it has a placeholder such as `?`, nothing runs and the result is DQLITEPY_INVALID
  * @param last_insert_id_out receives the rowid of the last INSERT or REPLACE; 0 if there was no such statement or the call
  *   failed; may be NULL
  * @param rows_affected_out receives the number of rows that the last INSERT, REPLACE, UPDATE or DELETE changed; 0 if there was
@@ -846,10 +919,11 @@ int dqlitepy_node_exec(dqlitepy_handle handle,
  *
  * Integers are exact. A real is written as the shortest text that parses back to the same number. Infinity is written as 9e999.
  * BOOLEAN columns give true or false; DATE, DATETIME and TIMESTAMP columns give RFC 3339. Texts and blobs are strings, in which
- * bytes that are not UTF-8 are escaped as \udc80 to \udcff.
+ * bytes that are not UTF-8 are escaped as \udc80 to \udcff. Few parsers besides Python's read those; the others need
+ * dqlitepy_node_query_exact.
  *
  * @param handle a running node with an open database
- * @param sql NUL-terminated UTF-8. More than one statement is an error. If the text contains no statement, the result is `[]`
+ * @param sql as for dqlitepy_node_exec. More than one statement is an error. Without a statement, the result is `[]`
  * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
  * @note Blocks as dqlitepy_node_exec.
  * @return as dqlitepy_node_exec
@@ -860,12 +934,34 @@ int dqlitepy_node_query(dqlitepy_handle handle,
                         char **json_out);
 
 /**
+ * Like dqlitepy_node_query, with JSON that every parser reads exactly: `{"columns":["id","name"],"rows":[[1,"Ada"]]}`.
+ *
+ * Values are returned as they are stored, also from BOOLEAN and date columns. Each is null, a number, a string, or an object with
+ * one member:
+ *
+ * - `{"integer":"9007199254740993"}`: an integer whose magnitude is 2^53 or more.
+ * - `{"real":"9e999"}`: infinity, which may have a minus sign.
+ * - `{"blob":"89ff"}`: a blob, or text that contains a NUL, in hexadecimal.
+ * - `{"text":"89ff"}`: text that is not UTF-8, in hexadecimal.
+ *
+ * @param handle a running node with an open database
+ * @param sql as for dqlitepy_node_query. If the text contains no statement, both arrays are empty
+ * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
+ * @note Blocks as dqlitepy_node_exec.
+ * @return as dqlitepy_node_exec
+ * @since 0.4.0
+ */
+int dqlitepy_node_query_exact(dqlitepy_handle handle,
+                              const char *sql,
+                              char **json_out);
+
+/**
  * Returns a node's lifecycle state and cluster id as JSON.
  *
  * The result is a JSON object such as `{"state": "running", "error": null, "founded": false, "cluster_id": "5f0c..."}`. `state`
  * is stopped, starting, joining, running, removed (from its cluster) or failed. A failed node does not serve again until it is
  * stopped and started; `error` says why. `founded` is true if the node created the cluster when it last started. `cluster_id` is
- * null until the node knows it.
+ * null until the node knows it. After a start that has failed, the state is stopped, and dqlitepy_node_last_error says why.
  *
  * @param handle the node
  * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
@@ -1312,6 +1408,7 @@ int dqlitepy_client_leader(dqlitepy_handle handle, char **address_out);
 
 /**
  * Lists the members of the cluster as a JSON array: `[{"id": 1, "address": "127.0.0.1:9001", "role": 0}]`.
+ * Some parsers round the ids; see dqlitepy_json_quote_integers.
  *
  * @param handle the client
  * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure

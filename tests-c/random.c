@@ -141,7 +141,9 @@ static void start_or_stop(int n)
 	} else if (below(3) == 0) {
 		expect("stop", dqlitepy_node_stop(handle), nodes[n].state == RUNNING ? 0 : -1);
 		if (nodes[n].state == RUNNING) {
+			int stays_open = nodes[n].is_open && !nodes[n].self.inside;
 			node_ended(n);
+			nodes[n].is_open = stays_open;
 			nodes[n].state = STOPPED;
 		}
 	}

@@ -22,6 +22,16 @@ fn the_committed_header_is_the_generated_one() {
 }
 
 #[test]
+fn the_committed_declarations_for_ffi_parsers_are_the_generated_ones() {
+    let generated = include_str!(concat!(env!("OUT_DIR"), "/dqlitepy_ffi.h"));
+    assert_eq!(
+        generated,
+        include_str!("../include/dqlitepy_ffi.h"),
+        "run `make header`"
+    );
+}
+
+#[test]
 fn every_function_is_documented_with_its_age() {
     let declarations = COMMITTED.split("/* dqlitepy:cdef:begin */").nth(1).unwrap();
     let mut functions = 0;

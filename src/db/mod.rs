@@ -26,9 +26,10 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::client::{Connector, WakeSlot, interrupted};
 use crate::db::group_commit::{Assignment, Group};
 use crate::db::session::{Session, Sink};
-use crate::db::sql::Statement;
+use crate::db::sql::{Kind as Sql, Statement};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
+use crate::log;
 use crate::metrics::Count;
 use crate::render::JsonArray;
 
@@ -66,6 +67,8 @@ pub(crate) struct Database {
     /// the uncommitted changes.
     private: AtomicBool,
     tainted: AtomicBool,
+    /// Whether the log has said that `exec` discards rows.
+    has_warned: AtomicBool,
     spares: Mutex<Vec<Session>>,
     reads: Arc<Reads>,
 }
@@ -93,13 +96,26 @@ impl Database {
             group: Group::default(),
             private: AtomicBool::new(false),
             tainted: AtomicBool::new(false),
+            has_warned: AtomicBool::new(false),
             spares: Mutex::new(Vec::new()),
             reads: Arc::clone(reads),
         })
     }
 
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns true if the main session has no transaction, settings or temporary objects that a new one would lack.
+    pub(crate) fn is_stateless(&self) -> bool {
+        self.session
+            .try_lock()
+            .is_some_and(|session| !session.in_transaction() && !session.is_tainted())
+    }
+
     /// Runs all statements of `sql`. Returns the rowid and row count of the last INSERT, UPDATE or DELETE.
     pub(crate) fn exec(&self, sql: &str, deadline: Instant) -> Result<Changes> {
+        refuse_placeholders(sql)?;
         let interrupts = self.wake.interrupts();
         // Not past those who wait already.
         if !self.group.waits()
@@ -135,16 +151,33 @@ impl Database {
 
     fn exec_on(&self, session: &mut Session, sql: &str, deadline: Instant) -> Result<Changes> {
         self.wake.check()?;
+        let mut discards_rows = false;
         let changes = endable(session, |session| {
-            session.exec_all(sql, deadline, |session, statement| self.note(session, statement))
+            session.exec_all(sql, deadline, |session, statement| {
+                discards_rows |= statement.rows && statement.kind != Sql::Pragma;
+                self.note(session, statement);
+            })
         });
+        if discards_rows && changes.is_ok() && !self.has_warned.swap(true, Ordering::Relaxed) {
+            log::warn(format_args!(
+                "dqlitepy_node_exec has discarded the rows of a statement on the database {:?}; this is logged once. A cursor of \
+                 the package dqlitepy returns rows only if the text begins with SELECT or PRAGMA: use Node.query or \
+                 libdqlitepy.connect for WITH and RETURNING",
+                self.name
+            ));
+        }
         self.private.store(session.in_transaction(), Ordering::Release);
         changes
     }
 
     /// Runs the single statement in `sql`, and returns its rows as a JSON array of objects. An empty text returns `[]`.
     pub(crate) fn query(&self, sql: &str, deadline: Instant) -> Result<Vec<u8>> {
-        let mut json = JsonArray::new();
+        self.query_into(JsonArray::new(), sql, deadline)
+    }
+
+    /// Like `query`, in the format that `json` was created for.
+    pub(crate) fn query_into(&self, mut json: JsonArray, sql: &str, deadline: Instant) -> Result<Vec<u8>> {
+        refuse_placeholders(sql)?;
         let mut all = statements(sql);
         if let Some(statement) = all.next() {
             if all.next().is_some() {
@@ -239,6 +272,18 @@ impl Database {
             ),
         )
     }
+}
+
+/// Fails if `sql` has a placeholder, which SQLite would take for NULL. The whole text is checked first, because the value that
+/// belongs there may have been pasted into an earlier statement.
+fn refuse_placeholders(sql: &str) -> Result<()> {
+    sql::first_placeholder(sql).map_or(Ok(()), |placeholder| {
+        Err(Error::invalid(format!(
+            "the SQL has the placeholder {placeholder:.40}, but this call takes no parameters; nothing was changed. The package \
+             dqlitepy pastes parameters into the SQL, and leaves a placeholder if a value contains '?'. Bind them with \
+             libdqlitepy.connect or dqlitepy_session_prepare"
+        )))
+    })
 }
 
 /// Runs `call` so that another thread can interrupt it. After an interrupt the connection is closed, even if `call` succeeded.

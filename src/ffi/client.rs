@@ -4,7 +4,7 @@ use std::ffi::{c_char, c_int, c_uint, c_ulonglong};
 
 use crate::client::{Client, Connector, Role};
 use crate::error::{Error, Result};
-use crate::ffi::guard::{guard, guard_always, with};
+use crate::ffi::guard::{forget_last_of, guard, guard_always, guard_always_on, guard_on, with};
 use crate::ffi::{alloc, args, dqlitepy_handle, dqlitepy_node_id, object};
 use crate::handle;
 use crate::net::Address;
@@ -53,7 +53,7 @@ pub unsafe extern "C" fn dqlitepy_client_create(
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_client_set_timeout(handle: dqlitepy_handle, msecs: c_uint) -> c_int {
-    guard_always(|| {
+    guard_always_on(handle, || {
         object::<Client>(handle)?.set_timeout(msecs);
         Ok(())
     })
@@ -70,7 +70,7 @@ pub extern "C" fn dqlitepy_client_set_timeout(handle: dqlitepy_handle, msecs: c_
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_client_interrupt(handle: dqlitepy_handle) -> c_int {
-    guard_always(|| {
+    guard_always_on(handle, || {
         object::<Client>(handle)?.interrupt();
         Ok(())
     })
@@ -84,7 +84,7 @@ pub extern "C" fn dqlitepy_client_interrupt(handle: dqlitepy_handle) -> c_int {
 /// @since 0.1.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_client_close(handle: dqlitepy_handle) -> c_int {
-    guard_always(|| handle::remove::<Client>(handle).map(drop))
+    guard_always(|| handle::remove::<Client>(handle).map(|_| forget_last_of(handle)))
 }
 
 /// Adds a node to the cluster. A reachable node is added as a voter. If the cluster then has more voters than configured
@@ -112,7 +112,7 @@ pub unsafe extern "C" fn dqlitepy_client_add(
     id: dqlitepy_node_id,
     address: *const c_char,
 ) -> c_int {
-    guard(|| {
+    guard_on(handle, || {
         // SAFETY: the caller's promise.
         let address = Address::parse_peer(unsafe { args::text(address, "address") }?, "address")?;
         client(handle, |client| client.add(id, &address).map(drop))
@@ -130,7 +130,7 @@ pub unsafe extern "C" fn dqlitepy_client_add(
 /// @since 0.1.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_client_remove(handle: dqlitepy_handle, id: dqlitepy_node_id) -> c_int {
-    guard(|| client(handle, |client| client.remove(id)))
+    guard_on(handle, || client(handle, |client| client.remove(id)))
 }
 
 /// Finds the address of the leader.
@@ -146,13 +146,17 @@ pub extern "C" fn dqlitepy_client_remove(handle: dqlitepy_handle, id: dqlitepy_n
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_client_leader(handle: dqlitepy_handle, address_out: *mut *mut c_char) -> c_int {
     // SAFETY: the caller's promise.
-    guard(with(unsafe { args::out_text(address_out, "address_out") }, |out| {
-        *out = alloc::handed_over(client(handle, Client::leader)?.into_bytes())?;
-        Ok(())
-    }))
+    guard_on(
+        handle,
+        with(unsafe { args::out_text(address_out, "address_out") }, |out| {
+            *out = alloc::handed_over(client(handle, Client::leader)?.into_bytes())?;
+            Ok(())
+        }),
+    )
 }
 
 /// Lists the members of the cluster as a JSON array: `[{"id": 1, "address": "127.0.0.1:9001", "role": 0}]`.
+/// Some parsers round the ids; see dqlitepy_json_quote_integers.
 ///
 /// @param handle the client
 /// @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
@@ -166,14 +170,17 @@ pub unsafe extern "C" fn dqlitepy_client_leader(handle: dqlitepy_handle, address
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_client_cluster(handle: dqlitepy_handle, json_out: *mut *mut c_char) -> c_int {
     // SAFETY: the caller's promise.
-    guard(with(unsafe { args::out_text(json_out, "json_out") }, |out| {
-        let members = client(handle, Client::cluster)?;
-        let list = members
-            .iter()
-            .map(|member| (member.id, member.address.as_str(), member.role.into()));
-        *out = alloc::handed_over(render::members(list))?;
-        Ok(())
-    }))
+    guard_on(
+        handle,
+        with(unsafe { args::out_text(json_out, "json_out") }, |out| {
+            let members = client(handle, Client::cluster)?;
+            let list = members
+                .iter()
+                .map(|member| (member.id, member.address.as_str(), member.role.into()));
+            *out = alloc::handed_over(render::members(list))?;
+            Ok(())
+        }),
+    )
 }
 
 /// Assigns a role to a cluster member. If the member already has that role, the call succeeds.
@@ -192,7 +199,7 @@ pub unsafe extern "C" fn dqlitepy_client_cluster(handle: dqlitepy_handle, json_o
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_client_assign(handle: dqlitepy_handle, id: dqlitepy_node_id, role: c_int) -> c_int {
-    guard(|| client(handle, |client| client.assign(id, role_of(role)?)))
+    guard_on(handle, || client(handle, |client| client.assign(id, role_of(role)?)))
 }
 
 fn role_of(number: c_int) -> Result<Role> {
@@ -214,7 +221,7 @@ fn role_of(number: c_int) -> Result<Role> {
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_client_transfer(handle: dqlitepy_handle, id: dqlitepy_node_id) -> c_int {
-    guard(|| client(handle, |client| client.transfer(id)))
+    guard_on(handle, || client(handle, |client| client.transfer(id)))
 }
 
 /// Reads the failure domain and the weight of a node.
@@ -238,18 +245,21 @@ pub unsafe extern "C" fn dqlitepy_client_describe(
     failure_domain_out: *mut c_ulonglong,
     weight_out: *mut c_ulonglong,
 ) -> c_int {
-    guard(with(
-        // SAFETY: the caller's promise.
-        Ok(unsafe { (args::optional_out(failure_domain_out), args::optional_out(weight_out)) }),
-        |(domain, weight)| {
+    guard_on(
+        handle,
+        with(
             // SAFETY: the caller's promise.
-            let address = Address::parse_peer(unsafe { args::text(address, "address") }?, "address")?;
-            let found = client(handle, |client| client.describe(&address))?;
-            args::set(domain, found.failure_domain);
-            args::set(weight, found.weight);
-            Ok(())
-        },
-    ))
+            Ok(unsafe { (args::optional_out(failure_domain_out), args::optional_out(weight_out)) }),
+            |(domain, weight)| {
+                // SAFETY: the caller's promise.
+                let address = Address::parse_peer(unsafe { args::text(address, "address") }?, "address")?;
+                let found = client(handle, |client| client.describe(&address))?;
+                args::set(domain, found.failure_domain);
+                args::set(weight, found.weight);
+                Ok(())
+            },
+        ),
+    )
 }
 
 /// Sets a running node's weight, which lasts until the node stops. When the leader assigns roles, it promotes nodes with a lower
@@ -271,7 +281,7 @@ pub unsafe extern "C" fn dqlitepy_client_set_weight(
     address: *const c_char,
     weight: c_ulonglong,
 ) -> c_int {
-    guard(|| {
+    guard_on(handle, || {
         // SAFETY: the caller's promise.
         let address = Address::parse_peer(unsafe { args::text(address, "address") }?, "address")?;
         client(handle, |client| client.set_weight(&address, weight))

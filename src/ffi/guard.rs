@@ -2,22 +2,33 @@
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::ffi::{c_char, c_int};
 use std::panic::{self, AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use parking_lot::Mutex;
+
+use crate::client::Client;
 use crate::engine::reserve;
 use crate::error::{Error, Kind, Result};
-use crate::ffi::{alloc, ret};
+use crate::ffi::{alloc, dqlitepy_handle, ret};
+use crate::handle::{self, Object};
+use crate::net::fork::PerProcess;
+use crate::node::Node;
 use crate::secret;
 
-/// A thread's last error: its message, the code that was returned, and SQLite's extended code.
-struct Last {
-    text: String,
-    code: c_int,
-    sqlite_code: c_int,
+/// The last error of a thread or a handle: its message, the code that was returned, and SQLite's extended code.
+#[derive(Clone)]
+pub(super) struct Last {
+    pub(super) text: String,
+    pub(super) code: c_int,
+    pub(super) sqlite_code: c_int,
 }
+
+/// The last errors of the nodes and clients that have had one.
+static LAST_OF_HANDLES: PerProcess<Mutex<BTreeMap<dqlitepy_handle, Last>>> = PerProcess::new();
 
 thread_local! {
     static LAST_ERROR: RefCell<Option<Last>> = const { RefCell::new(None) };
@@ -36,6 +47,43 @@ pub(super) fn guard(body: impl FnOnce() -> Result<()>) -> c_int {
 /// Like `guard`, but runs the body even if memory is low. Use it for functions that release resources or need almost no memory.
 pub(super) fn guard_always(body: impl FnOnce() -> Result<()>) -> c_int {
     guard_code(|| body().map(|()| ret::DQLITEPY_OK))
+}
+
+/// Like `guard`, and also stores a failure as the last error of the node or client `handle`.
+pub(super) fn guard_on(handle: dqlitepy_handle, body: impl FnOnce() -> Result<()>) -> c_int {
+    guard_always_on(handle, || check_memory().and_then(|()| body()))
+}
+
+/// Like `guard_always`, and also stores a failure as the last error of the node or client `handle`.
+pub(super) fn guard_always_on(handle: dqlitepy_handle, body: impl FnOnce() -> Result<()>) -> c_int {
+    let code = guard_always(body);
+    if code != ret::DQLITEPY_OK {
+        guard_value((), || {
+            copy_last_to(handle);
+            Ok(())
+        });
+    }
+    code
+}
+
+#[cold]
+fn copy_last_to(handle: dqlitepy_handle) {
+    let mut all = LAST_OF_HANDLES.get().lock();
+    // Checked under the lock, so that no entry is added after `forget_last_of`.
+    if handle::get::<Node>(handle).is_ok() || handle::get::<Client>(handle).is_ok() {
+        all.extend(last(|last| (handle, last.clone())));
+    }
+}
+
+/// Returns the last error of a node or client. Fails if `handle` is not a `T`.
+pub(super) fn last_of<T: Object>(handle: dqlitepy_handle) -> Result<Option<Last>> {
+    handle::get::<T>(handle)?;
+    Ok(LAST_OF_HANDLES.get().lock().get(&handle).cloned())
+}
+
+/// Frees the last error of a handle that has been removed.
+pub(super) fn forget_last_of(handle: dqlitepy_handle) {
+    LAST_OF_HANDLES.get().lock().remove(&handle);
 }
 
 /// Runs the body of an exported function, even if memory is low. Returns the code that `body` returns on success, or else the C
@@ -148,13 +196,14 @@ fn remember(error: &Error) {
     });
 }
 
-/// Stores a warning as this thread's last error, for a call that succeeds.
-pub(super) fn warn(text: &str) {
+/// Stores a warning as the last error of this thread and of `handle`, for a call that succeeds.
+pub(super) fn warn(handle: dqlitepy_handle, text: &str) {
     keep(Last {
         text: format!("warning: {}", secret::redact(text).replace('\0', " ")),
         code: ret::DQLITEPY_OK,
         sqlite_code: 0,
     });
+    copy_last_to(handle);
 }
 
 fn keep(last: Last) {

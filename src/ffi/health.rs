@@ -3,7 +3,7 @@
 use std::ffi::{c_char, c_int};
 
 use crate::error::Error;
-use crate::ffi::guard::{guard, with};
+use crate::ffi::guard::{guard_on, with};
 use crate::ffi::{alloc, args, dqlitepy_handle, object};
 use crate::node::{Node, Probe};
 use crate::render::Tree;
@@ -22,7 +22,7 @@ pub const DQLITEPY_PROBE_READY: c_int = 2;
 /// The result is a JSON object such as `{"state": "running", "error": null, "founded": false, "cluster_id": "5f0c..."}`. `state`
 /// is stopped, starting, joining, running, removed (from its cluster) or failed. A failed node does not serve again until it is
 /// stopped and started; `error` says why. `founded` is true if the node created the cluster when it last started. `cluster_id` is
-/// null until the node knows it.
+/// null until the node knows it. After a start that has failed, the state is stopped, and dqlitepy_node_last_error says why.
 ///
 /// @param handle the node
 /// @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
@@ -35,18 +35,21 @@ pub const DQLITEPY_PROBE_READY: c_int = 2;
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_node_state(handle: dqlitepy_handle, json_out: *mut *mut c_char) -> c_int {
     // SAFETY: the caller's promise.
-    guard(with(unsafe { args::out_text(json_out, "json_out") }, |out| {
-        let state = object::<Node>(handle)?.state();
-        let optional = |text: Option<String>| text.map_or(Tree::Null, Tree::Text);
-        let tree = Tree::Object(vec![
-            ("state", Tree::text(state.name)),
-            ("error", optional(state.error.map(|error| error.to_string()))),
-            ("founded", Tree::Flag(state.founded)),
-            ("cluster_id", optional(state.cluster_id.map(|id| id.to_string()))),
-        ]);
-        *out = alloc::handed_over(tree.into_json())?;
-        Ok(())
-    }))
+    guard_on(
+        handle,
+        with(unsafe { args::out_text(json_out, "json_out") }, |out| {
+            let state = object::<Node>(handle)?.state();
+            let optional = |text: Option<String>| text.map_or(Tree::Null, Tree::Text);
+            let tree = Tree::Object(vec![
+                ("state", Tree::text(state.name)),
+                ("error", optional(state.error.map(|error| error.to_string()))),
+                ("founded", Tree::Flag(state.founded)),
+                ("cluster_id", optional(state.cluster_id.map(|id| id.to_string()))),
+            ]);
+            *out = alloc::handed_over(tree.into_json())?;
+            Ok(())
+        }),
+    )
 }
 
 /// Runs a liveness, membership or readiness probe on a node. If the probe fails, dqlitepy_last_error says why.
@@ -73,19 +76,22 @@ pub unsafe extern "C" fn dqlitepy_node_probe(
     leader_out: *mut *mut c_char,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    guard(with(unsafe { args::out_text(leader_out, "leader_out") }, |out| {
-        let node = object::<Node>(handle)?;
-        let probe = match probe {
-            DQLITEPY_PROBE_LIVE => Probe::Live,
-            DQLITEPY_PROBE_MEMBER => Probe::Member,
-            DQLITEPY_PROBE_READY => Probe::Ready,
-            other => {
-                return Err(Error::invalid(format!(
-                    "there is no probe {other}: 0 is live, 1 member, 2 ready"
-                )));
-            }
-        };
-        *out = alloc::handed_over(node.probe(probe)?.into_bytes())?;
-        Ok(())
-    }))
+    guard_on(
+        handle,
+        with(unsafe { args::out_text(leader_out, "leader_out") }, |out| {
+            let node = object::<Node>(handle)?;
+            let probe = match probe {
+                DQLITEPY_PROBE_LIVE => Probe::Live,
+                DQLITEPY_PROBE_MEMBER => Probe::Member,
+                DQLITEPY_PROBE_READY => Probe::Ready,
+                other => {
+                    return Err(Error::invalid(format!(
+                        "there is no probe {other}: 0 is live, 1 member, 2 ready"
+                    )));
+                }
+            };
+            *out = alloc::handed_over(node.probe(probe)?.into_bytes())?;
+            Ok(())
+        }),
+    )
 }

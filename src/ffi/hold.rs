@@ -2,7 +2,7 @@
 
 use std::ffi::{c_char, c_int};
 
-use crate::ffi::guard::guard;
+use crate::ffi::guard::guard_on;
 use crate::ffi::{args, dqlitepy_handle, object};
 use crate::node::Node;
 
@@ -22,7 +22,7 @@ use crate::node::Node;
 /// `exception` is NULL or a NUL-terminated string.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_node_hold_clients(handle: dqlitepy_handle, exception: *const c_char) -> c_int {
-    guard(|| {
+    guard_on(handle, || {
         let node = object::<Node>(handle)?;
         // SAFETY: the caller's promise.
         let exception = unsafe { args::text(exception, "exception") }?;
@@ -41,7 +41,7 @@ pub unsafe extern "C" fn dqlitepy_node_hold_clients(handle: dqlitepy_handle, exc
 /// @since 0.3.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_release_clients(handle: dqlitepy_handle) -> c_int {
-    guard(|| {
+    guard_on(handle, || {
         object::<Node>(handle)?.release_clients();
         Ok(())
     })

@@ -3,10 +3,11 @@
 use std::ffi::{CStr, c_char, c_int, c_uint, c_void};
 
 use crate::engine;
-use crate::error::Error;
-use crate::ffi::guard::{guard, guard_value, last_codes, last_error};
+use crate::error::{Error, Kind};
+use crate::ffi::guard::{guard, guard_value, last_codes, last_error, with};
 use crate::ffi::{alloc, args, dqlitepy_node_id};
 use crate::limits;
+use crate::render;
 
 const VERSION: &CStr = match CStr::from_bytes_with_nul(concat!(env!("CARGO_PKG_VERSION"), "\0").as_bytes()) {
     Ok(version) => version,
@@ -141,6 +142,31 @@ pub extern "C" fn dqlitepy_version_number() -> c_int {
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_version_string() -> *mut c_char {
     VERSION.as_ptr().cast_mut()
+}
+
+/// Copies a JSON document of this library, and turns each integer into a string: `{"id": 1}` becomes `{"id": "1"}`.
+///
+/// Ids have 64 bits, which the parsers of JavaScript, Lua and PHP round. Pass the results of dqlitepy_client_cluster,
+/// dqlitepy_client_status, dqlitepy_client_sessions and dqlitepy_directory_inspect through this function before such a parser.
+///
+/// @param json NUL-terminated UTF-8; its syntax is not checked
+/// @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
+/// @note Does not block.
+/// @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOMEM
+/// @since 0.4.0
+///
+/// # Safety
+/// `json` is NULL or a NUL-terminated string, `json_out` is NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_json_quote_integers(json: *const c_char, json_out: *mut *mut c_char) -> c_int {
+    // SAFETY: the caller's promise.
+    guard(with(unsafe { args::out_text(json_out, "json_out") }, |out| {
+        // SAFETY: the caller's promise.
+        let quoted = render::quote_integers(unsafe { args::text(json, "json") }?.as_bytes());
+        *out =
+            alloc::handed_over(quoted.ok_or_else(|| Error::new(Kind::NoMemory, "no memory for a copy of the JSON"))?)?;
+        Ok(())
+    }))
 }
 
 const fn part(text: &str) -> c_int {

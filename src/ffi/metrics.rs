@@ -6,7 +6,7 @@ use crate::client::Client;
 use crate::db::{PreparedStatement, ResultRows, SharedSession};
 use crate::engine;
 use crate::error::{Error, Result};
-use crate::ffi::guard::{guard, with};
+use crate::ffi::guard::{guard, guard_on, with};
 use crate::ffi::{alloc, args, dqlitepy_handle, object, ret};
 use crate::handle::{self, Object};
 use crate::metrics::{self, Families};
@@ -98,12 +98,15 @@ pub unsafe extern "C" fn dqlitepy_node_metrics(
     text_out: *mut *mut c_char,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    guard(with(unsafe { args::out_text(text_out, "text_out") }, |out| {
-        write(format, out, |families| {
-            node::figures(&*object::<Node>(handle)?, families);
-            Ok(())
-        })
-    }))
+    guard_on(
+        handle,
+        with(unsafe { args::out_text(text_out, "text_out") }, |out| {
+            write(format, out, |families| {
+                node::figures(&*object::<Node>(handle)?, families);
+                Ok(())
+            })
+        }),
+    )
 }
 
 /// Returns the metrics of a client: the calls that were made with it.
@@ -124,11 +127,14 @@ pub unsafe extern "C" fn dqlitepy_client_metrics(
     text_out: *mut *mut c_char,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    guard(with(unsafe { args::out_text(text_out, "text_out") }, |out| {
-        write(format, out, |families| {
-            let figures = object::<Client>(handle)?.figures();
-            figures.describe("dqlitepy_client", &[], families);
-            Ok(())
-        })
-    }))
+    guard_on(
+        handle,
+        with(unsafe { args::out_text(text_out, "text_out") }, |out| {
+            write(format, out, |families| {
+                let figures = object::<Client>(handle)?.figures();
+                figures.describe("dqlitepy_client", &[], families);
+                Ok(())
+            })
+        }),
+    )
 }

@@ -11,6 +11,8 @@ mod ret;
 // The header has its functions in this order; build-steps/header.rs puts a heading in front of each topic.
 mod library;
 
+mod last_errors;
+
 mod node;
 
 mod health;

@@ -4,7 +4,7 @@ use std::ffi::{c_char, c_int, c_uint};
 
 use crate::db::{may_change, without_rows};
 use crate::error::Result;
-use crate::ffi::guard::{guard, guard_always, warn, with};
+use crate::ffi::guard::{forget_last_of, guard, guard_always, guard_always_on, guard_on, warn, with};
 use crate::ffi::{alloc, args, dqlitepy_handle, dqlitepy_node_id, object};
 use crate::handle;
 use crate::net::{Address, parse_csv};
@@ -89,7 +89,8 @@ unsafe fn create(
     Ok(())
 }
 
-/// Starts the node. If the same node already runs in this process under another handle, both handles share it.
+/// Starts the node. If the same node already runs in this process under another handle, both handles share it. If that
+/// node's data directory was deleted or replaced, it is stopped instead, and this one starts with what the directory holds now.
 ///
 /// A start that fails leaves the data directory as it was. After the following results, the node continues to start in the
 /// background. Call this function again to keep waiting, or stop the node.
@@ -107,18 +108,18 @@ unsafe fn create(
 /// @since 0.1.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_start(handle: dqlitepy_handle) -> c_int {
-    guard(|| {
+    guard_on(handle, || {
         let node = object::<Node>(handle)?;
         node.start()?;
-        tell_warning(&node);
+        tell_warning(handle, &node);
         Ok(())
     })
 }
 
-/// Stores any warning from a successful node startup as this thread's last error message.
-fn tell_warning(node: &Node) {
+/// Stores any warning from a successful node startup as the last error message of this thread and of the handle.
+fn tell_warning(handle: dqlitepy_handle, node: &Node) {
     if let Some(warning) = node.warning() {
-        warn(&warning);
+        warn(handle, &warning);
     }
 }
 
@@ -136,10 +137,10 @@ fn tell_warning(node: &Node) {
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_recover(handle: dqlitepy_handle) -> c_int {
-    guard(|| {
+    guard_on(handle, || {
         let node = object::<Node>(handle)?;
         node.recover()?;
-        tell_warning(&node);
+        tell_warning(handle, &node);
         Ok(())
     })
 }
@@ -160,10 +161,10 @@ pub extern "C" fn dqlitepy_node_recover(handle: dqlitepy_handle) -> c_int {
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_change_address(handle: dqlitepy_handle) -> c_int {
-    guard(|| {
+    guard_on(handle, || {
         let node = object::<Node>(handle)?;
         node.change_address()?;
-        tell_warning(&node);
+        tell_warning(handle, &node);
         Ok(())
     })
 }
@@ -177,7 +178,7 @@ pub extern "C" fn dqlitepy_node_change_address(handle: dqlitepy_handle) -> c_int
 /// @since 0.1.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_handover(handle: dqlitepy_handle) -> c_int {
-    guard(|| object::<Node>(handle)?.handover())
+    guard_on(handle, || object::<Node>(handle)?.handover())
 }
 
 /// Stops the node, for every handle that refers to it. It can be started again.
@@ -191,7 +192,7 @@ pub extern "C" fn dqlitepy_node_handover(handle: dqlitepy_handle) -> c_int {
 /// @since 0.1.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_stop(handle: dqlitepy_handle) -> c_int {
-    guard_always(|| object::<Node>(handle)?.stop())
+    guard_always_on(handle, || object::<Node>(handle)?.stop())
 }
 
 /// Releases a node's handle. If this was the node's last handle, the node stops.
@@ -206,6 +207,7 @@ pub extern "C" fn dqlitepy_node_stop(handle: dqlitepy_handle) -> c_int {
 pub extern "C" fn dqlitepy_node_destroy(handle: dqlitepy_handle) {
     guard_always(|| {
         handle::remove::<Node>(handle)?.destroy();
+        forget_last_of(handle);
         Ok(())
     });
 }
@@ -225,7 +227,7 @@ pub extern "C" fn dqlitepy_node_destroy(handle: dqlitepy_handle) {
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_interrupt(handle: dqlitepy_handle) -> c_int {
-    guard_always(|| {
+    guard_always_on(handle, || {
         object::<Node>(handle)?.interrupt();
         Ok(())
     })
@@ -235,7 +237,8 @@ pub extern "C" fn dqlitepy_node_interrupt(handle: dqlitepy_handle) -> c_int {
 /// dqlitepy_node_query use.
 ///
 /// The handle keeps a separate session for each database that it opens. A transaction therefore stays open when you open another
-/// database.
+/// database. Since 0.4, the database stays the current one after dqlitepy_node_stop and dqlitepy_node_start on this handle, unless
+/// its session had a transaction, settings or temporary objects.
 ///
 /// @param handle a running node
 /// @param db_name NUL-terminated UTF-8 name of 1 to 200 bytes. It must not contain '/', ':', '?' or a control character, and must
@@ -249,7 +252,7 @@ pub extern "C" fn dqlitepy_node_interrupt(handle: dqlitepy_handle) -> c_int {
 /// `db_name` is NULL or a NUL-terminated string.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_node_open_db(handle: dqlitepy_handle, db_name: *const c_char) -> c_int {
-    guard(|| {
+    guard_on(handle, || {
         // SAFETY: the caller's promise.
         let name = unsafe { args::text(db_name, "db_name") }?;
         object::<Node>(handle)?.open_db(name)
@@ -267,14 +270,14 @@ pub unsafe extern "C" fn dqlitepy_node_open_db(handle: dqlitepy_handle, db_name:
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_read_mode(handle: dqlitepy_handle, mode: c_int, max_age_ms: c_uint) -> c_int {
-    guard_always(|| {
+    guard_always_on(handle, || {
         let (mode, local_only) = args::read_mode(mode, max_age_ms)?;
         object::<Node>(handle)?.set_read_mode(mode, local_only);
         Ok(())
     })
 }
 
-/// Executes any number of SQL statements. Result rows are discarded.
+/// Executes any number of SQL statements. Result rows are discarded, which the log says once.
 ///
 /// Outside a transaction each statement is committed on its own: after an error the earlier ones stay applied. If several threads
 /// use one handle, their calls wait for each other. The waiting writes are committed together, but each gets its own result. If
@@ -282,7 +285,7 @@ pub extern "C" fn dqlitepy_node_set_read_mode(handle: dqlitepy_handle, mode: c_i
 /// exactly once.
 ///
 /// @param handle a running node with an open database
-/// @param sql NUL-terminated UTF-8
+/// @param sql NUL-terminated UTF-8. If it has a placeholder such as `?`, nothing runs and the result is DQLITEPY_INVALID
 /// @param last_insert_id_out receives the rowid of the last INSERT or REPLACE; 0 if there was no such statement or the call
 ///   failed; may be NULL
 /// @param rows_affected_out receives the number of rows that the last INSERT, REPLACE, UPDATE or DELETE changed; 0 if there was
@@ -302,25 +305,29 @@ pub unsafe extern "C" fn dqlitepy_node_exec(
     last_insert_id_out: *mut i64,
     rows_affected_out: *mut i64,
 ) -> c_int {
-    guard(with(
-        // SAFETY: the caller's promise.
-        Ok(unsafe { args::Numbers::new(last_insert_id_out, rows_affected_out) }),
-        |out| {
+    guard_on(
+        handle,
+        with(
             // SAFETY: the caller's promise.
-            let sql = unsafe { args::text(sql, "sql") }?;
-            object::<Node>(handle)?.exec(sql).map(|changes| out.set(changes))
-        },
-    ))
+            Ok(unsafe { args::Numbers::new(last_insert_id_out, rows_affected_out) }),
+            |out| {
+                // SAFETY: the caller's promise.
+                let sql = unsafe { args::text(sql, "sql") }?;
+                object::<Node>(handle)?.exec(sql).map(|changes| out.set(changes))
+            },
+        ),
+    )
 }
 
 /// Executes one SQL statement and returns its rows as a JSON array of objects, with keys in the order of the columns.
 ///
 /// Integers are exact. A real is written as the shortest text that parses back to the same number. Infinity is written as 9e999.
 /// BOOLEAN columns give true or false; DATE, DATETIME and TIMESTAMP columns give RFC 3339. Texts and blobs are strings, in which
-/// bytes that are not UTF-8 are escaped as \udc80 to \udcff.
+/// bytes that are not UTF-8 are escaped as \udc80 to \udcff. Few parsers besides Python's read those; the others need
+/// dqlitepy_node_query_exact.
 ///
 /// @param handle a running node with an open database
-/// @param sql NUL-terminated UTF-8. More than one statement is an error. If the text contains no statement, the result is `[]`
+/// @param sql as for dqlitepy_node_exec. More than one statement is an error. Without a statement, the result is `[]`
 /// @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
 /// @note Blocks as dqlitepy_node_exec.
 /// @return as dqlitepy_node_exec
@@ -335,11 +342,52 @@ pub unsafe extern "C" fn dqlitepy_node_query(
     json_out: *mut *mut c_char,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    guard(with(unsafe { args::out_text(json_out, "json_out") }, |out| {
-        // SAFETY: the caller's promise.
-        let sql = unsafe { args::text(sql, "sql") }?;
-        let json = object::<Node>(handle)?.query(sql)?;
-        *out = alloc::handed_over(json).map_err(|error| without_rows(may_change(sql), error))?;
-        Ok(())
-    }))
+    guard_on(
+        handle,
+        with(unsafe { args::out_text(json_out, "json_out") }, |out| {
+            // SAFETY: the caller's promise.
+            let sql = unsafe { args::text(sql, "sql") }?;
+            let json = object::<Node>(handle)?.query(sql)?;
+            *out = alloc::handed_over(json).map_err(|error| without_rows(may_change(sql), error))?;
+            Ok(())
+        }),
+    )
+}
+
+/// Like dqlitepy_node_query, with JSON that every parser reads exactly: `{"columns":["id","name"],"rows":[[1,"Ada"]]}`.
+///
+/// Values are returned as they are stored, also from BOOLEAN and date columns. Each is null, a number, a string, or an object with
+/// one member:
+///
+/// - `{"integer":"9007199254740993"}`: an integer whose magnitude is 2^53 or more.
+/// - `{"real":"9e999"}`: infinity, which may have a minus sign.
+/// - `{"blob":"89ff"}`: a blob, or text that contains a NUL, in hexadecimal.
+/// - `{"text":"89ff"}`: text that is not UTF-8, in hexadecimal.
+///
+/// @param handle a running node with an open database
+/// @param sql as for dqlitepy_node_query. If the text contains no statement, both arrays are empty
+/// @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
+/// @note Blocks as dqlitepy_node_exec.
+/// @return as dqlitepy_node_exec
+/// @since 0.4.0
+///
+/// # Safety
+/// `sql` is NULL or a NUL-terminated string, `json_out` is NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_node_query_exact(
+    handle: dqlitepy_handle,
+    sql: *const c_char,
+    json_out: *mut *mut c_char,
+) -> c_int {
+    // SAFETY: the caller's promise.
+    guard_on(
+        handle,
+        with(unsafe { args::out_text(json_out, "json_out") }, |out| {
+            // SAFETY: the caller's promise.
+            let sql = unsafe { args::text(sql, "sql") }?;
+            let json = object::<Node>(handle)?.query_exact(sql)?;
+            *out = alloc::handed_over(json).map_err(|error| without_rows(may_change(sql), error))?;
+            Ok(())
+        }),
+    )
 }

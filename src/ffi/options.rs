@@ -6,7 +6,7 @@ use crate::client::ClusterId;
 use crate::engine::store::StorageMode;
 use crate::engine::{Snapshots, Trailing};
 use crate::error::{Error, Result};
-use crate::ffi::guard::guard;
+use crate::ffi::guard::guard_on;
 use crate::ffi::{args, dqlitepy_handle, object};
 use crate::limits;
 use crate::memory;
@@ -157,7 +157,7 @@ pub extern "C" fn dqlitepy_node_set_timeout(handle: dqlitepy_handle, msecs: c_ui
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_start_timeout(handle: dqlitepy_handle, msecs: c_uint) -> c_int {
-    guard(|| {
+    guard_on(handle, || {
         object::<Node>(handle)?.set_start_timeout(msecs);
         Ok(())
     })
@@ -172,7 +172,7 @@ pub extern "C" fn dqlitepy_node_set_start_timeout(handle: dqlitepy_handle, msecs
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_stop_timeout(handle: dqlitepy_handle, msecs: c_uint) -> c_int {
-    guard(|| {
+    guard_on(handle, || {
         object::<Node>(handle)?.set_stop_timeout(msecs);
         Ok(())
     })
@@ -445,5 +445,5 @@ pub extern "C" fn dqlitepy_node_set_storage(handle: dqlitepy_handle, mode: c_int
 }
 
 pub(super) fn configure(handle: dqlitepy_handle, change: impl FnOnce(&mut Config) -> Result<()>) -> c_int {
-    guard(|| object::<Node>(handle)?.configure(change))
+    guard_on(handle, || object::<Node>(handle)?.configure(change))
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::client::{Connector, WakeSlot};
 use crate::db::{Mode, SharedSession};
 use crate::error::{Error, Result};
-use crate::ffi::guard::{guard, guard_always, guard_code, guard_value, message_of, with};
+use crate::ffi::guard::{guard, guard_always, guard_code, guard_on, guard_value, message_of, with};
 use crate::ffi::{alloc, args, dqlitepy_handle, object, ret, rows_handle};
 use crate::handle;
 use crate::limits::{self, Timeout};
@@ -45,12 +45,15 @@ pub unsafe extern "C" fn dqlitepy_session_open(
     session_out: *mut dqlitepy_handle,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    guard(with(unsafe { args::out(session_out, "session_out") }, |out| {
-        // SAFETY: the caller's promise.
-        let name = unsafe { args::text(db_name, "db_name") }?;
-        *out = handle::insert(object::<Node>(node)?.open_session(name, Arc::default())?)?;
-        Ok(())
-    }))
+    guard_on(
+        node,
+        with(unsafe { args::out(session_out, "session_out") }, |out| {
+            // SAFETY: the caller's promise.
+            let name = unsafe { args::text(db_name, "db_name") }?;
+            *out = handle::insert(object::<Node>(node)?.open_session(name, Arc::default())?)?;
+            Ok(())
+        }),
+    )
 }
 
 /// Opens a session on a remote cluster, which needs no node in this process. The session finds the leader through any of the

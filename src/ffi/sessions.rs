@@ -4,7 +4,7 @@ use std::ffi::{c_char, c_int, c_uint, c_ulonglong};
 use std::time::Duration;
 
 use crate::client::{Client, MemberSessions, SessionInfo, Stop};
-use crate::ffi::guard::{guard, with};
+use crate::ffi::guard::{guard_on, with};
 use crate::ffi::options::configure;
 use crate::ffi::{alloc, args, dqlitepy_handle, object};
 use crate::render::Tree;
@@ -31,19 +31,22 @@ use crate::sessions::Limits;
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_client_sessions(handle: dqlitepy_handle, json_out: *mut *mut c_char) -> c_int {
     // SAFETY: the caller's promise.
-    guard(with(unsafe { args::out_text(json_out, "json_out") }, |out| {
-        let all = object::<Client>(handle)?.counted(Client::sessions)?;
-        let sessions = all.iter().flat_map(|it| {
-            let sessions = it.sessions.iter().flatten();
-            sessions.map(|session| session_tree(&it.member.address, session))
-        });
-        let tree = Tree::Object(vec![
-            ("members", Tree::list(&all, member_tree)),
-            ("sessions", Tree::List(sessions.collect())),
-        ]);
-        *out = alloc::handed_over(tree.into_json())?;
-        Ok(())
-    }))
+    guard_on(
+        handle,
+        with(unsafe { args::out_text(json_out, "json_out") }, |out| {
+            let all = object::<Client>(handle)?.counted(Client::sessions)?;
+            let sessions = all.iter().flat_map(|it| {
+                let sessions = it.sessions.iter().flatten();
+                sessions.map(|session| session_tree(&it.member.address, session))
+            });
+            let tree = Tree::Object(vec![
+                ("members", Tree::list(&all, member_tree)),
+                ("sessions", Tree::List(sessions.collect())),
+            ]);
+            *out = alloc::handed_over(tree.into_json())?;
+            Ok(())
+        }),
+    )
 }
 
 fn member_tree(it: &MemberSessions) -> Tree {
@@ -92,7 +95,9 @@ fn session_tree(member: &str, session: &SessionInfo) -> Tree {
 /// @since 0.3.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_client_end_session(handle: dqlitepy_handle, session_id: c_ulonglong) -> c_int {
-    guard(|| object::<Client>(handle)?.counted(|client| client.stop_session(session_id, Stop::Session)))
+    guard_on(handle, || {
+        object::<Client>(handle)?.counted(|client| client.stop_session(session_id, Stop::Session))
+    })
 }
 
 /// Cancels the statement that a session is running. The statement fails with SQLITE_INTERRUPT (9), unless it finishes first or is
@@ -107,7 +112,9 @@ pub extern "C" fn dqlitepy_client_end_session(handle: dqlitepy_handle, session_i
 /// @since 0.3.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_client_cancel_statement(handle: dqlitepy_handle, session_id: c_ulonglong) -> c_int {
-    guard(|| object::<Client>(handle)?.counted(|client| client.stop_session(session_id, Stop::Statement)))
+    guard_on(handle, || {
+        object::<Client>(handle)?.counted(|client| client.stop_session(session_id, Stop::Statement))
+    })
 }
 
 /// Sets the idle timeout of transactions. The node ends a session that has an open transaction and has sent nothing for this

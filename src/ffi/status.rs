@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::ffi::{c_char, c_int};
 
 use crate::client::{Client, StoreReport};
-use crate::ffi::guard::{guard, with};
+use crate::ffi::guard::{guard_on, with};
 use crate::ffi::{alloc, args, dqlitepy_handle, object};
 use crate::net::Address;
 use crate::render::Tree;
@@ -58,71 +58,75 @@ pub unsafe extern "C" fn dqlitepy_client_status(
     json_out: *mut *mut c_char,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    guard(with(unsafe { args::out_text(json_out, "json_out") }, |out| {
-        // SAFETY: the caller's promise.
-        let address = Address::parse_peer(unsafe { args::text(address, "address") }?, "address")?;
-        let status = object::<Client>(handle)?.counted(|client| client.status(&address))?;
-        let more = status.more.as_ref();
-        let number = |read: fn(&crate::client::More) -> u64| more.map_or(Tree::Null, |more| Tree::Number(read(more)));
-        let listed = status.store.iter().flat_map(|store| &store.databases);
-        let checksums: HashMap<&[u8], u64> = listed.map(|(name, sum)| (name.as_slice(), *sum)).collect();
-        let databases = more.map(|more| {
-            let versions = more.database_versions.iter().copied().map(Tree::Number);
-            let versions = versions.chain(std::iter::repeat_with(|| Tree::Null));
-            let entries = more.databases.iter().zip(versions).map(|((name, bytes), version)| {
+    guard_on(
+        handle,
+        with(unsafe { args::out_text(json_out, "json_out") }, |out| {
+            // SAFETY: the caller's promise.
+            let address = Address::parse_peer(unsafe { args::text(address, "address") }?, "address")?;
+            let status = object::<Client>(handle)?.counted(|client| client.status(&address))?;
+            let more = status.more.as_ref();
+            let number =
+                |read: fn(&crate::client::More) -> u64| more.map_or(Tree::Null, |more| Tree::Number(read(more)));
+            let listed = status.store.iter().flat_map(|store| &store.databases);
+            let checksums: HashMap<&[u8], u64> = listed.map(|(name, sum)| (name.as_slice(), *sum)).collect();
+            let databases = more.map(|more| {
+                let versions = more.database_versions.iter().copied().map(Tree::Number);
+                let versions = versions.chain(std::iter::repeat_with(|| Tree::Null));
+                let entries = more.databases.iter().zip(versions).map(|((name, bytes), version)| {
+                    Tree::Object(vec![
+                        ("name", Tree::text(name)),
+                        ("bytes", Tree::Number(*bytes)),
+                        ("version", version),
+                        (
+                            "checksum",
+                            checksums.get(name.as_bytes()).copied().map_or(Tree::Null, checksum),
+                        ),
+                    ])
+                });
+                Tree::List(entries.collect())
+            });
+            let profile = status.profile.as_ref();
+            let expiry = profile.and_then(|profile| profile.certificate_expiry);
+            let tls = profile.map(|profile| match expiry {
+                None => "off",
+                Some(_) if profile.accepts_plain => "optional",
+                Some(_) => "required",
+            });
+            let doubt = more.and_then(|more| more.doubt.as_ref()).map(|doubt| {
+                let awaited = if doubt.awaits_entries { "entries" } else { "answers" };
                 Tree::Object(vec![
-                    ("name", Tree::text(name)),
-                    ("bytes", Tree::Number(*bytes)),
-                    ("version", version),
-                    (
-                        "checksum",
-                        checksums.get(name.as_bytes()).copied().map_or(Tree::Null, checksum),
-                    ),
+                    ("reason", Tree::text(&doubt.reason)),
+                    ("waits_for", Tree::text(awaited)),
+                    ("members", Tree::list(&doubt.addresses, |address| Tree::text(address))),
                 ])
             });
-            Tree::List(entries.collect())
-        });
-        let profile = status.profile.as_ref();
-        let expiry = profile.and_then(|profile| profile.certificate_expiry);
-        let tls = profile.map(|profile| match expiry {
-            None => "off",
-            Some(_) if profile.accepts_plain => "optional",
-            Some(_) => "required",
-        });
-        let doubt = more.and_then(|more| more.doubt.as_ref()).map(|doubt| {
-            let awaited = if doubt.awaits_entries { "entries" } else { "answers" };
-            Tree::Object(vec![
-                ("reason", Tree::text(&doubt.reason)),
-                ("waits_for", Tree::text(awaited)),
-                ("members", Tree::list(&doubt.addresses, |address| Tree::text(address))),
-            ])
-        });
-        let tree = Tree::Object(vec![
-            ("failure_domain", Tree::Number(status.metadata.failure_domain)),
-            ("weight", Tree::Number(status.metadata.weight)),
-            ("id", number(|more| more.id)),
-            ("leader", number(|more| more.leader)),
-            ("term", number(|more| more.term)),
-            ("last_index", number(|more| more.last_index)),
-            ("applied_index", number(|more| more.applied_index)),
-            ("version", more.map_or(Tree::Null, |more| Tree::text(&more.version))),
-            ("databases", databases.unwrap_or(Tree::Null)),
-            (
-                "cluster_id",
-                status.cluster_id.map_or(Tree::Null, |id| Tree::Text(id.to_string())),
-            ),
-            (
-                "recovered_from",
-                Tree::list(&status.recovered_from, |id| Tree::Text(id.to_string())),
-            ),
-            ("tls", tls.map_or(Tree::Null, Tree::text)),
-            ("certificate_expiry", expiry.map_or(Tree::Null, Tree::Number)),
-            ("doubt", doubt.unwrap_or(Tree::Null)),
-            ("storage", status.store.as_ref().map_or(Tree::Null, storage)),
-        ]);
-        *out = alloc::handed_over(tree.into_json())?;
-        Ok(())
-    }))
+            let tree = Tree::Object(vec![
+                ("failure_domain", Tree::Number(status.metadata.failure_domain)),
+                ("weight", Tree::Number(status.metadata.weight)),
+                ("id", number(|more| more.id)),
+                ("leader", number(|more| more.leader)),
+                ("term", number(|more| more.term)),
+                ("last_index", number(|more| more.last_index)),
+                ("applied_index", number(|more| more.applied_index)),
+                ("version", more.map_or(Tree::Null, |more| Tree::text(&more.version))),
+                ("databases", databases.unwrap_or(Tree::Null)),
+                (
+                    "cluster_id",
+                    status.cluster_id.map_or(Tree::Null, |id| Tree::Text(id.to_string())),
+                ),
+                (
+                    "recovered_from",
+                    Tree::list(&status.recovered_from, |id| Tree::Text(id.to_string())),
+                ),
+                ("tls", tls.map_or(Tree::Null, Tree::text)),
+                ("certificate_expiry", expiry.map_or(Tree::Null, Tree::Number)),
+                ("doubt", doubt.unwrap_or(Tree::Null)),
+                ("storage", status.store.as_ref().map_or(Tree::Null, storage)),
+            ]);
+            *out = alloc::handed_over(tree.into_json())?;
+            Ok(())
+        }),
+    )
 }
 
 /// Formats a checksum as a JSON string of 16 hexadecimal digits. A JSON number would not do, because many parsers round 64-bit

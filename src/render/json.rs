@@ -1,7 +1,8 @@
 //! Writes rows as a JSON array of objects.
 //!
 //! The output is always valid UTF-8 and loses nothing: an invalid byte becomes an escape from `\udc80` to `\udcff`,
-//! which Python's surrogateescape turns back into that byte.
+//! which Python's surrogateescape turns back into that byte. Other parsers reject or change such an escape, and some round
+//! large integers, so there is also an *exact* form without either.
 
 use super::number::{integer, real, whole};
 use super::text::{Text, copy};
@@ -15,6 +16,7 @@ pub(crate) struct JsonArray {
     /// The JSON text that precedes each column's value, such as `,{"id":` for the first column and `,"name":` for the others.
     keys: Vec<Vec<u8>>,
     rows: u64,
+    is_exact: bool,
 }
 
 /// The maximum number of bytes that are reserved in advance for the JSON text of a query result. This is about twice the usual
@@ -24,6 +26,14 @@ const EXPECTED: usize = 128 << 10;
 impl JsonArray {
     pub(crate) fn new() -> Self {
         Self::default()
+    }
+
+    /// Creates a builder for the form of dqlitepy_node_query_exact.
+    pub(crate) fn exact() -> Self {
+        Self {
+            is_exact: true,
+            ..Self::default()
+        }
     }
 
     /// Tries to reserve memory for the JSON of `rows`, and returns false if that fails. The size is an estimate, which is too low
@@ -39,6 +49,9 @@ impl JsonArray {
 
     /// Appends all rows of one protocol message to the JSON array. After an error the array must be discarded.
     pub(crate) fn part(&mut self, rows: &mut Rows<'_>) -> Result<(), Malformed> {
+        if self.is_exact {
+            return self.exact_part(rows);
+        }
         // Every part repeats the names, which do not change within one result.
         if self.keys.len() != rows.columns() {
             let keys: Option<_> = rows.names().enumerate().map(|(i, name)| key(name, i == 0)).collect();
@@ -62,6 +75,29 @@ impl JsonArray {
         Ok(())
     }
 
+    #[inline(never)]
+    fn exact_part(&mut self, rows: &mut Rows<'_>) -> Result<(), Malformed> {
+        let out = &mut self.out;
+        if out.len() == 0 {
+            out.put(br#"{"columns":["#);
+            for (at, name) in rows.names().enumerate() {
+                out.put(if at > 0 { b"," } else { b"" });
+                exact_value(out, Value::Text(name));
+            }
+            out.put(br#"],"rows":["#);
+        }
+        while rows.next_row()? {
+            out.put(if self.rows > 0 { b",[" } else { b"[" });
+            for at in 0..rows.columns() {
+                out.put(if at > 0 { b"," } else { b"" });
+                exact_value(out, rows.next_value()?);
+            }
+            out.push(b']');
+            self.rows += 1;
+        }
+        Ok(())
+    }
+
     pub(crate) fn row_count(&self) -> u64 {
         self.rows
     }
@@ -75,11 +111,13 @@ impl JsonArray {
     /// Returns the JSON text, or None if memory ran out.
     pub(crate) fn finish(mut self) -> Option<Vec<u8>> {
         match self.out.first_mut() {
+            Some(_) if self.is_exact => {}
+            None if self.is_exact => self.out.put(br#"{"columns":[],"rows":["#),
             // The comma before the first row.
             Some(comma) => *comma = b'[',
             None => self.out.push(b'['),
         }
-        self.out.push(b']');
+        self.out.put(if self.is_exact { b"]}" } else { b"]" });
         self.is_whole().then(|| self.out.into_vec())
     }
 }
@@ -142,6 +180,53 @@ fn value(out: &mut Text, value: Value<'_>) {
             None => string(out, bytes),
         },
     }
+}
+
+/// Writes a value as it is stored. A value that some parser would change becomes an object such as `{"blob":"89ff"}`.
+fn exact_value(out: &mut Text, value: Value<'_>) {
+    let tagged = |out: &mut Text, tag: &[u8], write: &dyn Fn(&mut Text)| {
+        out.push(b'{');
+        string(out, tag);
+        out.put(b":\"");
+        write(out);
+        out.put(b"\"}");
+    };
+    let hex = |out: &mut Text, bytes: &[u8]| bytes.iter().for_each(|&byte| out.put(&hex_digits(byte)));
+    match value {
+        Value::Null => out.put(b"null"),
+        Value::Boolean(n) => exact_value(out, Value::Integer(n.cast_signed())),
+        Value::Integer(n) | Value::UnixTime(n) if n.unsigned_abs() < 1 << f64::MANTISSA_DIGITS => integer(out, n),
+        Value::Integer(n) | Value::UnixTime(n) => tagged(out, b"integer", &|out| integer(out, n)),
+        Value::Real(x) if x.is_infinite() => tagged(out, b"real", &|out| real(out, x)),
+        Value::Real(x) => real(out, x),
+        Value::Text(bytes) | Value::Iso8601(bytes) if std::str::from_utf8(bytes).is_ok() => string(out, bytes),
+        Value::Text(bytes) | Value::Iso8601(bytes) => tagged(out, b"text", &|out| hex(out, bytes)),
+        Value::Blob(bytes) => tagged(out, b"blob", &|out| hex(out, bytes)),
+    }
+}
+
+/// Returns the JSON document with each integer as a string of its digits, or None if memory runs out.
+pub(crate) fn quote_integers(mut json: &[u8]) -> Option<Vec<u8>> {
+    let mut out = Text::default();
+    out.can_take(json.len().saturating_mul(2)).then_some(())?;
+    let mut in_string = false;
+    while let [first, ..] = json {
+        let is_number = !in_string && matches!(first, b'-' | b'0'..=b'9');
+        let length = match first {
+            _ if is_number => json.iter().take_while(|byte| b"+-.0123456789eE".contains(byte)).count(),
+            b'\\' => json.len().min(2),
+            _ => 1,
+        };
+        in_string ^= *first == b'"';
+        let (piece, rest) = json.split_at(length);
+        if is_number && piece[1..].iter().all(u8::is_ascii_digit) {
+            string(&mut out, piece);
+        } else {
+            out.put(piece);
+        }
+        json = rest;
+    }
+    (!out.is_cut()).then(|| out.into_vec())
 }
 
 #[inline]
@@ -232,9 +317,13 @@ fn first_special(bytes: &[u8]) -> Option<usize> {
     Some(near.len() + skip + n)
 }
 
-fn unicode_escape(out: &mut Text, [a, b]: [u8; 2], byte: u8) {
+fn hex_digits(byte: u8) -> [u8; 2] {
     const HEX: &[u8; 16] = b"0123456789abcdef";
-    let (high, low) = (HEX[usize::from(byte >> 4)], HEX[usize::from(byte & 15)]);
+    [HEX[usize::from(byte >> 4)], HEX[usize::from(byte & 15)]]
+}
+
+fn unicode_escape(out: &mut Text, [a, b]: [u8; 2], byte: u8) {
+    let [high, low] = hex_digits(byte);
     out.put(&[b'\\', b'u', a, b, high, low]);
 }
 

@@ -9,6 +9,6 @@ mod text;
 mod time;
 mod tree;
 
-pub(crate) use json::{JsonArray, members};
+pub(crate) use json::{JsonArray, members, quote_integers};
 pub(crate) use time::sql_time;
 pub(crate) use tree::Tree;

@@ -41,6 +41,16 @@ def test_a_killed_leader(steady):
         connection.close()
 
 
+def test_prepared_pragmas_outlast_the_leader(steady):
+    """Python's execute prepares a statement first, which must not count as state that cannot be restored."""
+    connection = steady.connect()
+    for name in ("foreign_keys", "recursive_triggers"):
+        connection.execute(f"PRAGMA {name} = ON")
+    steady.settle().kill()
+    assert connection.execute("SELECT * FROM pragma_foreign_keys, pragma_recursive_triggers").fetchall() == [(1, 1)]
+    connection.close()
+
+
 def test_writes_amid_the_kill_are_told_the_truth(three):
     """Alone, in a transaction and in a batch: what was acknowledged is there once, what failed is not there."""
     setup = three.connect()

@@ -9,6 +9,8 @@ mod pragma;
 mod token;
 pub(super) mod value;
 
+use memchr::{memchr2, memchr3};
+
 use crate::error::Result;
 use crate::limits;
 use crate::memory;
@@ -81,10 +83,11 @@ impl Statement<'_> {
         words.next().is_some_and(|word| word.is("DROP")) && words.next().is_some_and(|word| word.is("TABLE"))
     }
 
-    /// Returns a copy of the statement that is classified as a read.
+    /// Returns a copy of the statement that is classified as a read, which leaves no state on the connection.
     pub(super) fn as_read(&self) -> Self {
         Self {
             kind: Kind::Read,
+            taints: false,
             ..self.clone()
         }
     }
@@ -177,6 +180,28 @@ pub(super) fn parameters(sql: &str) -> Vec<Option<String>> {
         }
     }
     names
+}
+
+/// Returns the first placeholder that needs a value. Those of an EXPLAIN need none, and a virtual table's arguments are not SQL.
+pub(super) fn first_placeholder(sql: &str) -> Option<&str> {
+    // Most texts need not be split.
+    memchr3(b'?', b':', b'@', sql.as_bytes()).or_else(|| memchr2(b'$', b'#', sql.as_bytes()))?;
+    let find = |text| {
+        Tokens::new(text).find(|token| matches!(token.text.as_bytes(), [b'?', ..] | [b':' | b'@' | b'$' | b'#', _, ..]))
+    };
+    find(sql)?;
+    let needs_values = |statement: &Statement<'_>| {
+        let mut tokens = Tokens::new(statement.text);
+        let first = tokens.next();
+        !first
+            .is_some_and(|it| it.is("EXPLAIN") || (it.is("CREATE") && tokens.next().is_some_and(|it| it.is("VIRTUAL"))))
+    };
+    Some(
+        statements(sql)
+            .filter(needs_values)
+            .find_map(|statement| find(statement.text))?
+            .text,
+    )
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,6 +1,7 @@
 //! Implements `Node`, the handle through which a caller configures, starts, uses and stops a node. Several handles may share one
 //! running node.
 
+mod databases;
 pub(super) mod health;
 pub(super) mod metrics;
 
@@ -12,7 +13,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use crate::client::{self, Connector, WakeSlot};
-use crate::db::{self, Changes, Database, LikeIndexes, ReadMode, Reads, SharedSession};
+use crate::db::{Database, LikeIndexes, ReadMode, Reads, SharedSession};
 use crate::error::{Error, Kind, Result};
 use crate::limits::{self, Timeout};
 use crate::log;
@@ -41,6 +42,8 @@ pub(crate) struct Node {
     look: DiskProbe,
     /// The setting that decides whether the leader or the local replica answers this handle's own queries.
     reads: Arc<Reads>,
+    /// The database that was current at the last `stop`, until the next start takes it.
+    kept_database: Mutex<Option<String>>,
 }
 
 enum Phase {
@@ -69,6 +72,8 @@ pub(super) struct Running {
     databases: Mutex<HashMap<String, Arc<Database>>>,
     like_indexes: Arc<LikeIndexes>,
     current: Mutex<Option<Arc<Database>>>,
+    /// The database that was current before the restart. It is opened at its first use, because a start may have no leader.
+    previous_database: Option<String>,
     call_timeout: Timeout,
     busy_timeout: Duration,
     reads: Arc<Reads>,
@@ -115,6 +120,7 @@ impl Node {
             ran_as: Mutex::default(),
             look: DiskProbe::default(),
             reads: Arc::new(Reads::of_environment()?),
+            kept_database: Mutex::default(),
         })
     }
 
@@ -277,6 +283,7 @@ impl Node {
             own,
             databases: Mutex::new(HashMap::new()),
             current: Mutex::new(None),
+            previous_database: self.kept_database.lock().take(),
             call_timeout: options.call_timeout,
             busy_timeout: Duration::from_millis(options.busy_timeout_ms.into()),
             reads: Arc::clone(&self.reads),
@@ -320,6 +327,7 @@ impl Node {
             ),
         );
         running.end_calls(stopped, deadline);
+        *self.kept_database.lock() = running.database_to_keep();
         running.instance.stop(deadline)
     }
 
@@ -349,28 +357,6 @@ impl Node {
         let launch = Arc::clone(launch);
         *phase = then;
         Some(launch)
-    }
-
-    /// Opens a database. Later calls of `exec` and `query` use that database.
-    pub(crate) fn open_db(&self, name: &str) -> Result<()> {
-        db::check_name(name)?;
-        self.call(|running| {
-            let known = running.databases.lock().get(name).cloned();
-            let database = match known {
-                Some(database) => database,
-                None => running.open_db(name)?,
-            };
-            *running.current.lock() = Some(database);
-            Ok(())
-        })
-    }
-
-    pub(crate) fn exec(&self, sql: &str) -> Result<Changes> {
-        self.call(|running| running.database()?.exec(sql, running.deadline()))
-    }
-
-    pub(crate) fn query(&self, sql: &str) -> Result<Vec<u8>> {
-        self.call(|running| running.database()?.query(sql, running.deadline()))
     }
 
     /// Opens a session with its own transaction. It is closed when this handle is stopped or destroyed.
@@ -433,30 +419,6 @@ impl Node {
 impl Running {
     fn deadline(&self) -> Instant {
         Instant::now() + self.call_timeout.get()
-    }
-
-    fn open_db(&self, name: &str) -> Result<Arc<Database>> {
-        let deadline = self.deadline();
-        let opened = Database::open(
-            name,
-            Arc::clone(&self.connector),
-            Arc::clone(&self.own),
-            &self.reads,
-            self.busy_timeout,
-            deadline,
-        )?;
-        self.like_indexes.check(name, deadline);
-        Ok(Arc::clone(
-            self.databases
-                .lock()
-                .entry(name.to_owned())
-                .or_insert_with(|| Arc::new(opened)),
-        ))
-    }
-
-    fn database(&self) -> Result<Arc<Database>> {
-        let current = self.current.lock().clone();
-        current.ok_or_else(|| Error::misuse("no database is open on this node: call dqlitepy_node_open_db first"))
     }
 
     /// Tries to transfer leadership before the node stops, to avoid an election timeout. A failure is only logged.

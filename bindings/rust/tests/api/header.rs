@@ -15,16 +15,26 @@ const NOT_WRAPPED: &[(&str, &[&str])] = &[
             "dqlitepy_node_set_read_mode",
             "dqlitepy_node_exec",
             "dqlitepy_node_query",
+            "dqlitepy_node_query_exact",
         ],
     ),
     (
         "each call returns its Error, which has the same content",
         &[
             "dqlitepy_last_error_code",
+            "dqlitepy_node_last_error",
+            "dqlitepy_node_error_code",
+            "dqlitepy_node_sqlite_code",
+            "dqlitepy_client_last_error",
+            "dqlitepy_client_error_code",
             "dqlitepy_session_last_error",
             "dqlitepy_session_error_code",
             "dqlitepy_session_sqlite_code",
         ],
+    ),
+    (
+        "Rust's parsers read integers of 64 bits exactly",
+        &["dqlitepy_json_quote_integers"],
     ),
     (
         "a bool is bound as the integer that SQLite stores",

@@ -1,0 +1,70 @@
+//! Exports the functions that return the last error of a node or a client to any thread.
+
+use std::ffi::{c_char, c_int};
+use std::ptr::null_mut;
+
+use crate::client::Client;
+use crate::ffi::guard::{guard_code, guard_value, last_of};
+use crate::ffi::{alloc, dqlitepy_handle, ret};
+use crate::node::Node;
+
+/// Returns the message of the last failed call on this node handle. It does not matter which thread made the call.
+///
+/// dqlitepy_session_open counts, but calls on sessions do not. Like dqlitepy_last_error, it also returns the warning of a start.
+///
+/// @param handle the node
+/// @note Does not block.
+/// @return a copy, which the caller frees with dqlitepy_free; NULL if no call has failed yet or the handle is not a node
+/// @since 0.4.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_node_last_error(handle: dqlitepy_handle) -> *mut c_char {
+    guard_value(null_mut(), || {
+        Ok(last_of::<Node>(handle)?.map_or(null_mut(), |last| alloc::into_c_string(last.text.into_bytes())))
+    })
+}
+
+/// Returns the code of the last failed call on this node handle.
+///
+/// @param handle the node
+/// @note Does not block.
+/// @return the code; DQLITEPY_OK if no call has failed yet; DQLITEPY_NOTFOUND or DQLITEPY_INVALID if the handle is not a node
+/// @since 0.4.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_node_error_code(handle: dqlitepy_handle) -> c_int {
+    guard_code(|| Ok(last_of::<Node>(handle)?.map_or(ret::DQLITEPY_OK, |last| last.code)))
+}
+
+/// Returns SQLite's extended result code of the last failed call on this node handle, such as 2067 for a UNIQUE constraint.
+///
+/// @param handle the node
+/// @note Does not block.
+/// @return the code; 0 if the error did not come from SQLite, no call has failed yet, or the handle is not a node
+/// @since 0.4.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_node_sqlite_code(handle: dqlitepy_handle) -> c_int {
+    guard_value(0, || Ok(last_of::<Node>(handle)?.map_or(0, |last| last.sqlite_code)))
+}
+
+/// Returns the message of the last failed call on this client handle. It does not matter which thread made the call.
+///
+/// @param handle the client
+/// @note Does not block.
+/// @return a copy, which the caller frees with dqlitepy_free; NULL if no call has failed yet or the handle is not a client
+/// @since 0.4.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_client_last_error(handle: dqlitepy_handle) -> *mut c_char {
+    guard_value(null_mut(), || {
+        Ok(last_of::<Client>(handle)?.map_or(null_mut(), |last| alloc::into_c_string(last.text.into_bytes())))
+    })
+}
+
+/// Returns the code of the last failed call on this client handle.
+///
+/// @param handle the client
+/// @note Does not block.
+/// @return the code; DQLITEPY_OK if no call has failed yet; DQLITEPY_NOTFOUND or DQLITEPY_INVALID if the handle is not a client
+/// @since 0.4.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_client_error_code(handle: dqlitepy_handle) -> c_int {
+    guard_code(|| Ok(last_of::<Client>(handle)?.map_or(ret::DQLITEPY_OK, |last| last.code)))
+}

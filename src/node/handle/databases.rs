@@ -1,0 +1,78 @@
+//! Runs the SQL calls that are made directly on a node's handle, on its current database.
+
+use std::sync::Arc;
+
+use crate::db::{self, Changes, Database};
+use crate::error::{Error, Result};
+use crate::node::handle::{Node, Running};
+use crate::render::JsonArray;
+
+impl Node {
+    /// Opens a database. Later calls of `exec` and `query` use that database.
+    pub(crate) fn open_db(&self, name: &str) -> Result<()> {
+        db::check_name(name)?;
+        self.call(|running| {
+            let database = running.open_db(name)?;
+            *running.current.lock() = Some(database);
+            Ok(())
+        })
+    }
+
+    pub(crate) fn exec(&self, sql: &str) -> Result<Changes> {
+        self.call(|running| running.database()?.exec(sql, running.deadline()))
+    }
+
+    pub(crate) fn query(&self, sql: &str) -> Result<Vec<u8>> {
+        self.call(|running| running.database()?.query(sql, running.deadline()))
+    }
+
+    pub(crate) fn query_exact(&self, sql: &str) -> Result<Vec<u8>> {
+        self.call(|running| {
+            running
+                .database()?
+                .query_into(JsonArray::exact(), sql, running.deadline())
+        })
+    }
+}
+
+impl Running {
+    fn open_db(&self, name: &str) -> Result<Arc<Database>> {
+        if let Some(known) = self.databases.lock().get(name) {
+            return Ok(Arc::clone(known));
+        }
+        let deadline = self.deadline();
+        let opened = Database::open(
+            name,
+            Arc::clone(&self.connector),
+            Arc::clone(&self.own),
+            &self.reads,
+            self.busy_timeout,
+            deadline,
+        )?;
+        self.like_indexes.check(name, deadline);
+        Ok(Arc::clone(
+            self.databases
+                .lock()
+                .entry(name.to_owned())
+                .or_insert_with(|| Arc::new(opened)),
+        ))
+    }
+
+    fn database(&self) -> Result<Arc<Database>> {
+        if let Some(current) = self.current.lock().clone() {
+            return Ok(current);
+        }
+        let none = || Error::misuse("no database is open on this node: call dqlitepy_node_open_db first");
+        let opened = self.open_db(self.previous_database.as_ref().ok_or_else(none)?)?;
+        Ok(Arc::clone(self.current.lock().get_or_insert(opened)))
+    }
+
+    /// Returns the name of the database that stays current after a stop. There is none if the stop ends a transaction or drops
+    /// settings, because later statements must not silently run without them.
+    pub(super) fn database_to_keep(&self) -> Option<String> {
+        match &*self.current.lock() {
+            Some(current) => current.is_stateless().then(|| current.name().to_owned()),
+            None => self.previous_database.clone(),
+        }
+    }
+}
