@@ -9,8 +9,6 @@ use std::iter;
 
 use memchr::{memchr, memchr_iter, memmem};
 
-use super::text::split_while;
-
 /// The maximum needle length for a naive substring search. Longer needles use `memmem`, whose setup cost then pays off.
 const SHORT_NEEDLE: usize = 32;
 
@@ -25,9 +23,10 @@ fn is_continuation(byte: u8) -> bool {
 /// Splits off the first character as SQLite sees it: all continuation bytes after a lead byte belong to it.
 fn split_character(text: &[u8]) -> Option<(&[u8], &[u8])> {
     let (&first, rest) = text.split_first()?;
-    let more = split_while(rest, |byte| is_lead_byte(first) && is_continuation(byte))
-        .0
-        .len();
+    let more = rest
+        .iter()
+        .take_while(|&&byte| is_lead_byte(first) && is_continuation(byte))
+        .count();
     Some(text.split_at(1 + more))
 }
 

@@ -1,4 +1,4 @@
-//! Holds the formats and rules on which the library and the program must agree. It uses only the standard library.
+//! Holds the formats and rules on which the library and the program must agree.
 
 #![forbid(unsafe_code)]
 
@@ -6,3 +6,4 @@ pub mod aliases;
 pub mod directory;
 pub mod marker;
 pub mod secret;
+pub mod sql;

@@ -1,8 +1,8 @@
 //! Rewrites statements that contain a NUL or bytes that are not UTF-8, which SQLite accepts and the library does not send.
 
+use dqlitepy_common::sql::{Class, pieces, unquoted};
 use encoding_rs::WINDOWS_1252;
 
-use super::tokens::{Token, tokens, unquoted};
 use crate::failure::{Failure, Result};
 
 /// After these words SQLite takes '...' for a name, and an expression is a syntax error.
@@ -17,11 +17,11 @@ pub(crate) fn to_utf8(sql: Vec<u8>) -> Result<String> {
     };
     let mut text = String::with_capacity(sql.len());
     let mut is_name = sql.starts_with(b".");
-    for (token, bytes) in tokens(&sql) {
+    for (class, bytes) in pieces(&sql) {
         let valid = str::from_utf8(bytes).ok().filter(|valid| !valid.contains('\0'));
         if let Some(valid) = valid {
             text.push_str(valid);
-        } else if let Some(content) = (token == Token::Literal && !is_name).then(|| unquoted(bytes)).flatten() {
+        } else if let Some(content) = (class == Class::String && !is_name).then(|| unquoted(bytes)).flatten() {
             let hex: String = content.iter().map(|byte| format!("{byte:02x}")).collect();
             // The plus removes the affinity, which a literal does not have either.
             text.push_str(&format!("(+CAST(X'{hex}' AS TEXT))"));
@@ -32,7 +32,7 @@ pub(crate) fn to_utf8(sql: Vec<u8>) -> Result<String> {
         } else {
             text.push_str(&WINDOWS_1252.decode_without_bom_handling(bytes).0);
         }
-        if token != Token::Blank && !sql.starts_with(b".") {
+        if class != Class::Blank && !sql.starts_with(b".") {
             is_name = BEFORE_NAME
                 .iter()
                 .any(|word| word.as_bytes().eq_ignore_ascii_case(bytes));

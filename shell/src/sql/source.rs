@@ -5,9 +5,9 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::process::{Child, Command, Stdio};
 
+use dqlitepy_common::sql::{Class, pieces};
 use encoding_rs_io::DecodeReaderBytesBuilder;
 
-use super::tokens::{Token, tokens};
 use crate::failure::{Failure, Result};
 
 /// Bytes of one read.
@@ -119,7 +119,7 @@ impl Source {
 fn hides_statements(text: &[u8]) -> bool {
     let hides = |comment: &[u8]| comment.trim_ascii_end().contains(&b'\r');
     let is_comment = |bytes: &[u8]| bytes.starts_with(b"--");
-    (text.starts_with(b"#") && hides(text)) || tokens(text).any(|(_, bytes)| is_comment(bytes) && hides(bytes))
+    (text.starts_with(b"#") && hides(text)) || pieces(text).any(|(_, bytes)| is_comment(bytes) && hides(bytes))
 }
 
 fn with_unix_line_ends(mut lines: Vec<u8>) -> Vec<u8> {
@@ -143,9 +143,9 @@ pub(crate) fn protect_line_ends(sql: &[u8]) -> Cow<'_, [u8]> {
         return sql.into();
     }
     let mut protected = Vec::new();
-    for (token, bytes) in tokens(sql) {
+    for (class, bytes) in pieces(sql) {
         for (at, byte) in bytes.iter().enumerate() {
-            if matches!(token, Token::Literal | Token::Name) && bytes[at..].starts_with(b"\r\n") {
+            if matches!(class, Class::String | Class::Quoted) && bytes[at..].starts_with(b"\r\n") {
                 protected.push(b'\r');
             }
             protected.push(*byte);

@@ -1,7 +1,8 @@
 //! Cuts a text into statements, by the rules of sqlite3_complete(), and into dot commands: lines that begin with a dot where no
 //! statement has begun.
 
-use super::tokens::is_word;
+use dqlitepy_common::sql::{Class, first, missing_end};
+use memchr::memmem;
 
 /// The UTF-8 byte order mark. Concatenated files have it in the middle.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
@@ -9,15 +10,6 @@ const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// A line with only `GO` or `/` ends a statement if one of these follows. Otherwise it is a name or a division.
 const VERBS: &str = "ALTER ANALYZE ATTACH BEGIN COMMIT CREATE DELETE DETACH DROP EXPLAIN INSERT PRAGMA REINDEX RELEASE \
     REPLACE ROLLBACK SAVEPOINT SELECT UPDATE VACUUM WITH";
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Place {
-    #[default]
-    Code,
-    /// Inside quotes that end with this byte.
-    Quoted(u8),
-    BlockComment,
-}
 
 /// A statement, or a dot command, and the line that it begins in, counted from 1.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,7 +24,8 @@ pub(crate) struct Splitter {
     text: Vec<u8>,
     /// The text before this offset has been examined.
     at: usize,
-    place: Place,
+    /// The bytes that close the quote or comment in which `at` lies. A token of many lines is thus not scanned again for each.
+    awaited: Option<Vec<u8>>,
     /// The offset of the current statement's first token.
     start: Option<usize>,
     head: Head,
@@ -93,24 +86,18 @@ impl Splitter {
 
     /// Whether the text could end here: nothing has begun that needs more lines.
     pub(crate) fn is_whole(&self) -> bool {
-        self.place == Place::Code && (self.start.is_none() || self.terminator.is_some())
+        self.awaited.is_none() && (self.start.is_none() || self.terminator.is_some())
     }
 
     /// The next whole statement, with its semicolon, or dot command. Empty ones are left out.
     pub(crate) fn next(&mut self) -> Option<Statement> {
         while self.at < self.text.len() {
-            let rest = &self.text[self.at..];
-            let end = match self.place {
-                Place::Quoted(quote) => rest.iter().position(|byte| *byte == quote).map(|at| at + 1),
-                Place::BlockComment => rest.windows(2).position(|pair| pair == b"*/").map(|at| at + 2),
-                Place::Code => match self.code() {
-                    None => continue,
-                    statement => return statement,
-                },
-            };
-            self.at += end.unwrap_or(rest.len());
-            if end.is_some() {
-                self.place = Place::Code;
+            if let Some(end) = &self.awaited {
+                let found = memmem::find(&self.text[self.at..], end);
+                self.at = found.map_or(self.text.len(), |at| self.at + at + end.len());
+                self.awaited.take_if(|_| found.is_some());
+            } else if let Some(statement) = self.code() {
+                return Some(statement);
             }
         }
         None
@@ -127,15 +114,14 @@ impl Splitter {
         let (at, rest) = (self.at, &self.text[self.at..]);
         let line = || rest.iter().position(|byte| *byte == b'\n').unwrap_or(rest.len());
         let is_between = self.start.is_none() || self.terminator.is_some();
-        let (length, place) = match rest {
-            [b' ' | b'\t'..=b'\r', ..] => return self.skip(1),
-            [0xef, 0xbb, 0xbf, ..] => return self.skip(BYTE_ORDER_MARK.len()),
-            [b'-', b'-', ..] => return self.skip(line()),
+        let (class, length) = first(rest)?;
+        let token = &rest[..length];
+        if length == rest.len() {
+            self.awaited = missing_end(token).map(<[u8]>::to_vec);
+        }
+        match rest {
+            _ if class == Class::Blank || token == b"\x0b" => return self.skip(length),
             [b'#', ..] if is_between && self.begins_line() => return self.skip(line()),
-            [b'/', b'*', ..] => {
-                self.place = Place::BlockComment;
-                return self.skip(2);
-            }
             [b'.', ..] if is_between && self.begins_line() => {
                 let end = at + line();
                 return self.dot_command(end);
@@ -148,14 +134,8 @@ impl Splitter {
                 self.head = Head::TriggerSemicolon;
                 return None;
             }
-            [quote @ (b'\'' | b'"' | b'`'), ..] => (1, Place::Quoted(*quote)),
-            [b'[', ..] => (1, Place::Quoted(b']')),
-            _ => (
-                rest.iter().take_while(|byte| is_word(**byte)).count().max(1),
-                Place::Code,
-            ),
-        };
-        let token = &rest[..length];
+            _ => {}
+        }
         if matches!(token, b"/" | [b'g' | b'G', b'o' | b'O']) && self.is_alone(length) && !self.head.is_in_trigger() {
             self.terminator = self.terminator.or(self.start.map(|_| at));
             return self.skip(length);
@@ -167,7 +147,6 @@ impl Splitter {
         }
         self.head = self.head.after(token);
         self.start.get_or_insert(at);
-        self.place = place;
         self.skip(length)
     }
 
@@ -250,6 +229,21 @@ mod tests {
         assert!(found[1].1.ends_with("END;"));
         assert_eq!(found[2].1, "select 1;");
         assert_eq!(rest.as_deref(), Some("select 2"));
+    }
+
+    #[test]
+    fn a_token_may_span_lines() {
+        for token in [
+            "'a'';\n;'';\n;'",
+            "\"\n;\"",
+            "`;\n;`",
+            "[\n;]",
+            "x'\n;'",
+            "/*/\n;*\n/;*/",
+        ] {
+            let statement = format!("select {token};");
+            assert_eq!(split(&statement), (vec![(1, statement)], None));
+        }
     }
 
     #[test]

@@ -6,16 +6,15 @@
 //! Invalid SQL is classified as returning rows, so that it is prepared and fails with SQLite's own syntax error.
 
 mod pragma;
-mod token;
 pub(super) mod value;
 
+use dqlitepy_common::sql::{Class, Token, Tokens, content};
 use memchr::{memchr2, memchr3};
 
 use crate::error::Result;
 use crate::limits;
 use crate::memory;
 pub(super) use pragma::{Lifetime, Setting};
-use token::{Class, Token, Tokens};
 
 /// One SQL statement and its classification.
 #[derive(Clone, Debug)]
@@ -163,7 +162,7 @@ const NOTHING: Statement<'static> = Statement {
 /// next index at its first use and keeps it afterwards.
 pub(super) fn parameters(sql: &str) -> Vec<Option<String>> {
     let mut names: Vec<Option<String>> = Vec::new();
-    for token in Tokens::new(sql).filter(|token| token.class == Class::Other) {
+    for token in Tokens::new(sql).filter(|token| token.class == Class::Variable) {
         match token.text.as_bytes() {
             b"?" => names.push(None),
             [b'?', ..] => {
@@ -186,9 +185,7 @@ pub(super) fn parameters(sql: &str) -> Vec<Option<String>> {
 pub(super) fn first_placeholder(sql: &str) -> Option<&str> {
     // Most texts need not be split.
     memchr3(b'?', b':', b'@', sql.as_bytes()).or_else(|| memchr2(b'$', b'#', sql.as_bytes()))?;
-    let find = |text| {
-        Tokens::new(text).find(|token| matches!(token.text.as_bytes(), [b'?', ..] | [b':' | b'@' | b'$' | b'#', _, ..]))
-    };
+    let find = |text| Tokens::<&str>::new(text).find(|token| token.class == Class::Variable);
     find(sql)?;
     let needs_values = |statement: &Statement<'_>| {
         let mut tokens = Tokens::new(statement.text);
@@ -238,21 +235,7 @@ impl Name<'_> {
     }
 
     fn folded(&self) -> impl Iterator<Item = u8> {
-        let quote = match self.0.as_bytes().first() {
-            Some(b'[') => Some(b']'),
-            Some(&q @ (b'"' | b'`' | b'\'')) => Some(q),
-            _ => None,
-        };
-        let inner = match quote {
-            Some(_) => self.0.get(1..self.0.len() - 1).unwrap_or_default(),
-            None => self.0,
-        };
-        let mut open = false;
-        inner.bytes().filter_map(move |b| {
-            // Inside quotes the quote itself is written twice.
-            open = Some(b) == quote && !open;
-            (!open).then(|| b.to_ascii_lowercase())
-        })
+        content(self.0.as_bytes()).map(|b| b.to_ascii_lowercase())
     }
 }
 
@@ -279,7 +262,7 @@ pub(crate) fn words(sql: &str) -> impl Iterator<Item = &str> {
 
 struct Statements<'a> {
     sql: &'a str,
-    tokens: Tokens<'a>,
+    tokens: Tokens<&'a str>,
 }
 
 impl<'a> Iterator for Statements<'a> {
@@ -318,7 +301,7 @@ impl<'a> Iterator for Statements<'a> {
 
 impl<'a> Statements<'a> {
     /// Consumes the statement and its semicolon, and returns the offset of its end.
-    fn through_plain(&mut self, first: Token<'a>, seen: &mut Seen) -> usize {
+    fn through_plain(&mut self, first: Token<&'a str>, seen: &mut Seen) -> usize {
         let mut end = first.end();
         for token in self.tokens.by_ref().take_while(|t| t.class != Class::Semicolon) {
             seen.note(&token);
@@ -329,7 +312,7 @@ impl<'a> Statements<'a> {
 
     /// Like `through_plain`, for CREATE TRIGGER, whose body contains semicolons. The trigger ends at the first END that
     /// directly follows a semicolon; the END of a CASE never does.
-    fn through_trigger(&mut self, first: Token<'a>, seen: &mut Seen) -> usize {
+    fn through_trigger(&mut self, first: Token<&'a str>, seen: &mut Seen) -> usize {
         let mut end = first.end();
         let (mut fresh, mut done) = (false, false);
         for token in self.tokens.by_ref() {
@@ -392,7 +375,7 @@ const VERBS: [(&str, Verb); 23] = [
     ("DETACH", Verb::Attach),
 ];
 
-fn verb_of(token: &Token<'_>) -> Verb {
+fn verb_of(token: &Token<&str>) -> Verb {
     VERBS
         .iter()
         .find(|(word, _)| token.is(word))
@@ -402,7 +385,7 @@ fn verb_of(token: &Token<'_>) -> Verb {
 /// Returns the statement's main keyword, such as SELECT or INSERT, skipping a leading WITH clause. After WITH, the main keyword
 /// is the first word other than AS that directly follows an outermost closing parenthesis. Taking the first known keyword would
 /// be wrong, because a keyword can be a table's name, as in `WITH replace AS ...`.
-fn main_verb(first: Token<'_>, rest: Tokens<'_>) -> Verb {
+fn main_verb(first: Token<&str>, rest: Tokens<&str>) -> Verb {
     let verb = verb_of(&first);
     if verb != Verb::With {
         return verb;
@@ -426,7 +409,7 @@ fn main_verb(first: Token<'_>, rest: Tokens<'_>) -> Verb {
     Verb::Unknown
 }
 
-fn is_trigger<'a>(first: Token<'a>, mut rest: Tokens<'a>) -> bool {
+fn is_trigger<'a>(first: Token<&'a str>, mut rest: Tokens<&'a str>) -> bool {
     let mut token = Some(first);
     if first.is("EXPLAIN") {
         token = rest.next();
@@ -445,11 +428,11 @@ fn is_trigger<'a>(first: Token<'a>, mut rest: Tokens<'a>) -> bool {
     token.is_some_and(|t| t.is("TRIGGER"))
 }
 
-fn makes_temp<'a>(mut rest: impl Iterator<Item = Token<'a>>) -> bool {
+fn makes_temp<'a>(mut rest: impl Iterator<Item = Token<&'a str>>) -> bool {
     rest.next().is_some_and(|t| t.is("TEMP") || t.is("TEMPORARY"))
 }
 
-fn kind<'a>(verb: Verb, mut rest: impl Iterator<Item = Token<'a>>) -> Kind<'a> {
+fn kind<'a>(verb: Verb, mut rest: impl Iterator<Item = Token<&'a str>>) -> Kind<'a> {
     match verb {
         Verb::Select | Verb::Explain => Kind::Read,
         Verb::Insert => Kind::Insert,
@@ -468,13 +451,13 @@ fn kind<'a>(verb: Verb, mut rest: impl Iterator<Item = Token<'a>>) -> Kind<'a> {
 }
 
 /// Returns true if the tokens are `[TRANSACTION] READ ONLY`.
-fn is_read_only<'a>(rest: impl Iterator<Item = Token<'a>>) -> bool {
+fn is_read_only<'a>(rest: impl Iterator<Item = Token<&'a str>>) -> bool {
     let mut rest = rest.skip_while(|t| t.is("TRANSACTION"));
     rest.next().is_some_and(|t| t.is("READ")) && rest.next().is_some_and(|t| t.is("ONLY")) && rest.next().is_none()
 }
 
 /// Parses `[SAVEPOINT] name`.
-fn savepoint<'a>(mut rest: impl Iterator<Item = Token<'a>>) -> Name<'a> {
+fn savepoint<'a>(mut rest: impl Iterator<Item = Token<&'a str>>) -> Name<'a> {
     let name = rest
         .next()
         .and_then(|t| if t.is("SAVEPOINT") { rest.next() } else { Some(t) });
@@ -505,11 +488,10 @@ const OWN_TO_CONNECTION: [&str; 7] = [
 ];
 
 impl Seen {
-    fn note(&mut self, token: &Token<'_>) {
+    fn note(&mut self, token: &Token<&str>) {
         let name = match token.class {
             Class::Word => token.text,
-            // Also '...', which SQLite takes for a name where a value makes no sense.
-            Class::Quoted => token.text.get(1..token.text.len() - 1).unwrap_or_default(),
+            Class::Quoted | Class::String => token.text.get(1..token.text.len() - 1).unwrap_or_default(),
             _ => {
                 self.temp_schema |= self.temp_before && token.class == Class::Dot;
                 self.temp_before = false;

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use dqlitepy_common::sql::{Class, Token};
+
 use crate::db::sql::Name;
-use crate::db::sql::token::{Class, Token};
 
 /// PRAGMAs that change no connection state even when given a value. They either use the value only as an argument, as in
 /// `table_info(t)`, or store it in the database, as in `user_version = 1`.
@@ -26,11 +27,11 @@ const HARMLESS: [&str; 15] = [
 ];
 
 /// Returns true if the PRAGMA changes a setting of its connection.
-pub(super) fn sets_connection<'a>(rest: impl Iterator<Item = Token<'a>>) -> bool {
+pub(super) fn sets_connection<'a>(rest: impl Iterator<Item = Token<&'a str>>) -> bool {
     let mut name = Name("");
     for token in rest {
         match token.class {
-            Class::Word | Class::Quoted => name = Name(token.text),
+            Class::Word | Class::Quoted | Class::String => name = Name(token.text),
             Class::Open => return !HARMLESS.contains(&name.key().as_str()),
             Class::Other if token.text == "=" => return !HARMLESS.contains(&name.key().as_str()),
             _ => {}
@@ -58,7 +59,7 @@ pub(in crate::db) enum Lifetime {
 }
 
 /// Returns how long the setting made by a PRAGMA lasts. `rest` holds the tokens after the PRAGMA keyword.
-pub(super) fn lifetime<'a>(rest: impl Iterator<Item = Token<'a>>, in_transaction: bool) -> Lifetime {
+pub(super) fn lifetime<'a>(rest: impl Iterator<Item = Token<&'a str>>, in_transaction: bool) -> Lifetime {
     let words = rest.take_while(|token| token.class != Class::Open && token.text != "=");
     let words: Vec<String> = words.map(|token| Name(token.text).key()).collect();
     match words.last().map_or("", String::as_str) {
@@ -84,7 +85,7 @@ const MOST_TOKENS: usize = 7;
 
 /// Parses an emulated PRAGMA: `[main.]name`, optionally followed by `= value` or `(value)`. Returns None for any other text,
 /// which is sent to the leader unchanged.
-pub(super) fn setting<'a>(rest: impl Iterator<Item = Token<'a>>) -> Option<Setting> {
+pub(super) fn setting<'a>(rest: impl Iterator<Item = Token<&'a str>>) -> Option<Setting> {
     let words: Vec<&str> = rest.take(MOST_TOKENS + 1).map(|token| token.text).collect();
     let (name, rest) = match words.as_slice() {
         [schema, ".", name, rest @ ..] if Name(schema) == Name("main") => (name, rest),
