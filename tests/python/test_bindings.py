@@ -11,7 +11,6 @@ from contextlib import ExitStack
 import cffi
 import libdqlitepy
 import pytest
-
 import support
 from support import LIBRARY, ROOT
 from support.tools import need

@@ -4,9 +4,8 @@ import shutil
 import subprocess
 
 import pytest
-from dqlitepy import Client, Node, NodeError
-
 import support
+from dqlitepy import Client, Node, NodeError
 
 
 @pytest.fixture

@@ -6,11 +6,10 @@ import dqlitepy.dbapi
 import libdqlitepy
 import pytest
 import sqlalchemy as sa
+import support
 from dqlitepy import Client, Node, NodeError
 from dqlitepy.sqlalchemy import register_dqlite_node
 from sqlalchemy import orm
-
-import support
 
 TABLES = """
 CREATE TABLE p(id INTEGER PRIMARY KEY);

@@ -1,5 +1,8 @@
 """PRAGMAs that are more than they say. Whatever a client sends: the database takes writes afterwards, and nothing is gone."""
 
+from contextlib import closing
+
+import libdqlitepy
 import pytest
 
 import support
@@ -81,8 +84,8 @@ def test_optimize_as_a_function(filled):
 @pytest.mark.parametrize("name", ["'te' || 'st.db'", "'file:{}?' || 'vfs=unix'", "lower('X.DB')", "?"])
 def test_attach_of_what_is_computed(filled, tmp_path, name):
     there = tmp_path / "escaped.db"
-    with pytest.raises(Exception, match="not authorized"):
-        filled.exec(f"ATTACH {name.format(there)} AS o")
+    with closing(libdqlitepy.connect(filled, "test.db")) as session, pytest.raises(Exception, match="not authorized"):
+        session.execute(f"ATTACH {name.format(there)} AS o", [str(there)] if name == "?" else [])
     filled.exec("ATTACH '' AS o")
     filled.exec("CREATE TABLE o.t (a)")
     filled.exec("DETACH o")

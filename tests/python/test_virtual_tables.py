@@ -1,4 +1,4 @@
-"""Virtual tables run statements within statements. It must not show that the node gives some statements up and starts them again."""
+"""Virtual tables run statements within statements. It must not show that the node gives some up and starts them again."""
 
 import os
 import random
