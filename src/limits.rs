@@ -139,7 +139,7 @@ pub(crate) const NO_DATABASE: [&str; 2] = ["-wal", "-journal"];
 /// needed because a message header can announce up to 32 GiB.
 pub(crate) const RESPONSE: u64 = 2 << 30;
 
-/// The maximum number of idle sessions kept for reuse, per database. They serve the SQLite extension, and reads that arrive while
+/// The maximum number of idle sessions kept for reuse, per database. They serve reads that arrive while
 /// the database's main session is busy.
 pub(crate) const SPARES: usize = 16;
 

@@ -13,11 +13,13 @@ use crate::db::shared_state;
 use crate::db::sql::{Statement, statements};
 use crate::error::{Error, Kind, Result};
 use crate::memory;
-use crate::pages::{PAGE_SIZE, Page, PageSource, Position};
+use crate::pages::{FENCED_OFF, Fence, PAGE_SIZE, Page, PageSource, Position};
 use crate::wire::{Request, Response, SESSION_ENDED, Update};
 
 /// The flag of a COMMIT_PAGES request that asks the leader to return the database's Raft log position after the commit.
 const WANTS_VERSION: u64 = 2;
+/// The flag of a COMMIT_FENCED request that makes the leader only check the commit and reserve its room.
+const PREPARES: u64 = 3;
 /// The maximum number of pages per request (1 MiB).
 const PAGES_OF_REQUEST: usize = 256;
 /// The error code of a FETCH request for a database version whose pages the node no longer has.
@@ -49,6 +51,11 @@ pub(crate) struct PagedSession {
     read: Statement<'static>,
     begin: Statement<'static>,
     commit: Statement<'static>,
+    connector: Arc<Connector>,
+    /// The fences of this session's commits, as text.
+    pub(crate) fences: String,
+    /// Whether the leader has received the commit's pages under the present write lock.
+    is_prepared: bool,
 }
 
 impl PagedSession {
@@ -59,13 +66,16 @@ impl PagedSession {
                 .next()
                 .ok_or_else(|| Error::internal("a statement is missing"))
         };
-        let mut session = Session::new(connector, database.to_owned(), Arc::default());
+        let mut session = Session::new(Arc::clone(&connector), database.to_owned(), Arc::default());
         session.set_reads(reads);
         Ok(Self {
             session,
             read: statement("SELECT 1")?,
             begin: statement("BEGIN IMMEDIATE")?,
             commit: statement("COMMIT")?,
+            connector,
+            fences: String::new(),
+            is_prepared: false,
         })
     }
 
@@ -105,6 +115,7 @@ impl PagedSession {
         let [wait_ms, waited_ms] =
             [wait.more, wait.so_far].map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
         let (begin, deadline) = (&self.begin, deadline + wait.more);
+        self.is_prepared = false;
         self.session.take_back(deadline);
         self.session.run(begin, deadline, |session| {
             let cluster = cluster_of(session, &known, deadline)?;
@@ -180,6 +191,30 @@ impl PagedSession {
         })
     }
 
+    /// Sends the pages of the next `commit` in advance. The leader makes its checks, and reserves room until the write lock ends.
+    /// A leader of 0.3 can do neither.
+    pub(crate) fn prepare(&mut self, pages: &[(u32, &impl PageSource)], deadline: Instant) -> Result<()> {
+        let read = &self.read;
+        let prepared = self.session.attempts(read, deadline, |session| {
+            if !session.conn()?.checks_fences {
+                read_fences(&self.connector, &self.fences, deadline).map_err(Failed::Refused)?;
+                return Ok(false);
+            }
+            let (numbers, bytes) = stage_all_but_last(session, pages, read, deadline)?;
+            let request = Request::CommitFenced {
+                flags: PREPARES,
+                fences: self.fences.as_bytes(),
+                numbers: &numbers,
+                pages: &bytes,
+            };
+            stage(session, &request, read, deadline).map(|()| true)
+        });
+        self.is_prepared = prepared
+            .inspect_err(|_| self.unlock(deadline))
+            .map_err(final_if_ended)?;
+        Ok(())
+    }
+
     /// Commits `pages`, which must be in ascending order, and releases the write lock. Passes the database's new Raft log
     /// position to `learn`, unless the leader's response was lost. The error `Kind::TransactionLost` means that nothing was
     /// committed, and `Kind::Unknown` means that the commit may have succeeded.
@@ -189,29 +224,22 @@ impl PagedSession {
         learn: Learn<'_>,
         deadline: Instant,
     ) -> Result<()> {
-        let commit = &self.commit;
+        let (commit, is_prepared) = (&self.commit, std::mem::take(&mut self.is_prepared));
         let committed = self.session.run(commit, deadline, |session| {
             let cluster = cluster_of(session, &Position::default(), deadline)?;
-            let (mut numbers, mut bytes) = (Vec::new(), Vec::new());
-            let mut parts = pages.chunks(PAGES_OF_REQUEST).peekable();
-            while let Some(part) = parts.next() {
-                join(part, &mut numbers, &mut bytes).map_err(Failed::Refused)?;
-                if parts.peek().is_some() {
-                    stage(
-                        session,
-                        &Request::Stage {
-                            numbers: &numbers,
-                            pages: &bytes,
-                        },
-                        commit,
-                        deadline,
-                    )?;
+            let (numbers, bytes) =
+                stage_all_but_last(session, if is_prepared { &[] } else { pages }, commit, deadline)?;
+            let (flags, fences, numbers, pages) = (WANTS_VERSION, self.fences.as_bytes(), &*numbers, &*bytes);
+            let request = if !fences.is_empty() && session.conn()?.checks_fences {
+                Request::CommitFenced {
+                    flags,
+                    fences,
+                    numbers,
+                    pages,
                 }
-            }
-            let request = Request::CommitPages {
-                flags: WANTS_VERSION,
-                numbers: &numbers,
-                pages: &bytes,
+            } else {
+                read_fences(&self.connector, &self.fences, deadline).map_err(Failed::Refused)?;
+                Request::CommitPages { flags, numbers, pages }
             };
             ask(session, &request, cluster, commit, learn, deadline)
                 .or_else(|failed| session.resolve(commit, failed, deadline).map(drop))
@@ -260,6 +288,39 @@ fn final_if_ended(error: Error) -> Error {
     }
 }
 
+/// Checks the fences in place of a leader of 0.3. Only a change of a row that overlaps the commit can go unnoticed.
+fn read_fences(connector: &Arc<Connector>, fences: &str, deadline: Instant) -> Result<()> {
+    for fence in Fence::parse_list(fences).ok_or_else(|| Error::invalid("the fences are malformed"))? {
+        let mut session = PagedSession::new(Arc::clone(connector), &fence.database, &Arc::default())?;
+        let mut position = Position::default();
+        session.version(position, &mut |_, update| position = update.position, deadline)?;
+        let read = |number, page: &mut Page| session.fetch(position, number, 1, &mut |it| *page = it[0], deadline);
+        if !fence.holds(u32::MAX, read)? {
+            return Err(Error::sql(FENCED_OFF, fence.refusal()));
+        }
+    }
+    Ok(())
+}
+
+/// Sends the pages that do not fit into a commit's last request. Returns the numbers and the bytes of the others.
+fn stage_all_but_last(
+    session: &mut Session,
+    pages: &[(u32, &impl PageSource)],
+    statement: &Statement<'_>,
+    deadline: Instant,
+) -> Attempt<(Vec<u8>, Vec<u8>)> {
+    let (mut numbers, mut bytes) = (Vec::new(), Vec::new());
+    let mut parts = pages.chunks(PAGES_OF_REQUEST).peekable();
+    while let Some(part) = parts.next() {
+        join(part, &mut numbers, &mut bytes).map_err(Failed::Refused)?;
+        if parts.peek().is_some() {
+            let (numbers, pages) = (&numbers, &bytes);
+            stage(session, &Request::Stage { numbers, pages }, statement, deadline)?;
+        }
+    }
+    Ok((numbers, bytes))
+}
+
 fn join(pages: &[(u32, &impl PageSource)], numbers: &mut Vec<u8>, bytes: &mut Vec<u8>) -> Result<()> {
     numbers.clear();
     bytes.clear();
@@ -285,7 +346,7 @@ fn stage(session: &mut Session, request: &Request<'_>, commit: &Statement<'_>, d
     {
         Response::Empty => Ok(()),
         Response::Failure { code, message } => Err(refused(&commit.as_read(), code, message)),
-        other => Err(senseless(&commit.as_read(), "STAGE", &other)),
+        other => Err(senseless(&commit.as_read(), request.name(), &other)),
     }
 }
 

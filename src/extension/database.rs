@@ -1,5 +1,6 @@
 //! Holds the page cache and the idle sessions of a database. All of this process's connections to the database share them.
 
+use std::collections::VecDeque;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,12 +24,17 @@ const MOST_UNUSED: usize = 8;
 /// The open databases of this process, with the most recently opened one last.
 static OPEN: PerProcess<Mutex<Vec<Arc<Database>>>> = PerProcess::new();
 
+/// The maximum number of idle sessions of a process. Each takes a descriptor here and one of the leader's connections.
+const MOST_IDLE: usize = 32;
+
+/// The idle sessions of this process, the oldest first. Each has the address of its `Database`, which removes them when it ends.
+static IDLE: PerProcess<Mutex<VecDeque<(usize, Session)>>> = PerProcess::new();
+
 pub(super) struct Database {
     settings: Settings,
     keeper: Arc<Keeper>,
     reads: Arc<Reads>,
     timeout: Timeout,
-    idle: Mutex<Vec<Session>>,
     has_looked_for_older: AtomicBool,
     pub(super) cache: Mutex<Cache>,
 }
@@ -59,11 +65,11 @@ impl Database {
             None => Arc::new(Self::new(settings)?),
         };
         let is_unused = |known: &Arc<Self>| Arc::strong_count(known) == 1;
-        if open.iter().filter(|known| is_unused(known)).count() >= MOST_UNUSED
-            && let Some(oldest) = open.iter().position(is_unused)
-        {
-            open.remove(oldest);
-        }
+        let unused = open.iter().filter(|known| is_unused(known)).count();
+        let surplus = (unused + 1).saturating_sub(MOST_UNUSED);
+        open.extract_if(.., |known| is_unused(known))
+            .take(surplus)
+            .for_each(drop);
         open.push(Arc::clone(&database));
         Ok(database)
     }
@@ -77,7 +83,6 @@ impl Database {
             settings,
             reads: Arc::new(reads),
             timeout,
-            idle: Mutex::default(),
             has_looked_for_older: AtomicBool::new(false),
             cache: Mutex::default(),
         })
@@ -104,13 +109,14 @@ impl Database {
     }
 
     pub(super) fn take_session(&self, deadline: Instant) -> Result<Session> {
-        while let Some(session) = self.idle.lock().pop() {
+        while let Some(session) = self.take_idle() {
             if session.1 == self.keeper.changes() {
                 return Ok(session);
             }
         }
         let route = self.keeper.changes();
-        let session = PagedSession::new(self.keeper.connector(deadline)?, self.name(), &self.reads)?;
+        let mut session = PagedSession::new(self.keeper.connector(deadline)?, self.name(), &self.reads)?;
+        session.fences.clone_from(&self.settings.fences);
         Ok(Session(Box::new(session), route))
     }
 
@@ -124,15 +130,31 @@ impl Database {
     }
 
     pub(super) fn keep_session(&self, session: Session) {
-        let mut idle = self.idle.lock();
-        if idle.len() < limits::SPARES {
-            idle.push(session);
-        }
+        let mut idle = IDLE.get().lock();
+        idle.push_back((std::ptr::from_ref(self).addr(), session));
+        let oldest = (idle.len() > MOST_IDLE).then(|| idle.pop_front());
+        // Other threads need not wait while the connection closes.
+        drop(idle);
+        drop(oldest);
+    }
+
+    fn take_idle(&self) -> Option<Session> {
+        let mut idle = IDLE.get().lock();
+        let at = idle
+            .iter()
+            .rposition(|(owner, _)| *owner == std::ptr::from_ref(self).addr())?;
+        idle.remove(at).map(|(_, session)| session)
     }
 
     /// Returns true on the first call only. The caller then warns if a member runs older software, so each database gets at most
     /// one such warning.
     pub(super) fn should_look_for_older_members(&self) -> bool {
         !self.has_looked_for_older.swap(true, Ordering::Relaxed)
+    }
+}
+
+impl Drop for Database {
+    fn drop(&mut self) {
+        while self.take_idle().is_some() {}
     }
 }

@@ -7,7 +7,7 @@ use super::cache::State;
 use super::database::Database;
 use super::host::{Host, Intent, Place};
 use super::locking::Locking;
-use super::page_map::{Kept, PageMap};
+use super::page_map::PageMap;
 use super::schema::Cookie;
 use super::settings::Settings;
 use super::snapshot::{BUSY_SNAPSHOT, Snapshot};
@@ -32,12 +32,25 @@ pub(crate) enum Level {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Open,
+    /// The leader has checked the commit, which waits for the other databases of its transaction.
+    Prepared(Sealed),
     Committed,
     /// A write or the commit has failed, and SQLite's page cache still holds the uncommitted changes.
     Failed,
     /// SQLite is rolling back after a failed write or commit.
     Undoing,
     Undone,
+}
+
+/// The header fields of a commit whose pages are complete.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Sealed {
+    size: u32,
+    counter: u32,
+    cookie: u32,
+    changes_schema: bool,
+    /// A backup copies the header of its source. If that says WAL, the host has to forget it.
+    says_wal: bool,
 }
 
 pub(crate) struct File {
@@ -184,7 +197,7 @@ impl File {
     /// Lowers the lock to `level` and discards buffered writes. Returns an error if the discarded writes were a commit, which
     /// happens if a VFS that wraps ours did not forward SQLite's sync call.
     pub(crate) fn unlock(&mut self, level: Level) -> Result<()> {
-        let drops_commit = self.first_page_of_commit().is_some();
+        let drops_commit = self.is_prepared() || self.first_page_of_commit().is_some();
         if drops_commit || matches!(self.phase, Phase::Failed | Phase::Undoing) {
             self.cached = None;
         }
@@ -246,6 +259,11 @@ impl File {
         match self.phase {
             _ if self.level < Level::Write => Err(unlocked()),
             Phase::Open => self.keep(position, bytes).inspect_err(|_| self.fail()),
+            // SQLite rolls back, because another file's part of the commit has failed.
+            Phase::Prepared(_) => {
+                self.fail();
+                self.write(position, bytes)
+            }
             Phase::Failed | Phase::Undoing => {
                 // The journal has the old page 1, with the counter that the commit has raised.
                 let first = <&Page>::try_from(bytes).ok().filter(|_| position == 0);
@@ -269,7 +287,8 @@ impl File {
         Ok(())
     }
 
-    fn fail(&mut self) {
+    /// Discards the transaction. SQLite must then be told of an error.
+    pub(crate) fn fail(&mut self) {
         self.phase = Phase::Failed;
         self.written.clear();
     }
@@ -305,8 +324,8 @@ impl File {
     pub(crate) fn sync(&mut self, host: &dyn Host) -> Result<()> {
         match (self.phase, self.first_page_of_commit().copied()) {
             (Phase::Open, Some(first)) => {
-                self.commit(first, host).inspect_err(|_| self.fail())?;
-                self.phase = Phase::Committed;
+                self.phase = Phase::Prepared(self.seal(first).inspect_err(|_| self.fail())?);
+                self.commit_prepared(host)?;
             }
             (Phase::Undoing, _) => self.phase = Phase::Undone,
             // An error makes the host drop its cache. Otherwise its next commit would contain the failed changes.
@@ -316,7 +335,39 @@ impl File {
         Ok(())
     }
 
-    fn commit(&mut self, mut hosts_first: Page, host: &dyn Host) -> Result<()> {
+    /// If the buffered pages are a commit, lets the leader check it. `sync` then leaves it to `commit_prepared`.
+    pub(crate) fn prepare(&mut self) -> Result<()> {
+        let (Phase::Open, Some(first)) = (self.phase, self.first_page_of_commit().copied()) else {
+            return Ok(());
+        };
+        let prepared = self.seal(first).and_then(|sealed| {
+            let pages = self.written.within(sealed.size);
+            if !pages.is_empty() {
+                self.snapshot
+                    .as_mut()
+                    .ok_or_else(unlocked)?
+                    .prepare(&self.database, &pages)?;
+            }
+            Ok(sealed)
+        });
+        self.phase = Phase::Prepared(prepared.inspect_err(|_| self.fail())?);
+        Ok(())
+    }
+
+    pub(crate) fn is_prepared(&self) -> bool {
+        matches!(self.phase, Phase::Prepared(_))
+    }
+
+    pub(crate) fn commit_prepared(&mut self, host: &dyn Host) -> Result<()> {
+        if let Phase::Prepared(sealed) = self.phase {
+            self.commit(sealed, host).inspect_err(|_| self.fail())?;
+            self.phase = Phase::Committed;
+        }
+        Ok(())
+    }
+
+    /// Turns the pages that the host has written into those that the cluster stores.
+    fn seal(&mut self, mut hosts_first: Page) -> Result<Sealed> {
         // The host truncates the file only after the commit.
         let size = Field::Size.get(&hosts_first);
         // The host skips new pages that are free again, and the engine allows no gap.
@@ -342,15 +393,23 @@ impl File {
         } else {
             self.written.pages.remove(&1);
         }
-        let within = self.written.pages.range(..=size);
-        let pages: Vec<(u32, &Kept)> = within.map(|(number, page)| (*number, page)).collect();
+        Ok(Sealed {
+            size,
+            counter: Field::ChangeCounter.get(&hosts_first),
+            cookie,
+            changes_schema: cookie != old_cookie,
+            says_wal: pages::is_in_wal_mode(&hosts_first),
+        })
+    }
+
+    fn commit(&mut self, sealed: Sealed, host: &dyn Host) -> Result<()> {
+        let Sealed { size, cookie, .. } = sealed;
+        let pages = self.written.within(size);
         let (snapshot, database) = (self.snapshot.as_mut().ok_or_else(unlocked)?, &self.database);
         let is_placed = (self.feigns_lock && pages.is_empty()) || snapshot.commit(database, &pages, size)?;
 
-        // A backup copies the header of its source. If that says WAL, the host has to forget it.
-        let says_wal = pages::is_in_wal_mode(&hosts_first);
-        self.counter = Field::ChangeCounter.get(&hosts_first);
-        self.cached = (is_placed && !says_wal).then_some(snapshot.state);
+        self.counter = sealed.counter;
+        self.cached = (is_placed && !sealed.says_wal).then_some(snapshot.state);
         (self.stored_size, self.size) = (size, size);
         let written = std::mem::take(&mut self.written);
         let state = snapshot.state;
@@ -362,7 +421,7 @@ impl File {
         if !is_placed {
             self.unplaced = written;
         }
-        if cookie != old_cookie
+        if sealed.changes_schema
             && database.should_look_for_older_members()
             && let Some(address) = snapshot.older_member(database)
         {

@@ -100,6 +100,14 @@ impl PageMap {
         Ok(true)
     }
 
+    /// Returns the pages of a database that has `size` pages, in ascending order.
+    pub(crate) fn within(&self, size: u32) -> Vec<(u32, &Kept)> {
+        self.pages
+            .range(..=size)
+            .map(|(number, page)| (*number, page))
+            .collect()
+    }
+
     pub(crate) fn clear(&mut self) {
         *self = Self::default();
     }

@@ -9,6 +9,7 @@ use crate::engine::store::StorageMode;
 use crate::error::{Error, Result};
 use crate::net::{self, Address};
 use crate::node::Bootstrap;
+use crate::pages::Fence;
 use crate::sessions::Limits;
 use crate::tls;
 
@@ -26,6 +27,7 @@ const NODE_KEYS: [&str; 8] = [
 /// The keys of the settings that apply to every process, even one that runs no node and is only a client.
 const CLIENT_KEYS: [&str; 9] = [
     "database",
+    "fence",
     "cluster",
     "read_mode",
     "timeout_ms",
@@ -70,6 +72,8 @@ pub(crate) struct Settings {
     /// A warning if the database's name looks like a mistake. If this is set and the database is empty, reading the database
     /// fails with the warning as the error message.
     pub(super) doubt: Option<String>,
+    /// The fences that must hold for each commit, as text.
+    pub(super) fences: String,
 }
 
 impl Settings {
@@ -131,6 +135,8 @@ impl Settings {
         }
         let read_mode = get("read_mode").map(|mode| ReadMode::parse(mode, "read_mode"));
         let timeout_ms = get("timeout_ms").map(|text| text.parse().ok().filter(|ms| *ms > 0));
+        let fences = get("fence").unwrap_or_default();
+        Fence::parse_list(fences).ok_or_else(|| Error::invalid("fence is DATABASE/ROOTPAGE/ROWID/COLUMN=TEXT"))?;
         Ok(Self {
             database: database.to_owned(),
             cluster,
@@ -141,6 +147,7 @@ impl Settings {
                 .unwrap_or(Some(0))
                 .ok_or_else(|| Error::invalid("timeout_ms is a number of milliseconds above 0"))?,
             doubt: None,
+            fences: fences.to_owned(),
         })
     }
 }

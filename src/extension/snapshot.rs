@@ -1,7 +1,7 @@
 //! Keeps a connection's view of a database fixed while SQLite holds a lock on it. For a writer, this snapshot also holds the
 //! database's write lock on the leader.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::cache::State;
 use super::database::{Database, Session};
@@ -149,8 +149,38 @@ impl Snapshot {
     /// succeeded but its log index is unknown; the snapshot then stays unchanged. With no pages, only checks that the snapshot is
     /// still current.
     pub(super) fn commit(&mut self, database: &Database, pages: &[(u32, &impl PageSource)], size: u32) -> Result<bool> {
+        let mut next = None;
+        self.with_lock(database, pages.len(), |session, base, deadline| {
+            let mut learn =
+                |_, update: &Update<'_>| next = Some(database.cache.lock().learn_own(&base, update, pages, size));
+            match pages {
+                [] => session.commit_nothing(base.position, deadline),
+                _ => session.commit(pages, &mut learn, deadline),
+            }
+        })?;
+        if let Some(state) = next {
+            (self.state, self.size) = (state, size);
+            self.fetched.1.clear();
+        }
+        Ok(next.is_some() || pages.is_empty())
+    }
+
+    /// Lets the leader check the `commit` of these pages in advance, and reserve its room.
+    pub(super) fn prepare(&mut self, database: &Database, pages: &[(u32, &impl PageSource)]) -> Result<()> {
+        self.with_lock(database, pages.len(), |session, _, deadline| {
+            session.prepare(pages, deadline)
+        })
+    }
+
+    /// Runs `send`, which sends so many pages, and repeats it if the write lock is lost with the leader.
+    fn with_lock(
+        &mut self,
+        database: &Database,
+        pages: usize,
+        mut send: impl FnMut(&mut Session, State, Instant) -> Result<()>,
+    ) -> Result<()> {
         // A large commit gets a second for each 4 MiB on top of the limit for calls.
-        let allowance = Duration::from_millis((pages.len() * PAGE_SIZE / (4 << 10)) as u64);
+        let allowance = Duration::from_millis((pages * PAGE_SIZE / (4 << 10)) as u64);
         let mut repeats = 0..limits::REPEATS;
         loop {
             // While the database is unchanged, any leader can take the same pages.
@@ -162,27 +192,11 @@ impl Snapshot {
                     )
                 })?;
             }
-            let (base, mut next) = (self.state, None);
-            let mut learn =
-                |_, update: &Update<'_>| next = Some(database.cache.lock().learn_own(&base, update, pages, size));
-            let deadline = database.deadline() + allowance;
-            let committed = match pages {
-                [] => self.session.commit_nothing(base.position, deadline),
-                _ => self.session.commit(pages, &mut learn, deadline),
-            };
-            match committed {
+            match send(&mut self.session, self.state, database.deadline() + allowance) {
                 Err(error)
-                    if matches!(error.kind(), Kind::TransactionLost | Kind::Retry) && repeats.next().is_some() =>
-                {
-                    continue;
-                }
-                committed => committed?,
+                    if matches!(error.kind(), Kind::TransactionLost | Kind::Retry) && repeats.next().is_some() => {}
+                sent => return sent,
             }
-            if let Some(state) = next {
-                (self.state, self.size) = (state, size);
-                self.fetched.1.clear();
-            }
-            return Ok(next.is_some() || pages.is_empty());
         }
     }
 

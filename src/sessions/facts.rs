@@ -10,6 +10,7 @@ pub(crate) const LONGEST_STATEMENT: usize = 1000;
 /// The type codes of requests that the SQLite extension sends (docs/reference/protocol.md, section 5). dqlite runs a dummy SQL
 /// statement for each such request, so the text of that statement is left out of a session's description.
 const COMMIT_PAGES: u8 = 207;
+const COMMIT_FENCED: u8 = 213;
 const VERSION: u8 = 210;
 const FETCH: u8 = 211;
 
@@ -131,7 +132,7 @@ impl Facts {
     pub(super) fn describe(&self, first_id: u64, texts: Texts) -> SessionInfo {
         let state = self.state();
         let statement = texts.sql.and_then(|sql| match self.request {
-            COMMIT_PAGES => Some("COMMIT".to_owned()),
+            COMMIT_PAGES | COMMIT_FENCED => Some("COMMIT".to_owned()),
             VERSION | FETCH => None,
             _ => Some(sql.trim().to_owned()),
         });

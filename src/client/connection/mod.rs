@@ -50,6 +50,8 @@ pub(crate) struct Conn {
     watch: shared_state::Watch,
     /// The cached id of the node's cluster, or None until the node has been asked.
     cluster: Option<u64>,
+    /// Whether the node serves COMMIT_FENCED. Set by `cluster`.
+    pub(crate) checks_fences: bool,
 }
 
 /// The leader that a connection talks to: its address, and a callback that checks whether a new leader has replaced it.
@@ -136,6 +138,7 @@ impl Conn {
             version: 0,
             watch: shared_state::Watch::default(),
             cluster: None,
+            checks_fences: false,
         }
     }
 
@@ -201,6 +204,7 @@ impl Conn {
         }
         self.ask_for_profile(deadline)?;
         let profile = Profile::decode(self.last_body()).map_err(|fault| garbled("LEADER", &fault))?;
+        self.checks_fences = Profile::offers_fences(self.last_body());
         let identity = profile.and_then(|profile| cluster_id::Identity::parse(&profile.identity));
         Ok(*self.cluster.insert(identity.map_or(0, |it| it.id.short())))
     }

@@ -1,15 +1,16 @@
 //! Defines functions for the C glue code. They answer requests for pages, and check the pages that a client commits.
 
-use std::ffi::{CStr, c_char};
+use std::ffi::{CStr, c_char, c_int};
 use std::ptr::{self, NonNull};
 use std::slice;
 
 use super::Storage;
-use super::outcome::{Outcome, Reason, reported};
+use super::outcome::{Outcome, Reason, reported, sqlite_code};
+use super::transactions::File;
 use crate::engine::boundary::{caught, or_default, or_fail_node};
 use crate::engine::sys;
-use crate::pages::{Commit, MOST_FETCHED, PAGE_SIZE, Page, Position, Version};
-use crate::store::{Answer, LARGEST_VERSION, Pin, Wait};
+use crate::pages::{Commit, FENCED_OFF, MOST_FETCHED, PAGE_SIZE, Page, Position, Version};
+use crate::store::{Answer, Fault, LARGEST_VERSION, Pin, Wait};
 
 const _: () = assert!(sys::GLUE_MOST_FETCHED == MOST_FETCHED && sys::GLUE_LARGEST_VERSION as usize == LARGEST_VERSION);
 
@@ -213,4 +214,46 @@ extern "C" fn glue_store_check_page(
     (raw.size, raw.last, raw.count) = (commit.size, commit.last, commit.count);
     let refusal = checked.unwrap_or(Err(c"the check of the pages failed")).err();
     refusal.map_or(ptr::null(), CStr::as_ptr)
+}
+
+/// Sets the fences of the file's commits. Returns false if the text is malformed.
+// SAFETY: the C code defines no function whose name begins with glue_file_.
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_set_fences(file: &mut File, fences: Text) -> bool {
+    or_default(|| str::from_utf8(fences.bytes()).is_ok_and(|text| file.connection.fences.set(text)))
+}
+
+/// Returns SQLITE_OK if the fences allow a commit now. Otherwise returns SQLite's code, and writes the reason.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_check_fences(file: &mut File, storage: &Storage, reason: Reason) -> c_int {
+    or_fail_node(|| match file.connection.fences.violated(&storage.store) {
+        Ok(None) => 0,
+        Ok(Some(fence)) => refuse(FENCED_OFF, Fault::Refused(fence.refusal()), reason),
+        Err(fault) => refuse(sqlite_code(&fault), fault, reason),
+    })
+}
+
+/// Makes all checks of a commit whose pages are staged, and reserves its room. Returns as `glue_file_check_fences` does.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_prepare(
+    file: &mut File,
+    storage: &Storage,
+    commit: &sys::glue_page_commit,
+    reason: Reason,
+) -> c_int {
+    or_fail_node(|| {
+        let (pages, growth) = (commit.count as usize, commit.size.saturating_sub(commit.old_size));
+        if let Err(fault) = file.admit(pages, growth) {
+            return refuse(sqlite_code(&fault), fault, reason);
+        }
+        file.connection.reservation = Some(storage.store.reserve_commit(pages, growth));
+        glue_file_check_fences(file, storage, reason)
+    })
+}
+
+fn refuse(code: c_int, fault: Fault, reason: Reason) -> c_int {
+    reported(reason, || Err(fault));
+    code
 }

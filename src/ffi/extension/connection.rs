@@ -40,6 +40,7 @@ pub(super) struct Connection {
     pub(super) busy_handler: *const BusyHandler,
     /// The file's role in its SQLite connection: main or attached database. None until `find_place` has determined the role.
     place: Option<Place>,
+    shares_cache: bool,
 }
 
 impl Connection {
@@ -51,6 +52,7 @@ impl Connection {
             handle: ptr::null(),
             busy_handler: ptr::null(),
             place: shares_cache.then_some(Place::Main),
+            shares_cache,
         }
     }
 
@@ -59,6 +61,11 @@ impl Connection {
         unsafe { self.handle.as_ref() }
             .copied()
             .filter(|handle| !handle.is_null())
+    }
+
+    /// Returns the address of the connection, unless other connections may use the file too.
+    pub(super) fn sole_user(&self) -> Option<usize> {
+        self.handle().filter(|_| !self.shares_cache).map(|handle| handle.addr())
     }
 
     /// Determines the role of `file` in its SQLite connection: the main database, the main database wrapped by another VFS, or an

@@ -1,17 +1,17 @@
-//! Implements the I/O methods of a replicated database's file. They convert errors to SQLite codes and save the message for
-//! `PRAGMA dqlitepy_error`.
+//! Implements the I/O methods of a replicated database's file.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::slice;
 
 use super::connection::Connection;
 use super::host::{Methods, RawFile, code, text};
+use super::joint_commit;
 use super::journal::IN_MEMORY;
 use super::names::Names;
-use crate::error::{Error, Kind, Result};
-use crate::extension::{Answer, File, Host, Level, Pragmas, Settings, warning_about};
+use super::state::Inner;
+use crate::error::{Error, Result};
+use crate::extension::{Answer, File, Level, Pragmas, Settings, warning_about};
 use crate::ffi::guard::caught;
-use crate::log;
 use crate::net::fork;
 use crate::pages::{HEADER_SIZE, PAGE_SIZE};
 
@@ -19,21 +19,6 @@ use crate::pages::{HEADER_SIZE, PAGE_SIZE};
 pub(super) struct Database {
     base: RawFile,
     inner: *mut Inner,
-}
-
-struct Inner {
-    /// The file, or the error from opening it. The error is deferred to the first use, because `PRAGMA dqlitepy_error` works only
-    /// on an open database.
-    file: Result<File>,
-    connection: Connection,
-    names: Names,
-    generation: u64,
-    last_error: String,
-    warning: String,
-    pragmas: Pragmas,
-    /// Whether SQLite's xFileControl calls reach this file. SQLite makes some while opening a file, but a VFS that wraps ours may
-    /// not forward them.
-    gets_controls: bool,
 }
 
 const READ_ONLY: Methods = Methods {
@@ -69,6 +54,7 @@ impl Database {
             generation: fork::generation(),
             pragmas: Pragmas::default(),
             gets_controls: false,
+            listed_under: None,
         });
         Self {
             base: RawFile {
@@ -88,86 +74,16 @@ unsafe fn inner<'a>(file: *mut RawFile) -> &'a mut Inner {
     unsafe { &mut *(*file.cast::<Database>()).inner }
 }
 
-impl Inner {
-    /// Runs the body of an I/O method. `otherwise` is the result code for errors without a specific SQLite code.
-    fn call(&mut self, otherwise: c_int, body: impl FnOnce(&mut File, &Connection) -> Result<c_int>) -> c_int {
-        let error = match &mut self.file {
-            _ if self.generation != fork::generation() => {
-                Error::misuse("the connection was opened before fork(): open a new one in this process")
-            }
-            Ok(file) => match caught(|| body(file, &self.connection)) {
-                Ok(code) => return code,
-                Err(error) => file.explain(error),
-            },
-            Err(error) => {
-                let error = error.clone();
-                return self.fail(code::CANTOPEN, &error);
-            }
-        };
-        let code = match (error.kind(), error.sqlite_code() & 0xff) {
-            // After a failed commit, SQLITE_BUSY would say that the transaction is still open.
-            (_, code::BUSY) if otherwise == code::IOERR_LOCK => error.sqlite_code(),
-            (_, code @ (code::FULL | code::CANTOPEN)) => code,
-            (Kind::Unknown, _) => code::IOERR_FSYNC,
-            (Kind::NoMemory, _) => code::IOERR_NOMEM,
-            _ => otherwise,
-        };
-        self.fail(code, &error)
-    }
-
-    fn fail(&mut self, code: c_int, error: &Error) -> c_int {
-        self.last_error = error.to_string();
-        if code & 0xff != code::BUSY {
-            self.connection.api.log(code, &self.last_error);
-            log::error(format_args!("{error}"));
-        }
-        code
-    }
-
-    fn commit(&mut self) -> c_int {
-        self.call(code::IOERR_WRITE, |file, host| file.sync(host).map(|()| code::OK))
-    }
-
-    /// Fails if another VFS that wraps ours makes writing unsafe. Writing is unsafe if that VFS does not forward xFileControl
-    /// calls. It is also unsafe if this database's journal could be mistaken for that of an ordinary database at the same path.
-    fn check_stack(&self) -> Result<()> {
-        if !self.gets_controls {
-            return Err(Error::invalid(
-                "a VFS above dqlitepy withholds xFileControl, so a commit could go unnoticed: make it pass those calls on",
-            ));
-        }
-        if self.names.is_ambiguous() {
-            return Err(Error::invalid(format!(
-                "under another VFS its journal would be taken for that of the plain database {}: give the URI another path",
-                self.names.path().display()
-            )));
-        }
-        Ok(())
-    }
-
-    fn pragma(&mut self, name: &str, value: Option<&str>) -> Answer<'_> {
-        if name.eq_ignore_ascii_case("dqlitepy_error") {
-            return Answer::Text(&self.last_error);
-        }
-        if name.eq_ignore_ascii_case("dqlitepy_warning") {
-            return Answer::Text(&self.warning);
-        }
-        if name.eq_ignore_ascii_case("dqlitepy_database") {
-            return Answer::Text(self.file.as_ref().map_or("", File::name));
-        }
-        self.pragmas.answer(name, value, self.connection.place())
-    }
-}
-
 unsafe extern "C" fn close(file: *mut RawFile) -> c_int {
     // SAFETY: `new` made the box, and SQLite closes a file once.
-    let inner = unsafe { Box::from_raw((*file.cast::<Database>()).inner) };
+    let mut inner = unsafe { Box::from_raw((*file.cast::<Database>()).inner) };
     if inner.generation != fork::generation() {
         // Its sessions and locks are the parent's.
         std::mem::forget(inner);
         return code::OK;
     }
     let _ = caught(|| {
+        joint_commit::leave(&mut inner);
         drop(inner);
         Ok(())
     });
@@ -251,9 +167,14 @@ unsafe extern "C" fn lock(file: *mut RawFile, wanted: c_int) -> c_int {
         Level::Write => caught(|| inner.check_stack()),
         _ => Ok(()),
     };
-    inner.call(code::IOERR_LOCK, |file, host| {
+    let code = inner.call(code::IOERR_LOCK, |file, host| {
         allowed.and_then(|()| file.lock(wanted, host)).map(|()| code::OK)
-    })
+    });
+    if code == code::OK && wanted == Level::Exclusive {
+        // SAFETY: the borrow has ended, and `unlock` and `close` call `leave`.
+        unsafe { joint_commit::enter((*file.cast::<Database>()).inner) };
+    }
+    code
 }
 
 unsafe extern "C" fn unlock(file: *mut RawFile, wanted: c_int) -> c_int {
@@ -262,6 +183,7 @@ unsafe extern "C" fn unlock(file: *mut RawFile, wanted: c_int) -> c_int {
     if inner.file.is_err() || inner.generation != fork::generation() {
         return code::OK;
     }
+    joint_commit::leave(inner);
     inner.call(code::IOERR_UNLOCK, |file, _| {
         file.unlock(level(wanted)).map(|()| code::OK)
     })
@@ -284,7 +206,10 @@ unsafe extern "C" fn control(file: *mut RawFile, operation: c_int, argument: *mu
         BUSYHANDLER => inner.connection.busy_handler = argument.cast_const().cast(),
         // The first signal of a commit that arrives stores it. SQLite sends SYNC, then xSync unless synchronous is OFF, and then
         // COMMIT_PHASETWO, whose error it ignores in a commit to several files.
-        SYNC | COMMIT_PHASETWO => return inner.commit(),
+        // SAFETY: the borrow has ended. The argument is NULL or the name of a super-journal.
+        SYNC => return unsafe { joint_commit::first_phase((*file.cast::<Database>()).inner, text(argument.cast())) },
+        // SAFETY: the borrow has ended.
+        COMMIT_PHASETWO => return unsafe { joint_commit::second_phase((*file.cast::<Database>()).inner) },
         // SAFETY: the argument is a place for a text.
         VFSNAME => unsafe { *words = api.copy("dqlitepy") },
         // SAFETY: the argument is a place for the number of bytes that may be mapped.

@@ -4,9 +4,11 @@
 mod connection;
 mod database;
 mod host;
+mod joint_commit;
 mod journal;
 mod names;
 mod opening;
+mod state;
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::path::Path;
@@ -18,7 +20,7 @@ use crate::extension::{Settings, look_up};
 use crate::ffi::guard::{caught, guard_value};
 use connection::Connection;
 use database::Database;
-use host::flag::{MAIN_DB, MAIN_JOURNAL, READONLY, SHARED_CACHE, WAL};
+use host::flag::{MAIN_DB, MAIN_JOURNAL, READONLY, SHARED_CACHE, SUPER_JOURNAL, WAL};
 use host::{Api, RawFile, RawVfs, code, text};
 use journal::Journal;
 use names::Names;
@@ -204,7 +206,9 @@ unsafe extern "C" fn open(
         let api = (*vfs.cast::<Vfs>()).api;
         (*file).methods = ptr::null();
         let is_ours = caught(|| {
-            if flags & (MAIN_JOURNAL | WAL) != 0 && names::is_ours(name) {
+            if let Some(name) = text(name).filter(|_| flags & SUPER_JOURNAL != 0) {
+                joint_commit::note_super_journal(name);
+            } else if flags & (MAIN_JOURNAL | WAL) != 0 && names::is_ours(name) {
                 if flags & WAL != 0 {
                     return Err(Error::invalid("a replicated database has no WAL file"));
                 }
@@ -248,9 +252,14 @@ unsafe extern "C" fn delete(vfs: *mut RawVfs, name: *const c_char, syncs: c_int)
     // SAFETY: SQLite passes a name, and its arguments are passed on unchanged.
     unsafe {
         if names::is_ours(name) {
-            code::OK
-        } else {
-            ((*former(vfs)).delete)(former(vfs), name, syncs)
+            return code::OK;
+        }
+        match text(name)
+            .filter(|_| syncs != 0)
+            .map(|name| joint_commit::before_deletion(name))
+        {
+            None | Some(code::OK) => ((*former(vfs)).delete)(former(vfs), name, syncs),
+            Some(failure) => failure,
         }
     }
 }

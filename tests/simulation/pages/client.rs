@@ -25,6 +25,7 @@ pub(crate) struct Conn {
     pub(crate) link: Link,
     /// The transaction of the last COMMIT_PAGES.
     pub(crate) committing: u64,
+    pub(crate) checks_fences: bool,
     version: u64,
 }
 
@@ -33,6 +34,7 @@ impl Conn {
         Self {
             link,
             committing: 0,
+            checks_fences: true,
             version: 0,
         }
     }

@@ -18,6 +18,7 @@ const NEW: u64 = 1;
 const EMPTY: u64 = 2;
 const TLS: u64 = 4;
 const PLAIN: u64 = 8;
+const FENCES: u64 = 16;
 
 /// A node's description of itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -70,10 +71,20 @@ impl Profile {
             (self.is_empty, EMPTY),
             (self.certificate_expiry.is_some(), TLS),
             (self.accepts_plain, PLAIN),
+            (true, FENCES),
         ];
         put_u64(flags.iter().filter(|(set, _)| *set).map(|(_, bit)| bit).sum(), out);
         put_u64(self.certificate_expiry.unwrap_or(0), out);
         put_text(self.identity.as_bytes(), out);
+    }
+
+    /// Returns true if the node that has sent this NODE response serves COMMIT_FENCED.
+    pub fn offers_fences(body: &[u8]) -> bool {
+        let flags = appendix(body)
+            .ok()
+            .flatten()
+            .and_then(|mut from| from.u64("profile flags").ok());
+        flags.is_some_and(|flags| flags & FENCES != 0)
     }
 
     /// Decodes a node's description of itself from the body of a NODE response. Returns None if the node has sent no description.

@@ -102,6 +102,9 @@ impl<'a> Request<'a> {
             Self::Stage { numbers, pages } | Self::CommitPages { numbers, pages, .. } => {
                 (numbers.len() + pages.len(), Params::NONE)
             }
+            Self::CommitFenced {
+                fences, numbers, pages, ..
+            } => (fences.len() + numbers.len() + pages.len(), Params::NONE),
             _ => (0, Params::NONE),
         };
         LEAST + text + params.room()

@@ -1,0 +1,107 @@
+//! Holds the state behind a replicated database's file. Converts its errors to SQLite codes, and saves the message for
+//! `PRAGMA dqlitepy_error`.
+
+use std::ffi::c_int;
+
+use super::connection::Connection;
+use super::host::code;
+use super::names::Names;
+use crate::error::{Error, Kind, Result};
+use crate::extension::{Answer, File, Host, Pragmas};
+use crate::ffi::guard::caught;
+use crate::log;
+use crate::net::fork;
+use crate::pages::FENCED_OFF;
+
+pub(super) struct Inner {
+    /// The file, or the error from opening it. The error is deferred to the first use, because `PRAGMA dqlitepy_error` works only
+    /// on an open database.
+    pub(super) file: Result<File>,
+    pub(super) connection: Connection,
+    pub(super) names: Names,
+    pub(super) generation: u64,
+    pub(super) last_error: String,
+    pub(super) warning: String,
+    pub(super) pragmas: Pragmas,
+    /// Whether SQLite's xFileControl calls reach this file. SQLite makes some while opening a file, but a VFS that wraps ours may
+    /// not forward them.
+    pub(super) gets_controls: bool,
+    /// The address of the connection under which `joint_commit` lists this file.
+    pub(super) listed_under: Option<usize>,
+}
+
+impl Inner {
+    /// Runs the body of an I/O method. `otherwise` is the result code for errors without a specific SQLite code.
+    pub(super) fn call(
+        &mut self,
+        otherwise: c_int,
+        body: impl FnOnce(&mut File, &Connection) -> Result<c_int>,
+    ) -> c_int {
+        let error = match &mut self.file {
+            _ if self.generation != fork::generation() => {
+                Error::misuse("the connection was opened before fork(): open a new one in this process")
+            }
+            Ok(file) => match caught(|| body(file, &self.connection)) {
+                Ok(code) => return code,
+                Err(error) => file.explain(error),
+            },
+            Err(error) => {
+                let error = error.clone();
+                return self.fail(code::CANTOPEN, &error);
+            }
+        };
+        let code = match (error.kind(), error.sqlite_code() & 0xff) {
+            // After a failed commit, SQLITE_BUSY would say that the transaction is still open.
+            (_, code::BUSY) if otherwise == code::IOERR_LOCK => error.sqlite_code(),
+            (_, code @ (code::FULL | code::CANTOPEN)) => code,
+            _ if error.sqlite_code() == FENCED_OFF => FENCED_OFF,
+            (Kind::Unknown, _) => code::IOERR_FSYNC,
+            (Kind::NoMemory, _) => code::IOERR_NOMEM,
+            _ => otherwise,
+        };
+        self.fail(code, &error)
+    }
+
+    pub(super) fn fail(&mut self, code: c_int, error: &Error) -> c_int {
+        self.last_error = error.to_string();
+        if code & 0xff != code::BUSY {
+            self.connection.api.log(code, &self.last_error);
+            log::error(format_args!("{error}"));
+        }
+        code
+    }
+
+    pub(super) fn commit(&mut self) -> c_int {
+        self.call(code::IOERR_WRITE, |file, host| file.sync(host).map(|()| code::OK))
+    }
+
+    /// Fails if another VFS that wraps ours makes writing unsafe. Writing is unsafe if that VFS does not forward xFileControl
+    /// calls. It is also unsafe if this database's journal could be mistaken for that of an ordinary database at the same path.
+    pub(super) fn check_stack(&self) -> Result<()> {
+        if !self.gets_controls {
+            return Err(Error::invalid(
+                "a VFS above dqlitepy withholds xFileControl, so a commit could go unnoticed: make it pass those calls on",
+            ));
+        }
+        if self.names.is_ambiguous() {
+            return Err(Error::invalid(format!(
+                "under another VFS its journal would be taken for that of the plain database {}: give the URI another path",
+                self.names.path().display()
+            )));
+        }
+        Ok(())
+    }
+
+    pub(super) fn pragma(&mut self, name: &str, value: Option<&str>) -> Answer<'_> {
+        if name.eq_ignore_ascii_case("dqlitepy_error") {
+            return Answer::Text(&self.last_error);
+        }
+        if name.eq_ignore_ascii_case("dqlitepy_warning") {
+            return Answer::Text(&self.warning);
+        }
+        if name.eq_ignore_ascii_case("dqlitepy_database") {
+            return Answer::Text(self.file.as_ref().map_or("", File::name));
+        }
+        self.pragmas.answer(name, value, self.connection.place())
+    }
+}
