@@ -43,6 +43,9 @@ spec:
   replicas: 3
   # The first pod waits for the others, so they must not wait for it.
   podManagementPolicy: Parallel
+  # With Parallel, a rolling update can stop a pod while another one is not ready. Evictions respect the disruption budget.
+  updateStrategy:
+    type: OnDelete
   selector:
     matchLabels:
       app.kubernetes.io/name: dqlitepy

@@ -27,6 +27,25 @@ groups:
           summary: "{{ $labels.member_address }} does not answer its leader, so the data has one copy less"
           remedy: Start the member again. If it is lost for good, use dqlitepy remove and dqlitepy add.
 
+      # A member that stops in order hands its role over, and the leader then reports no silence for it.
+      - alert: DqlitepyOneCopy
+        expr: >-
+          dqlitepy_node_members > 1 and dqlitepy_node_leads == 1
+          unless on (job, instance, id) dqlitepy_node_member_silence_seconds
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Of several members, only {{ $labels.address }} holds the databases"
+          remedy: Start the other members, and let them be voters or stand-bys.
+
+      - alert: DqlitepyLogBlocked
+        expr: dqlitepy_log_waiting_bytes > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Nothing reads the log of {{ $labels.instance }}"
+          remedy: Check the log collector, or whatever else reads its stderr.
+
       - alert: DqlitepyMemberLags
         expr: dqlitepy_node_member_lag_entries > 1000 and dqlitepy_node_member_silence_seconds <= 60
         for: 5m

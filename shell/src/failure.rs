@@ -58,6 +58,15 @@ impl Failure {
         }
     }
 
+    /// Returns the text that follows the message in a command with `--timeout`.
+    pub(crate) fn timeout_advice(&self) -> &'static str {
+        if self.is_temporary() && !self.message.contains("--timeout") {
+            " (--timeout sets how long to wait)"
+        } else {
+            ""
+        }
+    }
+
     pub(crate) fn is_interrupt(&self) -> bool {
         self.kind == Some(ErrorKind::Interrupted)
     }
@@ -80,6 +89,12 @@ impl From<dqlitepy::Error> for Failure {
             kind: Some(error.kind()),
             message: error.to_string(),
         }
+    }
+}
+
+impl From<serde_json::Error> for Failure {
+    fn from(error: serde_json::Error) -> Self {
+        Self::new(format!("unexpected JSON: {error}"))
     }
 }
 

@@ -13,7 +13,7 @@
 //! | `failure` | errors and exit codes |
 //! | `secret` | keeps keys out of messages; the library has the same file |
 
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 
 mod cli;
 mod commands;
@@ -30,16 +30,17 @@ use cli::{invocation, manual};
 use commands::{certs, cluster, doctor, marker, recover, run, serve};
 use dqlitepy_common::secret;
 use failure::{Failure, Result, output_failed};
-use output::{Mode, for_terminal};
+use output::Mode;
 use repl::prompt;
 use repl::script::{self, Flow};
 use repl::shell::Shell;
 
 fn main() {
-    let options = invocation::parse();
+    let (options, has_timeout) = invocation::parse();
     let code = dispatch(options).unwrap_or_else(|failure| {
         if !failure.is_closed() {
-            eprintln!("Error: {}", for_terminal(&failure.message));
+            let advice = if has_timeout { failure.timeout_advice() } else { "" };
+            terminal::warn(&format!("Error: {failure}{advice}"));
         }
         failure.exit_code()
     });
@@ -56,6 +57,8 @@ fn dispatch(options: Options) -> Result<i32> {
     };
     if !handles_signals {
         terminal::listen().map_err(|error| Failure::new(format!("listening for signals: {error}")))?;
+    } else if !matches!(options.command, Some(Command::RunProgram(_))) {
+        terminal::never_block().map_err(|error| Failure::new(format!("starting a thread: {error}")))?;
     }
     match options.command {
         None => run_sql(options.sql),
@@ -91,6 +94,7 @@ fn dispatch(options: Options) -> Result<i32> {
         Some(Command::Run(options)) => Ok(run::run(options)),
         Some(Command::RunProgram(options)) => Ok(run::launch(&options)),
         Some(Command::Folder(command)) => command.run(),
+        Some(Command::Secret(options)) => commands::secret::secret(&options),
         Some(Command::Certs(options)) => certs::certs(&options),
         Some(Command::Marker(options)) => marker::create(&options),
         Some(Command::Convert(options)) => marker::convert(&options),
@@ -104,8 +108,8 @@ fn run_sql(options: Sql) -> Result<i32> {
     };
     invocation::check_cluster(&cluster)?;
     let connection = connect::connection(&cluster, &options.connect, 600)?;
-    let session = connect::open(&connection, &database, options.create)?;
-    let mut shell = Shell::new(connection, &database, session);
+    let (database, session) = repl::database::open(&connection, &cluster, &database, options.create)?;
+    let mut shell = Shell::new(connection, cluster, database, session);
     if options.json {
         shell.format.set_mode(Mode::Json);
     }

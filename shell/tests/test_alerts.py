@@ -26,6 +26,9 @@ MEMBER = f'{NODE},member_id="2",member_address="b:9001"'
 # The metrics of a healthy leader. A value is a constant, or a series in promtool's notation with one sample a minute.
 HEALTHY: dict[str, tuple[str, Any]] = {
     "node_up": (NODE, 1),
+    "node_leads": (NODE, 1),
+    "node_members": (NODE, 2),
+    "log_waiting_bytes": (PROCESS, 0),
     "node_role": (f'{NODE},role="voter"', 1),
     "node_leader": (f'{NODE},leader_id="1",leader_address="a:9001"', 1),
     "node_member_silence_seconds": (MEMBER, 1),
@@ -54,6 +57,10 @@ CASES: list[tuple[dict[str, Any], str | None]] = [
     ({"node_leader": None, "node_role": 0}, None),
     ({"node_up": 0, "node_role": None, "node_leader": None}, "NodeStopped"),
     ({"node_member_silence_seconds": "0+60x20", "node_member_lag_entries": 5000}, "CopyLost"),
+    ({"node_member_silence_seconds": None}, "OneCopy"),
+    ({"node_member_silence_seconds": None, "node_members": 1}, None),
+    ({"node_member_silence_seconds": None, "node_leads": 0}, None),
+    ({"log_waiting_bytes": 100}, "LogBlocked"),
     ({"node_member_lag_entries": 1001}, "MemberLags"),
     ({"node_member_lag_entries": "0x17 5000x2"}, None),
     ({"node_oldest_write_lock_seconds": 61}, "WritesBlocked"),
@@ -130,3 +137,11 @@ def test_a_real_leader_has_the_metrics_of_the_rules(tmp_path: Path) -> None:
             return next((text for text in texts if used <= set(re.findall(r"^\w+", text, re.MULTILINE))), None)
 
         promtool("check", "metrics", stdin=re.sub(r".*local_age_milliseconds.*\n", "", wait_until(complete, 60)))
+
+        cluster.settle()
+        assert cluster[2].stop() == 0
+        text = direct.open(f"http://{pages[0]}/metrics", timeout=60).read().decode()
+        samples = re.findall(r"^(dqlitepy_node_(?:lead|member|role)\S+) (\S+)$", text, re.MULTILINE)
+        real = group({}, "OneCopy") | {"input_series": [{"series": it, "values": f"{value}x{MINUTES}"} for it, value in samples]}
+        (tmp_path / "tests.yml").write_text(json.dumps({"rule_files": [str(RULES)], "tests": [real]}))
+        promtool("test", "rules", tmp_path / "tests.yml")

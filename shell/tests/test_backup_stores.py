@@ -184,6 +184,75 @@ def test_a_private_authority_is_trusted_when_named(mock: MockStore, monkeypatch:
         assert "there is no backup" in fails("restore", STORE, "--output", "x")
 
 
+@pytest.mark.parametrize(
+    ("names", "is_accepted"),
+    [
+        ("/CN=store -addext subjectAltName=IP:127.0.0.1", True),
+        ("/CN=127.0.0.1", True),
+        ("/CN=other", False),
+        ("/CN=127.0.0.1 -addext subjectAltName=DNS:other", False),
+    ],
+)
+def test_a_self_signed_certificate_is_trusted_for_its_names(source, mock, monkeypatch, names, is_accepted):
+    for name in ("store", "stranger"):
+        words = f"openssl req -x509 -newkey ed25519 -nodes -keyout {name}.key -out {name}.crt -subj {names}"
+        subprocess.run(words.split(), capture_output=True, check=True)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain("store.crt", "store.key")
+    with MockStore(context) as secure:
+        monkeypatch.setenv("AWS_ENDPOINT_URL", secure.url)
+        monkeypatch.setenv("AWS_CA_BUNDLE", "stranger.crt")
+        assert "invalid peer certificate" in fails("backup", "--list", STORE)
+        monkeypatch.setenv("AWS_CA_BUNDLE", "store.crt")
+        if is_accepted:
+            round_trip(source)
+        else:
+            assert "invalid peer certificate" in fails("backup", "--list", STORE)
+
+
+@pytest.mark.parametrize("prefix", ["db?region=x", "db # nightly", "${APP}", "db "])
+def test_a_mistaken_prefix_is_refused_unless_it_has_backups(source, mock, prefix):
+    assert "is no store" in fails("backup", source, f"s3://backups/{prefix}")
+    assert mock.objects == {}
+    ok("backup", source, STORE)
+    mock.objects = {prefix + key.removeprefix("db"): content for key, content in mock.objects.items()}
+    ok("restore", f"s3://backups/{prefix}", "--output", "copy.db")
+
+
+def test_a_profile_with_quotes_services_and_virtual_hosts(keyless, monkeypatch):
+    # The mock is its own proxy, so no name is resolved.
+    for name, value in {"AWS_CONFIG_FILE": "~/config", "AWS_PROFILE": '"my app"', "ALL_PROXY": keyless.url}.items():
+        monkeypatch.setenv(name, value)
+    monkeypatch.delenv("AWS_ENDPOINT_URL")
+    host = f"localhost:{keyless.server_port}"
+    Path("config").write_text(
+        f'\ufeff[profile "my app"]\naws_access_key_id: id\naws_secret_access_key = hidden\nendpoint_url = {keyless.url}\n'
+        f"services = own\ns3 =\n  addressing_style = virtual\n[services own]\ns3 =\n  endpoint_url = http://{host}\n",
+        newline="\r\n",
+    )
+    for style, expected in [("", (f"backups.{host}", "/")), ("path", (host, "/backups"))]:
+        monkeypatch.setenv("AWS_S3_ADDRESSING_STYLE", style)
+        keyless.requests.clear()
+        assert "there is no backup" in fails("restore", STORE, "--output", "x")
+        assert {(it.headers["Host"], it.path) for it in keyless.requests if it.is_listing} == {expected}
+
+
+def test_the_backups_own_keys_are_not_mixed_with_the_programs(mock, monkeypatch):
+    monkeypatch.setenv("AWS_SESSION_TOKEN", "of the program")
+    monkeypatch.setenv("DQLITEPY_BACKUP_AWS_ACCESS_KEY_ID", '"own"')
+    assert "only one of" in fails("backup", "--list", STORE)
+    monkeypatch.setenv("DQLITEPY_BACKUP_AWS_SECRET_ACCESS_KEY", "hidden")
+    assert "there is no backup" in fails("restore", STORE, "--output", "x")
+    assert signers(mock) == {"own"} and not any(it.headers["x-amz-security-token"] for it in mock.requests)
+
+
+@pytest.mark.long
+def test_a_credential_process_that_hangs_is_ended(keyless):
+    Path(".aws").mkdir()
+    Path(".aws/config").write_text("[default]\ncredential_process = sleep 100\n")
+    assert "has not ended within" in run("backup", "--list", STORE, timeout=90).stderr
+
+
 def role_keys(name: str, seconds: float = 3600) -> dict[str, str]:
     return {"AccessKeyId": name, "SecretAccessKey": "hidden", "Expiration": rfc3339(time.time() + seconds)}
 

@@ -7,7 +7,7 @@ import threading
 from contextlib import suppress
 
 import pytest
-from support import host_and_port
+from support import free_address, host_and_port
 from support.harness import Cluster
 from support.program import Server, run
 
@@ -68,3 +68,14 @@ def test_nodes_and_clients_name_the_flaw(tmp_path, monkeypatch, extension, signe
         done = run("--cert=good.crt", "--key=good.key", "--ca=ca.crt", address, "app.db", "SELECT 1")
         listener.shutdown(socket.SHUT_RDWR)
     assert f"node's certificate {message}" in done.stderr
+
+
+def test_a_version_1_certificate_is_not_blamed_on_its_key(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    openssl("req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=a -keyout key -outform DER -out v3")
+    # Newer versions of OpenSSL write only version 3, so this removes the version from both enclosing sequences.
+    der = (tmp_path / "v3").read_bytes()
+    assert der[8:13] == bytes.fromhex("a003020102")
+    headers = [der[at : at + 2] + (int.from_bytes(der[at + 2 : at + 4], "big") - 5).to_bytes(2, "big") for at in (0, 4)]
+    (tmp_path / "v1").write_bytes(b"".join(headers) + der[13:])
+    assert "has X.509 version 1" in run("status", "--cert=v1", "--key=key", free_address()).stderr

@@ -96,8 +96,8 @@ def test_a_marker_never_has_the_size_of_a_database(path: Path) -> None:
     ("reason", "options"),
     [
         ("line breaks", ["--cluster", "127.0.0.1:1", "--database", "a\nbootstrap = force"]),
-        ("spaces", ["--address", "127.0.0.1:1", "--dir", "data "]),
-        ("cannot hold", ["--address", "127.0.0.1:1", "--dir", "data #1"]),
+        ("spaces", ["--address", "127.0.0.1:1", "--dir", "./data "]),
+        ("cannot hold", ["--address", "127.0.0.1:1", "--dir", "./data #1"]),
         ("cannot hold", ["--cluster", "127.0.0.1:1", "--database", "#a"]),
         ("cannot hold", ["--cluster", "127.0.0.1:1", "--database", "'a'"]),
         ("no name for a database", ["--cluster", "127.0.0.1:1", "--database", "a-wal"]),

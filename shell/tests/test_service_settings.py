@@ -1,11 +1,13 @@
 """`serve` accepts the environment that templates and systemd give it."""
 
+import fcntl
 import os
 import re
 import socket
 import subprocess
+import urllib.request
 import uuid
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import pytest
 from support import PROGRAM, ROOT, free_address, wait_until
@@ -72,3 +74,36 @@ def test_a_slow_start_is_no_warning(tmp_path):
         wait_until(lambda: log.read_text().endswith("\n"), 60, "a line in the log")
         assert re.search(r"info: the node is still loading", log.read_text())
         assert "deadline" not in log.read_text()
+
+
+@pytest.mark.parametrize("command", ["serve", "run"])
+def test_a_blocked_stderr_stops_neither_the_backup_nor_the_stop(tmp_path, command):
+    reader, writer = os.pipe()
+    os.write(writer, b"\n" * fcntl.fcntl(writer, fcntl.F_GETPIPE_SZ))
+    address, page, store = free_address(), free_address(), tmp_path / "store"
+    rest = [tmp_path / "data"] if command == "serve" else ["--databases", tmp_path / "data", "--", "sleep", "600"]
+    words = [PROGRAM, command, "--address", address, "--http", page, "--backup", store, *rest]
+    with open(reader), open(writer, "w"), subprocess.Popen(words, stderr=writer) as process:
+        try:
+            assert run("--create", "--timeout=25", address, "app.db", "CREATE TABLE t(a)").returncode == 0
+            wait_until(lambda: "app.db" in run("backup", "--list", store).stdout, 60, "the backup")
+            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://{page}/metrics") as metrics:
+                assert re.search(rb"\ndqlitepy_log_waiting_bytes [1-9]", metrics.read())
+            process.terminate()
+            assert process.wait(60) == (0 if command == "serve" else 143)
+        finally:
+            process.kill()
+
+
+def test_a_service_manager_that_does_not_read_stalls_nothing(tmp_path):
+    name, log = f"dqlitepy-test-{uuid.uuid4().hex}", tmp_path / "log"
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager, log.open("w") as stderr:
+        manager.bind(f"\0{name}")
+        with suppress(BlockingIOError):
+            for _ in range(100_000):
+                with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
+                    sender.sendto(b"x", socket.MSG_DONTWAIT, f"\0{name}")
+        with serving(tmp_path, stderr, NOTIFY_SOCKET=f"@{name}") as (process, _):
+            assert "NOTIFY_SOCKET is not being read" in log_until_ready(process, log)
+            process.terminate()
+            assert process.wait(60) == 0

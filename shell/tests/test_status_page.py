@@ -8,7 +8,7 @@ from contextlib import closing, contextmanager
 
 import libdqlitepy
 import pytest
-from browser import CHROMIUM, Browser
+from browser import Browser
 from support import wait_until
 from support.harness import Cluster
 from support.program import Server, run, servers
@@ -72,7 +72,8 @@ def test_the_status_has_rates_and_a_blocking_transaction_but_no_sql_or_data(tmp_
         with writing(cluster, "other.db"):
             wait_for_status(leader, lambda it: any(p["commits"] and p["entries"] and p["commit_p99"] for p in it["history"]))
         for member in (leader, follower):
-            assert "dqlitepy sessions" in wait_for_warning(member, "has held a write lock")["remedy"]
+            warning = wait_for_warning(member, "has held a write lock on app.db")
+            assert f"`dqlitepy end {leader.address} {warning['text'].split()[1]}`" in warning["remedy"]
         headers, text = fetch(leader, "/status.json")
         assert {database["name"] for database in json.loads(text)["databases"]["largest"]} == {"app.db", "other.db"}
         assert not [word for word in (SECRET, "private_table", "INSERT") if word in text]
@@ -131,7 +132,7 @@ def test_the_status_warns_of_memory_and_certificates(tmp_path):
         assert "--memory-limit-mb" in wait_for_warning(cluster[1], "has refused writes")["remedy"]
 
 
-@pytest.mark.skipif(not CHROMIUM, reason="chromium is missing; `scripts/fetch-recipe-tools debian` installs it")
+@pytest.mark.needs("chromium")
 def test_a_browser_shows_the_cluster_while_its_leaders_are_killed(tmp_path):
     with servers(tmp_path, 3, *HTTP, "--backup", str(tmp_path / "store")) as cluster, closing(Browser(tmp_path)) as browser:
         fill(cluster, "app.db", *MARKUP)
@@ -139,6 +140,9 @@ def test_a_browser_shows_the_cluster_while_its_leaders_are_killed(tmp_path):
         leader = cluster.leader()
         browser.call("Page.navigate", url=page_of(leader))
         browser.wait_for("#members tr", leader.address, "this node", "leader", "voter", "0 entries")
+        browser.wait_for("#members th", "Storage")
+        for label in ("Memory", "Free disk"):
+            browser.wait_for("#summary .tile", label, "iB")
         browser.wait_for("#summary .tile", "3 of 3")
         with writing(cluster, "app.db"):
             browser.wait_for("#latency .legend span", "commit p99", "s")
@@ -167,10 +171,16 @@ def test_a_browser_shows_the_cluster_while_its_leaders_are_killed(tmp_path):
         other.kill()
         browser.wait_for("#verdict", "No leader")
         browser.wait_for("#summary .tile", "1 of 3", "no majority")
+        assert "dqlitepy remove" not in browser.texts("#warnings")[0]
         for member in (watched, other):
             member.serve()
         browser.wait_for("#summary .tile", "3 of 3")
         wait_until(lambda: "unreachable" not in browser.texts("main")[0], 60, lambda: browser.texts("main"))
+
+        damaged = wait_for_status(survivor, lambda it: it["cluster"])
+        damaged["cluster"]["member_faults"][survivor.address] = "damaged"
+        browser.evaluate(f"void (window.fetch = async () => Response.json({json.dumps(damaged)}))")
+        browser.wait_for("#members .badge.warning", "damaged")
 
         assert not browser.reported("Runtime.exceptionThrown")
         urls = {event["request"]["url"] for event in browser.reported("Network.requestWillBeSent")}

@@ -74,3 +74,20 @@ def test_commands_that_need_no_leader_do_not_wait_for_one(tmp_path):
             prompt.expect(f"{answer}.*> ")
         prompt.line(".quit")
         assert prompt.wait() == 0
+
+
+def test_the_shell_says_that_it_waits_and_names_the_option(tmp_path):
+    with servers(tmp_path, 1) as cluster:
+        prompt = Terminal(tmp_path, "--create", "--timeout", 300, cluster.list, "app.db")
+        prompt.expect("> ")
+        cluster.nodes[0].stop()
+        prompt.line("SELECT 1;")
+        starting = Terminal(tmp_path, "--timeout", 300, cluster.list, "app.db")
+        for terminal in (prompt, starting):
+            terminal.expect("Waiting for a leader")
+            terminal.interrupt()
+        prompt.expect("> ")
+        prompt.line(".quit")
+        assert (prompt.wait(), starting.wait()) == (0, 130)
+        for words in [(cluster.list, "app.db", "SELECT 1"), ("transfer", cluster.list)]:
+            assert "--timeout" in run(*words, "--timeout=1").stderr

@@ -39,3 +39,13 @@ def test_status_warns_of_a_single_copy_and_keeps_its_exit_code(tmp_path):
         assert done.returncode == 0
         assert f"Warning: of 2 members, only {cluster.nodes[0].address} holds the databases" in done.stderr
         assert len(status(cluster)["warnings"]) == 1
+
+
+def test_status_warns_of_different_storage_modes_and_keeps_its_exit_code(tmp_path):
+    with Cluster(tmp_path, 2, node=Server) as cluster:
+        cluster[1].arguments, cluster[2].arguments = ("--storage", "file"), ("--storage", "memory")
+        start(cluster)
+        cluster.settle()
+        done = run("status", "--check", cluster.list)
+        assert done.returncode == 0
+        assert f"storage modes differ: file on {cluster[1].address}; memory on {cluster[2].address}" in done.stderr

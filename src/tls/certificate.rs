@@ -28,6 +28,8 @@ pub(super) struct Moment(pub(super) i64);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Facts {
+    /// True for X.509 version 1, which has no extensions.
+    pub(super) is_version_1: bool,
     pub(super) not_before: Moment,
     pub(super) not_after: Moment,
     /// The subject alternative names: first the DNS names, then the IP addresses.
@@ -51,6 +53,7 @@ impl Facts {
         let mut sequence = || content(fields.next()?, Tag::Sequence);
         let (signature, issuer, mut validity) = (sequence()?, sequence()?, elements(sequence()?));
         let mut found = Self {
+            is_version_1: elements(body).next()?.tag() != VERSION,
             not_before: Moment::read(validity.next()?)?,
             not_after: Moment::read(validity.next()?)?,
             names: Vec::new(),

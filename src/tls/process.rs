@@ -68,6 +68,10 @@ fn read_environment(get: impl Fn(&str) -> Option<String>) -> Result<Option<Setti
             pool,
             clients,
         })),
+        (None, None) if get("DQLITEPY_TLS_SECRET").is_some() => Err(Error::invalid(
+            "DQLITEPY_TLS_SECRET is set, but the library and markers need a certificate: create one with `dqlitepy certs \
+             --tls-secret`, and set DQLITEPY_TLS_CERT and DQLITEPY_TLS_KEY",
+        )),
         (None, None) if pool.is_none() && clients.is_none() => Ok(None),
         // To go on without TLS would be what nobody asked for.
         _ => Err(Error::invalid(

@@ -112,10 +112,19 @@ pub(super) fn identity(certificate: &Pem, key: &Pem, provider: &CryptoProvider) 
     let facts = facts.ok_or_else(|| Error::invalid(format!("certificate {certificate}: it cannot be read")))?;
     check_validity(&facts, certificate)?;
     check_key_type(&facts, certificate)?;
+    if facts.is_version_1 {
+        return Err(Error::invalid(format!(
+            "certificate {certificate} has X.509 version 1, which cannot name its host; issue it again with a subjectAltName \
+             (openssl x509 -req -extfile FILE), or use `dqlitepy certs`"
+        )));
+    }
     let private = private_key(key, &facts)?;
     // An ECDSA key has the certificate's public key by now, so rustls finds it invalid if it belongs to another certificate.
     let is_ecdsa = matches!(private, PrivateKeyDer::Sec1(_));
     let pair = CertifiedKey::from_der(chain, private, provider).map_err(|error| {
+        if matches!(error, rustls::Error::InvalidCertificate(_)) {
+            return certificate.failed("certificate", error);
+        }
         if is_ecdsa || error == rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) {
             return Error::invalid(format!("key {key} does not belong to the certificate {certificate}"));
         }

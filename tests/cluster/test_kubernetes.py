@@ -121,7 +121,7 @@ def stateful_set(site):
 
 def test_the_manifest_has_the_settings_that_the_tests_assume():
     assert MANIFEST[f"Service/{SET['serviceName']}"]["spec"]["publishNotReadyAddresses"]
-    assert SET["podManagementPolicy"] == "Parallel"
+    assert SET["podManagementPolicy"] == "Parallel" and SET["updateStrategy"] == {"type": "OnDelete"}
     assert CONTAINER["securityContext"]["readOnlyRootFilesystem"] and instruction("USER") == [USER]
     assert not {"command", "args"} & CONTAINER.keys()
     for name, it in MANIFEST.items():

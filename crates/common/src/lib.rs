@@ -6,4 +6,5 @@ pub mod aliases;
 pub mod directory;
 pub mod marker;
 pub mod secret;
+pub mod setting;
 pub mod sql;

@@ -10,6 +10,9 @@ use std::path::Path;
 /// The placeholder that replaces a key in a message.
 const HIDDEN: &str = "(not shown: it looks like a secret key)";
 
+/// The prefix of the secrets that `dqlitepy secret` generates.
+pub const TLS_SECRET_PREFIX: &str = "DQLITEPY-SECRET-";
+
 /// The prefixes of secret keys of the `age` encryption tool and its plugins.
 const AGE_PREFIXES: [&str; 2] = ["AGE-SECRET-KEY-", "AGE-PLUGIN-"];
 
@@ -104,6 +107,9 @@ fn key_length(text: &str) -> Option<usize> {
         text.get(..prefix.len())
             .is_some_and(|it| it.eq_ignore_ascii_case(prefix))
     };
+    if text.starts_with(TLS_SECRET_PREFIX) {
+        return Some(span(text, |c| c.is_ascii_alphanumeric() || c == '-'));
+    }
     if AGE_PREFIXES.iter().any(has_prefix) {
         let length = span(text, |c| c.is_ascii_alphanumeric() || c == '-');
         // A short word in lower case is the name of a file or a program, such as age-plugin-yubikey.

@@ -10,8 +10,11 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, CommandFactory, FromArgMatches};
 
 use crate::cli::options::Options;
+use crate::cli::{environment, settings};
+use crate::connect::SECRET_VARIABLE;
 use crate::failure::{Failure, Result};
 use crate::secret;
+use crate::terminal::warn;
 
 /// These names are commands even where a data directory has the same name. Any other command yields to such a directory, so that a
 /// new command does not change what an existing script does.
@@ -20,7 +23,10 @@ const RESERVED: [&str; 11] = [
 ];
 
 /// Parses the command line, in which options may precede the command. Wrong arguments end the program with 2.
-pub(crate) fn parse() -> Options {
+/// Also returns whether the command has the option `--timeout`.
+///
+/// It changes the environment, so no other thread may exist yet.
+pub(crate) fn parse() -> (Options, bool) {
     let mut arguments: Vec<OsString> = env::args_os().collect();
     let mut command = Options::command();
     command.build();
@@ -37,9 +43,21 @@ pub(crate) fn parse() -> Options {
         }
     }
     let name = arguments.get(1).cloned().unwrap_or_default();
-    let matches = ignore_empty_variables(hide_variables(Options::command())).try_get_matches_from(arguments);
+    if name == "run-program" {
+        environment::remove_keys();
+    } else {
+        environment::warn_of_unknown(&command);
+        settings::normalize(&command, &mut arguments).unwrap_or_else(|refusal| refuse(&refusal, &name));
+    }
+    let matches = hide_variables(Options::command()).try_get_matches_from(arguments);
+    // The library refuses the variable, because it cannot use it. Markers cannot either.
+    if name != "marker" && name != "convert" {
+        environment::set(SECRET_VARIABLE.as_ref(), "");
+    }
     let options = matches.and_then(|matches| Options::from_arg_matches(&matches));
-    options.unwrap_or_else(|error| exit_with(&with_advice(error, &name)))
+    let options = options.unwrap_or_else(|error| exit_with(&with_advice(error, &name)));
+    let mut known = command.find_subcommand(&name).unwrap_or(&command).get_arguments();
+    (options, known.any(|option| option.get_long() == Some("timeout")))
 }
 
 /// Replaces clap's tip for two likely mistakes with `run` and `serve`. It would suggest passing `--join` to the program.
@@ -69,14 +87,14 @@ pub(super) fn hide_variables(command: Command) -> Command {
         .mut_subcommands(hide_variables)
 }
 
-/// Treats an empty environment variable as one that is not set, because templates write those for missing values.
-fn ignore_empty_variables(command: Command) -> Command {
-    command
-        .mut_args(|argument| match argument.get_env().and_then(env::var_os) {
-            Some(value) if value.as_encoded_bytes().trim_ascii().is_empty() => argument.env(None),
-            _ => argument,
-        })
-        .mut_subcommands(ignore_empty_variables)
+/// Ends the program with the code of a wrong argument or, for a path, with that of a wrong setting.
+fn refuse(refusal: &settings::Refusal, command: &OsStr) -> ! {
+    warn(&format!("Error: {}", secret::redact(&refusal.message)));
+    process::exit(match refusal.kind.is_path() {
+        true if command == "run" => 78,
+        true => 1,
+        false => 2,
+    })
 }
 
 /// Prints clap's error or help, and ends the program. An error quotes the wrong argument, which may be a key.

@@ -1,5 +1,8 @@
 //! The command line: its definition, its parsing and the manual page.
 
+mod environment;
 pub(crate) mod invocation;
 pub(crate) mod manual;
 pub(crate) mod options;
+mod settings;
+mod values;

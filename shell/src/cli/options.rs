@@ -9,6 +9,7 @@ use crate::commands::cluster::sessions::{EndSession, ListSessions};
 use crate::commands::marker::MarkerOptions;
 use crate::commands::recover::Recover;
 use crate::commands::run::{FolderCommand, Launch, Run};
+use crate::commands::secret::SecretOptions;
 use crate::commands::serve::Serve;
 use crate::connect::{Cluster, Confirm, Connect};
 
@@ -32,7 +33,7 @@ pub(crate) struct Sql {
     /// Addresses of members ("10.0.0.1:9001,10.0.0.2:9001"), a node's data directory, a cluster.yaml, or a marker
     #[arg(required = true)]
     pub(crate) cluster: Option<String>,
-    /// The database to open
+    /// The database to open: its name, or its path in the folder of `run`
     #[arg(required = true)]
     pub(crate) database: Option<String>,
     /// SQL or dot commands to run, instead of those from a terminal or stdin
@@ -123,6 +124,8 @@ pub(crate) enum Command {
     /// Become the program of `run`
     #[command(hide = true)]
     RunProgram(Launch),
+    /// Generate the secret that turns on TLS with --tls-secret, or rotate it
+    Secret(SecretOptions),
     /// Create certificates for TLS: an authority, and a certificate for each member
     Certs(Certs),
     /// Create a marker, through which a program with the SQLite extension opens a replicated database

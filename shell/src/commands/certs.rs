@@ -1,19 +1,16 @@
 //! Certificates for a cluster: an authority for each kind of owner, and a certificate with its key for each owner.
 
-use std::fs::{self, DirBuilder, OpenOptions};
-use std::io::{ErrorKind, Write};
+use std::fs;
 use std::net::IpAddr;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
-};
-use time::{Duration, OffsetDateTime};
+use dqlitepy_common::secret::Secret;
+use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 
-use crate::connect::{CERTIFICATE, KEY};
+use crate::connect::authority::{ADMINISTRATOR, Authority, CLIENT, Kind, MEMBER, READER};
+use crate::connect::tls_files::{make_dir, read, write};
+use crate::connect::{CERTIFICATE, KEY, SECRET_VARIABLE, SHARED_NAME, TlsSecrets};
 use crate::failure::{Failure, Result};
 use crate::report;
 
@@ -40,52 +37,14 @@ pub(crate) struct Certs {
     /// A DNS name that all members share: nodes of go-dqlite ask for it instead of the host
     #[arg(long, value_name = "NAME")]
     pub(crate) shared_name: Option<String>,
+    /// Sign with the authorities of this secret, for the clients of a cluster that uses it
+    #[arg(long, value_name = "FILE", env = SECRET_VARIABLE, conflicts_with = "shared_name")]
+    pub(crate) tls_secret: Option<Secret>,
 }
 
-const AUTHORITY_DAYS: i64 = 3650;
-/// Certificates are valid from this long ago, because the hosts' clocks may differ.
-const LEEWAY: Duration = Duration::hours(1);
-
-/// A kind of certificate. Each has an authority of its own, so a node that does not know a kind refuses it.
-#[derive(PartialEq)]
-struct Kind {
-    /// The name of the authority's files, without their endings.
-    authority: &'static str,
-    /// The file in a node's data directory that holds the authority's certificate. The members' is in `CERTIFICATE`.
-    pool: Option<&'static str>,
-    owner: &'static str,
-}
-
-const MEMBER: Kind = Kind {
-    authority: "ca",
-    pool: None,
-    owner: "member",
-};
-const CLIENT: Kind = Kind {
-    authority: "clients-ca",
-    pool: Some("clients.crt"),
-    owner: "client",
-};
-const ADMINISTRATOR: Kind = Kind {
-    authority: "admins-ca",
-    pool: Some("admins.crt"),
-    owner: "administrator",
-};
-const READER: Kind = Kind {
-    authority: "readers-ca",
-    pool: Some("readers.crt"),
-    owner: "reader",
-};
-
-/// With this organizational unit the library uses TLS also for a node on loopback, whose Unix socket would give all rights.
-const RESTRICTED: &str = "dqlitepy restricted client";
+const AUTHORITY_DAYS: u32 = 3650;
 
 impl Kind {
-    /// The organizational unit of its certificates.
-    fn unit(&self) -> Option<String> {
-        (*self == ADMINISTRATOR || *self == READER).then(|| format!("{RESTRICTED}: {}", self.owner))
-    }
-
     /// The kind of the certificate that this program has written into a folder, if there is one.
     fn of_folder(place: &Path) -> Option<&'static Self> {
         /// The extended key usage serverAuth in DER.
@@ -113,26 +72,39 @@ struct Order<'a> {
 pub(crate) fn certs(options: &Certs) -> Result<i32> {
     let dir = Path::new(&options.directory);
     let orders = orders(options)?;
-    check(dir, &orders)?;
+    let secrets = options.tls_secret.as_ref().map(TlsSecrets::read).transpose()?;
+    check(dir, &orders, secrets.is_some())?;
     make_dir(dir)?;
+    let trusted = |kind: &Kind| {
+        secrets
+            .as_ref()
+            .map_or_else(|| read(&kind.file(dir, "crt")), |it| it.pool(kind))
+    };
     for order in &orders {
-        let mut names = order.names.clone();
-        if *order.kind == MEMBER {
-            names.splice(0..0, options.shared_name.clone());
-        }
-        let authority = Authority::open(dir, order.kind)?;
+        let (authority, shared_name) = match &secrets {
+            Some(secrets) => (secrets.signing.authority(order.kind)?, Some(SHARED_NAME.to_owned())),
+            None => (
+                open_authority(dir, order.kind)?,
+                options.shared_name.clone().filter(|_| *order.kind == MEMBER),
+            ),
+        };
+        let (names, key) = ([shared_name.as_slice(), &order.names].concat(), new_key()?);
+        let title = if secrets.is_some() { &order.names[0] } else { &names[0] };
         // Everybody trusts the members' authority.
-        authority.sign(order, &names, options.days, &read(&MEMBER.file(dir, "crt"))?)?;
+        let chain = authority.sign(order.kind, title, &names, &key, Some(options.days))? + &trusted(&MEMBER)?;
+        make_dir(&order.place)?;
+        write(&order.place.join(KEY), &key.serialize_pem(), 0o600)?;
+        write(&order.place.join(CERTIFICATE), &chain, 0o644)?;
     }
     let mut rows = Vec::new();
     for place in member_folders(dir, &orders)? {
         let order = orders.iter().find(|order| order.place == place);
         let mut files = order.map_or_else(Vec::new, |_| vec![CERTIFICATE, KEY]);
         for kind in [CLIENT, ADMINISTRATOR, READER] {
-            if let (Some(pool), true) = (kind.pool, kind.file(dir, "crt").exists())
+            if let (Some(pool), true) = (kind.pool, secrets.is_some() || kind.file(dir, "crt").exists())
                 && (order.is_some() || (!place.join(pool).exists() && orders.iter().any(|it| *it.kind == kind)))
             {
-                write(&place.join(pool), &read(&kind.file(dir, "crt"))?, 0o644)?;
+                write(&place.join(pool), &trusted(&kind)?, 0o644)?;
                 files.push(pool);
             }
         }
@@ -153,11 +125,13 @@ pub(crate) fn certs(options: &Certs) -> Result<i32> {
             ),
         ]);
     }
-    rows.push(vec![
-        dir.display().to_string(),
-        "*.key".to_owned(),
-        "no host of the cluster: whoever has them can create members".to_owned(),
-    ]);
+    if secrets.is_none() {
+        rows.push(vec![
+            dir.display().to_string(),
+            "*.key".to_owned(),
+            "no host of the cluster: whoever has them can create members".to_owned(),
+        ]);
+    }
     report::table(&["folder", "files", "belong to"], &rows)?;
     Ok(0)
 }
@@ -185,15 +159,22 @@ fn orders(options: &Certs) -> Result<Vec<Order<'_>>> {
 }
 
 /// Fails if a certificate or an authority would take the place of another one.
-fn check(dir: &Path, orders: &[Order<'_>]) -> Result<()> {
+fn check(dir: &Path, orders: &[Order<'_>], has_secret: bool) -> Result<()> {
     let refuse = |problem: String, advice: &str| {
         Err(Failure::new(format!(
             "{problem}; nothing was written. What to do: {advice}"
         )))
     };
-    if !MEMBER.file(dir, "crt").exists() && !orders.iter().any(|order| *order.kind == MEMBER) {
+    if has_secret && MEMBER.file(dir, "crt").exists() {
+        let problem = format!("{} has authorities of its own", dir.display());
+        return refuse(
+            problem,
+            "name another directory, or leave out --tls-secret and its variable",
+        );
+    }
+    if !has_secret && !MEMBER.file(dir, "crt").exists() && !orders.iter().any(|order| *order.kind == MEMBER) {
         let problem = format!("{} holds no authority of members", dir.display());
-        return refuse(problem, "name the members, too");
+        return refuse(problem, "name the members too, or the cluster's --tls-secret");
     }
     for (index, order) in orders.iter().enumerate() {
         let (place, owner) = (order.place.display(), order.kind.owner);
@@ -277,101 +258,23 @@ fn host(address: &str) -> &str {
 /// Generates a P-256 key, for which the library has assembly code. A handshake takes a tenth of the time of one with
 /// P-384, rcgen's default.
 fn new_key() -> Result<KeyPair> {
-    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)
+    Ok(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)
 }
 
-struct Authority {
-    issuer: Issuer<'static, KeyPair>,
-}
-
-impl Authority {
-    /// Loads the authority from the folder, or creates it.
-    fn open(dir: &Path, kind: &Kind) -> Result<Self> {
-        let (certificate, key) = (kind.file(dir, "crt"), kind.file(dir, "key"));
-        if !key.exists() {
-            let pair = new_key()?;
-            let mut params = params(
-                &[],
-                &format!("authority of the {}s of a dqlite cluster", kind.owner),
-                AUTHORITY_DAYS,
-            )?;
-            params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-            params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-            let own = params.self_signed(&pair).map_err(failed)?;
-            write(&key, &pair.serialize_pem(), 0o600)?;
-            write(&certificate, &own.pem(), 0o644)?;
-        }
-        let (certificate, key) = (read(&certificate)?, read(&key)?);
-        let pair = KeyPair::from_pem(&key).map_err(failed)?;
-        let issuer = Issuer::from_ca_cert_pem(&certificate, pair).map_err(failed)?;
-        Ok(Self { issuer })
+/// Loads an authority from the folder, or creates it.
+fn open_authority(dir: &Path, kind: &Kind) -> Result<Authority> {
+    let (certificate, key) = (kind.file(dir, "crt"), kind.file(dir, "key"));
+    if !key.exists() {
+        let (pair, title) = (
+            new_key()?,
+            format!("authority of the {}s of a dqlite cluster", kind.owner),
+        );
+        write(&key, &pair.serialize_pem(), 0o600)?;
+        write(
+            &certificate,
+            &Authority::new(&title, pair, Some(AUTHORITY_DAYS))?.certificate,
+            0o644,
+        )?;
     }
-
-    /// Writes a certificate for these names, followed by `trusted`, and its key.
-    fn sign(&self, order: &Order<'_>, names: &[String], days: u32, trusted: &str) -> Result<()> {
-        let place = &order.place;
-        let pair = new_key()?;
-        let mut params = params(names, &names[0], i64::from(days))?;
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        if *order.kind == MEMBER {
-            params
-                .extended_key_usages
-                .insert(0, ExtendedKeyUsagePurpose::ServerAuth);
-        }
-        if let Some(unit) = order.kind.unit() {
-            params.distinguished_name.push(DnType::OrganizationalUnitName, unit);
-        }
-        params.use_authority_key_identifier_extension = true;
-        let signed = params.signed_by(&pair, &self.issuer).map_err(failed)?;
-        make_dir(place)?;
-        write(&place.join(KEY), &pair.serialize_pem(), 0o600)?;
-        write(&place.join(CERTIFICATE), &(signed.pem() + trusted), 0o644)
-    }
-}
-
-fn params(names: &[String], title: &str, days: i64) -> Result<CertificateParams> {
-    let mut params = CertificateParams::new(names).map_err(failed)?;
-    let mut subject = DistinguishedName::new();
-    subject.push(DnType::CommonName, title);
-    params.distinguished_name = subject;
-    let now = OffsetDateTime::now_utc();
-    params.not_before = now - LEEWAY;
-    params.not_after = now + Duration::days(days);
-    Ok(params)
-}
-
-fn failed(error: rcgen::Error) -> Failure {
-    Failure::new(format!("creating a certificate: {error}"))
-}
-
-fn make_dir(dir: &Path) -> Result<()> {
-    let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    made.map_err(|error| Failure::new(format!("{}: {error}", dir.display())))
-}
-
-fn read(path: &Path) -> Result<String> {
-    fs::read_to_string(path).map_err(|error| Failure::new(format!("{}: {error}", path.display())))
-}
-
-/// Replaces the file as a whole: a node may be reading it.
-fn write(path: &Path, text: &str, mode: u32) -> Result<()> {
-    let mut draft = path.as_os_str().to_owned();
-    draft.push(".new");
-    let draft = PathBuf::from(draft);
-    let replace = || {
-        match fs::remove_file(&draft) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(mode)
-            .open(&draft)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&draft, path)
-    };
-    replace().map_err(|error| Failure::new(format!("{}: {error}", path.display())))
+    Authority::from_pem(read(&certificate)?, &read(&key)?)
 }

@@ -7,4 +7,5 @@ pub(crate) mod doctor;
 pub(crate) mod marker;
 pub(crate) mod recover;
 pub(crate) mod run;
+pub(crate) mod secret;
 pub(crate) mod serve;

@@ -9,15 +9,15 @@ use super::session::Connection;
 use crate::failure::{Failure, Result};
 
 /// Resolves the CLUSTER argument to comma-separated addresses, and selects the certificate. The argument is a list of
-/// addresses, a data directory, a cluster.yaml or a marker.
+/// addresses, a data directory or the folder of `run` that contains it, a cluster.yaml or a marker.
 pub(crate) fn prepare(cluster: &str, options: &Connect) -> Result<String> {
     if let Some(marker) = Marker::read(cluster) {
         return marker?.prepare(options);
     }
-    let path = Path::new(cluster);
+    let path = &*dqlitepy_folder::data_directory(Path::new(cluster));
     let (addresses, dir) = if path.exists() {
         let dir = if path.is_dir() { Some(path) } else { path.parent() };
-        (dqlitepy::directory_addresses(cluster)?.join(","), dir)
+        (dqlitepy::directory_addresses(path)?.join(","), dir)
     } else if cluster.contains("://") {
         return Err(Failure::new(format!(
             "{cluster} is a URL. What to do: write a member's address as host:port, as in its --address"

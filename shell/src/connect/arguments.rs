@@ -2,6 +2,7 @@
 
 use clap::Args;
 
+use super::tls_secret::SECRET_VARIABLE;
 use crate::secret::Secret;
 
 /// How to reach a cluster.
@@ -10,6 +11,9 @@ pub(crate) struct Connect {
     /// Seconds for a statement [default: 600], and for finding the leader or a command about the cluster [default: 10]
     #[arg(long, value_name = "SECONDS", help_heading = "Connection")]
     pub(crate) timeout: Option<u32>,
+    /// The members' secret, for a cluster that uses one
+    #[arg(long, value_name = "FILE", help_heading = "Connection", env = SECRET_VARIABLE)]
+    pub(crate) tls_secret: Option<Secret>,
     /// This program's certificate, for a cluster with TLS [default: as DQLITEPY_TLS_CERT names it]
     #[arg(long, value_name = "FILE", help_heading = "Connection", requires = "key")]
     pub(crate) cert: Option<String>,

@@ -6,18 +6,22 @@ use std::path::Path;
 use dqlitepy::Tls;
 
 use super::arguments::Connect;
+use super::authority::{CERTIFICATE, KEY, MEMBER};
 use super::session::client;
+use super::tls_secret::TlsSecrets;
 use crate::failure::{Failure, Result};
 
-pub(crate) const CERTIFICATE: &str = "cluster.crt";
-pub(crate) const KEY: &str = "cluster.key";
 /// How long to wait for the members to say whether they need TLS.
 const PROBE_MS: u32 = 2000;
 
-/// Uses the certificate of the options, or else of the environment, or else of the data directory `dir` if it has one.
+/// Uses the certificate or the secret of the options, or else of the environment, or else of the data directory `dir` if it has one.
 pub(super) fn choose_certificate(options: &Connect, dir: Option<&Path>, addresses: &str) -> Result<()> {
     if let (Some(certificate), Some(key)) = (&options.cert, &options.key) {
         return set_tls(certificate, key.expose(), options.ca.as_deref());
+    }
+    if let Some(secret) = &options.tls_secret {
+        let (certificate, key) = TlsSecrets::read(secret)?.identity(&MEMBER)?;
+        return set_tls(&certificate, &key, None);
     }
     let Some(dir) = dir.filter(|_| env::var_os("DQLITEPY_TLS_CERT").is_none_or(|value| value.is_empty())) else {
         return Ok(());

@@ -13,8 +13,6 @@ use super::certificate::choose_certificate;
 use crate::failure::{Failure, Result, file_failed};
 
 use aliases::Target;
-// aliases.rs knows the parser by this name.
-use format as marker;
 use format::{CONVERTED_AT, LONGEST, PREFIX, VERSION, WRITTEN_AT};
 
 pub(crate) struct Marker {

@@ -24,6 +24,18 @@ impl Connection {
     pub(crate) fn client(&self) -> Result<Client> {
         client(&self.addresses, self.leader_timeout_ms)
     }
+
+    /// Returns the names of the leader's databases; none if it does not tell them.
+    pub(crate) fn database_names(&self) -> Result<Vec<String>> {
+        let client = self.client()?;
+        let ask = || client.leader().map(|leader| client.status(&leader).ok());
+        // The leader may have stopped between the two questions.
+        let status = ask()?.map_or_else(ask, |status| Ok(Some(status)))?.unwrap_or_default();
+        let databases = status["databases"].as_array().into_iter().flatten();
+        Ok(databases
+            .filter_map(|database| Some(database["name"].as_str()?.to_owned()))
+            .collect())
+    }
 }
 
 pub(crate) fn milliseconds(count: u32) -> Duration {
@@ -58,7 +70,7 @@ pub(crate) fn open(connection: &Connection, database: &str, create: bool) -> Res
     let session = session(&connection.addresses, database, connection.leader_timeout_ms)?;
     session.set_timeout(milliseconds(connection.timeout_ms))?;
     if !create && !exists(&session)? {
-        let names = names(&session).unwrap_or_default();
+        let names = connection.database_names().unwrap_or_default();
         let names: Vec<String> = names.into_iter().filter(|name| name != database).collect();
         let known = if names.is_empty() {
             String::new()
@@ -72,18 +84,8 @@ pub(crate) fn open(connection: &Connection, database: &str, create: bool) -> Res
     Ok(session)
 }
 
-/// The databases that the leader has, if it says so.
-fn names(session: &Session) -> Result<Vec<String>> {
-    let leader = session.leader()?;
-    let status = client(&leader, 5000)?.status(&leader)?;
-    let databases = status["databases"].as_array().into_iter().flatten();
-    Ok(databases
-        .filter_map(|database| Some(database["name"].as_str()?.to_owned()))
-        .collect())
-}
-
 /// Returns true if the database was ever written to. Merely opening a name creates an empty database in the engine.
-fn exists(session: &Session) -> Result<bool> {
+pub(crate) fn exists(session: &Session) -> Result<bool> {
     for pragma in ["schema_version", "user_version", "application_id"] {
         if text_rows(session, &format!("PRAGMA {pragma}"))?.concat().concat() != "0" {
             return Ok(true);

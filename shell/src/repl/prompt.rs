@@ -57,7 +57,7 @@ pub(crate) fn run(shell: &mut Shell) -> Result<i32> {
             words.refresh(shell);
         }
         let inside = if shell.session.in_transaction() { "*" } else { "" };
-        let prompt = format!("{}{inside}> ", for_terminal(&shell.database));
+        let prompt = format!("{}{inside}> ", for_terminal(&shell.database.label));
         let Some(text) = read_input(&mut editor, &prompt, &dropped).map_err(failed)? else {
             break;
         };
@@ -117,7 +117,7 @@ fn greet(shell: &Shell) {
     let leader = shell.session.leader().unwrap_or_default();
     println!(
         "{} at {}. Enter \".help\" for usage hints.",
-        for_terminal(&shell.database),
+        for_terminal(&shell.database.label),
         for_terminal(&leader)
     );
 }
@@ -148,7 +148,7 @@ fn show(failure: &Failure) {
     if failure.is_closed() {
         return;
     }
-    eprintln!("Error: {}", for_terminal(&failure.message));
+    terminal::warn(&format!("Error: {failure}{}", failure.timeout_advice()));
 }
 
 /// Returns the history's path in the user's XDG state directory.

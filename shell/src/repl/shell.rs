@@ -5,16 +5,19 @@ use std::time::Instant;
 
 use dqlitepy::{Connection as Session, InterruptHandle, Rows};
 
-use crate::connect::{Connection, text_rows};
+use crate::connect::{Connection, LeaderWatch, text_rows};
 use crate::failure::{Failure, Result, output_failed};
 use crate::output::{Format, Mode, Printer};
 use crate::repl::applied::Applied;
+use crate::repl::database::Database;
 use crate::sql::words;
 use crate::terminal::{Running, Sink, is_interactive, is_interrupted};
 
 pub(crate) struct Shell {
     pub(crate) connection: Connection,
-    pub(crate) database: String,
+    /// The CLUSTER argument.
+    pub(crate) cluster: String,
+    pub(crate) database: Database,
     pub(crate) session: Session,
     pub(crate) format: Format,
     /// The destination of all output (.output), and that of the next command's (.once).
@@ -36,7 +39,7 @@ pub(crate) struct Shell {
 }
 
 impl Shell {
-    pub(crate) fn new(connection: Connection, database: &str, session: Session) -> Self {
+    pub(crate) fn new(connection: Connection, cluster: String, database: Database, session: Session) -> Self {
         let mut format = Format::new();
         if is_interactive() {
             format.set_mode(Mode::Box);
@@ -45,7 +48,8 @@ impl Shell {
         }
         Self {
             connection,
-            database: database.to_owned(),
+            cluster,
+            database,
             session,
             format,
             output: None,
@@ -65,6 +69,7 @@ impl Shell {
     /// Runs one statement and writes its rows.
     pub(crate) fn statement(&mut self, sql: &str) -> Result<()> {
         let began = Instant::now();
+        let watch = LeaderWatch::start(&self.connection.addresses);
         if self.readonly {
             self.forbid_writes(sql)?;
         }
@@ -74,6 +79,7 @@ impl Shell {
                 return Ok(session.execute_batch(sql)?);
             }
             let mut rows = session.query(sql, &[])?;
+            drop(watch);
             print(&mut rows, format, sink)?;
             Ok(rows.close()?)
         })?;

@@ -85,6 +85,7 @@ pub(crate) fn exit(code: i32) -> ! {
     for path in UNFINISHED.lock().unwrap_or_else(PoisonError::into_inner).drain(..) {
         let _ = std::fs::remove_file(&path).or_else(|_| std::fs::remove_dir_all(&path));
     }
+    super::stderr::flush();
     process::exit(code)
 }
 

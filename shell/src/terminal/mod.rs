@@ -7,6 +7,7 @@ mod log;
 mod pager;
 mod progress;
 mod sink;
+mod stderr;
 mod systemd;
 
 use std::io::IsTerminal;
@@ -16,6 +17,7 @@ pub(crate) use interrupt::{Running, exit, forget, is_interrupted, listen, rememb
 pub(crate) use log::say;
 pub(crate) use progress::{Bar, Unit};
 pub(crate) use sink::Sink;
+pub(crate) use stderr::{log_metrics, never_block};
 pub(crate) use systemd::notify;
 
 /// Whether a person types and reads here.
@@ -25,5 +27,5 @@ pub(crate) fn is_interactive() -> bool {
 
 /// Writes a line to stderr, with its control characters made visible.
 pub(crate) fn warn(message: &str) {
-    eprintln!("{}", crate::output::for_terminal(message));
+    stderr::write(format!("{}\n", crate::output::for_terminal(message)));
 }

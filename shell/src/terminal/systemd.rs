@@ -6,12 +6,22 @@ use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::time::Duration;
+
+use super::stderr;
+
+/// How long a message waits for room in the socket of a service manager that does not read.
+const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Sends assignments such as `READY=1`, one in each line. Does nothing unless systemd has asked for them.
 pub(crate) fn notify(state: &str) {
     if let Some(socket) = env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) {
         // The variable may be inherited from a service that has ended. Otherwise systemd reports the missing message.
-        let _ = send(&socket, state);
+        if send(&socket, state).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
+            stderr::write(format!(
+                "Warning: NOTIFY_SOCKET is not being read, so {state:?} was dropped.\n"
+            ));
+        }
     }
 }
 
@@ -20,7 +30,9 @@ fn send(socket: &OsStr, state: &str) -> io::Result<usize> {
         Some(name) => SocketAddr::from_abstract_name(name)?,
         None => SocketAddr::from_pathname(socket)?,
     };
-    UnixDatagram::unbound()?.send_to_addr(format!("{state}\n").as_bytes(), &address)
+    let sender = UnixDatagram::unbound()?;
+    sender.set_write_timeout(Some(PATIENCE))?;
+    sender.send_to_addr(format!("{state}\n").as_bytes(), &address)
 }
 
 /// Returns true if stderr is the journal. `JOURNAL_STREAM` alone does not say so, because a process inherits it when its stderr

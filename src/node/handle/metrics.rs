@@ -137,6 +137,8 @@ fn raft(instance: &Instance, labels: &Labels, into: &mut Families) {
     );
     if status.leader != 0 {
         let members = instance.members().unwrap_or_default();
+        let help = "The members of its cluster, including spares.";
+        into.gauge("dqlitepy_node_members", help, labels.clone(), members.len() as u64);
         let leader = members.iter().find(|member| member.id == status.leader);
         let place = leader.map_or("", |leader| leader.address.as_str());
         let labels = with(

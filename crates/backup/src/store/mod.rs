@@ -11,8 +11,9 @@ use std::thread;
 use crate::failure::{Failure, Result};
 pub use interface::{Listing, PARALLEL, Store, Upload};
 use name::Location;
+pub use remote::own_variables;
 
-/// Opens a store without contacting it. `create` makes a missing folder.
+/// Opens a store, and contacts it only if its name looks mistaken. `create` makes a missing folder.
 pub fn open(name: &str, create: bool) -> Result<Box<dyn Store>> {
     Ok(match Location::parse(name)? {
         Location::Folder(path) => Box::new(folder::Folder::new(&path, create)?),

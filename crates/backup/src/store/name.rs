@@ -1,18 +1,10 @@
-//! Decides whether the name of a store means a folder or a bucket, and refuses mistyped names.
-//!
-//! Any text is a valid path. Without these checks, `s3:bucket` would put the backups into a local folder of that name.
+//! Decides whether the name of a store means a folder or a bucket, and refuses mistyped URLs.
 
-use std::env;
-use std::path::Path;
+use dqlitepy_common::setting::oddity;
 
 use crate::failure::{Failure, Result};
-use crate::hooks::warn;
 
 const FORMS: &str = "name a folder, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX";
-/// A name that begins with one of these words and a colon or two slashes was meant as a URL.
-const SCHEMES: &[&str] = &[
-    "s3", "s3a", "gs", "gcs", "az", "azure", "abs", "abfs", "b2", "r2", "http", "https", "file", "sftp", "ssh", "arn",
-];
 
 /// The company whose protocol a bucket speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,26 +30,12 @@ pub(super) enum Location {
 
 impl Location {
     pub(super) fn parse(name: &str) -> Result<Self> {
-        if let Some((scheme, rest)) = name.split_once("://") {
-            return parse_url(scheme, rest).map(Self::Bucket);
-        }
-        let Some(mistake) = mistake_in(name) else {
-            return Ok(Self::Folder(name.to_owned()));
-        };
-        // 0.2 has created such folders, and they may hold the only backups.
-        if Path::new(name).is_dir() {
-            warn(&format!(
-                "Warning: {name} is a folder below the current one. If you mean that folder, write ./{name}."
-            ));
-            return Ok(Self::Folder(name.to_owned()));
-        }
-        let home = env::var("HOME").ok().filter(|home| home.starts_with('/'));
-        match (home, name.strip_prefix('~')) {
-            (Some(home), Some(rest)) if rest.is_empty() || rest.starts_with('/') => Ok(Self::Folder(home + rest)),
-            _ => Err(Failure::new(format!(
-                "{} is no store: {mistake}. What to do: {FORMS}; a folder of this very name needs ./ before it",
-                quoted(name)
+        match name.split_once("://") {
+            Some((scheme, rest)) => parse_url(scheme, rest).map(Self::Bucket),
+            None if name.is_empty() => Err(Failure::new(format!(
+                "\"\" is no store: it is empty. What to do: {FORMS}"
             ))),
+            None => Ok(Self::Folder(name.to_owned())),
         }
     }
 }
@@ -71,21 +49,17 @@ fn quoted(name: &str) -> String {
     }
 }
 
-/// Returns why a name is probably not the path that the user meant.
-fn mistake_in(name: &str) -> Option<&'static str> {
-    let begins_with_scheme = |separator| {
-        let scheme = name.split_once(separator).map(|(scheme, _)| scheme.trim());
-        scheme.is_some_and(|scheme| SCHEMES.iter().any(|known| known.eq_ignore_ascii_case(scheme)))
+/// Returns the error for a bucket's URL whose prefix was probably not meant as one. A final slash says that it was.
+pub(super) fn mistaken_prefix(name: &str) -> Option<Failure> {
+    let mistake = match name.contains('?') {
+        true => "a query, which would become a part of the prefix",
+        false => oddity(name).filter(|_| !name.ends_with('/'))?,
     };
-    if name.is_empty() {
-        Some("it is empty")
-    } else if begins_with_scheme(":") || begins_with_scheme("//") {
-        Some("it looks like a URL, but lacks \"://\"")
-    } else if name.starts_with(['~', '$']) {
-        Some("no shell has replaced its beginning by a path")
-    } else {
-        None
-    }
+    Some(Failure::new(format!(
+        "{} is no store: it has {mistake}. What to do: remove that. Variables such as AWS_REGION and AWS_ENDPOINT_URL hold \
+         the store's settings",
+        quoted(name)
+    )))
 }
 
 fn parse_url(scheme: &str, rest: &str) -> Result<BucketLocation> {

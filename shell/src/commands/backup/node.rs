@@ -144,13 +144,7 @@ impl NodeBackup {
     pub(crate) fn start(&mut self, node: &Node, is_stopping: &dyn Fn() -> bool) -> Result<bool> {
         if self.first_start.is_some() || self.job.is_some() {
             // The backup is a client of the cluster, and needs the node's certificate if there is one.
-            let defaults = Connect {
-                timeout: None,
-                cert: None,
-                key: None,
-                ca: None,
-            };
-            connect::prepare(&self.directory, &defaults)?;
+            connect::prepare(&self.directory, &Connect::default())?;
         }
         if let Some(first_start) = self.first_start.take() {
             let extended = Cell::new(Instant::now());

@@ -3,8 +3,10 @@
 mod change;
 pub(crate) mod sessions;
 mod status;
+mod survey;
 mod verdict;
 
 pub(crate) use change::{add, assign, remove, transfer};
-pub(crate) use status::{Status, look, status};
-pub(crate) use verdict::{member_fault, only_copy};
+pub(crate) use status::{Status, status};
+pub(crate) use survey::{Database, Member, Survey, leader_of};
+pub(crate) use verdict::{MIXED_MODES_REMEDY, Verdict, member_fault, mixed_modes, only_copy};

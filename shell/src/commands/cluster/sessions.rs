@@ -6,7 +6,7 @@ use clap::Args;
 use dqlitepy::{Client, Session, SessionState, Sessions};
 use serde_json::json;
 
-use crate::connect::{self, Cluster, Confirm};
+use crate::connect::{self, Cluster, Confirm, Connection, LeaderWatch, Paths};
 use crate::failure::Result;
 use crate::output::for_terminal;
 use crate::report;
@@ -37,9 +37,8 @@ pub(crate) struct EndSession {
     confirm: Confirm,
 }
 
-fn client_of(cluster: &Cluster) -> Result<Client> {
-    let addresses = connect::prepare(&cluster.addresses, &cluster.connect)?;
-    connect::client(&addresses, cluster.connect.timeout_ms(10))
+fn connection_to(cluster: &Cluster) -> Result<Connection> {
+    connect::connection(&cluster.addresses, &cluster.connect, Connection::LEADER_SECONDS)
 }
 
 fn ask(client: &Client) -> Result<Sessions> {
@@ -47,15 +46,41 @@ fn ask(client: &Client) -> Result<Sessions> {
     Ok(client.sessions()?)
 }
 
+/// Returns no paths if the cluster is too busy to tell them soon, because that is when the list is needed.
+fn paths(connection: Connection) -> Paths {
+    let hasty = Connection {
+        leader_timeout_ms: 2000,
+        ..connection
+    };
+    hasty
+        .database_names()
+        .and_then(|names| Paths::ask(&hasty, &names))
+        .unwrap_or_default()
+}
+
 pub(crate) fn list(options: &ListSessions) -> Result<i32> {
-    let mut found = ask(&client_of(&options.cluster)?)?;
+    let connection = connection_to(&options.cluster)?;
+    let watch = LeaderWatch::start(&connection.addresses);
+    let mut found = ask(&connection.client()?)?;
+    drop(watch);
+    let paths = paths(connection);
     (found.sessions).retain(|session| options.all || session.database.is_some());
     // Whoever blocks others comes first.
     (found.sessions).sort_by_key(|session| Reverse((session.write_lock, session.transaction)));
     if options.cluster.json {
-        report::json(&found.to_json())?;
+        let mut json = found.to_json();
+        for (at, session) in found.sessions.iter().enumerate() {
+            if let Some(path) = session.database.as_deref().and_then(|name| paths.path(name)) {
+                json["sessions"][at]["path"] = path.into();
+            }
+        }
+        report::json(&json)?;
         return Ok(0);
     }
+    // `run` keeps idle sessions on its catalog.
+    let is_internal =
+        |it: &Session| it.database.as_deref() == Some(dqlitepy_folder::CATALOG) && it.transaction.is_none();
+    (found.sessions).retain(|session| options.all || !is_internal(session));
     let names = [
         "session",
         "member",
@@ -68,7 +93,14 @@ pub(crate) fn list(options: &ListSessions) -> Result<i32> {
         "write lock",
         "statement",
     ];
-    report::table(&names, &found.sessions.iter().map(row).collect::<Vec<_>>())?;
+    report::table(
+        &names,
+        &found
+            .sessions
+            .iter()
+            .map(|session| row(session, &paths))
+            .collect::<Vec<_>>(),
+    )?;
     if found.sessions.is_empty() {
         eprintln!("No session has a database open.");
     }
@@ -81,7 +113,7 @@ pub(crate) fn list(options: &ListSessions) -> Result<i32> {
     Ok(0)
 }
 
-fn row(session: &Session) -> Vec<String> {
+fn row(session: &Session, paths: &Paths) -> Vec<String> {
     let lock = match (session.write_lock, session.waits_for) {
         (Some(held), _) => Some(format!("held for {}", seconds(held))),
         (None, holder) => holder.map(|holder| format!("waits for {holder}")),
@@ -91,7 +123,7 @@ fn row(session: &Session) -> Vec<String> {
         Some(session.member.clone()),
         Some(session.peer.clone()),
         process(session),
-        session.database.as_deref().map(one_line),
+        session.database.as_deref().map(|name| one_line(&paths.label(name))),
         Some(session.state.name().to_owned()),
         Some(seconds(session.in_state)),
         session.transaction.map(seconds),
@@ -129,7 +161,7 @@ fn shortened(statement: &str) -> String {
 }
 
 pub(crate) fn end(options: &EndSession) -> Result<i32> {
-    let (client, id) = (client_of(&options.cluster)?, options.session);
+    let (client, id) = (connection_to(&options.cluster)?.client()?, options.session);
     // The library explains an id that no member lists.
     if !options.confirm.yes
         && let Some(session) = ask(&client)?.sessions.iter().find(|session| session.id == id)

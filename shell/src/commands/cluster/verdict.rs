@@ -3,14 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use serde_json::Value;
+use serde::Serialize;
+
+use super::survey::{Disk, Member, leader_of};
 
 /// A member of a busy cluster always lacks a few log entries.
 const TOLERATED_LAG: u64 = 100;
 
 /// What is wrong with one member. Its text follows the member's address.
 pub(crate) enum Fault {
-    Unreachable,
+    /// Holds whether the cluster has a leader.
+    Unreachable(bool),
+    DiskFull,
+    DiskFailing,
+    PagesMissing,
     /// Holds the text of `doubt`.
     InDoubt(String),
     /// Holds that cluster's id.
@@ -29,7 +35,10 @@ pub(crate) enum Fault {
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unreachable => f.write_str("is unreachable"),
+            Self::Unreachable(_) => f.write_str("is unreachable"),
+            Self::DiskFull => f.write_str("has a full disk"),
+            Self::DiskFailing => f.write_str("cannot write its file `pages`"),
+            Self::PagesMissing => f.write_str("has lost its file `pages`"),
             Self::InDoubt(text) => f.write_str(text),
             Self::OtherCluster(id) => write!(f, "belongs to another cluster, {id}"),
             Self::NoData => f.write_str("has no data"),
@@ -45,10 +54,31 @@ impl fmt::Display for Fault {
 }
 
 impl Fault {
+    /// Returns a word or two for a table.
+    pub(crate) fn name(&self) -> &'static str {
+        match self {
+            Self::Unreachable(_) => "unreachable",
+            Self::DiskFull => "disk full",
+            Self::DiskFailing | Self::PagesMissing => "disk fault",
+            Self::InDoubt(_) => "in doubt",
+            Self::OtherCluster(_) => "other cluster",
+            Self::NoData | Self::Lags(_) => "catching up",
+            Self::Repairing => "repairing",
+            Self::Damaged(_) => "damaged",
+            Self::Differs(_) => "differs",
+        }
+    }
+
     /// Returns what to do, with commands between backticks.
     pub(crate) fn remedy(&self) -> &'static str {
         match self {
-            Self::Unreachable => {
+            Self::DiskFull => "Free space on it, or delete data (docs/operating/faults.md).",
+            Self::DiskFailing => "Read its log, and check its disk.",
+            Self::PagesMissing => {
+                "Do not stop it: it writes the file again. If this lasts, back up the databases and read its log."
+            }
+            Self::Unreachable(false) => "Start it, or check its host and the network.",
+            Self::Unreachable(true) => {
                 "Start it, or check its host and the network. If it is gone for good, use `dqlitepy remove CLUSTER MEMBER`."
             }
             Self::InDoubt(_) => "It may have lost writes, so it does not vote. Start the members that it waits for.",
@@ -71,26 +101,49 @@ impl Fault {
     }
 }
 
-/// Returns what is wrong with the members that `status` has asked; nothing if they are healthy.
-pub(super) fn faults(members: &[Value]) -> Vec<String> {
-    let leader = members.iter().find(|member| member["leader"] == true);
-    let described = |member: &Value| {
-        let address = member["address"].as_str().unwrap_or_default();
-        Some(format!("{address} {}", member_fault(member, members)?))
-    };
-    let mut faults: Vec<String> = members.iter().filter_map(described).collect();
-    if leader.is_none() {
-        faults.insert(0, "there is no leader".to_owned());
-    }
-    faults
+#[derive(Clone, Serialize)]
+pub(crate) struct Verdict {
+    pub(crate) healthy: bool,
+    pub(super) faults: Vec<String>,
+    /// Risks that are no faults, because the operator may have chosen them.
+    pub(super) warnings: Vec<String>,
 }
 
-/// Returns a line for each member with damaged or differing data, and then what to do.
-pub(super) fn data_advice(members: &[Value]) -> Vec<String> {
+impl Verdict {
+    pub(crate) fn of(members: &[Member]) -> Self {
+        let faults = faults(members);
+        let one_copy = only_copy(members).map(|address| {
+            format!(
+                "of {} members, only {address} holds the databases. What to do: start the other members, and let them be voters \
+                 or stand-bys (serve --voters, --standbys)",
+                members.len()
+            )
+        });
+        let modes = mixed_modes(members)
+            .map(|modes| format!("the members' storage modes differ: {modes}. What to do: {MIXED_MODES_REMEDY}"));
+        Self {
+            healthy: faults.is_empty(),
+            faults,
+            warnings: one_copy.into_iter().chain(modes).collect(),
+        }
+    }
+}
+
+fn faults(members: &[Member]) -> Vec<String> {
+    let no_leader = leader_of(members).is_none().then(|| "there is no leader".to_owned());
+    let described = |member: &Member| Some(format!("{} {}", member.address, member_fault(member, members)?));
+    no_leader
+        .into_iter()
+        .chain(members.iter().filter_map(described))
+        .collect()
+}
+
+/// Returns a line for each member with a fault of its disk or its data, and then what to do.
+pub(super) fn data_advice(members: &[Member]) -> Vec<String> {
     let (mut lines, mut remedies) = (Vec::new(), BTreeSet::new());
     for member in members {
         if let Some(fault) = data_fault(member, members) {
-            lines.push(format!("{} {fault}", member["address"].as_str().unwrap_or_default()));
+            lines.push(format!("{} {fault}", member.address));
             remedies.insert(fault.remedy());
         }
     }
@@ -98,129 +151,131 @@ pub(super) fn data_advice(members: &[Value]) -> Vec<String> {
     lines
 }
 
-/// Returns risks that are no faults, because the operator may have chosen them.
-pub(super) fn warnings(members: &[Value]) -> Vec<String> {
-    let warn = |address| {
-        format!(
-            "of {} members, only {address} holds the databases. What to do: start the other members, and let them be voters or \
-             stand-bys (serve --voters, --standbys)",
-            members.len()
-        )
-    };
-    only_copy(members).map(warn).into_iter().collect()
+pub(crate) const MIXED_MODES_REMEDY: &str =
+    "Restart the members one by one with the same `--storage`. Until then, all databases have to fit into memory.";
+
+/// Lists the members of each storage mode, if there are several modes.
+pub(crate) fn mixed_modes(members: &[Member]) -> Option<String> {
+    let mut modes = BTreeMap::<&str, Vec<&str>>::new();
+    for (member, storage) in members.iter().filter_map(|member| Some((member, member.storage()?))) {
+        modes.entry(&storage.mode).or_default().push(&member.address);
+    }
+    let parts: Vec<_> = modes
+        .iter()
+        .map(|(mode, addresses)| format!("{mode} on {}", addresses.join(", ")))
+        .collect();
+    (parts.len() > 1).then(|| parts.join("; "))
 }
 
 /// Returns the leader's address if none of the other members holds the databases.
-pub(crate) fn only_copy(members: &[Value]) -> Option<&str> {
-    let has_copy = |member: &&Value| member["role"] != "spare" && member["applied_index"] != 0;
+pub(crate) fn only_copy(members: &[Member]) -> Option<&str> {
+    let has_copy = |member: &&Member| !member.is_spare() && member.applied_index() != Some(0);
     match members.iter().filter(has_copy).collect::<Vec<_>>()[..] {
-        [only] if members.len() > 1 && only["leader"] == true => only["address"].as_str(),
+        [only] if members.len() > 1 && only.leader => Some(&only.address),
         _ => None,
     }
 }
 
 /// Says what a member in doubt waits for. Returns None for other members.
-pub(super) fn doubt(member: &Value) -> Option<String> {
-    let doubt = member["doubt"].as_object()?;
-    let addresses = doubt.get("members")?.as_array()?.iter().filter_map(Value::as_str);
-    let addresses: Vec<&str> = addresses.collect();
-    let awaited = match doubt.get("waits_for")?.as_str() {
-        _ if addresses.is_empty() => "a leader".to_owned(),
-        Some("answers") => format!("an answer from {}", addresses.join(" and ")),
-        _ => format!("the log of {}", addresses.join(" or ")),
+pub(super) fn doubt(member: &Member) -> Option<String> {
+    let doubt = member.doubt()?;
+    let awaited = match doubt.waits_for.as_str() {
+        _ if doubt.members.is_empty() => "a leader".to_owned(),
+        "answers" => format!("an answer from {}", doubt.members.join(" and ")),
+        _ => format!("the log of {}", doubt.members.join(" or ")),
     };
     Some(format!("is in doubt and waits for {awaited}"))
 }
 
-fn data_fault(member: &Value, members: &[Value]) -> Option<Fault> {
-    let storage = &member["storage"];
-    if storage["repairing"] == true {
-        return Some(Fault::Repairing);
+fn data_fault(member: &Member, members: &[Member]) -> Option<Fault> {
+    let storage = member.storage()?;
+    let other = members.iter().find(|other| contradicts(member, other));
+    let other = other.map(|other| (other.address.clone(), differing_databases(member, other)));
+    match storage.disk {
+        Disk::Full => Some(Fault::DiskFull),
+        Disk::Failing => Some(Fault::DiskFailing),
+        Disk::Missing => Some(Fault::PagesMissing),
+        Disk::Ok if storage.repairing => Some(Fault::Repairing),
+        Disk::Ok if storage.unrepaired_pages > 0 => Some(Fault::Damaged(storage.unrepaired_pages)),
+        Disk::Ok => (other.is_some() || storage.differs).then_some(Fault::Differs(other)),
     }
-    if let Some(pages) = storage["unrepaired_pages"].as_u64().filter(|pages| *pages > 0) {
-        return Some(Fault::Damaged(pages));
-    }
-    let other = members.iter().find(|other| contradicts(member, other)).map(|other| {
-        let address = other["address"].as_str().unwrap_or_default();
-        (address.to_owned(), differing_databases(member, other))
-    });
-    (other.is_some() || storage["differs"] == true).then_some(Fault::Differs(other))
 }
 
 /// Returns true if two members of one cluster have different checksums after the same log entry.
-fn contradicts(one: &Value, other: &Value) -> bool {
-    let serves = |member: &Value| member["role"] != "spare" && member["storage"]["repairing"] == false;
-    let same = |name: &str| one["storage"][name] == other["storage"][name];
-    serves(one)
-        && serves(other)
-        && one["cluster_id"] == other["cluster_id"]
-        && same("changed_index")
-        && !same("checksum")
+fn contradicts(one: &Member, other: &Member) -> bool {
+    let served = [one, other].map(|member| member.storage().filter(|it| !member.is_spare() && !it.repairing));
+    let [Some(ours), Some(theirs)] = served else {
+        return false;
+    };
+    one.cluster_id() == other.cluster_id()
+        && ours.changed_index == theirs.changed_index
+        && ours.checksum != theirs.checksum
 }
 
-/// Returns the first few names of the databases that both members have with different checksums.
-fn differing_databases(one: &Value, other: &Value) -> Vec<String> {
+/// Returns the first few of the databases that both members have with different checksums.
+fn differing_databases(one: &Member, other: &Member) -> Vec<String> {
     const FEW: usize = 5;
-    fn checksums(member: &Value) -> BTreeMap<&str, &str> {
-        let databases = member["databases"].as_array().into_iter().flatten();
+    let [ours, theirs]: [BTreeMap<_, _>; 2] = [one, other].map(|member| {
+        let databases = member.databases().into_iter().flatten();
         databases
-            .filter_map(|it| it["name"].as_str().zip(it["checksum"].as_str()))
+            .filter_map(|it| Some((it.label(), it.checksum.as_ref()?)))
             .collect()
-    }
-    let theirs = checksums(other);
-    let differing = checksums(one)
+    });
+    let differing = ours
         .into_iter()
         .filter(|(name, sum)| theirs.get(name).is_some_and(|it| it != sum));
     differing.take(FEW).map(|(name, _)| name.to_owned()).collect()
 }
 
 /// Returns the most important fault of one of `members`.
-pub(crate) fn member_fault(member: &Value, members: &[Value]) -> Option<Fault> {
-    if member["reachable"] != true {
-        return Some(Fault::Unreachable);
+pub(crate) fn member_fault(member: &Member, members: &[Member]) -> Option<Fault> {
+    let leader = leader_of(members);
+    if !member.reachable {
+        return Some(Fault::Unreachable(leader.is_some()));
     }
     // A spare never votes, and catches up when it gets another role.
-    if let Some(doubt) = doubt(member).filter(|_| member["role"] != "spare") {
+    if let Some(doubt) = doubt(member).filter(|_| !member.is_spare()) {
         return Some(Fault::InDoubt(doubt));
     }
     if let Some(fault) = data_fault(member, members) {
         return Some(fault);
     }
-    let leader = members.iter().find(|member| member["leader"] == true)?;
-    if let (Some(its), Some(ours)) = (member["cluster_id"].as_str(), leader["cluster_id"].as_str())
+    if let (Some(its), Some(ours)) = (member.cluster_id(), leader?.cluster_id())
         && its != ours
     {
         return Some(Fault::OtherCluster(its.to_owned()));
     }
-    let lag = leader["applied_index"]
-        .as_u64()?
-        .saturating_sub(member["applied_index"].as_u64()?);
-    match member["role"].as_str() {
-        Some("spare") => None,
-        _ if member["applied_index"] == 0 => Some(Fault::NoData),
+    let lag = leader?.applied_index()?.saturating_sub(member.applied_index()?);
+    match member.applied_index()? {
+        _ if member.is_spare() => None,
+        0 => Some(Fault::NoData),
         _ => (lag > TOLERATED_LAG).then_some(Fault::Lags(lag)),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 
+    /// The members are named a, b, c and so on, and a leads.
+    fn members(answers: &[Value]) -> Vec<Member> {
+        let member = |(answer, name): (&Value, char)| Member {
+            address: name.to_string(),
+            reachable: true,
+            leader: name == 'a',
+            answer: Some(serde_json::from_value(answer.clone()).unwrap()),
+            ..Member::default()
+        };
+        answers.iter().zip('a'..).map(member).collect()
+    }
+
     #[test]
     fn members_that_lag_or_belong_elsewhere_are_faults() {
-        let member = |address: &str, role: &str, applied: u64, cluster: &str| {
-            json!({ "address": address, "role": role, "reachable": true, "leader": address == "a",
-                    "applied_index": applied, "cluster_id": cluster })
-        };
-        let members = [
-            member("a", "voter", 500, "x"),
-            member("b", "voter", 450, "x"),
-            member("c", "spare", 0, "x"),
-            member("d", "voter", 1, "x"),
-            member("e", "voter", 500, "y"),
-        ];
+        let answers = [(500, "x"), (450, "x"), (0, "x"), (1, "x"), (500, "y")];
+        let mut members = members(&answers.map(|(applied, id)| json!({ "applied_index": applied, "cluster_id": id })));
+        members[2].role = Some("spare");
         assert!(faults(&members[..3]).is_empty());
         let expected = ["d has not applied 499 log entries", "e belongs to another cluster, y"];
         assert_eq!(faults(&members), expected);
@@ -229,24 +284,22 @@ mod tests {
 
     #[test]
     fn checksums_are_compared_after_the_same_entry() {
-        let member = |address: &str, changed: u64, checksum: &str| {
-            json!({ "address": address, "role": "voter", "reachable": true, "leader": address == "a", "applied_index": 9,
-                    "databases": [{ "name": "one.db", "checksum": "0" }, { "name": "two.db", "checksum": checksum }],
-                    "storage": { "changed_index": changed, "checksum": checksum, "repairing": false } })
-        };
-        let mut members = [member("a", 9, "1"), member("b", 8, "2"), member("c", 9, "3")];
-        assert!(faults(&members[..2]).is_empty());
+        let mut answers = [(9, "1"), (8, "2"), (9, "3")].map(|(changed, checksum)| {
+            json!({ "databases": [{ "name": "one.db", "checksum": "0" }, { "name": "two.db", "checksum": checksum }],
+                    "storage": { "changed_index": changed, "checksum": checksum } })
+        });
+        assert!(faults(&members(&answers[..2])).is_empty());
         let expected = ["a has other data than c in two.db", "c has other data than a in two.db"];
-        assert_eq!(faults(&members), expected);
+        assert_eq!(faults(&members(&answers)), expected);
 
-        members[0]["storage"]["differs"] = true.into();
-        members[1]["storage"]["unrepaired_pages"] = 2.into();
-        members[2]["storage"]["repairing"] = true.into();
+        answers[0]["storage"]["differs"] = true.into();
+        answers[1]["storage"]["unrepaired_pages"] = 2.into();
+        answers[2]["storage"]["repairing"] = true.into();
         let expected = [
             "a has other data than another member",
             "b has 2 damaged pages",
             "c does not serve while its databases are being repaired",
         ];
-        assert_eq!(faults(&members), expected);
+        assert_eq!(faults(&members(&answers)), expected);
     }
 }

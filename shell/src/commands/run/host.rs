@@ -2,7 +2,7 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -18,8 +18,9 @@ use super::status::{Exit, NEEDS_OPERATOR, NODE_FAILED};
 use super::supervisor::Supervisor;
 use super::{descendants, privacy, program, starting};
 use crate::commands::serve::{Server, StorageMode, forward_log};
-use crate::connect::{CERTIFICATE, KEY};
+use crate::connect::{CERTIFICATE, KEY, tls_files};
 use crate::failure::{Failure, Result};
+use crate::terminal::say;
 
 /// The ports for a node without `--address`. They lie below those that the kernel hands out.
 const PORTS: std::ops::Range<u16> = 19_000..20_000;
@@ -29,6 +30,7 @@ pub(super) fn run(mut options: Run) -> std::result::Result<i32, Exit> {
     let parts = Parts::find()?;
     let rule = create_folders(&options)?;
     let mark = starting::mark(&rule.directory);
+    check_bind(&options, &rule.directory)?;
     let has = |name| rule.directory.join(name).exists();
     let has_address = has("info.yaml");
     privacy::decide(&options, &rule.directory, !has_address)?;
@@ -37,7 +39,15 @@ pub(super) fn run(mut options: Run) -> std::result::Result<i32, Exit> {
         options.node.storage.get_or_insert(StorageMode::File);
     }
     if options.node.address.is_none() && options.node.cluster.is_empty() && !has_address {
-        options.node.address = Some(loopback_address(&rule.root)?);
+        options.node.address = Some(match &options.node.bind {
+            Some(bind) => local_address(bind),
+            None => loopback_address(&rule.root)?,
+        });
+    }
+    if options.node.slow_statement_ms.is_some_and(|ms| ms > 0) {
+        let text = "--slow-statement-ms logs the program's commits and waits for the write lock, and the statements of other \
+            clients. It cannot see the program's SELECTs and other statements, which run in the program's own process";
+        say("info", text);
     }
     let directory = utf8(&rule.directory)?.to_owned();
     let mut server = Server::new(&directory, &options.node)?;
@@ -156,6 +166,30 @@ fn create_folders(options: &Run) -> Result<Rule> {
     Ok(Rule::new(root, &directory, &options.except)?)
 }
 
+/// Returns the address at which this host reaches a node that listens at `bind`.
+fn local_address(bind: &str) -> String {
+    match bind.parse::<SocketAddr>() {
+        Ok(at) if at.ip().is_unspecified() => format!("127.0.0.1:{}", at.port()),
+        _ => bind.to_owned(),
+    }
+}
+
+/// Refuses a `--bind` that leaves nothing listening at the loopback address that an earlier start has chosen.
+fn check_bind(options: &Run, directory: &Path) -> Result<()> {
+    let known = dqlitepy::directory_addresses(directory.join("info.yaml")).unwrap_or_default();
+    match [known.first(), options.node.bind.as_ref()].map(|it| it?.parse::<SocketAddr>().ok()) {
+        [Some(known), Some(bind)]
+            if options.node.address.is_none() && known.ip().is_loopback() && known.port() != bind.port() =>
+        {
+            Err(Failure::new(format!(
+                "the node's address is {known}, but it would listen at {bind}. What to do: leave out --bind, or set \
+                 DQLITEPY_BIND to an empty value"
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Chooses a free port by the folder's path, so that programs which run at different times rarely get the same one.
 fn loopback_address(root: &Path) -> Result<String> {
     let first = twox_hash::XxHash3_64::oneshot(root.as_os_str().as_encoded_bytes()) as usize % PORTS.len();
@@ -196,8 +230,10 @@ fn extension_settings(directory: &Path, listed: &[String]) -> Result<Vec<String>
     ];
     // The program inherits a certificate that the environment names.
     if std::env::var_os("DQLITEPY_TLS_CERT").is_none_or(|it| it.is_empty()) && directory.join(CERTIFICATE).exists() {
+        let derived = tls_files::program_identity(directory)?;
         for (key, file) in [("tls_cert", CERTIFICATE), ("tls_key", KEY)] {
-            settings.extend([key.to_owned(), utf8(&directory.join(file))?.to_owned()]);
+            let path = utf8(&directory.join(file))?.to_owned();
+            settings.extend([key.to_owned(), derived.clone().unwrap_or(path)]);
         }
     }
     Ok(settings)

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use super::service::{Service, lock};
 use super::status::StatusPage;
 use crate::failure::{Failure, Result};
+use crate::terminal::log_metrics;
 
 /// Connections that may wait for their request. A further one closes the oldest, so that idle ones cannot block a probe.
 const WAITING: usize = 64;
@@ -127,7 +128,7 @@ impl Server {
         let leads = |leader: String| format!("ok, {leader} leads\n");
         match path {
             "/metrics" => match self.service.metrics() {
-                Ok(text) => (OK, "text/plain; version=0.0.4; charset=utf-8", text),
+                Ok(text) => (OK, "text/plain; version=0.0.4; charset=utf-8", text + &log_metrics()),
                 Err(failure) => ("500 Internal Server Error", TEXT, format!("{failure}\n")),
             },
             "/livez" => verdict(self.service.live().map(|()| "ok\n".to_owned())),

@@ -1,7 +1,13 @@
 //! The options of `dqlitepy serve`, most of which `dqlitepy run` shares.
 
+use std::convert::Infallible;
+use std::net::UdpSocket;
+
 use clap::{Args, ValueEnum};
 use dqlitepy::{Bootstrap, Storage};
+use dqlitepy_common::secret::Secret;
+
+use crate::connect::SECRET_VARIABLE;
 
 #[derive(Args, Debug)]
 pub(crate) struct Serve {
@@ -20,14 +26,17 @@ pub(crate) struct ServerOptions {
     /// The members of a new cluster, or of one to join: the same list for each of them
     #[arg(long, value_name = "ADDRESSES", env = "DQLITEPY_CLUSTER", default_value = "")]
     pub(crate) cluster: String,
+    /// Use mutual TLS with the file of `dqlitepy secret`; the same for each member
+    #[arg(long, value_name = "FILE", env = SECRET_VARIABLE)]
+    pub(crate) tls_secret: Option<Secret>,
     /// When a node with an empty directory creates a cluster; use "unanimous" on several hosts
     #[arg(long, value_name = "MODE", env = "DQLITEPY_BOOTSTRAP", default_value = "auto")]
     pub(crate) bootstrap: BootstrapMode,
     /// Join only the cluster with this id, and refuse data of any other one
     #[arg(long, value_name = "ID", env = "DQLITEPY_CLUSTER_ID")]
     pub(crate) cluster_id: Option<String>,
-    /// Address to listen on, if it is another one
-    #[arg(long, value_name = "ADDRESS", env = "DQLITEPY_BIND")]
+    /// Address to listen on, if it is another one; ":9001" means every interface
+    #[arg(long, value_name = "ADDRESS", env = "DQLITEPY_BIND", value_parser = listening_address)]
     pub(crate) bind: Option<String>,
     /// The node's id [default: the one generated from its address]
     #[arg(long, env = "DQLITEPY_ID")]
@@ -41,7 +50,7 @@ pub(crate) struct ServerOptions {
     /// Nodes that can fail together have the same number [default: 0]
     #[arg(long, env = "DQLITEPY_FAILURE_DOMAIN")]
     pub(crate) failure_domain: Option<u64>,
-    /// Memory limit of the node in MiB [default: that of the cgroup]
+    /// Memory limit of the node, in MiB or as a size such as 2G [default: that of the cgroup]
     #[arg(long, value_name = "MIB", env = "DQLITEPY_MEMORY_LIMIT_MB")]
     pub(crate) memory_limit_mb: Option<u64>,
     /// Where the node keeps its databases [default: as the directory does; memory for a new one]
@@ -54,10 +63,19 @@ pub(crate) struct ServerOptions {
     #[arg(long, value_name = "MS", env = "DQLITEPY_SLOW_STATEMENT_MS")]
     pub(crate) slow_statement_ms: Option<u32>,
     /// Serve a status page, /metrics, /livez, /healthz and /readyz by HTTP: a port, which listens on loopback only, or an address
-    #[arg(long, value_name = "PORT", env = "DQLITEPY_HTTP")]
+    #[arg(long, value_name = "PORT", env = "DQLITEPY_HTTP", value_parser = listening_address)]
     pub(crate) http: Option<String>,
     #[command(flatten)]
     pub(crate) backup: crate::commands::backup::NodeOptions,
+}
+
+/// Completes ":PORT" to the address of every interface, which includes IPv6 if the kernel has it.
+fn listening_address(text: &str) -> Result<String, Infallible> {
+    Ok(match text.strip_prefix(':').and_then(|port| port.parse::<u16>().ok()) {
+        Some(port) if UdpSocket::bind("[::]:0").is_ok() => format!("[::]:{port}"),
+        Some(port) => format!("0.0.0.0:{port}"),
+        None => text.to_owned(),
+    })
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]

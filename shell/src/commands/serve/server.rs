@@ -38,6 +38,9 @@ impl<'a> Server<'a> {
     /// Checks the options and creates the node, without starting it.
     pub(crate) fn new(directory: &'a str, options: &'a ServerOptions) -> Result<Self> {
         let address = address(directory, options)?;
+        if let Some(secret) = &options.tls_secret {
+            crate::connect::tls_files::install_secret(secret, directory.as_ref())?;
+        }
         let backup = NodeBackup::prepare(&options.backup, directory, &address)?;
         let node = Arc::new(create(directory, options, &address)?);
         backup.hold_clients(&node)?;

@@ -46,7 +46,7 @@ pub(super) fn await_change(shell: &mut Shell, words: &[String]) -> Result<()> {
         Some(_) => Ok(()),
         None => Err(Failure::new(format!(
             "{} has not changed within {} s",
-            shell.database,
+            shell.database.label,
             words.concat()
         ))),
     }

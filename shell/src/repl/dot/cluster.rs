@@ -3,6 +3,7 @@
 use dqlitepy::{Client, ValueRef};
 
 use super::arguments::Arguments;
+use crate::connect::LeaderWatch;
 use crate::failure::{Result, output_failed};
 use crate::output::{Format, Printer};
 use crate::repl::shell::Shell;
@@ -12,6 +13,7 @@ use crate::terminal::Running;
 pub(super) fn ask<T>(shell: &Shell, question: impl FnOnce(&Client) -> dqlitepy::Result<T>) -> Result<T> {
     let client = shell.connection.client()?;
     let _running = Running::client(&client);
+    let _watch = LeaderWatch::start(&shell.connection.addresses);
     Ok(question(&client)?)
 }
 

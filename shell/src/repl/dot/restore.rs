@@ -43,7 +43,7 @@ pub(super) fn restore(shell: &mut Shell, words: &[String]) -> Result<()> {
             "a restore cannot be part of a transaction: COMMIT or ROLLBACK first",
         ));
     }
-    let database = &shell.database;
+    let database = &shell.database.label;
     if !is_confirmed {
         // A schema that cannot be read counts as content.
         if shell
@@ -60,12 +60,12 @@ pub(super) fn restore(shell: &mut Shell, words: &[String]) -> Result<()> {
                 "{database} is not empty, and nothing was changed. What to do: say .restore --replace, which keeps a copy of it"
             )));
         }
-        let copy = copy_name(database);
+        let copy = copy_name(&shell.database.name);
         let question =
             format!("{database} is not empty, and will be replaced by {path}.\nA copy of it is kept in {copy}.");
         confirm(&question, false)?;
     }
-    let copy = replace(&shell.connection, database, path)?;
+    let copy = replace(&shell.connection, &shell.database.name, path)?;
     if let Some(copy) = copy.filter(|_| is_interactive()) {
         eprintln!("{}", for_terminal(&format!("The former content is in {copy}.")));
     }

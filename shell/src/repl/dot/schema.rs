@@ -67,7 +67,7 @@ pub(super) fn databases(shell: &mut Shell, _: &[String]) -> Result<()> {
         .flatten()
         .map(|name| format!("{name}: \"\" r/w\n"))
         .collect();
-    let text = format!("main: {} r/w\n{attached}", shell.database);
+    let text = format!("main: {} r/w\n{attached}", shell.database.label);
     shell.write_text(&text)
 }
 

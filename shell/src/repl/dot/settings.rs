@@ -116,7 +116,7 @@ pub(super) fn show(shell: &mut Shell, _: &[String]) -> Result<()> {
         ("rowseparator", format!("{:?}", format.separators.1)),
         ("timer", on(shell.timer).to_owned()),
         ("width", widths.join(" ")),
-        ("database", shell.database.clone()),
+        ("database", shell.database.label.clone()),
         ("cluster", shell.connection.addresses.clone()),
     ];
     let lines: Vec<String> = settings

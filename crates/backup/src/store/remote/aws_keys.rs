@@ -1,8 +1,11 @@
 //! Finds the keys for S3. It looks in the same places as AWS's own tools, in the same order.
 
-use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::io::{self, Read};
+use std::process::{Child, Command, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
 
+use dqlitepy_common::setting::with_home;
 use object_store::aws::{AwsAuthorizer, AwsCredential};
 use serde_json::Value;
 use time::OffsetDateTime;
@@ -12,14 +15,18 @@ use ureq::http::Request;
 use super::answer::{parse_xml, text};
 use super::aws_profile::Profile;
 use super::keys::{self, FORM, Issued, Source, ask, header_value};
-use super::network::{endpoint, is_metadata_service, variable};
+use super::network::{endpoint, is_metadata_service};
 use super::transport::Transport;
+use super::variables::variable;
 use crate::failure::{Failure, Result};
 
 /// How many profiles may refer to each other with `source_profile`. The limit ends a cycle.
 const LONGEST_CHAIN: u32 = 8;
 /// Keys in a profile are read again after half of this time, because other programs replace them.
 const PROFILE_LIFETIME: Duration = Duration::from_secs(120);
+/// How long a `credential_process` may run, and how many bytes of its output are read.
+const PROCESS_TIMEOUT: Duration = Duration::from_secs(30);
+const LONGEST_OUTPUT: u64 = 1 << 20;
 const CONTAINER_SERVICE: &str = "http://169.254.170.2";
 const INSTANCE_SERVICE: &str = "http://169.254.169.254";
 
@@ -30,6 +37,8 @@ type Keys = Issued<AwsCredential>;
 pub(super) struct Finder {
     pub(super) transport: Transport,
     pub(super) region: String,
+    /// The URL of STS, if it is not that of AWS.
+    pub(super) token_service: Option<String>,
 }
 
 /// A role whose keys AWS's Security Token Service (STS) issues.
@@ -89,7 +98,7 @@ impl Finder {
             external_id: profile.get("external_id"),
         };
         if let Some(token_file) = profile.get("web_identity_token_file") {
-            return self.web_identity(role, token_file).map(Some);
+            return self.web_identity(role, with_home(&token_file)).map(Some);
         }
         if profile.get("mfa_serial").is_some() {
             return Err(refuse("needs a one-time code, which a backup cannot ask for"));
@@ -128,8 +137,8 @@ impl Finder {
 
     /// Returns the URL of STS.
     fn token_service(&self) -> Result<String> {
-        match variable(&["AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL"]) {
-            Some(url) => endpoint("AWS_ENDPOINT_URL_STS", &url).map(|url| url + "/"),
+        match &self.token_service {
+            Some(url) => endpoint("AWS_ENDPOINT_URL_STS", url).map(|url| url + "/"),
             None => Ok(format!("https://sts.{}.{}/", self.region, domain(&self.region))),
         }
     }
@@ -243,13 +252,38 @@ fn from_process(command: &str) -> Result<Keys> {
     let Some((program, arguments)) = words.split_first() else {
         return Err(Failure::new("the profile's credential_process is not a command"));
     };
-    let failed = |reason: String| Failure::new(format!("the credential_process {program} has failed: {reason}"));
-    let output = Command::new(program).args(arguments).stdin(Stdio::null()).output();
-    let output = output.map_err(|error| failed(error.to_string()))?;
-    if !output.status.success() {
-        return Err(failed(output.status.to_string()));
+    let failed = |error: io::Error| Failure::new(format!("the credential_process {program} has failed: {error}"));
+    let mut command = Command::new(with_home(program));
+    command
+        .args(arguments)
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null());
+    let mut child = command.spawn().map_err(failed)?;
+    let output = output_of(&mut child).inspect_err(|_| drop(child.kill().and_then(|()| child.wait())));
+    from_json(&String::from_utf8_lossy(&output.map_err(failed)?), "SessionToken")
+}
+
+/// Waits for the process, and not for the end of its output, which a daemon that it has started may keep open.
+fn output_of(child: &mut Child) -> io::Result<Vec<u8>> {
+    let pipe = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
+    rustix::io::ioctl_fionbio(&pipe, true)?;
+    let (began, mut pipe, mut output) = (Instant::now(), pipe.take(LONGEST_OUTPUT), Vec::new());
+    while began.elapsed() < PROCESS_TIMEOUT {
+        let ended = child.try_wait();
+        // This keeps what it has read when the pipe is empty.
+        let _ = pipe.read_to_end(&mut output);
+        match ended {
+            Ok(None) => thread::sleep(Duration::from_millis(10)),
+            Ok(Some(status)) if !status.success() => return Err(io::Error::other(status.to_string())),
+            // `run` reaps every child, and may have been first. The output then decides.
+            _ => return Ok(output),
+        }
     }
-    from_json(&String::from_utf8_lossy(&output.stdout), "SessionToken")
+    Err(io::Error::other(format!(
+        "it has not ended within {} s",
+        PROCESS_TIMEOUT.as_secs()
+    )))
 }
 
 /// Asks the agent that ECS, or EKS with Pod Identity, runs for its containers.

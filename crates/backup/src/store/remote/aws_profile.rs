@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::fs;
 use std::io::ErrorKind;
 
-use super::network::variable;
+use super::variables::variable;
 use crate::failure::{Failure, Result};
 
 /// The settings of one profile, from both files.
@@ -31,14 +31,28 @@ impl Profile {
         self.settings.get(key).filter(|value| !value.is_empty()).cloned()
     }
 
+    /// Returns the URL of a service such as "s3": that in the profile's `services` section, or else the one for all services.
+    pub(super) fn endpoint(&self, service: &str) -> Result<Option<String>> {
+        let Some(name) = self.get("services") else {
+            return Ok(self.get("endpoint_url"));
+        };
+        let settings = section(&read_file("AWS_CONFIG_FILE", "config")?, &["services", &name]);
+        let settings =
+            settings.ok_or_else(|| Failure::new(format!("AWS's configuration has no section [services {name}]")))?;
+        let found = settings
+            .into_iter()
+            .rfind(|(key, _)| *key == format!("{service}.endpoint_url"));
+        Ok(found.map(|(_, url)| url).or_else(|| self.get("endpoint_url")))
+    }
+
     fn read(name: &str) -> Result<Option<Self>> {
         let config = read_file("AWS_CONFIG_FILE", "config")?;
         let credentials = read_file("AWS_SHARED_CREDENTIALS_FILE", "credentials")?;
         // Later sections override earlier ones.
         let sections = [
-            section(&config, name).filter(|_| name == "default"),
-            section(&config, &format!("profile {name}")),
-            section(&credentials, name),
+            section(&config, &[name]).filter(|_| name == "default"),
+            section(&config, &["profile", name]),
+            section(&credentials, &[name]),
         ];
         Ok(sections.iter().any(Option::is_some).then(|| Self {
             name: name.to_owned(),
@@ -60,20 +74,30 @@ fn read_file(setting: &str, name: &str) -> Result<String> {
     }
 }
 
-/// Returns the settings in a section of an INI file, or None if there is no such section.
-fn section(text: &str, title: &str) -> Option<Vec<(String, String)>> {
-    let (mut settings, mut is_inside, mut is_nested) = (None, false, false);
-    for line in text.lines().filter(|line| !line.trim_start().starts_with(['#', ';'])) {
+/// Returns the settings in a section of an INI file, or None if there is no such section. The indented settings of one service
+/// get keys such as "s3.endpoint_url".
+fn section(text: &str, title: &[&str]) -> Option<Vec<(String, String)>> {
+    let (mut settings, mut is_inside, mut service) = (None, false, None::<(String, usize)>);
+    let lines = text.trim_start_matches('\u{feff}').split(['\n', '\r']);
+    for line in lines.filter(|line| !line.trim_start().starts_with(['#', ';'])) {
         if let Some((found, _)) = line.trim().strip_prefix('[').and_then(|line| line.split_once(']')) {
-            (is_inside, is_nested) = (found.split_whitespace().eq(title.split_whitespace()), false);
+            let is_quoted = shlex::split(found).is_some_and(|words| words == title);
+            is_inside = is_quoted || found.split_whitespace().eq(title.join(" ").split_whitespace());
+            service = None;
             if is_inside {
                 settings.get_or_insert_with(Vec::new);
             }
-        } else if let (true, Some(settings), Some((key, value))) = (is_inside, &mut settings, line.split_once('=')) {
-            // Indented lines after a key without a value are the settings of one service.
-            if !(is_nested && line.starts_with([' ', '\t'])) {
-                is_nested = value.trim().is_empty();
-                settings.push((key.trim().to_ascii_lowercase(), value.trim().to_owned()));
+        } else if let (true, Some(settings), Some((key, value))) =
+            (is_inside, &mut settings, line.split_once(['=', ':']))
+        {
+            let (key, value) = (key.trim().to_ascii_lowercase(), value.trim().to_owned());
+            let indent = line.len() - line.trim_start().len();
+            match &service {
+                Some((name, outer)) if indent > *outer => settings.push((format!("{name}.{key}"), value)),
+                _ => {
+                    service = value.is_empty().then(|| (key.clone(), indent));
+                    settings.push((key, value));
+                }
             }
         }
     }

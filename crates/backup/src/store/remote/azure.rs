@@ -6,8 +6,9 @@ use object_store::ObjectStore;
 use object_store::azure::{AzureAccessKey, AzureCredential, MicrosoftAzureBuilder, split_sas};
 
 use super::keys::{self, FORM, Issued, Provider, Source, ask, oauth_token};
-use super::network::{Network, endpoint, variable};
+use super::network::{Network, endpoint};
 use super::transport::{Transport, no_retries};
+use super::variables::variable;
 use crate::failure::{Failure, Result};
 
 const TOKEN_SERVICE: &str = "https://login.microsoftonline.com";

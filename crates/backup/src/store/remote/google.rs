@@ -15,8 +15,9 @@ use serde_json::{Value, json};
 use time::OffsetDateTime;
 
 use super::keys::{self, FORM, Provider, Source, ask, oauth_token};
-use super::network::{Network, endpoint, variable};
+use super::network::{Network, endpoint};
 use super::transport::{Transport, no_retries};
+use super::variables::variable;
 use crate::failure::{Failure, Result};
 
 const TOKEN_SERVICE: &str = "https://oauth2.googleapis.com/token";

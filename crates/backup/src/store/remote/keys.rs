@@ -12,8 +12,8 @@ use serde_json::Value;
 use ureq::http::Request;
 
 use super::answer::{self, Fault};
-use super::network::variable;
 use super::transport::Transport;
+use super::variables::variable;
 use crate::failure::{Failure, Result};
 
 /// Keys are renewed after half of their lifetime, and after this time at the latest: the lifetime may have been

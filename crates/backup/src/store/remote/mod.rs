@@ -4,7 +4,8 @@
 //! | --- | --- |
 //! | configure the client of one service | `s3`, `google`, `azure` |
 //! | get keys and renew them | `aws_keys`, `aws_profile`, `keys` |
-//! | send requests and judge the answers | `transport`, `answer`, `network` |
+//! | send requests and judge the answers | `transport`, `answer`, `network`, `trust` |
+//! | read the environment | `variables` |
 //!
 //! The crate's functions are asynchronous, but the transport blocks. So every request runs on its caller's thread, without
 //! a runtime.
@@ -18,6 +19,8 @@ mod keys;
 mod network;
 mod s3;
 mod transport;
+mod trust;
+mod variables;
 
 use std::io::{self, Read, Seek, Write};
 use std::sync::Arc;
@@ -30,10 +33,11 @@ use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt};
 use tempfile::SpooledTempFile;
 
 use super::interface::{Listing, Store, Upload};
-use super::name::{BucketLocation, Service};
+use super::name::{BucketLocation, Service, mistaken_prefix};
 use crate::failure::{Failure, Result};
 use crate::temporary;
 use answer::Fault;
+pub use variables::own_variables;
 
 /// Larger files are uploaded in parts of this size, or in `MOST_PARTS` larger ones.
 const PART: u64 = 16 << 20;
@@ -66,14 +70,29 @@ impl Bucket {
             Service::Azure => azure::client(bucket).map(|client| (client, None)),
         };
         let (client, checksum_client) = clients.map_err(|failure| Failure::new(format!("{name}: {failure}")))?;
-        Ok(Self {
+        let bucket = Self {
             name: name.to_owned(),
             prefix: location.prefix.clone(),
             client,
             checksum_client,
             needs_checksums: AtomicBool::new(false),
             has_read_back: AtomicBool::new(false),
-        })
+        };
+        // Earlier releases have accepted any prefix, and it may hold the only backups.
+        match mistaken_prefix(name) {
+            Some(mistake) => match bucket.list("") {
+                Ok(found) if found.folders.is_empty() && found.files.is_empty() => Err(mistake),
+                Ok(_) => Ok(bucket),
+                Err(failure) => Err(Failure {
+                    kind: dqlitepy::ErrorKind::Internal,
+                    message: format!(
+                        "{mistake}. It would be used if it held backups, but {}",
+                        failure.message.replace(&format!(" {name}"), "")
+                    ),
+                }),
+            },
+            None => Ok(bucket),
+        }
     }
 
     fn failed(&self, fault: &Fault) -> Failure {

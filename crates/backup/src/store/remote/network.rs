@@ -1,20 +1,29 @@
 //! Reads the settings for proxies and trusted certificates, and keeps the connections to a service.
 
+use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{env, fs};
 
 use ureq::http::Uri;
-use ureq::tls::{PemItem, RootCerts, TlsConfig};
+use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig};
+use ureq::unversioned::resolver::DefaultResolver;
+use ureq::unversioned::transport::{ConnectProxyConnector, Connector, TcpConnector};
 use ureq::{Agent, Proxy};
 
+use super::trust::BundleConnector;
+use super::variables::variable;
 use crate::failure::{Failure, Result};
 use crate::store::interface::PARALLEL;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(20);
+/// These end an answer that trickles in. A download then continues where it was.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
+const BODY_TIMEOUT: Duration = Duration::from_secs(600);
+/// This lets a part of 16 MiB through at 5 KiB/s.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Where Linux distributions keep the certificate authorities that the host trusts.
 const SYSTEM_BUNDLES: &[&str] = &[
     "/etc/ssl/certs/ca-certificates.crt",
@@ -24,13 +33,6 @@ const SYSTEM_BUNDLES: &[&str] = &[
 ];
 /// The addresses of services that issue the keys of this very machine, in the form of NO_PROXY.
 const METADATA_SERVICES: [&str; 3] = ["169.254.0.0/16", "fd00:ec2::/32", "metadata.google.internal"];
-
-/// Returns the value of the first of these environment variables that is set and not empty.
-pub(super) fn variable(names: &[&str]) -> Option<String> {
-    names
-        .iter()
-        .find_map(|name| env::var(name).ok().filter(|value| !value.is_empty()))
-}
 
 /// Checks the URL in a setting, and returns it without a final slash. The message omits it, as it may hold a password.
 pub(super) fn endpoint(setting: &str, url: &str) -> Result<String> {
@@ -67,11 +69,23 @@ impl Network {
             deprecated,
             reason = "ring lacks post-quantum key exchanges, but needs no second crypto library"
         )]
-        let provider = rustls::crypto::ring::default_provider();
-        let tls = TlsConfig::builder()
-            .unversioned_rustls_crypto_provider(Arc::new(provider))
-            .root_certs(authorities(bundle)?)
-            .build();
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let tls = match bundle.or_else(|| variable(&["SSL_CERT_FILE"])) {
+            Some(path) => {
+                let connector = BundleConnector::new(&read_bundle(Path::new(&path))?, &provider);
+                Trust::Bundle(connector.ok_or_else(|| Failure::new(format!("{path} holds no usable certificate")))?)
+            }
+            None => {
+                let system = SYSTEM_BUNDLES.iter().find_map(|path| read_bundle(Path::new(path)).ok());
+                let roots = system.map_or(RootCerts::WebPki, |found| RootCerts::new_with_certs(&found));
+                Trust::Host(
+                    TlsConfig::builder()
+                        .unversioned_rustls_crypto_provider(provider)
+                        .root_certs(roots)
+                        .build(),
+                )
+            }
+        };
         let proxied = |names: [&str; 2]| {
             let Some(url) = variable(&names).or_else(|| variable(&["all_proxy", "ALL_PROXY"])) else {
                 return Ok(None);
@@ -107,32 +121,35 @@ impl Network {
     }
 }
 
-fn agent(tls: &TlsConfig, proxy: Option<Proxy>) -> Agent {
+enum Trust {
+    Bundle(BundleConnector),
+    /// The host's authorities, or else the built-in list from Mozilla.
+    Host(TlsConfig),
+}
+
+fn agent(trust: &Trust, proxy: Option<Proxy>) -> Agent {
     let config = Agent::config_builder()
-        .tls_config(tls.clone())
         .proxy(proxy)
         .http_status_as_error(false)
         .max_redirects(0)
         .max_idle_connections_per_host(PARALLEL)
         .timeout_resolve(Some(CONNECT_TIMEOUT))
         .timeout_connect(Some(CONNECT_TIMEOUT))
+        .timeout_send_body(Some(UPLOAD_TIMEOUT))
+        .timeout_recv_response(Some(HEAD_TIMEOUT))
+        .timeout_recv_body(Some(BODY_TIMEOUT))
         .timeout_per_read(Some(SILENCE_TIMEOUT))
         .timeout_per_write(Some(SILENCE_TIMEOUT));
-    config.build().into()
-}
-
-/// Returns the authorities of the named file, or else the host's, or else the built-in list from Mozilla.
-fn authorities(bundle: Option<String>) -> Result<RootCerts> {
-    match bundle.or_else(|| variable(&["SSL_CERT_FILE"])) {
-        Some(path) => read_bundle(Path::new(&path)),
-        None => {
-            let system = SYSTEM_BUNDLES.iter().find_map(|path| read_bundle(Path::new(path)).ok());
-            Ok(system.unwrap_or(RootCerts::WebPki))
+    match trust {
+        Trust::Host(tls) => config.tls_config(tls.clone()).build().into(),
+        Trust::Bundle(tls) => {
+            let plain = ().chain(ConnectProxyConnector::default()).chain(TcpConnector::default());
+            Agent::with_parts(config.build(), plain.chain(tls.clone()), DefaultResolver::default())
         }
     }
 }
 
-fn read_bundle(path: &Path) -> Result<RootCerts> {
+fn read_bundle(path: &Path) -> Result<Vec<Certificate<'static>>> {
     let failed = |reason: &str| Failure::new(format!("the certificate authorities in {}: {reason}", path.display()));
     let pem = fs::read(path).map_err(|error| failed(&error.to_string()))?;
     let certificates = ureq::tls::parse_pem(&pem).filter_map(|item| match item {
@@ -141,7 +158,7 @@ fn read_bundle(path: &Path) -> Result<RootCerts> {
     });
     match certificates.collect::<Vec<_>>() {
         none if none.is_empty() => Err(failed("the file holds no certificate")),
-        certificates => Ok(RootCerts::new_with_certs(&certificates)),
+        certificates => Ok(certificates),
     }
 }
 

@@ -4,8 +4,6 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
-
 use crate::commands::serve::service::lock;
 
 /// How long a request waits for an answer if there is no recent one.
@@ -14,60 +12,59 @@ const WAIT: Duration = Duration::from_secs(1);
 const OUTDATED: Duration = Duration::from_secs(15);
 
 /// Gets the previous answer, and returns the next one.
-type Question = Box<dyn Fn(&Value) -> Value + Send + Sync>;
+type Question<T> = Box<dyn Fn(Option<&T>) -> Option<T> + Send + Sync>;
 
-pub(super) struct Cache {
-    question: Question,
+pub(super) struct Cache<T> {
+    question: Question<T>,
     /// Returns the pause before the next question, given the time that the last one took.
     pause: fn(Duration) -> Duration,
-    state: Mutex<State>,
+    state: Mutex<State<T>>,
     answered: Condvar,
 }
 
-#[derive(Default)]
-struct State {
-    answer: Value,
+struct State<T> {
+    answer: Option<T>,
     /// When the next question is due, and how long the last one took.
     due: Option<(Instant, Duration)>,
     is_asking: bool,
 }
 
-impl State {
+impl<T> State<T> {
     fn is_recent(&self) -> bool {
         self.due.is_some_and(|(due, took)| due.elapsed() < OUTDATED + took)
     }
 }
 
-impl Cache {
-    pub(super) fn new(question: Question, pause: fn(Duration) -> Duration) -> Arc<Self> {
+impl<T: Clone + Send + 'static> Cache<T> {
+    pub(super) fn new(question: Question<T>, pause: fn(Duration) -> Duration) -> Arc<Self> {
         Arc::new(Self {
             question,
             pause,
-            state: Mutex::default(),
+            state: Mutex::new(State {
+                answer: None,
+                due: None,
+                is_asking: false,
+            }),
             answered: Condvar::new(),
         })
     }
 
-    /// Returns the last answer, or null if there is no recent one. Asks again in the background if that is due.
-    pub(super) fn get(self: &Arc<Self>) -> Value {
+    /// Returns the last answer, or None if there is no recent one. Asks again in the background if that is due.
+    pub(super) fn get(self: &Arc<Self>) -> Option<T> {
         let mut state = lock(&self.state);
         if !state.is_asking && state.due.is_none_or(|(due, _)| due <= Instant::now()) {
             let (cache, previous) = (Arc::clone(self), state.answer.clone());
             let thread = thread::Builder::new().name("status-ask".to_owned());
-            state.is_asking = thread.spawn(move || cache.ask(&previous)).is_ok();
+            state.is_asking = thread.spawn(move || cache.ask(previous.as_ref())).is_ok();
         }
         let waited = self
             .answered
             .wait_timeout_while(state, WAIT, |state| !state.is_recent());
         let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        if state.is_recent() {
-            state.answer.clone()
-        } else {
-            Value::Null
-        }
+        state.answer.clone().filter(|_| state.is_recent())
     }
 
-    fn ask(&self, previous: &Value) {
+    fn ask(&self, previous: Option<&T>) {
         let began = Instant::now();
         let answer = (self.question)(previous);
         let took = began.elapsed();

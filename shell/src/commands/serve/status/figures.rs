@@ -1,11 +1,28 @@
 //! Reads numbers from the JSON of a node's metrics.
 
+use std::collections::HashMap;
+
 use dqlitepy::{MetricsFormat, Node};
-use serde_json::Value;
+use serde::Deserialize;
+use serde_json::{Map, Value};
 
 /// The metrics of one node at one moment. Names are given without the prefix `dqlitepy_node_`.
 #[derive(Default)]
-pub(super) struct Figures(Value);
+pub(super) struct Figures(HashMap<String, Family>);
+
+#[derive(Deserialize)]
+struct Family {
+    samples: Vec<Sample>,
+}
+
+#[derive(Deserialize)]
+pub(super) struct Sample {
+    #[serde(default)]
+    pub(super) labels: HashMap<String, String>,
+    pub(super) value: Option<f64>,
+    /// The count for each bound, in ascending order.
+    buckets: Option<Map<String, Value>>,
+}
 
 /// The number of durations up to each bound in seconds. The last bound is infinite.
 #[derive(Debug, Default)]
@@ -17,20 +34,22 @@ impl Figures {
         Self(serde_json::from_str(&text).unwrap_or_default())
     }
 
-    pub(super) fn samples(&self, name: &str) -> &[Value] {
-        list(&self.0[format!("dqlitepy_node_{name}")]["samples"])
+    pub(super) fn samples(&self, name: &str) -> &[Sample] {
+        self.0
+            .get(&format!("dqlitepy_node_{name}"))
+            .map_or(&[], |family| &family.samples)
     }
 
     /// Returns the largest value of a metric's samples, or None if the node does not report it.
     pub(super) fn value(&self, name: &str) -> Option<f64> {
-        let values = self.samples(name).iter().filter_map(|sample| sample["value"].as_f64());
+        let values = self.samples(name).iter().filter_map(|sample| sample.value);
         values.reduce(f64::max)
     }
 
     /// Returns a histogram's samples added up.
     pub(super) fn histogram(&self, name: &str) -> Histogram {
         let mut sum: Vec<(f64, f64)> = Vec::new();
-        for buckets in self.samples(name).iter().filter_map(|it| it["buckets"].as_object()) {
+        for buckets in self.samples(name).iter().filter_map(|it| it.buckets.as_ref()) {
             sum.resize(buckets.len(), (0.0, 0.0));
             for (total, (bound, count)) in sum.iter_mut().zip(buckets) {
                 *total = (
@@ -69,11 +88,6 @@ impl Histogram {
     }
 }
 
-/// Returns the elements of a JSON array; none for any other value.
-pub(super) fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -84,7 +98,8 @@ mod tests {
     fn quantiles_are_those_of_the_interval() {
         let of = |counts: [[u32; 3]; 2]| {
             let samples = counts.map(|[a, b, c]| json!({ "buckets": { "1": a, "3": b, "+Inf": c } }));
-            Figures(json!({ "dqlitepy_node_h": { "samples": samples } })).histogram("h")
+            Figures(serde_json::from_value(json!({ "dqlitepy_node_h": { "samples": samples } })).unwrap())
+                .histogram("h")
         };
         let before = of([[100, 100, 100], [0, 0, 0]]);
         let interval = of([[102, 105, 105], [0, 3, 5]]).since(&before);

@@ -6,7 +6,8 @@ import { count, duration, make, number, show, size, time } from "./status-view.j
 const PAUSE_MS = 2000;
 const TIMEOUT_MS = 10000;
 
-const showRates = plot("rates", { statements: "statements", commits: "commits", entries: "log entries" }, RATE);
+const rates = { statements: "statements", commits: "commits", entries: "log entries" };
+const showRates = plot("rates", rates, RATE);
 const showLatency = plot("latency", { statement_median: "median", statement_p99: "p99", commit_p99: "commit p99" }, SECONDS);
 
 const name = (text) => make("bdi", {}, text);
@@ -17,6 +18,7 @@ const withCode = (text) => text.split("`").map((part, at) => (at % 2 ? make("cod
 const notice = ({ level, text, remedy }) => make(`div.notice.${level}`, {}, make("strong", {}, name(text)), withCode(remedy));
 const tile = (label, value, detail, tone = "") =>
   make(`div.card.tile.${tone}`, {}, make("small", {}, label), make("strong", {}, value), make("small", {}, detail));
+const sizeTile = (label, bytes, detail) => tile(label, bytes == null ? "–" : size(bytes), detail);
 
 function showVerdict(tone, text, address) {
   show("verdict", badge(tone, text));
@@ -55,12 +57,15 @@ function summary({ node, cluster, databases, backup }) {
     backup
       ? tile("Backup", backup.has_succeeded ? `${duration(Math.max(1, Math.round(age)))} old` : "none yet", "continuous")
       : tile("Backup", "–", "not set on this member"),
+    sizeTile("Memory of this node", node.memory_bytes, node.memory_limit_bytes ? `limit ${size(node.memory_limit_bytes)}` : "no limit"),
+    sizeTile("Free disk of this node", node.disk_free_bytes, node.disk_size_bytes ? `of ${size(node.disk_size_bytes)}` : ""),
   ];
 }
 
-function state(member) {
+function state(member, faults) {
+  const fault = faults[member.address];
   if (!member.reachable) return badge("critical", "unreachable");
-  if (member.doubt) return badge("warning", "in doubt");
+  if (fault) return badge("warning", member.leader ? `leader, ${fault}` : fault);
   return member.leader ? badge("series-0", "leader") : badge("good", "reachable");
 }
 
@@ -68,10 +73,11 @@ function members({ node, cluster }) {
   if (!cluster) return note("Asking the members…");
   const columns = {
     Address: (it) => [name(it.address), it.address === node.address && make("small", {}, " this node")],
-    State: state,
+    State: (it) => state(it, cluster.member_faults),
     Role: (it) => it.role,
     Lag: (it) => (it.behind == null || it.role === "spare" ? null : count(it.behind, "entry", "entries")),
     Response: (it) => (it.response_ms == null ? null : `${number(it.response_ms)} ms`),
+    Storage: (it) => it.storage?.mode,
     Version: (it) => it.version,
     TLS: (it) => it.tls,
   };
@@ -91,7 +97,7 @@ function row(label, detail, ...rest) {
 function databases({ count: all, largest }) {
   if (!all) return note("There are no databases.");
   const bar = (bytes) => make("div.bar", {}, make("div", { style: { width: `${(100 * bytes) / (largest[0].bytes || 1)}%` } }));
-  const rows = largest.map((database) => row(database.name, size(database.bytes), bar(database.bytes)));
+  const rows = largest.map((database) => row(database.path ?? database.name, size(database.bytes), bar(database.bytes)));
   return [...rows, all > largest.length && note(`and ${number(all - largest.length)} smaller ones`)];
 }
 
@@ -104,7 +110,7 @@ function timeline(database, from, to) {
   const gap = database.gaps.at(-1);
   const facts = [database.is_deleted && "deleted", database.gaps.length ? count(database.gaps.length, "gap") : "no gap"];
   return row(
-    database.name,
+    database.path ?? database.name,
     facts.filter(Boolean).join(", "),
     make(
       "div.bar.timeline",
@@ -143,8 +149,14 @@ function render(status) {
   show("summary", summary(status));
   show("members", members(status));
   const isFollower = cluster?.leader && cluster.leader !== node.address;
-  showRates(history, isFollower && `Statements run on the leader: see the page of ${cluster.leader}.`);
-  showLatency(history, !history.some((point) => point.statements || point.commits) && "No statement has run here in this time.");
+  const hasProgram = status.databases.has_folder;
+  rates.statements = hasProgram ? "requests" : "statements";
+  const notes = [
+    hasProgram && "The program of dqlitepy run executes its SQL itself. Requests are its locks and commits, and other clients' statements.",
+    isFollower && `${hasProgram ? "They" : "Statements"} run on the leader: see the page of ${cluster.leader}.`,
+  ];
+  showRates(history, notes.filter(Boolean).join(" ") || null);
+  showLatency(history, !history.some((point) => point.statements || point.commits) && `No ${rates.statements} have run here in this time.`);
   show("databases", databases(status.databases));
   show("backup", backups(status.backup));
 }

@@ -1,15 +1,17 @@
 //! Decides what the status page warns of, and says what to do.
 //!
-//! A remedy is a constant, with commands between backticks. Names from the cluster appear only in a warning's text.
+//! A remedy has commands between backticks. People copy them into a shell, so they get only addresses and ids from the cluster.
 
 use std::time::UNIX_EPOCH;
 
 use dqlitepy::NodeState;
-use serde_json::{Value, json};
+use serde::Serialize;
 
-use super::figures::{Figures, list};
+use super::content::Backup;
+use super::figures::Figures;
 use super::history::History;
-use crate::commands::cluster::{member_fault, only_copy};
+use super::members::{Cluster, Oldest};
+use crate::commands::cluster::{MIXED_MODES_REMEDY, Member, leader_of, member_fault, mixed_modes, only_copy};
 use crate::commands::serve::service::Service;
 use crate::report::size;
 
@@ -21,12 +23,46 @@ const LOCK_SECONDS: f64 = 10.0;
 const TRANSACTION_SECONDS: f64 = 60.0;
 const BACKUP_SECONDS: f64 = 60.0;
 
-fn critical(text: &str, remedy: &'static str) -> Value {
-    json!({ "level": "critical", "text": text, "remedy": remedy })
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Level {
+    Critical,
+    Warning,
 }
 
-fn warning(text: &str, remedy: &'static str) -> Value {
-    json!({ "level": "warning", "text": text, "remedy": remedy })
+#[derive(Serialize)]
+pub(super) struct Warning {
+    pub(super) level: Level,
+    text: String,
+    remedy: String,
+}
+
+impl Warning {
+    /// Replaces a placeholder in the remedy, unless the value has characters that no address has.
+    pub(super) fn with(mut self, placeholder: &str, value: &str) -> Self {
+        if value.chars().all(|c| c.is_ascii_alphanumeric() || ".-_:[]".contains(c)) && !value.starts_with('-') {
+            let quote = if value.contains('[') { "'" } else { "" };
+            self.remedy = self
+                .remedy
+                .replace(&format!(" {placeholder}"), &format!(" {quote}{value}{quote}"));
+        }
+        self
+    }
+}
+
+fn critical(text: &str, remedy: &'static str) -> Warning {
+    Warning {
+        level: Level::Critical,
+        ..warning(text, remedy)
+    }
+}
+
+fn warning(text: &str, remedy: &'static str) -> Warning {
+    Warning {
+        level: Level::Warning,
+        text: text.to_owned(),
+        remedy: remedy.to_owned(),
+    }
 }
 
 fn rounded(seconds: f64) -> String {
@@ -41,17 +77,20 @@ fn now() -> f64 {
 }
 
 /// Returns the warning about this node's state, if it does not serve.
-pub(super) fn of_service(service: &Service) -> Option<Value> {
+pub(super) fn of_service(service: &Service, address: &str) -> Option<Warning> {
     let state = service.node().and_then(|node| node.status().ok()).map(|it| it.state);
     match state {
         Some(NodeState::Failed) => Some(critical(
             "This node has failed.",
             "Its log has the cause. Check its directory with `dqlitepy doctor DIR`, and start it again.",
         )),
-        Some(NodeState::Removed) => Some(critical(
-            "This node was removed from its cluster.",
-            "Stop it, or add it again with `dqlitepy add CLUSTER ADDRESS`.",
-        )),
+        Some(NodeState::Removed) => Some(
+            critical(
+                "This node was removed from its cluster.",
+                "Stop it, or add it again with `dqlitepy add CLUSTER ADDRESS`.",
+            )
+            .with("ADDRESS", address),
+        ),
         _ if service.is_stopping() => Some(warning("This node is stopping.", "It hands its role over first.")),
         Some(NodeState::Running) if !service.is_held() => None,
         _ => Some(warning(
@@ -62,11 +101,9 @@ pub(super) fn of_service(service: &Service) -> Option<Value> {
 }
 
 /// Returns the warnings about the members' answers.
-pub(super) fn of_cluster(cluster: &Value) -> Vec<Value> {
-    let members = list(&cluster["members"]);
-    let leader = members.iter().find(|member| member["leader"] == true);
+pub(super) fn of_members(members: &[Member]) -> Vec<Warning> {
     let mut found = Vec::new();
-    if !cluster.is_null() && leader.is_none() {
+    if leader_of(members).is_none() {
         found.push(critical(
             "The cluster has no leader, so it can neither read nor write.",
             "An election takes a few seconds. If this lasts, start the members that are down. Only if a majority is lost for \
@@ -74,10 +111,18 @@ pub(super) fn of_cluster(cluster: &Value) -> Vec<Value> {
         ));
     }
     for member in members {
-        let address = member["address"].as_str().unwrap_or_default();
-        found.extend(member_fault(member, members).map(|it| warning(&format!("{address} {it}."), it.remedy())));
-        found.extend(of_certificate(address, member["certificate_expiry"].as_f64()));
+        let address = &member.address;
+        found.extend(
+            member_fault(member, members)
+                .map(|it| warning(&format!("{address} {it}."), it.remedy()).with("MEMBER", address)),
+        );
+        found.extend(of_certificate(
+            address,
+            member.answer.as_ref().and_then(|it| it.certificate_expiry),
+        ));
     }
+    let modes = mixed_modes(members).map(|modes| format!("The members' storage modes differ: {modes}."));
+    found.extend(modes.map(|text| warning(&text, MIXED_MODES_REMEDY)));
     found.extend(only_copy(members).map(|address| {
         critical(
             &format!("Only {address} holds the databases."),
@@ -87,9 +132,9 @@ pub(super) fn of_cluster(cluster: &Value) -> Vec<Value> {
     found
 }
 
-fn of_certificate(address: &str, expiry: Option<f64>) -> Option<Value> {
+fn of_certificate(address: &str, expiry: Option<u64>) -> Option<Warning> {
     const REMEDY: &str = "Replace its certificate; `dqlitepy certs` issues one. The node needs no restart.";
-    let left = expiry? - now();
+    let left = expiry? as f64 - now();
     if left <= 0.0 {
         return Some(critical(&format!("The certificate of {address} has expired."), REMEDY));
     }
@@ -98,25 +143,42 @@ fn of_certificate(address: &str, expiry: Option<f64>) -> Option<Value> {
 }
 
 /// Returns the warning about the oldest transaction. This node's metrics stand in if the members have not listed their sessions.
-pub(super) fn of_transactions(cluster: &Value, figures: &Figures) -> Option<Value> {
-    const REMEDY: &str = "Find its id with `dqlitepy sessions CLUSTER`, and end it with `dqlitepy end CLUSTER ID`.";
-    let older_than = |seconds: f64, name: &str| {
-        let age = cluster[name].as_f64().or_else(|| figures.value(name));
-        age.filter(|age| *age >= seconds).map(rounded)
+pub(super) fn of_transactions(cluster: Option<&Cluster>, figures: &Figures) -> Option<Warning> {
+    const REMEDY: &str = "`dqlitepy sessions CLUSTER` shows its program, and `dqlitepy end CLUSTER ID` ends it.";
+    let older_than = |limit: f64, oldest: Option<&Oldest>, metric: &str, what: &str, effect: &str| {
+        let age = oldest.map(|it| it.seconds).or_else(|| figures.value(metric));
+        let age = rounded(age.filter(|age| *age >= limit)?);
+        Some(match oldest {
+            Some(Oldest { session, database, .. }) => {
+                let text = format!("Session {session} {what} on {database} for {age}{effect}.");
+                warning(&text, REMEDY).with("ID", &session.to_string())
+            }
+            None => warning(&format!("A session {what} for {age}{effect}."), REMEDY),
+        })
     };
-    if let Some(age) = older_than(LOCK_SECONDS, "oldest_write_lock_seconds") {
-        let text = format!("A session has held a write lock for {age}, which blocks all other writes to its database.");
-        return Some(critical(&text, REMEDY));
-    }
-    let age = older_than(TRANSACTION_SECONDS, "oldest_transaction_seconds")?;
-    Some(warning(
-        &format!("A transaction or a statement has been open for {age}."),
-        REMEDY,
-    ))
+    let lock = older_than(
+        LOCK_SECONDS,
+        cluster.and_then(|it| it.oldest_write_lock.as_ref()),
+        "oldest_write_lock_seconds",
+        "has held a write lock",
+        ", which blocks all other writes to that database",
+    );
+    let transaction = older_than(
+        TRANSACTION_SECONDS,
+        cluster.and_then(|it| it.oldest_transaction.as_ref()),
+        "oldest_transaction_seconds",
+        "has had a transaction or a statement open",
+        "",
+    );
+    lock.map(|lock| Warning {
+        level: Level::Critical,
+        ..lock
+    })
+    .or(transaction)
 }
 
 /// Returns the warnings that come from this node's metrics.
-pub(super) fn of_work(history: &History) -> Vec<Value> {
+pub(super) fn of_work(history: &History) -> Vec<Warning> {
     const MEMORY: &str = "Raise `--memory-limit-mb` or the cgroup's limit on every member, switch them to `--storage file`, or delete data and \
          run VACUUM.";
     let figures = &history.figures;
@@ -127,7 +189,7 @@ pub(super) fn of_work(history: &History) -> Vec<Value> {
             "Free some space or enlarge the disk. A member with a full disk cannot store writes.",
         ));
     }
-    if history.has_any("memory_refusals") {
+    if history.has_any(|point| point.memory_refusals) {
         found.push(critical(
             "The memory limit has refused writes in the last 15 minutes.",
             MEMORY,
@@ -139,7 +201,7 @@ pub(super) fn of_work(history: &History) -> Vec<Value> {
         let text = format!("The databases have {data}, and the memory limit allows {limit}.");
         found.push(warning(&text, MEMORY));
     }
-    if history.has_any("snapshot_failures") {
+    if history.has_any(|point| point.snapshot_failures) {
         found.push(warning(
             "A snapshot has failed in the last 15 minutes, so the raft log grows.",
             "The node's log has the cause. Usually the disk or the memory is full.",
@@ -149,30 +211,30 @@ pub(super) fn of_work(history: &History) -> Vec<Value> {
 }
 
 /// Returns the warnings about the continuous backup and its store.
-pub(super) fn of_backup(backup: &Value) -> Vec<Value> {
+pub(super) fn of_backup(backup: &Backup) -> Vec<Warning> {
     const SEE_LOG: &str = "The members' logs have the cause. Check that the store can be reached and has space.";
     let mut found = Vec::new();
-    if backup["has_conflict"] == true {
+    if backup.has_conflict {
         found.push(critical(
             "Another cluster uses the backup's store.",
             "Give each cluster a store of its own. `dqlitepy backup --list STORE` names the clusters.",
         ));
     }
-    if let Some(age) = backup["age_seconds"].as_f64().filter(|age| *age >= BACKUP_SECONDS) {
+    if backup.age_seconds >= BACKUP_SECONDS {
         found.push(critical(
-            &format!("No backup has succeeded for {}.", rounded(age)),
+            &format!("No backup has succeeded for {}.", rounded(backup.age_seconds)),
             SEE_LOG,
         ));
     }
-    let store = &backup["store"];
-    if store["is_listed"] == false {
+    let Some(store) = &backup.store else { return found };
+    if !store.is_listed {
         found.push(warning("The backup's store cannot be listed.", SEE_LOG));
     }
-    for database in list(&store["databases"]).iter().filter(|it| it["is_damaged"] == true) {
+    for database in store.databases.iter().filter(|it| it.is_damaged) {
         found.push(warning(
             &format!(
                 "A part of the backup of {} is damaged.",
-                database["name"].as_str().unwrap_or_default()
+                database.path.as_ref().unwrap_or(&database.name)
             ),
             "`dqlitepy backup --verify STORE` names the files. Put them back if you have a copy of the store.",
         ));

@@ -1,0 +1,237 @@
+//! Asks each member of a cluster for its state. The structs are the JSON of `dqlitepy status`.
+
+use std::thread;
+use std::time::Instant;
+
+use dqlitepy::Client;
+use serde::{Deserialize, Serialize};
+
+use crate::connect::{self, Paths};
+use crate::failure::{Failure, Result};
+
+/// A member that does not answer within this time counts as unreachable.
+pub(super) const PATIENCE_MS: u32 = 3000;
+
+#[derive(Clone, Serialize)]
+pub(crate) struct Survey {
+    pub(crate) leader: Option<String>,
+    /// Why there is no leader.
+    pub(crate) problem: Option<String>,
+    pub(crate) cluster_id: Option<String>,
+    /// The leader comes first.
+    pub(crate) members: Vec<Member>,
+}
+
+#[derive(Clone, Default, Serialize)]
+pub(crate) struct Member {
+    pub(crate) id: Option<u64>,
+    pub(crate) address: String,
+    /// Only a leader tells the roles.
+    pub(crate) role: Option<&'static str>,
+    pub(crate) reachable: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) error: Option<String>,
+    #[serde(flatten)]
+    pub(crate) answer: Option<Answer>,
+    /// How many entries of the leader's log it lacks.
+    pub(crate) behind: Option<u64>,
+    pub(crate) leader: bool,
+}
+
+/// What `dqlitepy_client_status` returns. Nodes of go-dqlite and of earlier releases leave fields out.
+#[derive(Clone, Default, Deserialize, Serialize)]
+pub(crate) struct Answer {
+    #[serde(skip_serializing)]
+    id: Option<u64>,
+    #[serde(skip_deserializing)]
+    pub(crate) response_ms: f64,
+    last_index: Option<u64>,
+    pub(crate) databases: Option<Vec<Database>>,
+    pub(crate) version: Option<String>,
+    failure_domain: Option<u64>,
+    weight: Option<u64>,
+    applied_index: Option<u64>,
+    cluster_id: Option<String>,
+    pub(crate) tls: Option<String>,
+    pub(crate) certificate_expiry: Option<u64>,
+    doubt: Option<Doubt>,
+    storage: Option<Storage>,
+}
+
+#[derive(Clone, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Database {
+    pub(crate) name: String,
+    pub(crate) bytes: u64,
+    pub(crate) version: Option<u64>,
+    pub(crate) checksum: Option<String>,
+    /// Its path in the folder of `run`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) path: Option<String>,
+}
+
+#[derive(Clone, Deserialize, Serialize)]
+pub(crate) struct Doubt {
+    pub(crate) reason: String,
+    pub(crate) waits_for: String,
+    pub(crate) members: Vec<String>,
+}
+
+#[derive(Clone, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Storage {
+    pub(crate) mode: String,
+    pub(crate) checksum: String,
+    pub(crate) changed_index: u64,
+    pub(crate) differs: bool,
+    pub(crate) repairing: bool,
+    pub(crate) unrepaired_pages: u64,
+    damaged_pages: u64,
+    repaired_pages: u64,
+    mismatches: u64,
+    pub(crate) disk: Disk,
+}
+
+#[derive(Clone, Copy, Default, Deserialize, PartialEq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Disk {
+    #[default]
+    Ok,
+    Full,
+    Failing,
+    Missing,
+}
+
+impl Survey {
+    /// Asks the leader for the members, and each member for its state. Without a leader it asks the given addresses.
+    pub(crate) fn take(client: &Client, addresses: &str) -> Result<Self> {
+        let listed = client.members().and_then(|members| Ok((members, client.leader()?)));
+        let (mut members, leader, problem): (Vec<Member>, _, _) = match listed.map_err(Failure::from) {
+            Ok((members, leader)) => (
+                members.into_iter().map(|it| Member::listed(it, &leader)).collect(),
+                Some(leader),
+                None,
+            ),
+            Err(failure) if failure.is_interrupt() => return Err(failure),
+            Err(failure) => (given(addresses), None, Some(failure.message)),
+        };
+        members.sort_by_key(|member| !member.leader);
+        // The leader is asked first, so that entries written meanwhile do not count as a lag of the others.
+        thread::scope(|scope| {
+            for member in &mut members {
+                match member.leader {
+                    true => member.ask(),
+                    false => drop(scope.spawn(|| member.ask())),
+                }
+            }
+        });
+        let last_index = |member: &Member| member.answer.as_ref()?.last_index;
+        let newest = leader_of(&members).and_then(last_index);
+        for member in &mut members {
+            member.behind = newest
+                .zip(last_index(member))
+                .map(|(newest, last)| newest.saturating_sub(last));
+        }
+        let cluster_id = leader_of(&members).and_then(Member::cluster_id).map(str::to_owned);
+        Ok(Self {
+            leader,
+            problem,
+            cluster_id,
+            members,
+        })
+    }
+
+    /// Returns the leader's copy of `run`'s catalog, if the cluster has one.
+    pub(crate) fn catalog(&self) -> Option<&Database> {
+        leader_of(&self.members)?
+            .databases()?
+            .iter()
+            .find(|it| it.name == dqlitepy_folder::CATALOG)
+    }
+
+    pub(crate) fn add_paths(&mut self, paths: &Paths) {
+        let lists = self
+            .members
+            .iter_mut()
+            .filter_map(|member| member.answer.as_mut()?.databases.as_mut());
+        lists
+            .flatten()
+            .for_each(|database| database.path = paths.path(&database.name));
+    }
+}
+
+pub(crate) fn leader_of(members: &[Member]) -> Option<&Member> {
+    members.iter().find(|member| member.leader)
+}
+
+fn given(addresses: &str) -> Vec<Member> {
+    let addresses = addresses.split(',').map(str::trim);
+    let addresses = addresses.filter(|address| !address.is_empty() && !address.starts_with("cluster_id="));
+    addresses
+        .map(|address| Member {
+            address: address.to_owned(),
+            ..Member::default()
+        })
+        .collect()
+}
+
+impl Member {
+    fn listed(member: dqlitepy::Member, leader: &str) -> Self {
+        Self {
+            id: Some(member.id),
+            leader: member.address == leader,
+            address: member.address,
+            role: Some(member.role.name()),
+            ..Self::default()
+        }
+    }
+
+    fn ask(&mut self) {
+        let began = Instant::now();
+        let status = connect::client(&self.address, PATIENCE_MS).and_then(|client| Ok(client.status(&self.address)?));
+        let response_ms = (began.elapsed().as_secs_f64() * 100_000.0).round() / 100.0;
+        match status.and_then(|status| Ok(serde_json::from_value::<Answer>(status)?)) {
+            Ok(answer) => {
+                (self.id, self.reachable) = (self.id.or(answer.id), true);
+                self.answer = Some(Answer { response_ms, ..answer });
+            }
+            Err(failure) => self.error = Some(failure.message),
+        }
+    }
+
+    pub(crate) fn is_spare(&self) -> bool {
+        self.role == Some(dqlitepy::Role::Spare.name())
+    }
+
+    pub(crate) fn applied_index(&self) -> Option<u64> {
+        self.answer.as_ref()?.applied_index
+    }
+
+    pub(crate) fn cluster_id(&self) -> Option<&str> {
+        self.answer.as_ref()?.cluster_id.as_deref()
+    }
+
+    pub(crate) fn databases(&self) -> Option<&[Database]> {
+        self.answer.as_ref()?.databases.as_deref()
+    }
+
+    pub(crate) fn doubt(&self) -> Option<&Doubt> {
+        self.answer.as_ref()?.doubt.as_ref()
+    }
+
+    pub(crate) fn storage(&self) -> Option<&Storage> {
+        self.answer.as_ref()?.storage.as_ref()
+    }
+}
+
+impl Database {
+    /// Returns its path, or else its name.
+    pub(crate) fn label(&self) -> &str {
+        self.path.as_ref().unwrap_or(&self.name)
+    }
+
+    /// Returns true for the catalog of `run`, which lists for people leave out.
+    pub(crate) fn is_internal(&self) -> bool {
+        self.name == dqlitepy_folder::CATALOG
+    }
+}

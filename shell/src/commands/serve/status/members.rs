@@ -1,0 +1,99 @@
+//! Asks the members for the part of the status page that is about the whole cluster.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dqlitepy::{Node, Session};
+use dqlitepy_folder::CATALOG;
+use serde::Serialize;
+
+use crate::commands::cluster::{Survey, Verdict, member_fault};
+use crate::connect::{self, Connect, Paths};
+
+/// How long the members get to name a leader.
+const LEADER_MS: u32 = 2000;
+
+#[derive(Clone, Serialize)]
+pub(super) struct Cluster {
+    #[serde(flatten)]
+    pub(super) survey: Survey,
+    #[serde(flatten)]
+    verdict: Verdict,
+    /// The short name of each faulty member's fault, by its address.
+    member_faults: BTreeMap<String, &'static str>,
+    #[serde(rename = "oldest_write_lock_seconds")]
+    pub(super) oldest_write_lock: Option<Oldest>,
+    #[serde(rename = "oldest_transaction_seconds")]
+    pub(super) oldest_transaction: Option<Oldest>,
+    #[serde(skip)]
+    pub(super) paths: Paths,
+    /// The version of the catalog that `paths` was read from.
+    #[serde(skip)]
+    catalog_version: Option<u64>,
+}
+
+/// The session with the oldest lock or transaction. Its SQL stays off the page.
+#[derive(Clone, Serialize)]
+#[serde(transparent)]
+pub(super) struct Oldest {
+    pub(super) seconds: f64,
+    #[serde(skip)]
+    pub(super) session: u64,
+    #[serde(skip)]
+    pub(super) database: String,
+}
+
+/// Asks all members for their state, as `dqlitepy status` does. Returns None while the directory names no member.
+pub(super) fn ask(node: &Node, directory: &str, last: Option<&Cluster>) -> Option<Cluster> {
+    // Selects the directory's certificate, which the members may have begun to demand since the last time.
+    let addresses = match last.is_some_and(|last| last.verdict.healthy) {
+        true => dqlitepy::directory_addresses(directory).ok()?.join(","),
+        false => connect::prepare(directory, &Connect::default()).ok()?,
+    };
+    let client = connect::client(&addresses, LEADER_MS).ok()?;
+    let mut survey = Survey::take(&client, &addresses).ok()?;
+    let (mut paths, mut catalog_version) = last
+        .map(|last| (last.paths.clone(), last.catalog_version))
+        .unwrap_or_default();
+    if let Some(catalog) = survey.catalog().filter(|catalog| catalog.version != catalog_version)
+        && let Some(read) = read_paths(node)
+    {
+        (paths, catalog_version) = (read, catalog.version);
+    }
+    survey.add_paths(&paths);
+    let verdict = Verdict::of(&survey.members);
+    survey.members.sort_by(|one, other| one.address.cmp(&other.address));
+    // The roles do not change without a leader.
+    for member in survey.members.iter_mut().filter(|member| member.role.is_none()) {
+        member.role = last.and_then(|last| last.survey.members.iter().find(|it| it.address == member.address)?.role);
+    }
+    // Transactions run on the leader, and every member's page has to warn of them.
+    let listed = survey.leader.as_ref().and_then(|_| client.sessions().ok());
+    let oldest = |age: fn(&Session) -> Option<Duration>| {
+        let session = listed.as_ref()?.sessions.iter().max_by_key(|session| age(session))?;
+        Some(Oldest {
+            seconds: age(session)?.as_secs_f64(),
+            session: session.id,
+            database: paths.label(session.database.as_deref()?),
+        })
+    };
+    let members = &survey.members;
+    let faults = members
+        .iter()
+        .filter_map(|it| Some((it.address.clone(), member_fault(it, members)?.name())));
+    Some(Cluster {
+        member_faults: faults.collect(),
+        oldest_write_lock: oldest(|session| session.write_lock),
+        oldest_transaction: oldest(|session| session.transaction),
+        survey,
+        verdict,
+        paths,
+        catalog_version,
+    })
+}
+
+fn read_paths(node: &Node) -> Option<Paths> {
+    let session = node.open(CATALOG).ok()?;
+    session.set_timeout(connect::milliseconds(LEADER_MS)).ok()?;
+    Paths::read(&session).ok()
+}

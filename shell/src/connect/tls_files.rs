@@ -1,0 +1,106 @@
+//! Writes certificates and keys, and puts those of a secret into a node's data directory.
+//!
+//! The library and the commands that get the directory find them there like any others. A node whose secret is forgotten at a
+//! later start thus keeps its TLS.
+
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, fchown};
+use std::path::Path;
+
+use dqlitepy_common::secret::Secret;
+use tempfile::NamedTempFile;
+
+use super::authority::{ADMINISTRATOR, CERTIFICATE, CLIENT, KEY, MEMBER, READER};
+use super::tls_secret::TlsSecrets;
+use crate::failure::{Failure, Result, file_failed};
+use crate::terminal::say;
+
+/// The first line of the files that may be replaced. Readers of PEM ignore it.
+const DERIVED: &str = "Derived from the TLS secret. A start with --tls-secret replaces this file.\n";
+/// The client's certificate and key for the program of `run`.
+const PROGRAM: &str = "program.pem";
+
+/// Writes the certificates of a secret into a data directory. It replaces none of another origin.
+pub(crate) fn install_secret(given: &Secret, dir: &Path) -> Result<()> {
+    let secrets = TlsSecrets::read(given)?;
+    let ((certificate, key), (program, program_key)) = (secrets.identity(&MEMBER)?, secrets.identity(&CLIENT)?);
+    let mut files = vec![
+        (PROGRAM, program + &program_key),
+        (KEY, key),
+        (CERTIFICATE, certificate),
+    ];
+    for kind in [CLIENT, ADMINISTRATOR, READER] {
+        files.extend(kind.pool.zip(Some(secrets.pool(&kind)?)));
+    }
+    let mut changed = Vec::new();
+    for (name, pem) in files {
+        let (path, text) = (dir.join(name), format!("{DERIVED}{pem}"));
+        match fs::read(&path) {
+            Ok(present) if present == text.as_bytes() => {}
+            Ok(present) if !present.starts_with(DERIVED.as_bytes()) => {
+                return Err(Failure::new(format!(
+                    "{} does not come from a secret. What to do: leave out --tls-secret, or move the directory's certificates \
+                     and keys away on every member",
+                    path.display()
+                )));
+            }
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(file_failed(&path)(error)),
+            _ => changed.push((path, text)),
+        }
+    }
+    // A running node would read the new files, and might lose its cluster.
+    if !changed.is_empty() && dqlitepy::inspect_directory(dir).is_ok_and(|report| report["running"] == true) {
+        return Err(Failure {
+            kind: Some(dqlitepy::ErrorKind::Internal),
+            message: format!(
+                "a node with other TLS settings runs on {}. What to do: stop it first",
+                dir.display()
+            ),
+        });
+    }
+    make_dir(dir)?;
+    // Without this file, the library lets a directory that was served without TLS accept such connections.
+    if !changed.is_empty() {
+        write(&dir.join("tls-only"), DERIVED, 0o600)?;
+    }
+    changed.iter().try_for_each(|(path, text)| write(path, text, 0o600))?;
+    say("info", &format!("TLS: {}", secrets.describe()?));
+    Ok(())
+}
+
+/// Returns the certificate and the key for the program of `run` as one PEM text, if the node's come from a secret.
+pub(crate) fn program_identity(dir: &Path) -> Result<Option<String>> {
+    let is_derived = fs::read(dir.join(CERTIFICATE)).is_ok_and(|pem| pem.starts_with(DERIVED.as_bytes()));
+    is_derived.then(|| read(&dir.join(PROGRAM))).transpose()
+}
+
+pub(crate) fn make_dir(dir: &Path) -> Result<()> {
+    let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    made.map_err(file_failed(dir))
+}
+
+pub(crate) fn read(path: &Path) -> Result<String> {
+    fs::read_to_string(path).map_err(file_failed(path))
+}
+
+/// Replaces the file as a whole, because a node may be reading it.
+pub(crate) fn write(path: &Path, text: &str, mode: u32) -> Result<()> {
+    let folder = path
+        .parent()
+        .filter(|it| *it != Path::new(""))
+        .unwrap_or(Path::new("."));
+    let replace = || -> io::Result<()> {
+        let mut draft = NamedTempFile::new_in(folder)?;
+        if let Ok(former) = fs::metadata(path) {
+            // After sudo the service still has to read it. Other users cannot give a file away.
+            let _ = fchown(&draft, Some(former.uid()), Some(former.gid()));
+        }
+        draft.as_file().set_permissions(Permissions::from_mode(mode))?;
+        draft.write_all(text.as_bytes())?;
+        draft.as_file().sync_all()?;
+        draft.persist(path)?;
+        File::open(folder)?.sync_all()
+    };
+    replace().map_err(file_failed(path))
+}

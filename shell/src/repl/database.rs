@@ -1,0 +1,59 @@
+//! Opens the shell's database by its name, or by its path under `run`.
+
+use dqlitepy::Connection as Session;
+use dqlitepy_folder::CATALOG;
+
+use crate::connect::{self, Connection, LeaderWatch, Paths};
+use crate::failure::{Failure, Result};
+
+pub(crate) struct Database {
+    pub(crate) name: String,
+    /// Its path if it has one, or else its name.
+    pub(crate) label: String,
+}
+
+/// `cluster` is the CLUSTER argument.
+pub(crate) fn open(connection: &Connection, cluster: &str, given: &str, create: bool) -> Result<(Database, Session)> {
+    let _watch = LeaderWatch::start(&connection.addresses);
+    let names = connection.database_names()?;
+    let is_name = names.iter().any(|name| name == given);
+    let paths = match Paths::ask(connection, &names) {
+        // A damaged catalog must not lock anybody out.
+        Err(_) if is_name => Paths::default(),
+        paths => paths?,
+    };
+    let opened = |name: &str, session| {
+        (
+            Database {
+                name: name.to_owned(),
+                label: paths.label(name),
+            },
+            session,
+        )
+    };
+    if let Some(name) = paths.find(given, cluster) {
+        // A database of this very name comes first, so that scripts keep their meaning. "./" selects the path.
+        let named = is_name.then(|| connect::open(connection, given, true)).transpose()?;
+        return Ok(match named {
+            Some(session) if connect::exists(&session)? => opened(given, session),
+            _ => opened(name, connect::open(connection, name, true)?),
+        });
+    }
+    if names.iter().any(|name| name == CATALOG) && !is_name && (!create || given.contains('/')) {
+        let labels: Vec<_> = names
+            .iter()
+            .filter(|name| *name != CATALOG)
+            .map(|name| paths.label(name))
+            .collect();
+        return Err(Failure::new(format!(
+            "there is no database {given} in this cluster; there are {}. What to do: check the path. Only a program under \
+             `dqlitepy run` creates databases in the folder",
+            if labels.is_empty() {
+                "none".to_owned()
+            } else {
+                labels.join(", ")
+            }
+        )));
+    }
+    Ok(opened(given, connect::open(connection, given, create)?))
+}
