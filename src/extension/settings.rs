@@ -25,7 +25,7 @@ const NODE_KEYS: [&str; 8] = [
     "slow_statement_ms",
 ];
 /// The keys of the settings that apply to every process, even one that runs no node and is only a client.
-const CLIENT_KEYS: [&str; 9] = [
+const CLIENT_KEYS: [&str; 10] = [
     "database",
     "fence",
     "cluster",
