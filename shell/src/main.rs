@@ -57,7 +57,7 @@ fn dispatch(options: Options) -> Result<i32> {
     };
     if !handles_signals {
         terminal::listen().map_err(|error| Failure::new(format!("listening for signals: {error}")))?;
-    } else if !matches!(options.command, Some(Command::RunProgram(_))) {
+    } else {
         terminal::never_block().map_err(|error| Failure::new(format!("starting a thread: {error}")))?;
     }
     match options.command {

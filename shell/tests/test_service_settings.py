@@ -81,7 +81,7 @@ def test_a_blocked_stderr_stops_neither_the_backup_nor_the_stop(tmp_path, comman
     reader, writer = os.pipe()
     os.write(writer, b"\n" * fcntl.fcntl(writer, fcntl.F_GETPIPE_SZ))
     address, page, store = free_address(), free_address(), tmp_path / "store"
-    rest = [tmp_path / "data"] if command == "serve" else ["--databases", tmp_path / "data", "--", "sleep", "600"]
+    rest = [tmp_path / "data"] if command == "serve" else ["--databases", tmp_path / "data", "--", "sh", "-c", "sleep 600 & wait"]
     words = [PROGRAM, command, "--address", address, "--http", page, "--backup", store, *rest]
     with open(reader), open(writer, "w"), subprocess.Popen(words, stderr=writer) as process:
         try:
