@@ -5,6 +5,8 @@
 // Links the crate, whose link arguments (--wrap) reach every test.
 use dqlitepy as _;
 
+#[path = "architecture/crates.rs"]
+mod crates;
 #[path = "architecture/imports.rs"]
 mod imports;
 #[path = "architecture/panics.rs"]
@@ -303,6 +305,7 @@ fn every_module_begins_with_its_description() {
 
 fn is_test(name: &str) -> bool {
     name.ends_with("tests.rs")
+        || name.starts_with("tests/")
         || name.contains("/tests/")
         || name.ends_with("/fuzz.rs")
         || [

@@ -29,7 +29,8 @@ def test_the_index_lists_every_page():
 
 
 def test_the_messages_of_the_troubleshooting_page_exist():
-    files = [file for folder in ("src", "shell/src") for file in (ROOT / folder).rglob("*.rs") if "tests" not in file.parts]
+    folders = ("src", "shell/src", "crates")
+    files = [file for folder in folders for file in (ROOT / folder).rglob("*.rs") if "tests" not in file.parts]
     files += (ROOT / "vendor/glue").rglob("*.c")
     source = re.sub(r"\\\n\s*", "", "".join(file.read_text() for file in files))
     page = (DOCS / "operating/troubleshooting.md").read_text()

@@ -1,0 +1,82 @@
+//! Checks which crate may depend on which, that the pure crates do no I/O, and that no crate includes another one's source.
+
+use std::fs;
+use std::path::Path;
+
+use crate::{crate_sources, is_test, sources_in, without_tests};
+
+/// The folder of each crate, with the last part of the folders of the crates that it may depend on.
+const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
+    (
+        ".",
+        &["core", "common", "features", "sqlite-amalgamation", "parking-table"],
+    ),
+    ("bindings/rust", &[]),
+    ("crates/backup", &["rust", "common", "folder", "rows"]),
+    ("crates/common", &[]),
+    ("crates/core", &[]),
+    ("crates/features", &[]),
+    ("crates/folder", &["rust", "run-protocol"]),
+    ("crates/headers", &[]),
+    ("crates/rows", &["common"]),
+    ("crates/run-protocol", &[]),
+    ("preload", &["run-protocol"]),
+    ("shell", &["rust", "backup", "common", "features", "folder", "rows"]),
+    ("tests/simulation", &["core"]),
+];
+
+fn code_in(folder: &str) -> impl Iterator<Item = (String, String)> {
+    let sources = sources_in(folder).into_iter().filter(|(name, _)| !is_test(name));
+    sources.map(|(name, text)| (name, without_tests(&text)))
+}
+
+#[test]
+fn crates_depend_only_on_the_crates_below_them() {
+    for source in crate_sources() {
+        let is_listed = MAY_DEPEND_ON
+            .iter()
+            .any(|(folder, _)| source == format!("{folder}/src"));
+        assert!(is_listed, "{source} is not in MAY_DEPEND_ON");
+    }
+    for (folder, allowed) in MAY_DEPEND_ON {
+        let manifest = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder).join("Cargo.toml");
+        for rest in fs::read_to_string(manifest).unwrap().split(" path = \"").skip(1) {
+            let used = rest.split('"').next().unwrap().rsplit('/').next().unwrap();
+            assert!(allowed.contains(&used), "{folder} depends on {used}");
+        }
+    }
+}
+
+#[test]
+fn the_pure_crates_do_no_io() {
+    for folder in ["crates/core/src", "crates/rows/src"] {
+        for (name, code) in code_in(folder) {
+            for word in ["fs::", "net::", "env::", "process::Command", "_sys::"] {
+                assert!(!code.contains(word), "{folder}/{name} uses {word}");
+            }
+        }
+    }
+}
+
+#[test]
+fn only_the_program_parses_arguments_and_prints() {
+    for folder in crate_sources().iter().filter(|it| !it.contains("headers")) {
+        for (name, code) in code_in(folder) {
+            assert!(
+                !code.contains("clap::") && !code.contains("println!"),
+                "{folder}/{name}"
+            );
+        }
+    }
+}
+
+/// The simulator is the exception: it compiles some files of the library against simulated sockets and threads.
+#[test]
+fn no_crate_includes_a_source_by_its_path() {
+    let others = ["src", "shell/src", "preload/src", "bindings/rust/src"];
+    for folder in crate_sources().iter().map(String::as_str).chain(others) {
+        for (name, code) in code_in(folder) {
+            assert!(!code.contains("#[path"), "{folder}/{name}");
+        }
+    }
+}
