@@ -9,7 +9,7 @@ use super::*;
 use crate::node::tests::failover::Cluster;
 use crate::node::tests::{instance, wait_until};
 use crate::wire::Request;
-use crate::wire::link::tests::{self as link, *};
+use crate::wire::link::samples::{self as link, *};
 
 /// The flag in a vote request that tells the receiver to consider the request even if the receiver already has a leader.
 const DISRUPT: u64 = 1;

@@ -269,5 +269,6 @@ fn check_wal(wal: &[u8]) -> Result {
     }
 }
 
+pub mod samples;
 #[cfg(test)]
-pub mod tests;
+mod tests;
