@@ -3,6 +3,7 @@
 `run` puts this folder first in PYTHONPATH. The module then leaves sys.path, and runs the sitecustomize that it has hidden.
 """
 
+import io
 import os
 import sys
 
@@ -15,6 +16,7 @@ else:
 
 FOLDER = os.path.dirname(os.path.abspath(__file__))
 LIBRARY = os.path.join(FOLDER, "libdqlitepy_preload.so")
+SNAPSHOT = "/.dqlitepy-run-snapshot-"
 
 
 def adapt_dbapi(module: Any) -> None:
@@ -52,7 +54,21 @@ def adapt_apsw(apsw: Any) -> None:
     apsw.Connection = Connection
 
 
-ADAPTERS: Any = {"apsw": adapt_apsw, "_sqlite3": adapt_dbapi}
+def adapt_tarfile(tarfile: Any) -> None:
+    """tarfile takes a file's size before it opens the file, and would cut off a database that has grown in between."""
+    original = tarfile.TarFile.addfile
+
+    def addfile(self: Any, tarinfo: Any, fileobj: Any = None) -> Any:
+        if isinstance(fileobj, io.BufferedReader) and isinstance(fileobj.raw, io.FileIO):
+            link = f"/proc/self/fd/{fileobj.fileno()}"
+            if os.path.islink(link) and SNAPSHOT in os.readlink(link) and fileobj.tell() == 0:
+                tarinfo.size = os.fstat(fileobj.fileno()).st_size
+        return original(self, tarinfo, fileobj)
+
+    tarfile.TarFile.addfile = addfile
+
+
+ADAPTERS: Any = {"tarfile": adapt_tarfile, "apsw": adapt_apsw, "_sqlite3": adapt_dbapi}
 
 
 class AdaptingLoader:

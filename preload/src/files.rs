@@ -1,91 +1,85 @@
-//! Replaces the C library's functions that delete, rename and link files. A call that may concern a replicated database goes to
-//! `run`. Most others cost two `stat` calls, and stay safe in a signal handler.
+//! Replaces the C library's functions that delete, rename, link and truncate files. A call that may concern a replicated database goes to
+//! `run`. Most others cost a few `stat` calls, and stay safe in a signal handler.
 
 use std::ffi::{CString, OsStr, c_char, c_int, c_uint};
-use std::fs::{self, File};
+use std::fs::{self, File, Metadata};
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::process;
 use std::time::SystemTime;
 
 use libc::AT_FDCWD;
 
+use crate::kernel::{self, fail, keeping_errno, system_call};
 use crate::link::{self, COPY_PATIENCE, Errno, Link, Settings, unexpected};
-use crate::protocol::{self, Content, DEFAULT_DIRECTORY, Message, PLACEHOLDER_SIZE, SQLITE_HEADER, TEMPORARY_PREFIX};
+use crate::names::{Kind, change_directory, refresh};
+use crate::protocol::{self, Content, DEFAULT_DIRECTORY, Message, SQLITE_HEADER, TEMPORARY_PREFIX};
 use crate::sqlite::text;
-use crate::symbols::{Original, function, guarded};
+use crate::symbols::{guarded, is_own_call, replace};
 
 /// Whether `run` has done the work. If not, the C library does it.
 type Handled = Result<bool, Errno>;
+/// Makes the program's call with the C library's function.
+type Call<'a> = &'a dyn Fn() -> io::Result<()>;
 
-/// Exports each function. Its body decides about the call, and the C library's function runs if it returns `Ok(false)`.
-macro_rules! replace {
-    ($($original:ident = $symbol:literal fn $name:ident($($argument:ident: $type:ty),*) $body:block)*) => {
-        $(
-            static $original: Original = Original::new($symbol);
-
-            /// Replaces the C library's function of this name.
-            ///
-            /// # Safety
-            /// As for that function.
-            #[unsafe(no_mangle)]
-            pub(crate) unsafe extern "C" fn $name($($argument: $type),*) -> c_int {
-                // SAFETY: the paths are NULL or strings, the original has this type, and errno belongs to this thread.
-                unsafe {
-                    let before = *libc::__errno_location();
-                    let handled = guarded(Err(Errno(libc::EIO)), || $body);
-                    *libc::__errno_location() = before;
-                    let Errno(errno) = match (handled, $original.get()) {
-                        (Ok(true), _) => return 0,
-                        (Ok(false), Some(original)) => {
-                            return function::<unsafe extern "C" fn($($type),*) -> c_int>(original)($($argument),*);
-                        }
-                        (Ok(false), None) => Errno(libc::ENOSYS),
-                        (Err(errno), _) => errno,
-                    };
-                    *libc::__errno_location() = errno;
-                    -1
-                }
-            }
-        )*
-
-        pub(crate) fn find_originals() {
-            $($original.get();)*
-        }
-    };
+/// Brings the folder up to date for `paths`, and lets `decide` handle the call or leave it to `call`.
+///
+/// # Safety
+/// The paths are NULL or strings.
+unsafe fn handle<const N: usize>(
+    paths: [(c_int, *const c_char); N],
+    call: impl Fn() -> c_int,
+    decide: impl FnOnce([Name<'_>; N], Call<'_>) -> Handled,
+) -> c_int {
+    if is_own_call() {
+        return call();
+    }
+    // SAFETY: the caller's promise.
+    let handled = keeping_errno(|| unsafe {
+        paths.iter().for_each(|(at, path)| refresh(*at, *path));
+        let names = paths.map(|(at, path)| Name::new(at, path));
+        guarded(Err(Errno(libc::EIO)), || decide(names, &|| succeeded(call().into())))
+    });
+    match handled {
+        Ok(true) => 0,
+        Ok(false) => call(),
+        Err(Errno(errno)) => fail(errno) as c_int,
+    }
 }
 
 replace! {
-    UNLINK = c"unlink" fn unlink(path: *const c_char) { delete(Name::new(AT_FDCWD, path)) }
-    REMOVE = c"remove" fn remove(path: *const c_char) { delete(Name::new(AT_FDCWD, path)) }
-    UNLINKAT = c"unlinkat" fn unlinkat(at: c_int, path: *const c_char, flags: c_int) {
-        if flags == 0 { delete(Name::new(at, path)) } else { Ok(false) }
+    fn unlink(path: *const c_char) -> c_int = |original| { handle([(AT_FDCWD, path)], || original(path), delete) }
+    fn remove(path: *const c_char) -> c_int = |original| {
+        match keeping_errno(|| Name::new(AT_FDCWD, path).kind) {
+            Kind::Directory => change_directory(AT_FDCWD, path, false, || original(path)),
+            _ => handle([(AT_FDCWD, path)], || original(path), delete),
+        }
     }
-    RENAME = c"rename" fn rename(from: *const c_char, to: *const c_char) {
-        relocate(Name::new(AT_FDCWD, from), Name::new(AT_FDCWD, to), 0)
+    fn unlinkat(at: c_int, path: *const c_char, flags: c_int) -> c_int = |original| {
+        let call = || original(at, path, flags);
+        if flags == 0 { handle([(at, path)], call, delete) } else { change_directory(at, path, false, call) }
     }
-    RENAMEAT = c"renameat" fn renameat(from_at: c_int, from: *const c_char, to_at: c_int, to: *const c_char) {
-        relocate(Name::new(from_at, from), Name::new(to_at, to), 0)
+    fn rename(from: *const c_char, to: *const c_char) -> c_int = |original| {
+        handle([(AT_FDCWD, from), (AT_FDCWD, to)], || original(from, to), |names, call| relocate(names, 0, call))
     }
-    RENAMEAT2 = c"renameat2" fn renameat2(from_at: c_int, from: *const c_char, to_at: c_int, to: *const c_char, flags: c_uint) {
-        relocate(Name::new(from_at, from), Name::new(to_at, to), flags)
+    fn renameat(from_at: c_int, from: *const c_char, to_at: c_int, to: *const c_char) -> c_int = |original| {
+        handle([(from_at, from), (to_at, to)], || original(from_at, from, to_at, to), |names, call| relocate(names, 0, call))
     }
-    LINK = c"link" fn link(from: *const c_char, to: *const c_char) { hard_link(Name::new(AT_FDCWD, from)) }
-    LINKAT = c"linkat" fn linkat(from_at: c_int, from: *const c_char, to_at: c_int, to: *const c_char, flags: c_int) {
-        hard_link(Name::new(from_at, from))
+    fn renameat2(from_at: c_int, from: *const c_char, to_at: c_int, to: *const c_char, flags: c_uint) -> c_int = |original| {
+        let call = || original(from_at, from, to_at, to, flags);
+        handle([(from_at, from), (to_at, to)], call, |names, call| relocate(names, flags, call))
     }
-}
-
-/// What a file may be, judged by its type and size.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
-    Missing,
-    Placeholder,
-    Sqlite,
-    Directory,
-    Other,
+    fn link(from: *const c_char, to: *const c_char) -> c_int = |original| {
+        handle([(AT_FDCWD, from), (AT_FDCWD, to)], || original(from, to), |[from, _], _| refuse_database(from))
+    }
+    fn linkat(from_at: c_int, from: *const c_char, to_at: c_int, to: *const c_char, flags: c_int) -> c_int = |original| {
+        handle([(from_at, from), (to_at, to)], || original(from_at, from, to_at, to, flags), |[from, _], _| refuse_database(from))
+    }
+    fn truncate | truncate64(path: *const c_char, size: libc::off_t) -> c_int = |original| {
+        handle([(AT_FDCWD, path)], || original(path, size), |[name], _| refuse_database(name))
+    }
 }
 
 /// A path as the program has given it, with the descriptor of the directory at which it begins.
@@ -94,7 +88,8 @@ struct Name<'a> {
     at: c_int,
     path: &'a Path,
     kind: Kind,
-    device: Option<libc::dev_t>,
+    /// The kernel refuses the path, for example because it is too long.
+    is_refused: bool,
 }
 
 impl Name<'_> {
@@ -103,22 +98,17 @@ impl Name<'_> {
     /// # Safety
     /// `path` is NULL or a string that outlives the result.
     unsafe fn new(at: c_int, path: *const c_char) -> Self {
-        // SAFETY: the caller's promise, and zeros are a valid `stat`.
-        let (bytes, found) = unsafe {
-            let mut found: libc::stat = std::mem::zeroed();
-            let exists = !path.is_null() && libc::fstatat(at, path, &raw mut found, libc::AT_SYMLINK_NOFOLLOW) == 0;
-            (text(path).unwrap_or_default().to_bytes(), exists.then_some(found))
-        };
-        let kind = match found.map(|found| (found.st_mode & libc::S_IFMT, found.st_size.unsigned_abs())) {
-            None => Kind::Missing,
-            Some((libc::S_IFDIR, _)) => Kind::Directory,
-            Some((libc::S_IFREG, PLACEHOLDER_SIZE)) => Kind::Placeholder,
-            Some((libc::S_IFREG, size)) if size > 0 && size.is_multiple_of(512) => Kind::Sqlite,
-            Some(_) => Kind::Other,
-        };
-        let path = Path::new(OsStr::from_bytes(bytes));
-        let device = found.map(|found| found.st_dev);
-        Self { at, path, kind, device }
+        let found = kernel::status(at, path, libc::AT_SYMLINK_NOFOLLOW);
+        // SAFETY: the caller's promise.
+        let path = Path::new(OsStr::from_bytes(unsafe { text(path) }.unwrap_or_default().to_bytes()));
+        let kind = Kind::of(&found);
+        let is_refused = found.is_err_and(|errno| errno != libc::ENOENT);
+        Self {
+            at,
+            path,
+            kind,
+            is_refused,
+        }
     }
 
     /// Returns the absolute path and the one relative to the folder, if it is below the folder.
@@ -149,16 +139,6 @@ pub(crate) fn is_writable(path: &Path) -> io::Result<()> {
     succeeded(unsafe { libc::faccessat(AT_FDCWD, parent.as_ptr(), libc::W_OK | libc::X_OK, libc::AT_EACCESS) }.into())
 }
 
-/// Returns whether the file is in the folder and has the size of a placeholder.
-///
-/// # Safety
-/// `path` is NULL or a string.
-pub(crate) unsafe fn is_placeholder(path: *const c_char) -> bool {
-    // SAFETY: the caller's promise.
-    let name = unsafe { Name::new(AT_FDCWD, path) };
-    name.kind == Kind::Placeholder && link::settings().is_some_and(|settings| name.below(settings).is_some())
-}
-
 /// Refuses to delete a file of a data directory that lies in the folder. A program that empties its folder would otherwise
 /// destroy this host's copy of all databases, and on a single host nothing could undo that.
 fn protect_node(name: Name<'_>) -> Result<(), Errno> {
@@ -187,17 +167,42 @@ fn protect_node(name: Name<'_>) -> Result<(), Errno> {
     Err(settings.refuse(libc::EPERM, &message))
 }
 
-fn delete(name: Name<'_>) -> Handled {
+fn delete([name]: [Name<'_>; 1], call: Call<'_>) -> Handled {
     protect_node(name)?;
-    let settings = link::settings().filter(|_| name.kind == Kind::Placeholder);
+    let settings = link::settings().filter(|_| matches!(name.kind, Kind::Placeholder | Kind::Sqlite));
     let Some((settings, (path, relative))) = settings.and_then(|it| Some((it, name.below(it)?))) else {
         return Ok(false);
     };
     is_writable(&path)?;
-    outcome(&settings.ask(&Message::Remove(relative), None)?.0)
+    let request = Message::Remove(relative);
+    let answer = match name.kind {
+        Kind::Placeholder => settings.ask(&request, None)?,
+        _ => match settings.ask_if_running(&request) {
+            Some(answer) => answer?,
+            None if has_sqlite_header(&path) => settings.ask(&request, None)?,
+            None => return Ok(false),
+        },
+    };
+    match answer {
+        (Message::Call, mut link) => outcome(&report(&mut link, call())?),
+        (reply, _) => outcome(&reply),
+    }
 }
 
-fn hard_link(name: Name<'_>) -> Handled {
+/// Tells `run` the result of a step that it has asked for, and returns its next message.
+fn report(link: &mut Link, result: io::Result<()>) -> Result<Message, Errno> {
+    let refused = |error| Message::Refused {
+        errno: Errno::from(error).0,
+        message: String::new(),
+    };
+    result
+        .map_or_else(refused, |()| Message::Done)
+        .send(link)
+        .map_err(|_| Errno(libc::EIO))?;
+    link.receive()
+}
+
+fn refuse_database(name: Name<'_>) -> Handled {
     if name.kind == Kind::Placeholder {
         alias(name)
     } else {
@@ -220,7 +225,7 @@ fn outcome(reply: &Message) -> Handled {
     }
 }
 
-fn relocate(from: Name<'_>, to: Name<'_>, flags: c_uint) -> Handled {
+fn relocate([from, to]: [Name<'_>; 2], flags: c_uint, call: Call<'_>) -> Handled {
     let may_hold_data = |name: Name<'_>| !matches!(name.kind, Kind::Missing | Kind::Other);
     if flags & !libc::RENAME_NOREPLACE != 0 {
         return [from, to]
@@ -229,10 +234,13 @@ fn relocate(from: Name<'_>, to: Name<'_>, flags: c_uint) -> Handled {
             .try_fold(false, |_, name| alias(name));
     }
     let replaces = flags == 0;
+    let needs_directory = to.path.as_os_str().as_bytes().ends_with(b"/");
     let fails = from.kind == Kind::Missing
+        || from.is_refused
+        || to.is_refused
+        || (needs_directory && from.kind != Kind::Directory)
         || (to.kind != Kind::Missing && (!replaces || (from.kind == Kind::Directory) != (to.kind == Kind::Directory)));
-    let Some(settings) = link::settings().filter(|_| !fails && (may_hold_data(from) || to.kind == Kind::Placeholder))
-    else {
+    let Some(settings) = link::settings().filter(|_| !fails && (may_hold_data(from) || may_hold_data(to))) else {
         return Ok(false);
     };
     let (Some(source), Some(target)) = (resolve(from.at, from.path), resolve(to.at, to.path)) else {
@@ -247,12 +255,14 @@ fn relocate(from: Name<'_>, to: Name<'_>, flags: c_uint) -> Handled {
     }
     is_writable(&source).and_then(|()| is_writable(&target))?;
     let content = match from.kind {
-        Kind::Sqlite if relative_target.is_some() && has_sqlite_header(&source)? => Content::Sqlite,
         Kind::Placeholder => Content::Placeholder,
+        Kind::Directory => Content::Directory,
+        _ if relative_target.is_some() && has_sqlite_header(&source) => Content::Sqlite,
         _ => Content::Other,
     };
-    // `run` would delete the target's database, and then the rename would fail.
-    if content == Content::Other && to.kind == Kind::Placeholder && from.device != to.device {
+    // The kernel refuses this, and `mv` then copies the file.
+    let device = |path: &Path| Some(path.parent()?.metadata().ok()?.dev());
+    if content != Content::Placeholder && !holds_folder && device(&source) != device(&target) {
         return Ok(false);
     }
     let request = Message::Rename {
@@ -261,48 +271,70 @@ fn relocate(from: Name<'_>, to: Name<'_>, flags: c_uint) -> Handled {
         replaces,
         content,
     };
-    match settings.ask(&request, Some(COPY_PATIENCE))? {
-        (Message::File(size), link) => receive_database(link, size, &target, flags),
-        (Message::SendFile, link) => send_database(settings, link, &source),
-        (reply, _) => outcome(&reply),
+    let (mut draft, mut flags, model) = (None, flags, fs::symlink_metadata(&source));
+    let (mut reply, mut link) = settings.ask(&request, Some(COPY_PATIENCE))?;
+    loop {
+        reply = match reply {
+            Message::SendFile => send_database(settings, &mut link, &source)?,
+            Message::File(size) => {
+                let model = model.as_ref().map_err(|_| Errno(libc::ENOENT))?;
+                draft = Some(Draft::receive(&mut link, size, &target, model)?);
+                report(&mut link, Ok(()))?
+            }
+            // A second draft replaces the first.
+            Message::Call => report(
+                &mut link,
+                draft
+                    .take()
+                    .map_or_else(call, |it| it.rename(&target, std::mem::take(&mut flags))),
+            )?,
+            _ => return outcome(&reply),
+        };
     }
 }
 
-fn has_sqlite_header(path: &Path) -> io::Result<bool> {
+fn has_sqlite_header(path: &Path) -> bool {
     let mut header = [0; SQLITE_HEADER.len()];
-    File::open(path)?.read_exact(&mut header)?;
-    Ok(&header == SQLITE_HEADER)
+    fs::symlink_metadata(path).is_ok_and(|found| found.is_file())
+        && File::open(path)
+            .and_then(|mut file| file.read_exact(&mut header))
+            .is_ok()
+        && &header == SQLITE_HEADER
 }
 
-/// Stores a database that leaves the replicated paths as a plain file. `run` deletes it only afterwards.
-fn receive_database(mut link: Link, size: u64, target: &Path, flags: c_uint) -> Handled {
-    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
-    let draft = target.with_file_name(format!("{TEMPORARY_PREFIX}{}-{now}", process::id()));
-    let mut file = File::options().write(true).create_new(true).mode(0o644).open(&draft)?;
-    let mut store = || {
-        protocol::copy(&mut link, &mut file, size)?;
-        file.sync_all()?;
-        let (from, to) = (c_path(&draft)?, c_path(target)?);
-        // SAFETY: the paths are strings. The C library's function would be this library's.
-        succeeded(unsafe {
-            libc::syscall(
-                libc::SYS_renameat2,
-                AT_FDCWD,
-                from.as_ptr(),
-                AT_FDCWD,
-                to.as_ptr(),
-                flags,
-            )
-        })?;
+/// A database that leaves the replicated paths, as a plain file under a temporary name.
+struct Draft(PathBuf);
+
+impl Draft {
+    /// The file gets the permissions of `model`, and its owner if this user may.
+    fn receive(link: &mut Link, size: u64, target: &Path, model: &Metadata) -> io::Result<Self> {
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
+        let path = target.with_file_name(format!("{TEMPORARY_PREFIX}{}-{now}", process::id()));
+        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&path)?;
+        let draft = Self(path);
+        protocol::copy(link, &mut file, size)?;
+        let _ = fchown(&file, Some(model.uid()), Some(model.gid())).or_else(|_| fchown(&file, None, Some(model.gid())));
+        // Some file systems have no permissions.
+        let _ = file.set_permissions(model.permissions());
+        file.sync_all().map(|()| draft)
+    }
+
+    fn rename(self, target: &Path, flags: c_uint) -> io::Result<()> {
+        let (from, to) = (c_path(&self.0)?, c_path(target)?);
+        // SAFETY: the paths are strings.
+        succeeded(unsafe { system_call!(SYS_renameat2, AT_FDCWD, from.as_ptr(), AT_FDCWD, to.as_ptr(), flags) })?;
         File::open(target.parent().unwrap_or(target))?.sync_all()
-    };
-    store().inspect_err(|_| drop(fs::remove_file(&draft)))?;
-    Message::Done.send(&mut link)?;
-    outcome(&link.receive()?)
+    }
 }
 
-/// Sends a plain SQLite file that gets a replicated path, and deletes it when the cluster has it.
-fn send_database(settings: &'static Settings, mut link: Link, source: &Path) -> Handled {
+impl Drop for Draft {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.0);
+    }
+}
+
+/// Sends a plain SQLite file that gets a replicated path, and returns the next message.
+fn send_database(settings: &'static Settings, link: &mut Link, source: &Path) -> Result<Message, Errno> {
     for suffix in ["-wal", "-journal"] {
         let mut part = source.as_os_str().to_owned();
         part.push(suffix);
@@ -318,14 +350,19 @@ fn send_database(settings: &'static Settings, mut link: Link, source: &Path) -> 
         }
     }
     let mut file = File::open(source)?;
-    let size = file.metadata()?.len();
-    Message::File(size).send(&mut link)?;
-    protocol::copy(&mut file, &mut link, size)?;
-    let handled = outcome(&link.receive()?)?;
-    if handled && source.exists() {
-        fs::remove_file(source)?;
-    }
-    Ok(handled)
+    // The file may stay in the folder, and a power failure must not make it differ from its database.
+    file.sync_all()?;
+    let found = file.metadata()?;
+    let upload = Message::Upload {
+        size: found.len(),
+        mode: found.mode(),
+        stamp: protocol::stamp(&found),
+    };
+    upload
+        .send(link)
+        .and_then(|()| protocol::copy(&mut file, link, found.len()))
+        .map_err(|_| Errno(libc::EIO))?;
+    link.receive()
 }
 
 fn c_path(path: &Path) -> io::Result<CString> {

@@ -7,15 +7,24 @@
 //! | `vfs` | loads the extension into a SQLite, and asks `run` about each database below the folder |
 //! | `file` | wraps an open replicated database |
 //! | `files` | replaces `unlink`, `rename` and `link` |
+//! | `opening`, `reading`, `closing`, `status`, `numbered` | replace `open`, `read`, `close`, `stat` and `syscall`, for copies of databases |
+//! | `names` | replaces `access`, `opendir` and `mkdir`, so that they see the other hosts' changes |
 //! | `link` | reads the settings, and talks to `run` |
-//! | `symbols`, `sqlite` | declare what is used of the dynamic linker and of SQLite |
+//! | `symbols`, `kernel`, `sqlite` | declare what is used of the dynamic linker, the kernel and SQLite |
 
+mod closing;
 mod file;
 mod files;
 mod java;
+mod kernel;
 mod link;
 mod loader;
+mod names;
+mod numbered;
+mod opening;
+mod reading;
 mod sqlite;
+mod status;
 mod symbols;
 mod vfs;
 
@@ -32,8 +41,8 @@ static PREPARE: extern "C" fn() = {
     extern "C" fn prepare() {
         symbols::guarded((), || {
             link::settings();
-            files::find_originals();
-            loader::FOPEN.get();
+            // The standard input is read by the C library's inner functions.
+            let _ = reading::complete(libc::STDIN_FILENO);
         });
     }
     prepare

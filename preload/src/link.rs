@@ -2,8 +2,9 @@
 
 use std::env;
 use std::ffi::{CString, c_int};
+use std::fs::File;
 use std::io::{self, BufReader, Read, Write};
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, FromRawFd};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::MetadataExt;
@@ -32,9 +33,15 @@ pub(crate) struct Settings {
     is_attached: bool,
 }
 
+static SETTINGS: OnceLock<Option<Settings>> = OnceLock::new();
+
+/// Returns the settings if they have been read. An allocator that is still starting may call this.
+pub(crate) fn loaded() -> Option<&'static Settings> {
+    SETTINGS.get()?.as_ref()
+}
+
 /// Returns None outside `run`. The library then only passes calls on.
 pub(crate) fn settings() -> Option<&'static Settings> {
-    static SETTINGS: OnceLock<Option<Settings>> = OnceLock::new();
     let read = || {
         let socket = env::var(variable::SOCKET).ok()?;
         let mut words = socket.split(' ');
@@ -83,6 +90,9 @@ impl Settings {
     /// Sends a request, and returns the first reply with the connection.
     pub(crate) fn ask(&'static self, request: &Message, patience: Option<Duration>) -> Result<(Message, Link), Errno> {
         let mut link = self.connect(request, patience.unwrap_or(PATIENCE)).map_err(|error| {
+            if let Some(errno @ (libc::EMFILE | libc::ENFILE)) = error.raw_os_error() {
+                return Errno(errno);
+            }
             let folder = self.folder.display();
             print(&format!(
                 "`dqlitepy run` for {folder} cannot be reached ({error}). What to do: start it"
@@ -90,6 +100,18 @@ impl Settings {
             Errno(libc::EIO)
         })?;
         Ok((link.receive()?, link))
+    }
+
+    /// Does the same for a call that has to work without `run` too. Returns None if that does not answer.
+    pub(crate) fn ask_if_running(&'static self, request: &Message) -> Option<Result<(Message, Link), Errno>> {
+        let mut link = self.connect(request, PATIENCE).ok()?;
+        let reply = Message::receive(&mut link).ok()?;
+        Some(link.accept(reply).map(|reply| (reply, link)))
+    }
+
+    /// Returns the reply, if there is one and it is no refusal.
+    pub(crate) fn inquire(&'static self, request: &Message) -> Option<Message> {
+        Some(self.ask_if_running(request)?.ok()?.0)
     }
 
     /// Writes to the log of `run`.
@@ -117,7 +139,7 @@ impl Settings {
         }
         stream.set_read_timeout(Some(patience))?;
         stream.set_write_timeout(Some(patience))?;
-        let mut link = Link(BufReader::new(stream), self);
+        let mut link = Link(BufReader::new(Socket(stream, None)), self);
         let mut bytes = Vec::new();
         Message::Token(self.token.clone()).send(&mut bytes)?;
         request.send(&mut bytes)?;
@@ -127,24 +149,57 @@ impl Settings {
 }
 
 /// A connection to `run`.
-pub(crate) struct Link(BufReader<UnixStream>, &'static Settings);
+pub(crate) struct Link(BufReader<Socket>, &'static Settings);
 
 impl Link {
     pub(crate) fn receive(&mut self) -> Result<Message, Errno> {
-        match Message::receive(self) {
-            Ok(Message::Refused { errno, message }) => {
-                // `run` has logged it.
-                if self.1.is_attached && !message.is_empty() {
-                    print(&message);
-                }
-                Err(Errno(errno))
+        let reply = Message::receive(self).map_err(|error| {
+            print(&format!(
+                "`dqlitepy run` has not answered ({error}), so the outcome is unknown"
+            ));
+            Errno(libc::EIO)
+        })?;
+        self.accept(reply)
+    }
+
+    fn accept(&self, reply: Message) -> Result<Message, Errno> {
+        let Message::Refused { errno, message } = reply else {
+            return Ok(reply);
+        };
+        // `run` has logged it.
+        if self.1.is_attached && !message.is_empty() {
+            print(&message);
+        }
+        Err(Errno(errno))
+    }
+
+    /// Returns the file that came with `Message::Descriptor`. The kernel drops it if the process has no free descriptor.
+    pub(crate) fn take_file(self) -> Result<File, Errno> {
+        self.0.into_inner().1.ok_or(Errno(libc::EMFILE))
+    }
+}
+
+/// A socket, and the last file that came through it.
+struct Socket(UnixStream, Option<File>);
+
+impl Read for Socket {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        #[repr(C)]
+        struct Control(libc::cmsghdr, c_int);
+        let mut part = libc::iovec {
+            iov_base: into.as_mut_ptr().cast(),
+            iov_len: into.len(),
+        };
+        // SAFETY: zeros are valid for both structs, the buffers live through the call, and a received descriptor has no owner.
+        unsafe {
+            let (mut header, mut control): (libc::msghdr, Control) = std::mem::zeroed();
+            (header.msg_iov, header.msg_iovlen) = (&raw mut part, 1);
+            (header.msg_control, header.msg_controllen) = ((&raw mut control).cast(), size_of::<Control>());
+            let length = libc::recvmsg(self.0.as_raw_fd(), &raw mut header, libc::MSG_CMSG_CLOEXEC);
+            if control.0.cmsg_type == libc::SCM_RIGHTS && control.0.cmsg_len > size_of::<libc::cmsghdr>() {
+                self.1 = Some(File::from_raw_fd(control.1));
             }
-            received => received.map_err(|error| {
-                print(&format!(
-                    "`dqlitepy run` has not answered ({error}), so the outcome is unknown"
-                ));
-                Errno(libc::EIO)
-            }),
+            usize::try_from(length).map_err(|_| io::Error::last_os_error())
         }
     }
 }
@@ -158,7 +213,7 @@ impl Read for Link {
 impl Write for Link {
     /// Does not raise SIGPIPE, which would end the program.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let socket = self.0.get_ref().as_raw_fd();
+        let socket = self.0.get_ref().0.as_raw_fd();
         // SAFETY: the socket is open, and the bytes live through the call.
         let sent = unsafe { libc::send(socket, bytes.as_ptr().cast(), bytes.len(), libc::MSG_NOSIGNAL) };
         usize::try_from(sent).map_err(|_| io::Error::last_os_error())

@@ -1,5 +1,4 @@
-//! Replaces `sqlite3_open*` and `dlopen`, to notice each copy of SQLite that exports its functions, and `fopen` for the sqlite3
-//! shell.
+//! Replaces `sqlite3_open*` and `dlopen`, to notice each copy of SQLite that exports its functions.
 //!
 //! Adapting a SQLite initializes it, after which the program's `sqlite3_config` fails. So that waits for the first
 //! `sqlite3_open*`, unless the program can reach SQLite without passing this library.
@@ -11,8 +10,8 @@ use std::path::Path;
 use std::ptr;
 
 use crate::sqlite::{CANTOPEN, text};
-use crate::symbols::{Address, DLOPEN, Original, Scope, function, guarded, original_dlopen};
-use crate::{files, java, link, vfs};
+use crate::symbols::{Address, DLOPEN, Scope, guarded, original_dlopen};
+use crate::{java, link, vfs};
 
 /// Exports a function of up to four arguments that calls `$choose(first argument, return address)` and then jumps to the result.
 /// The jump keeps the return address, from which `dlopen` takes the caller's search path.
@@ -50,8 +49,6 @@ macro_rules! redirect {
 }
 
 redirect!(dlopen, choose_dlopen);
-redirect!(fopen, choose_fopen);
-redirect!(fopen64, choose_fopen);
 redirect!(sqlite3_open, choose_open);
 redirect!(sqlite3_open16, choose_open16);
 redirect!(sqlite3_open_v2, choose_open_v2);
@@ -85,39 +82,6 @@ fn choose_sqlite(name: &CStr, caller: *const c_void) -> *const c_void {
         Some(found)
     };
     guarded(None, find).map_or(no_sqlite as *const c_void, |found| found.as_ptr())
-}
-
-/// On 64-bit systems this is also `fopen64`.
-pub(crate) static FOPEN: Original = Original::new(c"fopen");
-
-/// The sqlite3 shell reads the beginning of each file to see whether it is an archive, and `run` would warn of a copy. So that
-/// program finds placeholders empty.
-extern "C" fn choose_fopen(path: *const c_char, _: *const c_void) -> *const c_void {
-    unsafe extern "C" {
-        static program_invocation_short_name: *const c_char;
-    }
-    unsafe extern "C" fn open_empty(given: *const c_char, mode: *const c_char) -> *mut c_void {
-        type Fopen = unsafe extern "C" fn(*const c_char, *const c_char) -> *mut c_void;
-        // SAFETY: this is the type of fopen, and the mode is the program's string.
-        unsafe {
-            let path = if text(mode) == Some(c"rb") {
-                c"/dev/null".as_ptr()
-            } else {
-                given
-            };
-            FOPEN
-                .get()
-                .map_or(ptr::null_mut(), |it| function::<Fopen>(it)(path, mode))
-        }
-    }
-    // SAFETY: the C library's name of the program and the path are NULL or strings.
-    let is_hidden = unsafe {
-        text(program_invocation_short_name) == Some(c"sqlite3") && guarded(false, || files::is_placeholder(path))
-    };
-    FOPEN
-        .get()
-        .filter(|_| !is_hidden)
-        .map_or(open_empty as *const c_void, |it| it.as_ptr())
 }
 
 extern "C" fn choose_dlopen(name: *const c_char, caller: *const c_void) -> *const c_void {

@@ -9,6 +9,7 @@ pub(crate) const ERROR: c_int = 1;
 pub(crate) const CANTOPEN: c_int = 14;
 
 pub(crate) type Open = unsafe extern "C" fn(*mut Vfs, *const c_char, *mut File, c_int, *mut c_int) -> c_int;
+pub(crate) type FullPath = unsafe extern "C" fn(*mut Vfs, *const c_char, c_int, *mut c_char) -> c_int;
 /// The entry point of an extension.
 pub(crate) type Entry = unsafe extern "C" fn(*mut c_void, *mut *mut c_char, *const *const c_void) -> c_int;
 
@@ -20,6 +21,8 @@ pub(crate) struct Vfs {
     pub(crate) name: *const c_char,
     pub(crate) data: *mut c_void,
     pub(crate) open: Open,
+    delete_and_access: [*const c_void; 2],
+    pub(crate) full_path: FullPath,
 }
 
 /// `sqlite3_file`.

@@ -1,5 +1,6 @@
 //! Looks up functions with the dynamic linker.
 
+use std::cell::Cell;
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::ptr::{self, NonNull};
@@ -7,10 +8,78 @@ use std::sync::atomic::{AtomicPtr, Ordering};
 
 pub(crate) type Address = NonNull<c_void>;
 
-/// Returns `fallback` if `body` panics, so that no panic reaches the program.
-pub(crate) fn guarded<T>(fallback: T, body: impl FnOnce() -> T) -> T {
-    catch_unwind(AssertUnwindSafe(body)).unwrap_or(fallback)
+thread_local! {
+    static IS_OWN_CALL: Cell<bool> = const { Cell::new(false) };
 }
+
+/// Runs this library's own work, for which the replaced file functions only pass their calls on. Returns `fallback` if `body`
+/// panics, so that no panic reaches the program.
+pub(crate) fn guarded<T>(fallback: T, body: impl FnOnce() -> T) -> T {
+    const PTHREAD_CANCEL_DISABLE: c_int = 1;
+    unsafe extern "C" {
+        fn pthread_setcancelstate(state: c_int, former: *mut c_int) -> c_int;
+    }
+    let (was_own, mut state) = (IS_OWN_CALL.replace(true), 0);
+    // SAFETY: the second argument is a place for the former state. A cancellation in `body` would abort the process.
+    unsafe { pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, &raw mut state) };
+    let result = catch_unwind(AssertUnwindSafe(body)).unwrap_or(fallback);
+    // SAFETY: as above.
+    unsafe { pthread_setcancelstate(state, &raw mut state) };
+    IS_OWN_CALL.set(was_own);
+    result
+}
+
+pub(crate) fn is_own_call() -> bool {
+    IS_OWN_CALL.get()
+}
+
+/// Exports each function under all of its names. They may unwind, because that is how the C library cancels a thread.
+macro_rules! export {
+    ($(fn $($name:ident)|+ ($($parameters:tt)*) -> $result:ty $body:block)*) => {
+        $($crate::symbols::export!(@each $($name)+, ($($parameters)*), $result, $body);)*
+    };
+    (@each $($name:ident)+, $parameters:tt, $result:ty, $body:block) => {$(
+        /// Replaces the C library's function of this name.
+        ///
+        /// # Safety
+        /// As for that function.
+        #[unsafe(no_mangle)]
+        unsafe extern "C-unwind" fn $name $parameters -> $result {
+            // SAFETY: the body uses the program's arguments as the C library's function would.
+            unsafe { $body }
+        }
+    )+};
+}
+pub(crate) use export;
+
+/// Does the same for functions whose body calls the C library's function. That is looked up when this library is loaded,
+/// because the first call may come from a signal handler.
+macro_rules! replace {
+    ($(fn $($name:ident)|+ ($($parameters:tt)*) -> $result:ty = |$original:ident| $body:block)*) => {
+        $($crate::symbols::replace!(@each $($name)+, ($($parameters)*), $result, $original, $body);)*
+    };
+    (@each $($name:ident)+, $parameters:tt, $result:ty, $original:ident, $body:block) => {$(
+        $crate::symbols::export!(@each $name, $parameters, $result, {
+            use $crate::symbols::{Original, function};
+            static ORIGINAL: Original = Original::new(concat!(stringify!($name), "\0"));
+            #[used]
+            #[unsafe(link_section = ".init_array")]
+            static FIND: extern "C" fn() = {
+                extern "C" fn find() {
+                    ORIGINAL.get();
+                }
+                find
+            };
+            // Only functions that return -1 for an error are missing in some versions.
+            let Some(address) = ORIGINAL.get() else {
+                return $crate::kernel::fail(libc::ENOSYS) as _;
+            };
+            let $original = function::<unsafe extern "C-unwind" fn $parameters -> $result>(address);
+            $body
+        });
+    )+};
+}
+pub(crate) use replace;
 
 /// Converts an address to a function pointer.
 ///
@@ -33,7 +102,11 @@ pub(crate) use call_entry;
 pub(crate) struct Original(&'static CStr, AtomicPtr<c_void>);
 
 impl Original {
-    pub(crate) const fn new(name: &'static CStr) -> Self {
+    /// The name ends with NUL.
+    pub(crate) const fn new(name: &'static str) -> Self {
+        let Ok(name) = CStr::from_bytes_with_nul(name.as_bytes()) else {
+            panic!("the name has no NUL at its end");
+        };
         Self(name, AtomicPtr::new(ptr::null_mut()))
     }
 
@@ -44,7 +117,7 @@ impl Original {
     }
 }
 
-pub(crate) static DLOPEN: Original = Original::new(c"dlopen");
+pub(crate) static DLOPEN: Original = Original::new("dlopen\0");
 
 /// Calls the C library's `dlopen`.
 ///

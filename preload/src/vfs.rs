@@ -11,8 +11,8 @@ use std::{process, ptr, thread};
 use crate::file::{Identity, wrap};
 use crate::files::{is_writable, resolve};
 use crate::link::{self, Errno, Settings, unexpected};
-use crate::protocol::Message;
-use crate::sqlite::{Api, CANTOPEN, ERROR, Entry, File, OK, Open, Vfs, text};
+use crate::protocol::{Message, Purpose};
+use crate::sqlite::{Api, CANTOPEN, ERROR, Entry, File, FullPath, OK, Open, Vfs, text};
 use crate::symbols::{Scope, function, guarded, original_dlopen, take_error};
 
 const NAME: &CStr = c"dqlitepy";
@@ -25,6 +25,7 @@ const MAIN_DB: c_int = 0x100;
 struct Adapted {
     api: Api,
     extensions_open: Open,
+    extensions_full_path: FullPath,
 }
 
 /// Loads the extension, and makes its VFS follow the folder rule. The language hooks load this library as an extension.
@@ -98,10 +99,15 @@ unsafe fn adapt(entry: Entry, connection: *mut c_void, api: Api) -> Result<(), S
         }
         let vfs = api.vfs_find(NAME.as_ptr());
         if !vfs.is_null() && (*vfs).data.is_null() {
-            let extensions_open = (*vfs).open;
-            (*vfs).data = Box::into_raw(Box::new(Adapted { api, extensions_open })).cast();
+            let (extensions_open, extensions_full_path) = ((*vfs).open, (*vfs).full_path);
+            (*vfs).data = Box::into_raw(Box::new(Adapted {
+                api,
+                extensions_open,
+                extensions_full_path,
+            }))
+            .cast();
             fence(Ordering::SeqCst);
-            (*vfs).open = open;
+            ((*vfs).open, (*vfs).full_path) = (open, full_path);
         }
     }
     Ok(())
@@ -172,6 +178,14 @@ fn exclusively<T>(body: impl FnOnce() -> T) -> T {
     body()
 }
 
+/// SQLite calls `lstat` for each part of the path. Those calls need not ask `run`.
+unsafe extern "C" fn full_path(vfs: *mut Vfs, name: *const c_char, room: c_int, path: *mut c_char) -> c_int {
+    // SAFETY: SQLite passes a VFS that `adapt` has changed, and its arguments are passed on.
+    guarded(CANTOPEN, || unsafe {
+        ((*(*vfs).data.cast::<Adapted>()).extensions_full_path)(vfs, name, room, path)
+    })
+}
+
 unsafe extern "C" fn open(
     vfs: *mut Vfs,
     name: *const c_char,
@@ -181,7 +195,9 @@ unsafe extern "C" fn open(
 ) -> c_int {
     // SAFETY: SQLite passes a VFS that `adapt` has changed, a name or NULL, and room for a file.
     guarded(CANTOPEN, || unsafe {
-        let Adapted { api, extensions_open } = *(*vfs).data.cast::<Adapted>();
+        let Adapted {
+            api, extensions_open, ..
+        } = *(*vfs).data.cast::<Adapted>();
         (*file).methods = ptr::null();
         let (identity, parameters) = match decide(api, name, flags) {
             Ok(Some(found)) => found,
@@ -233,7 +249,10 @@ unsafe fn decide(api: Api, name: *const c_char, flags: c_int) -> Result<Option<(
     if value(c"address").or(value(c"cluster")).is_some() {
         return Ok(None);
     }
-    let Some(path) = resolve(libc::AT_FDCWD, Path::new(OsStr::from_bytes(given.to_bytes()))) else {
+    let given = Path::new(OsStr::from_bytes(given.to_bytes()));
+    // Another host may just have created the directory.
+    let Some(path) = resolve(libc::AT_FDCWD, given).or(given.starts_with(&settings.folder).then(|| given.to_owned()))
+    else {
         return Ok(None);
     };
     let Some(relative) = settings.relative(&path)? else {
@@ -242,6 +261,9 @@ unsafe fn decide(api: Api, name: *const c_char, flags: c_int) -> Result<Option<(
         }
         return Ok(None);
     };
+    if path.parent().is_some_and(|parent| !parent.exists()) {
+        settings.inquire(&Message::Look(relative.clone(), Purpose::Name));
+    }
     let creates = flags & CREATE != 0 && is_writable(&path).is_ok();
     let mut identity = Identity::before_asking(path.clone(), relative.clone());
     let parameters = match settings

@@ -39,7 +39,7 @@ def test_files_are_imported_once_and_exported_again(host):
     (host.folder / "sub/.dqlitepy-run-left").write_text("of a killed process")
     (host.folder / "notes.txt").write_text("no database")
     host.once(program=["sqlite3", "app.db", "INSERT INTO t VALUES ('new')"])
-    host.wait_for_files("app.db", "app.db.original", "app.db.original-wal", "notes.txt", "sub/other.db", "sub/other.db.original")
+    host.wait_for_files("app.db", "app.db.original", "app.db.original-wal", "notes.txt", "sub/other.db")
 
     # The same file again, as in a new container, is no reason to import it again.
     for suffix in ("", "-wal"):
@@ -111,9 +111,40 @@ def test_files_that_cannot_be_imported_stop_the_start(host):
         assert done.returncode == 78 and f"process {os.getpid()} has" in done.stderr
     os.truncate(path, 8192)
     done = host.once(check=False)
-    assert done.returncode == 78 and "was not imported" in done.stderr and path.stat().st_size == 8192
+    assert done.returncode == 78 and "not imported" in done.stderr and path.stat().st_size == 8192
     host.once("--except", "app.db")
     assert host.listed() == []
+
+
+@pytest.mark.needs("fossil")
+def test_a_first_try_with_a_program_that_is_not_covered_leaves_it_working(host):
+    repository = host.folder / "repo.fossil"
+
+    def fossil(*words):
+        return ["env", f"FOSSIL_HOME={host.folder.parent}", "USER=ada", "fossil", *words, repository]
+
+    execute(*fossil("init"))
+    for name in ("first", "second"):
+        done = host.once(program=fossil("user", "new", name, "", "secret", "-R"), check=False)
+        assert done.returncode == 78 and "NOT replicated" in done.stderr
+        execute(*fossil("user", "new", f"after-{name}", "", "secret", "-R"))
+    assert "after-second" in host.once("--except", "*.fossil", program=fossil("user", "list", "-R")).stdout
+
+
+def test_a_hot_journal_is_rolled_back(host):
+    code = """
+import os, sqlite3, sys
+db = sqlite3.connect(sys.argv[1], isolation_level=None)
+db.executescript(f"{sys.argv[2]}; VACUUM; PRAGMA cache_size = 2; BEGIN; UPDATE t SET a = zeroblob(50)")
+os._exit(0)
+"""
+    settings = ["page_size = 512", "page_size = 65536", "synchronous = OFF", "journal_mode = PERSIST"]
+    for number, setting in enumerate(settings):
+        execute(sys.executable, "-c", code, plain_database(host.folder / f"{number}.db", *range(30_000)), f"PRAGMA {setting}")
+        assert (host.folder / f"{number}.db-journal").read_bytes()[0] != 0
+    host.start().ready()
+    for number in range(len(settings)):
+        assert host.sql(f"{number}.db", "SELECT count(*) FROM t WHERE a = rowid - 1; PRAGMA integrity_check") == ["30000", "ok"]
 
 
 def test_a_lost_data_directory_does_not_start_the_program_empty(host, tmp_path):
@@ -147,8 +178,9 @@ def test_a_killed_import_is_repeated(hosts, rounds):
             # If `run` was just starting the program, its child holds the node's socket until it has called exec.
             wait_until(partial(refuses_connections, host), 30, "the end of the child")
         host.start().ready()
+        assert [host.rows(name) for name in names] == rows
         host.wait_for_files(*(name + suffix for name in names for suffix in ("", ".original", ".original-wal")))
-        assert [host.rows(name) for name in names] == [plain_rows(host.folder / f"{name}.original") for name in names] == rows
+        assert [plain_rows(host.folder / f"{name}.original") for name in names] == rows
         assert len(execute(PROGRAM, "databases", host.dir).stdout.split(".db_")) == len(names) + 1
         host.kill()
 

@@ -63,7 +63,6 @@ def test_what_cannot_be_replicated_is_refused_with_its_cause(shared, tmp_path):
     (shared.folder / "secret.db").write_bytes(b"x" * 4096)
     for command, cause in [
         (["sqlite3", "secret.db", "SELECT * FROM t"], "is encrypted"),
-        (["mv", "stay", tmp_path], "move them one by one"),
         (["mv", shared.folder, tmp_path], "cannot move while in use"),
         (["ln", "stay/a.db", "hard.db"], "hard link"),
         (["sqlite3", "file:stay/a.db?immutable=1", "SELECT * FROM t"], "immutable=1"),
@@ -82,10 +81,10 @@ def test_a_database_outside_the_folder_is_logged_once(shared, tmp_path):
     assert shared.log().count(f"{tmp_path}/elsewhere.db, which is outside") == 1
 
 
-def test_a_copy_gets_a_warning_and_cannot_harm_the_original(shared, tmp_path):
+def test_a_copy_without_the_library_gets_a_warning_and_cannot_harm_the_original(shared, tmp_path):
     shared.sql("copied.db", CREATE.format(1))
-    assert "HOLDS NO DATA" in shared.attach("cp", "copied.db", "copy.db").stderr
-    assert "HOLDS NO DATA" in shared.attach("cp", "copied.db", tmp_path / "outside.db").stderr
+    assert "HOLDS NO DATA" in shared.attach("env", "-i", "cp", "copied.db", "copy.db").stderr
+    assert "HOLDS NO DATA" in shared.attach("env", "-i", "cp", "copied.db", tmp_path / "outside.db").stderr
     assert "copied.db as a file" in shared.log()
     for copy, cause in [("copy.db", "copy of a placeholder"), (tmp_path / "outside.db", "not a database")]:
         assert cause in shared.attach("sqlite3", copy, "DELETE FROM t", check=False).stderr
@@ -114,9 +113,9 @@ def test_a_sqlite_file_that_is_copied_in_is_imported(shared, tmp_path):
     template = plain_database(tmp_path / "template.db", "seed")
     assert shared.attach("sh", "-c", f"cp {template} opened.db && sqlite3 opened.db 'PRAGMA dqlitepy_database'").stdout
     shared.attach("cp", template, "closed.db")
-    assert is_placeholder(shared.folder / "closed.db")
+    assert "closed.db" in [it["path"] for it in shared.listed()]
     execute("cp", template, shared.folder / "later.db")
-    wait_until(lambda: is_placeholder(shared.folder / "later.db"))
+    wait_until(lambda: "later.db" in [it["path"] for it in shared.listed()])
     assert [shared.rows(f"{name}.db") for name in ("opened", "closed", "later")] == [["seed"]] * 3
 
 
@@ -135,6 +134,18 @@ for _ in range(6000):
     assert (done.returncode, done.stdout) == (78, "")
     assert "new/local.db is a local SQLite file, and is NOT replicated" in done.stderr and "What to do" in done.stderr
     assert (host.folder / "new/local.db").exists()
+
+
+@pytest.mark.parametrize("has_library", [True, False])
+def test_commits_without_a_journal_file_or_a_new_header_are_noticed(host, has_library):
+    code = f"""
+import sqlite3, time
+db = sqlite3.connect("file:local.db?vfs=unix-excl", uri=True, isolation_level=None)
+db.executescript("PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = MEMORY; CREATE TABLE t(a); INSERT INTO t VALUES (1)")
+time.sleep({0 if has_library else 20})
+"""
+    done = host.once(program=["env", *["-i"] * (not has_library), sys.executable, "-c", code], check=False)
+    assert done.returncode == 78 and "local.db is a local SQLite file" in done.stderr
 
 
 def test_an_attached_program_that_bypasses_the_library_learns_it(host):

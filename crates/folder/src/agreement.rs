@@ -46,7 +46,7 @@ pub(crate) fn report(catalog: &Catalog, address: &str, choice: Option<&str>, fil
         withdraw(session, address)?;
         session.execute("INSERT INTO hosts VALUES (?, ?, NULL)", params![address, choice])?;
         for file in files {
-            let offer = params![address, file.relative, file.hash, file.description()];
+            let offer = params![address, file.relative, file.hash, file.description];
             session.execute("INSERT INTO offers VALUES (?, ?, ?, ?)", offer)?;
         }
         Ok(())
@@ -97,7 +97,7 @@ fn withdraw(session: &Session, address: &str) -> dqlitepy::Result<()> {
         .map(drop)
 }
 
-fn is_settled(session: &Session) -> dqlitepy::Result<bool> {
+pub(crate) fn is_settled(session: &Session) -> dqlitepy::Result<bool> {
     session.query_row("SELECT is_settled FROM folder", &[], |row| row.get(0))
 }
 

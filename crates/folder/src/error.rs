@@ -22,6 +22,16 @@ impl Error {
         }
     }
 
+    /// Returns whether the cause is the lack of a leader or of an answer.
+    pub(crate) fn is_temporary(&self) -> bool {
+        use ErrorKind::{NoLeader, Retry, Shutdown, Sqlite, Stale, Stopped, Timeout, TransactionLost, Unknown};
+        const BUSY: i32 = 5;
+        matches!(
+            self.kind,
+            NoLeader | Timeout | Retry | Unknown | TransactionLost | Stale | Stopped | Shutdown | Sqlite(BUSY)
+        )
+    }
+
     pub(crate) fn interrupted() -> Self {
         Self {
             kind: ErrorKind::Interrupted,

@@ -1,6 +1,7 @@
 //! Replaces this host's placeholders with plain SQLite files. The cluster keeps its databases.
 
 use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
 use dqlitepy::Node;
@@ -8,10 +9,10 @@ use dqlitepy::Node;
 use crate::error::{Error, Result, file_failed};
 use crate::first_start::open_catalog;
 use crate::host::{Event, Host};
-use crate::placeholder::{self, Found};
+use crate::machine::File as Found;
+use crate::placeholder;
 use crate::plain::{self, COPY_STEP};
-use crate::rule::with_suffix;
-use crate::rule::{Rule, is_relative};
+use crate::rule::{Rule, is_relative, with_suffix};
 
 /// Writes all databases under temporary names first, so that a failure leaves the folder as it was.
 pub fn export(host: &dyn Host, node: &Arc<Node>, rule: &Rule) -> Result<()> {
@@ -20,7 +21,22 @@ pub fn export(host: &dyn Host, node: &Arc<Node>, rule: &Rule) -> Result<()> {
     let (live, mut dumps) = (catalog.live()?, Vec::new());
     for (relative, database) in live.iter().filter(|(relative, _)| is_relative(relative)) {
         let path = root.join(relative);
+        let Some(entry) = catalog.entry(relative)? else {
+            continue;
+        };
+        let session = catalog.session(database)?;
+        let version = session.database_version()?;
         match placeholder::examine(&path, relative, &catalog.id).map_err(file_failed(&path))? {
+            // The file that was imported, while its database may have changed on another host.
+            Found::Sqlite if entry.source.map(|source| source.hash) == Some(plain::hash(&path)?) => {
+                if entry.digest == Some(plain::digest(&session)?) {
+                    continue;
+                }
+                plain::keep(&path)?;
+                let draft = placeholder::draft(root, relative, &catalog.id, None).map_err(file_failed(&path))?;
+                draft.persist(&path).map_err(|error| file_failed(&path)(error.error))?;
+                plain::remove_parts(&path, true)?;
+            }
             Found::Sqlite => {
                 host.warn(&format!(
                     "{} is a plain file already, and was NOT replaced",
@@ -28,7 +44,7 @@ pub fn export(host: &dyn Host, node: &Arc<Node>, rule: &Rule) -> Result<()> {
                 ));
                 continue;
             }
-            Found::Other => {
+            Found::Other { .. } | Found::Directory | Found::Obstacle => {
                 return Err(Error::new(format!(
                     "{} is another file. What to do: move it away",
                     path.display()
@@ -47,17 +63,15 @@ pub fn export(host: &dyn Host, node: &Arc<Node>, rule: &Rule) -> Result<()> {
                 part.display()
             )));
         }
-        let draft = placeholder::draft(root, relative, &catalog.id, &path).map_err(file_failed(&path))?;
+        let draft = placeholder::draft(root, relative, &catalog.id, entry.mode).map_err(file_failed(&path))?;
         let (model, draft) = (
             fs::metadata(&draft).map_err(file_failed(&path))?,
             draft.into_temp_path(),
         );
-        let session = catalog.session(database)?;
-        let version = session.database_version()?;
         session.set_timeout(COPY_STEP)?;
         session.dump_with(&draft, |_, _| !host.is_stopping())?;
         File::open(&draft)
-            .and_then(|file| placeholder::imitate(&file, &model))
+            .and_then(|file| placeholder::imitate(&file, &model, model.mode()))
             .map_err(file_failed(&path))?;
         dumps.push((path, draft, database, version));
     }
@@ -86,7 +100,7 @@ fn remove_stale(rule: &Rule, catalog: &str) -> Result<()> {
     rule.walk("", &mut |relative, _| stale.push(relative.to_owned()));
     for relative in stale {
         let path = rule.path(&relative);
-        if placeholder::examine(&path, &relative, catalog).is_ok_and(|found| found == Found::Own) {
+        if placeholder::examine(&path, &relative, catalog).is_ok_and(|found| found == Found::Outdated) {
             fs::remove_file(&path).map_err(file_failed(&path))?;
         }
     }

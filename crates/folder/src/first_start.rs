@@ -3,18 +3,20 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use dqlitepy::{ErrorKind, Node};
+use dqlitepy::Node;
 
 use crate::agreement::{self, Verdict};
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, Database};
 use crate::error::{Error, Result, file_failed};
 use crate::folder::Folder;
 use crate::host::{Event, Host, Options};
-use crate::placeholder::{self, Found};
+use crate::machine::{File, Request};
 use crate::plain::{self, PlainFile};
+use crate::{placeholder, requests};
 
 const POLL: Duration = Duration::from_millis(100);
 /// How long a wait lasts before it is logged, and how often that is repeated.
@@ -50,16 +52,9 @@ impl<'a> Waiting<'a> {
 
     /// Repeats `step`, which must be idempotent, while it fails for lack of a leader.
     pub(crate) fn until_done<T>(&mut self, mut step: impl FnMut() -> Result<T>) -> Result<T> {
-        use ErrorKind::{NoLeader, Retry, Sqlite, Timeout, TransactionLost, Unknown};
-        const BUSY: i32 = 5;
         loop {
             match self.host.leader().and_then(|_| step()) {
-                Err(error)
-                    if matches!(
-                        error.kind,
-                        NoLeader | Timeout | Retry | Unknown | TransactionLost | Sqlite(BUSY)
-                    ) =>
-                {
+                Err(error) if error.is_temporary() => {
                     self.pause(&format!("for a majority of the members: {error}"))?;
                 }
                 done => return done,
@@ -72,67 +67,94 @@ impl<'a> Waiting<'a> {
 pub(crate) fn open_catalog(host: &dyn Host, node: &Arc<Node>, creates: bool) -> Result<Catalog> {
     Waiting::new(host).until_done(|| {
         let node = Arc::clone(node);
-        Catalog::open(Box::new(move |name| Ok(node.open(name)?)), creates)
+        let catalog = Catalog::open(Box::new(move |name| Ok(node.open(name)?)), creates)?;
+        catalog.extend().map(|()| catalog)
     })
 }
 
 pub(crate) fn prepare(folder: &Folder, options: &Options) -> Result<()> {
     folder.host.report(Event::Examining);
     plain::remove_scratch(&folder.rule.directory);
-    let (files, placeholders) = survey(folder)?;
+    placeholder::remove_drafts(&folder.rule.directory);
     let (catalog, mut waiting) = (&folder.catalog, Waiting::new(&*folder.host));
     waiting.until_done(|| catalog.abandon_imports(&folder.address))?;
-    if let Some(path) = waiting
-        .until_done(|| catalog.live())?
-        .keys()
-        .find(|path| !folder.rule.covers(path))
-    {
-        return Err(Error::new(format!(
-            "--except matches {path}, which is replicated, and the program would find an empty file. What to do: start without \
-             that pattern, and move the database out of the folder with `dqlitepy run --attach DIR -- mv`"
-        )));
+    waiting.until_done(|| folder.change().resume())?;
+    let (files, placeholders) = survey(folder)?;
+    waiting.until_done(|| check_exceptions(folder))?;
+    if !waiting.until_done(|| catalog.read(agreement::is_settled))? {
+        let offers = files
+            .iter()
+            .map(|path| PlainFile::examine(path, &folder.rule.path(path)));
+        agree(folder, options, &offers.collect::<Result<Vec<_>>>()?, &mut waiting)?;
     }
-    agree(folder, options, &files, &mut waiting)?;
+    for path in &files {
+        waiting.until_done(|| check_conflict(folder, options, path))?;
+    }
+    for path in &files {
+        waiting.until_done(|| requests::import(folder, path))?;
+    }
+    let live = waiting.until_done(|| catalog.live())?;
+    for relative in &placeholders {
+        let path = folder.rule.path(relative);
+        // A repair reports what fails here.
+        let _ = plain::remove_parts(&path, false);
+        let _ = live
+            .get(relative)
+            .map(|name| folder.change().remember(relative, name, &path));
+    }
+    waiting.until_done(|| folder.change().repair_all(placeholders.clone()))?;
+    folder.is_starting.store(false, Ordering::Release);
+    Ok(())
+}
 
-    // The operator's choice covers a host that comes after the import.
-    let may_set_aside = |file: &PlainFile| -> Result<bool> {
-        let import = catalog.import_of(&file.relative, &file.hash)?;
-        let is_chosen = |host: &String| Some(host) == options.import_from.as_ref() && *host != folder.address;
-        Ok(options.keep_cluster || import.is_some_and(|(host, is_settled)| is_settled || is_chosen(&host)))
-    };
-    for file in &files {
-        if !waiting.until_done(|| Ok(catalog.find(&file.relative)?.is_none() || may_set_aside(file)?))? {
-            return Err(Error::new(folder.conflict(&file.relative)));
-        }
-    }
-    for file in &files {
-        if !waiting.until_done(|| folder.change().import_plain(file))? {
-            if !waiting.until_done(|| may_set_aside(file))? {
-                return Err(Error::new(folder.conflict(&file.relative)));
+/// Refuses an exception for a database, unless that is unused and its file is still there.
+fn check_exceptions(folder: &Folder) -> Result<()> {
+    let Folder { catalog, rule, .. } = folder;
+    for path in catalog.live()?.keys().filter(|path| rule.is_excepted(path)) {
+        match catalog.entry(path)? {
+            Some(Database {
+                name,
+                digest: Some(digest),
+                ..
+            }) if plain::is_sqlite(&rule.path(path)) && plain::digest(&catalog.session(&name)?)? == digest => {
+                catalog.forget_source(&name)?;
+                catalog.delete(path)?;
+                folder.log_deletion(path);
             }
-            folder.host.warn(&format!(
-                "{} is NOT imported, because the cluster's database was chosen",
-                file.path.display()
-            ));
+            Some(_) => {
+                return Err(Error::new(format!(
+                    "--except matches {path}, which is replicated, and the program would find an empty file. What to do: start \
+                     without that pattern, and move the database out of the folder with `dqlitepy run --attach DIR -- mv`"
+                )));
+            }
+            None => {}
         }
-        waiting.until_done(|| folder.change().set_aside(file))?;
     }
-    for path in &placeholders {
-        plain::remove_parts(&folder.rule.path(path), false)?;
+    Ok(())
+}
+
+/// Fails if the operator has to choose between a local SQLite file and the cluster's database for its path.
+fn check_conflict(folder: &Folder, options: &Options, path: &str) -> Result<()> {
+    let (place, _) = folder.change().observe(path, false)?;
+    if place.file != File::Sqlite || place.entry.is_none_or(|entry| entry.follows_file) || options.keep_cluster {
+        return Ok(());
     }
-    let live = waiting.until_done(|| folder.change().sync(&placeholders))?;
-    // The program would take a missing file for a new installation.
-    match live.iter().find(|path| folder.placed(path).is_none()) {
-        Some(path) => Err(Error::new(format!(
-            "{} cannot be placed; the reason is above",
-            folder.display(path)
+    // The operator's choice covers a host that comes after the import.
+    let is_chosen = |host: &String| Some(host) == options.import_from.as_ref() && *host != folder.address;
+    match folder.catalog.import_of(path, &plain::hash(&folder.rule.path(path))?)? {
+        Some((host, is_settled)) if is_settled || is_chosen(&host) => Ok(()),
+        _ => Err(Error::new(format!(
+            "{} is a local SQLite file, and the cluster has another database for that path. Both are unchanged. What to do: to \
+             use the cluster's, start once with --keep-cluster. To use the file, move it out of the folder, start again, and move \
+             it back with `dqlitepy run --attach {} -- mv`",
+            folder.display(path),
+            folder.rule.directory.display()
         ))),
-        None => Ok(()),
     }
 }
 
 /// Returns the plain SQLite files in the folder, and the paths of its placeholders.
-fn survey(folder: &Folder) -> Result<(Vec<PlainFile>, BTreeSet<String>)> {
+fn survey(folder: &Folder) -> Result<(Vec<String>, BTreeSet<String>)> {
     let (rule, mut all) = (&folder.rule, Vec::new());
     placeholder::remove_drafts(&rule.root);
     let mut faults = rule.walk("", &mut |relative, found| {
@@ -156,9 +178,9 @@ fn survey(folder: &Folder) -> Result<(Vec<PlainFile>, BTreeSet<String>)> {
             ));
         }
         match placeholder::examine(&path, &relative, &folder.catalog.id).map_err(file_failed(&path)) {
-            Ok(Found::Sqlite) => files.push(PlainFile::examine(&relative, path)?),
-            Ok(Found::Own) => drop(placeholders.insert(relative)),
-            Ok(Found::Foreign) => {
+            Ok(File::Sqlite) => files.push(relative),
+            Ok(File::Outdated) => drop(placeholders.insert(relative)),
+            Ok(File::Foreign) => {
                 return Err(Error::new(format!(
                     "{} stands for a database of another cluster than the one in {}, so the program would find no data. What to \
                      do: correct --dir and --cluster; or remove this new data directory and use --restore-from; or delete the \
@@ -192,7 +214,11 @@ fn agree(folder: &Folder, options: &Options, files: &[PlainFile], waiting: &mut 
             ))?,
             Verdict::Import(importers) => {
                 for file in files.iter().filter(|file| importers.get(&file.relative) == Some(address)) {
-                    waiting.until_done(|| folder.change().import_plain(file))?;
+                    waiting.until_done(|| {
+                        requests::perform_at(folder, Request::Import, &file.relative).map_err(|it| it.error)?;
+                        let changed = format!("{} has changed meanwhile. What to do: stop the programs that use it", file.relative);
+                        catalog.find(&file.relative)?.ok_or_else(|| Error::new(changed))
+                    })?;
                 }
                 if let Some((path, host)) = importers.iter().find(|(_, host)| *host != address) {
                     waiting.pause(&format!("for {host} to import {path}"))?;

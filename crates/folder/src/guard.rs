@@ -1,12 +1,10 @@
 //! Watches the folder for data that stays local.
 //!
-//! A SQLite file with a journal, a WAL or a changing header is being written by a program that bypasses the library, and all
-//! programs are stopped. Any other SQLite file was copied there, and is imported when nobody has it open.
+//! If a SQLite that bypasses the library commits to a file, all programs are stopped. Any other SQLite file was copied there, and is
+//! imported when it has been closed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::MetadataExt;
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -18,12 +16,15 @@ use rustix::fs::inotify::{self, ReadFlags, WatchFlags};
 use crate::error::{Error, Result};
 use crate::folder::Folder;
 use crate::host::lock;
-use crate::placeholder::sqlite_header;
+use crate::journal::{LOCK_BYTE, word};
+use crate::plain;
+use crate::protocol::Purpose;
 use crate::readers::{each_event, new_inotify};
+use crate::requests::import;
 use crate::rule::join;
-use crate::rule::with_suffix;
-use crate::upkeep::{Job, adopt};
-use crate::users::refuse_others;
+use crate::upkeep::Job;
+use crate::users::lock_start;
+use crate::writers::{Activity, Sample, Writing};
 
 /// What to do about a program that `run` cannot cover.
 pub const ADVICE: &str = "use a build of the program that links the system's libsqlite3 dynamically (Go with mattn/go-sqlite3: \
@@ -54,17 +55,12 @@ struct State {
     /// When the whole folder is examined again.
     rescan: Option<Instant>,
     has_warned_of_limit: bool,
-    plain: BTreeMap<String, Seen>,
+    writing: BTreeMap<String, Writing>,
+    /// When each changed SQLite file is imported.
+    due: BTreeMap<String, Instant>,
+    /// The stamp with which each SQLite file was last seen.
+    stamps: BTreeMap<String, String>,
     warned: BTreeMap<String, Instant>,
-}
-
-/// A plain SQLite file.
-struct Seen {
-    inode: u64,
-    /// SQLite raises this with each commit, and a copy writes it once.
-    change_counter: [u8; 4],
-    /// When it is imported. None after that has been tried.
-    due: Option<Instant>,
 }
 
 impl Guard {
@@ -80,6 +76,8 @@ impl Guard {
             state: Mutex::new(state),
         });
         guard.look(&mut lock(&guard.state));
+        // The start has handled these files.
+        lock(&guard.state).due.retain(|path, _| !guard.folder.knows(path));
         let watcher = Arc::clone(&guard);
         let thread = thread::Builder::new()
             .name("run-guard".to_owned())
@@ -93,16 +91,43 @@ impl Guard {
         lock(&self.state).warned.clear();
     }
 
+    /// Handles the events up to now.
+    pub(crate) fn catch_up(&self) {
+        self.look(&mut lock(&self.state));
+    }
+
+    /// Notes who is about to open a file for writing.
+    pub(crate) fn expect(&self, path: &str, purpose: Purpose) {
+        let activity = match purpose {
+            Purpose::LocalSqlite => Activity::SqliteOpens,
+            Purpose::Write | Purpose::Overwrite | Purpose::Create => Activity::ProgramOpens,
+            _ => return,
+        };
+        if self
+            .folder
+            .rule
+            .path(path)
+            .parent()
+            .is_some_and(|parent| parent.is_dir())
+        {
+            let mut state = lock(&self.state);
+            self.look(&mut state);
+            state.writing.entry(path.to_owned()).or_default().record(activity);
+        }
+    }
+
     /// Handles all that has happened so far, and imports copied files at once. Call it when a program has ended.
     pub(crate) fn finish(&self) {
         let copied = {
             let mut state = lock(&self.state);
             state.rescan = state.rescan.map(|_| Instant::now());
             self.look(&mut state);
-            self.take_due(&mut state, Instant::now() + QUIET)
+            state.take_due(Instant::now() + QUIET)
         };
-        for path in copied {
-            adopt(&self.folder, &path);
+        if copied.iter().try_for_each(|path| import(&self.folder, path)).is_err() {
+            copied
+                .into_iter()
+                .for_each(|path| drop(self.jobs.send(Job::Import(path))));
         }
     }
 
@@ -112,7 +137,7 @@ impl Guard {
             let _ = poll(&mut sources, Timespec::try_from(RESCAN).ok().as_ref());
             let mut state = lock(&self.state);
             self.look(&mut state);
-            for path in self.take_due(&mut state, Instant::now()) {
+            for path in state.take_due(Instant::now()) {
                 let _ = self.jobs.send(Job::Import(path));
             }
             drop(state);
@@ -121,7 +146,7 @@ impl Guard {
     }
 
     fn look(&self, state: &mut State) {
-        let (mut files, mut directories, mut journaled) = (BTreeSet::new(), Vec::new(), BTreeSet::new());
+        let (mut files, mut directories) = (BTreeSet::new(), Vec::new());
         each_event(&self.inotify, |watch, flags, name| {
             let directory = state.directories.get(&watch);
             let path = directory
@@ -129,6 +154,10 @@ impl Guard {
                 .map(|(directory, name)| join(directory, name));
             // A moved directory keeps its watches, and a rescan gives them their new paths.
             let is_lost = flags.intersects(ReadFlags::QUEUE_OVERFLOW | ReadFlags::MOVE_SELF);
+            if is_lost {
+                // The end of a copy may be among the lost events.
+                state.writing.clear();
+            }
             if is_lost
                 || (flags.contains(ReadFlags::IGNORED)
                     && state.directories.remove(&watch).is_some_and(|it| it.is_empty()))
@@ -144,13 +173,21 @@ impl Guard {
                     );
                 }
                 Some(path) => {
+                    let activities = match flags.contains(ReadFlags::MODIFY) {
+                        true => [Activity::Modified, Activity::JournalModified],
+                        false => [Activity::Ended, Activity::JournalEnded],
+                    };
                     let database = SUFFIXES.iter().find_map(|suffix| path.strip_suffix(suffix));
-                    journaled.extend(
-                        database
-                            .filter(|_| flags.intersects(ReadFlags::CREATE | ReadFlags::MODIFY))
-                            .map(str::to_owned),
-                    );
-                    files.insert(path);
+                    for (path, activity) in std::iter::once(path.as_str()).chain(database).zip(activities) {
+                        if self.folder.covers(path) {
+                            // The library has announced the opener before the creation.
+                            if !flags.contains(ReadFlags::CREATE) {
+                                state.writing.entry(path.to_owned()).or_default().record(activity);
+                            }
+                            state.stamps.remove(path);
+                            files.insert(path.to_owned());
+                        }
+                    }
                 }
                 None => {}
             }
@@ -171,8 +208,8 @@ impl Guard {
                     false => drop(files.insert(path.to_owned())),
                 });
         }
-        for path in files.union(&journaled).filter(|path| self.folder.covers(path)) {
-            self.examine(state, path, journaled.contains(path));
+        for path in &files {
+            self.examine(state, path);
         }
         self.warn_readers(state);
     }
@@ -183,7 +220,7 @@ impl Guard {
         match inotify::add_watch(
             &self.inotify,
             self.folder.rule.path(directory),
-            events | WatchFlags::DONT_FOLLOW,
+            events | WatchFlags::CLOSE_WRITE | WatchFlags::EXCL_UNLINK | WatchFlags::DONT_FOLLOW,
         ) {
             Ok(watch) => drop(state.directories.insert(watch, directory.to_owned())),
             Err(rustix::io::Errno::NOENT | rustix::io::Errno::ACCESS) if !directory.is_empty() => {}
@@ -200,40 +237,32 @@ impl Guard {
         }
     }
 
-    fn examine(&self, state: &mut State, relative: &str, had_journal: bool) {
+    fn examine(&self, state: &mut State, relative: &str) {
         let (folder, path) = (&*self.folder, self.folder.rule.path(relative));
-        let found = fs::symlink_metadata(&path).ok();
-        let header = found.as_ref().and_then(|found| sqlite_header(&path, found));
-        let (Some(found), Some(header)) = (&found, header) else {
-            state.plain.remove(relative);
-            // The first transaction of a new file has its journal before the file has a header.
-            if had_journal && found.is_some_and(|it| it.is_file() && it.len() == 0) && folder.placed(relative).is_none()
-            {
+        let header = plain::header(&path);
+        if let Some(mut writing) = state.writing.remove(relative) {
+            let sample = header.map(|header| Sample {
+                counter: word(&header, 24),
+                is_locked: lock_start(&path).is_some_and(|start| start >= LOCK_BYTE),
+                has_journal: plain::parts(&path).count() > 1,
+            });
+            if writing.has_committed(sample) {
                 self.stop(relative);
-            } else if !folder.is_intact(relative) {
+            }
+            state
+                .writing
+                .extend(writing.is_active().then(|| (relative.to_owned(), writing)));
+        }
+        if header.is_some() {
+            let stamp = plain::stamp(&path);
+            if state.stamps.insert(relative.to_owned(), stamp.clone()) != Some(stamp) {
+                state.due.insert(relative.to_owned(), Instant::now() + QUIET);
+            }
+        } else {
+            state.due.remove(relative);
+            if folder.knows(relative) && !folder.is_intact(relative) {
                 let _ = self.jobs.send(Job::Check(relative.to_owned()));
             }
-            return;
-        };
-        let seen = Seen {
-            inode: found.ino(),
-            change_counter: [header[24], header[25], header[26], header[27]],
-            due: Some(Instant::now() + QUIET),
-        };
-        let before = state.plain.get(relative).filter(|before| before.inode == seen.inode);
-        let has_committed = before.is_some_and(|before| before.change_counter != seen.change_counter);
-        // A new directory gets its watch late, so the journal's event may be missing.
-        if had_journal || has_committed || SUFFIXES.iter().any(|suffix| with_suffix(&path, suffix).exists()) {
-            self.stop(relative);
-        }
-        let is_known = before.is_some()
-            && found
-                .modified()
-                .ok()
-                .and_then(|it| it.elapsed().ok())
-                .is_some_and(|age| age > QUIET);
-        if !is_known {
-            state.plain.insert(relative.to_owned(), seen);
         }
     }
 
@@ -245,37 +274,13 @@ impl Guard {
         ));
     }
 
-    /// Returns the copied files that are due at `time` and closed.
-    fn take_due(&self, state: &mut State, time: Instant) -> Vec<String> {
-        let mut closed = Vec::new();
-        let is_stopped = self.folder.alarms.reason_to_stop().is_some();
-        for (path, seen) in state
-            .plain
-            .iter_mut()
-            .filter(|(_, it)| !is_stopped && it.due.is_some_and(|due| due <= time))
-        {
-            let file = self.folder.rule.path(path);
-            let is_open = file.exists() && refuse_others(&file).is_err();
-            seen.due = is_open.then(|| Instant::now() + QUIET);
-            if !is_open {
-                closed.push(path.clone());
-            } else if state.warned.insert(path.clone(), Instant::now()).is_none() {
-                self.folder.alarms.warn(format!(
-                    "{} is a local SQLite file until nobody has it open",
-                    file.display()
-                ));
-            }
-        }
-        closed
-    }
-
     fn warn_readers(&self, state: &mut State) {
         for path in self.folder.readers.take() {
             state.warned.retain(|_, time| time.elapsed() < REPEAT);
             if !state.warned.contains_key(&path) {
                 state.warned.insert(path.clone(), Instant::now());
                 self.folder.alarms.warn(format!(
-                    "a process has read {} as a file. It is a placeholder, so A COPY OF IT HOLDS NO DATA, and a SQLite that `run` \
+                    "a process has read {} as a file without the library. It is a placeholder, so A COPY OF IT HOLDS NO DATA, and a SQLite that `run` \
                      does not reach says \"file is not a database\". What to do: back up with --backup, or with SQLite's .backup \
                      or VACUUM INTO; start other programs with `dqlitepy run --attach {} --`; link them to libsqlite3 dynamically. \
                      A look at the header alone is harmless",
@@ -284,5 +289,16 @@ impl Guard {
                 ));
             }
         }
+    }
+}
+
+impl State {
+    /// Returns the files that are due at `time`. One that is still open becomes due again when it is closed.
+    fn take_due(&mut self, time: Instant) -> Vec<String> {
+        let (due, later) = std::mem::take(&mut self.due)
+            .into_iter()
+            .partition(|(_, due)| *due <= time);
+        self.due = later;
+        due.into_keys().collect()
     }
 }

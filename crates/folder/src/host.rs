@@ -40,7 +40,7 @@ pub trait Host: Send + Sync {
     /// Ends waits, copies and the folder's threads when it returns true.
     fn is_stopping(&self) -> bool;
 
-    /// Returns the leader's address, or fails at once if this node knows none.
+    /// Returns the leader's address, or fails after a few seconds.
     fn leader(&self) -> Result<String>;
 }
 

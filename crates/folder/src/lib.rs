@@ -5,35 +5,54 @@
 //! | modules | job |
 //! | --- | --- |
 //! | `served`, `export`, `undelete` | serve a folder; turn it back into files; bring a database back |
-//! | `socket`, `first_start` | answer the preloaded library; import the files that exist at a start |
-//! | `guard`, `requests`, `agreement` | watch for local databases; open, delete and rename; choose whose files are imported |
-//! | `upkeep` | follows the catalog, and purges deleted databases |
-//! | `folder` | keeps the placeholders in step with the catalog |
-//! | `plain`, `placeholder`, `catalog` | SQLite files; their stand-ins; the list of databases |
+//! | `socket`, `first_start` | listen for the preloaded library; import the files that exist at a start |
+//! | `answers`, `agreement` | answer the library's messages; choose whose files are imported |
+//! | `guard`, `client`, `listing` | watch for local databases; talk to one process; list the databases |
+//! | `snapshots`, `replacements`, `directories`, `upkeep` | read and write databases as files; rename directories; background work |
+//! | `requests` | takes a request to its end, with its import or export |
+//! | `follow` | applies the other hosts' changes |
+//! | `steps`, `observe` | carry out the machine's plans; describe a path for it |
+//! | `folder` | this host's state and placeholders |
+//! | `plain`, `journal`, `placeholder`, `lent`, `catalog`, `refusal` | SQLite files; their stand-ins; the list of databases; programs' errors |
+//! | `machine`, `writers` | all decisions about paths; who writes a file. Neither has I/O |
 //! | `rule`, `readers`, `record`, `users`, `alarms`, `host`, `error` | which paths are replicated, and other basics |
 
 #![forbid(unsafe_code)]
 
 mod agreement;
 mod alarms;
+mod answers;
 mod catalog;
+mod client;
+mod directories;
 mod error;
 mod export;
 mod first_start;
 mod folder;
+mod follow;
 mod guard;
 mod host;
+mod journal;
+mod lent;
+mod listing;
+mod machine;
+mod observe;
 mod placeholder;
 mod plain;
 mod readers;
 mod record;
+mod refusal;
+mod replacements;
 mod requests;
 mod rule;
 mod served;
+mod snapshots;
 mod socket;
+mod steps;
 mod undelete;
 mod upkeep;
 mod users;
+mod writers;
 
 pub use catalog::{CATALOG, Catalog, Deleted, LIVE_PATHS, Opener, all_databases, live_paths};
 pub use dqlitepy_run_protocol as protocol;
@@ -41,6 +60,7 @@ pub use error::{Error, Result};
 pub use export::export;
 pub use guard::ADVICE;
 pub use host::{Event, Host, Options};
+pub use listing::{Listed, list, list_served};
 pub use record::{Record, data_directory, utf8};
 pub use rule::{Rule, with_suffix};
 pub use served::Served;

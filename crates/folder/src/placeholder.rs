@@ -5,11 +5,12 @@
 use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, chown, fchown};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use tempfile::NamedTempFile;
 
+use crate::machine::File as Found;
 use crate::protocol::{PLACEHOLDER_SIZE, SQLITE_HEADER, TEMPORARY_PREFIX};
 use crate::record::hex;
 
@@ -20,21 +21,7 @@ Use it through:   dqlitepy run --attach DIR -- sqlite3 FILE
 Back it up with:  dqlitepy run --attach DIR -- sqlite3 FILE '.backup COPY'
 ";
 
-/// What is at a path in the folder.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Found {
-    Missing,
-    Empty,
-    /// The placeholder of this path in this catalog.
-    Own,
-    /// The placeholder of this path in another catalog.
-    Foreign,
-    /// The placeholder of another path.
-    Copy,
-    Sqlite,
-    Other,
-}
-
+/// Classifies the file by itself. So its own placeholder is `Outdated`, and a source is `Sqlite`.
 pub(crate) fn examine(path: &Path, relative: &str, catalog: &str) -> io::Result<Found> {
     let found = match fs::symlink_metadata(path) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
@@ -43,16 +30,19 @@ pub(crate) fn examine(path: &Path, relative: &str, catalog: &str) -> io::Result<
         found => found?,
     };
     Ok(match found.len() {
-        _ if !found.is_file() => Found::Other,
+        _ if found.is_dir() => Found::Directory,
+        _ if !found.is_file() => Found::Obstacle,
         0 => Found::Empty,
         PLACEHOLDER_SIZE => match fs::read(path)? {
-            bytes if !bytes.starts_with(FIRST_LINES.as_bytes()) => Found::Other,
-            bytes if !bytes.starts_with(beginning(relative).as_bytes()) => Found::Copy,
-            bytes if bytes == text(relative, catalog).as_bytes() => Found::Own,
+            bytes if !bytes.starts_with(FIRST_LINES.as_bytes()) => Found::Other { has_pages: false },
+            bytes if !bytes.starts_with(beginning(relative).as_bytes()) => Found::Stray,
+            bytes if bytes == text(relative, catalog).as_bytes() => Found::Outdated,
             _ => Found::Foreign,
         },
         _ if sqlite_header(path, &found).is_some() => Found::Sqlite,
-        _ => Found::Other,
+        size => Found::Other {
+            has_pages: size.is_multiple_of(512),
+        },
     })
 }
 
@@ -77,12 +67,11 @@ fn text(relative: &str, catalog: &str) -> String {
     format!("{:width$}\n", format!("{}catalog = {catalog}\n", beginning(relative)))
 }
 
-/// Writes a placeholder under a temporary name beside its path, and creates the directories above it. It gets the owner and the
-/// permissions of the file at `model`, or else of its directory.
-pub(crate) fn draft(root: &Path, relative: &str, catalog: &str, model: &Path) -> io::Result<NamedTempFile> {
+/// Creates the missing directories of a path, each with the owner and the permissions of the one above it.
+pub(crate) fn create_directories(root: &Path, relative: &Path) -> io::Result<PathBuf> {
     let mut parent = root.to_owned();
     fs::create_dir_all(root)?;
-    for name in Path::new(relative).parent().into_iter().flatten() {
+    for name in relative {
         let above = fs::metadata(&parent)?;
         parent.push(name);
         if fs::create_dir(&parent).is_ok() {
@@ -95,13 +84,25 @@ pub(crate) fn draft(root: &Path, relative: &str, catalog: &str, model: &Path) ->
             )));
         }
     }
-    let model = fs::symlink_metadata(model).ok().filter(Metadata::is_file);
+    Ok(parent)
+}
+
+/// Writes a placeholder under a temporary name beside its path, and creates the directories above it. It gets the owner and the
+/// permissions of the file at that path. Without one, it gets `mode` or those of its directory.
+pub(crate) fn draft(root: &Path, relative: &str, catalog: &str, mode: Option<u32>) -> io::Result<NamedTempFile> {
+    let parent = create_directories(root, Path::new(relative).parent().unwrap_or(Path::new("")))?;
+    let model = fs::symlink_metadata(root.join(relative)).ok().filter(Metadata::is_file);
     let model = model.map_or_else(|| fs::metadata(&parent), Ok)?;
+    let mode = if model.is_file() {
+        model.mode()
+    } else {
+        mode.unwrap_or(model.mode() & 0o666)
+    };
     let mut draft = tempfile::Builder::new().prefix(TEMPORARY_PREFIX).tempfile_in(&parent)?;
     draft.write_all(text(relative, catalog).as_bytes())?;
     // The library tells placeholders apart by inode and time, and the kernel's own time is coarse.
     draft.as_file().set_modified(SystemTime::now())?;
-    imitate(draft.as_file(), &model)?;
+    imitate(draft.as_file(), &model, mode)?;
     draft.as_file().sync_all()?;
     Ok(draft)
 }
@@ -115,10 +116,14 @@ pub(crate) fn remove_drafts(directory: &Path) {
     }
 }
 
-/// Gives a file the permissions of `model`, and its owner if this user may.
-pub(crate) fn imitate(file: &File, model: &Metadata) -> io::Result<()> {
+/// Gives a file these permissions, and the owner of `model` if this user may.
+pub(crate) fn imitate(file: &File, model: &Metadata, mode: u32) -> io::Result<()> {
     let _ = fchown(file, Some(model.uid()), Some(model.gid()));
-    file.set_permissions(Permissions::from_mode(model.mode() & 0o666))
+    file.set_permissions(Permissions::from_mode(mode & 0o777))
+}
+
+pub(crate) fn mode(path: &Path) -> Option<u32> {
+    fs::metadata(path).ok().map(|found| found.mode() & 0o777)
 }
 
 pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {

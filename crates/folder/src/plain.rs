@@ -1,21 +1,20 @@
-//! Handles the plain SQLite files in the folder: hashes them, copies them into the cluster, and keeps them as originals.
+//! Handles the plain SQLite files in the folder: hashes them, copies them for an import, and keeps them as originals.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Metadata};
 use std::io::{self, BufRead, BufReader};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use dqlitepy::RestoreMode;
+use dqlitepy::Connection as Session;
 use ring::digest::{Context, SHA256};
 use tempfile::TempDir;
 
-use crate::catalog::Catalog;
 use crate::error::{Error, Result, file_failed};
-use crate::placeholder::sync_parent;
+use crate::placeholder::{sqlite_header, sync_parent};
+use crate::protocol;
 use crate::record::hex;
-use crate::rule::ORIGINAL;
-use crate::rule::with_suffix;
+use crate::rule::{ORIGINAL, with_suffix};
 use crate::users::refuse_others;
 
 /// The suffixes of the files that hold a database's content.
@@ -24,114 +23,137 @@ const SCRATCH_PREFIX: &str = "run-scratch-";
 /// How long one step of copying a database may take.
 pub(crate) const COPY_STEP: Duration = Duration::from_secs(600);
 
-/// Changes with every write. An empty WAL, which a mere read creates, is ignored.
-type State = [Option<(u64, u64, SystemTime)>; 3];
-
-/// A SQLite file that no process had open when it was examined.
+/// A SQLite file that a host offers at the first start.
 pub(crate) struct PlainFile {
     pub(crate) relative: String,
-    pub(crate) path: PathBuf,
-    /// The SHA-256 of the file, its WAL and its journal.
     pub(crate) hash: String,
-    state: State,
+    /// The size and the time of the last change, for people.
+    pub(crate) description: String,
 }
 
 impl PlainFile {
-    pub(crate) fn examine(relative: &str, path: PathBuf) -> Result<Self> {
-        refuse_others(&path)?;
-        let (state, mut hash) = (state(&path), Context::new(&SHA256));
-        for (suffix, part) in PARTS.into_iter().zip(state) {
-            let size = part.map_or(0, |(_, size, _)| size);
-            hash.update(&size.to_le_bytes());
-            let part = with_suffix(&path, suffix);
-            if size > 0 {
-                add_file(&mut hash, &part).map_err(file_failed(&part))?;
-            }
-        }
+    /// Fails if a process has the file open.
+    pub(crate) fn examine(relative: &str, path: &Path) -> Result<Self> {
+        refuse_others(path)?;
+        let times = parts(path).filter_map(|(_, found)| found.modified().ok());
+        let modified = humantime::format_rfc3339_seconds(times.fold(SystemTime::UNIX_EPOCH, SystemTime::max));
+        let size = indicatif::BinaryBytes(parts(path).map(|(_, found)| found.len()).sum());
         Ok(Self {
             relative: relative.to_owned(),
-            hash: hex(hash.finish().as_ref()),
-            path,
-            state,
+            hash: hash(path)?,
+            description: format!("{size}, changed {modified}"),
         })
-    }
-
-    /// Returns the size and the time of the last change, for people.
-    pub(crate) fn description(&self) -> String {
-        let parts = self.state.iter().flatten();
-        let modified = parts.clone().map(|part| part.2).max().unwrap_or(SystemTime::UNIX_EPOCH);
-        let modified = humantime::format_rfc3339_seconds(modified.max(SystemTime::UNIX_EPOCH));
-        format!(
-            "{}, changed {modified}",
-            indicatif::BinaryBytes(parts.map(|part| part.1).sum())
-        )
-    }
-
-    pub(crate) fn check_unchanged(&self) -> Result<()> {
-        refuse_others(&self.path)?;
-        match state(&self.path) == self.state {
-            true => Ok(()),
-            false => Err(Error::new(format!(
-                "{} has changed meanwhile. What to do: stop the programs that use it",
-                self.path.display()
-            ))),
-        }
-    }
-
-    /// Copies the file into `scratch`, because even reading it with SQLite would create files beside it.
-    pub(crate) fn copy_into(&self, scratch: &Path) -> Result<PathBuf> {
-        let copy = scratch.join("copy");
-        for suffix in self.suffixes() {
-            let to = with_suffix(&copy, suffix);
-            let copied = || {
-                io::copy(
-                    &mut File::open(with_suffix(&self.path, suffix))?,
-                    &mut File::create_new(&to)?,
-                )
-            };
-            copied()
-                .map_err(|error| io::Error::other(format!("copying it to {}: {error}", to.display())))
-                .map_err(file_failed(&self.path))?;
-        }
-        Ok(copy)
-    }
-
-    /// Gives the file a second name that ends in `.original`, and returns it. Then the path may be replaced.
-    pub(crate) fn keep(&self) -> Result<PathBuf> {
-        self.check_unchanged()?;
-        let inode = |path: PathBuf| fs::symlink_metadata(path).ok().map(|found| found.ino());
-        // An interrupted attempt may have made some of the links.
-        let fits = |original: &PathBuf| {
-            let pairs = PARTS.map(|suffix| [original, &self.path].map(|path| inode(with_suffix(path, suffix))));
-            pairs.iter().all(|[kept, part]| kept.is_none() || kept == part)
-        };
-        let numbers = std::iter::once(String::new()).chain((2..100_000).map(|number| format!(".{number}")));
-        let original = numbers
-            .map(|number| with_suffix(&self.path, &format!("{number}{ORIGINAL}")))
-            .find(fits);
-        let original = original.ok_or_else(|| Error::new(format!("{} has too many originals", self.path.display())))?;
-        for suffix in self.suffixes() {
-            let (part, kept) = (with_suffix(&self.path, suffix), with_suffix(&original, suffix));
-            if !kept.exists() {
-                fs::hard_link(&part, &kept)
-                    .or_else(|_| copy(&part, &kept))
-                    .map_err(file_failed(&kept))?;
-            }
-        }
-        sync_parent(&original).map_err(file_failed(&original))?;
-        Ok(original)
-    }
-
-    fn suffixes(&self) -> impl Iterator<Item = &'static str> {
-        PARTS
-            .into_iter()
-            .zip(self.state)
-            .filter_map(|(suffix, part)| part.map(|_| suffix))
     }
 }
 
+/// Returns the files that hold the content, by their suffixes. An empty WAL, which a mere read creates, is left out.
+pub(crate) fn parts(path: &Path) -> impl Iterator<Item = (&'static str, Metadata)> {
+    PARTS.into_iter().filter_map(move |suffix| {
+        let found = fs::symlink_metadata(with_suffix(path, suffix)).ok()?;
+        (found.is_file() && (suffix.is_empty() || found.len() > 0)).then_some((suffix, found))
+    })
+}
+
+pub(crate) fn header(path: &Path) -> Option<[u8; 100]> {
+    sqlite_header(path, &fs::symlink_metadata(path).ok()?)
+}
+
+pub(crate) fn is_sqlite(path: &Path) -> bool {
+    header(path).is_some()
+}
+
+/// Returns a text that changes with every write.
+pub(crate) fn stamp(path: &Path) -> String {
+    parts(path)
+        .map(|(_, found)| protocol::stamp(&found))
+        .collect::<Vec<_>>()
+        .join(" ")
+}
+
+/// Returns the SHA-256 of the file, its WAL and its journal.
+pub(crate) fn hash(path: &Path) -> Result<String> {
+    let mut hash = Context::new(&SHA256);
+    for suffix in PARTS {
+        let size = parts(path)
+            .find(|part| part.0 == suffix)
+            .map_or(0, |(_, found)| found.len());
+        hash.update(&size.to_le_bytes());
+        let part = with_suffix(path, suffix);
+        if size > 0 {
+            add_file(&mut hash, &part).map_err(file_failed(&part))?;
+        }
+    }
+    Ok(hex(hash.finish().as_ref()))
+}
+
+/// Returns the SHA-256 of a database's pages.
+pub(crate) fn digest(session: &Session) -> Result<String> {
+    let mut hash = Context::new(&SHA256);
+    session.read_pages(None, |run| {
+        hash.update(run.bytes);
+        true
+    })?;
+    Ok(hex(hash.finish().as_ref()))
+}
+
+/// Copies a file for its import, because even reading it with SQLite would create files beside it.
+pub(crate) fn copy_parts(path: &Path, copy: &Path) -> Result<()> {
+    for (suffix, _) in parts(path) {
+        let to = with_suffix(copy, suffix);
+        let copied = || {
+            let mut part = File::options()
+                .read(true)
+                .custom_flags(libc::O_NOFOLLOW)
+                .open(with_suffix(path, suffix))?;
+            // A power failure must not make a source differ from its database.
+            part.sync_all()?;
+            io::copy(&mut part, &mut File::create_new(&to)?)
+        };
+        copied().map_err(|error| Error::new(format!("copying {} to {}: {error}", path.display(), to.display())))?;
+    }
+    Ok(())
+}
+
+/// Returns the size of a SQLite file, and fails if its last page is cut off. SQLite itself would fill that page with zeros.
+pub(crate) fn complete_size(path: &Path, may_be_empty: bool) -> Result<u64> {
+    let size = fs::metadata(path).map_err(file_failed(path))?.len();
+    // The header writes 65,536 as 1.
+    match header(path).map(|header| u64::from(header[16]) << 8 | u64::from(header[17]) << 16) {
+        Some(page_size) if size.is_multiple_of(page_size) => Ok(size),
+        Some(_) => Err(Error::new("it is cut off")),
+        None if size == 0 && may_be_empty => Ok(0),
+        None if size == 0 => Err(Error::new("it is empty, and only a deletion resets a database")),
+        None => Err(Error::new("it is no SQLite file")),
+    }
+}
+
+/// Gives the file a second name that ends in `.original`, and returns it. Then the path may be replaced.
+pub(crate) fn keep(path: &Path) -> Result<PathBuf> {
+    let inode = |path: PathBuf| fs::symlink_metadata(path).ok().map(|found| found.ino());
+    // An interrupted attempt may have made some of the links.
+    let fits = |original: &PathBuf| {
+        let pairs = PARTS.map(|suffix| [original.as_path(), path].map(|path| inode(with_suffix(path, suffix))));
+        pairs.iter().all(|[kept, part]| kept.is_none() || kept == part)
+    };
+    let numbers = std::iter::once(String::new()).chain((2..100_000).map(|number| format!(".{number}")));
+    let original = numbers
+        .map(|number| with_suffix(path, &format!("{number}{ORIGINAL}")))
+        .find(fits);
+    let original = original.ok_or_else(|| Error::new(format!("{} has too many originals", path.display())))?;
+    for (suffix, _) in parts(path) {
+        let (part, kept) = (with_suffix(path, suffix), with_suffix(&original, suffix));
+        if !kept.exists() {
+            fs::hard_link(&part, &kept)
+                .or_else(|_| copy(&part, &kept))
+                .map_err(file_failed(&kept))?;
+        }
+    }
+    sync_parent(&original).map_err(file_failed(&original))?;
+    Ok(original)
+}
+
 /// Removes the files that SQLite had beside a database whose path now has a placeholder. Unless `is_kept` says that
-/// `PlainFile::keep` has run, only those go that are empty or have a second name.
+/// their content is safe, only those go that are empty or have a second name.
 pub(crate) fn remove_parts(path: &Path, is_kept: bool) -> Result<()> {
     for suffix in ["-wal", "-journal", "-shm"] {
         let part = with_suffix(path, suffix);
@@ -142,13 +164,6 @@ pub(crate) fn remove_parts(path: &Path, is_kept: bool) -> Result<()> {
         }
     }
     Ok(())
-}
-
-/// Fills a new database from a SQLite file. `proceed` cancels with false.
-pub(crate) fn fill(catalog: &Catalog, name: &str, file: &Path, proceed: &dyn Fn() -> bool) -> Result<()> {
-    let session = catalog.session(name)?;
-    session.set_timeout(COPY_STEP)?;
-    Ok(session.restore_with(file, RestoreMode::IntoEmpty, |_, _| proceed())?)
 }
 
 /// Creates a private folder in the data directory.
@@ -163,13 +178,6 @@ pub(crate) fn remove_scratch(directory: &Path) {
             let _ = fs::remove_dir_all(entry.path());
         }
     }
-}
-
-fn state(path: &Path) -> State {
-    PARTS.map(|suffix| {
-        let part = fs::metadata(with_suffix(path, suffix)).ok()?;
-        (part.len() > 0).then_some((part.ino(), part.len(), part.modified().ok()?))
-    })
 }
 
 fn add_file(hash: &mut Context, path: &Path) -> io::Result<()> {

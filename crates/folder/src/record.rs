@@ -85,17 +85,20 @@ impl Record {
         let json =
             json!({"folder": utf8(&self.folder)?, "socket": self.socket, "token": self.token, "user": self.user});
         let path = directory.join(FILE);
-        let write = || {
-            let mut draft = tempfile::Builder::new()
-                .prefix(TEMPORARY_PREFIX)
-                .tempfile_in(directory)?;
-            writeln!(draft, "{json}")?;
-            draft.as_file().sync_all()?;
-            draft.persist(&path)?;
-            Ok(())
-        };
-        write().map_err(file_failed(&path))
+        write_durably(&path, &json.to_string()).map_err(file_failed(&path))
     }
+}
+
+/// Replaces a private file with one line.
+pub(crate) fn write_durably(path: &Path, line: &str) -> std::io::Result<()> {
+    let directory = path.parent().unwrap_or(path);
+    let mut draft = tempfile::Builder::new()
+        .prefix(TEMPORARY_PREFIX)
+        .tempfile_in(directory)?;
+    writeln!(draft, "{line}")?;
+    draft.as_file().sync_all()?;
+    draft.persist(path)?;
+    fs::File::open(directory)?.sync_all()
 }
 
 /// Returns the data directory that an argument names: itself, or the default one in a folder.

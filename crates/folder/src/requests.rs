@@ -1,291 +1,226 @@
-//! Opens, deletes and renames databases for the preloaded library, as the file system would do it with files.
+//! Takes a request through the state machine. Databases are copied without the folder's lock, so that other requests continue.
 
-use std::collections::BTreeSet;
+use std::cell::{OnceCell, RefCell};
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 
-use rustix::fs::{CWD, RenameFlags, renameat_with};
-
-use crate::catalog::Renamed;
-use crate::error::Error;
-use crate::folder::{Change, Folder};
-use crate::placeholder::Found;
+use crate::catalog::{Commit, Database, Uploaded};
+use crate::error::{Error, Result};
+use crate::folder::Folder;
+use crate::host::lock;
+use crate::machine::{Outcome, Place, Reason, Request};
 use crate::plain::{self, COPY_STEP};
-use crate::protocol::{self, Content, Message};
-use crate::rule::is_relative;
+use crate::refusal::{Answer, Refusal};
+use crate::steps::{Decided, ROUNDS, Task};
+use crate::{journal, protocol};
 
-/// The `errno` for the program, and a message unless the error is an ordinary one.
-pub(crate) struct Refusal(pub(crate) i32, pub(crate) String);
+/// Whoever makes a request, and does the steps that need the program's files or rights.
+pub(crate) trait Caller {
+    /// Copies the request's SQLite file to `copy`, and returns the stamp and the mode of the original.
+    fn upload(&mut self, _copy: &Path) -> Answer<(String, u32)> {
+        Err(protocol::unexpected().into())
+    }
 
-type Answer<T = Message> = Result<T, Refusal>;
+    /// Stores a database that leaves the folder. The next `call` gives it its name.
+    fn download(&mut self, _file: File) -> Answer<()> {
+        Err(protocol::unexpected().into())
+    }
 
-impl From<Error> for Refusal {
-    fn from(error: Error) -> Self {
-        Self(libc::EIO, error.message)
+    /// Deletes or renames the file.
+    fn call(&mut self) -> Answer<()> {
+        Err(protocol::unexpected().into())
     }
 }
 
-impl From<io::Error> for Refusal {
-    fn from(error: io::Error) -> Self {
-        Self(error.raw_os_error().unwrap_or(libc::EIO), error.to_string())
+/// The caller of a request about the file at this path.
+pub(crate) struct Local<'a>(pub(crate) &'a Path);
+
+impl Caller for Local<'_> {
+    fn upload(&mut self, copy: &Path) -> Answer<(String, u32)> {
+        let stamp = plain::stamp(self.0);
+        plain::copy_parts(self.0, copy)?;
+        Ok((stamp, fs::metadata(self.0)?.mode()))
     }
 }
 
-fn ordinary(errno: i32) -> Refusal {
-    Refusal(errno, String::new())
+pub(crate) enum Reply {
+    Pass,
+    Done,
+    Database(Box<Database>),
 }
 
-/// Returns the name of the path's database, or None if SQLite is to open the file itself.
-pub(crate) fn open(folder: &Folder, path: &str, creates: bool) -> Answer<Option<String>> {
-    if !folder.covers(path) {
-        return Ok(None);
+/// Performs a request that concerns only the file at its path.
+pub(crate) fn perform_at(folder: &Folder, request: Request, path: &str) -> Answer<Reply> {
+    perform(
+        folder,
+        &mut Task::new(request, path),
+        &mut Local(&folder.rule.path(path)),
+    )
+}
+
+pub(crate) fn perform(folder: &Folder, task: &mut Task<'_>, caller: &mut dyn Caller) -> Answer<Reply> {
+    let Some(path) = task.paths[1].or(task.paths[0]) else {
+        return Ok(Reply::Pass);
+    };
+    // The most frequent case needs no lock.
+    if matches!(task.request, Request::Open { .. } | Request::Look | Request::Write)
+        && folder.placed(path).is_some()
+        && let Some(database) = folder
+            .catalog
+            .entry(path)?
+            .filter(|it| it.digest.is_none() && folder.shows(path, &it.name))
+    {
+        return Ok(Reply::Database(database.into()));
     }
-    let known = folder.catalog.find(path)?;
-    if known.is_some() && known == folder.placed(path) && folder.is_intact(path) {
-        return Ok(known);
-    }
-    let change = folder.change();
-    let known = folder.catalog.find(path)?;
-    let refuse = |why: &str| Err(Refusal(libc::EINVAL, format!("{} {why}", folder.display(path))));
-    match change.sync_path(path, known.as_deref())? {
-        Found::Own => return Ok(known),
-        Found::Missing if !creates => return Err(ordinary(libc::ENOENT)),
-        Found::Missing | Found::Empty => {
-            change.sync_path(path, Some(&folder.catalog.create(path)?))?;
+    let (mut importing, mut is_behind) = (None, !folder.is_starting());
+    let mut rounds = || {
+        for _ in 0..ROUNDS {
+            if is_behind {
+                folder.catch_up()?;
+            }
+            let mut change = folder.change();
+            let Decided {
+                outcome,
+                state,
+                database,
+            } = change.advance(task, &mut || caller.call())?;
+            if outcome == Outcome::Done {
+                // The request has succeeded. If this fails, the log has these paths repaired later.
+                let _ = task.paths.iter().flatten().try_for_each(|path| change.repair(path));
+            }
+            drop(change);
+            match (outcome, state.place.zip(database)) {
+                (Outcome::Again, _) => is_behind = true,
+                // The import that was waited for may have been of the same file.
+                (Outcome::Upload, _) if importing.is_none() => importing = Some(lock(&folder.importing)),
+                (Outcome::Upload, _) => task.uploaded = Some(upload(folder, path, caller)?),
+                (Outcome::MoveOut, Some((place, database))) => {
+                    if move_out(folder, &place, &database.name, caller)? {
+                        return Ok(Reply::Done);
+                    }
+                }
+                (Outcome::Database, Some((_, database))) => return Ok(Reply::Database(database.into())),
+                (Outcome::Done, _) => return Ok(Reply::Done),
+                (Outcome::Pass | Outcome::Database | Outcome::MoveOut, _) => return Ok(Reply::Pass),
+                (Outcome::Refuse(reason), _) => {
+                    let mut refusal = Refusal::of(reason, &folder.display(path));
+                    if let (Reason::Rejected, Some(Err(cause))) = (reason, &task.uploaded) {
+                        refusal.error.message += &format!(
+                            ": {cause}. What to do: check the file with `sqlite3 FILE 'PRAGMA quick_check'`, or keep it local with --except"
+                        );
+                    }
+                    return Err(refusal);
+                }
+            }
         }
-        Found::Sqlite => change.adopt(path)?,
-        Found::Copy => {
-            return refuse(
-                "is a copy of a placeholder, or was made with another --databases, and holds no data. What to do: correct \
-             --databases, or delete the copy",
-            );
-        }
-        Found::Foreign => return refuse("is a placeholder of another cluster. What to do: delete it"),
-        Found::Other if known.is_some() => return refuse("hides a replicated database. What to do: move it away"),
-        // It has the size of a database, and a SQLite with encryption would use it.
-        Found::Other
-            if fs::metadata(folder.rule.path(path)).is_ok_and(|it| it.is_file() && it.len().is_multiple_of(512)) =>
-        {
-            return refuse(
-                "is encrypted or no database, so it cannot be replicated. What to do: keep it local with --except",
-            );
-        }
-        // A marker works as usual, and anything else is "not a database".
-        Found::Other => return Ok(None),
+        Err(Refusal::restless())
+    };
+    let reply = rounds();
+    if let (Ok(_), Some(Err(cause))) = (&reply, &task.uploaded) {
+        folder.alarms.warn(format!(
+            "the new file {} is NOT replicated: {cause}",
+            folder.display(path)
+        ));
     }
-    folder.placed(path).map(Some).ok_or_else(|| ordinary(libc::EEXIST))
+    // Otherwise the next import or start does it.
+    if importing.is_some() && !folder.host.is_stopping() && !reply.as_ref().is_err_and(|it| it.error.is_temporary()) {
+        let _ = folder.catalog.abandon_imports(&folder.address);
+    }
+    reply
 }
 
-pub(crate) fn remove(folder: &Folder, path: &str) -> Answer {
-    if !folder.covers(path) {
-        return Ok(Message::Pass);
+/// Fills a new database from the caller's file. The inner error says why the file is rejected.
+fn upload(folder: &Folder, path: &str, caller: &mut dyn Caller) -> Answer<Result<Uploaded>> {
+    let scratch = plain::scratch(&folder.rule.directory)?;
+    let copy = scratch.path().join("copy");
+    let (stamp, mode) = caller.upload(&copy)?;
+    let fill = || -> Result<Uploaded> {
+        let hash = plain::hash(&copy)?;
+        let was_hot =
+            journal::roll_back(&copy).map_err(|error| Error::new(format!("rolling its journal back: {error}")))?;
+        let size = plain::complete_size(&copy, was_hot)?;
+        folder.host.info(&format!(
+            "importing {} ({})",
+            folder.display(path),
+            indicatif::BinaryBytes(size)
+        ));
+        let name = folder.catalog.begin_import(path, &folder.address)?;
+        let session = folder.catalog.session(&name)?;
+        session.set_timeout(COPY_STEP)?;
+        if size > 0 {
+            session.restore_with(&copy, dqlitepy::RestoreMode::IntoEmpty, |_, _| {
+                !folder.host.is_stopping()
+            })?;
+        }
+        let (version, digest) = (session.database_version()?, plain::digest(&session)?);
+        folder.change().notes.verified.insert(name.clone(), version);
+        Ok(Uploaded {
+            name,
+            digest,
+            stamp,
+            hash,
+            mode: mode & 0o777,
+            is_installed: folder.is_starting(),
+        })
+    };
+    match fill() {
+        Err(error) if error.is_temporary() || folder.host.is_stopping() => Err(error.into()),
+        filled => Ok(filled),
     }
-    Ok(if delete(folder, &folder.change(), path)? {
-        Message::Done
-    } else {
-        Message::Pass
-    })
 }
 
-/// Returns whether the path had a database.
-fn delete(folder: &Folder, change: &Change<'_>, path: &str) -> Answer<bool> {
-    if folder.catalog.delete(path)?.is_none() {
+/// Has the caller store a database as a plain file, and deletes the database. Returns false if another host came first.
+fn move_out(folder: &Folder, place: &Place, name: &str, caller: &mut dyn Caller) -> Answer<bool> {
+    let (session, caller) = (folder.catalog.session(name)?, RefCell::new(caller));
+    let send = || {
+        let scratch = plain::scratch(&folder.rule.directory)?;
+        let dump = scratch.path().join("dump");
+        session.dump(&dump)?;
+        caller.borrow_mut().download(File::open(&dump)?)
+    };
+    let version = session.database_version()?;
+    session.set_timeout(COPY_STEP)?;
+    send()?;
+    // The file gets its name inside the transaction. So only one host moves the database, and a crash leaves both, never neither.
+    let (edits, called) = (place.deletion(), OnceCell::new());
+    let commit = Commit {
+        edits: &edits,
+        places: vec![place],
+        seen: i64::MAX,
+        uploaded: None,
+        mode: None,
+    };
+    let receipt = folder
+        .catalog
+        .commit(&commit, || called.get_or_init(|| caller.borrow_mut().call()).is_ok())?;
+    called.into_inner().transpose()?;
+    let Some(receipt) = receipt else {
         return Ok(false);
+    };
+    // The leader refuses commits from now on, so a second copy has all of them.
+    if session.database_version().ok() != Some(version) {
+        send()
+            .and_then(|()| caller.borrow_mut().call())
+            .inspect_err(|_| drop(folder.catalog.revert(&receipt)))?;
     }
-    log_deletion(folder, path);
-    change.sync_path(path, None)?;
+    folder.log_deletion(&place.path);
+    let _ = folder.change().repair(&place.path);
     Ok(true)
 }
 
-fn log_deletion(folder: &Folder, path: &str) {
-    let directory = folder.rule.directory.display();
-    folder.host.info(&format!(
-        "the database {path} was deleted; `dqlitepy folder undelete {directory} {path}` brings it back"
-    ));
-}
-
-/// Refuses a second name for a database, and an exchange of names: neither can be replicated.
-pub(crate) fn alias(folder: &Folder, path: &str) -> Answer {
-    let below = format!("{path}/");
-    if !folder
-        .catalog
-        .live()?
-        .keys()
-        .any(|live| live == path || live.starts_with(&below))
+/// Imports the file at this path if it is a new or changed SQLite file. Fails only if the cluster does.
+pub(crate) fn import(folder: &Folder, path: &str) -> Result<()> {
+    if folder.alarms.reason_to_stop().is_some()
+        || !folder.covers(path)
+        || !(folder.knows(path) || plain::is_sqlite(&folder.rule.path(path)))
     {
-        return Ok(Message::Pass);
+        return Ok(());
     }
-    let message = format!(
-        "{} is replicated, so it can neither get a hard link nor be exchanged",
-        folder.display(path)
-    );
-    Err(Refusal(libc::EPERM, message))
-}
-
-/// A rename. Its paths are None outside the folder.
-pub(crate) struct Rename<'a> {
-    pub(crate) from: Option<&'a str>,
-    pub(crate) to: Option<&'a str>,
-    pub(crate) replaces: bool,
-    pub(crate) content: Content,
-}
-
-pub(crate) fn rename(folder: &Folder, request: &Rename<'_>, link: &mut (impl Read + Write)) -> Answer {
-    if request
-        .from
-        .is_some_and(|from| !is_relative(from) || folder.rule.directory.starts_with(folder.rule.path(from)))
-    {
-        return Err(Refusal(
-            libc::EBUSY,
-            "the replicated folder and the data directory cannot move while in use".to_owned(),
-        ));
+    match perform_at(folder, Request::Import, path) {
+        Err(Refusal { error, .. }) if error.is_temporary() => return Err(error),
+        Err(Refusal { error, .. }) => folder.alarms.warn(format!("{path} is NOT replicated: {error}")),
+        Ok(_) => {}
     }
-    if let Some(from) = request
-        .from
-        .filter(|from| fs::symlink_metadata(folder.rule.path(from)).is_ok_and(|it| it.is_dir()))
-    {
-        return rename_directory(folder, from, request);
-    }
-    let [from, to] = [request.from, request.to].map(|end| end.filter(|path| folder.covers(path)));
-    let from = from.filter(|_| request.content == Content::Placeholder);
-    let source = from.map(|from| folder.catalog.find(from)).transpose()?.flatten();
-    match (from.zip(source), to) {
-        (Some((from, _)), Some(to)) => rename_database(folder, from, to, request.replaces),
-        (Some((from, database)), None) => move_out(folder, from, &database, link),
-        (None, Some(to)) if request.content == Content::Sqlite => move_in(folder, to, request.replaces, link),
-        (None, Some(to)) if folder.catalog.find(to)?.is_some() => match request.content {
-            _ if !request.replaces => Err(ordinary(libc::EEXIST)),
-            Content::Placeholder => Err(Refusal(
-                libc::EINVAL,
-                format!(
-                    "{} was not replaced, because the new file is a copy of a placeholder and holds no data",
-                    folder.display(to)
-                ),
-            )),
-            _ => delete(folder, &folder.change(), to).map(|_| Message::Pass),
-        },
-        (None, _) => Ok(Message::Pass),
-    }
-}
-
-fn rename_database(folder: &Folder, from: &str, to: &str, replaces: bool) -> Answer {
-    let change = folder.change();
-    match folder.catalog.rename(from, to, replaces)? {
-        Renamed::NoSource => Err(ordinary(libc::ENOENT)),
-        Renamed::TargetExists => Err(ordinary(libc::EEXIST)),
-        Renamed::Done { name, replaced } => {
-            if replaced {
-                log_deletion(folder, to);
-            }
-            change.place(to, &name, true, &folder.rule.path(from))?;
-            change.sync_path(from, None)?;
-            Ok(Message::Done)
-        }
-    }
-}
-
-fn rename_directory(folder: &Folder, from: &str, request: &Rename<'_>) -> Answer {
-    let mut change = folder.change();
-    let live = folder.catalog.live()?;
-    let below = |directory: &str| -> Vec<&str> {
-        let rests = live.keys().filter_map(|path| path.strip_prefix(directory));
-        rests.filter(|rest| rest.starts_with('/')).collect()
-    };
-    let rests = below(from);
-    if rests.is_empty() {
-        return Ok(Message::Pass);
-    }
-    let Some(to) = request
-        .to
-        .filter(|to| rests.iter().all(|rest| folder.rule.covers(&format!("{to}{rest}"))))
-    else {
-        // Not EXDEV, after which `mv` would copy the placeholders.
-        let message = format!(
-            "{} has replicated databases, so it cannot move to a place that is not replicated. What to do: move them one by one",
-            folder.display(from)
-        );
-        return Err(Refusal(libc::EPERM, message));
-    };
-    if !below(to).is_empty() {
-        return Err(ordinary(libc::ENOTEMPTY));
-    }
-    let (source, target) = (folder.rule.path(from), folder.rule.path(to));
-    // This process may have more rights than the program, so it follows no symbolic link.
-    if [&source, &target]
-        .iter()
-        .any(|path| path.parent().and_then(|it| it.canonicalize().ok()).as_deref() != path.parent())
-    {
-        return Err(ordinary(libc::ELOOP));
-    }
-    // The file system goes first here, because it has its own reasons to refuse. A crash leaves harmless copies of placeholders.
-    let flags = if request.replaces {
-        RenameFlags::empty()
-    } else {
-        RenameFlags::NOREPLACE
-    };
-    renameat_with(CWD, &source, CWD, &target, flags).map_err(|errno| ordinary(errno.raw_os_error()))?;
-    folder
-        .catalog
-        .rename_directory(from, to)
-        .inspect_err(|_| drop(fs::rename(&target, &source)))?;
-    for rest in rests {
-        change.forget(&format!("{from}{rest}"));
-    }
-    change.sync(&BTreeSet::new())?;
-    Ok(Message::Done)
-}
-
-/// Sends a database to the library, which stores it as a plain file. Only then is it deleted.
-fn move_out(folder: &Folder, from: &str, database: &str, link: &mut (impl Read + Write)) -> Answer {
-    let scratch = plain::scratch(&folder.rule.directory)?;
-    let (session, dump) = (folder.catalog.session(database)?, scratch.path().join("dump"));
-    let version = session.database_version().map_err(Error::from)?;
-    session
-        .set_timeout(COPY_STEP)
-        .and_then(|()| session.dump(&dump))
-        .map_err(Error::from)?;
-    let mut file = File::open(&dump)?;
-    let size = file.metadata()?.len();
-    Message::File(size).send(link)?;
-    protocol::copy(&mut file, link, size)?;
-    if Message::receive(link)? != Message::Done {
-        return Err(protocol::unexpected().into());
-    }
-    let change = folder.change();
-    if folder.catalog.find(from)?.as_deref() == Some(database) {
-        delete(folder, &change, from)?;
-    }
-    if session.database_version().ok() != Some(version) {
-        folder.alarms.warn(format!(
-            "{from} may have changed while it was moved out of the folder, so the file may lack the last commits. The deleted \
-             database has them: see `dqlitepy folder list`"
-        ));
-    }
-    Ok(Message::Done)
-}
-
-/// Imports the SQLite file that the library sends. The library deletes it afterwards.
-fn move_in(folder: &Folder, to: &str, replaces: bool, link: &mut (impl Read + Write)) -> Answer {
-    Message::SendFile.send(link)?;
-    let Message::File(size) = Message::receive(link)? else {
-        return Err(protocol::unexpected().into());
-    };
-    let scratch = plain::scratch(&folder.rule.directory)?;
-    let copy = scratch.path().join("copy");
-    protocol::copy(link, &mut File::create_new(&copy)?, size)?;
-    let change = folder.change();
-    let finish = |name: &str| {
-        let is_done = folder.catalog.finish_import(name, to, None, replaces)?;
-        if is_done {
-            if folder.placed(to).is_some() {
-                log_deletion(folder, to);
-            }
-            change.place(to, name, true, &folder.rule.path(to))?;
-        }
-        Ok(is_done)
-    };
-    match change.import(to, &copy, finish)? {
-        true => Ok(Message::Done),
-        false => Err(ordinary(libc::EEXIST)),
-    }
+    Ok(())
 }

@@ -56,19 +56,30 @@ impl Rule {
 
     /// Returns whether a SQLite database at this path, or below it, is replicated.
     pub(crate) fn covers(&self, relative: &str) -> bool {
+        let is_own = relative.ends_with(ORIGINAL) || relative.split('/').any(|name| name.starts_with(OWN_PREFIX));
+        is_relative(relative)
+            && !(is_own || self.path(relative).starts_with(&self.directory) || self.is_excepted(relative))
+    }
+
+    pub(crate) fn is_excepted(&self, relative: &str) -> bool {
         let options = MatchOptions {
             require_literal_separator: true,
             ..MatchOptions::new()
         };
-        let is_excepted = |path: &Path| {
-            let name = path.file_name().unwrap_or_default().to_string_lossy();
-            name.starts_with(OWN_PREFIX) || self.except.iter().any(|it| it.matches_path_with(path, options))
-        };
-        let is_the_nodes = self.directory.starts_with(&self.root) && self.path(relative).starts_with(&self.directory);
         let mut paths = Path::new(relative)
             .ancestors()
             .filter(|path| !path.as_os_str().is_empty());
-        is_relative(relative) && !(is_the_nodes || relative.ends_with(ORIGINAL) || paths.any(is_excepted))
+        paths.any(|path| self.except.iter().any(|it| it.matches_path_with(path, options)))
+    }
+
+    /// Returns whether the directories above a path are no symbolic links, and it is not the node's. This process may have more
+    /// rights than the program, so it changes no other paths.
+    pub(crate) fn is_direct(&self, relative: &str) -> bool {
+        let mut parents = relative.match_indices('/').map(|(end, _)| self.path(&relative[..end]));
+        let path = self.path(relative);
+        !(path.starts_with(&self.directory)
+            || self.directory.starts_with(&path)
+            || parents.any(|parent| parent.is_symlink()))
     }
 
     /// Calls `visit` for everything below `start` that the rule covers, and for a directory before it is read. Does not follow

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use dqlitepy::Node;
 
 use crate::alarms::Alarms;
+use crate::answers::Answers;
 use crate::error::Result;
 use crate::folder::Folder;
 use crate::guard::Guard;
@@ -17,7 +18,7 @@ use crate::{first_start, upkeep};
 /// A folder that is ready for the program. Its threads end when the host stops.
 pub struct Served {
     folder: Arc<Folder>,
-    guard: Arc<Guard>,
+    answers: Arc<Answers>,
     pub record: Record,
 }
 
@@ -33,15 +34,25 @@ impl Served {
         first_start::prepare(&folder, &options)?;
         let jobs = upkeep::start(&folder, options.keep_deleted)?;
         let guard = Guard::start(Arc::clone(&folder), jobs)?;
+        let answers = Arc::new(Answers {
+            folder: Arc::clone(&folder),
+            guard,
+            settings: options.extension,
+            snapshots: Default::default(),
+            replacements: Default::default(),
+        });
         let socket = Socket {
             folder: Arc::clone(&folder),
-            guard: Arc::clone(&guard),
+            answers: Arc::clone(&answers),
             record: record.clone(),
-            settings: options.extension,
             outside: Mutex::default(),
         };
         socket.listen()?;
-        Ok(Self { folder, guard, record })
+        Ok(Self {
+            folder,
+            answers,
+            record,
+        })
     }
 
     /// Returns why the program has to be killed, if it has.
@@ -51,6 +62,6 @@ impl Served {
 
     /// Examines what the program has left in the folder. Call it when the program has ended.
     pub fn finish(&self) {
-        self.guard.finish();
+        self.answers.finish();
     }
 }

@@ -8,14 +8,14 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
+use crate::answers::Answers;
+use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::folder::Folder;
-use crate::guard::Guard;
 use crate::host::lock;
 use crate::plain::COPY_STEP;
 use crate::protocol::{self, Message};
 use crate::record::Record;
-use crate::requests::{self, Refusal, Rename};
 
 /// How long a client may take to send its request. It may be suspended, or starved on a busy host.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -26,10 +26,8 @@ const MOST_OUTSIDE: usize = 100;
 
 pub(crate) struct Socket {
     pub(crate) folder: Arc<Folder>,
-    pub(crate) guard: Arc<Guard>,
+    pub(crate) answers: Arc<Answers>,
     pub(crate) record: Record,
-    /// The extension's settings besides the database's name: keys and values in turn.
-    pub(crate) settings: Vec<String>,
     /// The databases outside the folder that have been logged.
     pub(crate) outside: Mutex<BTreeSet<String>>,
 }
@@ -69,55 +67,17 @@ impl Socket {
         }
         let request = Message::receive(&mut link)?;
         stream.set_read_timeout(Some(COPY_STEP))?;
-        let (what, answer) = match &request {
-            Message::Open { path, creates } => {
-                let database = requests::open(folder, path, *creates);
-                (format!("opening {path}"), database.map(|name| self.parameters(name)))
-            }
-            Message::Remove(path) => (format!("deleting {path}"), requests::remove(folder, path)),
-            Message::Alias(path) => (format!("linking {path}"), requests::alias(folder, path)),
-            Message::Rename {
-                from,
-                to,
-                replaces,
-                content,
-            } => {
-                let (from, to, replaces, content) = (from.as_deref(), to.as_deref(), *replaces, *content);
-                let what = format!("renaming {}", from.unwrap_or("a file"));
-                (
-                    what,
-                    requests::rename(
-                        folder,
-                        &Rename {
-                            from,
-                            to,
-                            replaces,
-                            content,
-                        },
-                        &mut link,
-                    ),
-                )
-            }
-            Message::Warning(text) => {
-                self.folder.host.warn(text);
-                // The sender waits for the end of the connection, so that its warning precedes its exit.
-                return Ok(());
-            }
-            Message::Outside(path) => {
-                self.log_outside(path);
-                return Ok(());
-            }
-            Message::Attach => return self.attend(stream),
-            _ => return Err(protocol::unexpected()),
-        };
-        let refused = |Refusal(errno, mut message)| {
-            if !message.is_empty() {
-                message = format!("{what}: {message}");
-                self.folder.host.warn(&message);
-            }
-            Message::Refused { errno, message }
-        };
-        answer.unwrap_or_else(refused).send(&mut link)
+        match &request {
+            // The sender waits for the end of the connection, so that its warning precedes its exit.
+            Message::Warning(text) => folder.host.warn(text),
+            Message::Outside(path) => self.log_outside(path),
+            Message::Attach => self.attend(stream)?,
+            _ => match self.answers.answer(&request, &mut Client(link)) {
+                Message::Descriptor => {}
+                reply => reply.send(&mut link)?,
+            },
+        }
+        Ok(())
     }
 
     fn log_outside(&self, path: &str) {
@@ -135,20 +95,14 @@ impl Socket {
         }
     }
 
-    fn parameters(&self, database: Option<String>) -> Message {
-        database.map_or(Message::Pass, |name| {
-            Message::Database([&["database".to_owned(), name], &self.settings[..]].concat())
-        })
-    }
-
     /// Sends alarms until the attached program has ended, and then those that its last actions cause.
     fn attend(&self, stream: &Arc<UnixStream>) -> io::Result<()> {
         stream.set_read_timeout(None)?;
         stream.set_write_timeout(Some(ALARM_PATIENCE))?;
-        self.guard.warn_again();
+        self.answers.guard.warn_again();
         self.folder.alarms.attach(stream);
         let _ = io::copy(&mut &**stream, &mut io::sink());
-        self.guard.finish();
+        self.answers.finish();
         self.folder.alarms.detach(stream);
         Message::Done.send(&mut &**stream)
     }

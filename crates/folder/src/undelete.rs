@@ -1,10 +1,11 @@
 //! Brings a deleted database back.
 
 use std::env;
+use std::io::ErrorKind::NotFound;
 use std::path::Path;
 
 use crate::catalog::{Catalog, Deleted};
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, file_failed};
 use crate::rule::is_relative;
 
 /// `wanted` is a former path or a database's name. Returns that database with its new path.
@@ -17,7 +18,25 @@ pub fn undelete(catalog: &Catalog, root: &Path, wanted: &str, new_path: Option<&
         let inside = Some(inside.to_owned()).filter(|it| is_relative(it));
         inside.ok_or_else(|| Error::new(format!("{path} is no path below {}", root.display())))
     };
-    let all = catalog.deleted()?;
+    let mut all = catalog.deleted()?;
+    // A database that cannot be shown at its path is out of the programs' reach too.
+    let is_hidden = |path: &str| {
+        root.join(path)
+            .symlink_metadata()
+            .map_or_else(|error| error.kind() != NotFound, |it| !it.is_file())
+    };
+    let hidden = catalog
+        .live()?
+        .into_iter()
+        .filter(|(path, _)| new_path.is_some() && is_hidden(path));
+    all.splice(
+        ..0,
+        hidden.map(|(path, name)| Deleted {
+            name,
+            path,
+            time: "its last commit".to_owned(),
+        }),
+    );
     let is_listed = all.iter().any(|it| it.path == wanted);
     let wanted = if is_listed {
         wanted.to_owned()
@@ -31,6 +50,14 @@ pub fn undelete(catalog: &Catalog, root: &Path, wanted: &str, new_path: Option<&
         ))
     })?;
     let path = new_path.map_or(Ok(deleted.path), relative)?;
+    if let Some(error) = root
+        .join(&path)
+        .symlink_metadata()
+        .err()
+        .filter(|error| error.kind() != NotFound)
+    {
+        return Err(file_failed(Path::new(&path))(error));
+    }
     // A stale placeholder of a stopped host is no obstacle.
     let is_taken = root
         .join(&path)

@@ -1,7 +1,6 @@
 //! Works in the background: follows the other hosts' changes of the catalog, imports copied files, and purges deleted databases.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
@@ -9,13 +8,15 @@ use std::time::Duration;
 
 use crate::error::{Error, Result};
 use crate::folder::Folder;
-use crate::placeholder::sqlite_header;
+use crate::requests::import;
 
 /// The pause after each round, in which further changes gather.
 const PAUSE: Duration = Duration::from_millis(20);
+const POLL: Duration = Duration::from_millis(200);
 const RETRY: Duration = Duration::from_secs(1);
 const LONGEST_TICK: Duration = Duration::from_secs(600);
 
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Job {
     /// The catalog has changed.
     Sync,
@@ -60,51 +61,53 @@ fn follow(folder: &Folder, jobs: &Sender<Job>) {
 }
 
 fn work(folder: &Folder, queue: &Receiver<Job>) {
-    let (mut live, mut suspects, mut is_due) = (BTreeSet::new(), BTreeSet::new(), false);
+    // A job stays here while the cluster has no leader.
+    let mut jobs = BTreeSet::new();
     while !folder.host.is_stopping() {
-        let first = queue.recv_timeout(RETRY).ok();
-        thread::sleep(PAUSE);
-        for job in first.into_iter().chain(queue.try_iter()) {
-            match job {
-                Job::Sync => is_due = true,
-                // Most files in the folder have nothing to do with a database.
-                Job::Check(path) => {
-                    suspects.extend((live.contains(&path) || folder.placed(&path).is_some()).then_some(path));
-                }
-                Job::CheckAll => suspects.extend(live.iter().cloned()),
-                Job::Import(path) => adopt(folder, &path),
-            }
+        jobs.extend(queue.recv_timeout(POLL).ok());
+        if folder.is_cut_off() {
+            jobs.insert(Job::Sync);
         }
-        if (is_due || !suspects.is_empty())
-            && let Ok(paths) = folder.change().sync(&suspects)
+        if !jobs.is_empty() {
+            thread::sleep(PAUSE);
+        }
+        jobs.extend(queue.try_iter());
+        while jobs
+            .first()
+            .is_some_and(|job| !run(folder, job).is_err_and(|error| error.is_temporary()))
         {
-            (live, suspects, is_due) = (paths, BTreeSet::new(), false);
+            jobs.pop_first();
         }
     }
 }
 
-/// Imports the SQLite file that was copied to this path, if it is still there.
-pub(crate) fn adopt(folder: &Folder, relative: &str) {
-    let (change, path) = (folder.change(), folder.rule.path(relative));
-    if fs::symlink_metadata(&path).is_ok_and(|found| sqlite_header(&path, &found).is_some())
-        && let Err(error) = change.adopt(relative)
-        && folder.alarms.reason_to_stop().is_none()
-    {
-        folder.alarms.warn(format!("{relative} is NOT replicated: {error}"));
+fn run(folder: &Folder, job: &Job) -> Result<()> {
+    // A catalog that was restored from a backup of 0.3 has no log.
+    folder.catch_up().or_else(|error| match error.is_temporary() {
+        true => Err(error),
+        false => folder.catalog.extend().and_then(|()| folder.catch_up()),
+    })?;
+    match job {
+        Job::Sync => Ok(()),
+        Job::Check(path) => folder.change().repair(path),
+        Job::CheckAll => folder.change().repair_all(BTreeSet::new()),
+        Job::Import(path) => import(folder, path),
     }
 }
 
 /// The leader's host counts how long each database has been deleted.
 fn purge(folder: &Folder, keep: Duration) {
-    let tick = (keep / 10).clamp(RETRY, LONGEST_TICK);
+    let (longest, mut tick) = ((keep / 10).clamp(RETRY, LONGEST_TICK), 5 * RETRY);
     while !folder.host.is_stopping() {
+        // The first ticks are short, so that short runs count too.
+        tick = longest.min(2 * tick);
         thread::sleep(tick);
         if folder.host.leader().is_ok_and(|leader| leader == folder.address) {
             // A database's first tick began before its deletion.
             let purged = folder
                 .catalog
                 .age(tick.as_secs_f64())
-                .and_then(|()| folder.catalog.purge_older((keep + tick).as_secs_f64()));
+                .and_then(|()| folder.catalog.purge_older((keep + longest).as_secs_f64()));
             match purged {
                 Ok(paths) => paths
                     .iter()

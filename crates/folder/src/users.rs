@@ -1,19 +1,18 @@
 //! Finds other processes that use a file.
 
 use std::fs::{self, File};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::process;
 
-use rustix::fs::{FlockOperation, fcntl_lock};
-use rustix::io::Errno;
+use rustix::process::{FlockType, fcntl_getlk};
 
 use crate::error::{Error, Result, file_failed};
 
 /// Fails if another process has the file open or locked. It sees the descriptors of processes that this user may
 /// inspect, and all locks. SQLite holds a lock during a transaction, and in WAL mode as long as it is connected.
 pub fn refuse_others(path: &Path) -> Result<()> {
-    let user = match holder(path)? {
+    let user = match holder(path, 0)? {
         Some(pid) => format!("process {pid}"),
         None if is_locked(path) => "another process".to_owned(),
         None => return Ok(()),
@@ -24,12 +23,14 @@ pub fn refuse_others(path: &Path) -> Result<()> {
     )))
 }
 
-fn holder(path: &Path) -> Result<Option<u32>> {
+/// Finds a process whose descriptor of the file has the permissions `access`.
+fn holder(path: &Path, access: u32) -> Result<Option<u32>> {
     let file = fs::metadata(path).map_err(file_failed(path))?;
     let entries = |folder: &str| fs::read_dir(folder).into_iter().flatten().flatten();
     // The name is compared first, because a look at a file of a hung mount would never return.
     let is_it = |link: &Path| {
         fs::read_link(link).is_ok_and(|target| target.file_name() == path.file_name())
+            && fs::symlink_metadata(link).is_ok_and(|link| link.mode() & access == access)
             && fs::metadata(link).is_ok_and(|open| (open.dev(), open.ino()) == (file.dev(), file.ino()))
     };
     let mut pids = entries("/proc").filter_map(|entry| entry.file_name().to_str()?.parse().ok());
@@ -37,8 +38,20 @@ fn holder(path: &Path) -> Result<Option<u32>> {
 }
 
 fn is_locked(path: &Path) -> bool {
-    File::options().write(true).open(path).is_ok_and(|file| {
-        let locked = fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive);
-        matches!(locked, Err(Errno::AGAIN | Errno::ACCESS))
-    })
+    lock_start(path).is_some()
+}
+
+/// Returns where a lock of another process on the file begins.
+pub(crate) fn lock_start(path: &Path) -> Option<u64> {
+    let file = File::options()
+        .read(true)
+        .custom_flags(libc::O_NONBLOCK)
+        .open(path)
+        .ok()?;
+    Some(fcntl_getlk(&file, &FlockType::WriteLock.into()).ok()??.start)
+}
+
+/// Returns whether another process has the file locked, or open for writing.
+pub(crate) fn is_written(path: &Path) -> bool {
+    is_locked(path) || holder(path, libc::S_IWUSR).is_ok_and(|pid| pid.is_some())
 }

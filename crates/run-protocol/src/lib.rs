@@ -5,7 +5,11 @@
 
 #![forbid(unsafe_code)]
 
+mod files;
+
 use std::io::{self, ErrorKind, Read, Write};
+
+pub use files::{REPLACEMENT_PREFIX, Snapshot, is_same_file, stamp};
 
 /// The size of every placeholder in bytes. It is no multiple of 512, so no SQLite file has it, and `unlink` needs only a `stat`
 /// to pass on other files.
@@ -41,6 +45,35 @@ pub enum Content {
     /// It has the size of a placeholder.
     Placeholder,
     Other,
+    Directory,
+}
+
+/// Why a program looks at a path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// It asks whether the path exists, or lists it.
+    Name,
+    Size,
+    Read,
+    /// It opens the file for writing, and keeps the content.
+    Write,
+    Overwrite,
+    /// It creates a file that must not exist.
+    Create,
+    /// A SQLite that bypasses the library opens the file.
+    LocalSqlite,
+}
+
+impl Purpose {
+    const ALL: [Self; 7] = [
+        Self::Name,
+        Self::Size,
+        Self::Read,
+        Self::Write,
+        Self::Overwrite,
+        Self::Create,
+        Self::LocalSqlite,
+    ];
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -53,22 +86,62 @@ pub enum Message {
         path: String,
         creates: bool,
     },
-    /// Answered by `Done` or `Pass`.
+    /// Answered by `Done`, `Pass` or `Call`.
     Remove(String),
-    /// Answered by `Done`, `Pass`, `File` or `SendFile`.
+    /// Answered by any number of `File`, `SendFile` and `Call`, and then by `Done` or `Pass`.
     Rename {
         from: End,
         to: End,
         replaces: bool,
         content: Content,
     },
-    /// Asks whether a path may get a hard link or be exchanged with another. Answered by `Pass`.
+    /// Asks whether a path may get a hard link, be truncated, or be exchanged with another. Answered by `Pass`.
     Alias(String),
     /// Reports a database that was opened for writing outside the folder. Has no answer.
     Outside(String),
     /// Asks for each `Warning` and `Stop`. When the sender closes its half, `run` checks the folder and answers `Done`.
     Attach,
+    /// Has the other hosts' changes applied. Answered by `Pass`, or for a database by `Size` or `Descriptor`.
+    Look(String, Purpose),
+    /// Asks for a `Descriptor` from which a snapshot can be read up to `end`.
+    Fill {
+        id: u64,
+        end: u64,
+    },
+    /// Asks for the `Descriptor` that holds the locks of a snapshot's reader.
+    Lock(u64),
+    /// Reports that a descriptor of a replacement was closed. Answered by `Done`.
+    Replace(u64),
+    /// Reports that a file was written and closed, and has the size of a SQLite file. Answered by `Pass`.
+    Written {
+        path: String,
+        inode: u64,
+    },
+    /// Reports that a directory was created or removed. Answered by `Pass`.
+    Directory {
+        path: String,
+        exists: bool,
+    },
+    /// Answered by a `Listed` for each database, and then by `Done`.
+    List,
 
+    /// The time of the last change is in nanoseconds since 1970.
+    Size {
+        bytes: u64,
+        time: u64,
+    },
+    /// Comes with an open file.
+    Descriptor,
+    /// Asks the library to make the program's call, or to give the last `File` its name. Answered by `Done` or `Refused`.
+    Call,
+    /// The content of a file follows.
+    Upload {
+        size: u64,
+        mode: u32,
+        stamp: String,
+    },
+    /// A path, its database, and the time of its deletion or "".
+    Listed([String; 3]),
     /// No replicated database is involved: the C library or SQLite does the work.
     Pass,
     Done,
@@ -76,7 +149,7 @@ pub enum Message {
     Database(Vec<String>),
     /// So many bytes follow. The receiver answers `Done` when they are stored durably.
     File(u64),
-    /// Asks for the source of a rename as a `File`.
+    /// Asks for the source of a rename as an `Upload`.
     SendFile,
     /// May answer any request. An empty message means an ordinary error, such as ENOENT.
     Refused {
@@ -132,6 +205,18 @@ impl Message {
             Self::Alias(path) => all(&[&"alias", path]),
             Self::Outside(path) => all(&[&"outside", path]),
             Self::Attach => all(&[&"attach"]),
+            Self::Look(path, purpose) => all(&[&"look", path, &(*purpose as u8)]),
+            Self::Fill { id, end } => all(&[&"fill", id, end]),
+            Self::Lock(id) => all(&[&"lock", id]),
+            Self::Replace(id) => all(&[&"replace", id]),
+            Self::Written { path, inode } => all(&[&"written", path, inode]),
+            Self::Directory { path, exists } => all(&[&"directory", path, exists]),
+            Self::List => all(&[&"list"]),
+            Self::Size { bytes, time } => all(&[&"size", bytes, time]),
+            Self::Descriptor => all(&[&"descriptor"]),
+            Self::Call => all(&[&"call"]),
+            Self::Upload { size, mode, stamp } => all(&[&"upload", size, mode, stamp]),
+            Self::Listed([path, name, deleted]) => all(&[&"listed", path, name, deleted]),
             Self::Pass => all(&[&"pass"]),
             Self::Done => all(&[&"done"]),
             Self::Database(parameters) => [&["database".to_owned()], parameters.as_slice()].concat(),
@@ -156,12 +241,45 @@ impl Message {
                 from: end(from),
                 to: end(to),
                 replaces: replaces.parse().ok()?,
-                content: *[Content::Sqlite, Content::Placeholder, Content::Other]
-                    .get(content.parse::<usize>().ok()?)?,
+                content: *[
+                    Content::Sqlite,
+                    Content::Placeholder,
+                    Content::Other,
+                    Content::Directory,
+                ]
+                .get(content.parse::<usize>().ok()?)?,
             },
             ["alias", path] => Self::Alias(path.to_owned()),
             ["outside", path] => Self::Outside(path.to_owned()),
             ["attach"] => Self::Attach,
+            ["look", path, purpose] => Self::Look(path.to_owned(), *Purpose::ALL.get(purpose.parse::<usize>().ok()?)?),
+            ["fill", id, end] => Self::Fill {
+                id: id.parse().ok()?,
+                end: end.parse().ok()?,
+            },
+            ["lock", id] => Self::Lock(id.parse().ok()?),
+            ["replace", id] => Self::Replace(id.parse().ok()?),
+            ["written", path, inode] => Self::Written {
+                path: path.to_owned(),
+                inode: inode.parse().ok()?,
+            },
+            ["directory", path, exists] => Self::Directory {
+                path: path.to_owned(),
+                exists: exists.parse().ok()?,
+            },
+            ["list"] => Self::List,
+            ["size", bytes, time] => Self::Size {
+                bytes: bytes.parse().ok()?,
+                time: time.parse().ok()?,
+            },
+            ["descriptor"] => Self::Descriptor,
+            ["call"] => Self::Call,
+            ["upload", size, mode, stamp] => Self::Upload {
+                size: size.parse().ok()?,
+                mode: mode.parse().ok()?,
+                stamp: stamp.to_owned(),
+            },
+            ["listed", path, name, deleted] => Self::Listed([path, name, deleted].map(str::to_owned)),
             ["pass"] => Self::Pass,
             ["done"] => Self::Done,
             ["database", ref parameters @ ..] => Self::Database(parameters.iter().map(|it| (*it).to_owned()).collect()),

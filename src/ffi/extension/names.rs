@@ -6,8 +6,7 @@
 //! to the ordinary database's journal.
 
 use std::collections::BTreeMap;
-use std::ffi::{CStr, OsStr, c_char};
-use std::fs;
+use std::ffi::{CStr, CString, OsStr, c_char};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -76,7 +75,16 @@ impl Drop for Names {
 /// Returns true if `path` looks like an ordinary SQLite database. Its size must be a multiple of 512, and it must not have been
 /// opened as a marker (a file that points to a replicated database).
 fn is_plain_database(path: &Path) -> bool {
-    fs::metadata(path).is_ok_and(|found| found.is_file() && found.len().is_multiple_of(512)) && !was_marker(path)
+    let Ok(name) = CString::new(path.as_os_str().as_bytes()) else {
+        return false;
+    };
+    // Under `dqlitepy run`, the C library's `stat` would show a placeholder with the size of its database.
+    // SAFETY: the name is a string, and zeros are a valid `stat`, which has the kernel's layout on 64-bit systems.
+    let found = unsafe {
+        let mut found: libc::stat = std::mem::zeroed();
+        (libc::syscall(libc::SYS_newfstatat, libc::AT_FDCWD, name.as_ptr(), &raw mut found, 0) == 0).then_some(found)
+    };
+    found.is_some_and(|it| it.st_mode & libc::S_IFMT == libc::S_IFREG && it.st_size % 512 == 0) && !was_marker(path)
 }
 
 pub(super) fn path_of(name: &CStr) -> &Path {

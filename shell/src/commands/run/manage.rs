@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use clap::{Args, Subcommand};
 use dqlitepy::Node;
-use dqlitepy_folder::{Catalog, Record, Rule, data_directory, undelete, utf8};
+use dqlitepy_folder::{Catalog, Listed, Record, Rule, data_directory, list_served, undelete, utf8};
 use serde_json::json;
 
 use super::reporter::Reporter;
@@ -69,7 +69,10 @@ impl FolderCommand {
 
     pub(crate) fn run(&self) -> Result<i32> {
         match self {
-            Self::List { place, json } => place.with_catalog(|catalog, _| list(catalog, *json)),
+            Self::List { place, json } => match list_served(&Record::read(&data_directory(&place.dir))?) {
+                Some(all) => list(all, *json).map(|()| 0),
+                None => place.with_catalog(|catalog, _| list(dqlitepy_folder::list(catalog)?, *json)),
+            },
             Self::Undelete { place, path, new_path } => place.with_catalog(|catalog, root| {
                 let back = undelete(catalog, root, path, new_path.as_deref())?;
                 report::line(&format!("{} is back, as it was at {}.", back.path, back.time))
@@ -105,21 +108,12 @@ impl Place {
     }
 }
 
-fn list(catalog: &Catalog, as_json: bool) -> Result<()> {
-    let live = catalog.live()?.into_iter().map(|(path, name)| (path, name, None));
-    let all = live.chain(
-        catalog
-            .deleted()?
-            .into_iter()
-            .map(|it| (it.path, it.name, Some(it.time))),
-    );
+fn list(all: Vec<Listed>, as_json: bool) -> Result<()> {
     if as_json {
-        let entries = all.map(|(path, name, deleted)| json!({"path": path, "database": name, "deleted": deleted}));
-        return report::json(&json!({"databases": entries.collect::<Vec<_>>()}));
+        let entry = |[path, name, time]: Listed| json!({"path": path, "database": name, "deleted": (!time.is_empty()).then_some(time)});
+        return report::json(&json!({"databases": all.into_iter().map(entry).collect::<Vec<_>>()}));
     }
-    let rows: Vec<_> = all
-        .map(|(path, name, deleted)| vec![path, name, deleted.unwrap_or_default()])
-        .collect();
+    let rows: Vec<_> = all.into_iter().map(Vec::from).collect();
     report::table(&["path", "database", "deleted"], &rows)
 }
 

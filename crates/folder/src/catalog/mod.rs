@@ -2,6 +2,9 @@
 //!
 //! A database keeps its name for life. Renaming and deleting change only its row here, so each is one atomic commit.
 
+mod edits;
+mod log;
+
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
@@ -10,6 +13,9 @@ use dqlitepy::{Connection as Session, OptionalExtension, ReadMode, Row, Value, p
 use crate::error::{Error, Result};
 use crate::host::lock;
 use crate::record::random_hex;
+
+pub(crate) use edits::{Commit, Database, Receipt, Source, Uploaded};
+pub(crate) use log::{Change, DirectoryChange, Position};
 
 /// The name of the catalog among the cluster's databases.
 pub const CATALOG: &str = "dqlitepy-run";
@@ -85,6 +91,15 @@ impl Catalog {
         Ok(catalog)
     }
 
+    /// Adds the tables that 0.3 lacks. That release ignores them, so the format stays the same.
+    pub(crate) fn extend(&self) -> Result<()> {
+        let sql = "SELECT count(*) > 0 FROM sqlite_schema WHERE name = 'changes'";
+        self.write(|session| match session.query_row(sql, &[], |row| row.get(0))? {
+            true => Ok(()),
+            false => session.execute_batch(&[edits::SCHEMA, log::SCHEMA].concat()),
+        })
+    }
+
     pub(crate) fn session(&self, database: &str) -> Result<Session> {
         (self.opener)(database)
     }
@@ -134,46 +149,18 @@ impl Catalog {
         self.read(|session| rows(session, sql, &[], deleted))
     }
 
-    /// Returns the path's database, which is new unless another host came first.
-    pub(crate) fn create(&self, path: &str) -> Result<String> {
-        let name = new_name(path)?;
-        self.write(|session| {
-            let sql = "INSERT OR IGNORE INTO databases(name, path, state) VALUES (?, ?, 'live')";
-            session.execute(sql, params![name, path])?;
-            find(session, path).map(Option::unwrap_or_default)
-        })
-    }
-
     /// Marks the path's database as deleted, and returns its name. Its content stays.
     pub fn delete(&self, path: &str) -> Result<Option<String>> {
-        self.write(|session| delete(session, path))
-    }
-
-    /// Gives the database at `from` another path, and deletes the one that had it.
-    pub(crate) fn rename(&self, from: &str, to: &str, replaces: bool) -> Result<Renamed> {
         self.write(|session| {
-            let Some(name) = find(session, from)? else {
-                return Ok(Renamed::NoSource);
-            };
-            if !replaces && find(session, to)?.is_some() {
-                return Ok(Renamed::TargetExists);
-            }
-            let replaced = delete(session, to)?.is_some();
-            session.execute("UPDATE databases SET path = ? WHERE name = ?", params![to, name])?;
-            Ok(Renamed::Done { name, replaced })
+            let name = find(session, path)?;
+            delete(session, name.as_deref()).map(|()| name)
         })
-    }
-
-    /// Moves all databases below a directory. Fails if a new path is in use.
-    pub(crate) fn rename_directory(&self, from: &str, to: &str) -> Result<()> {
-        let sql = "UPDATE databases SET path = ?2 || substr(path, length(?1) + 1) \
-                   WHERE state = 'live' AND substr(path, 1, length(?1) + 1) = ?1 || '/'";
-        self.write(|session| session.execute(sql, params![from, to]).map(drop))
     }
 
     /// Returns false if the path is in use, or if the database is no longer there.
     pub(crate) fn undelete(&self, name: &str, path: &str) -> Result<bool> {
-        let sql = "UPDATE OR IGNORE databases SET state = 'live', path = ? WHERE name = ? AND state = 'deleted'";
+        let sql =
+            "UPDATE OR IGNORE databases SET state = 'live', path = ? WHERE name = ? AND state IN ('deleted', 'live')";
         self.write(|session| Ok(session.execute(sql, params![path, name])? > 0))
     }
 
@@ -188,18 +175,11 @@ impl Catalog {
     /// Gives a filled database its path. Returns false if the path is in use and may not be replaced.
     pub fn finish_import(&self, name: &str, path: &str, hash: Option<&str>, replaces: bool) -> Result<bool> {
         self.write(|session| {
-            let sql = "SELECT importer FROM databases WHERE name = ? AND state = 'importing'";
-            let importer: String = session.query_row(sql, params![name], |row| row.get(0))?;
             if !replaces && find(session, path)?.is_some() {
                 return Ok(false);
             }
-            delete(session, path)?;
-            session.execute("UPDATE databases SET state = 'live' WHERE name = ?", params![name])?;
-            session.execute("DELETE FROM imports WHERE path = ?", params![path])?;
-            // At a first start, this import settles the other hosts' files too.
-            let sql = "INSERT INTO imports SELECT ?1, hash, ?3 FROM (SELECT ?2 AS hash UNION SELECT hash FROM offers WHERE path = ?1) \
-                       WHERE hash IS NOT NULL";
-            session.execute(sql, params![path, hash, importer])?;
+            delete(session, find(session, path)?.as_deref())?;
+            publish(session, name, path, hash)?;
             Ok(true)
         })
     }
@@ -272,12 +252,6 @@ fn is_empty(session: &Session) -> dqlitepy::Result<bool> {
     session.query_row("SELECT count(*) = 0 FROM sqlite_schema", &[], |row| row.get(0))
 }
 
-pub(crate) enum Renamed {
-    Done { name: String, replaced: bool },
-    NoSource,
-    TargetExists,
-}
-
 pub(crate) fn rows<T>(
     session: &Session,
     sql: &str,
@@ -296,12 +270,22 @@ fn find(session: &Session, path: &str) -> dqlitepy::Result<Option<String>> {
     session.query_row(sql, params![path], |row| row.get(0)).optional()
 }
 
-fn delete(session: &Session, path: &str) -> dqlitepy::Result<Option<String>> {
-    let name = find(session, path)?;
+/// Gives an imported database its path, which is free. `hash` is that of its file.
+fn publish(session: &Session, name: &str, path: &str, hash: Option<&str>) -> dqlitepy::Result<()> {
+    let sql = "SELECT importer FROM databases WHERE name = ? AND state = 'importing'";
+    let importer: String = session.query_row(sql, params![name], |row| row.get(0))?;
+    session.execute("UPDATE databases SET state = 'live' WHERE name = ?", params![name])?;
+    session.execute("DELETE FROM imports WHERE path = ?", params![path])?;
+    // At a first start, this import settles the other hosts' files too.
+    let sql = "INSERT INTO imports SELECT ?1, hash, ?3 FROM (SELECT ?2 AS hash UNION SELECT hash FROM offers WHERE path = ?1) \
+               WHERE hash IS NOT NULL";
+    session.execute(sql, params![path, hash, importer]).map(drop)
+}
+
+fn delete(session: &Session, name: Option<&str>) -> dqlitepy::Result<()> {
     let sql = "UPDATE databases SET state = 'deleted', age = 0, deleted_at = strftime('%Y-%m-%dT%H:%M:%SZ'), \
                deletion = (SELECT coalesce(max(deletion), 0) + 1 FROM databases) WHERE name = ?";
-    session.execute(sql, params![name])?;
-    Ok(name)
+    session.execute(sql, params![name]).map(drop)
 }
 
 /// Returns an unused name that shows the file's name in lists and backups.

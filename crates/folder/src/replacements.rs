@@ -1,0 +1,167 @@
+//! Collects what a program writes over a database as a file. When it is closed, a complete SQLite file replaces the database.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, OnceLock};
+
+use tempfile::TempPath;
+
+use crate::folder::Folder;
+use crate::host::lock;
+use crate::lent::{Lent, new_id};
+use crate::machine::Request;
+use crate::placeholder;
+use crate::protocol::{Content, PLACEHOLDER_SIZE, REPLACEMENT_PREFIX, TEMPORARY_PREFIX};
+use crate::refusal::{Answer, Refusal};
+use crate::requests::{Caller, Local, perform};
+use crate::steps::Task;
+
+/// How many results are kept for writers that have not asked yet.
+const MOST_RESULTS: usize = 4096;
+
+#[derive(Default)]
+pub(crate) struct Replacements {
+    open: Mutex<BTreeMap<u64, Arc<Replacement>>>,
+    results: Mutex<VecDeque<(u64, Result<(), i32>)>>,
+}
+
+struct Replacement {
+    /// Begins as one zero byte. That tells `touch` from a truncation, and makes what is appended no SQLite file.
+    file: Lent,
+    path: String,
+    database: String,
+    /// The error is an `errno`.
+    result: OnceLock<Result<(), i32>>,
+}
+
+impl Replacements {
+    /// Passes a descriptor to `send`, and returns when the program has closed it.
+    pub(crate) fn serve(
+        &self,
+        folder: &Folder,
+        path: &str,
+        name: &str,
+        send: &dyn Fn(File) -> io::Result<()>,
+    ) -> Answer<()> {
+        let id = new_id()?;
+        let file = Lent::create(&folder.rule.directory.join(format!("{REPLACEMENT_PREFIX}{id}")))?;
+        file.0.set_len(1)?;
+        let lent = file.lend(File::options().read(true).write(true))?;
+        let replacement = Arc::new(Replacement {
+            file,
+            path: path.to_owned(),
+            database: name.to_owned(),
+            result: OnceLock::new(),
+        });
+        lock(&self.open).insert(id, Arc::clone(&replacement));
+        let sent = send(lent);
+        replacement.file.await_return();
+        let result = replacement.finish(folder);
+        let mut results = lock(&self.results);
+        results.push_front((id, result));
+        results.truncate(MOST_RESULTS);
+        lock(&self.open).remove(&id);
+        Ok(sent?)
+    }
+
+    /// Returns the result for a program that has closed a descriptor.
+    pub(crate) fn closed(&self, folder: &Folder, id: u64) -> Answer<()> {
+        let open = lock(&self.open).get(&id).cloned();
+        let result = open
+            .map(|it| it.finish(folder))
+            .or_else(|| Some(lock(&self.results).iter().find(|it| it.0 == id)?.1));
+        let result =
+            result.ok_or_else(|| Refusal::new(libc::EIO, "`dqlitepy run` has restarted since the file was opened"))?;
+        result.map_err(|errno| Refusal::new(errno, ""))
+    }
+
+    /// Waits for the closed replacements of one path or of all. A process that exits without closing its file cannot wait itself.
+    pub(crate) fn settle(&self, folder: &Folder, path: Option<&str>) {
+        let open: Vec<_> = lock(&self.open)
+            .values()
+            .filter(|it| path.is_none_or(|path| it.path == path))
+            .cloned()
+            .collect();
+        for replacement in open {
+            let _ = replacement.finish(folder);
+        }
+    }
+}
+
+impl Replacement {
+    /// Does nothing while a descriptor is open.
+    fn finish(&self, folder: &Folder) -> Result<(), i32> {
+        if !self.file.is_returned() {
+            return Ok(());
+        }
+        *self.result.get_or_init(|| {
+            self.replace(folder).map_err(|Refusal { errno, error }| {
+                folder
+                    .alarms
+                    .warn(format!("writing {} as a file has failed: {error}", self.path));
+                errno
+            })
+        })
+    }
+
+    fn replace(&self, folder: &Folder) -> Answer<()> {
+        let (mut file, mut first) = (&self.file.0, [1]);
+        let size = file.metadata()?.len();
+        file.read_at(&mut first, 0)?;
+        let has_no_tables = || -> Answer<bool> {
+            let session = folder.catalog.session(&self.database)?;
+            Ok(session.query_row("SELECT count(*) = 0 FROM sqlite_schema", &[], |row| row.get(0))?)
+        };
+        if (size, first) == (1, [0]) || (size == 0 && has_no_tables()?) {
+            return Ok(());
+        }
+        // Like an open file, it follows a rename.
+        let path = folder
+            .catalog
+            .path_of(&self.database)?
+            .unwrap_or_else(|| self.path.clone());
+        folder.catch_up()?;
+        let target = folder.rule.path(&path);
+        let model = fs::symlink_metadata(&target)?;
+        if !folder.rule.is_direct(&path) || !model.is_file() {
+            return Err(Refusal::restless());
+        }
+        let mut draft = tempfile::Builder::new()
+            .prefix(TEMPORARY_PREFIX)
+            .tempfile_in(target.parent().unwrap_or(&target))?;
+        io::copy(&mut file, draft.as_file_mut())?;
+        placeholder::imitate(draft.as_file(), &model, model.mode())?;
+        let content = if size == PLACEHOLDER_SIZE {
+            Content::Placeholder
+        } else {
+            Content::Sqlite
+        };
+        let mut task = Task {
+            paths: [None, Some(&path)],
+            ..Task::new(
+                Request::Rename {
+                    replaces: true,
+                    content,
+                },
+                &path,
+            )
+        };
+        perform(folder, &mut task, &mut Draft(draft.into_temp_path(), target)).map(drop)
+    }
+}
+
+/// The written file under a temporary name in the folder, and its path.
+struct Draft(TempPath, PathBuf);
+
+impl Caller for Draft {
+    fn upload(&mut self, copy: &Path) -> Answer<(String, u32)> {
+        Local(&self.0).upload(copy)
+    }
+
+    fn call(&mut self) -> Answer<()> {
+        Ok(fs::rename(&self.0, &self.1)?)
+    }
+}

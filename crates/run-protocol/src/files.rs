@@ -1,0 +1,75 @@
+//! Describes files in the same way for both sides.
+//!
+//! `run` hands out temporary files that it has deleted. Their former names tell the library what they are, so it needs no table
+//! of descriptors, and the files survive `dup`, `fork` and `exec`.
+
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt;
+use std::time::UNIX_EPOCH;
+
+/// The name of a file that replaces a database when it is closed, without its id.
+pub const REPLACEMENT_PREFIX: &str = ".dqlitepy-run-replacement-";
+const SNAPSHOT_PREFIX: &str = ".dqlitepy-run-snapshot-";
+
+/// A file with one committed state of a database, and what `fstat` has to show for it.
+#[derive(Clone, Copy, Debug)]
+pub struct Snapshot {
+    pub id: u64,
+    pub device: u64,
+    pub inode: u64,
+    /// In nanoseconds since 1970.
+    pub time: u64,
+    pub mode: u32,
+    pub user: u32,
+    pub group: u32,
+}
+
+impl Snapshot {
+    pub fn name(&self) -> String {
+        let Self {
+            id,
+            device,
+            inode,
+            time,
+            mode,
+            user,
+            group,
+        } = self;
+        format!("{SNAPSHOT_PREFIX}{id}-{device}-{inode}-{time}-{mode}-{user}-{group}")
+    }
+
+    pub fn parse(name: &str) -> Option<Self> {
+        let mut numbers = name.strip_prefix(SNAPSHOT_PREFIX)?.split('-');
+        Some(Self {
+            id: numbers.next()?.parse().ok()?,
+            device: numbers.next()?.parse().ok()?,
+            inode: numbers.next()?.parse().ok()?,
+            time: numbers.next()?.parse().ok()?,
+            mode: numbers.next()?.parse().ok()?,
+            user: numbers.next()?.parse().ok()?,
+            group: numbers.next()?.parse().ok()?,
+        })
+    }
+}
+
+/// Returns a text that changes when the file is written or replaced, but not when it is renamed.
+pub fn stamp(file: &Metadata) -> String {
+    // File systems reuse inodes at once.
+    let birth = file
+        .created()
+        .ok()
+        .and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    let birth = birth.unwrap_or_default().as_nanos();
+    format!(
+        "{}.{birth} {} {}.{}",
+        file.ino(),
+        file.len(),
+        file.mtime(),
+        file.mtime_nsec()
+    )
+}
+
+/// Returns whether two stamps are of one file, which may have changed in between.
+pub fn is_same_file(one: &str, other: &str) -> bool {
+    one.split(' ').next() == other.split(' ').next()
+}

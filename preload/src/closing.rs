@@ -1,0 +1,75 @@
+//! Replaces the functions that close a file. If the program has written a database as a file, they wait until `run` has imported it.
+
+use std::ffi::c_int;
+
+use crate::kernel::{self, fail, keeping_errno};
+use crate::link::{self, COPY_PATIENCE, Errno, Settings};
+use crate::names::{Kind, relative};
+use crate::protocol::{Message, REPLACEMENT_PREFIX};
+use crate::reading::{complete, former_name, open_flags};
+use crate::symbols::{guarded, is_own_call, replace};
+
+/// Returns what `run` has to be told after this descriptor is closed.
+fn notice(file: c_int) -> Option<(&'static Settings, Message)> {
+    let settings = link::loaded()?;
+    let found = kernel::status_of(file).filter(|found| found.st_mode & libc::S_IFMT == libc::S_IFREG)?;
+    if (found.st_nlink > 0 && Kind::of(&Ok(found)) != Kind::Sqlite) || is_own_call() {
+        return None;
+    }
+    Some((settings, written(settings, file, &found)?))
+}
+
+#[inline(never)]
+fn written(settings: &Settings, file: c_int, found: &libc::stat) -> Option<Message> {
+    let (flags, mut buffer) = (open_flags(file), [0; _]);
+    if flags & libc::O_ACCMODE == libc::O_RDONLY {
+        None
+    } else if found.st_nlink == 0 {
+        let id = former_name(file, &mut buffer)?.strip_prefix(REPLACEMENT_PREFIX)?;
+        Some(Message::Replace(id.parse().ok()?))
+    } else {
+        let path = relative(settings, kernel::path_of(file, &mut buffer)?, b"")?;
+        Some(Message::Written {
+            path,
+            inode: found.st_ino,
+        })
+    }
+}
+
+/// Closes `file` with `call`. If `can_fail`, the result also tells whether `run` has accepted the file.
+pub(crate) fn close_file(file: c_int, can_fail: bool, call: impl Fn() -> c_int + Copy) -> c_int {
+    // Without a destructor, because a thread may be cancelled in `call`.
+    let notice = std::mem::ManuallyDrop::new(keeping_errno(|| notice(file)));
+    let result = call();
+    if notice.is_none() {
+        return result;
+    }
+    let tell = || match std::mem::ManuallyDrop::into_inner(notice) {
+        Some((settings, request @ Message::Replace(_))) => settings.ask(&request, Some(COPY_PATIENCE)).err(),
+        Some((settings, request)) => settings.ask_if_running(&request)?.err(),
+        None => None,
+    };
+    match keeping_errno(|| guarded(Some(Errno(libc::EIO)), tell)) {
+        Some(Errno(errno)) if can_fail => fail(errno) as c_int,
+        _ => result,
+    }
+}
+
+/// Shells redirect with `dup2`. The program that inherits a snapshot may read it in any way.
+fn duplicate(file: c_int, replaced: c_int, call: impl Fn() -> c_int + Copy) -> c_int {
+    match complete(file) {
+        Ok(_) => close_file(replaced, false, call),
+        Err(Errno(errno)) => fail(errno) as c_int,
+    }
+}
+
+replace! {
+    fn close(file: c_int) -> c_int = |original| { close_file(file, true, || original(file)) }
+    fn dup2(file: c_int, replaced: c_int) -> c_int = |original| { duplicate(file, replaced, || original(file, replaced)) }
+    fn dup3(file: c_int, replaced: c_int, flags: c_int) -> c_int = |original| {
+        duplicate(file, replaced, || original(file, replaced, flags))
+    }
+    fn fclose(stream: *mut libc::FILE) -> c_int = |original| {
+        close_file(keeping_errno(|| libc::fileno(stream)), true, || original(stream))
+    }
+}
