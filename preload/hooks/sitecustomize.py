@@ -50,11 +50,7 @@ def adapt_apsw(apsw: Any) -> None:
                 loader.close()
             super().__init__(*arguments, **options)
 
-    Connection.__module__, Connection.__qualname__, Connection.__doc__ = (
-        "apsw",
-        "Connection",
-        original.__doc__,
-    )
+    Connection.__module__, Connection.__qualname__, Connection.__doc__ = "apsw", "Connection", original.__doc__
     apsw.Connection = Connection
 
 
@@ -63,15 +59,9 @@ def adapt_tarfile(tarfile: Any) -> None:
     original = tarfile.TarFile.addfile
 
     def addfile(self: Any, tarinfo: Any, fileobj: Any = None) -> Any:
-        if isinstance(fileobj, io.BufferedReader) and isinstance(
-            fileobj.raw, io.FileIO
-        ):
+        if isinstance(fileobj, io.BufferedReader) and isinstance(fileobj.raw, io.FileIO):
             link = f"/proc/self/fd/{fileobj.fileno()}"
-            if (
-                os.path.islink(link)
-                and SNAPSHOT in os.readlink(link)
-                and fileobj.tell() == 0
-            ):
+            if os.path.islink(link) and SNAPSHOT in os.readlink(link) and fileobj.tell() == 0:
                 tarinfo.size = os.fstat(fileobj.fileno()).st_size
         return original(self, tarinfo, fileobj)
 
@@ -97,10 +87,7 @@ class AdaptingLoader:
         try:
             ADAPTERS[name](module)
         except Exception as error:
-            print(
-                f"dqlitepy: the SQLite of {name} cannot be replicated: {error}",
-                file=sys.stderr,
-            )
+            print(f"dqlitepy: the SQLite of {name} cannot be replicated: {error}", file=sys.stderr)
 
 
 class Finder:
@@ -109,11 +96,7 @@ class Finder:
         if name not in ADAPTERS:
             return None
         for finder in sys.meta_path[sys.meta_path.index(cls) + 1 :]:
-            spec = (
-                finder.find_spec(name, path, target)
-                if hasattr(finder, "find_spec")
-                else None
-            )
+            spec = finder.find_spec(name, path, target) if hasattr(finder, "find_spec") else None
             if spec is not None:
                 spec.loader = spec.loader and AdaptingLoader(spec.loader)  # type: ignore[assignment]
                 return spec

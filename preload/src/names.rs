@@ -115,7 +115,9 @@ replace! {
         refresh(AT_FDCWD, path);
         original(path)
     }
-    fn scandir | scandir64(path: *const c_char, list: *mut c_void, filter: *const c_void, order: *const c_void) -> c_int = |original| {
+    fn scandir | scandir64(
+        path: *const c_char, list: *mut c_void, filter: *const c_void, order: *const c_void
+    ) -> c_int = |original| {
         refresh(AT_FDCWD, path);
         original(path, list, filter, order)
     }

@@ -188,7 +188,9 @@ replace! {
     fn open | open64 | __open_2 | __open64_2(path: *const c_char, flags: c_int, mode: mode_t) -> c_int = |original| {
         open_file(AT_FDCWD, path, flags, || original(path, flags, mode))
     }
-    fn openat | openat64 | __openat_2 | __openat64_2(at: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_int = |original| {
+    fn openat | openat64 | __openat_2 | __openat64_2(
+        at: c_int, path: *const c_char, flags: c_int, mode: mode_t
+    ) -> c_int = |original| {
         open_file(at, path, flags, || original(at, path, flags, mode))
     }
     fn creat | creat64(path: *const c_char, mode: mode_t) -> c_int = |original| {

@@ -138,7 +138,9 @@ replace! {
     fn pread | pread64(file: c_int, into: *mut c_void, count: usize, offset: off_t) -> isize = |original| {
         read_into(file, into, count, Some(offset), || original(file, into, count, offset))
     }
-    fn __pread_chk | __pread64_chk(file: c_int, into: *mut c_void, count: usize, offset: off_t, room: usize) -> isize = |original| {
+    fn __pread_chk | __pread64_chk(
+        file: c_int, into: *mut c_void, count: usize, offset: off_t, room: usize
+    ) -> isize = |original| {
         read_into(file, into, count, Some(offset), || original(file, into, count, offset, room))
     }
     fn readv(file: c_int, parts: *const libc::iovec, count: c_int) -> isize = |original| {
@@ -147,13 +149,17 @@ replace! {
     fn preadv | preadv64(file: c_int, parts: *const libc::iovec, count: c_int, offset: off_t) -> isize = |original| {
         with_content(file, EBADF, || original(file, parts, count, offset))
     }
-    fn preadv2 | preadv64v2(file: c_int, parts: *const libc::iovec, count: c_int, offset: off_t, flags: c_int) -> isize = |original| {
+    fn preadv2 | preadv64v2(
+        file: c_int, parts: *const libc::iovec, count: c_int, offset: off_t, flags: c_int
+    ) -> isize = |original| {
         with_content(file, EBADF, || original(file, parts, count, offset, flags))
     }
     fn sendfile | sendfile64(to: c_int, file: c_int, offset: *mut off_t, count: usize) -> isize = |original| {
         with_content(file, EBADF, || original(to, file, offset, count))
     }
-    fn copy_file_range | splice(file: c_int, offset: *mut off_t, to: c_int, at: *mut off_t, count: usize, flags: c_uint) -> isize = |original| {
+    fn copy_file_range | splice(
+        file: c_int, offset: *mut off_t, to: c_int, at: *mut off_t, count: usize, flags: c_uint
+    ) -> isize = |original| {
         with_content(file, EBADF, || original(file, offset, to, at, count, flags))
     }
     // The missing part would pass for a hole.
@@ -194,7 +200,9 @@ replace! {
 
 export! {
     // Allocators call this before the dynamic linker can look anything up.
-    fn mmap | mmap64(address: *mut c_void, length: usize, access: c_int, flags: c_int, file: c_int, offset: off_t) -> *mut c_void {
+    fn mmap | mmap64(
+        address: *mut c_void, length: usize, access: c_int, flags: c_int, file: c_int, offset: off_t
+    ) -> *mut c_void {
         let call = || system_call!(SYS_mmap, address, length, access, flags, file, offset) as isize;
         with_content(file, libc::EACCES, call) as *mut c_void
     }

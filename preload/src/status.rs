@@ -73,7 +73,7 @@ unsafe fn show(
     }
     // SAFETY: the caller's promise.
     unsafe {
-        let mut purpose = Purpose::Name;
+        let mut purpose = Purpose::Size;
         if result == 0 {
             let (mode, size, links) = (*found).summary();
             if path.is_null() || *path == 0 {
@@ -87,11 +87,9 @@ unsafe fn show(
             }
             match Kind::new(mode, size) {
                 Kind::Other => return result,
-                Kind::Directory => {}
-                _ => purpose = Purpose::Size,
+                Kind::Directory => purpose = Purpose::Name,
+                _ => {}
             }
-        } else {
-            purpose = Purpose::Size;
         }
         let Some((settings, path)) = keeping_errno(|| in_folder(at, path, flags & AT_SYMLINK_NOFOLLOW == 0)) else {
             return result;
@@ -147,7 +145,9 @@ pub(crate) unsafe fn extended(
 
 export! {
     fn stat | stat64(path: *const c_char, found: *mut libc::stat) -> c_int { of_path(AT_FDCWD, path, found, 0) }
-    fn lstat | lstat64(path: *const c_char, found: *mut libc::stat) -> c_int { of_path(AT_FDCWD, path, found, AT_SYMLINK_NOFOLLOW) }
+    fn lstat | lstat64(
+        path: *const c_char, found: *mut libc::stat
+    ) -> c_int { of_path(AT_FDCWD, path, found, AT_SYMLINK_NOFOLLOW) }
     fn fstat | fstat64(file: c_int, found: *mut libc::stat) -> c_int { of_descriptor(file, found) }
     fn fstatat | fstatat64(at: c_int, path: *const c_char, found: *mut libc::stat, flags: c_int) -> c_int {
         of_path(at, path, found, flags)
@@ -156,12 +156,16 @@ export! {
         extended(at, path, flags, mask, found)
     }
     // Programs that were built for glibc 2.32 or earlier call these.
-    fn __xstat | __xstat64(_version: c_int, path: *const c_char, found: *mut libc::stat) -> c_int { of_path(AT_FDCWD, path, found, 0) }
+    fn __xstat | __xstat64(
+        _version: c_int, path: *const c_char, found: *mut libc::stat
+    ) -> c_int { of_path(AT_FDCWD, path, found, 0) }
     fn __lxstat | __lxstat64(_version: c_int, path: *const c_char, found: *mut libc::stat) -> c_int {
         of_path(AT_FDCWD, path, found, AT_SYMLINK_NOFOLLOW)
     }
     fn __fxstat | __fxstat64(_version: c_int, file: c_int, found: *mut libc::stat) -> c_int { of_descriptor(file, found) }
-    fn __fxstatat | __fxstatat64(_version: c_int, at: c_int, path: *const c_char, found: *mut libc::stat, flags: c_int) -> c_int {
+    fn __fxstatat | __fxstatat64(
+        _version: c_int, at: c_int, path: *const c_char, found: *mut libc::stat, flags: c_int
+    ) -> c_int {
         of_path(at, path, found, flags)
     }
 }

@@ -33,17 +33,13 @@ COPIERS = {
 
 
 def python(host, code, *arguments):
-    return host.attach(
-        sys.executable, "-c", f"import os, shutil, sqlite3, sys\n{code}", *arguments
-    ).stdout.split()
+    return host.attach(sys.executable, "-c", f"import os, shutil, sqlite3, sys\n{code}", *arguments).stdout.split()
 
 
 def check(path):
     with closing(sqlite3.connect(path)) as db:
         assert db.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
-        assert (
-            db.execute("PRAGMA page_count").fetchone()[0] * 4096 == path.stat().st_size
-        )
+        assert db.execute("PRAGMA page_count").fetchone()[0] * 4096 == path.stat().st_size
 
 
 @pytest.mark.parametrize("tool", COPIERS)
@@ -103,20 +99,7 @@ print(file.read(18)[16:].hex(), os.stat(f"/proc/self/fd/{file.fileno()}").st_blo
 
 def test_locks_on_the_file_exclude_each_other(shared):
     shared.sql("locked.db", CREATE.format(1))
-    assert (
-        shared.attach(
-            "flock",
-            "locked.db",
-            "flock",
-            "-n",
-            "-E",
-            "9",
-            "locked.db",
-            "true",
-            check=False,
-        ).returncode
-        == 9
-    )
+    assert shared.attach("flock", "locked.db", "flock", "-n", "-E", "9", "locked.db", "true", check=False).returncode == 9
     shared.attach("flock", "locked.db", "true")
 
 
@@ -124,10 +107,7 @@ def test_a_directory_that_leaves_the_folder_takes_its_data_along(shared, tmp_pat
     shared.attach("mkdir", "tenant")
     shared.sql("tenant/a.db", CREATE.format(1))
     python(shared, "shutil.move('tenant', sys.argv[1])", tmp_path / "archive")
-    assert (
-        plain_rows(tmp_path / "archive/a.db") == ["1"]
-        and not (shared.folder / "tenant").exists()
-    )
+    assert plain_rows(tmp_path / "archive/a.db") == ["1"] and not (shared.folder / "tenant").exists()
 
 
 def test_a_database_that_is_moved_out_has_every_commit(shared, tmp_path):
@@ -143,16 +123,12 @@ try:
 except sqlite3.OperationalError:
     print(count)
 """
-    assert python(shared, code, tmp_path / "out.db") == [
-        str(len(plain_rows(tmp_path / "out.db")))
-    ]
+    assert python(shared, code, tmp_path / "out.db") == [str(len(plain_rows(tmp_path / "out.db")))]
 
 
 def test_a_template_resets_a_database_each_time(shared, tmp_path):
     template = plain_database(tmp_path / "template.db", "seed")
-    script = (
-        f"cp {template} reset.db && sqlite3 reset.db 'SELECT a FROM t; DELETE FROM t';"
-    )
+    script = f"cp {template} reset.db && sqlite3 reset.db 'SELECT a FROM t; DELETE FROM t';"
     assert shared.attach("sh", "-c", script * 3).stdout.split() == ["seed"] * 3
 
 
@@ -173,29 +149,16 @@ for mode, content in [("wb", it) for it in contents] + [("ab", whole), ("r+b", w
 open("safe.db", "a").close()
 """
     assert python(shared, code, whole, tmp_path / "placeholder") == []
-    assert (
-        shared.attach(
-            "sh", "-c", f"head -c 9000 {whole} > part && mv part safe.db", check=False
-        ).returncode
-        == 1
-    )
+    assert shared.attach("sh", "-c", f"head -c 9000 {whole} > part && mv part safe.db", check=False).returncode == 1
     assert shared.attach("truncate", "-s0", "safe.db", check=False).returncode == 1
     os.replace(whole, shared.folder / "safe.db")
     wait_until(lambda: is_placeholder(shared.folder / "safe.db"))
-    assert (
-        shared.rows("safe.db") == ["kept"]
-        and len(plain_rows(shared.folder / "safe.db.original")) == 3000
-    )
+    assert shared.rows("safe.db") == ["kept"] and len(plain_rows(shared.folder / "safe.db.original")) == 3000
 
 
 def test_uploads_stay_as_they_are_and_stop_nothing(host, tmp_path):
-    first, second = (
-        plain_database(tmp_path / "1", 1),
-        plain_database(tmp_path / "2", *range(3000)),
-    )
-    execute(
-        "sqlite3", second, "PRAGMA page_size = 1024; VACUUM; PRAGMA journal_mode = WAL"
-    )
+    first, second = plain_database(tmp_path / "1", 1), plain_database(tmp_path / "2", *range(3000))
+    execute("sqlite3", second, "PRAGMA page_size = 1024; VACUUM; PRAGMA journal_mode = WAL")
     uploads = f"""
         cp {first} twice.gpkg; cp {second} twice.gpkg
         cp {first} moved.gpkg; cp {second} {tmp_path}/new; mv {tmp_path}/new moved.gpkg
@@ -210,12 +173,7 @@ def test_uploads_stay_as_they_are_and_stop_nothing(host, tmp_path):
     """
     for script in (uploads + downloads, downloads):
         assert host.once(program=["sh", "-ec", script]).stdout == "text\n" * 3
-    assert [it["path"] for it in host.listed() if not it["deleted"]] == [
-        "moved.gpkg",
-        "named",
-        "other.gpkg",
-        "twice.gpkg",
-    ]
+    assert [it["path"] for it in host.listed() if not it["deleted"]] == ["moved.gpkg", "named", "other.gpkg", "twice.gpkg"]
 
 
 def test_a_file_gives_way_to_what_a_session_has_written(shared, tmp_path):
@@ -228,11 +186,7 @@ def test_a_file_gives_way_to_what_a_session_has_written(shared, tmp_path):
 
 def test_mode_and_owner_are_kept(host, tmp_path):
     owner = (65534, 65534) if os.geteuid() == 0 else (os.geteuid(), os.getegid())
-    for path in (
-        host.folder / "moved.db",
-        host.folder / "exported.db",
-        tmp_path / "incoming.db",
-    ):
+    for path in (host.folder / "moved.db", host.folder / "exported.db", tmp_path / "incoming.db"):
         plain_database(path, 1).chmod(0o600)
         os.chown(path, *owner)
     script = f"""
@@ -243,17 +197,8 @@ def test_mode_and_owner_are_kept(host, tmp_path):
     # As on another host, the catalog has to know the mode.
     (host.folder / "new.db").unlink()
     host.manage("export")
-    for path in (
-        tmp_path / "moved.db",
-        host.folder / "exported.db",
-        host.folder / "incoming.db",
-    ):
-        assert (
-            plain_rows(path),
-            path.stat().st_mode & 0o777,
-            path.stat().st_uid,
-            path.stat().st_gid,
-        ) == ([], 0o600, *owner)
+    for path in (tmp_path / "moved.db", host.folder / "exported.db", host.folder / "incoming.db"):
+        assert (plain_rows(path), path.stat().st_mode & 0o777, path.stat().st_uid, path.stat().st_gid) == ([], 0o600, *owner)
     assert (host.folder / "new.db").stat().st_mode & 0o777 == 0o600
 
 

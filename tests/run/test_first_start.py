@@ -39,44 +39,27 @@ def test_files_are_imported_once_and_exported_again(host):
     (host.folder / "sub/.dqlitepy-run-left").write_text("of a killed process")
     (host.folder / "notes.txt").write_text("no database")
     host.once(program=["sqlite3", "app.db", "INSERT INTO t VALUES ('new')"])
-    host.wait_for_files(
-        "app.db", "app.db.original", "app.db.original-wal", "notes.txt", "sub/other.db"
-    )
+    host.wait_for_files("app.db", "app.db.original", "app.db.original-wal", "notes.txt", "sub/other.db")
 
     # The same file again, as in a new container, is no reason to import it again.
     for suffix in ("", "-wal"):
-        shutil.copy(
-            host.folder / f"app.db.original{suffix}", host.folder / f"app.db{suffix}"
-        )
+        shutil.copy(host.folder / f"app.db.original{suffix}", host.folder / f"app.db{suffix}")
     assert host.once(program=SELECT).stdout.split() == [*rows, "new"]
-    assert (
-        plain_rows(host.folder / "app.db.original")
-        == plain_rows(host.folder / "app.db.2.original")
-        == rows
-    )
+    assert plain_rows(host.folder / "app.db.original") == plain_rows(host.folder / "app.db.2.original") == rows
 
     host.start().ready()
     host.attach("sqlite3", "empty.db", "SELECT * FROM sqlite_schema")
     assert "stop `dqlitepy run`" in host.manage("export", check=False).stderr
     host.stop()
     host.manage("export")
-    assert plain_rows(host.folder / "app.db") == [*rows, "new"] and plain_rows(
-        host.folder / "sub/other.db"
-    ) == ["other"]
+    assert plain_rows(host.folder / "app.db") == [*rows, "new"] and plain_rows(host.folder / "sub/other.db") == ["other"]
     assert (host.folder / "sub/other.db").stat().st_mode & 0o777 == 0o640
-    assert (
-        execute("sqlite3", host.folder / "empty.db", "PRAGMA integrity_check").stdout
-        == "ok\n"
-    )
+    assert execute("sqlite3", host.folder / "empty.db", "PRAGMA integrity_check").stdout == "ok\n"
 
     # The files may have changed since, so the cluster's copies do not silently take their place.
     execute("sqlite3", host.folder / "app.db", "DELETE FROM t")
     done = host.once(check=False)
-    assert (
-        done.returncode == 78
-        and "--keep-cluster" in done.stderr
-        and plain_rows(host.folder / "app.db") == []
-    )
+    assert done.returncode == 78 and "--keep-cluster" in done.stderr and plain_rows(host.folder / "app.db") == []
     assert host.once("--keep-cluster", program=SELECT).stdout.split() == [*rows, "new"]
     assert plain_rows(host.folder / "app.db.3.original") == []
 
@@ -90,17 +73,12 @@ def test_different_files_wait_for_the_operator(hosts):
         host.start()
     for host in cluster:
         assert host.wait_for_exit() == 78
-        assert (
-            all(f"on {other.address} (8" in host.log() for other in cluster)
-            and "--import-from" in host.log()
-        )
+        assert all(f"on {other.address} (8" in host.log() for other in cluster) and "--import-from" in host.log()
         assert not [path for path in host.folder.iterdir() if is_placeholder(path)]
 
     one.start("--import-from", two.address), two.start(), three.start()
     for host, value in zip(cluster, ("one", "two", "two"), strict=True):
-        assert host.ready().rows("app.db") == ["two"] and host.rows("only.db") == [
-            "three"
-        ]
+        assert host.ready().rows("app.db") == ["two"] and host.rows("only.db") == ["three"]
         assert plain_rows(host.folder / "app.db.original") == [value]
     assert [it["path"] for it in one.listed()] == ["app.db", "only.db"]
 
@@ -133,11 +111,7 @@ def test_files_that_cannot_be_imported_stop_the_start(host):
         assert done.returncode == 78 and f"process {os.getpid()} has" in done.stderr
     os.truncate(path, 8192)
     done = host.once(check=False)
-    assert (
-        done.returncode == 78
-        and "not imported" in done.stderr
-        and path.stat().st_size == 8192
-    )
+    assert done.returncode == 78 and "not imported" in done.stderr and path.stat().st_size == 8192
     host.once("--except", "app.db")
     assert host.listed() == []
 
@@ -147,28 +121,14 @@ def test_a_first_try_with_a_program_that_is_not_covered_leaves_it_working(host):
     repository = host.folder / "repo.fossil"
 
     def fossil(*words):
-        return [
-            "env",
-            f"FOSSIL_HOME={host.folder.parent}",
-            "USER=ada",
-            "fossil",
-            *words,
-            repository,
-        ]
+        return ["env", f"FOSSIL_HOME={host.folder.parent}", "USER=ada", "fossil", *words, repository]
 
     execute(*fossil("init"))
     for name in ("first", "second"):
-        done = host.once(
-            program=fossil("user", "new", name, "", "secret", "-R"), check=False
-        )
+        done = host.once(program=fossil("user", "new", name, "", "secret", "-R"), check=False)
         assert done.returncode == 78 and "NOT replicated" in done.stderr
         execute(*fossil("user", "new", f"after-{name}", "", "secret", "-R"))
-    assert (
-        "after-second"
-        in host.once(
-            "--except", "*.fossil", program=fossil("user", "list", "-R")
-        ).stdout
-    )
+    assert "after-second" in host.once("--except", "*.fossil", program=fossil("user", "list", "-R")).stdout
 
 
 def test_a_hot_journal_is_rolled_back(host):
@@ -178,42 +138,22 @@ db = sqlite3.connect(sys.argv[1], isolation_level=None)
 db.executescript(f"{sys.argv[2]}; VACUUM; PRAGMA cache_size = 2; BEGIN; UPDATE t SET a = zeroblob(50)")
 os._exit(0)
 """
-    settings = [
-        "page_size = 512",
-        "page_size = 65536",
-        "synchronous = OFF",
-        "journal_mode = PERSIST",
-    ]
+    settings = ["page_size = 512", "page_size = 65536", "synchronous = OFF", "journal_mode = PERSIST"]
     for number, setting in enumerate(settings):
-        execute(
-            sys.executable,
-            "-c",
-            code,
-            plain_database(host.folder / f"{number}.db", *range(30_000)),
-            f"PRAGMA {setting}",
-        )
+        execute(sys.executable, "-c", code, plain_database(host.folder / f"{number}.db", *range(30_000)), f"PRAGMA {setting}")
         assert (host.folder / f"{number}.db-journal").read_bytes()[0] != 0
     host.start().ready()
     for number in range(len(settings)):
-        assert host.sql(
-            f"{number}.db",
-            "SELECT count(*) FROM t WHERE a = rowid - 1; PRAGMA integrity_check",
-        ) == ["30000", "ok"]
+        assert host.sql(f"{number}.db", "SELECT count(*) FROM t WHERE a = rowid - 1; PRAGMA integrity_check") == ["30000", "ok"]
 
 
 def test_a_lost_data_directory_does_not_start_the_program_empty(host, tmp_path):
-    host.once(
-        "--backup",
-        tmp_path / "store",
-        program=["sqlite3", "app.db", "CREATE TABLE t(a); INSERT INTO t VALUES (1)"],
-    )
+    host.once("--backup", tmp_path / "store", program=["sqlite3", "app.db", "CREATE TABLE t(a); INSERT INTO t VALUES (1)"])
     host.wipe()
     done = host.once(program=SELECT, check=False)
     assert done.returncode == 78 and "another cluster" in done.stderr
     host.wipe()
-    assert (
-        host.once("--restore-from", tmp_path / "store", program=SELECT).stdout == "1\n"
-    )
+    assert host.once("--restore-from", tmp_path / "store", program=SELECT).stdout == "1\n"
 
 
 def refuses_connections(host):
@@ -232,32 +172,16 @@ def test_a_killed_import_is_repeated(hosts, rounds):
         rows = [with_wal(host.folder / name, 2000) for name in names]
         for _ in range(4):
             host.start()
-            wait_until(
-                lambda: any(
-                    it in host.log()
-                    for it in ("importing", " is replicated", " serves ")
-                ),
-                30,
-                host.log,
-            )  # noqa: B023
+            wait_until(lambda: any(it in host.log() for it in ("importing", " is replicated", " serves ")), 30, host.log)  # noqa: B023
             time.sleep(chance.uniform(0, 0.3) ** 2)
             host.kill()
             # If `run` was just starting the program, its child holds the node's socket until it has called exec.
             wait_until(partial(refuses_connections, host), 30, "the end of the child")
         host.start().ready()
         assert [host.rows(name) for name in names] == rows
-        host.wait_for_files(
-            *(
-                name + suffix
-                for name in names
-                for suffix in ("", ".original", ".original-wal")
-            )
-        )
+        host.wait_for_files(*(name + suffix for name in names for suffix in ("", ".original", ".original-wal")))
         assert [plain_rows(host.folder / f"{name}.original") for name in names] == rows
-        assert (
-            len(execute(PROGRAM, "databases", host.dir).stdout.split(".db_"))
-            == len(names) + 1
-        )
+        assert len(execute(PROGRAM, "databases", host.dir).stdout.split(".db_")) == len(names) + 1
         host.kill()
 
 
@@ -265,55 +189,18 @@ def test_one_node_with_defaults_grows_to_three(hosts, tmp_path):
     _, two, three = hosts(3).nodes
     one, folder = two.cluster[1], tmp_path / "new folder"
     done = execute(
-        PROGRAM,
-        "run",
-        "--databases",
-        folder,
-        "--",
-        "sqlite3",
-        folder / "app.db",
-        "CREATE TABLE t(a); INSERT INTO t VALUES (1)",
+        PROGRAM, "run", "--databases", folder, "--", "sqlite3", folder / "app.db", "CREATE TABLE t(a); INSERT INTO t VALUES (1)"
     )
-    assert "127.0.0.1:19" in done.stderr and sorted(os.listdir(folder)) == [
-        ".dqlitepy",
-        "app.db",
-    ]
+    assert "127.0.0.1:19" in done.stderr and sorted(os.listdir(folder)) == [".dqlitepy", "app.db"]
     # A program that empties its folder cannot destroy the node, so that can be undone too.
-    done = execute(
-        PROGRAM, "run", "--databases", folder, "--", "rm", "-r", folder, check=False
-    )
-    assert (
-        done.returncode == 1
-        and "belongs to the node" in done.stderr
-        and os.listdir(folder) == [".dqlitepy"]
-    )
+    done = execute(PROGRAM, "run", "--databases", folder, "--", "rm", "-r", folder, check=False)
+    assert done.returncode == 1 and "belongs to the node" in done.stderr and os.listdir(folder) == [".dqlitepy"]
     execute(PROGRAM, "folder", "undelete", folder, "app.db")
 
-    one.spawn_command(
-        PROGRAM,
-        "run",
-        "--databases",
-        folder,
-        "--address",
-        one.address,
-        "--cluster",
-        one.list,
-        "--",
-        "sleep",
-        3600,
-    )
+    one.spawn_command(PROGRAM, "run", "--databases", folder, "--address", one.address, "--cluster", one.list, "--", "sleep", 3600)
     two.start(), three.start()
     assert one.ready() and two.ready().rows("app.db") == ["1"] and three.ready()
     one.cluster.settle()
-    execute(
-        PROGRAM,
-        "run",
-        "--attach",
-        folder,
-        "--",
-        "sqlite3",
-        folder / "app.db",
-        "INSERT INTO t VALUES (2)",
-    )
+    execute(PROGRAM, "run", "--attach", folder, "--", "sqlite3", folder / "app.db", "INSERT INTO t VALUES (2)")
     one.kill()
     assert three.rows("app.db") == ["1", "2"]

@@ -15,10 +15,7 @@ CREATE = "CREATE TABLE t(a); INSERT INTO t VALUES ('{}')"
 
 def test_changes_appear_on_the_other_hosts(hosts):
     cluster = hosts(3)
-    one, two, three = [
-        host.ready()
-        for host in [host.start("--except", "cache") for host in cluster.nodes]
-    ]
+    one, two, three = [host.ready() for host in [host.start("--except", "cache") for host in cluster.nodes]]
     one.attach("mkdir", "tenants", "cache")
     one.sql("tenants/a.db", CREATE.format("a"))
     one.sql("app.db", CREATE.format("first"))
@@ -35,18 +32,11 @@ def test_changes_appear_on_the_other_hosts(hosts):
     two.attach("rm", "app.db")
     one.sql("app.db", CREATE.format("second"))
     one.wait_for_files("app.db", "customers/a.db", "cache/local.db")
-    assert three.once(program=["sh", "-c", "find . -type f | sort"]).stdout.split() == [
-        "./app.db",
-        "./customers/a.db",
-    ]
+    assert three.once(program=["sh", "-c", "find . -type f | sort"]).stdout.split() == ["./app.db", "./customers/a.db"]
 
     assert "in use" in two.manage("undelete", "app.db", check=False).stderr
     two.manage("undelete", "app.db", "--as", "old/app.db")
-    assert [one.rows(path) for path in ("app.db", "old/app.db", "customers/a.db")] == [
-        ["second"],
-        ["first"],
-        ["a"],
-    ]
+    assert [one.rows(path) for path in ("app.db", "old/app.db", "customers/a.db")] == [["second"], ["first"], ["a"]]
     assert "placeholder" not in one.log() + two.log()
 
 
@@ -63,10 +53,7 @@ try:
 except sqlite3.OperationalError as error:
     print(error)
 """
-    assert (
-        shared.attach(sys.executable, "-c", code).stdout
-        == "[(1,)]\nattempt to write a readonly database\n"
-    )
+    assert shared.attach(sys.executable, "-c", code).stdout == "[(1,)]\nattempt to write a readonly database\n"
     assert shared.rows("reset.db") == []
 
 
@@ -82,12 +69,7 @@ def test_what_cannot_be_replicated_is_refused_with_its_cause(shared, tmp_path):
     ]:
         done = shared.attach(*command, check=False)
         assert done.returncode == 1 and cause in done.stderr, done
-    assert (
-        shared.attach(
-            "sqlite3", "-readonly", "missing.db", "SELECT 1", check=False
-        ).returncode
-        == 1
-    )
+    assert shared.attach("sqlite3", "-readonly", "missing.db", "SELECT 1", check=False).returncode == 1
     assert not (shared.folder / "missing.db").exists()
     assert shared.rows("file:stay/a.db?immutable=0&mode=ro") == ["1"]
 
@@ -99,48 +81,23 @@ def test_a_database_outside_the_folder_is_logged_once(shared, tmp_path):
     assert shared.log().count(f"{tmp_path}/elsewhere.db, which is outside") == 1
 
 
-def test_a_copy_without_the_library_gets_a_warning_and_cannot_harm_the_original(
-    shared, tmp_path
-):
+def test_a_copy_without_the_library_gets_a_warning_and_cannot_harm_the_original(shared, tmp_path):
     shared.sql("copied.db", CREATE.format(1))
-    assert (
-        "HOLDS NO DATA"
-        in shared.attach("env", "-i", "cp", "copied.db", "copy.db").stderr
-    )
-    assert (
-        "HOLDS NO DATA"
-        in shared.attach("env", "-i", "cp", "copied.db", tmp_path / "outside.db").stderr
-    )
+    assert "HOLDS NO DATA" in shared.attach("env", "-i", "cp", "copied.db", "copy.db").stderr
+    assert "HOLDS NO DATA" in shared.attach("env", "-i", "cp", "copied.db", tmp_path / "outside.db").stderr
     assert "copied.db as a file" in shared.log()
-    for copy, cause in [
-        ("copy.db", "copy of a placeholder"),
-        (tmp_path / "outside.db", "not a database"),
-    ]:
-        assert (
-            cause in shared.attach("sqlite3", copy, "DELETE FROM t", check=False).stderr
-        )
-        assert (
-            "holds no data"
-            in shared.attach("mv", copy, "copied.db", check=False).stderr
-        )
+    for copy, cause in [("copy.db", "copy of a placeholder"), (tmp_path / "outside.db", "not a database")]:
+        assert cause in shared.attach("sqlite3", copy, "DELETE FROM t", check=False).stderr
+        assert "holds no data" in shared.attach("mv", copy, "copied.db", check=False).stderr
     assert shared.rows("copied.db") == ["1"]
 
     # SQLite's own ways to copy work, into the folder and out of it.
     for target in ("backup.db", "backup.local", tmp_path / "backup.db"):
         done = shared.attach(
-            "sqlite3",
-            "copied.db",
-            f".backup {target}",
-            f"VACUUM INTO '{target}.local'",
-            f"VACUUM INTO '{target}2'",
+            "sqlite3", "copied.db", f".backup {target}", f"VACUUM INTO '{target}.local'", f"VACUUM INTO '{target}2'"
         )
         assert done.stderr == ""
-        assert (
-            shared.rows(target)
-            == shared.rows(f"{target}2")
-            == plain_rows(shared.folder / f"{target}.local")
-            == ["1"]
-        )
+        assert shared.rows(target) == shared.rows(f"{target}2") == plain_rows(shared.folder / f"{target}.local") == ["1"]
 
 
 def test_a_placeholder_that_disappears_is_written_again(shared):
@@ -148,31 +105,18 @@ def test_a_placeholder_that_disappears_is_written_again(shared):
     for damage in (os.remove, lambda path: os.truncate(path, 0)):
         warnings = shared.log().count("kept.db was deleted, moved or overwritten")
         damage(shared.folder / "kept.db")
-        wait_until(
-            lambda: (
-                shared.log().count("kept.db was deleted, moved or overwritten")
-                > warnings
-            )
-        )  # noqa: B023
-        assert is_placeholder(shared.folder / "kept.db") and shared.rows("kept.db") == [
-            "1"
-        ]
+        wait_until(lambda: shared.log().count("kept.db was deleted, moved or overwritten") > warnings)  # noqa: B023
+        assert is_placeholder(shared.folder / "kept.db") and shared.rows("kept.db") == ["1"]
 
 
 def test_a_sqlite_file_that_is_copied_in_is_imported(shared, tmp_path):
     template = plain_database(tmp_path / "template.db", "seed")
-    assert shared.attach(
-        "sh",
-        "-c",
-        f"cp {template} opened.db && sqlite3 opened.db 'PRAGMA dqlitepy_database'",
-    ).stdout
+    assert shared.attach("sh", "-c", f"cp {template} opened.db && sqlite3 opened.db 'PRAGMA dqlitepy_database'").stdout
     shared.attach("cp", template, "closed.db")
     assert "closed.db" in [it["path"] for it in shared.listed()]
     execute("cp", template, shared.folder / "later.db")
     wait_until(lambda: "later.db" in [it["path"] for it in shared.listed()])
-    assert [shared.rows(f"{name}.db") for name in ("opened", "closed", "later")] == [
-        ["seed"]
-    ] * 3
+    assert [shared.rows(f"{name}.db") for name in ("opened", "closed", "later")] == [["seed"]] * 3
 
 
 @pytest.mark.parametrize("journal", ["DELETE", "WAL", "OFF"])
@@ -186,21 +130,9 @@ for _ in range(6000):
     db.execute("INSERT INTO t VALUES (1)")
     time.sleep(0.01)
 """
-    done = host.once(
-        program=[
-            "sh",
-            "-c",
-            'env -i "$0" -c "$1"; echo not stopped',
-            sys.executable,
-            code,
-        ],
-        check=False,
-    )
+    done = host.once(program=["sh", "-c", 'env -i "$0" -c "$1"; echo not stopped', sys.executable, code], check=False)
     assert (done.returncode, done.stdout) == (78, "")
-    assert (
-        "new/local.db is a local SQLite file, and is NOT replicated" in done.stderr
-        and "What to do" in done.stderr
-    )
+    assert "new/local.db is a local SQLite file, and is NOT replicated" in done.stderr and "What to do" in done.stderr
     assert (host.folder / "new/local.db").exists()
 
 
@@ -212,37 +144,23 @@ db = sqlite3.connect("file:local.db?vfs=unix-excl", uri=True, isolation_level=No
 db.executescript("PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = MEMORY; CREATE TABLE t(a); INSERT INTO t VALUES (1)")
 time.sleep({0 if has_library else 20})
 """
-    done = host.once(
-        program=["env", *["-i"] * (not has_library), sys.executable, "-c", code],
-        check=False,
-    )
+    done = host.once(program=["env", *["-i"] * (not has_library), sys.executable, "-c", code], check=False)
     assert done.returncode == 78 and "local.db is a local SQLite file" in done.stderr
 
 
 def test_an_attached_program_that_bypasses_the_library_learns_it(host):
     host.start().ready()
-    done = host.attach(
-        "env", "-i", "sqlite3", "local.db", CREATE.format(1), check=False
-    )
+    done = host.attach("env", "-i", "sqlite3", "local.db", CREATE.format(1), check=False)
     assert done.returncode == 78 and "NOT replicated" in done.stderr
     assert host.wait_for_exit() == 78
 
 
 def test_deleted_databases_are_purged_in_time_or_by_command(host):
     def in_cluster():
-        return [
-            it["name"]
-            for it in json.loads(
-                execute(PROGRAM, "databases", "--json", host.dir).stdout
-            )["databases"]
-        ]
+        return [it["name"] for it in json.loads(execute(PROGRAM, "databases", "--json", host.dir).stdout)["databases"]]
 
     host.once(
-        program=[
-            "sh",
-            "-c",
-            "sqlite3 a.db 'CREATE TABLE t(a)' && sqlite3 empty.db 'SELECT * FROM sqlite_schema' && rm *.db",
-        ]
+        program=["sh", "-c", "sqlite3 a.db 'CREATE TABLE t(a)' && sqlite3 empty.db 'SELECT * FROM sqlite_schema' && rm *.db"]
     )
     # The only member need not run for these commands.
     assert [bool(it["deleted"]) for it in host.listed()] == [True, True]
@@ -278,10 +196,7 @@ for action in (lambda: sqlite3.connect("/proc/self/cwd/new.db"), lambda: os.remo
         print(type(error).__name__)
 """
     host.sql("root.db", CREATE.format(1))
-    assert host.attach(sys.executable, "-c", code).stdout.split() == [
-        "OperationalError",
-        "PermissionError",
-    ]
+    assert host.attach(sys.executable, "-c", code).stdout.split() == ["OperationalError", "PermissionError"]
     assert [(it["path"], it["deleted"]) for it in host.listed()] == [("root.db", None)]
 
 
@@ -289,14 +204,7 @@ def test_an_attached_program_outlasts_a_restart(host):
     host.start().ready()
     script = "echo; read -r _; sqlite3 app.db 'CREATE TABLE t(a)' 2>&1; echo; read -r _; sqlite3 app.db 'CREATE TABLE t(a)'"
     words = [PROGRAM, "run", "--attach", host.dir, "--", "sh", "-c", script]
-    with subprocess.Popen(
-        words,
-        cwd=host.folder,
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        text=True,
-        bufsize=1,
-    ) as job:
+    with subprocess.Popen(words, cwd=host.folder, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1) as job:
         job.stdout.readline()
         host.stop()
         job.stdin.write("\n")

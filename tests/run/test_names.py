@@ -38,24 +38,8 @@ class Python(subprocess.Popen):
     """Evaluates expressions on a host."""
 
     def __init__(self, host):
-        words = [
-            PROGRAM,
-            "run",
-            "--attach",
-            host.dir,
-            "--",
-            sys.executable,
-            "-uc",
-            EVALUATE,
-        ]
-        super().__init__(
-            words,
-            cwd=host.folder,
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            text=True,
-            bufsize=1,
-        )
+        words = [PROGRAM, "run", "--attach", host.dir, "--", sys.executable, "-uc", EVALUATE]
+        super().__init__(words, cwd=host.folder, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1)
 
     def send(self, expression):
         self.stdin.write(expression + "\n")
@@ -70,56 +54,32 @@ class Python(subprocess.Popen):
 
 def test_hosts_agree_on_names_at_once(hosts, tmp_path):
     cluster = hosts(3)
-    first, second, third = [
-        host.ready() for host in [host.start() for host in cluster.nodes]
-    ]
+    first, second, third = [host.ready() for host in [host.start() for host in cluster.nodes]]
     cluster.settle()
     with Python(first) as one, Python(second) as two:
         for job in range(6):
-            assert (
-                one(f"create('job{job}')") == "None"
-                and two(f"os.path.exists('job{job}')") == "True"
-            )
-            claims = [
-                f"{tmp_path if job % 2 else '.'}/{name}{job}" for name in ("one", "two")
-            ]
-            (
-                one.send(f"os.rename('job{job}', '{claims[0]}')"),
-                two.send(f"os.rename('job{job}', '{claims[1]}')"),
-            )
+            assert one(f"create('job{job}')") == "None" and two(f"os.path.exists('job{job}')") == "True"
+            claims = [f"{tmp_path if job % 2 else '.'}/{name}{job}" for name in ("one", "two")]
+            one.send(f"os.rename('job{job}', '{claims[0]}')"), two.send(f"os.rename('job{job}', '{claims[1]}')")
             assert sorted([one.answer(), two.answer()]) == ["ENOENT", "None"]
-            assert (
-                one(f"sum(map(os.path.exists, {claims}))")
-                == two(f"sum(map(os.path.exists, {claims}))")
-                == "1"
-            )
+            assert one(f"sum(map(os.path.exists, {claims}))") == two(f"sum(map(os.path.exists, {claims}))") == "1"
 
-        one(
-            f"os.mkdir('old'), shutil.copy2('{plain_database(tmp_path / 'seed', 1)}', 'old/a.db')"
-        )
+        one(f"os.mkdir('old'), shutil.copy2('{plain_database(tmp_path / 'seed', 1)}', 'old/a.db')")
         assert two("rows('old/a.db')") == "[(1,)]"
         third.attach("touch", "old/note")
         third.stop()
         one("os.rename('old', 'new')")
-        assert [two("rows('old/a.db')"), two("os.path.exists('old')")] == [
-            "unable to open database file",
-            "False",
-        ]
-        assert one("os.listdir('new')") == two(
-            "os.listdir('new')"
-        ) == "['a.db']" and is_placeholder(first.folder / "new/a.db")
-        assert third.once(
-            program=["sh", "-c", "test ! -e old && ls new"]
-        ).stdout.split() == ["a.db", "note"]
-        assert [two("shutil.rmtree('new')"), one("os.path.exists('new')")] == [
-            "None",
-            "False",
-        ]
+        assert [two("rows('old/a.db')"), two("os.path.exists('old')")] == ["unable to open database file", "False"]
+        assert one("os.listdir('new')") == two("os.listdir('new')") == "['a.db']" and is_placeholder(first.folder / "new/a.db")
+        assert third.once(program=["sh", "-c", "test ! -e old && ls new"]).stdout.split() == ["a.db", "note"]
+        assert [two("shutil.rmtree('new')"), one("os.path.exists('new')")] == ["None", "False"]
         assert [two("os.mkdir('new')"), one("create('new/b.db')")] == ["None", "None"]
 
         # Ordinary files need no majority.
         second.kill()
-        work = "os.mkdir('d'), open('d/x', 'wb').write(bytes(512)), os.rename('d/x', 'd/y'), os.rename('d', 'e'), shutil.rmtree('e')"
+        work = (
+            "os.mkdir('d'), open('d/x', 'wb').write(bytes(512)), os.rename('d/x', 'd/y'), os.rename('d', 'e'), shutil.rmtree('e')"
+        )
         assert one(work) == "(None, 512, None, None, None)"
 
 
@@ -138,48 +98,29 @@ def test_a_failed_call_changes_nothing(shared):
         ]:
             assert python(f"os.rename('{source}', '{target}')") == error
         assert python("create('x' * 300)") == "unable to open database file"
-        assert (
-            shared.listed() == before
-            and python("rows('b.db') + rows('full/a.db')") == "[(1,), (1,)]"
-        )
+        assert shared.listed() == before and python("rows('b.db') + rows('full/a.db')") == "[(1,), (1,)]"
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can change the user")
 def test_a_call_that_the_kernel_refuses_is_reverted():
-    with (
-        tempfile.TemporaryDirectory() as work,
-        Cluster(Path(work), 1, node=Host) as cluster,
-    ):
+    with tempfile.TemporaryDirectory() as work, Cluster(Path(work), 1, node=Host) as cluster:
         os.chmod(work, 0o755)
         host = cluster[1].start().ready()
         host.folder.chmod(0o1777)
         with Python(host) as python:
             python("create('a.db'), create('b.db'), os.seteuid(65534)")
             before = host.listed()
-            assert [
-                python("os.rename('a.db', 'b.db')"),
-                python("os.remove('a.db')"),
-            ] == ["EPERM", "EPERM"]
+            assert [python("os.rename('a.db', 'b.db')"), python("os.remove('a.db')")] == ["EPERM", "EPERM"]
         assert host.listed() == before and host.rows("a.db") == ["1"]
 
 
 def test_a_bad_entry_blocks_no_other(host):
     host.start().ready()
     host.sql("a.db", CREATE), host.sql("z.db", CREATE)
-    execute(
-        PROGRAM,
-        host.address,
-        "dqlitepy-run",
-        f"UPDATE databases SET path = '{'x' * 300}' WHERE path = 'a.db'",
-    )
+    execute(PROGRAM, host.address, "dqlitepy-run", f"UPDATE databases SET path = '{'x' * 300}' WHERE path = 'a.db'")
     host.stop()
-    assert (
-        host.start().ready().rows("z.db") == ["1"] and "cannot be shown" in host.log()
-    )
-    assert (
-        host.manage("undelete", "x" * 300, "--as", "y" * 300, check=False).returncode
-        == 1
-    )
+    assert host.start().ready().rows("z.db") == ["1"] and "cannot be shown" in host.log()
+    assert host.manage("undelete", "x" * 300, "--as", "y" * 300, check=False).returncode == 1
     host.manage("undelete", "x" * 300, "--as", "a.db")
     assert host.rows("a.db") == ["1"]
 
@@ -189,9 +130,7 @@ def test_the_list_needs_no_connection_to_the_node(host):
     host.ready().sql("a.db", CREATE)
     with ExitStack() as stack:
         for _ in range(100):
-            client = stack.enter_context(
-                socket.create_connection(tuple(host.address.split(":")))
-            )
+            client = stack.enter_context(socket.create_connection(tuple(host.address.split(":"))))
             # The version of the protocol.
             client.sendall((1).to_bytes(8, "little"))
         assert [it["path"] for it in host.listed()] == ["a.db"]
@@ -204,13 +143,6 @@ def test_one_database_for_each_tenant(host, count):
         python("resource.setrlimit(resource.RLIMIT_NOFILE, (1024, 1024))")
         for part in range(10):
             began = time.monotonic()
-            assert (
-                python(
-                    f"any(create(f'{part}-{{it}}.db') for it in range({count // 10}))"
-                )
-                == "False"
-            )
-            print(
-                f"part {part}: {(time.monotonic() - began) / count * 10_000:.1f} ms for each database"
-            )
+            assert python(f"any(create(f'{part}-{{it}}.db') for it in range({count // 10}))") == "False"
+            print(f"part {part}: {(time.monotonic() - began) / count * 10_000:.1f} ms for each database")
     assert len(host.listed()) == count

@@ -39,6 +39,7 @@ impl Change<'_> {
             // A file that a start finds in place of the source may be anything, such as the seed of a container's image.
             let is_own = |source: &Source| {
                 source.host == folder.address
+                    && source.path == relative
                     && (!folder.is_starting() || !is_plain || is_same_file(&source.stamp, &stamp))
             };
             let source = database.source.as_ref();

@@ -118,7 +118,7 @@ pub(crate) fn copy_parts(path: &Path, copy: &Path) -> Result<()> {
 pub(crate) fn complete_size(path: &Path, may_be_empty: bool) -> Result<u64> {
     let size = fs::metadata(path).map_err(file_failed(path))?.len();
     // The header writes 65,536 as 1.
-    match header(path).map(|header| u64::from(header[16]) << 8 | u64::from(header[17]) << 16) {
+    match header(path).map(|header| (u64::from(header[16]) << 8) | (u64::from(header[17]) << 16)) {
         Some(page_size) if size.is_multiple_of(page_size) => Ok(size),
         Some(_) => Err(Error::new("it is cut off")),
         None if size == 0 && may_be_empty => Ok(0),

@@ -6,7 +6,7 @@
 //! A plan changes the catalog once, and before any file. That commit succeeds only if the observed entries are still current, which
 //! orders the requests of all hosts. If a later step fails, the caller reverts the commit.
 //!
-//! An imported file stays at its path as the *source* of its database, until a SQLite opens that database on any host. So long the
+//! An imported file stays at its path as the *source* of its database, until a SQLite opens that database on any host. Until then the
 //! database is *unused*, and follows the file.
 
 #[cfg(test)]
@@ -175,7 +175,9 @@ fn rename(state: &State, replaces: bool, content: Content) -> Plan {
         (Some(to), Content::Placeholder, _) if to.entry.is_some() => return Reason::NoData.into(),
         (Some(_), Content::Sqlite, Upload::Wanted) => return Outcome::Upload.into(),
         (Some(to), Content::Sqlite, Upload::Ready) => edits.push(to.publication(is_used)),
-        (Some(to), Content::Sqlite, Upload::Rejected) if is_used || to.is_installed() => {
+        (Some(to), Content::Sqlite, Upload::Rejected)
+            if is_used || to.is_installed() || to.file == File::Placeholder =>
+        {
             return Reason::Rejected.into();
         }
         _ => {}
