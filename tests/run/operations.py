@@ -1,44 +1,112 @@
-"""Runs the file operations of test_against_files.py in the current folder: one JSON list on stdin, one JSON answer each."""
+"""The operations of the folder's model test. It reads one JSON list from each line, and answers in JSON."""
 
 import errno
 import json
 import os
+import shutil
 import sqlite3
+import subprocess
 import sys
 from contextlib import closing
+from pathlib import Path
+
+kept = {}
+
+
+def connect(path, mode):
+    return sqlite3.connect(f"file:{path}?mode={mode}", uri=True, timeout=60, isolation_level=None)
+
+
+def write(db, value):
+    """The padding makes databases grow by different numbers of pages."""
+    with db:
+        db.execute("BEGIN IMMEDIATE")
+        db.execute("CREATE TABLE IF NOT EXISTS t(a, padding)")
+        db.execute("INSERT INTO t VALUES (?, zeroblob(?))", (value, value * 997 % 6000))
+
+
+def select(db):
+    (verdict,) = db.execute("PRAGMA quick_check(1)").fetchone()
+    if verdict != "ok":
+        raise sqlite3.DatabaseError(verdict)
+    has_table = db.execute("SELECT count(*) FROM sqlite_schema").fetchone()[0]
+    return [value for (value,) in db.execute("SELECT a FROM t ORDER BY rowid")] if has_table else []
 
 
 def insert(path, value):
-    with closing(sqlite3.connect(path, timeout=60, isolation_level=None)) as db:
-        db.executescript(f"BEGIN IMMEDIATE; CREATE TABLE IF NOT EXISTS t(a); INSERT INTO t VALUES ({value:d}); COMMIT")
+    with closing(connect(path, "rwc")) as db:
+        db.execute("PRAGMA synchronous = OFF")
+        write(db, value)
 
 
 def rows(path):
-    with closing(sqlite3.connect(f"file:{path}?mode=rw", uri=True, timeout=60)) as db:
-        has_table = db.execute("SELECT count(*) FROM sqlite_schema").fetchone()[0]
-        return [value for (value,) in db.execute("SELECT a FROM t ORDER BY rowid")] if has_table else []
+    with closing(connect(path, "rw")) as db:
+        return select(db)
 
 
-def contents():
-    """Returns the rows of every database."""
-    found = {}
-    for folder, _, names in os.walk("."):
-        for path in (os.path.join(folder, name) for name in names):
-            try:
-                found[path] = rows(path)
-            except sqlite3.OperationalError:
-                found[path] = None
-    return found
+def keep(path, slot):
+    if slot in kept:
+        kept.pop(slot).close()
+    kept[slot] = connect(path, "rw")
+    return select(kept[slot])
 
 
-OPERATIONS = {"insert": insert, "rows": rows, "contents": contents, "remove": os.remove, "rename": os.rename, "mkdir": os.mkdir}
+def copy(source, target, tool):
+    if not os.path.exists(source):
+        raise FileNotFoundError(errno.ENOENT, source)
+    if tool == "shutil":
+        shutil.copyfile(source, target)
+    elif tool == "cp":
+        if subprocess.run(["cp", source, target], stderr=subprocess.DEVNULL).returncode:
+            raise OSError(errno.EIO, "cp")
+    else:
+        # Like tar, it reads as many bytes as fstat has announced.
+        with open(source, "rb") as file:
+            content = file.read(os.fstat(file.fileno()).st_size)
+        Path(target).write_bytes(content[: len(content) // 2] if tool == "half" else content)
 
-for line in sys.stdin:
-    name, *arguments = json.loads(line)
+
+def archive(directory):
+    """Moves a directory out of the folder, and returns the rows that have arrived."""
     try:
-        answer = OPERATIONS[name](*arguments)
+        shutil.move(directory, "../archive")
+        return {path.name: attempt("rows", path) for path in Path("../archive").iterdir()}
+    finally:
+        shutil.rmtree("../archive", ignore_errors=True)
+
+
+def contents(*paths):
+    found = {path: attempt("rows", path) for path in paths}
+    return {path: answer for path, answer in found.items() if answer != "unable to open database file"}
+
+
+def names():
+    """Returns the files that all hosts have."""
+    found = (Path(folder, name) for folder, _, files in os.walk(".") for name in files)
+    return sorted(str(path) for path in found if path.suffix not in (".local", ".original") and path.name[0] != ".")
+
+
+OPERATIONS = {function.__name__: function for function in (insert, rows, keep, copy, archive, contents, names)} | {
+    "commit": lambda slot, value: write(kept[slot], value),
+    "read": lambda slot: select(kept[slot]),
+    "exists": os.path.exists,
+    "remove": os.remove,
+    "rename": os.rename,
+    "mkdir": lambda path: os.makedirs(path, exist_ok=True),
+    "rmtree": shutil.rmtree,
+}
+
+
+def attempt(name, *arguments):
+    """Returns a string if the operation fails."""
+    try:
+        return OPERATIONS[name](*arguments)
     except OSError as error:
-        answer = errno.errorcode[error.errno]
+        return errno.errorcode.get(error.errno, str(error))
     except sqlite3.Error as error:
-        answer = str(error)
-    print(json.dumps(answer), flush=True)
+        return str(error)
+
+
+if __name__ == "__main__":
+    for line in sys.stdin:
+        print(json.dumps(attempt(*json.loads(line))), flush=True)

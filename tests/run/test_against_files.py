@@ -1,98 +1,215 @@
-"""Random inserts, deletions and renames give the same results under `run` as with files, and a crash at any moment loses no row.
+"""Random file operations, copies and SQL on three hosts give the results of one plain folder (model.py), also with faults.
 
-RUN_SEED repeats a run, and RUN_ROUNDS sets the number of crashes.
+RUN_SEED repeats the choices of a run, RUN_SECONDS sets its length, and RUN_ONLY names some of FEATURES, separated by commas.
 """
 
-import json
+import itertools
 import os
 import random
-import shutil
-import subprocess
-import sys
 import time
+from collections import Counter
 from contextlib import closing
-from pathlib import Path
 
-import pytest
-from support import PROGRAM
+from support.network import Namespaces
 
-OPERATIONS = Path(__file__).with_name("operations.py")
+from .hosts import execute
+from .model import DIRECTORIES, INSIDE, OUTSIDE, Model
+
 SEED = int(os.environ.get("RUN_SEED", random.randrange(1 << 32)))
-# `run` replicates "in", except *.local.
-DIRECTORIES = ["in/d", "in/e"]
-FILES = ["in/a", "in/b", "in/ü c", "in/x.local", "in/d/a", "in/e/a", "out/a", "out/b"]
+SECONDS = float(os.environ.get("RUN_SECONDS", 60))
+# The methods of `Steps` with their weights. `basics` always runs.
+OPERATIONS = {"basics": 40, "connections": 25, "backups": 8, "restores": 8, "bad_names": 4, "names": 15, "directories": 8}
+FAULTS = {"crashes": 1.5, "outages": 0.5, "partitions": 0.7, "read_only": 1}
+FEATURES = OPERATIONS | FAULTS
+CHOSEN = ["basics", *filter(None, os.environ.get("RUN_ONLY", ",".join(list(FEATURES)[1:])).split(","))]
+TOOLS = ["shutil", "cp", "bytes"]
 
 
-class Program:
-    def __init__(self, folder, *before):
-        for name in ("in", "out"):
-            (folder / name).mkdir(parents=True, exist_ok=True)
-        words = [*before, sys.executable, OPERATIONS]
-        self.process = subprocess.Popen(words, cwd=folder, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1)
-
-    def send(self, *operation):
-        self.process.stdin.write(json.dumps(operation) + "\n")
-        return self
-
-    def answer(self):
-        return json.loads(self.process.stdout.readline())
-
-    def do(self, *operation):
-        return self.send(*operation).answer()
-
-    def close(self):
-        self.process.communicate()
+def start(host):
+    return host.start("--except", "*.local")
 
 
-def operation(chance):
-    one, other = chance.choice(FILES), chance.choice(FILES)
-    choices = {
-        ("insert", one, chance.randrange(1 << 40)): 8,
-        ("rows", one): 2,
-        ("remove", one): 1,
-        ("rename", one, other): 8,
-        ("mkdir", chance.choice(DIRECTORIES)): 1,
-        ("rename", *chance.sample(DIRECTORIES, 2)): 1,
-    }
-    return chance.choices(list(choices), list(choices.values()))[0]
+class Steps:
+    def __init__(self, cluster, model):
+        self.cluster, self.model = cluster, model
+        self.chance, self.values, self.counts = random.Random(SEED), itertools.count(1), Counter()
+        self.recent = []
+
+    def take(self, among):
+        names = [name for name in CHOSEN if name in among]
+        (name,) = self.chance.choices(names, [FEATURES[name] for name in names])
+        self.counts[name] += 1
+        # So that late names do not hide the differences of the other features.
+        if "names" not in CHOSEN and name != "connections":
+            self.model.wait_for_names()
+        getattr(self, name)(self.chance.choice(self.model.healthy))
+        if self.chance.random() < 0.1:
+            self.model.audit(self.chance.choice(self.model.healthy))
+        for host in self.model.healthy:
+            assert host.alive, f"`run` has ended with exit code {host.worker.process.returncode}"
+
+    def path(self, among, exists=0.0):
+        """Prefers the paths of the last steps, which the other hosts may not have heard of. `exists` is a probability."""
+        for probability, is_wanted in ((exists, self.model.has), (0.5, self.recent.__contains__)):
+            if self.chance.random() < probability:
+                among = list(filter(is_wanted, among)) or among
+        self.recent = [*self.recent[-1:], self.chance.choice(among)]
+        return self.recent[-1]
+
+    def change(self, host):
+        files = self.model.files_of(host)
+        (name,) = self.chance.choices(["insert", "rename", "remove"], [6, 4, 1])
+        if name == "insert":
+            return name, self.path(files), next(self.values)
+        source = self.path(files, 0.8)
+        return (name, source, self.path(files)) if name == "rename" else (name, source)
+
+    def restore(self):
+        source = self.path(OUTSIDE + INSIDE if "backups" in CHOSEN and self.chance.random() < 0.3 else OUTSIDE, 1)
+        return "copy", source, self.path([path for path in INSIDE if path != source], 0.7), self.chance.choice(TOOLS)
+
+    def connection(self, hosts):
+        known = {key: it for key, it in self.model.connections.items() if key[0] in hosts}
+        recent = [key for key, it in known.items() if it.path in self.recent or it.may_fail]
+        return self.chance.choice(recent or list(known) or [None])
+
+    def basics(self, host):
+        reads = self.chance.random() < 0.2
+        self.model.step(host, *(("rows", self.path(self.model.files_of(host))) if reads else self.change(host)))
+
+    def connections(self, host):
+        key, dice = self.connection(self.model.healthy), self.chance.random()
+        if key is None or dice < 0.35:
+            self.model.keep(host, self.chance.randrange(3), self.path(INSIDE, 0.9))
+        elif dice < 0.85:
+            self.model.commit(*key, next(self.values))
+        else:
+            self.model.read(*key)
+
+    def backups(self, host):
+        target = self.chance.choice(OUTSIDE)
+        self.model.step(host, "copy", self.path(INSIDE, 0.9), target, self.chance.choice(TOOLS))
+        self.model.step(host, "rows", target)
+
+    def restores(self, host):
+        _, source, target, _ = step = self.restore()
+        if self.model.has(target) and self.chance.random() < 0.2:
+            # A copy that breaks off would destroy a plain file. Here it must change nothing.
+            self.model.ask(host, "copy", source, target, "half")
+            self.model.audit(host)
+        else:
+            self.model.step(host, *step)
+
+    def bad_names(self, host):
+        directories = list(filter(self.model.has_databases, DIRECTORIES))
+        source = self.path(INSIDE[:3] + OUTSIDE + directories, 1)
+        targets = ["x" * 300, "ü" * 128, "missing/a", "a/below"]
+        if source in directories:
+            targets += [f"{source}/inside", *filter(self.model.has, INSIDE[:3])]
+        else:
+            targets += ["d/" + "x" * 256, "../missing/a", "../out", "new/", *directories]
+        self.model.step(host, "rename", source, self.chance.choice(targets))
+        self.model.audit(host)
+
+    def names(self, host):
+        path, dice = self.path(INSIDE + DIRECTORIES), self.chance.random()
+        if dice < 0.3 and path in INSIDE and self.model.has(path):
+            targets = self.chance.sample([it for it in INSIDE[:3] if it != path], 2)
+            self.model.race(path, dict(zip(self.chance.sample(self.model.healthy, 2), targets, strict=True)))
+        else:
+            self.model.step(host, *(("exists", path) if dice < 0.8 else ("names",)))
+
+    def directories(self, host):
+        one, other = self.chance.sample(DIRECTORIES, 2)
+        if self.model.has_databases(one):
+            steps = [("rename", one, other)] * 3 + [("rmtree", one)] + [("archive", one)] * ("backups" in CHOSEN)
+            self.model.step(host, *self.chance.choice(steps))
+        else:
+            self.model.make_directory(host, one)
+            self.model.step(host, "insert", f"{one}/a", next(self.values))
+        self.recent = [one, f"{one}/a"]
+
+    def note(self, text):
+        self.model.history.append(text)
+
+    def restart(self, host):
+        start(host).ready()
+        self.cluster.settle()
+
+    def continue_without(self, host):
+        self.model.healthy.remove(host)
+        for _ in range(self.chance.randrange(1, 12)):
+            self.take(OPERATIONS)
+        self.model.healthy = list(self.cluster.nodes)
+        self.note(f"host {host.number} returns")
+
+    def crashes(self, host):
+        """Kills `run` in the middle of a step."""
+        steps = [self.change(host) for _ in range(3)]
+        steps += [("rename", *pair) for pair in itertools.permutations(DIRECTORIES) if self.model.has_databases(pair[0])]
+        if "restores" in CHOSEN and self.model.has((restore := self.restore())[2]):
+            steps.append(restore)
+        step, delay = self.chance.choice(steps), self.chance.uniform(0, 0.2) ** 2
+        self.model.prepare(host, step)
+        self.note(f"host {host.number} is killed {delay:.4f} s into the next step")
+        self.model.step_with_fault(host, step, lambda: (time.sleep(delay), host.kill()), lambda: self.restart(host))
+
+    def outages(self, host):
+        self.note(f"host {host.number} is killed")
+        host.kill()
+        self.cluster.settle(roles=False)
+        self.continue_without(host)
+        if key := self.connection([host]):
+            # It may have to ask `run` whether its file has moved.
+            self.model.connections[key].may_fail = True
+            self.model.commit(*key, next(self.values))
+        self.restart(host)
+
+    def partitions(self, host):
+        """The host begins a step while it is still cut off, and knows nothing of the others' steps."""
+        self.note(f"host {host.number} is cut off")
+        net = self.cluster.net
+        net.partition([number for number in range(1, net.size + 1) if number != host.number])
+        self.cluster.settle(without=[host], roles=False)
+        self.continue_without(host)
+        step = self.change(host)
+        if key := self.connection([host]):
+            self.model.commit(*key, next(self.values), meanwhile=net.heal)
+        elif not any(str(word).split("/")[0] in DIRECTORIES for word in step):
+            self.model.step_with_fault(host, step, net.heal, self.cluster.settle)
+        net.heal()
+        self.cluster.settle()
+
+    def read_only(self, host):
+        """Makes the system calls fail that would change one host's folder, while that host or another takes a step."""
+        step, victim = self.change(host), self.chance.choice(self.cluster.nodes)
+        self.model.prepare(host, step)
+        self.note(f"the folder of host {victim.number} is immutable during the next step")
+
+        def recover():
+            execute("chattr", "-i", victim.folder, check=False)
+
+        try:
+            self.counts["without chattr"] += execute("chattr", "+i", victim.folder, check=False).returncode != 0
+            self.model.step_with_fault(host, step, None, recover)
+        finally:
+            recover()
+        self.model.wait_for_names()
 
 
-@pytest.mark.parametrize("rounds", [3, pytest.param(int(os.environ.get("RUN_ROUNDS", 60)), marks=pytest.mark.long)])
-def test_random_operations_and_crashes(host, tmp_path, monkeypatch, rounds):
-    print(f"RUN_SEED={SEED}")
-    chance, twin, own = random.Random(SEED), tmp_path / "twin", tmp_path / "own"
-    monkeypatch.setattr(type(host), "folder", own / "in")
-    own.joinpath("in").mkdir(parents=True)
-    host.start("--except", "*.local").ready()
-    with closing(Program(twin)) as files:
-        for _ in range(rounds):
-            with closing(Program(own, PROGRAM, "run", "--attach", host.dir, "--")) as replicated:
-                for _ in range(50):
-                    step = operation(chance)
-                    assert replicated.do(*step) == files.do(*step), step
-                before = files.do("contents")
-                assert replicated.do("contents") == before
-
-                # A rename that changes something, or an insert if there is none.
-                source, target = chance.choice([*before, "in/a"]), chance.choice(FILES)
-                step = ("rename", source, target) if source in before else ("insert", source, 1)
-                replicated.send(*step)
-                time.sleep(chance.uniform(0, 0.15) ** 2)
-                host.kill()
-                has_succeeded = replicated.answer() is None
-            files.do(*step)
-            after = files.do("contents")
-            host.start("--except", "*.local").ready()
-            with closing(Program(own, PROGRAM, "run", "--attach", host.dir, "--")) as replicated:
-                found = replicated.do("contents")
-            # An interrupted move between the cluster and a file leaves both, and an interrupted first insert an empty database.
-            allowed = [after] if has_succeeded else [before, after, before | after, {"./in/a": []} | before]
-            assert found in allowed, step
-
-            shutil.rmtree(twin / "in"), shutil.rmtree(twin / "out")
-            for directory in ("in", "out", *(it for it in DIRECTORIES if (own / it).exists())):
-                (twin / directory).mkdir()
-            for path, values in found.items():
-                (twin / path).touch()
-                for value in values:
-                    files.do("insert", path, value)
+def test_three_hosts_behave_like_one_folder(hosts, namespaces):
+    assert set(CHOSEN) <= set(FEATURES), f"RUN_ONLY takes {list(FEATURES)}"
+    cluster = hosts(3, network=Namespaces)
+    for host in [start(host) for host in cluster.nodes]:
+        host.ready()
+    cluster.settle()
+    with closing(Model(cluster)) as model:
+        steps, end = Steps(cluster, model), time.monotonic() + SECONDS
+        try:
+            while time.monotonic() < end:
+                steps.take(FEATURES)
+            model.wait_for_names()
+            for host in cluster.nodes:
+                model.audit(host)
+        finally:
+            print(*model.history[-60:], f"RUN_SEED={SEED}: {dict(+steps.counts)}", sep="\n")
