@@ -1,0 +1,129 @@
+"""Runs three hosts under `run` with churn, readers, backups and restarts, and fails if their use of a resource keeps growing.
+
+The first host never restarts, because that would hide its leaks. Caches and logs have to fill in the first quarter of the run.
+"""
+
+import argparse
+import contextlib
+import os
+import random
+import re
+import shutil
+import signal
+import sys
+import tempfile
+import time
+from collections import defaultdict
+from collections.abc import Iterator
+from pathlib import Path
+from statistics import median
+from typing import Any
+
+from support.harness import Cluster
+
+from .hosts import Host
+
+MIB = 1 << 20
+RESTART_SECONDS = 20
+# The growth from one quarter of the run to the next that counts as noise, unless 3 % are more.
+NOISE = {"memory (MiB)": 1, "disk (MiB)": 4, "descriptors": 2, "threads": 1, "files": 10}
+Series = dict[tuple[str, str], list[float]]
+
+
+def quarters(values: list[float]) -> list[float]:
+    return [median(values[len(values) * at // 4 : len(values) * (at + 1) // 4]) for at in range(4)]
+
+
+def keeps_growing(resource: str, values: list[float]) -> bool:
+    _, second, third, fourth = quarters(values)
+    return min(third - second, fourth - third) > max(NOISE[resource], 0.03 * second)
+
+
+def use_of_process(pid: int) -> dict[str, float]:
+    status = dict(re.findall(r"(\w+):\s+(\d+)", Path(f"/proc/{pid}/status").read_text()))
+    memory = sum(int(status[kind]) for kind in ("RssAnon", "RssShmem", "VmSwap")) / 1024
+    return {"memory (MiB)": memory, "descriptors": len(os.listdir(f"/proc/{pid}/fd")), "threads": int(status["Threads"])}
+
+
+def use_of_folder(folder: Path) -> dict[str, float]:
+    sizes = []
+    for parent, directories, files in os.walk(folder):
+        for name in directories + files:
+            with contextlib.suppress(FileNotFoundError):
+                sizes.append(os.lstat(os.path.join(parent, name)).st_blocks * 512)
+    return {"disk (MiB)": sum(sizes) / MIB, "files": len(sizes)}
+
+
+def measure(cluster: Any) -> Iterator[tuple[str, dict[str, float]]]:
+    for host in cluster.nodes:
+        assert host.alive, f"host {host.number} has ended: {host.log()[-3000:]}"
+        yield f"run {host.number}", use_of_process(host.worker.process.pid)
+        yield f"program {host.number}", use_of_process(host.program)
+        yield f"data directory {host.number}", use_of_folder(host.dir)
+        yield f"folder {host.number}", use_of_folder(host.folder)
+    yield "backup store", use_of_folder(cluster.work / "store")
+
+
+def start(hosts: list[Any], seed: int) -> None:
+    for host in hosts:
+        backup = ["--backup", host.cluster.work / "store", "--backup-full-every", "30s", "--backup-keep", "60s"]
+        program = [sys.executable, Path(__file__).with_name("soak_program.py"), host.folder, host.number, seed]
+        host.start("--keep-deleted", "10s", *backup, program=program)
+    for host in hosts:
+        host.wait_for_log("step 0 of process")
+        host.program = int(re.findall(r"step 0 of process (\d+)", host.log())[0])
+
+
+def soak(cluster: Any, seconds: float, seed: int) -> Series:
+    chance, restarts = random.Random(seed), 0
+    series: Series = defaultdict(list)
+    start(cluster.nodes, seed)
+    cluster.wait_for_voters()
+    began = time.monotonic()
+    while time.monotonic() < began + seconds:
+        for _ in range(RESTART_SECONDS):
+            time.sleep(1)
+            for owner, use in measure(cluster):
+                for resource, value in use.items():
+                    series[owner, resource].append(value)
+        victim, restarts = cluster[chance.choice([2, 3])], restarts + 1
+        if chance.random() < 0.5:
+            transfer(cluster, victim)
+        victim.stop(chance.choice([signal.SIGTERM, signal.SIGKILL]))
+        start([victim], seed + restarts)
+        cluster.wait_for_voters()
+        # A leader uses more of everything, so all samples have the same one.
+        transfer(cluster, cluster[1])
+    logs = "".join(host.worker.log.read_text(errors="replace") for host in cluster.nodes)
+    steps, failures = 100 * len(re.findall(r"step [1-9]\d* of process", logs)), logs.count("failed step")
+    print(f"{restarts} restarts, about {steps} steps, {failures} failed ones")
+    # Each of three leader changes may end both transactions of each program.
+    assert steps > 0 and failures <= 18 * restarts, "the restarts do not explain so many failures"
+    return series
+
+
+def transfer(cluster: Any, host: Any) -> None:
+    ids = {address: member for member, (address, _) in cluster.members().items()}
+    cluster.watch("transfer", id=ids[host.address])
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--seconds", type=float, default=3600)
+    parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
+    options = parser.parse_args()
+    work = Path(tempfile.mkdtemp(prefix="dqlitepy-soak-"))
+    print(f"--seed {options.seed}; a failure leaves the logs in {work}", flush=True)
+    with Cluster(work, 3, node=Host) as cluster:
+        series = soak(cluster, options.seconds, options.seed)
+    growing = [key for key, values in series.items() if keeps_growing(key[1], values)]
+    print("The median of each quarter of the run:")
+    for key, values in series.items():
+        print(f"{key[0]:18}{key[1]:14}", *(f"{it:9.1f}" for it in quarters(values)), "KEEPS GROWING" * (key in growing))
+    if not growing:
+        shutil.rmtree(work)
+    return int(bool(growing))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
