@@ -6,7 +6,7 @@ import sys
 from contextlib import ExitStack, contextmanager
 
 import pytest
-from support import PROGRAM, wire
+from support import PROGRAM, wait_until, wire
 
 from .hosts import IDLE, execute
 
@@ -144,5 +144,7 @@ def test_a_full_node_says_so(host):
     with ExitStack() as clients:
         for _ in range(64):
             clients.enter_context(wire.Wire(host.address)).request(wire.LEADER, wire.word(0))
-        said = execute(PROGRAM, host.address, "dqlitepy-run", "SELECT 1", "--timeout", "3", check=False).stderr
-    assert "connection limit of 64" in said and "no leader" not in said
+        # The timeout may expire before the node has answered.
+        words = [PROGRAM, host.address, "dqlitepy-run", "SELECT 1", "--timeout", "1"]
+        said = wait_until(lambda: re.search(".*connection limit of 64.*", execute(*words, check=False).stderr))
+    assert "no leader" not in said[0]
