@@ -33,6 +33,7 @@ from support import PROGRAM, ROOT
 from support.harness import Cluster
 from support.program import run
 from terminal import Terminal
+from support.tools import need
 
 pytestmark = pytest.mark.usefixtures("isolated")
 
@@ -193,8 +194,7 @@ def test_an_encrypted_backup_needs_its_key(node: Cluster, folder: Folder) -> Non
 
 @pytest.mark.parametrize("tools", [["lz4"], ["age", "lz4"]], ids="+".join)
 def test_standard_tools_open_a_full_copy(node: Cluster, folder: Folder, tools: list[str]) -> None:
-    if not all(map(shutil.which, tools)):
-        pytest.skip(f"one of the programs {tools} is missing")
+    need(*tools)
     sql(node, TABLE)
     ok("backup", node.list, folder.name, *(["--recipient", RECIPIENT] if "age" in tools else []))
     Path("key.txt").write_text(IDENTITY)

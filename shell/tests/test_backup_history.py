@@ -30,7 +30,7 @@ from stores import (
 )
 from support import PROGRAM, free_address, wait_until
 from support.harness import Cluster
-from support.program import run, servers, status
+from support.program import Server, run, servers, status
 from wrong_clock import DAY, HOUR, MINUTE, YEAR, WrongClock
 
 pytestmark = pytest.mark.usefixtures("isolated")
@@ -149,9 +149,10 @@ def test_a_copy_of_the_configuration_does_not_get_the_store(folder: Folder) -> N
     options, http = ["--restore-from", folder.name, "--backup", folder.name], free_address()
     with one_node("production", *options) as production:
         write_and_wait(production, folder, 1, "CREATE TABLE t(a)")
-        with one_node("staging", *options, "--http", http) as staging:
+        with Cluster(Path("staging").resolve(), 1, node=Server) as staging:
+            staging[1].serve(None, *options, "--http", http)
+            staging[1].wait_for_log("does not get ready")
             set_version(staging, 99)
-            staging[1].wait_for_log("is not backed up")
             assert metric("store_conflict", http) == 1
             assert production[1].stop() == 0
             # A cluster that has seen the owner is refused at once, however long the owner has been silent.
@@ -162,6 +163,7 @@ def test_a_copy_of_the_configuration_does_not_get_the_store(folder: Folder) -> N
             ok("backup", staging.list, folder.name, "--take-over")
             assert stored_version(folder) == 99
             wait_until(lambda: metric("store_conflict", http) == 0, what="the end of the conflict")
+            staging[1].wait_for_log(" serves ")
             write_and_wait(staging, folder, 100)
 
 

@@ -1,4 +1,4 @@
-"""Checks that the model test of backups (crates/backup/src/tests/model.rs) finds planted bugs."""
+"""Checks that the model test of backups (crates/backup/src/tests) finds planted bugs."""
 
 import os
 import re
@@ -18,6 +18,11 @@ BUGS = {
     "no_choice": "a restore did not make the user choose",
     "deleted_between_backups": "is outdated",
     "deleted_during_restart": "is outdated",
+    "short_job": "an orderly stop has lost writes",
+    "overlapping_deployment": "an outdated copy has got the store",
+    "catalog_first": "with data that it never had",
+    "replaced_database_kept": "retention never frees",
+    "setback_deleted": "the history before a setback is gone",
 }
 
 

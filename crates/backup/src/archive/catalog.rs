@@ -7,15 +7,19 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::history::{History, State};
+pub use super::scope::PRECISION;
+use super::scope::{self, Scope};
 use crate::clock::Time;
 use crate::failure::{Failure, Result};
 use crate::format::names::{CONTINUED, ClusterId, Format, HistoryId, database_folder, database_name};
+use crate::format::notes::{Note, Notes};
 use crate::moment::Moment;
+use crate::ownership::heartbeat::{self, Coverage};
 use crate::ownership::owners::Succession;
 use crate::store::{PARALLEL, Store, in_parallel};
 
-/// A restore to a time has every write acknowledged this long before it. Anything longer is a gap.
-pub const PRECISION: Duration = Duration::from_secs(2);
+/// The longest interval between two marks of an idle database, unless there are thousands of databases.
+pub const LONGEST_UNMARKED: Duration = Duration::from_secs(600);
 
 /// Returns the names of the databases that have a folder in the store, sorted.
 pub fn databases(store: &dyn Store) -> Result<Vec<String>> {
@@ -111,6 +115,7 @@ pub struct Catalog {
     pub cluster: ClusterId,
     /// In the order in which they began. Each has at least one state.
     pub histories: Vec<History>,
+    pub notes: Notes,
 }
 
 /// A period in which the database can be restored to any time.
@@ -122,51 +127,122 @@ pub struct Period {
 }
 
 impl Catalog {
-    pub fn load(store: &dyn Store, database: &str, succession: &Succession) -> Result<Self> {
-        Self::load_with(store, database, succession, true)
+    pub fn load(store: &dyn Store, database: &str, succession: &Succession, scope: Scope) -> Result<Self> {
+        Self::load_with(store, database, succession, scope, true)
     }
 
-    fn load_with(store: &dyn Store, database: &str, succession: &Succession, uses_threads: bool) -> Result<Self> {
+    fn load_with(
+        store: &dyn Store,
+        database: &str,
+        succession: &Succession,
+        scope: Scope,
+        uses_threads: bool,
+    ) -> Result<Self> {
         let mut ids = history_ids(store, database)?;
         ids.retain(|id| succession.contains(id.cluster));
-        let load = |id: &HistoryId| History::load(store, database, *id);
-        let mut histories = if uses_threads && ids.len() > 1 {
-            in_parallel(&ids, load)?
+        let mut notes = if ids.is_empty() {
+            Notes::default()
         } else {
-            ids.iter().map(load).collect::<Result<_>>()?
+            Notes::load(store, database)?
+        };
+        notes.kept.retain(|id| ids.contains(id));
+        let selected = scope::select(&ids, &notes, scope);
+        let load = |id: &HistoryId| History::load(store, database, *id);
+        let mut histories = if uses_threads && selected.len() > 1 {
+            in_parallel(&selected, load)?
+        } else {
+            selected.iter().map(load).collect::<Result<_>>()?
         };
         histories.retain(|history| !history.states.is_empty());
-        Ok(Self {
+        let catalog = Self {
             database: database.to_owned(),
             cluster: succession.cluster,
             histories,
-        })
+            notes,
+        };
+        ids.retain(|id| !selected.contains(id));
+        if ids.is_empty() || catalog.outdoes(&ids, scope) {
+            return Ok(catalog);
+        }
+        Self::load_with(store, database, succession, Scope::All, uses_threads)
+    }
+
+    /// Whether the loaded histories have intact answers, which none of the skipped ones can improve.
+    fn outdoes(&self, skipped: &[HistoryId], scope: Scope) -> bool {
+        let newest = self.newest().filter(|found| found.is_intact());
+        let position = newest.map(|found| found.history.last_position(found.state()));
+        let has_newest = skipped
+            .iter()
+            .all(|id| Some(scope::bound(*id, &self.notes)) <= position);
+        let Scope::At(time) = scope else {
+            return has_newest;
+        };
+        let confirmed = self.find(time).filter(|found| found.is_intact()).map(Found::confirmed);
+        let mut earlier = skipped.iter().filter(|id| id.began <= time);
+        has_newest
+            && earlier.all(|id| {
+                self.notes
+                    .ends
+                    .get(id)
+                    .is_some_and(|end| Some(end.confirmed) <= confirmed)
+            })
+    }
+
+    /// Confirms the newest state by the heartbeat, which is more recent than an idle database's mark.
+    fn confirm(&mut self, coverage: Coverage) {
+        let newest = self
+            .newest()
+            .filter(|found| found.is_intact())
+            .map(|found| found.history.id);
+        let is_newest = |history: &&mut History| Some(history.id) == newest && history.id.cluster == self.cluster;
+        if let Some(history) = self.histories.iter_mut().find(is_newest)
+            && !self.notes.ends.contains_key(&history.id)
+            && let Some(state) = history.states.last_mut().filter(|state| !state.is_deletion())
+            && state.time >= coverage.since
+            && coverage.until.since(state.confirmed) <= 2 * LONGEST_UNMARKED
+        {
+            state.confirmed = state.confirmed.max(coverage.until);
+        }
+    }
+
+    /// Loads those of the databases that have a backup.
+    pub fn load_each(store: &dyn Store, names: &[String], succession: &Succession, scope: Scope) -> Result<Vec<Self>> {
+        // It is read first, so that the listings have every step that it vouches for.
+        let coverage = heartbeat::coverage(store, succession.cluster);
+        // Threads are used for the databases or for their histories, but not for both.
+        let are_many = names.len() >= PARALLEL;
+        let load = |name: &String| Self::load_with(store, name, succession, scope, !are_many);
+        let mut catalogs = if are_many {
+            in_parallel(names, load)?
+        } else {
+            names.iter().map(load).collect::<Result<_>>()?
+        };
+        catalogs.retain(|catalog| !catalog.histories.is_empty());
+        if let Some(coverage) = coverage {
+            catalogs.iter_mut().for_each(|catalog| catalog.confirm(coverage));
+        }
+        Ok(catalogs)
     }
 
     /// Loads the named databases, each of which must have a backup, or all databases if none is named.
     pub fn load_all(store: &dyn Store, named: &[String], successions: &[Succession]) -> Result<Vec<Self>> {
-        let all = databases(store)?;
-        let wanted: Vec<&String> = (all.iter())
-            .filter(|name| named.is_empty() || named.contains(name))
-            .collect();
+        let mut wanted = databases(store)?;
+        wanted.retain(|name| named.is_empty() || named.contains(name));
         let mut catalogs = Vec::new();
         for succession in successions {
-            // Threads are used for the databases or for their histories, but not for both.
-            if wanted.len() >= PARALLEL {
-                catalogs.extend(in_parallel(&wanted, |name| {
-                    Self::load_with(store, name, succession, false)
-                })?);
-            } else {
-                for name in &wanted {
-                    catalogs.push(Self::load(store, name, succession)?);
-                }
-            }
+            catalogs.extend(Self::load_each(store, &wanted, succession, Scope::All)?);
         }
-        catalogs.retain(|catalog| !catalog.histories.is_empty());
+        Self::require(store, named, &catalogs)?;
+        Ok(catalogs)
+    }
+
+    /// Fails unless each named database is among `catalogs`.
+    pub fn require(store: &dyn Store, named: &[String], catalogs: &[Self]) -> Result<()> {
         let is_missing = |name: &&String| catalogs.iter().all(|catalog| catalog.database != **name);
         let Some(missing) = named.iter().find(is_missing) else {
-            return Ok(catalogs);
+            return Ok(());
         };
+        let all = databases(store)?;
         let mut others: Vec<&str> = all.iter().filter(|name| *name != missing).map(String::as_str).collect();
         if others.len() > 20 {
             others.splice(20.., ["and more"]);
@@ -177,6 +253,17 @@ impl Catalog {
             store.name(),
             others.join(", ")
         )))
+    }
+
+    /// Returns a warning for each history with writes that the cluster has lost.
+    pub fn setbacks(&self, store: &dyn Store) -> Result<Vec<String>> {
+        let load = |id: &HistoryId| {
+            Ok(setback_warning(
+                &self.database,
+                &History::load(store, &self.database, *id)?,
+            ))
+        };
+        self.notes.kept.iter().map(load).collect()
     }
 
     /// Finds the newest state. It may be damaged: an older one is never taken in its place.
@@ -309,107 +396,13 @@ pub fn damaged_times(catalog: &Catalog) -> impl Iterator<Item = (Time, Time)> {
     catalog.histories.iter().filter_map(span)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::format::names::{Kind, Mark, Step};
-
-    /// A history of version 1. Steps as (number, time, when the previous one was last confirmed), and a mark, in seconds.
-    fn history(steps: &[(u64, u64, u64)], mark: (u64, u64)) -> History {
-        let at = |seconds: u64| Time(seconds * 1000);
-        let name = |&(number, time, previous): &(u64, u64, u64)| {
-            let step = Step {
-                format: Format::V1,
-                number,
-                attempt: 0,
-                index: 0,
-                kind: if number == 0 { Kind::Full } else { Kind::Changes },
-                time: at(time),
-                confirmed: at(time),
-                previous_confirmed: at(previous),
-                pages: 2,
-                checksum: 0,
-                is_encrypted: false,
-                file_bytes: 0,
-                file_hash: 0,
-            };
-            step.name()
-        };
-        let mark = Mark {
-            number: mark.0,
-            index: 0,
-            confirmed: at(mark.1),
-        };
-        let files: Vec<_> = steps
-            .iter()
-            .map(name)
-            .chain([mark.name()])
-            .map(|name| (name, 0))
-            .collect();
-        History::from_files(
-            HistoryId {
-                began: at(steps[0].1),
-                ..HistoryId::default()
-            },
-            "",
-            &files,
-        )
-    }
-
-    fn catalog(histories: Vec<History>) -> Catalog {
-        Catalog {
-            database: String::new(),
-            cluster: ClusterId::UNKNOWN,
-            histories,
-        }
-    }
-
-    /// The time of the state that is found, and whether it is intact.
-    fn found(catalog: &Catalog, seconds: u64) -> Option<(u64, bool)> {
-        let found = catalog.find(Time(seconds * 1000))?;
-        Some((found.state().time.0 / 1000, found.is_intact()))
-    }
-
-    #[test]
-    fn idle_times_are_no_gaps_but_outages_are() {
-        let catalog = catalog(vec![history(&[(0, 10, 10), (1, 50, 49), (2, 70, 55)], (2, 90))]);
-        let periods: Vec<_> = catalog
-            .periods()
-            .iter()
-            .map(|period| (period.from.0, period.to.0))
-            .collect();
-        assert_eq!(periods, [(10_000, 55_000), (70_000, 90_000)]);
-        assert_eq!(
-            [9, 49, 50].map(|time| found(&catalog, time)),
-            [None, Some((10, true)), Some((50, true))]
-        );
-    }
-
-    #[test]
-    fn the_list_shows_the_gap_of_which_a_restore_warns_after_a_slow_read() {
-        let mut slow = history(&[(0, 10, 10), (1, 12, 10)], (1, 12));
-        slow.states[0].confirmed = Time(8500);
-        let periods = catalog(vec![slow]).periods();
-        let periods: Vec<_> = periods.iter().map(|period| (period.from.0, period.to.0)).collect();
-        assert_eq!(periods, [(10_000, 10_000), (12_000, 12_000)]);
-    }
-
-    #[test]
-    fn the_later_of_two_uploads_of_a_step_counts() {
-        let catalog = catalog(vec![history(&[(0, 10, 10), (1, 12, 10), (1, 11, 10)], (1, 12))]);
-        assert_eq!(
-            [11, 12].map(|time| found(&catalog, time)),
-            [Some((10, true)), Some((12, true))]
-        );
-    }
-
-    #[test]
-    fn a_missing_file_is_only_replaced_by_a_history_that_covers_the_time() {
-        let old = history(&[(0, 1, 1)], (0, 5));
-        let without_its_end = history(&[(0, 10, 10)], (1, 40));
-        let parallel = history(&[(0, 20, 20)], (0, 30));
-        let catalog = catalog(vec![old, without_its_end, parallel]);
-        let expected = [(10, true), (10, false), (20, true), (10, false)].map(Some);
-        assert_eq!([10, 15, 25, 99].map(|time| found(&catalog, time)), expected);
-    }
+/// Tells the operator that the cluster has lost the end of this history, and how to get it back.
+pub fn setback_warning(database: &str, history: &History) -> String {
+    let end = history.states.last().map_or(history.id.began, State::end);
+    format!(
+        "the cluster was set back to an older state, and may lack writes to {database} that the store has. That history is \
+         kept. What to do: `dqlitepy restore CLUSTER STORE --time {end} --database {database}` brings them back; remove {} \
+         from the store when you need it no more",
+        Note::Kept(history.id).path(database)
+    )
 }

@@ -3,4 +3,8 @@
 pub mod catalog;
 pub mod history;
 pub mod rebuild;
+pub mod scope;
 pub mod verify;
+
+#[cfg(test)]
+mod tests;

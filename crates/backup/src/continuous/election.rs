@@ -12,10 +12,13 @@ use serde_json::{Value, json};
 use super::follow;
 use super::task::{RetryLog, Stop, Task};
 use crate::cluster::connection;
+use crate::cluster::databases::listed_in;
 use crate::failure::{Failure, Result};
+use crate::format::names::ClusterId;
 use crate::hooks::say;
 use crate::moment::Moment;
-use crate::ownership::claim::{EXPIRY, LEASE, RENEW_EVERY, Standing, read_json};
+use crate::ownership::claim::Standing;
+use crate::ownership::heartbeat::{EXPIRY, LEASE, RENEW_EVERY, read_json};
 use crate::writing::job::Job;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -30,6 +33,8 @@ struct Candidate {
     address: String,
     /// The backup, while this member runs it.
     active: Option<Task>,
+    cluster: ClusterId,
+    lease_path: String,
     /// The lease as it was last read, and since when it has had that content.
     lease: Value,
     changed: Moment,
@@ -45,6 +50,8 @@ pub fn run(job: &Arc<Job>, address: String, stop: &Stop) {
         job: Arc::clone(job),
         address,
         active: None,
+        cluster: ClusterId::UNKNOWN,
+        lease_path: LEASE.to_owned(),
         lease: Value::Null,
         changed: Moment::now(),
         read: None,
@@ -59,10 +66,74 @@ pub fn run(job: &Arc<Job>, address: String, stop: &Stop) {
             break;
         }
     }
-    candidate.active.map(Task::finish);
+    log.note(&job.metrics, candidate.finish());
+}
+
+/// Whether the commits of the member at `address` need no more work from it: they are in the store, or another member
+/// continues the backup.
+pub fn is_covered(job: &Job, address: &str) -> Result<bool> {
+    let client = connection::client(address, ANSWER_WITHIN)?;
+    let members = client.members().unwrap_or_default();
+    // The last member to stop has no leader.
+    let leader = (!members.is_empty()).then(|| client.leader().ok()).flatten();
+    let status = client.status(leader.as_deref().unwrap_or(address))?;
+    let is_stored = |index: u64| {
+        listed_in(&status).is_some_and(|all| all.iter().all(|it| it.version.is_some_and(|version| version <= index)))
+    };
+    if is_stored(job.metrics.index()) {
+        return Ok(true);
+    }
+    let lease = read_json(&*job.target.store, LEASE)?.unwrap_or_default();
+    let Some(holder) = lease["member"].as_str().filter(|holder| *holder != address) else {
+        return Ok(false);
+    };
+    let is_member = members.iter().any(|member| member.address == holder);
+    // A holder that announces its stop after this read makes its last survey after it too.
+    let continues = is_member && lease["stopping"] != true && client.status(holder).is_ok();
+    Ok(continues || (lease["cluster"] == status["cluster_id"] && lease["index"].as_u64().is_some_and(is_stored)))
 }
 
 impl Candidate {
+    /// Stores the last changes. A member that is not active begins a backup for that, unless another one has them.
+    fn finish(mut self) -> Result<()> {
+        let began = Moment::now();
+        while self.active.is_none() && began.elapsed() < 2 * EXPIRY && !is_covered(&self.job, &self.address)? {
+            self.decide()?;
+            if self.job.metrics.has_conflict() {
+                break;
+            }
+            std::thread::sleep(SETTLE);
+        }
+        let Some(active) = self.active.take() else {
+            return Ok(());
+        };
+        // The last changes are worth a try even if this fails.
+        let _ = self.write_lease(true);
+        active.finish(|| false);
+        self.write_lease(true)
+    }
+
+    fn write_lease(&self, is_stopping: bool) -> Result<()> {
+        let now = Moment::now();
+        let confirmed = self
+            .job
+            .metrics
+            .confirmed()
+            .map_or(0, |moment| moment.by_clock_of(now).wall.0);
+        let lease = json!({
+            "member": self.address,
+            "renewed": now.wall.0,
+            "confirmed": confirmed,
+            "cluster": self.cluster.to_string(),
+            "index": self.job.metrics.index(),
+            "stopping": is_stopping,
+        });
+        self.job
+            .target
+            .store
+            .write(&self.lease_path, lease.to_string().as_bytes())
+    }
+
     /// The address in the lease, unless it is this member's own.
     fn holder(&self) -> Option<&str> {
         self.lease["member"].as_str().filter(|member| *member != self.address)
@@ -96,8 +167,9 @@ impl Candidate {
         let members = self.client()?.members()?;
         let verdict = self.job.claim_store(self.job.source.survey()?.cluster)?;
         self.job.log_standing(&verdict);
+        self.cluster = verdict.cluster;
         self.is_waiting = verdict.standing == Standing::Waiting;
-        let path = match verdict.standing {
+        self.lease_path = match verdict.standing {
             // Two clusters that both write need a lease each.
             Standing::Shared => format!(
                 "{}/{}.lease.json",
@@ -110,7 +182,7 @@ impl Candidate {
             (self.active, self.lease, self.read) = (None, Value::Null, Some(Moment::now()));
             return Ok(());
         }
-        self.read_lease(&path, &members)?;
+        self.read_lease(&members)?;
         if let Some(holder) = self.holder().map(str::to_owned)
             && self.changed.elapsed() < EXPIRY
         {
@@ -129,20 +201,13 @@ impl Candidate {
                 )));
             }
         }
-        let now = Moment::now();
-        let confirmed = self
-            .job
-            .metrics
-            .confirmed()
-            .map_or(0, |moment| moment.by_clock_of(now).wall.0);
-        let lease = json!({"member": self.address, "renewed": now.wall.0, "confirmed": confirmed});
-        self.job.target.store.write(&path, lease.to_string().as_bytes())?;
+        self.write_lease(false)?;
         if self.active.as_ref().is_some_and(|task| !task.is_finished()) {
             return Ok(());
         }
         // A stop does not end this wait, or the writes of a program that runs only briefly would reach no backup.
         std::thread::sleep(SETTLE);
-        self.read_lease(&path, &members)?;
+        self.read_lease(&members)?;
         if self.holder().is_none() {
             say(
                 "info",
@@ -155,9 +220,9 @@ impl Candidate {
     }
 
     /// Reads the lease. If another member has renewed it, this member's metrics take over the age of that one's backup.
-    fn read_lease(&mut self, path: &str, members: &[Member]) -> Result<()> {
+    fn read_lease(&mut self, members: &[Member]) -> Result<()> {
         let asked = Moment::now();
-        let lease = read_json(&*self.job.target.store, path)?.unwrap_or_default();
+        let lease = read_json(&*self.job.target.store, &self.lease_path)?.unwrap_or_default();
         let previous_read = self.read.replace(asked).filter(|_| !self.lease.is_null());
         if lease == self.lease {
             return Ok(());

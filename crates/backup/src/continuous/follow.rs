@@ -11,6 +11,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::follower::{Follower, Turn};
+use super::gate::Gate;
 use super::pool::{Pending, Pool};
 use super::task::{RetryLog, Stop};
 use super::upkeep::Allowance;
@@ -19,15 +20,19 @@ use crate::cluster::databases::cannot_list;
 use crate::cluster::source::Survey;
 use crate::failure::Result;
 use crate::format::names::ClusterId;
+use crate::format::paths::CATALOG;
 use crate::hooks::say;
 use crate::moment::Moment;
-use crate::ownership::claim::{RENEW_EVERY, Standing, Verdict, last_single_backup, note_stop, write_heartbeat};
+use crate::ownership::claim::{Standing, Verdict};
+use crate::ownership::heartbeat::{Coverage, RENEW_EVERY, last_single_backup, note_stop, write_heartbeat};
 use crate::writing::job::Job;
 use crate::writing::writer::Origin;
 
 const SURVEY_EVERY: Duration = Duration::from_millis(500);
 /// After a stop, the last marks are written for at most this long. A missing one only makes a history seem shorter.
 const LAST_MARKS: Duration = Duration::from_secs(3);
+/// After a stop, the folder's catalog needs two surveys, and a failed upload another one.
+const LAST_ROUNDS: usize = 4;
 
 /// Separate threads for each kind of work, so that long copies do not delay the changes of other databases.
 pub struct Pools {
@@ -46,6 +51,15 @@ struct Followed {
 }
 
 impl Followed {
+    fn start_due(&mut self, origin: &Origin, pools: &Pools, allowance: &mut Allowance, stop: &Stop) {
+        if let Some(follower) = &mut self.follower {
+            follower.maintain(origin, &pools.upkeep, allowance, stop);
+            let turn = follower.next_turn(&origin.survey, allowance);
+            self.confirmed = follower.confirmed();
+            self.start(turn, origin, pools);
+        }
+    }
+
     fn start(&mut self, turn: Turn, origin: &Origin, pools: &Pools) {
         let Some(mut follower) = self.follower.take_if(|_| turn != Turn::default()) else {
             return;
@@ -77,6 +91,10 @@ pub struct Supervisor {
     single_backup: Option<Value>,
     /// When the last survey began whose databases all have a follower.
     surveyed: Option<Moment>,
+    /// When the backup began, or when it last noticed that the clock was set.
+    clock_set: Moment,
+    gate: Gate,
+    gate_log: RetryLog,
     survey_log: RetryLog,
     store_log: RetryLog,
 }
@@ -113,6 +131,9 @@ impl Supervisor {
             has_searched: false,
             single_backup: None,
             surveyed: None,
+            clock_set: Moment::now(),
+            gate: Gate::default(),
+            gate_log: RetryLog::new(format!("the backup of {CATALOG}")),
             survey_log: RetryLog::new("listing the databases for the backup".to_owned()),
             store_log: RetryLog::new(format!("the check of {}", job.target.store.name())),
         }
@@ -121,23 +142,64 @@ impl Supervisor {
     /// Surveys the cluster, and starts the work that is due.
     pub fn tick(&mut self) {
         self.collect();
-        if let Some(origin) = self.survey() {
+        let mut origin = self.survey();
+        if let Some(origin) = &mut origin {
             let mut allowance = Allowance::new(self.followed.len());
-            for followed in self.followed.values_mut() {
-                if let Some(follower) = &mut followed.follower {
-                    follower.maintain(&origin, &self.pools.upkeep, &mut allowance, &self.stop);
-                    let turn = follower.next_turn(&origin.survey, &mut allowance);
-                    followed.confirmed = follower.confirmed();
-                    followed.start(turn, &origin, &self.pools);
-                }
+            for (_, followed) in self.followed.iter_mut().filter(|(name, _)| *name != CATALOG) {
+                followed.start_due(origin, &self.pools, &mut allowance, &self.stop);
+            }
+            if self.pass_gate(origin)
+                && let Some(followed) = self.followed.get_mut(CATALOG)
+            {
+                followed.start_due(origin, &self.pools, &mut allowance, &self.stop);
             }
         }
-        // None sorts first, so one database without a backup keeps the metrics from advancing.
-        let moments = self.followed.values().map(|followed| followed.confirmed);
-        let oldest = (moments.chain([self.surveyed])).min_by_key(|moment| moment.map(|moment| moment.steady));
-        if let Some(oldest) = oldest.flatten() {
-            self.job.metrics.confirm(oldest);
+        if let Some(confirmed) = self.confirmed() {
+            self.job.metrics.confirm(confirmed);
+            if let Some(origin) = origin.filter(|origin| !confirmed.is_before(origin.survey.asked)) {
+                self.job.metrics.confirm_index(origin.survey.index);
+            }
         }
+    }
+
+    /// The store has every write to every database that was acknowledged before this moment.
+    fn confirmed(&self) -> Option<Moment> {
+        // None sorts first, so one database without a backup keeps the result from advancing.
+        let moments = self.followed.values().map(|followed| followed.confirmed);
+        (moments.chain([self.surveyed])).min_by_key(|moment| moment.map(|moment| moment.steady))?
+    }
+
+    /// Gives `origin` the state of the folder's catalog that may be stored. Returns false if its follower has to wait.
+    fn pass_gate(&mut self, origin: &mut Origin) -> bool {
+        let survey = &origin.survey;
+        if survey.find(CATALOG).is_none() {
+            self.gate = Gate::default();
+            return true;
+        }
+        let Some(follower) = self.followed.get_mut(CATALOG).and_then(|it| it.follower.as_mut()) else {
+            return false;
+        };
+        let may_pass = follower.confirm(survey) || {
+            let confirmed = |name: &str| self.followed.get(name).map_or(Some(survey.asked), |it| it.confirmed);
+            let advanced = self.gate.advance(&self.job, survey, &confirmed);
+            self.gate_log.note(&self.job.metrics, advanced) == Some(true)
+        };
+        origin.catalog.clone_from(&self.gate.released);
+        may_pass
+    }
+
+    fn coverage(&mut self) -> Option<Coverage> {
+        let now = Moment::now();
+        if self.clock_set.has_jump_to(now) {
+            self.clock_set = now;
+        }
+        let until = self
+            .confirmed()
+            .filter(|it| self.job.databases.is_empty() && !it.has_jump_to(now))?;
+        Some(Coverage {
+            since: self.clock_set.wall,
+            until: until.wall,
+        })
     }
 
     /// Collects each database's `Follower` from the worker thread that has finished running it. Returns true if none is still
@@ -179,7 +241,7 @@ impl Supervisor {
         if has_listed && self.has_searched {
             self.surveyed = Some(survey.asked);
         }
-        Some(Origin { survey, succession })
+        Some(Origin::new(survey, succession))
     }
 
     /// Checks who owns the store, and writes the heartbeat. Returns None if that is not due. After a failure the previous
@@ -208,7 +270,7 @@ impl Supervisor {
             }
             self.verdict = Some((verdict, Moment::now()));
             if may_write {
-                write_heartbeat(&*job.target.store, writer, &survey.leader)?;
+                write_heartbeat(&*job.target.store, writer, &survey.leader, self.coverage())?;
                 self.search_store(survey, writer)?;
             }
             Ok(())
@@ -253,6 +315,7 @@ impl Supervisor {
         } = &self.pools;
         [changes, first_copies, upkeep].into_iter().for_each(Pool::clear);
         self.followed.clear();
+        self.gate = Gate::default();
         (self.has_searched, self.surveyed) = (false, None);
     }
 
@@ -261,14 +324,22 @@ impl Supervisor {
     pub fn finish(mut self, idle: &dyn Fn(&Pools)) {
         let stopped = Moment::now();
         self.pools.upkeep.clear();
-        self.collect();
-        let origin = self.survey();
-        if let Some(origin) = &origin {
-            // A follower that is lent may have read too early, so it gets its last turn when it is back.
-            let mut waiting: Vec<String> = self.followed.keys().cloned().collect();
-            while !(self.collect() && waiting.is_empty()) {
-                waiting.retain(|database| !self.start_last_read(database, origin));
-                idle(&self.pools);
+        self.gate.held = None;
+        let mut first = None;
+        for _ in 0..LAST_ROUNDS {
+            self.collect();
+            let Some(mut origin) = self.survey() else {
+                break;
+            };
+            let others = self.followed.keys().filter(|name| *name != CATALOG).cloned().collect();
+            self.read_once_more(others, &origin, idle);
+            if self.pass_gate(&mut origin) {
+                self.read_once_more(vec![CATALOG.to_owned()], &origin, idle);
+            }
+            let first = first.get_or_insert(origin);
+            if self.confirmed().is_some_and(|at| !at.is_before(first.survey.asked)) {
+                self.job.metrics.confirm_index(first.survey.index);
+                break;
             }
         }
         let is_missing = |followed: &Followed| followed.confirmed.is_none_or(|moment| moment.is_before(stopped));
@@ -283,9 +354,19 @@ impl Supervisor {
         if is_complete {
             self.job.metrics.confirm(stopped);
         }
-        self.write_last_marks(idle);
-        if let Some(Origin { survey, succession }) = &origin {
-            note_stop(&*self.job.target.store, succession.cluster, &survey.leader);
+        self.end_histories(idle);
+        if let Some(Origin { survey, succession, .. }) = &first {
+            let is_alone = || self.job.source.members().is_ok_and(|members| members.len() == 1);
+            let is_final = is_complete && self.job.is_in_member && is_alone();
+            note_stop(&*self.job.target.store, succession.cluster, &survey.leader, is_final);
+        }
+    }
+
+    fn read_once_more(&mut self, mut waiting: Vec<String>, origin: &Origin, idle: &dyn Fn(&Pools)) {
+        // A follower that is lent may have read too early, so it gets its last turn when it is back.
+        while !(self.collect() && waiting.is_empty()) {
+            waiting.retain(|database| !self.start_last_read(database, origin));
+            idle(&self.pools);
         }
     }
 
@@ -303,12 +384,12 @@ impl Supervisor {
         true
     }
 
-    fn write_last_marks(&mut self, idle: &dyn Fn(&Pools)) {
+    fn end_histories(&mut self, idle: &dyn Fn(&Pools)) {
         let began = Moment::now();
         for followed in self.followed.values_mut() {
             if let Some(mut follower) = followed.follower.take() {
                 followed.turn = self.pools.changes.start(move || {
-                    let _ = follower.write_marks();
+                    follower.end();
                     Ok(follower)
                 });
             }

@@ -153,16 +153,27 @@ impl Follower {
     }
 
     /// Records in the store until when the last state was current.
-    pub fn write_marks(&mut self) -> Result<()> {
-        if let Some(mut retired) = self.retired.take() {
+    fn write_marks(&mut self) -> Result<()> {
+        if let Some(retired) = self.retired.take() {
             // Without its last mark, the old history only seems to end a little earlier.
-            let _ = retired.mark(&self.job.target);
+            let _ = retired.end(&self.job.target);
         }
         let Some(writer) = &mut self.writer else {
             return Ok(());
         };
         self.marked = Some(Moment::now());
         writer.mark(&self.job.target)
+    }
+
+    /// Ends the history. Without its last mark, it only seems to end a little earlier.
+    pub fn end(&mut self) {
+        let cluster = self.writer.as_ref().map(|writer| writer.id().cluster);
+        for writer in [self.retired.take(), self.writer.take()].into_iter().flatten() {
+            let _ = writer.end(&self.job.target);
+        }
+        if let Some(cluster) = cluster {
+            self.upkeep.finish_retention(cluster);
+        }
     }
 
     fn store_changes(&mut self, origin: &Origin) -> Result<()> {
@@ -177,7 +188,7 @@ impl Follower {
             self.retired = self.writer.take();
             return self.begin(origin);
         }
-        let outcome = writer.advance(&self.job, &origin.survey)?;
+        let outcome = writer.advance(&self.job, origin)?;
         self.confirmed = Some(writer.confirmed());
         match outcome {
             Outcome::Current => {}
@@ -210,10 +221,12 @@ impl Follower {
                     say("info", &format!("{} was deleted; its backups stay", self.database));
                 }
                 if !self.job.databases.is_empty() {
-                    return Err(Failure::new("the cluster has no such database"));
+                    return Err(Failure::new(
+                        "the cluster has no database of this name; --follow takes no paths",
+                    ));
                 }
                 self.empty = Some(EmptyRead { at, index });
-                self.confirmed = Some(origin.survey.asked);
+                self.confirmed = Some(origin.asked(&self.database));
             }
         }
         Ok(())

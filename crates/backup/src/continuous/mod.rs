@@ -3,6 +3,7 @@
 pub mod election;
 pub mod follow;
 pub mod follower;
+pub mod gate;
 pub mod overview;
 pub mod pool;
 pub mod task;

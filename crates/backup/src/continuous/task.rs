@@ -8,6 +8,10 @@ use crate::failure::{Failure, Result};
 use crate::hooks::say;
 use crate::writing::metrics::Metrics;
 
+/// How long a stop waits for the last changes, so that it ends before a service manager would kill the process.
+pub const STOP_WITHIN: Duration = Duration::from_secs(8);
+const STALLED_AFTER: Duration = Duration::from_secs(60);
+
 /// A flag that asks threads to stop, and wakes them if they sleep in `wait`.
 #[derive(Clone, Default)]
 pub struct Stop(Arc<(Mutex<bool>, Condvar)>);
@@ -56,12 +60,10 @@ impl Task {
         self.thread.is_finished()
     }
 
-    /// Stops the thread and waits for it. Gives up after 8 s, before a service manager would kill the process. Returns
-    /// whether the thread has ended.
-    pub fn finish(self) -> bool {
+    /// Stops the thread and waits for it until `gives_up` returns true. Returns whether the thread has ended.
+    pub fn finish(self, mut gives_up: impl FnMut() -> bool) -> bool {
         self.stop.request();
-        let deadline = Instant::now() + Duration::from_secs(8);
-        while !self.is_finished() && Instant::now() < deadline {
+        while !self.is_finished() && !gives_up() {
             thread::sleep(Duration::from_millis(10));
         }
         self.is_finished()
@@ -103,4 +105,19 @@ impl RetryLog {
         }
         result.ok()
     }
+}
+
+/// Logs once a minute that the backup does not advance. It has its own thread, because all others may be blocked.
+pub fn watch_age(metrics: Arc<Metrics>) -> Result<Task> {
+    Task::start(move |stop| {
+        while !stop.wait(STALLED_AFTER.saturating_sub(metrics.age())) {
+            if metrics.age() >= STALLED_AFTER {
+                say(
+                    "warning",
+                    &format!("no backup has succeeded for {} s", metrics.age().as_secs()),
+                );
+                stop.wait(STALLED_AFTER);
+            }
+        }
+    })
 }

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use super::pool::{Pending, Pool};
 use super::task::Stop;
-use crate::archive::catalog::is_overtaken;
+use crate::archive::catalog::{LONGEST_UNMARKED, is_overtaken};
 use crate::archive::history::History;
 use crate::failure::{Failure, Result};
-use crate::format::names::HistoryId;
+use crate::format::names::{ClusterId, HistoryId};
 use crate::hooks::say;
 use crate::moment::Moment;
 use crate::writing::job::Job;
@@ -34,6 +34,9 @@ impl Allowance {
     /// All databases together get one mark and one check in these times.
     const PER_MARK: Duration = Duration::from_millis(100);
     const PER_CHECK: Duration = Duration::from_millis(500);
+    /// The same for idle databases, because each request to a bucket costs money.
+    const PER_IDLE_MARK: Duration = Duration::from_secs(20);
+    const PER_IDLE_CHECK: Duration = Duration::from_secs(60);
 
     pub fn new(databases: usize) -> Self {
         // Twice the average for one survey, so that databases that are due together catch up.
@@ -46,13 +49,15 @@ impl Allowance {
 
     /// Whether an unchanged database may write a mark, if its last one was written `waited` ago.
     pub fn take_idle_mark(&mut self, waited: Duration) -> bool {
-        let is_allowed = self.marks > 0 && waited >= Self::PER_MARK * self.databases;
+        let interval = (Self::PER_IDLE_MARK * self.databases).min(LONGEST_UNMARKED);
+        let is_allowed = self.marks > 0 && waited >= interval.max(Self::PER_MARK * self.databases);
         self.marks -= u32::from(is_allowed);
         is_allowed
     }
 
-    fn take_check(&mut self, waited: Duration) -> bool {
-        let is_allowed = self.checks > 0 && waited >= Self::PER_CHECK * self.databases;
+    fn take_check(&mut self, waited: Duration, is_idle: bool) -> bool {
+        let share = if is_idle { Self::PER_IDLE_CHECK } else { Self::PER_CHECK };
+        let is_allowed = self.checks > 0 && waited >= share * self.databases;
         self.checks -= u32::from(is_allowed);
         is_allowed
     }
@@ -76,6 +81,8 @@ pub struct Upkeep {
     renew_after: (Moment, Duration),
     check: Pending<Finding>,
     checked: Moment,
+    /// The last step of the history at the last check.
+    checked_step: Option<u64>,
     has_found_damage: bool,
     retention: Pending<usize>,
     is_retention_due: bool,
@@ -90,6 +97,7 @@ impl Upkeep {
             renewal: Pending::default(),
             check: Pending::default(),
             checked: Moment::now(),
+            checked_step: None,
             has_found_damage: false,
             retention: Pending::default(),
             is_retention_due: false,
@@ -162,10 +170,24 @@ impl Upkeep {
         }
         let interval = CHECK_EVERY + CHECK_DELAY_PER_STEP * u32::try_from(last).unwrap_or(u32::MAX);
         let waited = self.checked.elapsed();
-        if self.check.is_idle() && self.renewal.is_idle() && waited >= interval && allowance.take_check(waited) {
+        if self.check.is_idle()
+            && self.renewal.is_idle()
+            && waited >= interval
+            && allowance.take_check(waited, self.checked_step == Some(last))
+        {
+            self.checked_step = Some(last);
             self.checked = Moment::now();
             let (job, database) = (Arc::clone(&self.job), self.database.clone());
             self.check = pool.start(move || check(&job, &database, id, last));
+        }
+    }
+
+    /// Applies retention now if it has not run since the full copy. Otherwise a short job would never delete anything.
+    pub fn finish_retention(&mut self, cluster: ClusterId) {
+        let has_run =
+            !self.is_retention_due && (self.retention.is_idle() || matches!(self.retention.result(), Some(Ok(_))));
+        if !has_run && let Err(failure) = retention::apply(&self.job.target, cluster, &self.database) {
+            self.warn("deleting expired backups", &failure);
         }
     }
 

@@ -2,3 +2,5 @@
 
 pub mod codec;
 pub mod names;
+pub mod notes;
+pub mod paths;

@@ -4,27 +4,21 @@
 //! it is dead in the first case. A continuous backup therefore rewrites a heartbeat file, and a new cluster watches that
 //! file before it claims the store. Once it has seen a heartbeat, it records that and never claims the store by itself.
 
-use std::io::Read;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use super::descent;
-use super::descent::FOLDER;
-use super::owners::{Event, Owners, Succession};
-use crate::clock::Time;
+use super::heartbeat::{EXPIRY, LEASE, RENEW_EVERY, heartbeat_path, read_json};
+use super::owners::{CHANGED, Event, Owners, Succession};
 use crate::cluster::source::Source;
-use crate::failure::{Failure, Result};
+use crate::failure::Result;
 use crate::format::names::ClusterId;
 use crate::moment::Moment;
 use crate::store::Store;
 
-/// How often a heartbeat or a lease is rewritten.
-pub const RENEW_EVERY: Duration = Duration::from_secs(5);
-/// The writer of a heartbeat or a lease that has not changed for this long counts as dead.
-pub const EXPIRY: Duration = Duration::from_secs(15);
-/// The file in which members with `serve --backup` agree on one of them. Members that run 0.2 use it too.
-pub const LEASE: &str = "v1/.lease.json";
+/// A cluster lists the owners this often even if `CHANGED` stays the same, because earlier releases do not write that file.
+const LIST_EVERY: Duration = Duration::from_secs(60);
 
 /// What a cluster may do in a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,6 +91,20 @@ impl Verdict {
 #[derive(Default)]
 pub struct Claimant {
     watch: Option<Watch>,
+    /// What `observe` has returned last, and since when it has been the same.
+    observed: Option<(Value, Moment)>,
+    /// The result of `observe` from before the cluster was restored from this store. Any change since then shows that the
+    /// previous owner was alive, and may have writes that this cluster lacks.
+    pub restored_at: Option<Value>,
+    cache: Option<Cache>,
+}
+
+/// The last verdict. A listing costs twelve times as much as reading a file.
+struct Cache {
+    verdict: Verdict,
+    changed: Option<Value>,
+    listed: Moment,
+    used: Moment,
 }
 
 struct Watch {
@@ -110,6 +118,44 @@ impl Claimant {
     /// Finds out what `cluster` may do, and claims the store for it if that is allowed. A cluster without an id cannot be
     /// told from the owner, and writes in the owner's name.
     pub fn look(&mut self, store: &dyn Store, source: &dyn Source, cluster: ClusterId) -> Result<Verdict> {
+        let (now, changed) = (Moment::now(), read_json(store, CHANGED)?);
+        if let Some(cache) = &mut self.cache
+            && (cache.verdict.cluster, &cache.changed) == (cluster, &changed)
+            && cache.verdict.standing != Standing::Waiting
+            && now.since(cache.listed) < LIST_EVERY
+            && now.since(cache.used) < 2 * RENEW_EVERY
+        {
+            cache.used = now;
+            return Ok(Verdict {
+                warning: None,
+                ..cache.verdict.clone()
+            });
+        }
+        let verdict = self.judge(store, source, cluster)?;
+        self.cache = Some(Cache {
+            verdict: verdict.clone(),
+            changed,
+            listed: now,
+            used: now,
+        });
+        Ok(verdict)
+    }
+
+    /// Returns the store's owner with the heartbeats, and whether that owner has ended: it has said so, or has been
+    /// silent for long enough.
+    pub fn observe(&mut self, store: &dyn Store, owners: &Owners) -> Result<(Value, bool)> {
+        let (asked, mut heartbeats) = (Moment::now(), Vec::new());
+        for cluster in owners.living() {
+            heartbeats.extend(read_json(store, &heartbeat_path(cluster))?);
+        }
+        let is_final = heartbeats.iter().all(|heartbeat| heartbeat["final"] == true);
+        let seen = json!({"owner": owners.current().to_string(), "heartbeats": heartbeats});
+        self.observed.take_if(|(before, _)| *before != seen);
+        let (_, since) = self.observed.get_or_insert_with(|| (seen.clone(), Moment::now()));
+        Ok((seen, is_final || asked.since(*since) >= EXPIRY))
+    }
+
+    fn judge(&mut self, store: &dyn Store, source: &dyn Source, cluster: ClusterId) -> Result<Verdict> {
         let mut owners = Owners::load(store)?;
         let writer = cluster.known().unwrap_or(owners.current());
         if owners.has_displaced(writer) && !owners.is_rival(writer) {
@@ -147,8 +193,17 @@ impl Claimant {
         cluster: ClusterId,
     ) -> Result<Standing> {
         let (asked, clusters) = (Moment::now(), (cluster, owners.current()));
+        let mut has_ended = false;
+        if let Some(restored_at) = self.restored_at.clone().filter(|_| owners.current().known().is_some()) {
+            let seen;
+            (seen, has_ended) = self.observe(store, owners)?;
+            if seen != restored_at {
+                owners.record(store, cluster, Event::Rival)?;
+                return Ok(Standing::Refused);
+            }
+        }
         let heartbeats = read_heartbeats(store, source, owners)?;
-        if !heartbeats.is_empty() {
+        if !has_ended && !heartbeats.is_empty() {
             self.watch.take_if(|watch| watch.clusters != clusters);
             let watch = self.watch.get_or_insert_with(|| Watch {
                 clusters,
@@ -173,76 +228,9 @@ impl Claimant {
     }
 }
 
-fn heartbeat_path(cluster: ClusterId) -> String {
-    format!("{FOLDER}/{cluster}.heartbeat")
-}
-
-fn single_backup_path(cluster: ClusterId) -> String {
-    format!("{FOLDER}/{cluster}.single")
-}
-
-fn write_sign(store: &dyn Store, path: &str, leader: &str, has_stopped: bool) -> Result<()> {
-    let now = Moment::now();
-    let content = json!({"member": leader, "renewed": now.wall.0, "uptime": now.steady, "stopped": has_stopped});
-    store.write(path, content.to_string().as_bytes())
-}
-
-/// Returns the time and the leader's address in a file. It only serves messages, so a failure counts as a missing file.
-fn read_sign(store: &dyn Store, path: &str) -> Option<(Time, String)> {
-    let sign = read_json(store, path).ok()??;
-    Some((Time(sign["renewed"].as_u64()?), sign["member"].as_str()?.to_owned()))
-}
-
-/// Tells other clusters that this one is alive. `leader` is its leader's address.
-pub fn write_heartbeat(store: &dyn Store, cluster: ClusterId, leader: &str) -> Result<()> {
-    write_sign(store, &heartbeat_path(cluster), leader, false)
-}
-
-/// Records that the continuous backup has stopped. The cluster must have answered just now, because this is a heartbeat too.
-pub fn note_stop(store: &dyn Store, cluster: ClusterId, leader: &str) {
-    // Without it, the backup only seems to run for a few seconds more.
-    let _ = write_sign(store, &heartbeat_path(cluster), leader, true);
-}
-
-/// Records a single backup for `last_sign` and `last_single_backup`. A store that forbids replacing files keeps the first record.
-pub fn note_single_backup(store: &dyn Store, cluster: ClusterId, leader: &str) {
-    let _ = write_sign(store, &single_backup_path(cluster), leader, true);
-}
-
-/// Returns a value that changes whenever a single backup of the cluster begins or ends.
-pub fn last_single_backup(store: &dyn Store, cluster: ClusterId) -> Result<Option<Value>> {
-    read_json(store, &single_backup_path(cluster))
-}
-
-/// Returns when a cluster last wrote to the store, and its leader's address then.
-pub fn last_sign(store: &dyn Store, cluster: ClusterId) -> Option<(Time, String)> {
-    read_sign(store, &heartbeat_path(cluster)).max(read_sign(store, &single_backup_path(cluster)))
-}
-
-/// Returns the time of a cluster's last heartbeat; None if its backup has stopped in order.
-pub fn last_heartbeat(store: &dyn Store, cluster: ClusterId) -> Option<Time> {
-    let heartbeat = read_json(store, &heartbeat_path(cluster)).ok()??;
-    heartbeat["renewed"]
-        .as_u64()
-        .filter(|_| heartbeat["stopped"] != true)
-        .map(Time)
-}
-
-/// Returns the content of a heartbeat or a lease; None if the file is missing or holds no JSON.
-pub fn read_json(store: &dyn Store, path: &str) -> Result<Option<Value>> {
-    let Some(file) = store.read(path)? else {
-        return Ok(None);
-    };
-    let mut content = Vec::new();
-    // A read that breaks off must not look like a change or a missing file.
-    let read = file.take(4096).read_to_end(&mut content);
-    read.map_err(|error| Failure::new(format!("cannot read {path} in {}: {error}", store.name())))?;
-    Ok(serde_json::from_slice(&content).ok())
-}
-
 /// Returns the heartbeats of all other clusters that may write.
 fn read_heartbeats(store: &dyn Store, source: &dyn Source, owners: &Owners) -> Result<Vec<Value>> {
-    let mut paths: Vec<String> = owners.writers().into_iter().map(heartbeat_path).collect();
+    let mut paths: Vec<String> = owners.living().into_iter().map(heartbeat_path).collect();
     let has_owner = !paths.is_empty();
     if !has_owner {
         // A cluster without an id and a backup of 0.2 record no owner.

@@ -45,10 +45,17 @@ impl Descent {
 /// Returns the clusters whose last state has led to that of `cluster`, directly or through others, and `cluster` itself.
 pub fn ancestors(descents: &[Descent], cluster: ClusterId) -> Vec<ClusterId> {
     let mut found = vec![cluster];
-    while let Some(next) = (descents.iter())
-        .find(|descent| !descent.is_rewound && found.contains(&descent.cluster) && !found.contains(&descent.source))
-    {
-        found.push(next.source);
+    let mut next = 0;
+    while let Some(&heir) = found.get(next) {
+        for descent in descents
+            .iter()
+            .filter(|descent| !descent.is_rewound && descent.cluster == heir)
+        {
+            if !found.contains(&descent.source) {
+                found.push(descent.source);
+            }
+        }
+        next += 1;
     }
     found
 }

@@ -2,5 +2,6 @@
 
 pub mod claim;
 pub mod descent;
+pub mod heartbeat;
 pub mod owners;
 pub mod roster;

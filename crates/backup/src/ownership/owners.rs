@@ -3,11 +3,16 @@
 //! The record is a folder of empty files that are only ever added, so it needs no locks. Each change of the owner begins a
 //! new generation. `claim` decides when a cluster adds a file.
 
+use std::collections::BTreeSet;
+
 use super::descent::FOLDER;
 use super::descent::{self, Descent};
 use crate::failure::Result;
 use crate::format::names::ClusterId;
 use crate::store::Store;
+
+/// Holds the name of the latest record, so that a running backup need not list the folder to notice it.
+pub(super) const CHANGED: &str = "notes/owners.json";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Event {
@@ -72,6 +77,15 @@ impl Succession {
         self.members.contains(&cluster) || (self.has_first_owner && !self.owners.contains(&cluster))
     }
 
+    /// Whether both clusters are members, and `earlier` owned the store first.
+    pub fn precedes(&self, earlier: ClusterId, later: ClusterId) -> bool {
+        self.members
+            .iter()
+            .skip_while(|member| **member != later)
+            .skip(1)
+            .any(|member| *member == earlier)
+    }
+
     /// Whether the newest cluster has had the databases that this one has stored. Histories that name no cluster need a
     /// record of descent too, because nothing tells an upgraded cluster from a new one.
     pub fn descends_from(&self, cluster: ClusterId) -> bool {
@@ -108,6 +122,8 @@ impl Owners {
             event,
         };
         store.write(&format!("{FOLDER}/{}", record.name()), &[])?;
+        // Without it, the others notice the record at their next listing.
+        let _ = store.write(CHANGED, format!("\"{}\"", record.name()).as_bytes());
         self.records.push(record);
         Ok(())
     }
@@ -135,9 +151,13 @@ impl Owners {
     /// The clusters that may write and have no successor, the newest first.
     pub fn living(&self) -> Vec<ClusterId> {
         let (writers, mut living) = (self.writers(), self.all());
-        let replaced: Vec<ClusterId> = (writers.iter())
-            .flat_map(|writer| self.succession(*writer).members.split_off(1))
-            .collect();
+        let mut replaced = Vec::new();
+        // Each short job adds an owner, so the succession of a replaced one is not computed again.
+        for writer in writers.iter().rev() {
+            if !replaced.contains(writer) {
+                replaced.extend(self.succession(*writer).members.split_off(1));
+            }
+        }
         living.retain(|cluster| writers.contains(cluster) && !replaced.contains(cluster));
         living
     }
@@ -198,9 +218,9 @@ impl Owners {
 
     /// Whether two living clusters may write, so that nothing tells which of them has the right data.
     pub fn is_shared(&self) -> bool {
-        let writers = self.writers();
-        let is_twin = |one: ClusterId, other: ClusterId| one != other && self.last_claim(one) == self.last_claim(other);
-        (writers.iter()).any(|one| self.is_rival(*one) || writers.iter().any(|other| is_twin(*one, *other)))
+        let writers: BTreeSet<ClusterId> = self.writers().into_iter().collect();
+        let mut generations = BTreeSet::new();
+        (writers.into_iter()).any(|writer| self.is_rival(writer) || !generations.insert(self.last_claim(writer)))
     }
 
     /// Returns a cluster with its predecessors. An earlier owner that has turned out to be alive is no predecessor.

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::claim::last_sign;
+use super::heartbeat::last_sign;
 use super::owners::{Owners, Succession};
 use crate::clock::Time;
 use crate::failure::{Failure, Result};

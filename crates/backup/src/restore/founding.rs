@@ -17,7 +17,8 @@ use std::time::{Duration, Instant};
 use dqlitepy::{Connection as Session, Node, RestoreMode, Role};
 use dqlitepy_common::secret::Secret;
 
-use super::plan::{Choice, Plan};
+use super::plan::Choice;
+use super::{folder, successor};
 use crate::archive::catalog;
 use crate::clock::Time;
 use crate::cluster::connection::{Connection, text_rows};
@@ -30,6 +31,7 @@ use crate::hooks::say;
 use crate::ownership::descent::Descent;
 use crate::store::{self, Store};
 use crate::temporary::{self, TemporaryFile};
+use crate::writing::job::Job;
 
 const PENDING_FILE: &str = "restore-pending";
 /// How long a member that joins an empty cluster waits for the founder's claim.
@@ -73,8 +75,9 @@ pub struct Member<'a> {
     /// The node's address and the timeout, for requests that go through the network.
     pub connection: &'a Connection,
     pub has_founded: bool,
-    /// The node backs up to the store from which it restores.
-    pub continues_store: bool,
+    pub directory: &'a Path,
+    /// The node's backup, if it goes to the store from which the node restores.
+    pub continuation: Option<&'a Job>,
     /// Is called again and again during the restore, and returns false to cancel it.
     pub proceed: &'a dyn Fn() -> bool,
 }
@@ -263,7 +266,6 @@ fn explain(failure: Failure) -> Failure {
 /// Restores the databases that an earlier start has not restored yet. `claim` records each one before it is filled.
 fn restore(origin: &Origin, member: &Member<'_>, claim: &Session) -> Result<()> {
     let (store, identities) = (&*origin.store, &origin.identities);
-    let plan = Plan::new(store, &[], origin.time, origin.cluster)?;
     let begun = text_rows(claim, "SELECT name FROM begun")?.concat();
     let mut complete = Vec::new();
     for database in begun {
@@ -272,6 +274,10 @@ fn restore(origin: &Origin, member: &Member<'_>, claim: &Session) -> Result<()> 
             complete.push(database);
         }
     }
+    if let Some(job) = member.continuation.filter(|_| complete.is_empty()) {
+        successor::note_owner(member.directory, job)?;
+    }
+    let plan = folder::plan(store, identities, &[], origin.time, origin.cluster)?;
     record_options(claim, &origin.options(plan.cluster), &complete)?;
     if let (Some(time), true) = (origin.time, plan.choices.is_empty()) {
         let reasons: String = plan.omitted.iter().map(|reason| format!("; {reason}")).collect();
@@ -289,7 +295,7 @@ fn restore(origin: &Origin, member: &Member<'_>, claim: &Session) -> Result<()> 
             ),
         );
     }
-    if let Some(warning) = &plan.warning {
+    for warning in plan.warning.iter().chain(&plan.losses) {
         say("warning", warning);
     }
     plan.omitted
@@ -301,7 +307,7 @@ fn restore(origin: &Origin, member: &Member<'_>, claim: &Session) -> Result<()> 
         ));
     }
     for choice in &plan.choices {
-        let database = &choice.database;
+        let database = &choice.target;
         if complete.contains(database) {
             continue;
         }
@@ -326,7 +332,7 @@ fn restore(origin: &Origin, member: &Member<'_>, claim: &Session) -> Result<()> 
         choice.warning().inspect(|warning| say("info", warning));
     }
     let has_source = plan.cluster.known().is_some() || !plan.choices.is_empty();
-    if member.continues_store && has_source {
+    if member.continuation.is_some() && has_source {
         record_descent(origin, member, plan.cluster)?;
     }
     Ok(())

@@ -1,4 +1,6 @@
 //! Chooses the states that a restore brings back, and fills a new cluster with them.
 
+pub mod folder;
 pub mod founding;
 pub mod plan;
+pub mod successor;

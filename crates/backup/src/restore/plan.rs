@@ -4,31 +4,38 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::archive::catalog::{Catalog, Found, PRECISION};
+use crate::archive::catalog::{Catalog, Found, PRECISION, databases};
 use crate::archive::history::{History, State};
 use crate::archive::rebuild::Chain;
+use crate::archive::scope::Scope;
 use crate::clock::{Time, describe};
 use crate::failure::{Failure, Result};
 use crate::format::codec::Identities;
 use crate::format::names::{ClusterId, HistoryId, Step};
+use crate::format::paths::Paths;
 use crate::hooks::Progress;
 use crate::moment::Moment;
-use crate::ownership::claim::{RENEW_EVERY, last_heartbeat};
 use crate::ownership::descent;
+use crate::ownership::heartbeat::{RENEW_EVERY, last_heartbeat};
 use crate::ownership::owners::Owners;
 use crate::ownership::roster;
 use crate::store::Store;
 use crate::temporary::TemporaryFile;
 
-/// A running backup confirms an idle database in the store every 10 s, and needs a moment for that.
+/// A running backup confirms an idle database in the store at least every 10 s, and needs a moment for that.
 const IDLE_LAG: Duration = Duration::from_secs(13);
 
 /// The state that is restored of one database.
+#[derive(Clone)]
 pub struct Choice {
     pub database: String,
-    history: HistoryId,
+    /// The name that it gets in a cluster. It differs if the state stands in for a database that the store lacks.
+    pub target: String,
+    /// Its path in the folder of `dqlitepy run`.
+    pub path: Option<String>,
+    pub(super) history: HistoryId,
     steps: Vec<Step>,
-    state: State,
+    pub(super) state: State,
     /// Some if the backup did not see the database at the wanted time. The inner value is when it saw it next, if ever.
     gap: Option<Option<Time>>,
     /// The backup's times contradict the order of its states, so they do not tell what this state contains.
@@ -46,12 +53,39 @@ pub struct Plan {
     pub cluster: ClusterId,
     /// Is set if the user has not chosen that cluster, and it may lack the data of the store's previous owner.
     pub warning: Option<String>,
+    /// Further warnings: about writes that the cluster had lost, and paths whose database the store lacks.
+    pub losses: Vec<String>,
+    /// The folder of `dqlitepy run` at the restored time, if it was read.
+    pub paths: Option<Paths>,
+    pub(super) deletions: Vec<Deletion>,
+}
+
+/// A database that is left out because it was deleted.
+pub(super) struct Deletion {
+    pub(super) database: String,
+    pub(super) cluster: ClusterId,
+    pub(super) state: State,
+    /// The time of its last content.
+    pub(super) before: Option<Time>,
 }
 
 impl Plan {
     /// Plans to restore the named databases, or all, to `time` or to their newest state. `cluster` chooses between
     /// clusters that have written to the same store. A store without backups gives an empty plan.
     pub fn new(store: &dyn Store, named: &[String], time: Option<Time>, cluster: Option<ClusterId>) -> Result<Self> {
+        let mut wanted = databases(store)?;
+        wanted.retain(|name| named.is_empty() || named.contains(name));
+        Self::of(store, &wanted, named, time, cluster)
+    }
+
+    /// Plans to restore what the store has of `wanted`, and fails if it lacks one of `named`.
+    pub(super) fn of(
+        store: &dyn Store,
+        wanted: &[String],
+        named: &[String],
+        time: Option<Time>,
+        cluster: Option<ClusterId>,
+    ) -> Result<Self> {
         let owners = Owners::load(store)?;
         let succession = roster::choose(store, &owners, cluster)?;
         let unrelated = owners
@@ -60,18 +94,32 @@ impl Plan {
         let mut plan = Self {
             choices: Vec::new(),
             omitted: Vec::new(),
+            losses: Vec::new(),
+            paths: None,
+            deletions: Vec::new(),
             cluster: succession.cluster,
             warning: unrelated.map(|previous| descent::warning(store, succession.cluster, previous)),
         };
         let is_recent = |heartbeat| Moment::now().wall.since(heartbeat) <= RENEW_EVERY + PRECISION;
         let is_running = time.is_none() && last_heartbeat(store, plan.cluster).is_some_and(is_recent);
-        for catalog in Catalog::load_all(store, named, &[succession])? {
+        let catalogs = Catalog::load_each(store, wanted, &succession, time.map_or(Scope::Newest, Scope::At))?;
+        Catalog::require(store, named, &catalogs)?;
+        for catalog in catalogs {
+            if time.is_none() {
+                plan.losses.extend(catalog.setbacks(store)?);
+            }
             let database = &catalog.database;
             let reason = match time.map_or_else(|| catalog.newest(), |time| catalog.find(time)) {
                 Some(found) if !found.is_intact() => return Err(damaged(&catalog, found)),
                 Some(found) if found.state().is_deletion() => {
-                    let advice =
-                        time_before(&catalog, found).map(|time| format!("; --time {time} restores its last state"));
+                    let before = time_before(&catalog, found);
+                    plan.deletions.push(Deletion {
+                        database: database.clone(),
+                        cluster: found.history.id.cluster,
+                        state: *found.state(),
+                        before,
+                    });
+                    let advice = before.map(|time| format!("; --time {time} restores its last state"));
                     format!(
                         "{database} was deleted by {}{}",
                         found.state().time,
@@ -87,7 +135,7 @@ impl Plan {
                     None => format!("{database} has no backup of that time"),
                 },
             };
-            if !named.is_empty() {
+            if named.contains(database) {
                 return Err(Failure::new(format!("nothing was restored: {reason}")));
             }
             plan.omitted.push(reason);
@@ -124,6 +172,8 @@ impl Choice {
         };
         Self {
             database: catalog.database.clone(),
+            target: catalog.database.clone(),
+            path: None,
             history: found.history.id,
             steps: found.history.steps(found.number),
             state,
@@ -163,10 +213,15 @@ impl Choice {
         self.chain(store).rebuild(keys, Some(file.file()), progress)
     }
 
+    /// The path, or else the name.
+    pub fn label(&self) -> &str {
+        self.path.as_ref().unwrap_or(&self.database)
+    }
+
     pub fn describe(&self) -> String {
         format!(
             "{} as of {} ({} ago, {})",
-            self.database,
+            self.label(),
             self.state.time,
             describe(Time::now().since(self.state.time)),
             indicatif::BinaryBytes(self.bytes())
@@ -175,7 +230,7 @@ impl Choice {
 
     /// Tells the user if the state may not be the one of the wanted time.
     pub fn warning(&self) -> Option<String> {
-        let (database, confirmed) = (&self.database, self.state.confirmed);
+        let (database, confirmed) = (self.label(), self.state.confirmed);
         // A state is confirmed before it is read. The difference matters only after a slow read.
         let is_slow = self.state.time.since(confirmed) > PRECISION;
         let end = if is_slow { confirmed } else { self.state.end() };
@@ -203,6 +258,7 @@ impl Choice {
             .map(|next| json!({"from": self.state.confirmed.to_string(), "to": next.map(|time| time.to_string())}));
         json!({
             "name": self.database,
+            "path": self.path,
             "time": self.state.time.to_string(),
             "confirmed": self.state.confirmed.to_string(),
             "bytes": self.bytes(),

@@ -1,5 +1,6 @@
 //! Reads and writes the files of a store, which is a folder or a bucket at S3, Google Cloud Storage or Azure.
 
+mod deadline;
 mod folder;
 mod interface;
 mod name;

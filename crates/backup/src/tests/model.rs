@@ -9,19 +9,19 @@ use std::time::Duration;
 use dqlitepy::Version;
 use twox_hash::XxHash3_64;
 
-use super::simulation::{Address, Cluster, Database, Stored, World};
+use super::simulation::{Address, Cluster, Database, Stored, World, for_each_seed, pools, work};
 use crate::archive::catalog;
 use crate::archive::verify;
 use crate::clock::Time;
-use crate::continuous::follow::{Pools, Supervisor};
-use crate::continuous::pool::Pool;
+use crate::continuous::follow::Supervisor;
 use crate::continuous::task::Stop;
 use crate::failure::{Failure, Result};
 use crate::format::codec::{Identities, Recipients};
 use crate::format::names::{ClusterId, PAGE};
 use crate::moment::SIMULATED;
-use crate::ownership::claim::{Standing, note_single_backup};
+use crate::ownership::claim::Standing;
 use crate::ownership::descent::Descent;
+use crate::ownership::heartbeat::note_single_backup;
 use crate::restore::plan::{Choice, Plan};
 use crate::temporary::TemporaryFile;
 use crate::writing::job::{Job, Target};
@@ -64,10 +64,6 @@ struct Model {
     changes: BTreeMap<&'static str, Vec<(i64, Option<u64>)>>,
     /// The values that single backups have stored beside a continuous one, which may not have noticed them yet.
     stored_beside: Vec<u64>,
-}
-
-fn work(pools: &Pools) {
-    while pools.first_copies.run_next() || pools.changes.run_next() || pools.upkeep.run_next() {}
 }
 
 impl Model {
@@ -164,10 +160,7 @@ impl Model {
         if !verdict.may_write() {
             return Err(Failure::new("refused"));
         }
-        let origin = Origin {
-            survey: job.source.survey()?,
-            succession: verdict.succession,
-        };
+        let origin = Origin::new(job.source.survey()?, verdict.succession);
         let names = single::names(&job, &origin)?;
         let before = self.world.state().stored.len();
         let copies = names
@@ -184,12 +177,7 @@ impl Model {
 
     fn follow(&mut self, site: usize) {
         let job = Arc::new(self.job(site));
-        let pools = Pools {
-            changes: Pool::new(0).unwrap(),
-            first_copies: Pool::new(0).unwrap(),
-            upkeep: Pool::new(0).unwrap(),
-        };
-        self.sites[site].follower = Some((Supervisor::new(&job, &Stop::default(), pools), job));
+        self.sites[site].follower = Some((Supervisor::new(&job, &Stop::default(), pools()), job));
     }
 
     /// Lets the continuous backups run for so many half seconds. Sometimes their threads lag.
@@ -512,18 +500,11 @@ impl Model {
 
 #[test]
 fn restores_bring_what_was_stored() {
-    let number = |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().unwrap());
-    let first = number("DQLITEPY_BACKUP_SEED", 1);
-    for seed in first..first + number("DQLITEPY_BACKUP_SEEDS", 6) {
-        // Each seed has a thread, whose name a failed assertion shows.
-        let thread = std::thread::Builder::new().name(format!("seed {seed}"));
-        let run = thread.spawn(move || {
-            let mut model = Model::new(seed);
-            (0..250).for_each(|_| model.step());
-            model.check_retention_ends();
-        });
-        assert!(run.unwrap().join().is_ok(), "repeat with DQLITEPY_BACKUP_SEED={seed}");
-    }
+    for_each_seed(|seed| {
+        let mut model = Model::new(seed);
+        (0..250).for_each(|_| model.step());
+        model.check_retention_ends();
+    });
 }
 
 #[test]
@@ -544,10 +525,10 @@ fn verify_leaves_out_histories_that_retention_deletes_meanwhile() {
     let mut model = Model::new(1);
     let mut unlimited = model.job(PRODUCTION);
     unlimited.target.keep = None;
-    let origin = Origin {
-        survey: unlimited.source.survey().unwrap(),
-        succession: unlimited.claim_store(model.id(PRODUCTION)).unwrap().succession,
-    };
+    let origin = Origin::new(
+        unlimited.source.survey().unwrap(),
+        unlimited.claim_store(model.id(PRODUCTION)).unwrap().succession,
+    );
     for _ in 0..4 {
         model.world.state().pass(2 * KEEP);
         model.write(PRODUCTION, "a", true);

@@ -10,8 +10,11 @@ use twox_hash::XxHash3_64;
 use crate::clock::Time;
 use crate::cluster::databases::Listed;
 use crate::cluster::source::{Reading, Source, Survey, Take};
+use crate::continuous::follow::Pools;
+use crate::continuous::pool::Pool;
 use crate::failure::{Failure, Result};
 use crate::format::names::{ClusterId, PAGE};
+use crate::format::paths::CATALOG;
 use crate::hooks::Progress;
 use crate::moment::{Moment, SIMULATED};
 use crate::store::{Listing, Store, Upload};
@@ -63,8 +66,12 @@ pub(super) struct State {
     pub(super) stored: Vec<Stored>,
     /// The deleted files, each with the site that has deleted it.
     pub(super) deleted: Vec<(usize, String)>,
-    /// Is called once, when the next file of the store is about to be read.
+    /// Is called once, when the next step is about to be read.
     pub(super) before_next_read: Option<Box<dyn FnOnce() + Send>>,
+    /// The SQLite files of the values that stand for a state of the folder's catalog.
+    pub(super) images: BTreeMap<u64, Vec<u8>>,
+    pub(super) listings: u64,
+    pub(super) uploads: u64,
     last_read: Option<Stored>,
 }
 
@@ -135,7 +142,8 @@ impl Store for World {
     }
 
     fn list(&self, folder: &str) -> Result<Listing> {
-        let state = self.state();
+        let mut state = self.state();
+        state.listings += 1;
         state.attempt("list", folder)?;
         let prefix = if folder.is_empty() {
             String::new()
@@ -155,7 +163,7 @@ impl Store for World {
     }
 
     fn read(&self, path: &str) -> Result<Option<Box<dyn Read>>> {
-        let hook = self.state().before_next_read.take();
+        let hook = self.state().before_next_read.take_if(|_| path.ends_with(".lz4"));
         hook.into_iter().for_each(|hook| hook());
         let state = self.state();
         state.attempt("read", path)?;
@@ -197,12 +205,13 @@ impl Upload for NewFile<'_> {
     /// An upload may be slow, may fail, and may arrive although it is reported as failed.
     fn finish(self: Box<Self>, path: &str) -> Result<()> {
         let mut state = self.0.state();
+        state.uploads += 1;
         let is_slow = state.attempt("delay", path).is_err();
         state.pass(if is_slow { 1500 } else { 2 });
         state.attempt("upload", path)?;
         state.files.insert(path.to_owned(), self.1);
         let answer = state.attempt("answer", path);
-        if path.ends_with(".lz4") {
+        if path.ends_with(".lz4") && !path.contains(CATALOG) {
             let read = state.last_read.take().unwrap();
             let has_failed = answer.is_err();
             state.stored.push(Stored { has_failed, ..read });
@@ -282,11 +291,15 @@ impl Source for Address {
             shown: answered.wall.0 as i64,
             has_failed: false,
         });
+        let image = database.and_then(|database| state.images.get(&database.value).cloned());
         drop(state);
         let lineage = database.map_or(0, |database| database.version.lineage);
         let known = since.filter(|since| since.lineage == lineage);
         let pages = database.map_or(0, |database| 2 + (database.value % 2) as u32);
-        if let Some(database) = database.filter(|it| known.is_none_or(|known| known.index < it.version.index)) {
+        let pages = image.as_ref().map_or(pages, |image| (image.len() / PAGE) as u32);
+        if let Some(image) = image {
+            (image.chunks(PAGE).zip(1..)).try_for_each(|(page, number)| take(number, page))?;
+        } else if let Some(database) = database.filter(|it| known.is_none_or(|known| known.index < it.version.index)) {
             let mut page = [0; PAGE];
             for number in 1..=pages {
                 // Page 1 never changes.
@@ -302,5 +315,30 @@ impl Source for Address {
             asked,
             answered,
         })
+    }
+}
+
+/// Returns pools without threads, whose queues `work` empties.
+pub(super) fn pools() -> Pools {
+    Pools {
+        changes: Pool::new(0).unwrap(),
+        first_copies: Pool::new(0).unwrap(),
+        upkeep: Pool::new(0).unwrap(),
+    }
+}
+
+pub(super) fn work(pools: &Pools) {
+    while pools.first_copies.run_next() || pools.changes.run_next() || pools.upkeep.run_next() {}
+}
+
+pub(super) fn for_each_seed(test: fn(u64)) {
+    let number = |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().unwrap());
+    let first = number("DQLITEPY_BACKUP_SEED", 1);
+    for seed in first..first + number("DQLITEPY_BACKUP_SEEDS", 6) {
+        // Each seed has a thread, whose name a failed assertion shows.
+        let run = std::thread::Builder::new()
+            .name(format!("seed {seed}"))
+            .spawn(move || test(seed));
+        assert!(run.unwrap().join().is_ok(), "repeat with DQLITEPY_BACKUP_SEED={seed}");
     }
 }

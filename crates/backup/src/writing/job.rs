@@ -1,6 +1,6 @@
 //! The settings and the shared state of a backup.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use super::metrics::Metrics;
@@ -40,6 +40,10 @@ pub struct Job {
     pub databases: Vec<String>,
     pub full_every: Duration,
     pub metrics: Arc<Metrics>,
+    /// The backup runs in a member's process, and ends together with that member.
+    pub is_in_member: bool,
+    /// When the cluster's only member started, and the last index of its raft log before that.
+    pub lone_start: OnceLock<(Moment, u64)>,
     claimant: Mutex<Claimant>,
     /// The standing that was last logged, and when.
     logged: Mutex<Option<(Standing, Moment)>>,
@@ -53,15 +57,20 @@ impl Job {
             databases: databases.to_vec(),
             full_every: full_every.unwrap_or(FULL_EVERY),
             metrics: Arc::new(Metrics::new()),
+            is_in_member: false,
+            lone_start: OnceLock::new(),
             claimant: Mutex::default(),
             logged: Mutex::default(),
         }
     }
 
+    pub fn claimant(&self) -> MutexGuard<'_, Claimant> {
+        self.claimant.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Finds out whether the cluster may write to the store, and claims the store if that is allowed.
     pub fn claim_store(&self, cluster: ClusterId) -> Result<Verdict> {
-        let mut claimant = self.claimant.lock().unwrap_or_else(PoisonError::into_inner);
-        let verdict = claimant.look(&*self.target.store, &*self.source, cluster)?;
+        let verdict = self.claimant().look(&*self.target.store, &*self.source, cluster)?;
         self.metrics.set_conflict(verdict.is_conflict());
         Ok(verdict)
     }

@@ -15,6 +15,8 @@ pub struct Metrics {
     began: Moment,
     /// The store has every write to every database that was acknowledged before this moment.
     confirmed: Mutex<Option<Moment>>,
+    /// The store has every write up to this index of the raft log.
+    index: AtomicU64,
     failures: AtomicU64,
     has_conflict: AtomicBool,
 }
@@ -24,6 +26,7 @@ impl Metrics {
         Self {
             began: Moment::now(),
             confirmed: Mutex::new(None),
+            index: AtomicU64::new(0),
             failures: AtomicU64::new(0),
             has_conflict: AtomicBool::new(false),
         }
@@ -35,6 +38,14 @@ impl Metrics {
         if confirmed.is_none_or(|confirmed| confirmed.is_before(moment)) {
             *confirmed = Some(moment);
         }
+    }
+
+    pub fn confirm_index(&self, index: Option<u64>) {
+        self.index.store(index.unwrap_or(0), Ordering::Relaxed);
+    }
+
+    pub fn index(&self) -> u64 {
+        self.index.load(Ordering::Relaxed)
     }
 
     pub fn confirmed(&self) -> Option<Moment> {

@@ -4,5 +4,7 @@ pub mod ages;
 pub mod job;
 pub mod metrics;
 pub mod retention;
+pub mod setback;
 pub mod single;
+pub mod snapshot;
 pub mod writer;

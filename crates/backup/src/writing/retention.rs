@@ -4,15 +4,18 @@ use std::time::Duration;
 
 use super::ages::minimum_ages;
 use super::job::Target;
-use crate::archive::catalog::{Catalog, PRECISION, history_ids};
+use crate::archive::catalog::{Catalog, PRECISION, databases, history_ids};
 use crate::archive::history::History;
 use crate::archive::rebuild::Chain;
+use crate::archive::scope::Scope;
 use crate::clock::Time;
 use crate::failure::{Failure, Result};
 use crate::format::codec::Identities;
 use crate::format::names::{ClusterId, EXPIRED, Format, HistoryId, Mark, Step};
+use crate::format::notes::{Note, Notes};
+use crate::format::paths::{CATALOG, is_generated};
 use crate::moment::Moment;
-use crate::ownership::owners::Owners;
+use crate::ownership::owners::{Owners, Succession};
 use crate::store::{PARALLEL, Store, in_parallel};
 
 /// Deletes the histories of a database that a newer one replaces for the whole retention period, after reading that one
@@ -55,12 +58,19 @@ pub fn apply(target: &Target, cluster: ClusterId, database: &str) -> Result<usiz
     let mut obsolete: Vec<&History> = older.filter(|old| is_replaced(old, kept, margins[at])).collect();
     // No newer history has the data of a cluster from which nothing was restored.
     for abandoned in &succession.abandoned {
-        let catalog = Catalog::load(store, database, &owners.succession(*abandoned))?;
+        let catalog = Catalog::load(store, database, &owners.succession(*abandoned), Scope::Newest)?;
         let last = catalog.newest().map(|found| found.history.id);
         obsolete.retain(|old| Some(old.id) != last);
     }
+    let notes = Notes::load(store, database)?;
+    obsolete.retain(|old| !notes.kept.contains(&old.id));
+    let purged = if database == CATALOG {
+        free_purged(store, &succession, kept)?
+    } else {
+        0
+    };
     if obsolete.is_empty() {
-        return Ok(0);
+        return Ok(purged);
     }
     let chain = Chain {
         store,
@@ -71,9 +81,45 @@ pub fn apply(target: &Target, cluster: ClusterId, database: &str) -> Result<usiz
     let verified = chain.verify(&Identities::read(None)?, &mut |_, _| true);
     verified.map_err(|failure| Failure::new(format!("older backups are kept, because {failure}")))?;
     for history in &obsolete {
-        delete(store, database, history.id)?;
+        delete(store, database, history.id, &notes)?;
     }
-    Ok(obsolete.iter().filter(|history| !history.states.is_empty()).count())
+    Ok(purged + obsolete.iter().filter(|history| !history.states.is_empty()).count())
+}
+
+/// Deletes the histories of the databases that `dqlitepy run` purged before `oldest`, the oldest history of its catalog
+/// that retention needs. Their names are never used again, so no newer history would ever replace them.
+fn free_purged(store: &dyn Store, succession: &Succession, oldest: &History) -> Result<usize> {
+    let mut count = 0;
+    for database in databases(store)?.iter().filter(|name| is_generated(name)) {
+        let newest = Catalog::load(store, database, succession, Scope::Newest)?;
+        let is_expired = newest
+            .newest()
+            .zip(oldest.states.first())
+            .is_some_and(|(found, first)| {
+                let (state, cluster) = (found.state(), found.history.id.cluster);
+                let is_earlier = if cluster == oldest.id.cluster {
+                    state.index <= oldest.first_position(first).1
+                } else {
+                    succession.precedes(cluster, oldest.id.cluster)
+                };
+                state.is_deletion() && is_earlier && state.time <= first.time
+            });
+        if !is_expired || !newest.notes.kept.is_empty() {
+            continue;
+        }
+        let mut ids = history_ids(store, database)?;
+        ids.retain(|id| succession.contains(id.cluster));
+        if ids.iter().any(|id| succession.abandoned.contains(&id.cluster)) {
+            continue;
+        }
+        // The record of the deletion goes last, or an interruption would bring the database back.
+        ids.sort_by_key(|id| newest.newest().is_some_and(|found| found.history.id == *id));
+        ids.iter()
+            .try_for_each(|id| delete(store, database, *id, &newest.notes))?;
+        store.delete(&Note::Empty.path(database))?;
+        count += ids.len();
+    }
+    Ok(count)
 }
 
 /// Whether `old` is needless beside `kept`, which began after it and `margin` before the retention period.
@@ -92,7 +138,7 @@ fn is_replaced(old: &History, kept: &History, margin: Duration) -> bool {
 }
 
 /// Deletes a history so that readers see either all of its states or none. Files of other programs stay.
-fn delete(store: &dyn Store, database: &str, id: HistoryId) -> Result<()> {
+fn delete(store: &dyn Store, database: &str, id: HistoryId, notes: &Notes) -> Result<()> {
     let folder = id.folder(database);
     let mut names: Vec<String> = store.list(&folder)?.files.into_iter().map(|(name, _)| name).collect();
     // 0.2 does not know the flag. Deleting from the end leaves it a shorter history.
@@ -107,5 +153,8 @@ fn delete(store: &dyn Store, database: &str, id: HistoryId) -> Result<()> {
     let flag = format!("{folder}/{EXPIRED}");
     store.write(&flag, &[])?;
     delete_all(&|name| Step::parse(id.format(), name).is_some())?;
+    if let Some(end) = notes.ends.get(&id) {
+        store.delete(&Note::End(id, *end).path(database))?;
+    }
     store.delete(&flag)
 }

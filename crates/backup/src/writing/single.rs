@@ -1,19 +1,24 @@
 //! A single backup: one full copy of each database, and a record of each database that was deleted since the last one.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
 use super::job::Job;
 use super::retention;
+use super::snapshot::Snapshot;
 use super::writer::{Begun, Origin, Writer};
 use crate::archive::catalog;
 use crate::cluster::databases::cannot_list;
+use crate::cluster::source::Survey;
 use crate::failure::{Failure, Result};
 use crate::format::names::Step;
+use crate::format::paths::CATALOG;
 use crate::hooks::{NewProgress, Progress, warn};
-use crate::ownership::claim::{Standing, note_single_backup};
+use crate::ownership::claim::Standing;
 use crate::ownership::descent;
+use crate::ownership::heartbeat::note_single_backup;
 use crate::ownership::owners::{Event, Owners};
 use crate::store::{PARALLEL, in_parallel};
 
@@ -73,8 +78,7 @@ fn claim(job: &Job) -> Result<Origin> {
             warn(&format!("Warning: {warning}."));
         }
         if verdict.may_write() {
-            let succession = verdict.succession;
-            return Ok(Origin { survey, succession });
+            return Ok(Origin::new(survey, verdict.succession));
         }
         thread::sleep(Duration::from_secs(1));
     }
@@ -99,9 +103,10 @@ pub fn copy(job: &Job, origin: &Origin, database: &str, progress: Progress<'_>) 
     let mut copied = Copied::default();
     let begun = Writer::begin(job, origin, database, origin.survey.has_tables(), progress);
     let done = begun.and_then(|begun| match begun {
-        Begun::Copy(mut writer) => {
-            writer.mark(&job.target)?;
-            copied.step = Some(*writer.last());
+        Begun::Copy(writer) => {
+            let step = *writer.last();
+            writer.end(&job.target)?;
+            copied.step = Some(step);
             retention::apply(&job.target, origin.succession.cluster, database).map(drop)
         }
         Begun::Nothing { was_deleted, .. } => {
@@ -118,13 +123,24 @@ pub fn copy(job: &Job, origin: &Origin, database: &str, progress: Progress<'_>) 
 
 /// Backs up all databases, and passes the result for each to `report`. One failure does not stop the others.
 pub fn run(job: &Job, progress: NewProgress<'_>, report: &mut dyn FnMut(&str, Copied)) -> Result<()> {
-    let origin = claim(job)?;
-    let names = names(job, &origin)?;
+    let mut origin = claim(job)?;
+    let asked = origin.survey.asked;
+    if job.databases.is_empty() && origin.survey.find(CATALOG).is_some() {
+        // A catalog that cannot be read must not prevent the other copies. Its own copy reports the error.
+        origin.catalog = Snapshot::take(job, &origin.survey, None).ok().map(Arc::new);
+        // This survey has every database that the catalog names.
+        origin.survey = Survey {
+            cluster: origin.survey.cluster,
+            ..job.source.survey()?
+        };
+    }
+    let mut names = names(job, &origin)?;
+    names.sort_by_key(|name| name == CATALOG);
     let survey = &origin.survey;
     let is_small = |name: &String| survey.lacks(name) || survey.find(name).is_some_and(|it| it.bytes <= SMALL_BYTES);
     note_single_backup(&*job.target.store, origin.succession.cluster, &survey.leader);
     let (mut has_stored, mut has_failed) = (false, false);
-    let runs = names.chunk_by(|one, next| is_small(one) && is_small(next));
+    let runs = names.chunk_by(|one, next| is_small(one) && is_small(next) && next != CATALOG);
     for batch in runs.flat_map(|run| run.chunks(8 * PARALLEL)) {
         let results = if let [name] = batch {
             vec![copy(job, &origin, name, &mut progress(name))]
@@ -143,7 +159,7 @@ pub fn run(job: &Job, progress: NewProgress<'_>, report: &mut dyn FnMut(&str, Co
         return Err(no_databases());
     }
     if !has_failed {
-        job.metrics.confirm(survey.asked);
+        job.metrics.confirm(asked);
     }
     Ok(())
 }

@@ -1,27 +1,71 @@
 //! Writes one history: a full copy of a database, and then its changes.
 
+use std::sync::Arc;
+
 use dqlitepy::Version;
 use ring::rand::{SecureRandom, SystemRandom};
 
 use super::job::{Job, Target};
+use super::setback;
+use super::snapshot::Snapshot;
 use crate::archive::catalog::{Catalog, PRECISION, history_ids_in};
 use crate::archive::history::History;
-use crate::cluster::source::{Reading, Survey};
+use crate::archive::scope::{self, Scope};
+use crate::cluster::source::{Reading, Survey, Take};
 use crate::failure::{Failure, Result};
 use crate::format::codec::Encoder;
 use crate::format::names::{ClusterId, Format, HistoryId, Kind, Mark, PageHashes, Step};
+use crate::format::notes::{End, Note, Notes};
+use crate::format::paths::CATALOG;
 use crate::hooks::{Progress, say};
 use crate::moment::Moment;
 use crate::ownership::descent;
 use crate::ownership::owners::Succession;
 
+/// How many of the last histories a new one is compared with.
+const RECENT: usize = 16;
+
 /// A recent survey of the cluster, and the histories in the store that the cluster continues.
 pub struct Origin {
     pub survey: Survey,
     pub succession: Succession,
+    /// The state of the folder's catalog that is stored in place of the current one.
+    pub catalog: Option<Arc<Snapshot>>,
 }
 
 impl Origin {
+    pub fn new(survey: Survey, succession: Succession) -> Self {
+        Self {
+            survey,
+            succession,
+            catalog: None,
+        }
+    }
+
+    fn snapshot(&self, database: &str) -> Option<&Snapshot> {
+        self.catalog.as_deref().filter(|_| database == CATALOG)
+    }
+
+    /// A read of the database has every write that was acknowledged before this moment.
+    pub fn asked(&self, database: &str) -> Moment {
+        self.snapshot(database)
+            .map_or(self.survey.asked, |snapshot| snapshot.reading.asked)
+    }
+
+    fn read(
+        &self,
+        job: &Job,
+        database: &str,
+        since: Option<Version>,
+        take: Take<'_>,
+        progress: Progress<'_>,
+    ) -> Result<Reading> {
+        match self.snapshot(database) {
+            Some(snapshot) => snapshot.replay(since, take),
+            None => job.source.read(self.survey.cluster, database, since, take, progress),
+        }
+    }
+
     /// Returns a copy whose survey lists only this database. Waiting work then does not keep a long list in memory.
     pub fn for_database(&self, database: &str) -> Self {
         let survey = &self.survey;
@@ -35,6 +79,7 @@ impl Origin {
                 ..*survey
             },
             succession: self.succession.clone(),
+            catalog: self.catalog.clone(),
         }
     }
 }
@@ -81,21 +126,31 @@ pub struct Writer {
     failed_uploads: u32,
     /// The mark that is in the store.
     mark: Option<Mark>,
+    /// The clock was set during this history.
+    has_jumped: bool,
 }
 
-/// Numbers a new history. Returns its id in the epoch of the cluster's previous history, and the highest log index of that
-/// history, if there is one.
-fn next_id(target: &Target, origin: &Origin, database: &str) -> Result<(HistoryId, Option<u64>)> {
+/// Numbers a new history. Returns its id in the epoch of the cluster's previous history, and that history.
+fn next_id(target: &Target, origin: &Origin, database: &str) -> Result<(HistoryId, Option<History>)> {
     let mut random = [0; 8];
     SystemRandom::new()
         .fill(&mut random)
         .map_err(|_| Failure::new("the system has no random numbers"))?;
     let cluster = origin.succession.cluster;
     let ids = history_ids_in(Format::V2, &*target.store, database)?;
-    let previous = ids.iter().filter(|id| id.cluster == cluster).max_by_key(|id| id.epoch);
-    let previous = previous
+    let mut own: Vec<HistoryId> = ids.iter().copied().filter(|id| id.cluster == cluster).collect();
+    let epoch = own.iter().map(|id| id.epoch).max();
+    own.retain(|id| Some(id.epoch) == epoch);
+    if own.len() > 2 {
+        own = scope::select(&own, &Notes::load(&*target.store, database)?, Scope::Newest);
+    }
+    let recent = own[own.len().saturating_sub(RECENT)..].iter();
+    let recent: Vec<History> = recent
         .map(|id| History::load(&*target.store, database, *id))
-        .transpose()?;
+        .collect::<Result<_>>()?;
+    let previous = recent
+        .into_iter()
+        .max_by_key(|history| history.states.last().map(|state| state.index));
     let id = HistoryId {
         sequence: ids.last().map_or(1, |last| last.sequence.saturating_add(1)),
         epoch: previous.as_ref().map_or(0, |history| history.id.epoch),
@@ -103,8 +158,7 @@ fn next_id(target: &Target, origin: &Origin, database: &str) -> Result<(HistoryI
         began: Moment::now().wall,
         random: u64::from_be_bytes(random),
     };
-    let index = previous.map(|history| history.states.last().map_or(0, |state| state.index));
-    Ok((id, index))
+    Ok((id, previous))
 }
 
 /// Whether a restore would bring back a database that the cluster lacked after the log entry `index`.
@@ -113,19 +167,22 @@ fn next_id(target: &Target, origin: &Origin, database: &str) -> Result<(HistoryI
 /// earlier cluster or 0.2 has stored may be waiting for its restore, so it counts only with `inherits`, and only if
 /// this cluster descends from that one.
 fn has_unrecorded_deletion(
-    target: &Target,
+    job: &Job,
     origin: &Origin,
     database: &str,
     index: Option<u64>,
     inherits: bool,
 ) -> Result<bool> {
-    let catalog = Catalog::load(&*target.store, database, &origin.succession)?;
+    let target = &job.target;
+    let catalog = Catalog::load(&*target.store, database, &origin.succession, Scope::Newest)?;
     let Some(newest) = catalog.newest().filter(|newest| !newest.state().is_deletion()) else {
         return Ok(false);
     };
     let is_own = origin.survey.cluster.known() == Some(newest.history.id.cluster);
     if is_own {
-        return Ok(index >= Some(newest.state().index));
+        let is_lost =
+            catalog.notes.kept.contains(&newest.history.id) || setback::check(job, database, newest.history, index)?;
+        return Ok(!is_lost && index >= Some(newest.state().index));
     }
     let writer = newest.history.id.cluster;
     let descends = origin.succession.descends_from(writer);
@@ -163,13 +220,13 @@ impl Writer {
     pub fn begin(job: &Job, origin: &Origin, database: &str, inherits: bool, progress: Progress<'_>) -> Result<Begun> {
         let (target, survey) = (&job.target, &origin.survey);
         // Reading a database that does not exist would create it.
-        if survey.lacks(database) && !has_unrecorded_deletion(target, origin, database, survey.index, inherits)? {
+        if survey.lacks(database) && !has_unrecorded_deletion(job, origin, database, survey.index, inherits)? {
             return Ok(Begun::Nothing {
                 was_deleted: false,
                 index: survey.index,
             });
         }
-        let (mut id, previous_index) = next_id(target, origin, database)?;
+        let (mut id, previous) = next_id(target, origin, database)?;
         target.store.remove_unfinished();
         let mut hashes = PageHashes::new(id);
         let mut encoder = target.encoder()?;
@@ -177,16 +234,18 @@ impl Writer {
             hashes.set(number, hashes.hash(number, page));
             encoder.write(page)
         };
-        let reading = job.source.read(survey.cluster, database, None, &mut take, progress)?;
+        let reading = origin.read(job, database, None, &mut take, progress)?;
         let index = reading.version.map(|version| version.index);
-        // The store was listed before the read, so an index below the stored one proves that the log has gone back.
-        let continues_log = previous_index.is_some() && index >= previous_index;
+        let continues_log = match &previous {
+            Some(previous) => index.is_some() && !setback::check(job, database, previous, index)?,
+            None => false,
+        };
         if !continues_log {
             id.epoch = id.sequence;
         }
         if reading.is_empty {
             drop(encoder);
-            let was_deleted = has_unrecorded_deletion(target, origin, database, index, inherits)?;
+            let was_deleted = has_unrecorded_deletion(job, origin, database, index, inherits)?;
             if was_deleted {
                 target
                     .encoder()?
@@ -205,6 +264,7 @@ impl Writer {
             index: index.unwrap_or(0),
             failed_uploads: 0,
             mark: None,
+            has_jumped: false,
         })))
     }
 
@@ -239,7 +299,7 @@ impl Writer {
     }
 
     /// Stores the pages that have changed, if any. After a failure the next call stores them.
-    pub fn advance(&mut self, job: &Job, survey: &Survey) -> Result<Outcome> {
+    pub fn advance(&mut self, job: &Job, origin: &Origin) -> Result<Outcome> {
         let target = &job.target;
         let mut encoder = None;
         let mut changes = Vec::new();
@@ -258,9 +318,7 @@ impl Writer {
             encoder.write(&number.to_be_bytes())?;
             encoder.write(page)
         };
-        let reading = (job.source).read(survey.cluster, &self.database, self.version, &mut take, &mut |_, _| {
-            true
-        })?;
+        let reading = origin.read(job, &self.database, self.version, &mut take, &mut |_, _| true)?;
         if reading.version.is_some_and(|version| version.index < self.index) {
             return Ok(Outcome::WentBack);
         }
@@ -269,6 +327,7 @@ impl Writer {
         let hides_gap = received && reading.answered.since(self.confirmed) > PRECISION;
         // All times of one state come from the same setting of the clock, so that none of them spans a jump.
         let follows_jump = self.confirmed.has_jump_to(reading.answered);
+        self.has_jumped |= follows_jump;
         // A failed upload may have arrived, and only a later file with its number supersedes it.
         let follows_failure = self.failed_uploads > 0;
         if reading.is_empty {
@@ -306,6 +365,20 @@ impl Writer {
             self.hashes.set(*number, *hash);
         }
         self.hashes.resize(step.pages);
+        Ok(())
+    }
+
+    /// Writes the last mark, and a note that spares restores the listing of this history.
+    pub fn end(mut self, target: &Target) -> Result<()> {
+        self.mark(target)?;
+        if self.failed_uploads == 0 && !self.has_jumped {
+            let end = End {
+                index: self.index,
+                confirmed: self.confirmed.wall,
+            };
+            // Without the note, a restore only needs one more request.
+            let _ = Note::End(self.id, end).write(&*target.store, &self.database);
+        }
         Ok(())
     }
 

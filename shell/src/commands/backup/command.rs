@@ -6,8 +6,9 @@ use std::time::Duration;
 use clap::{ArgGroup, Args};
 use dqlitepy_backup::cluster::source::Remote;
 use dqlitepy_backup::continuous::follow;
-use dqlitepy_backup::continuous::task::{RetryLog, Stop, Task, spawn};
+use dqlitepy_backup::continuous::task::{RetryLog, STOP_WITHIN, Stop, Task, spawn, watch_age};
 use dqlitepy_backup::format::codec::{Identities, Recipients};
+use dqlitepy_backup::format::paths::is_generated;
 use dqlitepy_backup::moment::Moment;
 use dqlitepy_backup::store;
 use dqlitepy_backup::writing::job::{Job, Target};
@@ -16,10 +17,11 @@ use serde_json::{Value, json};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
+use super::folder;
 use super::inspect;
 use super::time_arguments::parse_duration;
 use super::wiring::bars;
-use crate::connect::{self, Connect};
+use crate::connect::{self, Connect, Connection};
 use crate::failure::{Failure, Result};
 use crate::output::for_terminal;
 use crate::report;
@@ -40,7 +42,7 @@ pub(crate) struct Backup {
     /// A folder, or a bucket such as s3://BUCKET/PREFIX
     #[arg(required_unless_present = "inspect")]
     store: Option<String>,
-    /// Only this database; may be repeated [default: all]
+    /// Only this database, by its name or its path in the folder of `run`; may be repeated [default: all]
     #[arg(long = "database", value_name = "NAME")]
     databases: Vec<String>,
     /// Keep running, and store the changes every second
@@ -67,8 +69,8 @@ pub(crate) struct Backup {
     /// Read all backups and compare their checksums
     #[arg(long)]
     verify: bool,
-    /// With --verify, a file with the secret age key of an encrypted backup
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["store", "list"])]
+    /// With --verify or --list, a file with the secret age key of an encrypted backup
+    #[arg(long, value_name = "FILE", conflicts_with = "store")]
     identity: Option<Secret>,
     /// Write JSON
     #[arg(long)]
@@ -80,10 +82,10 @@ pub(crate) struct Backup {
 pub(super) fn backup(options: &Backup) -> Result<i32> {
     let Some(store) = &options.store else {
         let store = store::open(&options.first, false)?;
-        if options.list {
-            return inspect::list(&*store, &options.databases, options.json);
-        }
         let identities = Identities::read(options.identity.as_ref())?;
+        if options.list {
+            return inspect::list(&*store, &options.databases, &identities, options.json);
+        }
         return inspect::verify(&*store, &options.databases, &identities, options.json);
     };
     let connection = connect::connection(&options.first, &options.connect, if options.follow { 30 } else { 600 })?;
@@ -99,22 +101,32 @@ pub(super) fn backup(options: &Backup) -> Result<i32> {
         // A wrong address is reported now. A cluster or a store that does not answer is waited for.
         connection.client()?;
     }
-    let source = Box::new(Remote::new(connection.into(), &options.databases));
-    let job = Job::new(source, target, &options.databases, options.full_every);
+    // A path can get another database at any time, so --follow takes only names.
+    let name = |given: &String| {
+        if options.follow {
+            given.clone()
+        } else {
+            folder::name_of(&connection, given)
+        }
+    };
+    let names: Vec<String> = options.databases.iter().map(name).collect();
+    let source = Box::new(Remote::new(connection.clone().into(), &names));
+    let job = Job::new(source, target, &names, options.full_every);
     if options.follow {
         follow_until_signal(options, job)
     } else {
-        back_up_once(options, &job)
+        back_up_once(options, &job, &connection)
     }
 }
 
-fn back_up_once(options: &Backup, job: &Job) -> Result<i32> {
+fn back_up_once(options: &Backup, job: &Job, connection: &Connection) -> Result<i32> {
     if options.take_over {
         single::take_over(job)?;
     }
-    let mut summary = Summary::default();
+    let (mut summary, mut paths) = (Summary::default(), None);
     single::run(job, &bars("back up"), &mut |name, copied| {
-        summary.add(name, copied, options.json)
+        let path = is_generated(name).then(|| paths.get_or_insert_with(|| folder::paths(connection)).get(name));
+        summary.add(name, path.flatten(), copied, options.json);
     })?;
     // After a failure the file keeps the time of the last good backup.
     if let Some(path) = options.metrics_file.as_ref().filter(|_| summary.exit_code == 0) {
@@ -127,20 +139,31 @@ fn back_up_once(options: &Backup, job: &Job) -> Result<i32> {
 }
 
 fn follow_until_signal(options: &Backup, job: Job) -> Result<i32> {
-    let stop = listen()?;
     let (metrics, job) = (Arc::clone(&job.metrics), Arc::new(job));
-    let write_metrics = || options.metrics_file.as_ref().map_or(Ok(()), |path| metrics.write(path));
+    let write_metrics = {
+        let (metrics, path) = (Arc::clone(&metrics), options.metrics_file.clone());
+        move || path.as_ref().map_or(Ok(()), |path| metrics.write(path))
+    };
     write_metrics()?;
+    let stop = listen()?;
+    // A file system that hangs must not keep this thread from the signals.
+    let (counted, mut log) = (Arc::clone(&metrics), RetryLog::new("writing the metrics".to_owned()));
+    let _writing = Task::start(move |stop| {
+        while !stop.wait(Duration::from_secs(1)) {
+            log.note(&counted, write_metrics());
+        }
+    })?;
+    let _watch = watch_age(Arc::clone(&metrics))?;
     let task = Task::start(move |stop| follow::run(&job, &stop))?;
-    let mut log = RetryLog::new("writing the metrics".to_owned());
     while !stop.wait(Duration::from_secs(1)) {
         if task.is_finished() {
             return Err(Failure::new("the backup's thread has failed"));
         }
-        log.note(&metrics, write_metrics());
     }
     let stopped = Moment::now();
-    if !task.finish() || metrics.confirmed().is_none_or(|confirmed| confirmed.is_before(stopped)) {
+    if !task.finish(|| stopped.elapsed() > STOP_WITHIN)
+        || metrics.confirmed().is_none_or(|confirmed| confirmed.is_before(stopped))
+    {
         return Err(Failure::new("the last changes could not be stored"));
     }
     Ok(0)
@@ -172,14 +195,16 @@ struct Summary {
 }
 
 impl Summary {
-    fn add(&mut self, name: &str, copied: Copied, is_quiet: bool) {
-        let mut line = None;
+    fn add(&mut self, name: &str, path: Option<&String>, copied: Copied, is_quiet: bool) {
+        let (mut line, label) = (None, path.map_or(name, String::as_str));
         if let Some(step) = copied.step {
             let (time, bytes) = (step.time.to_string(), step.database_bytes());
-            (self.stored).push(json!({"name": name, "time": time, "bytes": bytes, "stored_bytes": step.file_bytes}));
+            (self.stored).push(
+                json!({"name": name, "path": path, "time": time, "bytes": bytes, "stored_bytes": step.file_bytes}),
+            );
             let (size, stored) = (report::size(bytes), report::size(step.file_bytes));
             line = Some(format!(
-                "{name} was stored as of {time} ({size}, {stored} in the store)."
+                "{label} was stored as of {time} ({size}, {stored} in the store)."
             ));
         }
         if copied.was_deleted {

@@ -1,12 +1,14 @@
 //! `dqlitepy backup --list` and `--verify`: what a store can restore.
 
-use dqlitepy_backup::archive::catalog::{Catalog, PRECISION, damaged_times, gaps, is_only_deletion};
+use dqlitepy_backup::archive::catalog::{Catalog, PRECISION, damaged_times, databases, gaps, is_only_deletion};
 use dqlitepy_backup::archive::history::{History, State};
 use dqlitepy_backup::archive::verify::{self, Checked};
 use dqlitepy_backup::clock::{Time, describe};
 use dqlitepy_backup::format::codec::Identities;
+use dqlitepy_backup::format::paths::{CATALOG, Paths};
 use dqlitepy_backup::ownership::owners::Owners;
 use dqlitepy_backup::ownership::roster::{self, Entry};
+use dqlitepy_backup::restore::folder;
 use dqlitepy_backup::store::Store;
 use serde_json::{Value, json};
 
@@ -15,14 +17,53 @@ use crate::failure::Result;
 use crate::output::for_terminal;
 use crate::report;
 
-pub(super) fn list(store: &dyn Store, named: &[String], as_json: bool) -> Result<i32> {
+/// Returns the newest stored paths, and `named` with each path replaced by the databases that have or had it.
+fn resolve(store: &dyn Store, named: &[String], identities: &Identities) -> Result<(Paths, Vec<String>)> {
+    let stored = databases(store)?;
+    // A catalog that cannot be read is reported like any other database.
+    let read = || Some(folder::read(store, identities, None, None).ok()??.1);
+    let paths = stored
+        .iter()
+        .any(|name| name == CATALOG)
+        .then(read)
+        .flatten()
+        .unwrap_or_default();
+    let mut names = Vec::new();
+    for given in named {
+        let at_path = stored.iter().filter(|name| paths.of_database.get(*name) == Some(given));
+        if stored.contains(given) || at_path.clone().next().is_none() {
+            names.push(given.clone());
+        } else {
+            names.extend(at_path.cloned());
+        }
+    }
+    Ok((paths, names))
+}
+
+/// Writes a table whose first column names databases, with their paths in a last column if there are any.
+fn table_with_paths(columns: &[&str], mut rows: Vec<Vec<String>>, paths: &Paths) -> Result<()> {
+    if paths.of_database.is_empty() {
+        return report::table(columns, &rows);
+    }
+    for row in &mut rows {
+        row.push(match paths.of_database.get(&row[0]) {
+            Some(path) if paths.live.get(path) == row.first() => path.clone(),
+            Some(path) => format!("{path} (former)"),
+            None => String::new(),
+        });
+    }
+    report::table(&[columns, &["path"]].concat(), &rows)
+}
+
+pub(super) fn list(store: &dyn Store, named: &[String], identities: &Identities, as_json: bool) -> Result<i32> {
+    let (paths, named) = resolve(store, named, identities)?;
     let owners = Owners::load(store)?;
     let successions = owners.successions();
-    let catalogs = Catalog::load_all(store, named, &successions)?;
+    let catalogs = Catalog::load_all(store, &named, &successions)?;
     let clusters = roster::entries(store, &owners);
     if as_json {
         report::json(&json!({
-            "databases": catalogs.iter().map(catalog_json).collect::<Vec<_>>(),
+            "databases": catalogs.iter().map(|catalog| catalog_json(catalog, &paths)).collect::<Vec<_>>(),
             "owner": owners.current().known().map(|owner| owner.to_string()),
             "shared": owners.is_shared(),
             "clusters": clusters.iter().map(Entry::json).collect::<Vec<_>>(),
@@ -33,7 +74,7 @@ pub(super) fn list(store: &dyn Store, named: &[String], as_json: bool) -> Result
         let columns = if successions.len() > 1 { 5 } else { 4 };
         let mut rows: Vec<Vec<String>> = catalogs.iter().flat_map(rows).collect();
         rows.iter_mut().for_each(|row| row.truncate(columns));
-        report::table(&["database", "from", "to", "state", "cluster"][..columns], &rows)?;
+        table_with_paths(&["database", "from", "to", "state", "cluster"][..columns], rows, &paths)?;
         if clusters.len() > 1 {
             report::line("")?;
             report::table(&roster::COLUMNS, &clusters.iter().map(Entry::row).collect::<Vec<_>>())?;
@@ -43,6 +84,11 @@ pub(super) fn list(store: &dyn Store, named: &[String], as_json: bool) -> Result
         eprintln!(
             "Warning: more than one living cluster has written to this store, so a restore needs --from-cluster."
         );
+    }
+    for catalog in &catalogs {
+        for warning in catalog.setbacks(store)? {
+            eprintln!("Warning: {}.", for_terminal(&warning));
+        }
     }
     let histories = catalogs.iter().flat_map(|catalog| &catalog.histories);
     Ok(report_damage(histories.filter_map(|history| history.damage.as_deref())))
@@ -93,7 +139,7 @@ fn rows(catalog: &Catalog) -> Vec<Vec<String>> {
     rows.into_iter().map(row).collect()
 }
 
-fn catalog_json(catalog: &Catalog) -> Value {
+fn catalog_json(catalog: &Catalog, paths: &Paths) -> Value {
     let periods = catalog.periods();
     let span = |(from, to): (Time, Time)| json!({"from": from.to_string(), "to": to.to_string()});
     let newest = catalog
@@ -104,6 +150,7 @@ fn catalog_json(catalog: &Catalog) -> Value {
     let restorable = periods.iter().filter(|period| !is_only_deletion(catalog, period));
     json!({
         "name": catalog.database,
+        "path": paths.of_database.get(&catalog.database),
         "cluster_id": catalog.cluster.known().map(|cluster| cluster.to_string()),
         "age_seconds": end.map(|end| Time::now().since(end).as_secs_f64()),
         "deleted": newest.is_some_and(State::is_deletion),
@@ -126,7 +173,8 @@ fn history_json(history: &History) -> Value {
 
 pub(super) fn verify(store: &dyn Store, named: &[String], identities: &Identities, as_json: bool) -> Result<i32> {
     let (mut entries, mut rows, mut damages) = (Vec::new(), Vec::new(), Vec::new());
-    for checked in verify::all(store, named, identities, &bars("verify"))? {
+    let (paths, named) = resolve(store, named, identities)?;
+    for checked in verify::all(store, &named, identities, &bars("verify"))? {
         let Checked {
             database,
             history,
@@ -143,10 +191,18 @@ pub(super) fn verify(store: &dyn Store, named: &[String], identities: &Identitie
         rows.push(vec![database, history.name(), files.to_string(), result.to_owned()]);
         damages.extend(damage);
     }
+    if named.is_empty() && damages.is_empty() && !paths.live.is_empty() {
+        let plan = folder::plan(store, identities, &[], None, None)?;
+        for loss in &plan.losses {
+            eprintln!("Warning: {}.", for_terminal(loss));
+        }
+        let substitutes = plan.choices.iter().filter(|choice| choice.target != choice.database);
+        damages.extend(substitutes.map(|choice| format!("the store lacks the newest database of {}", choice.label())));
+    }
     if as_json {
         report::json(&json!({"histories": entries}))?;
     } else {
-        report::table(&["database", "history", "files", "result"], &rows)?;
+        table_with_paths(&["database", "history", "files", "result"], rows, &paths)?;
     }
     Ok(report_damage(damages.iter().map(String::as_str)))
 }

@@ -2,6 +2,7 @@
 
 mod command;
 mod databases;
+mod folder;
 mod inspect;
 mod missing_rows;
 mod node;

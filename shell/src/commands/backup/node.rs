@@ -2,7 +2,8 @@
 
 use std::cell::Cell;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -12,22 +13,29 @@ use dqlitepy_backup::cluster::connection::Connection;
 use dqlitepy_backup::cluster::source::Remote;
 use dqlitepy_backup::continuous::election;
 use dqlitepy_backup::continuous::overview::Overview;
-use dqlitepy_backup::continuous::task::Task;
+use dqlitepy_backup::continuous::task::{STOP_WITHIN, Task, watch_age};
 use dqlitepy_backup::format::codec::Recipients;
 use dqlitepy_backup::format::names::ClusterId;
+use dqlitepy_backup::moment::Moment;
 use dqlitepy_backup::restore::founding::{FirstStart, Member};
+use dqlitepy_backup::restore::successor::{self, Waiting};
 use dqlitepy_backup::store;
 use dqlitepy_backup::temporary;
 use dqlitepy_backup::writing::job::{Job, Target};
+use signal_hook::consts::{SIGINT, SIGTERM};
 
 use super::time_arguments::{parse_date, parse_duration};
 use crate::connect::{self, Connect};
-use crate::failure::Result;
+use crate::failure::{Failure, Result};
 use crate::secret::Secret;
 use crate::terminal::{notify, say};
 
 const BACKUP_TIMEOUT_MS: u32 = 30_000;
 const RESTORE_TIMEOUT_MS: u32 = 600_000;
+/// How long `run` waits for the last upload after its program has ended, and after a signal if its node is alone.
+const LAST_UPLOAD: Duration = Duration::from_secs(3600);
+const LONE_STOP_WITHIN: Duration = Duration::from_secs(25);
+const ASK_OTHERS_WITHIN: Duration = Duration::from_secs(5);
 
 #[derive(Args, Debug)]
 pub(crate) struct NodeOptions {
@@ -76,6 +84,15 @@ pub(crate) struct NodeOptions {
     )]
     #[arg(value_parser = ClusterId::parse, requires = "restore_from")]
     restore_from_cluster: Option<ClusterId>,
+    /// Wait so long for the node that this one replaces: until it has left the data directory, or made its last upload to the store of --restore-from and --backup
+    #[arg(
+        long,
+        value_name = "DURATION",
+        env = "DQLITEPY_WAIT_FOR_PREDECESSOR",
+        help_heading = "Backup"
+    )]
+    #[arg(value_parser = parse_duration)]
+    wait_for_predecessor: Option<Duration>,
 }
 
 /// The backup work of one node.
@@ -86,12 +103,17 @@ pub(crate) struct NodeBackup {
     /// `--backup` and `--restore-from` name the same store.
     continues_store: bool,
     job: Option<Arc<Job>>,
-    task: Option<Task>,
+    /// `--cluster` and the data directory name no other member.
+    is_alone: bool,
+    wait_for_predecessor: Option<Duration>,
+    has_signal: Arc<AtomicBool>,
+    /// The backup, and the thread that watches its age.
+    tasks: Option<(Task, Task)>,
 }
 
 impl NodeBackup {
     /// Checks the options. Must be called before the node is created.
-    pub(crate) fn prepare(options: &NodeOptions, directory: &str, address: &str) -> Result<Self> {
+    pub(crate) fn prepare(options: &NodeOptions, directory: &str, address: &str, cluster: &str) -> Result<Self> {
         super::wiring::install();
         temporary::use_data_directory(directory);
         let job = options.backup.as_ref().map(|store| -> Result<_> {
@@ -102,9 +124,12 @@ impl NodeBackup {
                 keep: options.backup_keep,
             };
             let source = Box::new(Remote::new(connection(address, BACKUP_TIMEOUT_MS), &[]));
-            Ok(Arc::new(Job::new(source, target, &[], options.backup_full_every)))
+            let mut job = Job::new(source, target, &[], options.backup_full_every);
+            job.is_in_member = true;
+            Ok(Arc::new(job))
         });
-        let [backup, origin] = [&options.backup, &options.restore_from].map(|name| name.as_deref().map(Path::new));
+        let resolve = |name: &str| Path::new(name).canonicalize().unwrap_or_else(|_| name.into());
+        let [backup, origin] = [&options.backup, &options.restore_from].map(|name| name.as_deref().map(resolve));
         Ok(Self {
             continues_store: backup == origin,
             directory: directory.to_owned(),
@@ -117,7 +142,11 @@ impl NodeBackup {
                 options.restore_time,
                 options.restore_from_cluster,
             )?,
-            task: None,
+            is_alone: cluster.split(',').all(|member| ["", address].contains(&member.trim()))
+                && !dqlitepy::directory_addresses(directory).is_ok_and(|members| members.len() > 1),
+            wait_for_predecessor: options.wait_for_predecessor,
+            has_signal: Arc::default(),
+            tasks: None,
         })
     }
 
@@ -139,9 +168,39 @@ impl NodeBackup {
         self.job.clone().map(Overview)
     }
 
+    /// The backup, if it goes to the store from which the node restores.
+    fn continuation(&self) -> Option<&Job> {
+        self.job.as_deref().filter(|_| self.continues_store)
+    }
+
+    /// Waits for the node that this one replaces, and notes the length of the log. The node must not have started.
+    pub(crate) fn before_start(&self, waiting: Waiting<'_>) -> Result<()> {
+        if let Some(limit) = self.wait_for_predecessor {
+            // A node that joins others would wait for its own cluster's backup.
+            let job = self
+                .continuation()
+                .filter(|_| self.is_alone && self.first_start.is_some());
+            successor::await_predecessor(&self.directory, job, limit, waiting)?;
+        }
+        if let Some(job) = self.job.as_ref().filter(|_| self.is_alone)
+            && let Ok(found) = dqlitepy::inspect_directory(&self.directory)
+            && found["members"].as_array().is_some_and(|members| members.len() == 1)
+            && let Some(index) = found["last_index"].as_u64()
+        {
+            job.lone_start.get_or_init(|| (Moment::now(), index));
+        }
+        Ok(())
+    }
+
     /// Restores a new cluster, then starts the backup. The node must be running. Returns false if `is_stopping` has
-    /// cancelled the restore.
-    pub(crate) fn start(&mut self, node: &Node, is_stopping: &dyn Fn() -> bool) -> Result<bool> {
+    /// cancelled that. A new lone node that is refused its store fails after `patience`.
+    pub(crate) fn start(
+        &mut self,
+        node: &Node,
+        is_stopping: &dyn Fn() -> bool,
+        patience: Duration,
+        waiting: Waiting<'_>,
+    ) -> Result<bool> {
         if self.first_start.is_some() || self.job.is_some() {
             // The backup is a client of the cluster, and needs the node's certificate if there is one.
             connect::prepare(&self.directory, &Connect::default())?;
@@ -159,7 +218,8 @@ impl NodeBackup {
                 connection: &connection(&self.address, RESTORE_TIMEOUT_MS),
                 node,
                 has_founded: node.status()?.founded,
-                continues_store: self.continues_store,
+                directory: Path::new(&self.directory),
+                continuation: self.continuation(),
                 proceed: &proceed,
             });
             if is_stopping() {
@@ -167,19 +227,64 @@ impl NodeBackup {
             }
             completed?;
         }
+        if let Some(job) = self.continuation() {
+            let claimed = successor::claim(&self.directory, job, self.is_alone, patience, waiting);
+            if is_stopping() {
+                return Ok(false);
+            }
+            claimed?;
+        }
         if let Some(job) = self.job.clone() {
+            for signal in [SIGINT, SIGTERM] {
+                let registered = signal_hook::flag::register(signal, Arc::clone(&self.has_signal));
+                registered.map_err(|error| Failure::new(format!("listening for signals: {error}")))?;
+            }
             if let Some(warning) = store::location_warning(&*job.target.store) {
                 say("warning", &warning);
             }
             let address = self.address.clone();
-            self.task = Some(Task::start(move |stop| election::run(&job, address, &stop))?);
+            let watch = watch_age(Arc::clone(&job.metrics))?;
+            self.tasks = Some((Task::start(move |stop| election::run(&job, address, &stop))?, watch));
         }
         Ok(true)
     }
 
-    /// Stores the last changes. The node must still be running.
+    /// Stores the last changes, and fails unless they are in the store or another member continues the backup.
+    pub(crate) fn finish(&mut self) -> Result<()> {
+        let (Some((task, _watch)), Some(job)) = (self.tasks.take(), self.job.clone()) else {
+            return Ok(());
+        };
+        let (stopped, mut signalled) = (Moment::now(), None);
+        let grace = if self.is_alone { LONE_STOP_WITHIN } else { STOP_WITHIN };
+        task.finish(|| {
+            let has_signal = self.has_signal.load(Ordering::Relaxed);
+            stopped.elapsed() > LAST_UPLOAD
+                || (has_signal && signalled.get_or_insert_with(Instant::now).elapsed() > grace)
+        });
+        if job.metrics.confirmed().is_some_and(|at| !at.is_before(stopped)) {
+            return Ok(());
+        }
+        let failure = Failure::new(format!(
+            "the last commits may be missing in {}, and no other member continues the backup. What to do: keep {}, and \
+             start again when the store works",
+            job.target.store.name(),
+            self.directory
+        ));
+        let ((send, answer), address) = (mpsc::channel(), self.address.clone());
+        Task::start(move |_| drop(send.send(election::is_covered(&job, &address))))?;
+        match answer.recv_timeout(ASK_OTHERS_WITHIN) {
+            Ok(Ok(true)) => Ok(()),
+            _ => Err(failure),
+        }
+    }
+
+    /// Tries to store the last changes, unless `finish` has. The node must still be running.
     pub(crate) fn stop(self) {
-        if self.task.is_some_and(|task| !task.finish()) {
+        let began = Instant::now();
+        if self
+            .tasks
+            .is_some_and(|(task, _)| !task.finish(|| began.elapsed() > STOP_WITHIN))
+        {
             say("warning", "the last changes could not be stored in the backup in time");
         }
     }

@@ -4,14 +4,16 @@ use std::fs;
 
 use clap::Args;
 use dqlitepy_backup::clock::Time;
-use dqlitepy_backup::cluster::databases;
 use dqlitepy_backup::format::codec::Identities;
 use dqlitepy_backup::format::names::ClusterId;
+use dqlitepy_backup::restore::folder as stored_folder;
 use dqlitepy_backup::restore::plan::{Choice, Plan};
 use dqlitepy_backup::store::{self, Store};
 use dqlitepy_backup::temporary::TemporaryFile;
+use dqlitepy_folder::{CATALOG, Catalog};
 use serde_json::{Value, json};
 
+use super::folder::{self, Destination};
 use super::missing_rows::{PastState, RowCopy};
 use super::time_arguments::parse_time;
 use crate::connect::{self, Confirm, Connect, Connection};
@@ -32,7 +34,7 @@ pub(crate) struct Restore {
     /// A folder, or a bucket such as s3://BUCKET/PREFIX
     #[arg(required_unless_present = "output", conflicts_with = "output")]
     store: Option<String>,
-    /// Restore only this database; may be repeated [default: all in the store]
+    /// Restore only this database, by its name or its path in the folder of `run`; may be repeated [default: all in the store]
     #[arg(long = "database", value_name = "NAME")]
     databases: Vec<String>,
     /// Restore the last state at or before this time: RFC 3339, the output of `date -u` or `date -R`, or "10 minutes ago" [default: the newest state]
@@ -71,23 +73,54 @@ struct Run<'a> {
     store: Box<dyn Store>,
     identities: Identities,
     plan: Plan,
+    /// The catalog of `run` in the cluster, if the backup has one too.
+    catalog: Option<Catalog>,
 }
 
 pub(super) fn restore(options: &Restore) -> Result<i32> {
     let store = store::open(options.store.as_ref().unwrap_or(&options.first), false)?;
+    let identities = Identities::read(options.identity.as_ref())?;
+    let mut plan = stored_folder::plan(
+        &*store,
+        &identities,
+        &options.databases,
+        options.time,
+        options.from_cluster,
+    )?;
+    let has_catalog = |plan: &Plan| plan.choices.iter().any(|choice| choice.database == CATALOG);
+    let mut catalog = None;
+    if options.output.is_none() && (plan.paths.is_some() || has_catalog(&plan)) {
+        catalog = folder::open(&connect::connection(&options.first, &options.connect, 600)?)?;
+    }
+    if options.databases.is_empty() && (catalog.is_some() || options.output.is_some()) {
+        folder::leave_out_catalog(&mut plan);
+    }
+    if let Some(catalog) = catalog
+        .as_ref()
+        .filter(|_| has_catalog(&plan) && options.new_name.is_none())
+        && let Some((_, stored)) = stored_folder::read(&*store, &identities, options.time, options.from_cluster)?
+        && stored.id != catalog.id
+    {
+        return Err(Failure::new(format!(
+            "nothing was restored: the backup's {CATALOG} belongs to another folder. What to do: name paths with --database, \
+             or leave that option out"
+        )));
+    }
     let run = Run {
         options,
-        identities: Identities::read(options.identity.as_ref())?,
-        plan: Plan::new(&*store, &options.databases, options.time, options.from_cluster)?,
         store,
+        identities,
+        plan,
+        catalog,
     };
     run.check_plan()?;
     if !options.missing_rows.is_empty() {
         return run.copy_missing_rows();
     }
+    let later = run.later_paths()?;
     let copies = match &options.output {
         Some(path) => run.write_file(path).map(|()| Vec::new())?,
-        None => run.fill_cluster(&connect::connection(&options.first, &options.connect, 600)?)?,
+        None => run.fill_cluster(&connect::connection(&options.first, &options.connect, 600)?, &later)?,
     };
     if options.json {
         let mut databases: Vec<Value> = run.plan.choices.iter().map(Choice::json).collect();
@@ -99,6 +132,8 @@ pub(super) fn restore(options: &Restore) -> Result<i32> {
             "databases": databases,
             "omitted": run.plan.omitted,
             "warning": run.plan.warning,
+            "losses": run.plan.losses,
+            "deleted_paths": later,
         }))?;
     }
     Ok(0)
@@ -114,7 +149,7 @@ impl Run<'_> {
         } else if choices.len() > 1
             && (options.new_name.is_some() || options.output.is_some() || !options.missing_rows.is_empty())
         {
-            let names: Vec<&str> = choices.iter().map(|choice| &*choice.database).collect();
+            let names: Vec<&str> = choices.iter().map(Choice::label).collect();
             format!(
                 "--as, --output and --missing-rows take one database. What to do: choose one of {} with --database",
                 names.join(", ")
@@ -137,7 +172,7 @@ impl Run<'_> {
 
     /// Shows which states will be restored. `destinations` says for each one where it goes.
     fn show_plan(&self, destinations: &[String]) -> Result<()> {
-        if let Some(warning) = &self.plan.warning {
+        for warning in self.plan.warning.iter().chain(&self.plan.losses) {
             eprintln!("Warning: {}.", for_terminal(warning));
         }
         for (choice, destination) in self.plan.choices.iter().zip(destinations) {
@@ -186,7 +221,11 @@ impl Run<'_> {
         let Some(choice) = self.plan.choices.first() else {
             return Ok(0);
         };
-        let name = options.new_name.as_ref().unwrap_or(&choice.database);
+        let Destination::Database { name, .. } = &self.destination(choice)? else {
+            return Err(Failure::new(
+                "the folder has no database at that path. What to do: restore it without --missing-rows",
+            ));
+        };
         self.show_plan(&[format!("into {name}, but only the rows that are missing there")])?;
         let past = PastState::load(self.fetch(choice, TemporaryFile::new()?)?)?;
         let connection = connect::connection(&options.first, &options.connect, 600)?;
@@ -225,25 +264,28 @@ impl Run<'_> {
     }
 
     /// Replaces the cluster's databases, and returns the name of each one's safety copy.
-    fn fill_cluster(&self, connection: &Connection) -> Result<Vec<Option<String>>> {
+    fn fill_cluster(&self, connection: &Connection, later: &[String]) -> Result<Vec<Option<String>>> {
         let choices = &self.plan.choices;
-        let names: Vec<&String> = choices
+        let destinations = choices
             .iter()
-            .map(|choice| self.options.new_name.as_ref().unwrap_or(&choice.database))
-            .collect();
-        let mut destinations = Vec::new();
-        for name in &names {
-            destinations.push(if databases::has_content(&connect::open(connection, name, true)?)? {
-                format!("in place of the cluster's {name}, of which a copy is kept in the current folder")
-            } else {
-                format!("as the new database {name}")
-            });
+            .map(|choice| self.destination(choice))
+            .collect::<Result<Vec<_>>>()?;
+        let names: Vec<&str> = destinations.iter().map(Destination::label).collect();
+        self.show_plan(
+            &destinations
+                .iter()
+                .map(|it| it.describe(connection))
+                .collect::<Result<Vec<_>>>()?,
+        )?;
+        for path in later {
+            self.say(&format!(
+                "Delete {path}, which had no content then; `dqlitepy folder undelete` brings it back."
+            ))?;
         }
-        self.show_plan(&destinations)?;
         if self.options.dry_run {
             return Ok(Vec::new());
         }
-        let listed = names.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(", ");
+        let listed = names.join(", ");
         confirm(
             &format!("This overwrites {listed} on all members."),
             self.options.confirm.yes,
@@ -255,13 +297,15 @@ impl Run<'_> {
         let files = files.collect::<Result<Vec<_>>>()?;
         let mut copies = Vec::new();
         for (index, (name, file)) in names.iter().zip(files).enumerate() {
-            let copy = connect::replace(connection, name, file.path()).map_err(|failure| Failure {
-                message: format!(
-                    "{name}: {failure} ({index} of {} databases were restored before)",
-                    names.len()
-                ),
-                ..failure
-            })?;
+            let copy = destinations[index]
+                .fill(connection, file.path())
+                .map_err(|failure| Failure {
+                    message: format!(
+                        "{name}: {failure} ({index} of {} databases were restored before)",
+                        names.len()
+                    ),
+                    ..failure
+                })?;
             // A closed output must not end the restore between two databases.
             let _ = self.say(&match &copy {
                 Some(copy) => format!("{name} was restored. Its former content is in {copy}."),
@@ -269,6 +313,34 @@ impl Run<'_> {
             });
             copies.push(copy);
         }
+        if let Some(catalog) = &self.catalog {
+            later.iter().try_for_each(|path| catalog.delete(path).map(drop))?;
+        }
         Ok(copies)
+    }
+
+    fn destination(&self, choice: &Choice) -> Result<Destination<'_>> {
+        Destination::of(choice, self.options.new_name.as_ref(), self.catalog.as_ref())
+    }
+
+    /// Returns the paths that a restore of the whole folder to an earlier time deletes.
+    fn later_paths(&self) -> Result<Vec<String>> {
+        let Restore {
+            databases,
+            time,
+            new_name,
+            ..
+        } = self.options;
+        let is_whole = databases.is_empty() && time.is_some() && new_name.is_none() && self.plan.paths.is_some();
+        let Some(catalog) = self.catalog.as_ref().filter(|_| is_whole) else {
+            return Ok(Vec::new());
+        };
+        let is_later = |path: &String| {
+            self.plan
+                .choices
+                .iter()
+                .all(|choice| choice.path.as_ref() != Some(path))
+        };
+        Ok(catalog.live()?.into_keys().filter(is_later).collect())
     }
 }

@@ -24,6 +24,8 @@ use crate::terminal::say;
 
 /// The ports for a node without `--address`. They lie below those that the kernel hands out.
 const PORTS: std::ops::Range<u16> = 19_000..20_000;
+/// How long a new node that is refused the store of its backup tells that to the probes, before `run` ends.
+const REFUSED_FOR: Duration = Duration::from_secs(30);
 
 pub(super) fn run(mut options: Run) -> std::result::Result<i32, Exit> {
     program::check(&options.program)?;
@@ -51,6 +53,7 @@ pub(super) fn run(mut options: Run) -> std::result::Result<i32, Exit> {
     }
     let directory = utf8(&rule.directory)?.to_owned();
     let mut server = Server::new(&directory, &options.node)?;
+    server.patience = REFUSED_FOR;
     let service = Arc::clone(&server.service);
     let supervisor = Supervisor::new(true, move || service.begin_stopping())?;
     forward_log(supervisor.waker())?;
@@ -60,6 +63,14 @@ pub(super) fn run(mut options: Run) -> std::result::Result<i32, Exit> {
     let ended = host(&mut server, &supervisor, &options, rule, &parts, mark);
     let interruption = supervisor.interruption();
     server.service.begin_stopping();
+    let ended = match (ended, server.finish_backup()) {
+        (Ok(Some(0)), Err(failure)) => Err(Exit(NODE_FAILED, failure.message)),
+        (ended, Err(failure)) => {
+            say("error", &failure.message);
+            ended
+        }
+        (ended, Ok(())) => ended,
+    };
     match (ended, server.stop()) {
         (_, Err(failure)) => Err(Exit(NODE_FAILED, failure.message)),
         (Ok(Some(code)), _) => Ok(code),

@@ -1,5 +1,6 @@
 //! Starts and stops a node together with its backup and its HTTP pages, for `serve` and `run`.
 
+use std::cell::RefCell;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
@@ -28,6 +29,8 @@ pub(crate) struct Server<'a> {
     pub(crate) node: Arc<Node>,
     pub(crate) service: Arc<Service>,
     pub(crate) address: String,
+    /// How long a new node that is refused the store of its backup stays unready before its start fails.
+    pub(crate) patience: Duration,
     directory: &'a str,
     options: &'a ServerOptions,
     backup: NodeBackup,
@@ -41,12 +44,13 @@ impl<'a> Server<'a> {
         if let Some(secret) = &options.tls_secret {
             crate::connect::tls_files::install_secret(secret, directory.as_ref())?;
         }
-        let backup = NodeBackup::prepare(&options.backup, directory, &address)?;
+        let backup = NodeBackup::prepare(&options.backup, directory, &address, &options.cluster)?;
         let node = Arc::new(create(directory, options, &address)?);
         backup.hold_clients(&node)?;
         let service = Service::new(&node);
         service.add_metrics(backup.metrics());
         Ok(Self {
+            patience: Duration::MAX,
             starting: Some(service.hold("the node is starting")),
             node,
             service,
@@ -73,7 +77,30 @@ impl<'a> Server<'a> {
                 format!("HTTP: http://{at}/metrics, /livez, /healthz and /readyz; the status page is http://{at}/");
             say("info", &pages);
         }
-        Ok(start(&self.node, &self.service)? && self.backup.start(&self.node, &|| self.service.is_stopping())?)
+        let is_stopping = || self.service.is_stopping();
+        let held = RefCell::new(None::<(String, Hold)>);
+        let waiting = |reason: &str| {
+            if held.borrow().as_ref().is_none_or(|(known, _)| known != reason) {
+                say("warning", reason);
+                held.replace(Some((reason.to_owned(), self.service.hold(reason))));
+            }
+            notify(&format!("EXTEND_TIMEOUT_USEC={EXTEND_US}\nSTATUS={reason}"));
+            !is_stopping()
+        };
+        match self.backup.before_start(&waiting) {
+            Err(_) if is_stopping() => return Ok(false),
+            waited => waited?,
+        }
+        held.take();
+        Ok(
+            start(&self.node, &self.service)?
+                && self.backup.start(&self.node, &is_stopping, self.patience, &waiting)?,
+        )
+    }
+
+    /// Ends the backup. Fails unless the last commit is in the store, or another member continues the backup.
+    pub(crate) fn finish_backup(&mut self) -> Result<()> {
+        self.backup.finish()
     }
 
     /// Tells the readiness probe, systemd and the log that the start is complete.

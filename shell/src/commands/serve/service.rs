@@ -90,7 +90,14 @@ impl Service {
     /// The readiness probe. Returns the leader's address.
     pub(super) fn ready(&self) -> Result<String> {
         let node = self.node.upgrade().filter(|_| !self.stopping.load(Ordering::Acquire));
-        let leader = node.ok_or_else(stopping)?.probe(Probe::Ready)?;
+        let node = node.ok_or_else(stopping)?;
+        // Before the node's start, only a hold knows what it waits for.
+        if is_in(&node, NodeState::Stopped)
+            && let Some(reason) = lock(&self.holds).last()
+        {
+            return Err(Failure::new(reason));
+        }
+        let leader = node.probe(Probe::Ready)?;
         match lock(&self.holds).last() {
             Some(reason) => Err(Failure::new(reason)),
             None if self.is_stopping() => Err(stopping()),

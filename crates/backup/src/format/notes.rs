@@ -1,0 +1,83 @@
+//! Empty files beside a database's histories, whose names tell what the histories themselves cannot.
+
+use std::collections::BTreeMap;
+
+use super::names::{Format, HistoryId, database_folder};
+use crate::clock::Time;
+use crate::failure::Result;
+use crate::store::Store;
+
+/// The last log index and time at which a finished history has confirmed a state.
+#[derive(Clone, Copy)]
+pub struct End {
+    pub index: u64,
+    pub confirmed: Time,
+}
+
+#[derive(Clone, Copy)]
+pub enum Note {
+    /// The history gets no more files.
+    End(HistoryId, End),
+    /// The history has writes that the cluster has lost, so retention must not delete it.
+    Kept(HistoryId),
+    /// The database had no tables when it got its path, so it needs no history.
+    Empty,
+}
+
+fn folder(database: &str) -> String {
+    format!("notes/{}", database_folder(Format::V2, database))
+}
+
+impl Note {
+    pub fn path(self, database: &str) -> String {
+        let name = match self {
+            Self::End(id, end) => format!("{}_{}_{}.end", id.name(), end.index, end.confirmed.compact()),
+            Self::Kept(id) => format!("{}.kept", id.name()),
+            Self::Empty => "empty".to_owned(),
+        };
+        format!("{}/{name}", folder(database))
+    }
+
+    fn parse(name: &str) -> Option<Self> {
+        if name == "empty" {
+            return Some(Self::Empty);
+        }
+        if let Some(history) = name.strip_suffix(".kept") {
+            return HistoryId::parse(Format::V2, history).map(Self::Kept);
+        }
+        let (history, rest) = name.strip_suffix(".end")?.split_once('_')?;
+        let (index, confirmed) = rest.split_once('_')?;
+        let (index, confirmed) = (index.parse().ok()?, Time::from_compact(confirmed)?);
+        Some(Self::End(
+            HistoryId::parse(Format::V2, history)?,
+            End { index, confirmed },
+        ))
+    }
+
+    pub fn write(self, store: &dyn Store, database: &str) -> Result<()> {
+        store.write(&self.path(database), &[])
+    }
+}
+
+/// All notes of one database.
+#[derive(Default)]
+pub struct Notes {
+    pub ends: BTreeMap<HistoryId, End>,
+    pub kept: Vec<HistoryId>,
+    pub was_empty: bool,
+}
+
+impl Notes {
+    pub fn load(store: &dyn Store, database: &str) -> Result<Self> {
+        let mut notes = Self::default();
+        for (name, _) in store.list(&folder(database))?.files {
+            match Note::parse(&name) {
+                Some(Note::End(id, end)) => notes.ends.extend([(id, end)]),
+                Some(Note::Kept(id)) => notes.kept.push(id),
+                Some(Note::Empty) => notes.was_empty = true,
+                None => {}
+            }
+        }
+        Ok(notes)
+    }
+}

@@ -1,0 +1,116 @@
+//! The files that a backup rewrites to show that its cluster is alive.
+
+use std::io::Read;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::descent::FOLDER;
+use crate::clock::Time;
+use crate::failure::{Failure, Result};
+use crate::format::names::ClusterId;
+use crate::moment::Moment;
+use crate::store::Store;
+
+/// How often a heartbeat or a lease is rewritten.
+pub const RENEW_EVERY: Duration = Duration::from_secs(5);
+/// The writer of a heartbeat or a lease that has not changed for this long counts as dead.
+pub const EXPIRY: Duration = Duration::from_secs(15);
+/// The file in which members with `serve --backup` agree on one of them. Members that run 0.2 use it too.
+pub const LEASE: &str = "v1/.lease.json";
+
+/// A continuous backup of all databases has run from `since`, and has every write that was acknowledged before `until`.
+#[derive(Clone, Copy)]
+pub struct Coverage {
+    pub since: Time,
+    pub until: Time,
+}
+
+pub(super) fn heartbeat_path(cluster: ClusterId) -> String {
+    format!("{FOLDER}/{cluster}.heartbeat")
+}
+
+fn single_backup_path(cluster: ClusterId) -> String {
+    format!("{FOLDER}/{cluster}.single")
+}
+
+fn write_sign(store: &dyn Store, path: &str, leader: &str, mut content: Value) -> Result<()> {
+    let now = Moment::now();
+    (content["member"], content["renewed"], content["uptime"]) = (leader.into(), now.wall.0.into(), now.steady.into());
+    store.write(path, content.to_string().as_bytes())
+}
+
+/// Returns the time and the leader's address in a file. It only serves messages, so a failure counts as a missing file.
+fn read_sign(store: &dyn Store, path: &str) -> Option<(Time, String)> {
+    let sign = read_json(store, path).ok()??;
+    Some((Time(sign["renewed"].as_u64()?), sign["member"].as_str()?.to_owned()))
+}
+
+/// Tells other clusters that this one is alive. `leader` is its leader's address.
+pub fn write_heartbeat(store: &dyn Store, cluster: ClusterId, leader: &str, coverage: Option<Coverage>) -> Result<()> {
+    let (since, until) = coverage.map(|it| (it.since.0, it.until.0)).unzip();
+    write_sign(
+        store,
+        &heartbeat_path(cluster),
+        leader,
+        json!({"stopped": false, "since": since, "until": until}),
+    )
+}
+
+/// Records that the continuous backup has stopped. The cluster must have answered just now, because this is a heartbeat too.
+/// `is_final` if its only node stops too, and the store has everything.
+pub fn note_stop(store: &dyn Store, cluster: ClusterId, leader: &str, is_final: bool) {
+    // Without it, the backup only seems to run for a few seconds more.
+    let _ = write_sign(
+        store,
+        &heartbeat_path(cluster),
+        leader,
+        json!({"stopped": true, "final": is_final}),
+    );
+}
+
+/// Records a single backup for `last_sign` and `last_single_backup`. A store that forbids replacing files keeps the first record.
+pub fn note_single_backup(store: &dyn Store, cluster: ClusterId, leader: &str) {
+    let _ = write_sign(store, &single_backup_path(cluster), leader, json!({"stopped": true}));
+}
+
+/// Returns a value that changes whenever a single backup of the cluster begins or ends.
+pub fn last_single_backup(store: &dyn Store, cluster: ClusterId) -> Result<Option<Value>> {
+    read_json(store, &single_backup_path(cluster))
+}
+
+/// Returns when a cluster last wrote to the store, and its leader's address then.
+pub fn last_sign(store: &dyn Store, cluster: ClusterId) -> Option<(Time, String)> {
+    read_sign(store, &heartbeat_path(cluster)).max(read_sign(store, &single_backup_path(cluster)))
+}
+
+/// Returns the time of a cluster's last heartbeat; None if its backup has stopped in order.
+pub fn last_heartbeat(store: &dyn Store, cluster: ClusterId) -> Option<Time> {
+    let heartbeat = read_json(store, &heartbeat_path(cluster)).ok()??;
+    heartbeat["renewed"]
+        .as_u64()
+        .filter(|_| heartbeat["stopped"] != true)
+        .map(Time)
+}
+
+/// Returns the content of a heartbeat or a lease; None if the file is missing or holds no JSON.
+pub fn read_json(store: &dyn Store, path: &str) -> Result<Option<Value>> {
+    let Some(file) = store.read(path)? else {
+        return Ok(None);
+    };
+    let mut content = Vec::new();
+    // A read that breaks off must not look like a change or a missing file.
+    let read = file.take(4096).read_to_end(&mut content);
+    read.map_err(|error| Failure::new(format!("cannot read {path} in {}: {error}", store.name())))?;
+    Ok(serde_json::from_slice(&content).ok())
+}
+
+/// Returns the coverage in a cluster's heartbeat. Without it, idle databases only seem to end earlier.
+pub fn coverage(store: &dyn Store, cluster: ClusterId) -> Option<Coverage> {
+    let heartbeat = read_json(store, &heartbeat_path(cluster)).ok()??;
+    let time = |key: &str| heartbeat[key].as_u64().map(Time);
+    Some(Coverage {
+        since: time("since")?,
+        until: time("until")?,
+    })
+}

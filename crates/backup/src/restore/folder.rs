@@ -1,0 +1,134 @@
+//! Plans a restore by the paths of `dqlitepy run`, so that each path gets data that it once had.
+
+use std::{fs, slice};
+
+use super::plan::{Choice, Plan};
+use crate::archive::catalog::databases;
+use crate::clock::Time;
+use crate::failure::{Failure, Result};
+use crate::format::codec::Identities;
+use crate::format::names::ClusterId;
+use crate::format::notes::Notes;
+use crate::format::paths::{CATALOG, Paths, is_generated};
+use crate::store::Store;
+use crate::temporary::TemporaryFile;
+
+/// Returns the stored state of the folder's catalog, and its paths; None if there is none, or no key for it.
+pub fn read(
+    store: &dyn Store,
+    keys: &Identities,
+    time: Option<Time>,
+    cluster: Option<ClusterId>,
+) -> Result<Option<(Choice, Paths)>> {
+    let choice = Plan::of(store, &[CATALOG.to_owned()], &[], time, cluster)?
+        .choices
+        .pop();
+    let Some(choice) = choice.filter(|choice| !(choice.is_encrypted() && keys.is_empty())) else {
+        return Ok(None);
+    };
+    let file = TemporaryFile::new()?;
+    choice.fetch(store, keys, &file, &mut |_, _| true)?;
+    let content =
+        fs::read(file.path()).map_err(|error| Failure::new(format!("cannot read {}: {error}", file.path())))?;
+    Ok(Paths::parse(content).map(|paths| (choice, paths)))
+}
+
+/// Like `Plan::new`, but `named` may hold paths too. The name of a stored database wins over a path.
+pub fn plan(
+    store: &dyn Store,
+    keys: &Identities,
+    named: &[String],
+    time: Option<Time>,
+    cluster: Option<ClusterId>,
+) -> Result<Plan> {
+    let stored = databases(store)?;
+    let needs_paths = stored.iter().any(|name| name == CATALOG)
+        && (named.is_empty() || named.iter().any(|name| !stored.contains(name)));
+    // The catalog is read first, because a running backup stores it last.
+    let Some((catalog, paths)) = needs_paths
+        .then(|| read(store, keys, time, cluster))
+        .transpose()?
+        .flatten()
+    else {
+        return Plan::new(store, named, time, cluster);
+    };
+    let (mut names, mut wanted): (Vec<String>, Vec<String>) =
+        named.iter().cloned().partition(|name| stored.contains(name));
+    if let Some(unknown) = wanted.iter().find(|path| !paths.live.contains_key(*path)) {
+        let known: Vec<&str> = paths.live.keys().take(20).map(String::as_str).collect();
+        return Err(Failure::new(format!(
+            "there is no backup of {unknown} in {} at that time; its folder had {}. What to do: for a deleted path, name an \
+             earlier time",
+            store.name(),
+            if known.is_empty() {
+                "no database".to_owned()
+            } else {
+                known.join(", ")
+            }
+        )));
+    }
+    let required = names.clone();
+    if named.is_empty() {
+        (names, wanted) = (databases(store)?, paths.live.keys().cloned().collect());
+    }
+    wanted.sort();
+    wanted.dedup();
+    names.extend(wanted.iter().filter_map(|path| paths.live.get(path)).cloned());
+    names.sort();
+    names.dedup();
+    let mut plan = Plan::of(store, &names, &required, time, cluster)?;
+    for choice in &mut plan.choices {
+        let name = &choice.database;
+        if name == CATALOG {
+            *choice = catalog.clone();
+        } else if is_generated(name) && !paths.of_database.contains_key(name) {
+            plan.losses.push(format!(
+                "{name} has no path in the backup; `dqlitepy restore --database {name} --output FILE` reads it"
+            ));
+        }
+    }
+    for (path, name) in wanted.iter().filter_map(|path| paths.live.get_key_value(path)) {
+        if let Some(choice) = plan.choices.iter_mut().find(|choice| choice.database == *name) {
+            choice.path = Some(path.clone());
+            continue;
+        }
+        let state_of = |name: &String, time| {
+            Ok::<_, Failure>(
+                Plan::of(store, slice::from_ref(name), &[], time, cluster)?
+                    .choices
+                    .pop(),
+            )
+        };
+        let substitute = if let Some(deletion) = plan.deletions.iter().find(|it| it.database == *name) {
+            // The database was emptied, or else purged after the catalog was last seen.
+            let is_later = deletion.state.time > catalog.state.confirmed
+                && (deletion.cluster != catalog.history.cluster || deletion.state.index > catalog.state.index);
+            let before = deletion.before.filter(|_| is_later);
+            before.map(|time| state_of(name, Some(time))).transpose()?.flatten()
+        } else if Notes::load(store, name)?.was_empty {
+            None
+        } else {
+            let former = paths
+                .former(path)
+                .find_map(|name| state_of(name, time).transpose())
+                .transpose()?;
+            let result = match &former {
+                Some(former) => format!("gets the content of its former database {}", former.database),
+                None => "is empty after a restore; it may never have had a table".to_owned(),
+            };
+            plan.losses
+                .push(format!("{name} is missing in the backup, so {path} {result}"));
+            former
+        };
+        if let Some(mut choice) = substitute {
+            (choice.target, choice.path) = (name.clone(), Some(path.clone()));
+            plan.choices.push(choice);
+        } else if !named.is_empty() {
+            return Err(Failure::new(format!(
+                "nothing was restored: the backup has no content of {path} at that time"
+            )));
+        }
+    }
+    plan.paths = Some(paths);
+    Ok(plan)
+}

@@ -1,0 +1,187 @@
+"""`run` with a backup: containers without a volume, deployments that overlap, and restores by path."""
+
+import json
+import os
+import re
+import shutil
+import urllib.error
+import urllib.request
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+from support import PROGRAM, free_address, wait_until
+
+from .hosts import execute, plain_rows
+
+SELECT = ("sqlite3", "app.db", "SELECT group_concat(a) FROM t")
+REPLACE = "sqlite3 app.db \"VACUUM INTO 'new.db'\" && mv new.db app.db"
+
+
+def insert(value, path="app.db"):
+    return ("sqlite3", path, f"CREATE TABLE IF NOT EXISTS t(a); INSERT INTO t VALUES ({value})")
+
+
+@pytest.fixture
+def store(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "store").mkdir()
+    return tmp_path / "store"
+
+
+@pytest.fixture
+def both(store):
+    return ("--restore-from", store, "--backup", store)
+
+
+def stored_rows(store, *options, path="app.db"):
+    Path("copy.db").unlink(missing_ok=True)
+    execute(PROGRAM, "restore", store, "--database", path, "--output", "copy.db", *options)
+    return plain_rows("copy.db")
+
+
+def probe(address, page):
+    try:
+        with urllib.request.urlopen(f"http://{address}/{page}", timeout=30) as answer:
+            return answer.status, answer.read().decode()
+    except urllib.error.HTTPError as error:
+        return error.code, error.read().decode()
+
+
+def test_short_jobs_on_fresh_disks_keep_all_rows(hosts, store, both):
+    logs = [hosts(1)[1].once(*both, program=insert(number)).stderr for number in range(3)]
+    assert hosts(1)[1].once("--restore-from", store, program=SELECT).stdout == "0,1,2\n"
+    assert not any("is silent for" in log for log in logs)
+
+
+def test_a_job_whose_last_commit_misses_the_store_fails(host, store):
+    program = ("sh", "-c", f"mv {store} {store}.away && sqlite3 app.db 'CREATE TABLE t(a)'")
+    done = host.once("--backup", store, program=program, check=False)
+    assert (done.returncode, "the last commits may be missing" in done.stderr) == (70, True)
+
+
+def test_a_job_waits_out_the_heartbeat_of_an_unrelated_cluster(hosts, store):
+    for number in range(2):
+        hosts(1)[1].once("--backup", store, program=insert(number))
+    assert stored_rows(store) == ["1"]
+
+
+def test_hosts_that_stop_one_after_the_other_succeed(hosts, store):
+    cluster = hosts(3)
+    for host in cluster.nodes:
+        host.start("--backup", store, program=("sh", "-c", "trap 'exit 0' TERM; echo trapped >&2; while sleep 0.2; do :; done"))
+    for host in cluster.nodes:
+        host.wait_for_log("trapped")
+    cluster[2].attach(*insert(1))
+    assert [host.stop() for host in cluster.nodes] == [0, 0, 0]
+    assert stored_rows(store) == ["1"]
+
+
+def test_an_overlapping_deployment_is_not_ready_even_after_a_restart(hosts, store, both):
+    old, http = hosts(1)[1].start(*both).ready(), free_address()
+    old.attach(*insert(1))
+    new = hosts(1)[1].start(*both, "--http", http)
+    new.wait_for_log("is not backed up")
+    wait_until(lambda: "--wait-for-predecessor" in probe(http, "readyz")[1], what="the reason")
+    assert (probe(http, "readyz")[0], probe(http, "livez")[0]) == (503, 200)
+    old.stop()
+    new.stop()
+    new.start(*both).wait_for_log("does not get ready")
+    assert " serves " not in new.log()
+    assert stored_rows(store) == ["1"]
+
+
+def test_a_deployment_waits_for_the_last_upload_of_its_predecessor(hosts, store, both):
+    old, http = hosts(1)[1].start(*both).ready(), free_address()
+    late = hosts(1)[1].once(*both, "--wait-for-predecessor", "1s", check=False)
+    assert (late.returncode, "stop the old container" in late.stderr) == (70, True)
+    new = hosts(1)[1].start(*both, "--http", http, "--wait-for-predecessor", "2m")
+    new.wait_for_log("waiting for the predecessor")
+    old.attach(*insert(1))
+    assert (probe(http, "livez")[0], "predecessor" in probe(http, "readyz")[1]) == (200, True)
+    old.stop()
+    new.ready().attach(*insert(2))
+    new.stop()
+    assert stored_rows(store) == ["1", "2"]
+
+
+def test_a_deployment_waits_for_a_shared_volume(hosts, both):
+    old, new = hosts(1)[1].start(*both).ready(), hosts(1)[1]
+    new.spawn_command(*old.run_words([*both, "--wait-for-predecessor", "2m"], insert(2, old.folder / "app.db")))
+    new.wait_for_log("another node still uses")
+    old.attach(*insert(1))
+    old.stop()
+    assert new.wait_for_exit() == 0
+    assert old.once(program=SELECT).stdout == "1,2\n"
+
+
+def test_a_store_of_0_3_restores_also_without_a_renamed_database(hosts, store):
+    shutil.copytree(Path(__file__).with_name("store-of-0.3"), store, dirs_exist_ok=True)
+    execute(PROGRAM, "backup", "--verify", store)
+    assert hosts(1)[1].once("--restore-from", store, program=SELECT).stdout == "1,2\n"
+    [renamed] = store.glob("v2/new.db_*")
+    shutil.rmtree(renamed)
+    for command, code in [(("backup", "--verify", store), 1), (("restore", store, "--output", "a.db"), 0)]:
+        done = execute(PROGRAM, *command, check=False)
+        assert (done.returncode, f"{renamed.name} is missing" in done.stderr) == (code, True)
+    assert hosts(1)[1].once("--restore-from", store, program=SELECT).stdout == "1\n"
+
+
+def test_a_path_that_was_emptied_stays_empty(hosts, both):
+    script = "sqlite3 app.db 'CREATE TABLE t(a)' && rm app.db && sqlite3 app.db .tables"
+    hosts(1)[1].once(*both, program=("sh", "-c", script))
+    done = hosts(1)[1].once(*both, program=("sqlite3", "app.db", ".tables"))
+    assert (done.stdout, "is missing" in done.stderr) == ("", False)
+
+
+def test_the_commands_know_the_folder(hosts, store):
+    def ok(*arguments):
+        return execute(PROGRAM, *arguments).stdout
+
+    host = hosts(1)[1].start().ready()
+    (host.folder / "sub").mkdir()
+    host.attach(*insert(1))
+    host.attach(*insert(7, "sub/gone.db"))
+    assert "sub/gone.db was stored" in ok("backup", host.address, store)
+    before = datetime.now(UTC).isoformat()
+    assert "sub/gone.db was stored" in ok("backup", host.address, "other", "--database", "sub/gone.db")
+    assert "sub/gone.db" in ok("databases", host.address)
+    listed = json.loads(ok("backup", "--list", "--json", store, "--database", "sub/gone.db"))
+    assert [database["path"] for database in listed["databases"]] == ["sub/gone.db"]
+    host.attach("sh", "-c", REPLACE)
+    host.attach(*insert(2))
+    host.attach(*insert(3, "later.db"))
+    ok("delete", host.address, "sub/gone.db", "--yes")
+    host.wait_for_files("app.db", "later.db")
+    ok("backup", host.address, store)
+
+    assert "Delete later.db" in ok("restore", host.address, store, "--time", before, "--yes")
+    host.wait_for_files("app.db", "sub/gone.db")
+    host.manage("undelete", "later.db")
+    assert [host.rows(path) for path in ("app.db", "sub/gone.db", "later.db")] == [["1"], ["7"], ["3"]]
+    ok("restore", host.address, store, "--database", "app.db", "--missing-rows", "t", "--yes")
+    ok("restore", host.address, store, "--database", "later.db", "--as", "again.db", "--yes")
+    assert (host.rows("app.db"), host.rows("again.db")) == (["1", "2"], ["3"])
+
+
+def test_a_fresh_folder_starts_again_after_a_restore(hosts, store):
+    hosts(1)[1].once("--backup", store, program=insert(1))
+    fresh = hosts(1)[1].start().ready()
+    fresh.attach(*insert(9))
+    execute(PROGRAM, "restore", fresh.address, store, "--yes")
+    refused = execute(PROGRAM, "restore", fresh.address, store, "--database", "dqlitepy-run", "--yes", check=False)
+    fresh.stop()
+    assert fresh.once(program=SELECT).stdout == "1\n"
+    assert "another folder" in refused.stderr
+
+
+def test_a_volume_that_is_set_back_is_noticed(host, store):
+    host.once("--backup", store, program=insert(1))
+    shutil.copytree(host.dir, "volume", ignore=lambda folder, names: [it for it in names if Path(folder, it).is_socket()])
+    assert "set back" not in host.once("--backup", store, program=insert(2)).stderr
+    shutil.rmtree(host.dir)
+    os.rename("volume", host.dir)
+    log = host.once("--backup", store, program=insert(3)).stderr
+    [(time, name)] = re.findall(r"set back.*--time (\S+) --database (app.db_\w+)", log)
+    assert stored_rows(store, "--time", time, path=name) == ["1", "2"]
+    assert "set back" in execute(PROGRAM, "backup", "--list", store).stderr
