@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dqlitepy::{Client, Member};
+use dqlitepy::{Client, Member, Role};
 use serde_json::{Value, json};
 
 use super::follow;
@@ -77,9 +77,11 @@ pub fn is_covered(job: &Job, address: &str) -> Result<bool> {
     // The last member to stop has no leader.
     let leader = (!members.is_empty()).then(|| client.leader().ok()).flatten();
     let status = client.status(leader.as_deref().unwrap_or(address))?;
-    let is_stored = |index: u64| {
-        listed_in(&status).is_some_and(|all| all.iter().all(|it| it.version.is_some_and(|version| version <= index)))
+    let last_change = || {
+        let versions = listed_in(&status)?.into_iter().map(|it| it.version.unwrap_or(u64::MAX));
+        Some(versions.max().unwrap_or(0))
     };
+    let is_stored = |index: u64| index >= *job.last_commit.get_or_init(|| last_change().unwrap_or(u64::MAX));
     if is_stored(job.metrics.index()) {
         return Ok(true);
     }
@@ -87,10 +89,15 @@ pub fn is_covered(job: &Job, address: &str) -> Result<bool> {
     let Some(holder) = lease["member"].as_str().filter(|holder| *holder != address) else {
         return Ok(false);
     };
-    let is_member = members.iter().any(|member| member.address == holder);
-    // A holder that announces its stop after this read makes its last survey after it too.
-    let continues = is_member && lease["stopping"] != true && client.status(holder).is_ok();
-    Ok(continues || (lease["cluster"] == status["cluster_id"] && lease["index"].as_u64().is_some_and(is_stored)))
+    if lease["cluster"] == status["cluster_id"] && lease["index"].as_u64().is_some_and(is_stored) {
+        return Ok(true);
+    }
+    let stays = |member: &&Member| member.address != address && client.status(&member.address).is_ok();
+    let others: Vec<&Member> = members.iter().filter(stays).collect();
+    let voters = members.iter().filter(|member| member.role == Role::Voter).count();
+    // The holder needs a leader. If it announces its stop after this read, it makes its last survey after it too.
+    let keeps_leader = 2 * others.len() > voters;
+    Ok(keeps_leader && lease["stopping"] != true && others.iter().any(|member| member.address == holder))
 }
 
 impl Candidate {
@@ -229,10 +236,13 @@ impl Candidate {
         }
         (self.lease, self.changed) = (lease, Moment::now());
         let is_from_member = members.iter().any(|member| self.holder() == Some(&member.address));
+        let number = |key: &str| self.lease[key].as_u64().filter(|number| *number > 0 && is_from_member);
+        if let Some(index) = number("index").filter(|_| self.lease["cluster"] == self.cluster.to_string().as_str()) {
+            self.job.metrics.confirm_index(Some(index));
+        }
         // The other host's clock may be wrong, so only the difference of its two times is used. The lease was written
         // after the previous read.
-        let time = |key: &str| self.lease[key].as_u64().filter(|time| *time > 0 && is_from_member);
-        if let (Some(read), Some(renewed), Some(confirmed)) = (previous_read, time("renewed"), time("confirmed")) {
+        if let (Some(read), Some(renewed), Some(confirmed)) = (previous_read, number("renewed"), number("confirmed")) {
             let age = Duration::from_millis(renewed.saturating_sub(confirmed));
             self.job.metrics.confirm(read.minus(age));
         }

@@ -93,6 +93,8 @@ pub struct Supervisor {
     surveyed: Option<Moment>,
     /// When the backup began, or when it last noticed that the clock was set.
     clock_set: Moment,
+    /// The moment and the log index of a survey with which the store has not caught up yet.
+    unconfirmed: Option<(Moment, Option<u64>)>,
     gate: Gate,
     gate_log: RetryLog,
     survey_log: RetryLog,
@@ -132,6 +134,7 @@ impl Supervisor {
             single_backup: None,
             surveyed: None,
             clock_set: Moment::now(),
+            unconfirmed: None,
             gate: Gate::default(),
             gate_log: RetryLog::new(format!("the backup of {CATALOG}")),
             survey_log: RetryLog::new("listing the databases for the backup".to_owned()),
@@ -142,8 +145,9 @@ impl Supervisor {
     /// Surveys the cluster, and starts the work that is due.
     pub fn tick(&mut self) {
         self.collect();
-        let mut origin = self.survey();
-        if let Some(origin) = &mut origin {
+        if let Some(origin) = &mut self.survey() {
+            self.unconfirmed
+                .get_or_insert((origin.survey.asked, origin.survey.index));
             let mut allowance = Allowance::new(self.followed.len());
             for (_, followed) in self.followed.iter_mut().filter(|(name, _)| *name != CATALOG) {
                 followed.start_due(origin, &self.pools, &mut allowance, &self.stop);
@@ -156,8 +160,8 @@ impl Supervisor {
         }
         if let Some(confirmed) = self.confirmed() {
             self.job.metrics.confirm(confirmed);
-            if let Some(origin) = origin.filter(|origin| !confirmed.is_before(origin.survey.asked)) {
-                self.job.metrics.confirm_index(origin.survey.index);
+            if let Some((_, index)) = self.unconfirmed.take_if(|(asked, _)| !confirmed.is_before(*asked)) {
+                self.job.metrics.confirm_index(index);
             }
         }
     }

@@ -44,6 +44,8 @@ pub struct Job {
     pub is_in_member: bool,
     /// When the cluster's only member started, and the last index of its raft log before that.
     pub lone_start: OnceLock<(Moment, u64)>,
+    /// The index of the last change when the member began to stop. Later ones come from other hosts.
+    pub last_commit: OnceLock<u64>,
     claimant: Mutex<Claimant>,
     /// The standing that was last logged, and when.
     logged: Mutex<Option<(Standing, Moment)>>,
@@ -59,6 +61,7 @@ impl Job {
             metrics: Arc::new(Metrics::new()),
             is_in_member: false,
             lone_start: OnceLock::new(),
+            last_commit: OnceLock::new(),
             claimant: Mutex::default(),
             logged: Mutex::default(),
         }
