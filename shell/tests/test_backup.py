@@ -32,8 +32,8 @@ from stores import (
 from support import PROGRAM, ROOT
 from support.harness import Cluster
 from support.program import run
-from terminal import Terminal
 from support.tools import need
+from terminal import Terminal
 
 pytestmark = pytest.mark.usefixtures("isolated")
 

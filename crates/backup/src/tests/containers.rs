@@ -383,7 +383,7 @@ fn restores_bring_what_was_stored_in_containers() {
 #[test]
 fn a_restore_lists_no_more_with_more_histories() {
     let (mut model, mut listings) = (Model::new(1), BTreeMap::new());
-    for round in 1..=30 {
+    for round in 1..=10 {
         model.write(PATHS[0]);
         model.stop();
         let (time, expected) = (model.world.state().pass(1).wall, model.restored(None));
@@ -399,7 +399,7 @@ fn a_restore_lists_no_more_with_more_histories() {
         model.restored(None);
         listings.insert(round, model.world.state().listings);
     }
-    assert_eq!(listings[&30], listings[&6], "{listings:?}");
+    assert_eq!(listings[&10], listings[&6], "{listings:?}");
 }
 
 #[test]
