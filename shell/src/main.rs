@@ -88,6 +88,7 @@ fn dispatch(options: Options) -> Result<i32> {
             confirm,
         }) => cluster::transfer(&cluster, member.as_deref(), &confirm),
         Some(Command::Backup(command)) => command.run(),
+        Some(Command::Rows(command)) => command.run(),
         Some(Command::Doctor { directories, json }) => doctor::doctor(&directories, json),
         Some(Command::Recover(options)) => recover::recover(&options),
         Some(Command::Serve(options)) => serve::serve(&options),

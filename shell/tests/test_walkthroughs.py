@@ -5,13 +5,13 @@ The `sh` blocks of a page run in one bash, in a network of their own. A `text` b
 
 import os
 import re
-import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 from support import BUSY, PROGRAM, ROOT
+from support.tools import need
 
 STEP = re.compile(r"^```sh\n(.*?)^```\n(?:\n```text\n(.*?)^```$)?", re.DOTALL | re.MULTILINE)
 END_OF_STEP = "-- end of step"
@@ -20,9 +20,7 @@ SANDBOX = ["unshare", *([] if os.geteuid() == 0 else ["-r"]), "--net", "--pid", 
 
 
 def paste(script, folder):
-    for tool in ("ip", *(["curl"] if "curl " in script else [])):
-        if not shutil.which(tool):
-            pytest.skip(f"{tool} is missing")
+    need("ip", *(["curl"] if "curl " in script else []))
     if subprocess.run([*SANDBOX, "ip", "link", "set", "lo", "up"], capture_output=True, check=False).returncode:
         pytest.skip("this system allows no namespaces")
     path = os.pathsep.join([str(PROGRAM.parent), str(Path(sys.executable).parent), os.environ["PATH"]])

@@ -104,6 +104,8 @@ pub(crate) enum Command {
     },
     #[command(flatten)]
     Backup(crate::commands::backup::Command),
+    #[command(flatten)]
+    Rows(crate::commands::rows::Command),
     /// Examine a data directory without changing it, also while its node runs
     Doctor {
         #[arg(required = true, value_name = "DIR")]

@@ -6,6 +6,7 @@ pub(crate) mod cluster;
 pub(crate) mod doctor;
 pub(crate) mod marker;
 pub(crate) mod recover;
+pub(crate) mod rows;
 pub(crate) mod run;
 pub(crate) mod secret;
 pub(crate) mod serve;

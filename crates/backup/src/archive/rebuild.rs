@@ -27,13 +27,40 @@ pub struct Chain<'a> {
     pub steps: &'a [Step],
 }
 
+/// Receives the content of a chain, step by step.
+pub trait Output: Send {
+    /// Takes consecutive pages, which are not checked yet.
+    fn write(&mut self, first_page: u32, run: &[u8]) -> Result<()>;
+
+    /// Is called when all pages of a step were written and the database's checksum is right.
+    fn finish_step(&mut self, step: &Step) -> Result<()>;
+}
+
+impl Output for Option<&File> {
+    fn write(&mut self, first_page: u32, run: &[u8]) -> Result<()> {
+        let offset = u64::from(first_page - 1) * PAGE as u64;
+        self.map_or(Ok(()), |file| file.write_all_at(run, offset))
+            .map_err(output_failed)
+    }
+
+    fn finish_step(&mut self, step: &Step) -> Result<()> {
+        self.map_or(Ok(()), |file| file.set_len(step.database_bytes()))
+            .map_err(output_failed)
+    }
+}
+
 impl Chain<'_> {
     pub fn is_encrypted(&self) -> bool {
         self.steps.iter().any(|step| step.is_encrypted)
     }
 
-    /// Applies the steps to `output`, an empty file, and compares the database's checksum after each of them.
-    pub fn rebuild(&self, identities: &Identities, output: Option<&File>, progress: Progress<'_>) -> Result<()> {
+    /// Applies the steps to `output`, an empty file.
+    pub fn rebuild(&self, identities: &Identities, mut output: Option<&File>, progress: Progress<'_>) -> Result<()> {
+        self.replay(identities, &mut output, progress)
+    }
+
+    /// Passes the steps to `output`, and compares the database's checksum after each of them.
+    pub fn replay(&self, identities: &Identities, output: &mut dyn Output, progress: Progress<'_>) -> Result<()> {
         let mut database = Database {
             hashes: PageHashes::new(self.history),
             output,
@@ -44,13 +71,13 @@ impl Chain<'_> {
                 Kind::Full => database.read_full_copy(content, step.pages),
                 Kind::Changes | Kind::Deleted => database.read_changes(content, step.pages),
             })?;
-            database.resize(step.pages)?;
+            database.hashes.resize(step.pages);
             if database.hashes.checksum() != step.checksum {
                 return Err(Failure::new(format!(
                     "{path} does not fit the files before it: the database's checksum differs"
                 )));
             }
-            Ok(())
+            database.output.finish_step(step)
         })
     }
 
@@ -138,10 +165,10 @@ impl Read for Counted<'_, '_> {
     }
 }
 
-/// The database that is being rebuilt: the hashes of its pages, and its file unless the backup is only checked.
+/// The database that is being rebuilt: the hashes of its pages, and their destination.
 struct Database<'a> {
     hashes: PageHashes,
-    output: Option<&'a File>,
+    output: &'a mut dyn Output,
 }
 
 fn output_failed(error: io::Error) -> Failure {
@@ -191,17 +218,6 @@ impl Database<'_> {
         for (page, number) in run.chunks_exact(PAGE).zip(first..=u32::MAX) {
             self.hashes.set(number, self.hashes.hash(number, page));
         }
-        let offset = u64::from(first - 1) * PAGE as u64;
-        self.output
-            .map_or(Ok(()), |file| file.write_all_at(run, offset))
-            .map_err(output_failed)
-    }
-
-    fn resize(&mut self, pages: u32) -> Result<()> {
-        self.hashes.resize(pages);
-        let size = u64::from(pages) * PAGE as u64;
-        self.output
-            .map_or(Ok(()), |file| file.set_len(size))
-            .map_err(output_failed)
+        self.output.write(first, run)
     }
 }

@@ -12,6 +12,7 @@ use std::thread;
 use crate::failure::{Failure, Result};
 pub use interface::{Listing, PARALLEL, Store, Upload};
 use name::Location;
+pub use remote::network::Network;
 pub use remote::own_variables;
 
 /// Opens a store, and contacts it only if its name looks mistaken. `create` makes a missing folder.

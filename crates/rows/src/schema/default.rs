@@ -2,7 +2,9 @@
 //!
 //! SQLite allows only literals there, with signs, parentheses and casts.
 
-use super::syntax::{Term, after, grouped, span};
+use dqlitepy_common::sql::Class;
+
+use super::syntax::{after, grouped, span};
 use crate::value::{Encoding, Value};
 
 const MOST_NESTING: usize = 32;
@@ -67,21 +69,20 @@ pub(super) fn evaluate(sql: &str, affinity: Affinity, encoding: Encoding, depth:
         return None;
     }
     let inner = |sql, affinity| evaluate(sql, affinity, encoding, depth + 1);
-    let is_numeral = |term: &Term<'_>| term.text.starts_with(|c: char| c.is_ascii_digit() || c == '.');
     let terms = grouped(sql);
     let value = match &terms[..] {
         [group] if group.inside().is_some() => inner(group.inside()?, affinity)?,
         [sign, rest @ ..] if sign.is("+") => inner(span(sql, rest), affinity)?,
-        [first, ..] if is_numeral(first) => numeral("", span(sql, &terms), affinity)?,
-        [sign, first, ..] if sign.is("-") && is_numeral(first) => numeral("-", span(sql, &terms[1..]), affinity)?,
+        [digits] if digits.class == Class::Number => numeral("", digits.text, affinity)?,
+        [sign, digits] if sign.is("-") && digits.class == Class::Number => numeral("-", digits.text, affinity)?,
         [sign, rest @ ..] if sign.is("-") => match inner(span(sql, rest), Affinity::Numeric)? {
             Value::Integer(integer) => Value::Integer(integer.checked_neg()?),
             Value::Real(real) => Value::Real(-real),
             Value::Null => Value::Null,
             _ => return None,
         },
-        [word, digits] if word.is("x") => {
-            let digits = digits.name()?;
+        [blob] if blob.class == Class::Blob => {
+            let digits = blob.text.get(2..)?.strip_suffix('\'')?;
             let byte = |pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
             Value::Blob(digits.as_bytes().chunks(2).map(byte).collect::<Option<_>>()?)
         }

@@ -4,7 +4,6 @@ mod default;
 mod object;
 mod syntax;
 mod table;
-mod tokens;
 
 use std::collections::{HashMap, HashSet};
 

@@ -1,5 +1,7 @@
 //! The rows of sqlite_schema, and what virtual tables and triggers have to do with other tables.
 
+use dqlitepy_common::sql::missing_end;
+
 use super::syntax::{Term, after, flat, grouped, list, mentions, name_after, span};
 use crate::value::Value;
 
@@ -75,7 +77,7 @@ impl Object {
             Kind::Trigger => terms.windows(2).position(|pair| pair[0].is(";") && pair[1].is("END"))? + 2,
             _ => terms.iter().position(|term| term.is(";")).unwrap_or(terms.len()),
         };
-        let has_open_quote = terms[end - 1].text.starts_with(['\'', '"', '`', '[']) && terms[end - 1].name().is_none();
+        let has_open_quote = missing_end(terms[end - 1].text.as_bytes()).is_some();
         let sql = span(&sql, &terms[..end]).to_owned();
         (!has_open_quote && !sql.contains('\0')).then_some(Self {
             kind,

@@ -1,6 +1,6 @@
 //! Gives the parsers of the schema a statement's tokens, and groups those in parentheses.
 
-use super::tokens::{Token, tokens, unquoted};
+use dqlitepy_common::sql::{Class, Token, Tokens, unquoted};
 
 /// A token, or everything from a parenthesis to its partner.
 #[derive(Clone, Copy)]
@@ -8,7 +8,7 @@ pub(super) struct Term<'a> {
     pub(super) text: &'a str,
     /// The offset of `text` in the text that was split.
     start: usize,
-    token: Token,
+    pub(super) class: Class,
 }
 
 impl<'a> Term<'a> {
@@ -23,9 +23,8 @@ impl<'a> Term<'a> {
 
     /// Returns a word as it is, and a quoted name or text without its quotes.
     pub(super) fn name(&self) -> Option<String> {
-        match self.token {
-            Token::Word => Some(self.text.to_owned()),
-            Token::Literal | Token::Name => String::from_utf8(unquoted(self.text.as_bytes())?).ok(),
+        match self.class {
+            Class::Word | Class::String | Class::Quoted => String::from_utf8(unquoted(self.text.as_bytes())?).ok(),
             _ => None,
         }
     }
@@ -38,17 +37,9 @@ impl<'a> Term<'a> {
 
 /// Returns the tokens, without white space and comments.
 pub(super) fn flat(sql: &str) -> Vec<Term<'_>> {
-    let mut end = 0;
-    let terms = tokens(sql.as_bytes()).filter_map(|(token, bytes)| {
-        let start = end;
-        end += bytes.len();
-        (token != Token::Blank).then_some(Term {
-            text: sql.get(start..end)?,
-            start,
-            token,
-        })
-    });
-    terms.collect()
+    Tokens::new(sql)
+        .map(|Token { class, text, start }| Term { text, start, class })
+        .collect()
 }
 
 /// Returns the tokens outside parentheses, and one term for each group.

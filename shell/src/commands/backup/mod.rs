@@ -7,8 +7,8 @@ mod inspect;
 mod missing_rows;
 mod node;
 mod restore;
-mod time_arguments;
-mod wiring;
+pub(super) mod time_arguments;
+pub(super) mod wiring;
 
 use clap::Subcommand;
 

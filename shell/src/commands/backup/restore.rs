@@ -14,8 +14,9 @@ use dqlitepy_folder::{CATALOG, Catalog};
 use serde_json::{Value, json};
 
 use super::folder::{self, Destination};
-use super::missing_rows::{PastState, RowCopy};
+use super::missing_rows::RowCopy;
 use super::time_arguments::parse_time;
+use crate::commands::rows::states::file::FileState;
 use crate::connect::{self, Confirm, Connect, Connection};
 use crate::failure::{Failure, Result};
 use crate::output::for_terminal;
@@ -227,10 +228,10 @@ impl Run<'_> {
             ));
         };
         self.show_plan(&[format!("into {name}, but only the rows that are missing there")])?;
-        let past = PastState::load(self.fetch(choice, TemporaryFile::new()?)?)?;
+        let past = FileState::open(self.fetch(choice, TemporaryFile::new()?)?.path())?;
         let connection = connect::connection(&options.first, &options.connect, 600)?;
         let present = connect::open(&connection, name, false)?;
-        let copy = RowCopy::new(past.session(), &present, &options.missing_rows)?;
+        let copy = RowCopy::new(&past, &present, &options.missing_rows)?;
         let mut outcome = copy.plan()?;
         outcome.summary().iter().try_for_each(|line| self.say(line))?;
         if options.time.is_none() && outcome.copied() == 0 {

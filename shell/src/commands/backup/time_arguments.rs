@@ -24,7 +24,7 @@ pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
 }
 
 /// Reads a date with its time and zone, or a duration followed by "ago".
-pub(super) fn parse_time(text: &str) -> Result<Time, String> {
+pub(crate) fn parse_time(text: &str) -> Result<Time, String> {
     match text.trim().strip_suffix("ago") {
         Some(duration) => Ok(Time::now().minus(parse_duration(duration)?)),
         None => parse_date(text).map_err(|advice| format!("{advice}; or write \"10 minutes ago\"")),

@@ -8,7 +8,7 @@ use crate::failure::Failure;
 use crate::output::for_terminal;
 use crate::terminal::{self, Bar, Unit};
 
-pub(super) fn install() {
+pub(crate) fn install() {
     hooks::install(Hooks {
         log: terminal::say,
         warn: terminal::warn,

@@ -16,7 +16,7 @@ mod aws_profile;
 mod azure;
 mod google;
 mod keys;
-mod network;
+pub(super) mod network;
 mod s3;
 mod transport;
 mod trust;

@@ -55,7 +55,7 @@ pub(super) fn is_metadata_service(uri: &Uri) -> bool {
 }
 
 /// The connection pools: one without a proxy, and one for each scheme's proxy.
-pub(super) struct Network {
+pub struct Network {
     direct: Agent,
     http_proxy: Option<Agent>,
     https_proxy: Option<Agent>,
@@ -64,7 +64,7 @@ pub(super) struct Network {
 
 impl Network {
     /// `bundle` is a PEM file with the certificate authorities to trust in place of the host's.
-    pub(super) fn new(bundle: Option<String>) -> Result<Self> {
+    pub fn new(bundle: Option<String>) -> Result<Self> {
         #[allow(
             deprecated,
             reason = "ring lacks post-quantum key exchanges, but needs no second crypto library"
@@ -106,7 +106,7 @@ impl Network {
         })
     }
 
-    pub(super) fn agent_for(&self, uri: &Uri) -> &Agent {
+    pub fn agent_for(&self, uri: &Uri) -> &Agent {
         let (proxy, default_port) = match uri.scheme_str() {
             Some("https") => (&self.https_proxy, 443),
             _ => (&self.http_proxy, 80),

@@ -2,14 +2,15 @@
 //!
 //! It only inserts. A row that cannot be inserted as it was is reported with all its values.
 
-mod past;
 mod table;
 
-use dqlitepy::{Connection as Session, ErrorKind, Statement};
+use dqlitepy::{Connection as Session, ErrorKind};
+use dqlitepy_rows::{Database, Source};
 use serde_json::{Map, Value, json};
 
+use crate::commands::rows::render::sql::literal;
+use crate::commands::rows::states::live::Live;
 use crate::failure::{Failure, Result};
-pub(super) use past::PastState;
 use table::{Row, Standing, Table};
 
 /// SQLite's codes for a row that the table refuses: SQLITE_CONSTRAINT and SQLITE_MISMATCH.
@@ -18,8 +19,8 @@ const KEY_IS_TAKEN: &str = "its key belongs to a row with other values, which wa
 
 /// A copy of missing rows whose tables have been checked.
 pub(super) struct RowCopy<'a> {
-    past: &'a Session,
-    present: &'a Session,
+    past: Database<'a>,
+    present: Live<'a>,
     tables: Vec<Table>,
 }
 
@@ -35,11 +36,13 @@ struct Tally<'a> {
 }
 
 impl<'a> RowCopy<'a> {
-    pub(super) fn new(past: &'a Session, present: &'a Session, names: &[String]) -> Result<Self> {
+    pub(super) fn new(past: &'a dyn Source, present: &'a Session, names: &[String]) -> Result<Self> {
+        let (past, present) = (Database::open(past)?, Live::new(present)?);
+        let schema = present.schema()?;
         let mut tables: Vec<Table> = Vec::new();
         for name in names {
             if !tables.iter().any(|table| table.name.eq_ignore_ascii_case(name)) {
-                tables.push(Table::new(past, present, name)?);
+                tables.push(Table::new(&past.schema, &schema, name)?);
             }
         }
         Ok(Self { past, present, tables })
@@ -53,9 +56,9 @@ impl<'a> RowCopy<'a> {
 
     /// Inserts the missing rows in one transaction. It compares the tables again, because they may have changed since the plan.
     pub(super) fn run(&self) -> Result<Outcome<'_>> {
-        self.present.execute_batch("BEGIN IMMEDIATE")?;
+        self.present.session.execute_batch("BEGIN IMMEDIATE")?;
         let done = self.insert_all().and_then(|outcome| {
-            self.present.execute_batch("COMMIT")?;
+            self.present.session.execute_batch("COMMIT")?;
             Ok(outcome)
         });
         // Closing the session rolls the transaction back.
@@ -69,20 +72,19 @@ impl<'a> RowCopy<'a> {
     }
 
     fn insert_all(&self) -> Result<Outcome<'_>> {
-        let (mut tallies, mut statements) = (Vec::new(), Vec::new());
-        for table in &self.tables {
-            let mut statement = self.present.prepare(&table.insert_statement())?;
-            tallies.push(self.tally(table, |row| self.insert(&mut statement, row))?);
-            statements.push(statement);
-        }
+        let tallies = self
+            .tables
+            .iter()
+            .map(|table| self.tally(table, |row| self.insert(table, row)));
+        let mut tallies = tallies.collect::<Result<Vec<_>>>()?;
         // A foreign key refuses a row whose parent is inserted later, so refused rows are tried until none is accepted.
         // Each round reverses their order, which places a whole chain of parents at once.
         let mut has_progress = tallies.iter().any(|tally| tally.copied > 0);
         while std::mem::take(&mut has_progress) {
-            for (tally, statement) in tallies.iter_mut().zip(&mut statements) {
+            for tally in &mut tallies {
                 for (row, reason) in std::mem::take(&mut tally.unplaced).into_iter().rev() {
                     let refusal = match reason.contains("FOREIGN KEY") {
-                        true => self.insert(statement, &row)?,
+                        true => self.insert(tally.table, &row)?,
                         false => Some(reason),
                     };
                     match refusal {
@@ -103,7 +105,7 @@ impl<'a> RowCopy<'a> {
             copied: 0,
             unplaced: Vec::new(),
         };
-        table.compare(self.past, self.present, |standing, row| {
+        table.compare(&self.past, &self.present, |standing, row| {
             match standing {
                 Standing::Present => tally.present += 1,
                 Standing::KeyIsTaken => tally.unplaced.push((row, KEY_IS_TAKEN.to_owned())),
@@ -118,8 +120,8 @@ impl<'a> RowCopy<'a> {
     }
 
     /// Inserts a row, and returns the reason if the table refuses it.
-    fn insert(&self, statement: &mut Statement<'_>, row: &Row) -> Result<Option<String>> {
-        match statement.execute(row) {
+    fn insert(&self, table: &Table, row: &Row) -> Result<Option<String>> {
+        match table.insert(&self.present, row) {
             Ok(0) => Ok(Some("a trigger has ignored it".to_owned())),
             Ok(_) => Ok(None),
             // A trigger may have rolled the whole transaction back.
@@ -127,7 +129,7 @@ impl<'a> RowCopy<'a> {
                 if error
                     .sqlite_code()
                     .is_some_and(|code| REFUSALS.contains(&(code & 0xff)))
-                    && self.present.in_transaction() =>
+                    && self.present.session.in_transaction() =>
             {
                 Ok(Some(error.to_string()))
             }
@@ -168,7 +170,7 @@ impl Outcome<'_> {
     pub(super) fn json(&self) -> Vec<Value> {
         let of_table = |tally: &Tally<'_>| {
             let unplaced = tally.unplaced.iter().map(|(row, reason)| {
-                let values = row.iter().map(|value| json!(table::literal(value)));
+                let values = row.iter().map(|value| json!(literal(value, tally.table.encoding)));
                 json!({"values": tally.table.columns.iter().cloned().zip(values).collect::<Map<_, _>>(), "reason": reason})
             });
             json!({

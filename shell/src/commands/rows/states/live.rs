@@ -1,0 +1,134 @@
+//! Reads and writes exact values in the cluster's database.
+//!
+//! The protocol converts the values of DATETIME and BOOLEAN columns, and cannot carry every text. So results are
+//! expressions with texts in hex, and unusual texts are sent as literals.
+
+use dqlitepy::{Connection as Session, ValueRef};
+use dqlitepy_backup::cluster::databases::{has_content, listed_in};
+use dqlitepy_folder::{CATALOG, live_paths};
+use dqlitepy_rows::{Encoding, Schema, Value};
+
+use crate::commands::rows::render::sql::literal;
+use crate::connect::{self, Connection, text_rows};
+use crate::failure::{Failure, Result};
+
+/// Opens an existing database by its name or else by its path under `run`, and returns its name too.
+pub(crate) fn open_live(connection: &Connection, given: &str) -> Result<(String, Session)> {
+    let open = |name: &str| connect::open(connection, name, true);
+    let client = connection.client()?;
+    let status = client.status(&client.leader()?).unwrap_or_default();
+    // Opening a name would add it to the list. A leader of go-dqlite has no list.
+    let listed = listed_in(&status);
+    let is_listed = |name: &str| listed.iter().flatten().any(|database| database.name == name);
+    if listed.is_none() || is_listed(given) {
+        let session = open(given)?;
+        if has_content(&session)? {
+            return Ok((given.to_owned(), session));
+        }
+    }
+    if is_listed(CATALOG)
+        && let Some(name) = live_paths(&open(CATALOG)?)?.remove(given)
+    {
+        return open(&name).map(|session| (name, session));
+    }
+    Err(Failure::new(format!(
+        "there is no database {given} in this cluster. What to do: use a name or path that `dqlitepy databases` lists"
+    )))
+}
+
+pub(crate) struct Live<'a> {
+    pub(crate) session: &'a Session,
+    pub(crate) encoding: Encoding,
+}
+
+impl<'a> Live<'a> {
+    pub(crate) fn new(session: &'a Session) -> Result<Self> {
+        let encoding = match &*text_rows(session, "SELECT hex('a') FROM (SELECT count(*) FROM sqlite_schema)")?
+            .concat()
+            .concat()
+        {
+            "6100" => Encoding::Utf16Le,
+            "0061" => Encoding::Utf16Be,
+            _ => Encoding::Utf8,
+        };
+        Ok(Self { session, encoding })
+    }
+
+    pub(crate) fn pragma(&self, name: &str) -> Result<i64> {
+        Ok(self
+            .session
+            .query_row(&format!("PRAGMA {name}"), &[], |row| row.get(0))?)
+    }
+
+    pub(crate) fn schema(&self) -> Result<Schema> {
+        let rows = self.collect(
+            &["type", "name", "tbl_name", "rootpage", "sql"],
+            "sqlite_schema ORDER BY rowid",
+            &[],
+        )?;
+        Ok(Schema::new(&rows, self.encoding)?)
+    }
+
+    /// Passes the rows of `SELECT columns FROM from` to `take`, which must not use the session.
+    pub(crate) fn select(
+        &self,
+        columns: &[impl AsRef<str>],
+        from: &str,
+        parameters: &[dqlitepy::Value],
+        mut take: impl FnMut(Vec<Value>),
+    ) -> Result<()> {
+        let exact = |column: &str| format!("CASE typeof({column}) WHEN 'text' THEN hex({column}) ELSE {column} END");
+        let columns: Vec<String> = columns.iter().map(|column| exact(column.as_ref())).collect();
+        let mut rows = self
+            .session
+            .query(&format!("SELECT {} FROM {from}", columns.join(", ")), parameters)?;
+        while let Some(row) = rows.next_row()? {
+            let values: Option<_> = row.values().iter().map(|value| self.decode(*value)).collect();
+            take(values.ok_or_else(|| Failure::new("the leader has sent invalid hex digits"))?);
+        }
+        Ok(rows.close()?)
+    }
+
+    pub(crate) fn collect(
+        &self,
+        columns: &[impl AsRef<str>],
+        from: &str,
+        parameters: &[dqlitepy::Value],
+    ) -> Result<Vec<Vec<Value>>> {
+        let mut rows = Vec::new();
+        self.select(columns, from, parameters, |row| rows.push(row))
+            .map(|()| rows)
+    }
+
+    fn decode(&self, value: ValueRef<'_>) -> Option<Value> {
+        let byte = |digits| u8::from_str_radix(str::from_utf8(digits).ok()?, 16).ok();
+        Some(match value {
+            ValueRef::Null => Value::Null,
+            ValueRef::Integer(integer) => Value::Integer(integer),
+            ValueRef::Real(real) => Value::Real(real),
+            ValueRef::Text(hex) => self
+                .encoding
+                .decode(&hex.chunks(2).map(byte).collect::<Option<Vec<_>>>()?),
+            ValueRef::Blob(bytes) => Value::Blob(bytes.to_vec()),
+        })
+    }
+}
+
+/// The parameters of one statement.
+#[derive(Default)]
+pub(crate) struct Parameters(pub(crate) Vec<dqlitepy::Value>);
+
+impl Parameters {
+    /// Returns the SQL that stands for the value.
+    pub(crate) fn add(&mut self, value: &Value, encoding: Encoding) -> String {
+        self.0.push(match value {
+            Value::Null => dqlitepy::Value::Null,
+            Value::Integer(integer) => (*integer).into(),
+            Value::Real(real) => (*real).into(),
+            Value::Text(text) if !text.contains('\0') => text.as_str().into(),
+            Value::Blob(bytes) => bytes.clone().into(),
+            Value::Text(_) | Value::InvalidText(_) => return literal(value, encoding),
+        });
+        "?".to_owned()
+    }
+}

@@ -1,0 +1,260 @@
+//! `dqlitepy undo`: reverts the changes of a period in one transaction, and keeps later writes.
+
+mod apply;
+mod list;
+mod plan;
+mod references;
+mod request;
+mod triggers;
+
+use std::fs;
+use std::path::PathBuf;
+
+use clap::Args;
+use dqlitepy::ErrorKind;
+use dqlitepy_backup::clock::Time;
+use dqlitepy_rows::{Encoding, Row};
+use serde_json::{Value as Json, json};
+
+use super::render::json::row_event;
+use super::render::{self, sql::describe};
+use super::selection::Selection;
+use super::states::file::compare;
+use super::states::live::{Live, open_live};
+use super::states::past::{Past, PastOptions, parse_time};
+use crate::connect::{self, Confirm, Connect};
+use crate::failure::{Failure, Result};
+use crate::report;
+use crate::terminal::confirm;
+use plan::Plan;
+use request::Request;
+
+#[derive(Args, Debug)]
+#[command(
+    override_usage = "dqlitepy undo [OPTIONS] <CLUSTER> <STORE> --from <TIME> --to <TIME>\n       \
+                            dqlitepy undo [OPTIONS] <CLUSTER> --saved <FILE>"
+)]
+pub(crate) struct Undo {
+    /// Addresses of members, a node's data directory, a cluster.yaml, or a marker
+    cluster: String,
+    /// A folder, or a bucket such as s3://BUCKET/PREFIX
+    #[arg(required_unless_present = "saved", requires_all = ["from", "to"])]
+    store: Option<String>,
+    /// A time before the mistake, as for `restore --time`; `diff --timeline` finds it
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    from: Option<Time>,
+    /// A time at which the backup had the mistake, or "now"
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    to: Option<Time>,
+    /// Revert only this table; may be repeated [default: all]
+    #[arg(long = "table", value_name = "NAME")]
+    tables: Vec<String>,
+    /// Accept that this virtual table becomes stale; may be repeated
+    #[arg(long = "stale-index", value_name = "NAME")]
+    stale_indexes: Vec<String>,
+    /// The new file with which this undo can be reverted [default: DATABASE.undo]
+    #[arg(long, value_name = "FILE")]
+    save_as: Option<String>,
+    /// Revert the undo that has saved this file
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["store", "from", "to", "tables", "PastOptions"])]
+    saved: Option<PathBuf>,
+    /// Show the plan, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Write JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    past: PastOptions,
+    #[command(flatten)]
+    confirm: Confirm,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+fn unchanged(failure: Failure) -> Failure {
+    Failure {
+        message: format!("nothing was changed: {failure}"),
+        ..failure
+    }
+}
+
+pub(super) fn undo(options: &Undo) -> Result<()> {
+    if let Some(path) = options
+        .save_as
+        .as_ref()
+        .filter(|path| fs::symlink_metadata(path).is_ok())
+    {
+        return Err(Failure::new(format!("{path} exists. What to do: choose another name")));
+    }
+    let connection = connect::connection(&options.cluster, &options.connect, 600)?;
+    let mut request = read_request(options).map_err(unchanged)?;
+    let (_, session) = open_live(&connection, &request.database)?;
+    let live = Live::new(&session)?;
+    let mut plan = Plan::new(&live, &mut request, &options.stale_indexes).map_err(unchanged)?;
+    if !options.json {
+        show_plan(&plan, &request)?;
+    }
+    let mut saved = None;
+    if !options.dry_run && plan.ready.total() > 0 {
+        confirm(
+            &format!(
+                "This changes {} rows of {} on all members.",
+                plan.ready.total(),
+                request.database
+            ),
+            options.confirm.yes,
+        )?;
+        let path = saved.insert(options.save_as.clone().unwrap_or_else(|| request.file_name()));
+        // The path may have got another database while the question was open. Closing this session rolls back.
+        let (_, session) = open_live(&connection, &request.database).map_err(unchanged)?;
+        plan = write(&Live::new(&session)?, &mut request, options, path).map_err(unchanged)?;
+        session
+            .execute_batch("COMMIT")
+            .map_err(|error| match Failure::from(error) {
+                failure if failure.kind == Some(ErrorKind::Unknown) => Failure {
+                    message: format!(
+                        "{failure}. What to do: keep {path}, and repeat the command; it skips reverted rows"
+                    ),
+                    ..failure
+                },
+                failure => unchanged(failure),
+            })?;
+    }
+    match options.json {
+        true => show_json(&mut plan, &request, saved.as_deref())?,
+        false => show_outcome(&mut plan, live.encoding, saved.as_deref())?,
+    }
+    match plan.left.total() {
+        left if left == 0 || options.dry_run => Ok(()),
+        left => Err(Failure::new(format!(
+            "rows reverted: {}; rows left alone because they or their parents have changed again: {left}. The output lists them",
+            plan.ready.total()
+        ))),
+    }
+}
+
+fn read_request(options: &Undo) -> Result<Request> {
+    if let Some(path) = &options.saved {
+        return Request::from_file(path);
+    }
+    let past = Past::open(
+        options.store.as_deref().unwrap_or_default(),
+        &options.past,
+        options.from,
+        options.to,
+    )?;
+    let start = past.choose(options.from)?;
+    let facts = start.json();
+    let time = facts["time"].as_str().unwrap_or_default();
+    if !facts["gap"].is_null() && options.from.is_some_and(|from| from.to_string() != time) {
+        return Err(Failure::new(format!(
+            "the backup has no state of that time, so all writes since {time} would be reverted. What to do: if you want \
+             that, say --from {time}"
+        )));
+    }
+    let (old, new) = (
+        past.fetch("From", &start)?,
+        past.fetch("To", &past.choose(options.to)?)?,
+    );
+    let selection = Selection {
+        tables: options.tables.clone(),
+        inner_tables: false,
+    };
+    Request::from_states(&past.database, &compare(&old, &new)?, &selection)
+}
+
+/// Does everything before the commit. It plans again under the write lock, because rows may have changed meanwhile.
+fn write(live: &Live<'_>, request: &mut Request, options: &Undo, path: &str) -> Result<Plan> {
+    live.session.execute_batch("PRAGMA foreign_keys = OFF")?;
+    live.session.execute_batch("BEGIN IMMEDIATE")?;
+    let mut plan = Plan::new(live, request, &options.stale_indexes)?;
+    apply::apply(live, &mut plan)?;
+    request.save(path, &mut plan.ready, live.pragma("schema_version")?)?;
+    Ok(plan)
+}
+
+/// Returns the name and the figures of each table that has any.
+fn figures(plan: &Plan) -> impl Iterator<Item = (&String, [u64; 5])> {
+    let all = plan.tables.iter().enumerate().map(|(index, table)| {
+        let ready = plan.ready.counts[index];
+        (
+            &table.name,
+            [
+                ready.inserted,
+                ready.updated,
+                ready.deleted,
+                plan.done[index],
+                plan.left.counts[index].total(),
+            ],
+        )
+    });
+    all.filter(|(_, figures)| *figures != [0; 5])
+}
+
+fn show_plan(plan: &Plan, request: &Request) -> Result<()> {
+    if request.wanted.total() == 0 {
+        report::line("No row differs between these times. `dqlitepy diff --timeline` lists the times of changes.")?;
+    }
+    for (name, [insert, update, delete, done, left]) in figures(plan) {
+        report::line(&format!(
+            "Rows of {name}: {insert} to insert, {update} to update, {delete} to delete, {done} already reverted, {left} changed again."
+        ))?;
+    }
+    let triggers = |active: bool| {
+        plan.triggers
+            .iter()
+            .filter(|it| it.1 == active)
+            .map(|it| it.0.name.clone())
+            .collect()
+    };
+    let notes: [(&str, Vec<String>); 3] = [
+        ("Triggers that do not run", triggers(false)),
+        ("Triggers that run to maintain virtual tables", triggers(true)),
+        ("Other tables that have changed in that period", request.others.clone()),
+    ];
+    let mut notes = notes.iter().filter(|(_, names)| !names.is_empty());
+    notes.try_for_each(|(label, names)| report::line(&format!("{label}: {}.", names.join(", "))))
+}
+
+fn show_outcome(plan: &mut Plan, encoding: Encoding, saved: Option<&str>) -> Result<()> {
+    render::print(|out| {
+        plan.left.read(&plan.tables, |index, batch| {
+            let table = &plan.tables[index];
+            let text = |row: Row| {
+                describe(
+                    table.columns.iter().map(|column| &column.name).zip(&row.values),
+                    encoding,
+                )
+            };
+            batch.into_iter().try_for_each(|change| {
+                let [present, former] =
+                    [change.before, change.after].map(|row| row.map_or_else(|| "no row".to_owned(), text));
+                out(&format!("Left alone in {}: {present} (formerly {former})", table.name))
+            })
+        })?;
+        saved.map_or(Ok(()), |path| {
+            out(&format!(
+                "Rows reverted: {}. To take this back, use --saved {path}",
+                plan.ready.total()
+            ))
+        })
+    })
+}
+
+fn show_json(plan: &mut Plan, request: &Request, saved: Option<&str>) -> Result<()> {
+    let tables: Json = figures(plan).map(|(name, [inserted, updated, deleted, done, left])| {
+        json!({"name": name, "inserted": inserted, "updated": updated, "deleted": deleted, "already_reverted": done, "left_alone": left})
+    }).collect();
+    render::print(|out| {
+        out(
+            &json!({"undone": saved.is_some(), "saved": saved, "tables": tables, "other_tables": request.others})
+                .to_string(),
+        )?;
+        plan.left.read(&plan.tables, |index, batch| {
+            batch
+                .iter()
+                .try_for_each(|change| out(&row_event(&plan.tables[index], change).to_string()))
+        })
+    })
+}

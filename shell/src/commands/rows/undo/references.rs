@@ -1,0 +1,116 @@
+//! Checks foreign keys. An undo switches SQLite's own enforcement off, because that would also run the cascades.
+
+use std::collections::HashMap;
+
+use dqlitepy_rows::{Schema, Table, Value};
+
+use crate::commands::rows::render::sql::describe;
+use crate::commands::rows::states::live::Live;
+use crate::failure::{Failure, Result};
+use crate::output::quoted_identifier;
+
+/// A table and some of its columns.
+pub(super) struct Columns {
+    table: String,
+    names: Vec<String>,
+}
+
+impl Columns {
+    /// Returns None for a row of another table.
+    pub(super) fn values(&self, table: &Table, row: &[Value]) -> Option<Vec<Value>> {
+        let value = |name: &String| {
+            row.get(table.column(name)?)
+                .filter(|value| **value != Value::Null)
+                .cloned()
+        };
+        self.table
+            .eq_ignore_ascii_case(&table.name)
+            .then(|| self.names.iter().map(value).collect())?
+    }
+}
+
+pub(super) struct Reference {
+    pub(super) child: Columns,
+    /// Has no names if the parent table does not exist.
+    pub(super) parent: Columns,
+}
+
+/// How many rows refer to each key that does not exist.
+pub(super) type Orphans = HashMap<Vec<Value>, u64>;
+
+impl Reference {
+    /// Returns the foreign keys from or to these tables.
+    pub(super) fn load(live: &Live<'_>, schema: &Schema, tables: &[&Table]) -> Result<Vec<Self>> {
+        let from = "sqlite_schema AS s, pragma_foreign_key_list(s.name) AS k \
+                    WHERE s.type = 'table' AND s.rootpage ORDER BY s.name, k.id, k.seq";
+        let rows = live.collect(&["s.name", "k.id", "k.[table]", "k.[from]", "k.[to]"], from, &[])?;
+        let references = rows.chunk_by(|a, b| a.get(..2) == b.get(..2)).map(|rows| {
+            let texts = |at: usize| {
+                rows.iter()
+                    .filter_map(move |row| row.get(at)?.as_str().map(str::to_owned))
+            };
+            let [child, mut parent] = [(0, 3), (2, 4)].map(|(table, names)| Columns {
+                table: texts(table).take(1).collect(),
+                names: texts(names).collect(),
+            });
+            match schema.table(&parent.table) {
+                Some(table) if parent.names.is_empty() => parent
+                    .names
+                    .extend(table.key.iter().map(|part| table.columns[part.column].name.clone())),
+                Some(_) => {}
+                None => parent.names.clear(),
+            }
+            Self { child, parent }
+        });
+        let is_changed = |side: &Columns| tables.iter().any(|table| table.name.eq_ignore_ascii_case(&side.table));
+        Ok(references
+            .filter(|reference| is_changed(&reference.child) || is_changed(&reference.parent))
+            .collect())
+    }
+
+    /// `PRAGMA foreign_key_check` would not tell the rows of a table WITHOUT ROWID apart.
+    pub(super) fn orphans(&self, live: &Live<'_>) -> Result<Orphans> {
+        let columns: Vec<String> = self
+            .child
+            .names
+            .iter()
+            .map(|name| format!("c.{}", quoted_identifier(name)))
+            .collect();
+        let mut conditions: Vec<String> = columns.iter().map(|column| format!("{column} NOT NULL")).collect();
+        // The plus makes SQLite use the parent's affinity, as a foreign key does.
+        let equal = |(parent, child): (&String, _)| format!("p.{} = +{child}", quoted_identifier(parent));
+        let matches: Vec<String> = self.parent.names.iter().zip(&columns).map(equal).collect();
+        if !matches.is_empty() {
+            let parent = quoted_identifier(&self.parent.table);
+            conditions.push(format!(
+                "NOT EXISTS (SELECT 1 FROM {parent} AS p WHERE {})",
+                matches.join(" AND ")
+            ));
+        }
+        let from = format!(
+            "{} AS c WHERE {}",
+            quoted_identifier(&self.child.table),
+            conditions.join(" AND ")
+        );
+        let mut orphans = Orphans::new();
+        live.select(&columns, &from, &[], |key| *orphans.entry(key).or_default() += 1)?;
+        Ok(orphans)
+    }
+
+    pub(super) fn refuse_new_orphans(&self, live: &Live<'_>, before: &Orphans) -> Result<()> {
+        match self
+            .orphans(live)?
+            .iter()
+            .find(|(key, count)| before.get(*key) < Some(*count))
+        {
+            None => Ok(()),
+            Some((key, _)) => Err(Failure::new(format!(
+                "a FOREIGN KEY would be violated: a row of {} with {} would have no parent in {}. What to do: undo both \
+                 tables, or correct that row first",
+                self.child.table,
+                describe(self.child.names.iter().zip(key), live.encoding),
+                self.parent.table
+            ))),
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! The changes that an undo shall make. They come from two states, or from the file that an earlier undo has saved.
+
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader, Write};
+use std::path::Path;
+
+use dqlitepy_backup::temporary::TemporaryFile;
+use dqlitepy_rows::{Change, Comparison, Encoding, Keyless, Schema, Table, Value};
+use serde_json::{Value as Json, json};
+
+use super::list::{self, List};
+use crate::commands::rows::selection::{Counts, Selection, redefinition, verb};
+use crate::failure::{Failure, Result, file_failed};
+
+const FORMAT: &str = "dqlitepy-undo 1";
+
+pub(super) struct Request {
+    /// A name, or a path under `run`.
+    pub(super) database: String,
+    pub(super) tables: Vec<Table>,
+    /// `before` is what a row must be now, and `after` what it becomes.
+    pub(super) wanted: List,
+    /// The rowids hold as long as the database has this schema_version. None if it has changed within the period.
+    pub(super) schema_version: Option<i64>,
+    /// The tables and virtual tables that have changed within the period too, and are not reverted.
+    pub(super) others: Vec<String>,
+}
+
+fn reversed(Change { before, after }: Change) -> Change {
+    Change {
+        before: after,
+        after: before,
+    }
+}
+
+impl Request {
+    pub(super) fn from_states(database: &str, states: &Comparison<'_>, selection: &Selection) -> Result<Self> {
+        selection.unknown(states).refuse()?;
+        let (chosen, others): (Vec<_>, Vec<_>) = states.tables().into_iter().partition(|pair| selection.includes(pair));
+        if let Some(table) = chosen.iter().map(|pair| pair.table).find(|table| table.is_inner()) {
+            let name = table.owner.as_ref().unwrap_or(&table.name);
+            return Err(Failure::new(format!("{name} is not an ordinary table")));
+        }
+        let tables = chosen
+            .iter()
+            .filter(|pair| pair.is_redefined())
+            .map(|pair| format!("the table {} was {}", pair.table.name, redefinition(pair)));
+        let objects = selection
+            .objects(states)
+            .into_iter()
+            .filter(|_| selection.tables.is_empty());
+        let objects = objects
+            .map(|(object, versions)| format!("the {} {} was {}", object.kind.name(), object.name, verb(versions)));
+        let pragmas = selection
+            .pragmas(states)
+            .into_iter()
+            .map(|(name, ..)| format!("PRAGMA {name} was changed"));
+        if let Some(change) = tables.chain(objects).chain(pragmas).next() {
+            return Err(Failure::new(format!(
+                "{change} in that period, and changes of the schema cannot be undone. What to do: choose a shorter period or \
+                 other tables with --table, or use `dqlitepy restore`"
+            )));
+        }
+        let version = states.old.schema_version();
+        let mut request = Self {
+            database: database.to_owned(),
+            tables: chosen.iter().map(|pair| pair.table.clone()).collect(),
+            wanted: List::new(chosen.len())?,
+            schema_version: (version == states.new.schema_version()).then_some(version.into()),
+            others: Vec::new(),
+        };
+        for (index, pair) in chosen.iter().enumerate() {
+            // Rows that VACUUM has only renumbered need no undo.
+            if request.schema_version.is_some() || !pair.table.key.is_empty() || Counts::of(states, pair)?.total() > 0 {
+                states.changes(pair, Keyless::ByRowid, |change| {
+                    request.wanted.push(index, &reversed(change))
+                })?;
+            }
+        }
+        for pair in others.iter().filter(|pair| !pair.table.name.starts_with("sqlite_")) {
+            let name = pair.table.owner.as_ref().unwrap_or(&pair.table.name);
+            if !request.others.contains(name) && Counts::of(states, pair)?.total() > 0 {
+                request.others.push(name.clone());
+            }
+        }
+        Ok(request)
+    }
+
+    /// Returns the request that reverts a saved undo.
+    pub(super) fn from_file(path: &Path) -> Result<Self> {
+        let invalid = || Failure::new(format!("{} is not a complete file of `dqlitepy undo`", path.display()));
+        let mut lines = BufReader::new(File::open(path).map_err(file_failed(path))?).lines();
+        let header = lines
+            .next()
+            .and_then(|line| serde_json::from_str::<Json>(&line.ok()?).ok());
+        let header = header.filter(|header| header["format"] == FORMAT).ok_or_else(invalid)?;
+        let definitions = header["tables"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .zip(2..)
+            .map(|(table, root)| {
+                let text = |key: &str| Value::Text(table[key].as_str().unwrap_or_default().to_owned());
+                vec![
+                    Value::Text("table".to_owned()),
+                    text("name"),
+                    text("name"),
+                    Value::Integer(root),
+                    text("sql"),
+                ]
+            });
+        let tables = Schema::new(&definitions.collect::<Vec<_>>(), Encoding::Utf8)
+            .map_err(|_| invalid())?
+            .tables;
+        let mut wanted = List::new(tables.len())?;
+        for line in lines {
+            let (table, change) = list::parse(&line.map_err(file_failed(path))?, &tables).ok_or_else(invalid)?;
+            wanted.push(table, &reversed(change))?;
+        }
+        let database = header["database"]
+            .as_str()
+            .filter(|_| header["rows"] == wanted.total())
+            .ok_or_else(invalid)?;
+        Ok(Self {
+            database: database.to_owned(),
+            tables,
+            wanted,
+            schema_version: header["schema_version"].as_i64(),
+            others: Vec::new(),
+        })
+    }
+
+    /// Returns an unused name in the current folder.
+    pub(super) fn file_name(&self) -> String {
+        let plain = self
+            .database
+            .replace(|c: char| !c.is_ascii_alphanumeric() && c != '.', "_");
+        let first = format!("{plain:.200}.undo");
+        let mut names = [first.clone()]
+            .into_iter()
+            .chain((2..100_000).map(|number| format!("{first}.{number}")));
+        names
+            .find(|name| fs::symlink_metadata(name).is_err())
+            .unwrap_or_else(|| first.clone())
+    }
+
+    /// Writes the changes that were made to a new file, durably.
+    pub(super) fn save(&self, path: &str, made: &mut List, schema_version: i64) -> Result<()> {
+        let tables: Json = self
+            .tables
+            .iter()
+            .map(|table| json!({"name": table.name, "sql": table.sql}))
+            .collect();
+        let header = json!({
+            "format": FORMAT, "database": self.database, "schema_version": schema_version, "rows": made.total(), "tables": tables,
+        });
+        let file = TemporaryFile::beside(path)?;
+        let written = file.file().write_all(format!("{header}\n").as_bytes());
+        written
+            .and_then(|()| io::copy(&mut made.lines()?, &mut file.file()))
+            .map_err(file_failed(Path::new(path)))?;
+        Ok(file.keep_as(path, false)?)
+    }
+}

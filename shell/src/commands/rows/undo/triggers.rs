@@ -1,0 +1,139 @@
+//! Decides which triggers are suspended during an undo, and refuses an undo that would leave a search index stale.
+//!
+//! What triggers wrote to ordinary tables is part of the difference. Virtual tables are not reverted, so the triggers
+//! that maintain them stay active.
+
+use std::collections::BTreeSet;
+
+use dqlitepy_rows::{Kind, Object, Schema, Table, Trigger};
+
+use crate::failure::{Failure, Result};
+
+/// A table that the undo changes, and the keywords of the statements that it needs.
+pub(super) type Edited<'a> = (&'a Table, BTreeSet<&'static str>);
+
+fn contains(names: &[String], name: &str) -> bool {
+    names.iter().any(|other| other.eq_ignore_ascii_case(name))
+}
+
+pub(super) struct Triggers<'a> {
+    schema: &'a Schema,
+    edited: &'a [Edited<'a>],
+    all: Vec<(&'a Object, Trigger)>,
+}
+
+impl<'a> Triggers<'a> {
+    pub(super) fn new(schema: &'a Schema, edited: &'a [Edited<'a>]) -> Self {
+        let all = schema
+            .objects
+            .iter()
+            .filter_map(|object| Some((object, object.trigger()?)))
+            .collect();
+        Self { schema, edited, all }
+    }
+
+    fn is_edited(&self, name: &str) -> bool {
+        self.edited
+            .iter()
+            .any(|(table, _)| table.name.eq_ignore_ascii_case(name))
+    }
+
+    /// Returns a name together with the tables and views that it may read, if it is a view.
+    fn with_sources(&self, name: &str) -> Vec<String> {
+        let (mut names, mut next) = (vec![name.to_owned()], 0);
+        while let Some(name) = names.get(next) {
+            if let Some(view) = self.schema.object(Kind::View, name) {
+                let sources = self
+                    .schema
+                    .objects
+                    .iter()
+                    .filter(|other| !contains(&names, &other.name) && view.mentions(&other.name));
+                let sources: Vec<String> = sources.map(|source| source.name.clone()).collect();
+                names.extend(sources);
+            }
+            next += 1;
+        }
+        names
+    }
+
+    /// A trigger that reads an edited table would see it half reverted.
+    fn stays_active(&self, trigger: &Trigger) -> bool {
+        !trigger.written_tables.is_empty()
+            && trigger
+                .written_tables
+                .iter()
+                .all(|name| self.schema.object(Kind::VirtualTable, name).is_some())
+            && !trigger
+                .read_names
+                .iter()
+                .flat_map(|name| self.with_sources(name))
+                .any(|name| self.is_edited(&name))
+    }
+
+    /// Returns the triggers of the edited tables in the order of their creation, and whether each stays active.
+    pub(super) fn affected(&self) -> Vec<(Object, bool)> {
+        let affected = self.all.iter().filter(|(object, _)| self.is_edited(&object.table));
+        affected
+            .map(|(object, trigger)| ((*object).clone(), self.stays_active(trigger)))
+            .collect()
+    }
+
+    /// `changed` names what else has changed in the period, and `accepted` the indexes that may become stale.
+    pub(super) fn refuse_stale_indexes(&self, changed: &[String], accepted: &[String]) -> Result<()> {
+        if let Some(name) = accepted
+            .iter()
+            .find(|name| self.schema.object(Kind::VirtualTable, name).is_none())
+        {
+            return Err(Failure::new(format!("the database has no virtual table {name}")));
+        }
+        for index in self.schema.all(Kind::VirtualTable) {
+            let name = &index.name;
+            if let Some((table, _)) = self
+                .edited
+                .iter()
+                .find(|(table, _)| index.owns(&table.name) != Some(false))
+            {
+                return Err(Failure::new(format!(
+                    "{} may be an inner table of the virtual table {name}. What to do: choose other tables with --table",
+                    table.name
+                )));
+            }
+            let has_changed = changed.iter().any(|other| other == name || index.owns(other).is_none());
+            if let Some(reason) = self.why_stale(index, has_changed).filter(|_| !contains(accepted, name)) {
+                return Err(Failure::new(format!(
+                    "the virtual table {name} would be stale: {reason}. What to do: name it with --stale-index, and rebuild it afterwards"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn why_stale(&self, index: &Object, has_changed: bool) -> Option<String> {
+        let writers: Vec<_> = self
+            .all
+            .iter()
+            .filter(|(_, trigger)| contains(&trigger.written_tables, &index.name))
+            .collect();
+        let content = index.content().filter(|content| !content.is_empty());
+        let sources = content.iter().chain(writers.iter().map(|(object, _)| &object.table));
+        let sources: Vec<String> = sources.flat_map(|name| self.with_sources(name)).collect();
+        if sources.is_empty() && has_changed {
+            return Some("it has changed in that period, and no trigger maintains it".to_owned());
+        }
+        for (table, keywords) in self.edited.iter().filter(|(table, _)| contains(&sources, &table.name)) {
+            for keyword in keywords {
+                let fires = |(object, trigger): &&&(&Object, Trigger)| {
+                    object.table.eq_ignore_ascii_case(&table.name) && trigger.event == *keyword
+                };
+                let fired: Vec<_> = writers.iter().filter(fires).collect();
+                if fired.is_empty() {
+                    return Some(format!("no trigger maintains it on {keyword} of {}", table.name));
+                }
+                if let Some((object, _)) = fired.iter().find(|(_, trigger)| !self.stays_active(trigger)) {
+                    return Some(format!("its trigger {} also uses ordinary tables", object.name));
+                }
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,144 @@
+"""`dqlitepy changes` delivers every step at least once, whatever fails."""
+
+from __future__ import annotations
+
+import os
+import random
+import signal
+import subprocess
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+from queue import SimpleQueue
+
+import pytest
+from changed_rows import SCHEMA, Copy, cluster_rows, events, random_writes
+from stores import fails, ok, sql
+from support import PROGRAM, wait_until
+from support.harness import Cluster
+from support.program import all_vote, run, servers, status
+
+pytestmark = pytest.mark.usefixtures("isolated")
+
+
+@contextmanager
+def following(cluster: Cluster, *options: str) -> Iterator[None]:
+    """Appends to the file `out`, and ends with SIGKILL."""
+    command = [str(PROGRAM), "changes", cluster.list, "app.db", "--state", "state", "--interval-ms", "10", *options]
+    with open("out", "ab") as out, subprocess.Popen(command, stdout=out) as process:
+        try:
+            yield
+            assert process.poll() is None
+        finally:
+            process.kill()
+
+
+@contextmanager
+def unreliable_webhook(accepted: SimpleQueue[str]) -> Iterator[str]:
+    """Refuses some requests, and accepts others without an answer."""
+    dice = random.Random(1)
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            size, fate = int(self.headers["Content-Length"]), dice.randrange(6)
+            body = self.rfile.read(size)
+            is_accepted = fate > 0 and len(body) == size and self.headers["Authorization"] == "Bearer token"
+            if is_accepted:
+                accepted.put(body.decode())
+            if fate != 1:
+                self.send_response(204 if is_accepted else 503)
+                self.end_headers()
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever).start()
+        try:
+            yield f"http://127.0.0.1:{server.server_port}/hook"
+        finally:
+            server.shutdown()
+
+
+def test_a_copy_stays_equal_through_leader_changes_a_restore_and_kills(tmp_path: Path) -> None:
+    dice, copy, accepted = random.Random(os.environ.get("CHANGES_SEED", "1")), Copy(), SimpleQueue[str]()
+    Path("headers").write_text("Authorization: Bearer token\n")
+
+    def write() -> None:
+        sql(cluster, f"BEGIN; {SCHEMA} {random_writes(dice, 20)} COMMIT")
+
+    def catch_up() -> None:
+        def is_equal() -> bool:
+            while not accepted.empty():
+                copy.take_step(events(accepted.get()))
+            return copy.rows() == expected
+
+        expected = cluster_rows(cluster)
+        wait_until(is_equal, 60, "an equal copy")
+
+    def kill_leader() -> None:
+        leader = next(node for node in cluster.nodes if node.address == status(cluster)["leader"])
+        leader.stop(signal.SIGKILL)
+        leader.serve()
+        wait_until(lambda: all_vote(cluster) and status(cluster)["leader"], 60, "a new leader")
+
+    with servers(tmp_path, 3) as cluster, unreliable_webhook(accepted) as url:
+        options = ("--initial", "--webhook", url, "--webhook-headers", "headers")
+        write()
+        sql(cluster, ".backup early.db")
+        for fault in (
+            lambda: ok("transfer", cluster.list, "--yes"),
+            lambda: sql(cluster, "ALTER TABLE a ADD x DEFAULT 5; ALTER TABLE d RENAME TO e; VACUUM"),
+            kill_leader,
+            lambda: sql(cluster, ".restore --replace early.db"),
+            lambda: ok("delete", cluster.list, "app.db", "--yes"),
+        ):
+            for _ in range(int(os.environ.get("CHANGES_KILLS", "3"))):
+                with following(cluster, *options):
+                    write()
+                    # This chooses the moment of the kill.
+                    time.sleep(dice.random() / 10)
+            with following(cluster, *options):
+                write()
+                catch_up()
+                fault()
+                write()
+                catch_up()
+
+
+def test_a_step_is_repeated_until_it_is_acknowledged(node: Cluster) -> None:
+    once = ("changes", node.list, "app.db", "--state", "state", "--once", "--table", "t")
+    assert "no database app.db" in fails(*once)
+    sql(node, "CREATE TABLE t(k PRIMARY KEY); CREATE TABLE other(a); INSERT INTO t VALUES (1)")
+    assert "no table u" in fails(*once, "--table", "u")
+    assert [event["op"] for event in events(ok(*once))] == ["begin", "commit"]
+    sql(node, "INSERT INTO other VALUES (1); INSERT INTO t VALUES (9); DELETE FROM t WHERE k = 9")
+    assert ok(*once) == ""
+    sql(node, "INSERT INTO t VALUES (2)")
+    old_copy = Path("state/dqlitepy-copy").read_bytes()
+    assert run(*once, "--exec", "cat > first; kill -9 $PPID").returncode == -signal.SIGKILL
+    # As after a crash before the step was applied.
+    Path("state/dqlitepy-copy").write_bytes(old_copy)
+    sql(node, "INSERT INTO t VALUES (3)")
+    assert "the command ended" in fails(*once, "--exec", "false")
+    output = ok(*once, "--exec", "cat")
+    assert output.startswith(Path("first").read_text())
+    assert [event.get("step") or event["key"] for event in events(output)] == [2, {"k": 2}, 2, 3, {"k": 3}, 3]
+    assert "belongs to the database app.db" in fails(*once[:2], "other.db", *once[3:])
+    assert "https://" in fails(*once, "--webhook", "nothing")
+    os.truncate("state/dqlitepy-copy", 8192)
+    assert "damaged" in fails(*once)
+
+
+def test_another_cluster_is_an_event(node: Cluster, tmp_path: Path) -> None:
+    sql(node, "CREATE TABLE t(k PRIMARY KEY); INSERT INTO t VALUES (1), (2)")
+    Path("out").write_text('{"half a line')
+    with following(node):
+        wait_until(lambda: "commit" in Path("out").read_text(), 30, "the first step")
+        assert "uses this folder" in fails("changes", node.list, "app.db", "--state", "state")
+    assert len(events(Path("out").read_text().partition("\n")[2])) == 2
+    with servers(tmp_path / "second", 1) as second:
+        once = ("changes", second.list, "app.db", "--state", "state", "--once")
+        assert "no database" in fails(*once)
+        sql(second, "CREATE TABLE t(k PRIMARY KEY); INSERT INTO t VALUES (1)")
+        assert [event["op"] for event in events(ok(*once))] == ["begin", "cluster", "delete", "commit"]
