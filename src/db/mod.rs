@@ -175,8 +175,12 @@ impl Database {
         self.query_into(JsonArray::new(), sql, deadline)
     }
 
-    /// Like `query`, in the format that `json` was created for.
-    pub(crate) fn query_into(&self, mut json: JsonArray, sql: &str, deadline: Instant) -> Result<Vec<u8>> {
+    /// Like `query`, with JSON that every parser reads exactly.
+    pub(crate) fn query_exact(&self, sql: &str, deadline: Instant) -> Result<Vec<u8>> {
+        self.query_into(JsonArray::exact(), sql, deadline)
+    }
+
+    fn query_into(&self, mut json: JsonArray, sql: &str, deadline: Instant) -> Result<Vec<u8>> {
         refuse_placeholders(sql)?;
         let mut all = statements(sql);
         if let Some(statement) = all.next() {

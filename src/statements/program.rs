@@ -92,8 +92,6 @@ pub(crate) fn extent(conn: &impl Connection, sql: &CStr) -> Extent {
         reads_changes |= it.p4.starts_with(b"changes(") || it.p4.starts_with(b"total_changes(");
         match it.opcode {
             b"Clear" => extent = Extent::Tables,
-            // FTS3's optimize() writes, although it stands in a SELECT.
-            b"Function" if it.p4.starts_with(b"optimize(") => extent = Extent::Tables,
             b"Count" => extent = Extent::Counts,
             // The size of temporary and attached databases is unknown.
             b"Transaction" if it.p1 != 0 && extent == Extent::Counts => extent = Extent::Tables,

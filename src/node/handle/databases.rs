@@ -5,7 +5,6 @@ use std::sync::Arc;
 use crate::db::{self, Changes, Database};
 use crate::error::{Error, Result};
 use crate::node::handle::{Node, Running};
-use crate::render::JsonArray;
 
 impl Node {
     /// Opens a database. Later calls of `exec` and `query` use that database.
@@ -27,11 +26,7 @@ impl Node {
     }
 
     pub(crate) fn query_exact(&self, sql: &str) -> Result<Vec<u8>> {
-        self.call(|running| {
-            running
-                .database()?
-                .query_into(JsonArray::exact(), sql, running.deadline())
-        })
+        self.call(|running| running.database()?.query_exact(sql, running.deadline()))
     }
 }
 
