@@ -1518,6 +1518,7 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
  * - `checksum`: the checksum of all databases after that entry. It is the same on all healthy members.
  * - `differs`: true if the node has found a member with another checksum.
  * - `repairing`: true while the node does not serve because its databases are being replaced.
+ * - `disk`: "ok", "full", "failing" (the file `pages` cannot be written) or "missing" (that file was deleted). Since 0.4.
  * - `unrepaired_pages`: the number of pages that are damaged now.
  * - `damaged_pages`, `repaired_pages` and `mismatches`: counts since the node's start.
  *
@@ -2924,6 +2925,45 @@ int dqlitepy_queue_rows_close(dqlitepy_handle queue, uint64_t token, dqlitepy_ha
  * @since 0.2.0
  */
 int dqlitepy_directory_inspect(const char *path,
+                               char **json_out);
+
+/**
+ * Does what dqlitepy_directory_inspect does, and in file mode also verifies every page of the databases.
+ *
+ * Each database with damaged pages adds a severe problem for the file `pages`, although the node can start with it.
+ *
+ * @param path NUL-terminated UTF-8 path
+ * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
+ * @note Blocks as long as reading all databases takes.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID (not a data directory) or DQLITEPY_INTERNAL (`path` cannot be read)
+ * @since 0.4.0
+ */
+int dqlitepy_directory_verify(const char *path, char **json_out);
+
+/**
+ * Writes the databases of a stopped node's data directory into plain SQLite files. It needs no other member, and changes nothing
+ * in the directory.
+ *
+ * The files hold all writes in this member's log, including any at its end that were never acknowledged. Damage is no error: the
+ * function saves what is intact. The result is a JSON object with these keys:
+ *
+ * - `complete`: false if anything is lost.
+ * - `index`: the last log entry whose writes the files hold.
+ * - `members`: the number of the cluster's members. Another member may have newer writes.
+ * - `databases`: objects with the keys `name`, `file` (its name in `target`), `pages` and `lost_pages`. The last is a list of
+ *   [first, last] page numbers. Such pages hold zeros, and the file's name then ends with ".damaged".
+ * - `problems`: texts about losses that concern all databases.
+ *
+ * @param path NUL-terminated UTF-8 path of the data directory
+ * @param target NUL-terminated UTF-8 path of a folder that is empty or does not exist
+ * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
+ * @note Blocks as long as copying all databases takes. A directory in memory mode needs as much memory as its node.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID (not a data directory, or `target` is not empty), DQLITEPY_MISUSE (the node runs) or
+ *   DQLITEPY_INTERNAL (a file cannot be read or written)
+ * @since 0.4.0
+ */
+int dqlitepy_directory_extract(const char *path,
+                               const char *target,
                                char **json_out);
 
 /**

@@ -222,6 +222,8 @@ int dqlitepy_queue_statement_exec_batch(dqlitepy_handle queue, uint64_t token, d
 int dqlitepy_queue_rows_more(dqlitepy_handle queue, uint64_t token, dqlitepy_handle rows);
 int dqlitepy_queue_rows_close(dqlitepy_handle queue, uint64_t token, dqlitepy_handle rows);
 int dqlitepy_directory_inspect(const char *path, char **json_out);
+int dqlitepy_directory_verify(const char *path, char **json_out);
+int dqlitepy_directory_extract(const char *path, const char *target, char **json_out);
 int dqlitepy_directory_addresses(const char *path, char **csv_out);
 int dqlitepy_set_log_callback(dqlitepy_log_callback callback, void *data);
 int dqlitepy_metrics(int format, char **text_out);

@@ -84,6 +84,8 @@ static const struct callee {
 	CALLEE(session_open_tls, "ilDfffH"),
 	CALLEE(directory_addresses, "idT"),
 	CALLEE(directory_inspect, "idT"),
+	CALLEE(directory_verify, "idT"),
+	CALLEE(directory_extract, "iddT"),
 	CALLEE(node_set_tls, "infffN"),
 	CALLEE(node_set_tls_plain, "ini"),
 	CALLEE(node_create, "ikadH"),

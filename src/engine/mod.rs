@@ -130,6 +130,7 @@ impl Engine {
             check: Some(visit::check),
             left: Some(visit::left),
         };
+        callbacks.storage.make_room_for_start();
         sqlite::make_ready()?;
         let failures = reserve::failures();
         let mut node = ptr::null_mut();

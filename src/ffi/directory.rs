@@ -48,6 +48,68 @@ pub unsafe extern "C" fn dqlitepy_directory_inspect(path: *const c_char, json_ou
     }))
 }
 
+/// Does what dqlitepy_directory_inspect does, and in file mode also verifies every page of the databases.
+///
+/// Each database with damaged pages adds a severe problem for the file `pages`, although the node can start with it.
+///
+/// @param path NUL-terminated UTF-8 path
+/// @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
+/// @note Blocks as long as reading all databases takes.
+/// @return DQLITEPY_OK, DQLITEPY_INVALID (not a data directory) or DQLITEPY_INTERNAL (`path` cannot be read)
+/// @since 0.4.0
+///
+/// # Safety
+/// `path` is NULL or a NUL-terminated string, `json_out` is NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_directory_verify(path: *const c_char, json_out: *mut *mut c_char) -> c_int {
+    // SAFETY: the caller's promise.
+    guard(with(unsafe { args::out_text(json_out, "json_out") }, |out| {
+        // SAFETY: the caller's promise.
+        let path = Path::new(unsafe { args::text(path, "path") }?);
+        *out = alloc::handed_over(describe(&node::verify(path)?).into_json())?;
+        Ok(())
+    }))
+}
+
+/// Writes the databases of a stopped node's data directory into plain SQLite files. It needs no other member, and changes nothing
+/// in the directory.
+///
+/// The files hold all writes in this member's log, including any at its end that were never acknowledged. Damage is no error: the
+/// function saves what is intact. The result is a JSON object with these keys:
+///
+/// - `complete`: false if anything is lost.
+/// - `index`: the last log entry whose writes the files hold.
+/// - `members`: the number of the cluster's members. Another member may have newer writes.
+/// - `databases`: objects with the keys `name`, `file` (its name in `target`), `pages` and `lost_pages`. The last is a list of
+///   [first, last] page numbers. Such pages hold zeros, and the file's name then ends with ".damaged".
+/// - `problems`: texts about losses that concern all databases.
+///
+/// @param path NUL-terminated UTF-8 path of the data directory
+/// @param target NUL-terminated UTF-8 path of a folder that is empty or does not exist
+/// @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
+/// @note Blocks as long as copying all databases takes. A directory in memory mode needs as much memory as its node.
+/// @return DQLITEPY_OK, DQLITEPY_INVALID (not a data directory, or `target` is not empty), DQLITEPY_MISUSE (the node runs) or
+///   DQLITEPY_INTERNAL (a file cannot be read or written)
+/// @since 0.4.0
+///
+/// # Safety
+/// `path` and `target` are NULL or NUL-terminated strings, `json_out` is NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_directory_extract(
+    path: *const c_char,
+    target: *const c_char,
+    json_out: *mut *mut c_char,
+) -> c_int {
+    // SAFETY: the caller's promise.
+    guard(with(unsafe { args::out_text(json_out, "json_out") }, |out| {
+        // SAFETY: the caller's promise.
+        let (path, target) = unsafe { (args::text(path, "path")?, args::text(target, "target")?) };
+        let extraction = node::extract(Path::new(path), Path::new(target))?;
+        *out = alloc::handed_over(describe_extraction(&extraction).into_json())?;
+        Ok(())
+    }))
+}
+
 /// Reads the addresses of a cluster's members from `path`. The path names either a data directory, or a file in the same format
 /// as a data directory's cluster.yaml.
 ///
@@ -133,5 +195,28 @@ fn describe(directory: &node::Directory) -> Tree {
             "commands",
             Tree::list(&directory.commands, |command| Tree::text(command)),
         ),
+    ])
+}
+
+fn describe_extraction(extraction: &node::Extraction) -> Tree {
+    let number = |number: &u32| Tree::Number((*number).into());
+    let databases = Tree::list(&extraction.databases, |database| {
+        let lost = Tree::list(&database.lost.0, |range| {
+            Tree::list([range.start(), range.end()], number)
+        });
+        Tree::Object(vec![
+            ("name", Tree::text(&database.name)),
+            ("file", Tree::text(&database.file)),
+            ("pages", number(&database.pages)),
+            ("lost_pages", lost),
+        ])
+    });
+    let has_all_pages = extraction.databases.iter().all(|it| it.lost.0.is_empty());
+    Tree::Object(vec![
+        ("complete", Tree::Flag(has_all_pages && extraction.problems.is_empty())),
+        ("index", Tree::Number(extraction.index)),
+        ("members", Tree::Number(extraction.members as u64)),
+        ("databases", databases),
+        ("problems", Tree::list(&extraction.problems, |it| Tree::text(it))),
     ])
 }

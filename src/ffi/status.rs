@@ -38,6 +38,7 @@ use crate::render::Tree;
 /// - `checksum`: the checksum of all databases after that entry. It is the same on all healthy members.
 /// - `differs`: true if the node has found a member with another checksum.
 /// - `repairing`: true while the node does not serve because its databases are being replaced.
+/// - `disk`: "ok", "full", "failing" (the file `pages` cannot be written) or "missing" (that file was deleted). Since 0.4.
 /// - `unrepaired_pages`: the number of pages that are damaged now.
 /// - `damaged_pages`, `repaired_pages` and `mismatches`: counts since the node's start.
 ///
@@ -142,6 +143,7 @@ fn storage(store: &StoreReport) -> Tree {
         ("checksum", checksum(store.checksum)),
         ("changed_index", Tree::Number(store.changed)),
         ("differs", Tree::Flag(figures.differs)),
+        ("disk", Tree::text(figures.disk.name())),
         ("repairing", Tree::Flag(figures.is_unsound)),
         ("unrepaired_pages", Tree::Number(figures.unrepaired)),
         ("damaged_pages", Tree::Number(figures.damaged)),

@@ -18,7 +18,7 @@ pub(crate) mod tests;
 
 pub(crate) use config::{Bootstrap, Config};
 pub(crate) use directory::files::{Entry, load_info};
-pub(crate) use directory::inspect::{Directory, addresses, inspect};
+pub(crate) use directory::inspect::{Directory, Extraction, addresses, extract, inspect, verify};
 pub(crate) use handle::Node;
 pub(crate) use handle::health::Probe;
 pub(crate) use handle::metrics::{figures, metrics_of_all};

@@ -84,7 +84,7 @@ def test_full_disk(three, who):
     wait_until(lambda: len(acknowledged(three, filled)) > 20, 40, "the others write")
     # It met the end of its disk: nothing was written there meanwhile.
     assert applied(full) == stands_at < min(applied(node) for node in others)
-    assert three.leader() is not full
+    assert three.leader() is not full and three.status(full)["storage"]["disk"] == "full"
     refused = [reply for reply in replies if reply.code != OK]
     assert all(reply.code == UNKNOWN for reply in refused) and len(refused) <= (3 if who == "leader" else 0), refused
     (full.dir / "ballast").unlink()

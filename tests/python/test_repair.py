@@ -4,6 +4,7 @@ import itertools
 import re
 import sqlite3
 import struct
+import time
 from contextlib import closing
 from pathlib import Path
 
@@ -34,15 +35,24 @@ def flip_in_memory(node):
     return flipped
 
 
-def flip_in_file(path, is_wanted):
-    """Changes a bit in each block for which `is_wanted` is true. Returns their number."""
+def flip_in_file(path, is_wanted, bits=1, offset=1000):
+    """Changes the bits of a byte in each block for which `is_wanted` is true. Returns their number."""
     data = path.read_bytes()
     blocks = [at for at in range(0, len(data), PAGE) if is_wanted(data[at : at + PAGE])]
     with path.open("r+b") as file:
         for at in blocks:
-            file.seek(at + 1000)
-            file.write(bytes([data[at + 1000] ^ 1]))
+            file.seek(at + offset)
+            file.write(bytes([data[at + offset] ^ bits]))
     return len(blocks)
+
+
+def is_full_node(block):
+    return block.startswith(struct.pack("<Q", 64))
+
+
+def is_root(block):
+    """Recognizes the root above the 33 nodes of fill_and_save."""
+    return block.startswith(struct.pack("<Q", 33))
 
 
 def fill_and_save(cluster):
@@ -110,8 +120,8 @@ def test_a_member_with_a_damaged_list_of_pages_fetches_what_is_below_it(tmp_path
     with stored(tmp_path, ["file"] * 3, SCRUB, snapshot_params=OFTEN) as cluster:
         fill_and_save(cluster)
         follower = cluster.followers()[0]
-        assert flip_in_file(follower.dir / "pages", lambda block: block.startswith(struct.pack("<Q", 64)))
-        follower.wait_for_log("its databases were made equal")
+        assert flip_in_file(follower.dir / "pages", is_full_node, 0xFF)
+        follower.wait_for_log("It was repaired")
         cluster.make_leader(follower)
         assert content(cluster) == (2048, 0)
 
@@ -227,3 +237,140 @@ def test_a_member_that_has_lost_its_page_file_stays_in_file_mode(tmp_path):
         cluster.make_leader(follower)
         assert content(cluster) == (2048, 0)
         assert (follower.dir / "pages").stat().st_size > 8 << 20
+
+
+def flip_in_log(node, old, new):
+    """Changes a text at the end of a page in the log that the process has in memory."""
+    pid, flipped = node.worker.process.pid, 0
+    node.worker.pause()
+    maps = Path(f"/proc/{pid}/maps").read_text()
+    with open(f"/proc/{pid}/mem", "r+b", buffering=0) as memory:
+        for start, end in re.findall(r"^(\w+)-(\w+) rw-p \w+ 00:00 0 *(?:.heap.)?$", maps, re.MULTILINE):
+            memory.seek(int(start, 16))
+            data = memory.read(int(end, 16) - int(start, 16))
+            for found in re.finditer(old, data):
+                # An entry of one page has its name 40 bytes before the page. A copy for the disk follows a batch's header.
+                entry = found.end() - PAGE - 48
+                if data[entry + 8 :][:8] == b"test.db\0" and data[entry - 4 : entry] == bytes(4):
+                    memory.seek(int(start, 16) + found.start())
+                    flipped += memory.write(new)
+    node.worker.resume()
+    return flipped
+
+
+@pytest.mark.parametrize("mode", ["memory", "file"])
+def test_a_bit_that_flips_in_the_log_reaches_no_other_member(tmp_path, mode):
+    with stored(tmp_path, [mode]) as cluster:
+        cluster[1].open_db().exec("CREATE TABLE a(text); INSERT INTO a VALUES ('balance=1000'); CREATE TABLE b(text)")
+        assert flip_in_log(cluster[1], b"balance=1000", b"balance=9000")
+        for _ in range(2):
+            node = cluster.add_node()
+            node.list = f"{cluster[1].address},{node.address}"
+            node.start()
+        cluster.make_leader(node)
+        assert node.open_db().query("SELECT text FROM a") == [{"text": "balance=1000"}]
+        assert len({cluster.status(node)["storage"]["checksum"] for node in cluster.nodes}) == 1
+
+
+def damaged_leader(cluster, is_wanted, bits):
+    """Returns a leader with empty caches and damaged blocks."""
+    fill_and_save(cluster)
+    node = cluster.followers()[0]
+    node.restart()
+    cluster.make_leader(node)
+    assert flip_in_file(node.dir / "pages", is_wanted, bits)
+    return node
+
+
+def test_a_statement_waits_for_the_repair_of_a_list_of_pages(tmp_path):
+    with stored(tmp_path, ["file"] * 3, snapshot_params=OFTEN) as cluster:
+        leader = damaged_leader(cluster, is_full_node, 0xFF)
+        assert content(cluster) == (2048, 0)
+        assert cluster.leader() is leader and figure(leader, "repaired_pages_total") > 1
+
+
+def test_a_suspended_member_does_not_delay_each_repair(tmp_path):
+    with stored(tmp_path, ["file"] * 3, snapshot_params=OFTEN) as cluster:
+        leader = damaged_leader(cluster, lambda block: re.search(rb"row 7\d\d of", block), 1)
+        first = next(id for id in cluster.members() if id != leader.id)
+        cluster[first].worker.pause()
+        # Waiting for that member would take 2 s for each page, far beyond the statement's timeout.
+        assert leader.open_db().query("SELECT count(*) AS n FROM t WHERE filling LIKE 'row%x'") == [{"n": 2048}]
+        assert figure(leader, "repaired_pages_total") == 100
+        cluster[first].worker.resume()
+
+
+def test_a_node_that_restarts_more_often_than_it_scrubs_still_scrubs(tmp_path):
+    with stored(tmp_path, ["file"], {"DQLITEPY_SCRUB_SECONDS": "8"}, snapshot_params=OFTEN) as one:
+        fill_and_save(one)
+        one[1].kill()
+        assert flip_in_file(one[1].dir / "pages", lambda block: ROW in block)
+
+        def finds_it_in_a_short_life():
+            end = time.monotonic() + 6
+            one[1].start()
+            wait_until(lambda: "does not match" in one[1].log() or time.monotonic() > end)
+            is_found = "does not match" in one[1].log()
+            one[1].kill()
+            return is_found
+
+        wait_until(finds_it_in_a_short_life, 20)
+
+
+def save(one):
+    """Writes to another database until the log no longer has what was written before."""
+    last, numbers = one.status(one[1])["applied_index"], itertools.count()
+    with closing(one.connect("other.db")) as other:
+        other.execute("CREATE TABLE IF NOT EXISTS o(a)")
+
+        def is_saved():
+            other.execute("INSERT INTO o VALUES (?)", (next(numbers),))
+            return sum(int(path.name.split("-")[2]) > last + 24 for path in one[1].snapshots()) >= 2
+
+        wait_until(is_saved, 60)
+
+
+def test_a_lone_node_writes_below_a_ruined_list_of_free_pages(tmp_path):
+    with stored(tmp_path, ["file"], snapshot_params=OFTEN) as one:
+        with closing(one.connect()) as connection:
+            fill(connection, 2)
+            connection.execute("DELETE FROM t WHERE id > 10")
+        save(one)
+        one[1].kill()
+        data = (one[1].dir / "pages").read_bytes()
+
+        def lists_row_300(block):
+            slots = [struct.unpack_from("<I", block, 24 * at)[0] for at in range(1, 65)] if is_full_node(block) else []
+            return any(b"row 300 of" in data[(slot + 1) * PAGE : (slot + 2) * PAGE] for slot in slots)
+
+        assert flip_in_file(one[1].dir / "pages", lists_row_300, 0xFF)
+        done = program.run("doctor", one[1].dir)
+        assert done.returncode == 1 and 'damaged pages of the database "test.db": 257 to 320' in done.stdout, done.stdout
+        assert program.run("extract", one[1].dir, tmp_path / "out").returncode == 0
+        one[1].start()
+        with closing(one.connect()) as connection:
+            fill(connection, 3)
+        one[1].restart()
+        assert content(one) == (10 + 3 * 256, 0)
+        save(one)
+        wait_until(lambda: check(one).returncode == 0, 30, lambda: check(one).stderr)
+
+
+@pytest.mark.parametrize("bits", [1, 0xFF])
+def test_a_damaged_root_costs_at_most_its_database(tmp_path, bits):
+    with stored(tmp_path, ["file"], snapshot_params=OFTEN) as one:
+        one[1].open_db("other.db").exec("CREATE TABLE o(a)")
+        fill_and_save(one)
+        one[1].kill()
+        assert flip_in_file(one[1].dir / "pages", is_root, bits, 100)
+        assert program.run("doctor", one[1].dir).returncode == 1
+        for _ in range(2):
+            one[1].restart()
+            save(one)
+            if bits == 1:
+                assert content(one) == (2048, 0)
+            else:
+                with closing(one.connect()) as connection, pytest.raises(libdqlitepy.Error, match="does not match its checksum"):
+                    connection.execute("SELECT count(*) FROM t").fetchall()
+        one[1].kill()
+        assert program.run("doctor", one[1].dir).returncode == (bits != 1)

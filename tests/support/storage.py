@@ -39,6 +39,7 @@ FAULTY_DISK = r"""
         return is_set(fd, "sync-fails") ? (errno = EIO, -1) : syscall(SYS_fdatasync, fd);
     }
     ssize_t pwrite64(int fd, const void *from, size_t size, off_t at) {
+        if (is_set(fd, "write-fails")) return errno = EIO, -1;
         return is_set(fd, "is-full") ? (errno = ENOSPC, -1) : syscall(SYS_pwrite64, fd, from, size, at);
     }
     ssize_t pread64(int fd, void *into, size_t size, off_t at) {

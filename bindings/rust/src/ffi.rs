@@ -237,6 +237,8 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_queue_statement_exec_batch(queue: u64, token: u64, statement: u64) -> c_int;
     pub(crate) fn dqlitepy_queue_rows_more(queue: u64, token: u64, rows: u64) -> c_int;
     pub(crate) fn dqlitepy_queue_rows_close(queue: u64, token: u64, rows: u64) -> c_int;
+    pub(crate) fn dqlitepy_directory_verify(path: *const c_char, json_out: *mut *mut c_char) -> c_int;
+    pub(crate) fn dqlitepy_directory_extract(path: *const c_char, target: *const c_char, json_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_directory_inspect(path: *const c_char, json_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_directory_addresses(path: *const c_char, csv_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_set_log_callback(callback: LogCallback, data: *mut c_void) -> c_int;

@@ -44,7 +44,7 @@ pub use backup::RestoreMode;
 pub use client::{Client, Member, Placement, Role};
 pub use connection::{Connection, ReadMode};
 pub use convert::{FromSql, ToSql};
-pub use directory::{directory_addresses, inspect_directory};
+pub use directory::{directory_addresses, extract_directory, inspect_directory, verify_directory};
 pub use error::{Error, ErrorKind, OptionalExtension, Outcome, Result};
 pub use interrupt::InterruptHandle;
 pub use node::{Node, NodeState, NodeStatus, Probe, generate_node_id};

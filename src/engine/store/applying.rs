@@ -164,3 +164,36 @@ extern "C" fn glue_store_surplus(storage: &Storage) -> u64 {
 extern "C" fn glue_store_trim(storage: &Storage) -> bool {
     or_default(|| storage.store.trim())
 }
+
+/// Gives up the pages below the damaged tree nodes that the entry needs. Returns false if the entry still cannot be applied.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_give_up_nodes(storage: &Storage, entry: &Entry) -> bool {
+    or_fail_node(|| storage.store.give_up_nodes(entry.bytes(), false))
+}
+
+/// Returns false if the command of a log entry does not match its seal.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_is_intact(command: *const u8, size: usize) -> bool {
+    // SAFETY: the glue passes so many bytes.
+    or_fail_node(|| crate::store::is_intact(unsafe { slice::from_raw_parts(command, size) }))
+}
+
+/// Returns true if the disk has no room for the databases to grow. Only the simulator's nodes may lack a store.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_is_full(storage: Option<&Storage>) -> bool {
+    or_default(|| storage.is_some_and(|storage| storage.store.is_full()))
+}
+
+/// Records whether this leader needs a voter with a full disk to commit.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_note_full_majority(storage: Option<&Storage>, is_full: bool) {
+    or_default(|| {
+        storage
+            .iter()
+            .for_each(|storage| storage.store.note_full_majority(is_full))
+    });
+}

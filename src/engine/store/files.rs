@@ -4,16 +4,17 @@
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::RwLock;
 
+use super::reserve;
 use crate::engine::lz4::Decompressor;
 use crate::net::fork;
 use crate::pages::{PAGE_SIZE, Page};
-use crate::store::{CHECKPOINT_FORMAT, Disk};
+use crate::store::{CHECKPOINT_FORMAT, Disk, Space};
 
 /// The name of the file that holds the pages of all databases, if the node stores them on disk rather than in memory.
 pub(crate) const PAGES: &str = "pages";
@@ -25,6 +26,10 @@ pub(crate) struct PageFile {
     dir: PathBuf,
     /// The open file, or None before `open` and after `close`. The write lock is taken only to change the file's length.
     file: RwLock<Option<File>>,
+    /// The same file with O_DIRECT, if the file system supports that.
+    direct: RwLock<Option<File>>,
+    /// Every change of the file holds the read lock, and `write_again` holds the write lock.
+    changing: RwLock<()>,
 }
 
 /// The text in the file's first block, which holds no page. It keeps SQLite from mistaking the file for a database.
@@ -37,8 +42,14 @@ fn offset(slot: u32) -> u64 {
 /// Returns true if the data directory is in file mode, in which the databases' pages are kept on disk. That is the case if it has
 /// the file `pages`, or a snapshot that needs that file.
 pub(crate) fn is_in_file_mode(dir: &Path) -> bool {
-    let is_checkpoint = |snapshot: &SnapshotFile| snapshot.format().is_ok_and(|format| format == CHECKPOINT_FORMAT);
-    dir.join(PAGES).exists() || snapshots_in(dir).is_ok_and(|snapshots| snapshots.iter().any(is_checkpoint))
+    dir.join(PAGES).exists()
+        || snapshots_in(dir).is_ok_and(|snapshots| snapshots.iter().any(|it| is_checkpoint(&it.path)))
+}
+
+/// Returns true if this snapshot file holds no pages itself, and refers to the page file.
+pub(crate) fn is_checkpoint(snapshot: &Path) -> bool {
+    let named = || SnapshotFile::named(snapshot.parent()?, snapshot.file_name()?.to_str()?);
+    named().is_some_and(|snapshot| snapshot.format().is_ok_and(|format| format == CHECKPOINT_FORMAT))
 }
 
 /// Returns true if the page file exists and has at least one block after its header.
@@ -47,10 +58,13 @@ pub(crate) fn has_pages(dir: &Path) -> bool {
 }
 
 impl PageFile {
-    pub(super) fn new(dir: &Path) -> Self {
+    /// Opens nothing, so all reads fail until `open` is called.
+    pub(crate) fn new(dir: &Path) -> Self {
         Self {
             dir: dir.to_owned(),
             file: RwLock::new(None),
+            direct: RwLock::new(None),
+            changing: RwLock::new(()),
         }
     }
 
@@ -79,15 +93,80 @@ impl PageFile {
             File::open(&self.dir)?.sync_all()?;
         }
         *self.file.write() = Some(file);
+        self.open_direct();
         Ok(())
+    }
+
+    fn open_direct(&self) {
+        let opened = File::options()
+            .read(true)
+            .custom_flags(libc::O_DIRECT)
+            .open(self.dir.join(PAGES));
+        *self.direct.write() = opened.ok();
+    }
+
+    /// Copies the open file to its path after it was deleted there. Never replaces another file. Reads continue meanwhile.
+    pub(super) fn write_again(&self) -> io::Result<()> {
+        let _unchanged = self.changing.write();
+        let (path, original) = (self.dir.join(PAGES), self.with(File::metadata)?);
+        if path.exists() {
+            return Err(io::Error::other("another file has its name; move that one away"));
+        }
+        if self
+            .space()
+            .is_some_and(|space| (space.free * PAGE_SIZE) as u64 <= original.blocks() * 512)
+        {
+            return Err(ErrorKind::StorageFull.into());
+        }
+        let (draft, copy) = self.create_temporary("pages")?;
+        let mut buffer = vec![0; 1 << 20];
+        let copied = (0..original.len()).step_by(buffer.len()).try_for_each(|start| {
+            buffer.truncate((original.len() - start) as usize);
+            self.with(|file| file.read_exact_at(&mut buffer, start))?;
+            match buffer.iter().all(|byte| *byte == 0) {
+                true => copy.set_len(start + buffer.len() as u64),
+                false => copy.write_all_at(&buffer, start),
+            }
+        });
+        let linked = copied
+            .and_then(|()| copy.sync_all())
+            .and_then(|()| self.with(|_| fs::hard_link(&draft, &path)));
+        let _ = fs::remove_file(draft);
+        linked?;
+        if let Some(file) = self.file.write().as_mut() {
+            *file = copy;
+            self.open_direct();
+        }
+        File::open(&self.dir)?.sync_all()
+    }
+
+    fn create_temporary(&self, purpose: &str) -> io::Result<(PathBuf, File)> {
+        // If the process dies before the removal, the next start removes files with this prefix.
+        let path = self.dir.join(format!("tmp-{purpose}-{:016x}", fork::random()));
+        let file = File::options()
+            .read(true)
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&path)?;
+        Ok((path, file))
     }
 
     /// Closes the file, so that no thread writes to a directory that another node may have taken over. If I/O in progress does
     /// not finish within one second, leaves the file open, because a hung disk must not block the caller.
     pub(super) fn close(&self) {
-        if let Some(mut file) = self.file.try_write_for(std::time::Duration::from_secs(1)) {
-            *file = None;
+        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(1);
+        for file in [&self.file, &self.direct] {
+            if let Some(mut file) = file.try_write_until(deadline) {
+                *file = None;
+            }
         }
+    }
+
+    fn advise(&self, slot: u32, count: u32, advice: libc::c_int) {
+        let (start, length) = (offset(slot) as libc::off_t, (count as usize * PAGE_SIZE) as libc::off_t);
+        // SAFETY: the call takes only numbers.
+        let _ = self.with(|file| Ok(unsafe { libc::posix_fadvise(file.as_raw_fd(), start, length, advice) }));
     }
 
     fn with<T>(&self, operation: impl FnOnce(&File) -> io::Result<T>) -> io::Result<T> {
@@ -123,7 +202,65 @@ impl Disk for PageFile {
     }
 
     fn write(&self, slot: u32, blocks: &[u8]) -> io::Result<()> {
+        let _changing = self.changing.read();
         self.with(|file| file.write_all_at(blocks, offset(slot)))
+    }
+
+    fn read_direct(&self, slot: u32, into: &mut Page) -> io::Result<()> {
+        #[repr(align(4096))]
+        struct Aligned(Page);
+        let mut block = Aligned([0; PAGE_SIZE]);
+        let read = self
+            .direct
+            .read()
+            .as_ref()
+            .map(|file| file.read_exact_at(&mut block.0, offset(slot)));
+        // Some file systems accept the flag and then refuse the read.
+        match read.filter(|read| {
+            !read
+                .as_ref()
+                .is_err_and(|error| error.kind() == ErrorKind::InvalidInput)
+        }) {
+            Some(read) => read.map(|()| *into = block.0),
+            None => {
+                self.advise(slot, 1, libc::POSIX_FADV_DONTNEED);
+                self.read(slot, into, true)
+            }
+        }
+    }
+
+    fn prefetch(&self, slot: u32, count: u32) {
+        /// The kernel shortens a hint to the device's largest request, which is rarely below 256 KiB.
+        const AT_ONCE: u32 = 64;
+        for done in (0..count).step_by(AT_ONCE as usize) {
+            self.advise(slot + done, AT_ONCE.min(count - done), libc::POSIX_FADV_WILLNEED);
+        }
+    }
+
+    fn read_header(&self, offset: usize, into: &mut [u8]) {
+        let _ = self.with(|file| file.read_at(into, offset as u64));
+    }
+
+    fn write_header(&self, offset: usize, bytes: &[u8]) {
+        let _changing = self.changing.read();
+        let _ = self.with(|file| file.write_all_at(bytes, offset as u64));
+    }
+
+    fn space(&self) -> Option<Space> {
+        reserve::space_of(&self.dir)
+    }
+
+    fn set_reserve(&self, blocks: usize) {
+        // The next measurement shows what has succeeded.
+        let _ = reserve::resize(&self.dir, blocks);
+    }
+
+    fn is_missing(&self) -> bool {
+        self.with(File::metadata)
+            .is_ok_and(|open| match fs::metadata(self.dir.join(PAGES)) {
+                Ok(named) => (named.dev(), named.ino()) != (open.dev(), open.ino()),
+                Err(error) => error.kind() == ErrorKind::NotFound,
+            })
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -160,18 +297,11 @@ impl Disk for PageFile {
     }
 
     fn scratch(&self) -> io::Result<Arc<dyn Disk>> {
-        // If the process dies before the removal, the next start removes files with this prefix.
-        let path = self.dir.join(format!("tmp-transaction-{:016x}", fork::random()));
-        let file = File::options()
-            .read(true)
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&path)?;
+        let (path, file) = self.create_temporary("transaction")?;
         fs::remove_file(path)?;
         Ok(Arc::new(Self {
-            dir: self.dir.clone(),
             file: RwLock::new(Some(file)),
+            ..Self::new(&self.dir)
         }))
     }
 }

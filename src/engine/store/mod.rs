@@ -9,6 +9,7 @@ pub(crate) mod files;
 mod locks;
 mod outcome;
 mod requests;
+mod reserve;
 mod snapshots;
 mod transactions;
 mod vfs;
@@ -21,7 +22,8 @@ use parking_lot::Mutex;
 
 use crate::error::{Error, Result};
 use crate::memory::Budget;
-use crate::store::{CHECKPOINT_FORMAT, FileMode, Store};
+use crate::pages::{DiskState, PAGE_SIZE};
+use crate::store::{self, CHECKPOINT_FORMAT, FileMode, Store};
 use files::PageFile;
 
 /// Where a node keeps the pages of its databases.
@@ -115,6 +117,28 @@ impl Storage {
             }
         }
         Ok(())
+    }
+
+    /// Frees a part of the reserve if the disk is too full for a start.
+    pub(super) fn make_room_for_start(&self) {
+        store::draw_for_start(&PageFile::new(&self.dir));
+    }
+
+    /// Measures the disk, and returns its state. May block.
+    pub(crate) fn check_disk(&self) -> DiskState {
+        const SEGMENT: usize = (8 << 20) / PAGE_SIZE;
+        // raft tries to allocate a segment again only when it needs one.
+        if self.store.disk_state() == DiskState::Full
+            && reserve::space_of(&self.dir).is_none_or(|space| space.free > SEGMENT)
+        {
+            self.store.note_full_log(false);
+        }
+        self.store.disk_state()
+    }
+
+    /// Writes the file `pages` again after it was deleted, from the content that the node still has open.
+    pub(crate) fn restore_page_file(&self) -> std::io::Result<()> {
+        self.file.as_ref().map_or(Ok(()), |file| file.write_again())
     }
 
     /// Reports the current size of the databases to the memory budget.

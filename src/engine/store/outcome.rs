@@ -31,7 +31,7 @@ impl Outcome {
         match fault {
             Fault::WouldBlock => Self::WouldBlock,
             Fault::NoMemory => Self::NoMemory,
-            Fault::DamagedPage(_) | Fault::DamagedNode => Self::Damaged,
+            Fault::DamagedPage(_) | Fault::DamagedNode | Fault::DamagedEntry => Self::Damaged,
             Fault::DiskFull => Self::DiskFull,
             Fault::Write(_) | Fault::Peer(_) => Self::WriteFailed,
             Fault::Sync(_) => Self::Fatal,
@@ -50,9 +50,12 @@ pub(super) fn sqlite_code(fault: &Fault) -> c_int {
     match fault {
         Fault::NoMemory => NOMEM,
         Fault::DiskFull | Fault::Write(_) | Fault::Sync(_) | Fault::Refused(_) => FULL,
-        Fault::WouldBlock | Fault::DamagedPage(_) | Fault::DamagedNode | Fault::Malformed(_) | Fault::Peer(_) => {
-            CORRUPT
-        }
+        Fault::WouldBlock
+        | Fault::DamagedPage(_)
+        | Fault::DamagedNode
+        | Fault::DamagedEntry
+        | Fault::Malformed(_)
+        | Fault::Peer(_) => CORRUPT,
     }
 }
 

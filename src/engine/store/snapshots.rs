@@ -11,10 +11,11 @@ use super::Storage;
 use super::files::{self, PageFile, SnapshotFile};
 use super::outcome::{Outcome, Reason, reported};
 use super::requests::Text;
+use super::reserve::RESERVE;
 use crate::engine::boundary::{or_default, or_fail_node};
 use crate::engine::snapshot_trailer::{self, Summed, Trailer};
-use crate::pages::{OFFER_FORMAT, offer_in};
-use crate::store::{CHECKPOINT_FORMAT, Export, Fault, Offer, Result};
+use crate::pages::{OFFER_FORMAT, PAGE_SIZE, offer_in};
+use crate::store::{CHECKPOINT_FORMAT, Export, Fault, Offer, Result, draw};
 
 /// Pages that are adjacent in memory are merged into one `Piece` until it reaches this size in bytes.
 const LARGEST_PIECE: usize = 1 << 20;
@@ -138,6 +139,9 @@ impl Storage {
     /// Returns unused memory and disk space to the system. If the node keeps its databases in memory, also deletes a leftover
     /// `pages` file once no snapshot needs it.
     pub(crate) fn release_space(&self) {
+        if self.is_closed() {
+            return;
+        }
         self.store.release_space();
         // Large entries come and go on several threads, and each thread's heap would keep their memory.
         #[cfg(target_env = "gnu")]
@@ -153,6 +157,7 @@ impl Storage {
             && files::snapshots_in(&self.dir).is_ok_and(|snapshots| !snapshots.iter().any(needs_pages))
         {
             // After a failure the next call tries again.
+            let _ = fs::remove_file(self.dir.join(RESERVE));
             let _ = fs::remove_file(path);
         }
     }
@@ -328,4 +333,25 @@ extern "C" fn glue_image_fetching(image: &Image) -> Fetching {
 #[unsafe(no_mangle)]
 extern "C" fn glue_image_free(image: Option<Box<Image>>) {
     or_default(|| drop(image));
+}
+
+/// Returns true if the disk is nearly full, so that the log must stay short.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_is_tight(storage: &Storage) -> bool {
+    or_default(|| storage.store.is_tight())
+}
+
+/// Frees room from the reserve for a log segment that did not fit. Returns false if it cannot. Any thread may call it.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_make_room(storage: &Storage, bytes: usize) -> bool {
+    or_default(|| {
+        let has_room = storage
+            .file
+            .as_ref()
+            .is_some_and(|file| draw(&**file, bytes / PAGE_SIZE));
+        storage.store.note_full_log(!has_room);
+        has_room
+    })
 }

@@ -15,7 +15,7 @@ use super::outcome::{Outcome, Reason, reported, sqlite_code};
 use crate::engine::boundary::{caught, or_default, or_fail_node};
 use crate::net::sys::since_boot;
 use crate::pages::{PAGE_SIZE, Page};
-use crate::store::{self, Connection, Fault, Result, Transaction, Wait};
+use crate::store::{self, Connection, Demand, Fault, Result, Transaction, Wait};
 
 /// The number of pages between two memory checks of a growing transaction. A smaller transaction is checked only at its end.
 const PAGES_PER_CHECK: usize = 64;
@@ -47,8 +47,6 @@ pub(super) struct File {
     storage: Arc<Storage>,
     /// The C code's object for this connection (`struct glue_connection`), or NULL while SQLite opens or closes the database.
     owner: *mut c_void,
-    /// The page number in the frame header that SQLite wrote last.
-    pub(super) next_number: u32,
     /// Whether the write transaction has compiled PRAGMA delete_database.
     pub(super) asks_for_deletion: bool,
     /// The cause of the last failure, which SQLite reports only as a code.
@@ -63,7 +61,6 @@ impl File {
             index: WalIndex::default(),
             storage,
             owner: std::ptr::null_mut(),
-            next_number: 0,
             asks_for_deletion: false,
             fault: None,
             submitted: Weak::new(),
@@ -95,17 +92,24 @@ impl File {
     }
 
     pub(super) fn write_frame(&mut self, at: usize, page: &Page) -> Result<()> {
-        let number = self.connection.frame_number(at).filter(|_| self.next_number == 0);
-        let number = number.unwrap_or(std::mem::take(&mut self.next_number));
-        self.admit_growing(self.connection.frames_written() + 1, number)?;
-        self.connection.write_frame(at, number, page)
+        let admitted = self.admit_growing(
+            self.connection.frames_written() + 1,
+            self.connection.last_frame_number(),
+        );
+        admitted.inspect_err(|_| self.connection.cancel_frame())?;
+        self.connection.write_frame_page(at, page)
     }
 
     /// Returns an error if the node has no room for a transaction that has grown to `pages` pages, the last of which is page
     /// `number`. It checks only once every `PAGES_PER_CHECK` pages.
     fn admit_growing(&self, pages: usize, number: u32) -> Result<()> {
         match pages.is_multiple_of(PAGES_PER_CHECK) {
-            true => self.admit(pages, number.saturating_sub(self.connection.applied_size())),
+            // Only its end shows whether a transaction frees pages.
+            true => self.admit_as(
+                Demand::Frees,
+                pages,
+                number.saturating_sub(self.connection.applied_size()),
+            ),
             false => Ok(()),
         }
     }
@@ -113,9 +117,13 @@ impl File {
     /// Returns an error if the node has no room for a transaction that writes `pages` pages and enlarges its database by `growth`
     /// pages.
     pub(super) fn admit(&self, pages: usize, growth: u32) -> Result<()> {
+        self.admit_as(if growth > 0 { Demand::Grows } else { Demand::Rewrites }, pages, growth)
+    }
+
+    fn admit_as(&self, demand: Demand, pages: usize, growth: u32) -> Result<()> {
         let store = &self.storage.store;
         let growth = store.with_reservations(growth);
-        store.check_room()?;
+        store.check_room(pages, demand)?;
         if self.connection.spills(pages) {
             return Ok(());
         }
@@ -141,7 +149,7 @@ impl File {
             (before, after) if after > before => after.saturating_sub(self.connection.applied_size()),
             _ => 0,
         };
-        self.admit(transaction.count(), growth)
+        self.admit_as(transaction.demand, transaction.count(), growth)
     }
 }
 
@@ -294,6 +302,23 @@ extern "C" fn glue_file_seal(file: &mut File, size: u32, replaces: bool) {
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_unstage(file: &mut File) {
     or_fail_node(|| file.connection.unstage());
+}
+
+/// Seals the new log entry that holds the polled transaction and the `count - 1` after it. Fails if a page is damaged.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_seal_entry(
+    file: &File,
+    count: usize,
+    entry: NonNull<u8>,
+    size: usize,
+    reason: Reason,
+) -> Outcome {
+    reported(reason, || {
+        // SAFETY: the glue passes so many bytes, which nothing else uses yet.
+        let entry = unsafe { slice::from_raw_parts_mut(entry.as_ptr(), size) };
+        file.connection.seal_entry(count, entry)
+    })
 }
 
 /// A large transaction that is written to the raft log as several entries. `next` counts the entries encoded so far.

@@ -277,20 +277,19 @@ extern "C" fn write_wal(raw: Raw, bytes: *const c_void, size: c_int, offset: i64
     with(raw, |file| {
         // SAFETY: SQLite passes `size` bytes.
         let bytes = unsafe { slice::from_raw_parts(bytes.cast::<u8>(), size as usize) };
-        match (
+        let written = match (
             place_in_wal(file, offset),
             <&Page>::try_from(bytes),
             bytes.first_chunk(),
         ) {
-            (Some((at, FRAME_HEADER)), Ok(page), _) => {
-                let written = file.write_frame(at, page);
-                return file.code(written);
+            (Some((at, FRAME_HEADER)), Ok(page), _) => file.write_frame(at, page),
+            (Some((at, 0)), _, Some(number)) if i64::from(size) == FRAME_HEADER => {
+                file.connection.write_frame_header(at, u32::from_be_bytes(*number))
             }
-            (Some((_, 0)), Err(_), Some(number)) => file.next_number = u32::from_be_bytes(*number),
-            _ if offset == 0 => {}
+            _ if (offset, size.into()) == (0, WAL_HEADER) => Ok(()),
             _ => return ffi::SQLITE_IOERR_WRITE,
-        }
-        ffi::SQLITE_OK
+        };
+        file.code(written)
     })
 }
 

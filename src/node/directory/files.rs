@@ -354,9 +354,11 @@ fn is_full(dir: &Path) -> bool {
     written.is_err_and(|error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
 }
 
-/// Returns a directory's (device number, inode number). Returns (0, 0) if the directory is missing, and None on any other error.
+/// Returns a directory's (device number, inode number). Returns (0, 0) if the directory is missing or was emptied, and None on any
+/// other error.
 pub(crate) fn identity(dir: &Path) -> Option<(u64, u64)> {
-    match fs::metadata(dir) {
+    let in_use = fs::metadata(dir.join(LOCK)).or_else(|_| fs::metadata(dir.join("info.yaml")));
+    match in_use.and_then(|_| fs::metadata(dir)) {
         Ok(found) => Some((found.dev(), found.ino())),
         Err(error) if error.kind() == ErrorKind::NotFound => Some((0, 0)),
         Err(_) => None,

@@ -8,6 +8,7 @@ use crate::error::{Error, Kind, Result};
 use crate::metrics::Metrics;
 use crate::node::handle::{Node, Phase};
 use crate::node::instance::Instance;
+use crate::pages::DiskState;
 
 /// How long a health check waits for an answer from dqlite's event loop or from the leader.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -120,6 +121,11 @@ fn check_caught_up(node: &Instance, leader: &mut Conn, slot: &WakeSlot, deadline
         return Err(behind(
             "the node's databases are being replaced by another member's".to_owned(),
         ));
+    }
+    // A leader hands over if another voter has room. Otherwise clients must still reach it, to read and to delete.
+    let serves_anyway = status.leads && status.store.disk == DiskState::Full;
+    if let Some(problem) = status.store.disk.problem().filter(|_| !serves_anyway) {
+        return Err(behind(problem.to_owned()));
     }
     let wanted = match client::committed_index(leader, me, status.applied_index, deadline)? {
         Some(committed) => committed,

@@ -14,7 +14,7 @@ use crate::net::sys;
 use crate::node::directory::files;
 use crate::node::handle::{Node, Phase};
 use crate::node::instance::Instance;
-use crate::pages::StoreFigures;
+use crate::pages::{DiskState, StoreFigures};
 use crate::sessions::Monitor;
 use crate::tls::{Reason, Tls};
 use crate::wire::{Follower, SessionInfo, State};
@@ -251,6 +251,13 @@ fn pages(figures: &StoreFigures, labels: &Labels, into: &mut Families) {
         ),
     ] {
         into.counter(name, help, labels.clone(), number);
+    }
+    for state in DiskState::ALL {
+        let (help, labels) = (
+            "1 for the state of the node's disk.",
+            with(labels, "state", state.name()),
+        );
+        into.gauge("dqlitepy_node_disk", help, labels, u64::from(state == figures.disk));
     }
     let help = "Pages that are known to be damaged now.";
     into.gauge("dqlitepy_unrepaired_pages", help, labels.clone(), figures.unrepaired);

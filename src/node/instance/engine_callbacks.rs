@@ -357,7 +357,7 @@ impl EngineCallbacks {
 
     /// Returns true if the data directory was deleted, moved or replaced. The node must not continue in that case, because a
     /// restart would not find the data that it writes.
-    fn is_dir_gone(&self) -> bool {
+    pub(crate) fn is_dir_gone(&self) -> bool {
         let dir = self.dir.clone();
         let now = self.look.within(LOOK_AT_DIR, move || files::identity(&dir));
         matches!((now.flatten(), self.place.get()), (Some(now), Some(before)) if now != *before)
@@ -480,7 +480,15 @@ impl engine::Owner for EngineCallbacks {
     }
 
     fn is_whole(&self, peer: u64, piece: Piece<'_>) -> bool {
+        const COMMAND: u16 = 1;
         let checked = match piece {
+            Piece::Entry(COMMAND, bytes) if !crate::store::is_intact(bytes) => {
+                self.refuse(
+                    peer,
+                    "a log entry that does not match its checksum, which ends its link",
+                );
+                return false;
+            }
             Piece::Message(kind, bytes) => link::check_message(kind, bytes),
             Piece::Entry(kind, bytes) => link::check_entry(kind, bytes),
             Piece::Snapshot(bytes) => link::check_snapshot(bytes),

@@ -1,8 +1,9 @@
 //! Runs the background thread that keeps this node's databases correct. It catches up with the leader, repairs damaged pages,
-//! compares checksums with the other members, and periodically verifies all pages.
+//! compares checksums with the other members, watches the disk, and periodically verifies all pages.
 
 mod catch_up;
 mod comparison;
+mod disk_watch;
 mod peers;
 mod repair;
 mod scrub;
@@ -39,6 +40,7 @@ pub(crate) fn run(background: &Background, instance: &Weak<Instance>) {
         let mut tasks = Tasks {
             catch_up: catch_up::CatchUp::default(),
             comparison: comparison::Comparison::default(),
+            disk_watch: disk_watch::DiskWatch::default(),
             repair: repair::Repair::default(),
             scrub: scrub::Scrub::new(scrub, &storage.store),
         };
@@ -52,6 +54,7 @@ pub(crate) fn run(background: &Background, instance: &Weak<Instance>) {
 struct Tasks {
     catch_up: catch_up::CatchUp,
     comparison: comparison::Comparison,
+    disk_watch: disk_watch::DiskWatch,
     repair: repair::Repair,
     scrub: scrub::Scrub,
 }
@@ -77,9 +80,11 @@ impl Tasks {
             let peers = Peers::new(&node, slot);
             self.catch_up.run(&peers, storage);
             let next = [
+                // First, because statements wait for it.
+                self.repair.run(&peers, storage),
+                self.disk_watch.run(&peers, storage),
                 self.comparison.run(&peers, storage),
                 self.scrub.run(&storage.store),
-                self.repair.run(&peers, storage),
             ];
             wake_at = next.into_iter().flatten().fold(wake_at, Instant::min);
             storage.store.withdraw_expired();

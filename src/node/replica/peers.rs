@@ -53,6 +53,7 @@ impl<'a> Peers<'a> {
             conn,
             patience,
             is_old: false,
+            is_broken: false,
         })
     }
 
@@ -73,6 +74,8 @@ pub(super) struct Link {
     /// True if the member has answered that it does not know the REPLICA request, which asks for pages or checksums. Older
     /// library versions give that answer.
     pub(super) is_old: bool,
+    /// True after a request has got no answer.
+    pub(super) is_broken: bool,
 }
 
 impl Peer for Link {
@@ -85,7 +88,10 @@ impl Peer for Link {
                 Err(Fault::Peer(String::from_utf8_lossy(message).into_owned()))
             }
             Ok(_) => Err(Fault::Malformed("the other member's answer")),
-            Err(broken) => Err(Fault::Peer(broken.reason)),
+            Err(broken) => {
+                self.is_broken = true;
+                Err(Fault::Peer(broken.reason))
+            }
         }
     }
 }

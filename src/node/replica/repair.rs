@@ -7,17 +7,87 @@ use super::catch_up::fetch;
 use super::peers::{Link, PATIENT, Peers, QUICK};
 use crate::client::{Client, Member};
 use crate::engine::store::Storage;
-use crate::store::{Fault, Image, Listing, Result, page_of};
+use crate::store::{Fault, Image, Listing, PageId, Result, Store, page_of, report_of};
 
 const AGAIN: Duration = Duration::from_secs(1);
 /// The number of attempts, and the delay between them, while waiting for a member to apply as many entries as this node.
 const ATTEMPTS: (u32, Duration) = (50, Duration::from_millis(100));
+
+/// The number of such attempts while a statement waits for the repair.
+const LAGGING_ATTEMPTS: u32 = 10;
+
+const REPAIRED: &str = "It was repaired. Check this machine's memory and disk";
+const UNREPAIRED: &str = "No other member has supplied it yet; see docs/operating/faults.md";
 
 #[derive(Default)]
 pub(super) struct Repair {
     /// If no other member supplies a copy of a damaged page, this node retries the repair periodically. This is the time of the
     /// last retry.
     last: Option<Instant>,
+    /// The id of the member that has last supplied a copy. It is asked first, so that a stalled member delays only one repair.
+    supplier: u64,
+}
+
+/// The members that can supply copies. Each is dialled when it is first needed.
+struct Sources<'a> {
+    peers: &'a Peers<'a>,
+    members: Vec<(Member, Option<Result<Link>>)>,
+}
+
+impl Sources<'_> {
+    /// Asks one member after the other, and moves the one that has an answer to the front.
+    fn find<T>(&mut self, mut ask: impl FnMut(&mut Link) -> Option<T>) -> Option<T> {
+        let (at, answer) = self.members.iter_mut().enumerate().find_map(|(at, (member, link))| {
+            let link = link.get_or_insert_with(|| self.peers.link(&member.address, QUICK));
+            Some((at, ask(link.as_mut().ok().filter(|link| !link.is_broken)?)?))
+        })?;
+        self.members[..=at].rotate_right(1);
+        Some(answer)
+    }
+
+    /// Returns true if the page stays damaged although this was not the first attempt.
+    fn repair_page(&mut self, store: &Store, id @ (number, _): PageId, has_failed: bool) -> bool {
+        let fetched = self.find(|link| page_of(link, id).ok().flatten());
+        let copy = fetched.or_else(|| store.own_copy(id));
+        if !has_failed || copy.is_some() {
+            let outcome = match (&fetched, &copy) {
+                (Some(_), _) => "It was replaced by another member's copy. Check this machine's memory and disk",
+                (_, Some(_)) => REPAIRED,
+                _ => UNREPAIRED,
+            };
+            let place = match store.databases_with(id).first() {
+                Some(name) => format!("the database {:?}", String::from_utf8_lossy(name)),
+                None => "an earlier state of a database".into(),
+            };
+            self.peers.warn(format_args!(
+                "page {number} of {place} does not match its checksum. {outcome}"
+            ));
+        }
+        store.mend(id, copy.as_ref());
+        has_failed && copy.is_none() && !store.databases_with(id).is_empty()
+    }
+
+    /// Returns true if a tree node stays damaged although this was not the first attempt.
+    fn repair_nodes(&mut self, store: &Store) -> bool {
+        let repairs = store.repair_nodes(&mut |nodes| {
+            // The other member may not have heard of the last commit yet.
+            let connector = &self.peers.connector;
+            self.find(|link| {
+                (0..LAGGING_ATTEMPTS).find_map(|_| match store.fetch_nodes(nodes, link) {
+                    Err(Fault::Refused(_)) if connector.pause(ATTEMPTS.1).is_ok() => None,
+                    fetched => Some(fetched.ok()),
+                })?
+            });
+        });
+        for repair in repairs.iter().filter(|it| it.is_repaired || !it.has_failed_before) {
+            self.peers.warn(format_args!(
+                "a block that lists pages of the database {:?} does not match its checksum. {}",
+                String::from_utf8_lossy(&repair.database),
+                if repair.is_repaired { REPAIRED } else { UNREPAIRED }
+            ));
+        }
+        repairs.iter().any(|it| it.has_failed_before && !it.is_repaired)
+    }
 }
 
 impl Repair {
@@ -27,38 +97,24 @@ impl Repair {
         let store = &storage.store;
         let is_due = self.last.is_none_or(|last| last.elapsed() >= AGAIN);
         let mut damaged = store.damaged_pages();
-        if damaged.is_empty() && !store.has_lost_node() {
+        if damaged.is_empty() && !store.has_damaged_nodes(true) && !store.needs_replacement() {
             return None;
         }
         damaged.retain(|(_, has_failed)| is_due || !has_failed);
-        let holders = if store.has_peers() { peers.holders() } else { Vec::new() };
-        let links = holders
-            .iter()
-            .filter_map(|member| peers.link(&member.address, QUICK).ok());
-        let mut links: Vec<Link> = links.collect();
-        let mut needs_more = is_due && store.has_lost_node();
-        for (id @ (number, _), has_failed) in damaged {
-            let copy = links.iter_mut().find_map(|link| page_of(link, id).ok().flatten());
-            if !has_failed || copy.is_some() {
-                let names = store.databases_with(id);
-                let name = names.first().map(|name| String::from_utf8_lossy(name));
-                let outcome = match copy {
-                    Some(_) => "It was replaced by another member's copy. Check this machine's memory and disk",
-                    None => "No other member has supplied it yet; see docs/operating/faults.md",
-                };
-                let place = name.map_or_else(
-                    || "an earlier state of a database".into(),
-                    |name| format!("the database {name:?}"),
-                );
-                peers.warn(format_args!(
-                    "page {number} of {place} does not match its checksum. {outcome}"
-                ));
-            }
-            store.mend(id, copy.as_ref());
-            // The others have changed the page since, and this node is not catching up.
-            needs_more |= has_failed && copy.is_none() && !store.databases_with(id).is_empty();
+        let mut holders = if store.has_peers() { peers.holders() } else { Vec::new() };
+        holders.sort_by_key(|member| member.id != self.supplier);
+        let members = holders.iter().map(|member| (member.clone(), None)).collect();
+        let mut sources = Sources { peers, members };
+        // Damage stays if the others have changed those pages since, and this node is not catching up.
+        let mut needs_more = is_due && store.needs_replacement();
+        needs_more |= store.has_damaged_nodes(is_due) && sources.repair_nodes(store);
+        for (id, has_failed) in damaged {
+            needs_more |= sources.repair_page(store, id, has_failed);
         }
-        if needs_more && links.iter().any(|link| !link.is_old) {
+        let can_replace = needs_more && sources.find(|link| report_of(link, 0).ok()).is_some();
+        let holders: Vec<_> = sources.members.into_iter().map(|(member, _)| member).collect();
+        self.supplier = holders.first().map_or(0, |member| member.id);
+        if can_replace {
             replace_databases(peers, storage, &holders);
         }
         // The engine then looks whether the repair needs a snapshot.

@@ -33,6 +33,37 @@ pub struct Version {
     pub index: u64,
 }
 
+/// Whether a node can store writes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum DiskState {
+    #[default]
+    Ok,
+    Full,
+    /// Writing the page file has failed for another reason than a full disk.
+    Failing,
+    /// The page file was deleted or replaced while the node has it open.
+    Missing,
+}
+
+impl DiskState {
+    /// All states, in the order of their numbers in the protocol.
+    pub const ALL: [Self; 4] = [Self::Ok, Self::Full, Self::Failing, Self::Missing];
+
+    pub fn name(self) -> &'static str {
+        ["ok", "full", "failing", "missing"][self as usize]
+    }
+
+    /// Describes the fault, or returns None if there is none.
+    pub fn problem(self) -> Option<&'static str> {
+        match self {
+            Self::Ok => None,
+            Self::Full => Some("the disk of the data directory is full"),
+            Self::Failing => Some("the file `pages` cannot be written"),
+            Self::Missing => Some("the file `pages` was deleted or replaced"),
+        }
+    }
+}
+
 /// The status flags and damage counters of a node's database storage. The STORE response and the metrics report them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StoreFigures {
@@ -41,6 +72,7 @@ pub struct StoreFigures {
     pub is_unsound: bool,
     /// Whether the last comparison found a member whose databases have a different checksum.
     pub differs: bool,
+    pub disk: DiskState,
     /// The number of damaged pages found since the node started.
     pub damaged: u64,
     pub repaired: u64,
@@ -55,6 +87,7 @@ impl StoreFigures {
 
     pub fn words(&self) -> [u64; Self::WORDS] {
         let flags = u64::from(self.is_in_files) | u64::from(self.is_unsound) << 1 | u64::from(self.differs) << 2;
+        let flags = flags | (self.disk as u64) << 3;
         [flags, self.damaged, self.repaired, self.unrepaired, self.mismatches]
     }
 
@@ -63,6 +96,7 @@ impl StoreFigures {
             is_in_files: flags & 1 != 0,
             is_unsound: flags & 2 != 0,
             differs: flags & 4 != 0,
+            disk: DiskState::ALL[(flags >> 3 & 3) as usize],
             damaged,
             repaired,
             unrepaired,

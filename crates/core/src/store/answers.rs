@@ -11,6 +11,7 @@ use super::catalog::Catalog;
 use super::fault::{Fault, Result, Wait};
 use super::history::{MOST_LISTED, Record};
 use super::node::Entry;
+use super::read_ahead::{SHORTEST_SCAN, WINDOW_PER_PAGE};
 use super::tree::Tree;
 use super::words::Room;
 use crate::pages::{PAGE_SIZE, Position, StoreFigures, UNKNOWN, Version};
@@ -108,8 +109,16 @@ impl Pin {
             let mut pages = Vec::new();
             pin.walk((blocks, wait), first, &mut |number, entry| {
                 pages.push((number, entry.clone()));
-                Ok(pages.len() < PAGES_OF_ANSWER)
+                Ok(pages.len() <= PAGES_OF_ANSWER)
             })?;
+            // The pages below a repaired tree node count as changed, so the backup would end before its last pages.
+            if pages.len() > left {
+                return Err(Fault::DamagedNode);
+            }
+            pages.truncate(PAGES_OF_ANSWER);
+            if wait != Wait::No {
+                blocks.prefetch(pages.iter().filter_map(|(_, entry)| entry.slot()));
+            }
             out.words([pages.len() as u64]);
             out.words(pages.iter().map(|(number, _)| u64::from(*number)));
             for (number, entry) in &pages {
@@ -123,7 +132,7 @@ impl Pin {
 }
 
 impl Catalog {
-    fn tree_of(&self, name: &[u8]) -> Option<Tree> {
+    pub(super) fn tree_of(&self, name: &[u8]) -> Option<Tree> {
         Some(self.databases.get(name)?.inner.lock().state.tree.clone())
     }
 }
@@ -181,6 +190,9 @@ impl Store {
             // Copying a large database would stall the event loop.
             if wait == Wait::No && tree.size as usize > PAGES_OF_ANSWER {
                 return Err(Fault::WouldBlock);
+            }
+            if wait != Wait::No {
+                tree.prefetch(blocks, 1..=tree.size);
             }
             out.words([2]);
             out.text(&name);
@@ -242,12 +254,15 @@ impl Store {
     /// Returns the response to a FETCH request: `count` pages from page `first` on, as of log index `index`. The store must still
     /// hold the database's version at that index. Returns None if the database is unknown or its changes are not tracked.
     pub fn fetch(&self, name: &[u8], index: u64, first: u32, count: u32) -> Option<Answer> {
-        let catalog = self.catalog.lock();
-        let earlier = catalog.history.get(name)?.tree_at(index).cloned();
+        let mut catalog = self.catalog.lock();
+        let earlier = catalog.history.get_mut(name)?.read_at(index);
         let tree = earlier.or_else(|| catalog.tree_of(name))?;
         Some(Answer::new(
             8 + count as usize * (8 + PAGE_SIZE),
             move |blocks, out, wait| {
+                if wait != Wait::No && count >= SHORTEST_SCAN {
+                    tree.prefetch(blocks, first..first.saturating_add(count * WINDOW_PER_PAGE));
+                }
                 let mut numbers = (0..count).map(|offset| first + offset);
                 out.words([count.into()]);
                 out.words(numbers.clone().map(u64::from));

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
 
 use super::Store;
 use super::answers::Answer;
@@ -80,7 +81,7 @@ impl Change {
         for &at in &self.reusing {
             let filled = command.page(at as usize).and_then(|(number, page)| {
                 let frame = tree.take_frame(u64::from(number) - 1)?.overwritten(page)?;
-                Some(Entry::of_page(number, node::hash(number, page), frame, index))
+                Some(Entry::of_page(number, self.pages[at as usize].1.sum, frame, index))
             });
             self.pages[at as usize].1 = filled.ok_or(Fault::Malformed("a page tree"))?;
         }
@@ -120,9 +121,16 @@ impl Store {
     /// databases are unchanged.
     pub fn apply(&self, entry: &Committed<'_>, term: u64, limit: &dyn Limit) -> Result<Option<Applied>> {
         let catalog = &mut *self.catalog.lock();
-        let command = match Command::decode(entry.bytes)? {
-            Some(command) if entry.index > catalog.contains => command,
-            _ => return Ok(Some(Applied::default())),
+        if entry.index <= catalog.contains {
+            return Ok(Some(Applied::default()));
+        }
+        let report = |fault: &Fault| {
+            if *fault == Fault::DamagedEntry {
+                self.blocks.damage.ask_for_replacement();
+            }
+        };
+        let Some(command) = Command::decode(entry.bytes).inspect_err(report)? else {
+            return Ok(Some(Applied::default()));
         };
         if catalog.is_held || self.waits_for_checkpoint(catalog.unsaved) {
             return Ok(None);
@@ -136,7 +144,7 @@ impl Store {
         if !matches!(applied, Ok(Applied { has_deleted: false, .. })) {
             catalog.drop_if_unused(&database.name);
         }
-        applied.map(Some)
+        applied.map(Some).inspect_err(report)
     }
 
     fn apply_to(
@@ -184,6 +192,9 @@ impl Store {
                 }
                 if let Some(step) = &mut step {
                     step.numbers = None;
+                    if self.is_in_files() {
+                        step.slots = (step.slots + staged.written).min(old_size as usize);
+                    }
                     step.cost = step.cost.max(staged.written.min(self.most_resident(old_size)));
                 }
                 inner.note_large_change(staged.began..entry.index);
@@ -225,25 +236,30 @@ impl Store {
     /// buffer can be reused.
     fn copied_change(&self, command: &Command<'_>, index: u64, replaced: Option<&Tree>) -> Result<Change> {
         let mut change = Change::new(command.pages().len())?;
-        let mut reused = Bitmap::default();
+        let (mut reused, mut hashes) = (Bitmap::default(), 0_u64);
         change
             .reusing
             .try_reserve_exact(replaced.map_or(0, |_| command.pages().len()))?;
         for (number, page) in command.pages() {
+            let sum = node::hash(number, page);
+            hashes = hashes.wrapping_add(sum);
             let entry =
                 if replaced.is_some_and(|tree| tree.owns(u64::from(number).wrapping_sub(1))) && !reused.has(number) {
                     reused.insert(number);
                     change.reusing.push(change.pages.len() as u32);
-                    Entry::default()
+                    Entry {
+                        sum,
+                        ..Entry::default()
+                    }
                 } else {
-                    Entry::of_page(number, node::hash(number, page), self.blocks.frame(page)?, index)
+                    Entry::of_page(number, sum, self.blocks.frame(page)?, index)
                 };
             change.pages.push((number, entry));
             if number == 1 {
                 change.note_first_page(page);
             }
         }
-        Ok(change)
+        command.verify(hashes).map(|()| change)
     }
 
     fn change_state(&self, state: &mut State, change: Change, size: u32, entry: &Committed<'_>) -> Result<()> {
@@ -309,6 +325,8 @@ impl Store {
             numbers: (replaced <= tunable(MOST_LISTED)).then(numbers),
             // A node takes half a page.
             cost: pages + nodes / 2,
+            slots: if self.is_in_files() { replaced + nodes } else { 0 },
+            time: Instant::now(),
             before,
         }
     }
@@ -321,15 +339,10 @@ impl Store {
         let inner = database.inner.lock();
         let staged = inner.staged.as_ref().filter(|_| command.part.is_some());
         let tree = staged.map_or(&inner.state.tree, |staged| &staged.tree).clone();
-        let size = command
-            .pages()
-            .rfind(|(number, _)| *number == 1)
-            .map(|(_, page)| size_in(page));
-        let last = command.part.map(|part| part.size).or(size);
-        let numbers: Vec<u32> = command.pages().map(|(number, _)| number).chain(last).collect();
+        let positions = command.positions();
         Some(Answer::new(0, move |blocks, _, wait| {
-            let mut positions = numbers.iter().map(|number| u64::from(*number).wrapping_sub(1));
-            positions.try_for_each(|position| tree.find(blocks, position, 0, Access::cached(wait)).map(drop))
+            let load = |position: &u64| tree.find(blocks, *position, 0, Access::cached(wait)).map(drop);
+            positions.iter().try_for_each(load)
         }))
     }
 }

@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use parking_lot::Mutex;
 
 use super::cache::Cache;
-use super::damage::Damage;
+use super::damage::{Damage, NodeCopy};
 use super::disk::Disk;
 use super::fault::{Fault, Result, Wait};
 use super::node::{self, Entry, Node, Place};
-use super::slots::Slots;
+use super::slots::{Claim, Slots};
 use crate::frames::{Frame, Pool};
 use crate::pages::{PAGE_SIZE, Page, new_page};
 
@@ -21,15 +21,32 @@ pub(crate) struct Access {
     pub(super) wait: Wait,
     /// Whether the read uses and fills the caches. False when a whole database is read.
     pub(super) is_cached: bool,
+    /// Whether the read also bypasses the kernel's cache.
+    is_direct: bool,
 }
 
 impl Access {
     pub(crate) fn cached(wait: Wait) -> Self {
-        Self { wait, is_cached: true }
+        Self {
+            wait,
+            is_cached: true,
+            is_direct: false,
+        }
     }
 
     pub(crate) fn once(wait: Wait) -> Self {
-        Self { wait, is_cached: false }
+        Self {
+            wait,
+            is_cached: false,
+            is_direct: false,
+        }
+    }
+
+    pub(super) fn direct() -> Self {
+        Self {
+            is_direct: true,
+            ..Self::once(Wait::Disk)
+        }
     }
 }
 
@@ -37,8 +54,8 @@ impl Access {
 pub(super) struct PageFile {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) slots: Slots,
-    pages: Cache<Box<Page>>,
-    nodes: Cache<Node>,
+    pub(super) pages: Cache<Box<Page>>,
+    pub(super) nodes: Cache<Node>,
     /// The error of the first failed sync, if any.
     sync_failure: Mutex<Option<Fault>>,
 }
@@ -56,8 +73,12 @@ impl PageFile {
     }
 
     /// Reads the block at `slot` without verifying it. Returns false after an I/O error.
-    fn read(&self, slot: u32, into: &mut Page, wait: Wait) -> Result<bool> {
-        match self.disk.read(slot, into, wait != Wait::No) {
+    fn read(&self, slot: u32, into: &mut Page, access: Access) -> Result<bool> {
+        let read = match access.is_direct {
+            true => self.disk.read_direct(slot, into),
+            false => self.disk.read(slot, into, access.wait != Wait::No),
+        };
+        match read {
             Err(error) if error.kind() == ErrorKind::WouldBlock => Err(Fault::WouldBlock),
             read => Ok(read.is_ok()),
         }
@@ -95,19 +116,68 @@ impl Blocks {
         self.pool.copy(page).ok_or(Fault::NoMemory)
     }
 
-    /// Returns the children of `entry`, an inner node of a page tree. If that node is damaged, records the damage and fails.
+    /// Returns the children of `entry`, an inner node of a page tree. Reports a damaged node, and fails unless it gets a copy.
     pub(super) fn children(&self, entry: &Entry, access: Access) -> Result<Node> {
-        self.children_if_intact(entry, access)?.ok_or_else(|| {
-            self.damage.note_lost_node();
-            Fault::DamagedNode
+        let intact = self.children_if_intact(entry, access)?;
+        if let Some(node) = intact.or_else(|| self.damage.copy_of_node(entry.node_id())) {
+            return Ok(node);
+        }
+        if access.wait == Wait::No {
+            return Err(Fault::WouldBlock);
+        }
+        let is_new = !self.damage.nodes().iter().any(|(id, _)| *id == entry.node_id());
+        if is_new && let Some(node) = self.rescue(entry) {
+            self.keep_copy(entry, node, Vec::new());
+        }
+        self.damage
+            .report_node(entry.node_id(), access.wait)
+            .ok_or(Fault::DamagedNode)
+    }
+
+    /// Recovers a damaged node without other members: from a cache, from the device, or by correcting a flipped bit.
+    fn rescue(&self, entry: &Entry) -> Option<Node> {
+        let (Place::Stored { slot, check }, Some(file)) = (&entry.place, &self.file) else {
+            return None;
+        };
+        let read = |access| self.children_if_intact(entry, access).ok().flatten();
+        read(Access::cached(Wait::Disk)).or_else(|| {
+            let mut block = [0; PAGE_SIZE];
+            file.disk.read_direct(*slot, &mut block).ok()?;
+            node::correct(&mut block, *check, entry.sum)
         })
+    }
+
+    /// Lets `node` stand in for the damaged node `entry` as long as a tree refers to that. `claims` cover the blocks below `node`
+    /// that are new.
+    pub(super) fn keep_copy(&self, entry: &Entry, node: Node, claims: Vec<Arc<Claim>>) {
+        if let (Some(slot), Some(file)) = (entry.slot(), &self.file) {
+            let holders = file.slots.holders(slot);
+            self.damage.keep_node(
+                entry.node_id(),
+                NodeCopy {
+                    node,
+                    _claims: claims,
+                    holders,
+                },
+            );
+        }
+    }
+
+    /// Evicts the cached nodes in which a bit has flipped, which looks like damage of a child. The others stay, because the disk
+    /// may be unreadable now.
+    pub(super) fn verify_cached_nodes(&self) {
+        if let Some(file) = &self.file {
+            let check = |node: &Node| u64::from(node::encode(node, &mut [0; PAGE_SIZE]));
+            file.nodes
+                .retain(|(_, hash), node| hash == node::sum_of(node) ^ check(node));
+        }
     }
 
     /// Returns the children of a page tree node, or None if the node is damaged. Unlike `children`, does not record the damage.
     pub(super) fn children_if_intact(&self, entry: &Entry, access: Access) -> Result<Option<Node>> {
         let (slot, check, file) = match (&entry.place, &self.file) {
             (Place::Node(node), _) => return Ok(Some(Arc::clone(node))),
-            (Place::Hole, _) => return Ok(Some(Node::default())),
+            (Place::Hole, _) if entry.sum == 0 => return Ok(Some(Node::default())),
             (Place::Stored { slot, check }, Some(file)) => (*slot, *check, file),
             _ => return Ok(None),
         };
@@ -116,7 +186,7 @@ impl Blocks {
             return Ok(Some(node));
         }
         let mut block = [0; PAGE_SIZE];
-        let is_read = file.read(slot, &mut block, access.wait)?;
+        let is_read = file.read(slot, &mut block, access)?;
         let Some(node) = is_read.then(|| node::decode(&block, check, entry.sum)).flatten() else {
             return Ok(None);
         };
@@ -132,7 +202,8 @@ impl Blocks {
             return Ok(());
         }
         let id = (number, entry.sum);
-        if let Some(copy) = self.damage.copy_of(id, access.wait) {
+        // The second round reports the page again if its copy is damaged too.
+        for copy in (0..2).map_while(|_| self.damage.copy_of(id, access.wait)) {
             *into = *copy;
             if node::hash(number, into) == entry.sum {
                 return Ok(());
@@ -165,7 +236,7 @@ impl Blocks {
         if access.is_cached && file.pages.get(key, |page| *into = **page).is_some() && is_right(into) {
             return Ok(true);
         }
-        let is_intact = file.read(slot, into, access.wait)? && is_right(into);
+        let is_intact = file.read(slot, into, access)? && is_right(into);
         if is_intact && access.is_cached {
             file.pages.put(key, |evicted| {
                 let mut copy = evicted.or_else(new_page)?;

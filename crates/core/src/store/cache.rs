@@ -25,6 +25,14 @@ impl<T> Cache<T> {
         &self.0[((spread * self.0.len() as u64) >> 32) as usize]
     }
 
+    pub(super) fn retain(&self, is_kept: impl Fn(Key, &T) -> bool) {
+        for set in &self.0 {
+            for place in set.lock().iter_mut() {
+                place.take_if(|(key, item)| !is_kept(*key, item));
+            }
+        }
+    }
+
     /// Calls `take` with the item, if it is cached.
     pub(super) fn get<R>(&self, key: Key, take: impl FnOnce(&T) -> R) -> Option<R> {
         let mut set = self.set_of(key).lock();

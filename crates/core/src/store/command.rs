@@ -1,15 +1,22 @@
 //! Decodes the log entries that change pages, and encodes the parts of a large transaction (docs/reference/protocol.md, 5.12).
+//!
+//! An entry's *seal* is a checksum in bytes of its header that other engines ignore. It is made from the hashes that the pages got
+//! when SQLite wrote them, so a page is protected from then until each member has applied it.
 
 use super::fault::{Fault, Result};
 use super::image::plain_name;
+use super::node;
 use super::words::{Reader, Room};
-use super::written::Transaction;
+use super::written::{Transaction, damaged_page, size_in};
 use crate::pages::{FRAMES, LAST_PART, PAGE_SIZE, PART, Page};
 use crate::variation::tunable;
 
 const FORMAT: u8 = 1;
 /// The command types OPEN, UNDO and CHECKPOINT. Only old versions of dqlite wrote them, and they change nothing.
 const UNUSED: [u8; 3] = [1, 3, 4];
+
+/// Bytes 2 and 3 of an entry that has a seal in bytes 4 to 7.
+const SEALED: [u8; 2] = [0xa5, 0xe1];
 
 /// The number of pages (2 MiB) in each log entry of a large transaction. A write to another database waits for at most one such
 /// entry. The entries are small to keep that wait short.
@@ -19,6 +26,8 @@ pub(super) struct Command<'a> {
     pub(super) database: &'a [u8],
     /// Set if this log entry is one of several into which a large transaction was split. None if it holds a whole transaction.
     pub(super) part: Option<Part>,
+    /// The entry's bytes before its pages.
+    head: &'a [u8],
     numbers: &'a [[u8; 8]],
     pages: &'a [Page],
 }
@@ -36,11 +45,42 @@ impl<'a> Command<'a> {
     /// Decodes a log entry. Returns None for an obsolete command type that changes nothing.
     pub(super) fn decode(bytes: &'a [u8]) -> Result<Option<Self>> {
         match bytes {
-            [FORMAT, kind, ..] if UNUSED.contains(kind) => Some(None),
+            [FORMAT, kind, ..] if UNUSED.contains(kind) && !is_sealed(bytes) => Some(None),
             [FORMAT, kind @ (FRAMES | PART | LAST_PART), ..] => Self::decode_pages(*kind, bytes).map(Some),
             _ => None,
         }
-        .ok_or(Fault::Malformed("a log entry"))
+        .ok_or_else(|| match is_sealed(bytes) {
+            true => Fault::DamagedEntry,
+            false => Fault::Malformed("a log entry"),
+        })
+    }
+
+    /// Returns the seal for pages whose hashes have the wrapping sum `hashes`.
+    fn seal(&self, hashes: u64) -> [u8; 4] {
+        let sum = node::checksum(hashes ^ u64::from(self.head[1]), &self.head[8..]);
+        ((sum >> 32) as u32).to_le_bytes()
+    }
+
+    /// Fails if the entry has a seal that does not match it. `hashes` is the wrapping sum of the hashes of its pages.
+    pub(super) fn verify(&self, hashes: u64) -> Result<()> {
+        match is_sealed(self.head) && self.head[4..8] != self.seal(hashes) {
+            true => Err(Fault::DamagedEntry),
+            false => Ok(()),
+        }
+    }
+
+    fn hashes(&self) -> u64 {
+        let hashes = self.pages().map(|(number, page)| node::hash(number, page));
+        hashes.fold(0, u64::wrapping_add)
+    }
+
+    /// Returns the zero-based positions of the pages whose tree nodes are needed to apply this entry.
+    pub(super) fn positions(&self) -> Vec<u64> {
+        let first_page = self.pages().rfind(|(number, _)| *number == 1);
+        let size = self.part.map(|part| part.size);
+        let size = size.or(first_page.map(|(_, page)| size_in(page)));
+        let numbers = self.pages().map(|(number, _)| number).chain(size);
+        numbers.map(|number| u64::from(number).wrapping_sub(1)).collect()
     }
 
     fn decode_pages(kind: u8, bytes: &'a [u8]) -> Option<Self> {
@@ -50,6 +90,7 @@ impl<'a> Command<'a> {
         let [number, end, sizes] = from.words()?;
         let (count, page_size) = (sizes as u32 as usize, usize::from((sizes >> 32) as u16));
         let numbers = from.bytes(count * 8)?.as_chunks().0;
+        let head = &bytes[..bytes.len() - from.0.len()];
         let pages = from.bytes(count * PAGE_SIZE)?.as_chunks().0;
         let part = (kind != FRAMES).then_some(Part {
             number,
@@ -60,6 +101,7 @@ impl<'a> Command<'a> {
         (is_commit && page_size == PAGE_SIZE).then_some(Self {
             database,
             part,
+            head,
             numbers,
             pages,
         })
@@ -74,6 +116,29 @@ impl<'a> Command<'a> {
     pub(super) fn page(&self, at: usize) -> Option<(u32, &'a Page)> {
         Some((u64::from_le_bytes(*self.numbers.get(at)?) as u32, self.pages.get(at)?))
     }
+}
+
+fn is_sealed(entry: &[u8]) -> bool {
+    entry.get(2..4) == Some(&SEALED)
+}
+
+/// Returns false if the log entry has a seal and does not match it.
+pub fn is_intact(entry: &[u8]) -> bool {
+    !is_sealed(entry) || matches!(Command::decode(entry), Ok(Some(command)) if command.verify(command.hashes()).is_ok())
+}
+
+/// Seals a new log entry. `original` gets the number of its pages, and returns the sum of the hashes that they had when they were
+/// written. Fails if a page has changed since.
+pub(super) fn seal(entry: &mut [u8], original: impl FnOnce(usize) -> u64) -> Result<()> {
+    let command = Command::decode(entry)?.ok_or(Fault::Malformed("a log entry"))?;
+    let hashes = original(command.pages.len());
+    if hashes != command.hashes() {
+        return Err(damaged_page());
+    }
+    let seal = command.seal(hashes);
+    entry[2..4].copy_from_slice(&SEALED);
+    entry[4..8].copy_from_slice(&seal);
+    Ok(())
 }
 
 impl Transaction {
@@ -108,6 +173,7 @@ impl Transaction {
         for item in items {
             self.pages.read(item, out.next())?;
         }
-        Ok(out.size)
+        let (size, hashes) = (out.size, items.iter().map(|item| item.hash));
+        seal(&mut into[..size], |_| hashes.fold(0, u64::wrapping_add)).map(|()| size)
     }
 }

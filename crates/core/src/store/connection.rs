@@ -1,15 +1,41 @@
 //! Gives one SQLite connection its view of a database and a private WAL. Turns each SQLite commit into a transaction for Raft to
 //! replicate.
 
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Store;
 use super::blocks::Access;
+use super::command;
 use super::conditions::{Fences, Reservation};
 use super::database::{Busy, Database, View};
 use super::fault::{Fault, Result, Wait};
-use super::written::{self, Transaction, Written};
+use super::read_ahead::ReadAhead;
+use super::written::{self, Demand, Transaction, Written};
 use crate::pages::{self, PAGE_SIZE, Page};
+
+const UNKNOWN_ORDER: Fault = Fault::Malformed("the order of SQLite's writes to the WAL");
+
+/// The half of a WAL frame that SQLite has written last. It writes the header first, and from version 3.55 on the page.
+#[derive(Clone, Copy)]
+enum Half {
+    Header {
+        at: usize,
+        number: u32,
+    },
+    /// A new frame needs its header next. A page that overwrites a frame may come without one.
+    Page {
+        at: usize,
+        is_new: bool,
+    },
+}
+
+impl Half {
+    fn needs_other(self) -> bool {
+        !matches!(self, Self::Page { is_new: false, .. })
+    }
+}
 
 pub struct Connection {
     store: Arc<Store>,
@@ -35,6 +61,8 @@ pub struct Connection {
     wal: Written,
     /// The number of frames in `wal` that belong to earlier commits.
     committed_frames: usize,
+    half: Option<Half>,
+    read_ahead: ReadAhead,
     /// Database pages that a client has sent directly, for example to restore a backup. They are committed as they are, without
     /// SQLite writing them.
     staged: Written,
@@ -68,6 +96,8 @@ impl Connection {
             is_hidden: false,
             wal: Written::default(),
             committed_frames: 0,
+            half: None,
+            read_ahead: ReadAhead::default(),
             staged: Written::default(),
             seal: None,
             committed: None,
@@ -129,7 +159,7 @@ impl Connection {
     }
 
     pub fn end_read(&mut self) {
-        self.view = None;
+        (self.view, self.read_ahead) = (None, ReadAhead::default());
         self.wal.clear();
         self.committed_frames = 0;
     }
@@ -142,6 +172,7 @@ impl Connection {
             None => self.store.blank.read(blocks, number, into, access),
             Some(_) if self.serves_rollback(number, into) => Ok(()),
             Some(view) => {
+                let access = self.read_ahead.before_read(blocks, view.tree(), number, wait)?;
                 view.read(blocks, number, into, access)?;
                 if number == 1 && self.committed_frames == 0 {
                     self.first_page = Some(*into);
@@ -182,15 +213,54 @@ impl Connection {
         self.wal.items.len() - self.committed_frames
     }
 
-    /// Returns the page number of the WAL's frame at position `at`.
-    pub fn frame_number(&self, at: usize) -> Option<u32> {
-        self.wal.items.get(at).map(|item| item.number)
+    /// Returns the page number of the WAL's last frame, or 0 if it has none.
+    pub fn last_frame_number(&self) -> u32 {
+        self.wal.items.last().map_or(0, |item| item.number)
+    }
+
+    /// Writes the header of the WAL frame at index `at`. The page number 0 leaves an existing frame as it is.
+    pub fn write_frame_header(&mut self, at: usize, number: u32) -> Result<()> {
+        match self.half.take() {
+            Some(Half::Page { at: written, .. }) if written == at && number != 0 => {
+                let mut page = [0; PAGE_SIZE];
+                self.read_frame(at, &mut page)?;
+                self.write_frame(at, number, &page)
+            }
+            Some(half) if half.needs_other() => Err(UNKNOWN_ORDER),
+            _ if number == 0 => self.wal.items.get(at).map(drop).ok_or(UNKNOWN_ORDER),
+            _ => {
+                self.half = Some(Half::Header { at, number });
+                Ok(())
+            }
+        }
+    }
+
+    /// Writes the page of the WAL frame at index `at`.
+    pub fn write_frame_page(&mut self, at: usize, page: &Page) -> Result<()> {
+        match self.half.take() {
+            Some(Half::Header { at: written, number }) if written == at => self.write_frame(at, number, page),
+            Some(half) if half.needs_other() => Err(UNKNOWN_ORDER),
+            _ => {
+                let number = self.wal.items.get(at).map_or(0, |item| item.number);
+                self.write_frame(at, number, page)?;
+                self.half = Some(Half::Page {
+                    at,
+                    is_new: number == 0,
+                });
+                Ok(())
+            }
+        }
+    }
+
+    /// Forgets a half-written frame after SQLite was told that its write has failed.
+    pub fn cancel_frame(&mut self) {
+        self.half = None;
     }
 
     /// Writes the WAL frame at index `at`. It must either overwrite an uncommitted frame or append to the WAL.
-    pub fn write_frame(&mut self, at: usize, number: u32, page: &Page) -> Result<()> {
+    fn write_frame(&mut self, at: usize, number: u32, page: &Page) -> Result<()> {
         if !(self.committed_frames..=self.wal.items.len()).contains(&at) {
-            return Err(Fault::Malformed("a write to the WAL"));
+            return Err(UNKNOWN_ORDER);
         }
         let spills = self.spills(at - self.committed_frames + 1);
         self.wal.set(&self.store.blocks, at, number, page, spills)
@@ -242,13 +312,16 @@ impl Connection {
     pub fn unlock(&mut self, frames: usize, size: u32, deletes: bool) {
         self.has_write_lock = false;
         self.wal.items.truncate(frames);
+        let is_whole = !self.half.take().is_some_and(Half::needs_other) && self.wal.items.len() == frames;
         if frames > self.committed_frames {
-            let pages = self.keep_first_page();
-            let pages = pages.and_then(|()| self.wal.share_from(self.committed_frames));
-            let transaction = pages.map(|pages| self.transaction(pages, size, false));
+            let pages = is_whole.then(|| self.wal.share_from(self.committed_frames));
+            let transaction = pages.unwrap_or(Err(UNKNOWN_ORDER)).and_then(|pages| {
+                let transaction = self.transaction(pages, size, false);
+                self.keep_first_page().map(|()| transaction)
+            });
             // SQLite keeps its cache, which is right if this transaction is applied.
             self.cached = (transaction.as_ref().map_or(0, |transaction| transaction.id), size);
-            (self.committed_frames, self.committed) = (frames, Some(transaction));
+            (self.committed_frames, self.committed) = (self.wal.items.len(), Some(transaction));
         } else if deletes {
             self.committed = Some(self.deletion());
         } else if let Some((size, replaces)) = self.seal.filter(|_| self.pages_staged() > 0) {
@@ -270,7 +343,15 @@ impl Connection {
     }
 
     fn transaction(&self, pages: Written, size: u32, replaces: bool) -> Transaction {
+        let demand = match size.cmp(&self.cached.1) {
+            Ordering::Greater => Demand::Grows,
+            Ordering::Equal if !self.store.is_in_files() || !written::frees_pages(self.first_page.as_ref(), &pages) => {
+                Demand::Rewrites
+            }
+            _ => Demand::Frees,
+        };
         Transaction {
+            demand,
             id: self.store.new_id(),
             base: self.cached.0,
             pages,
@@ -312,6 +393,23 @@ impl Connection {
         }
         self.submitted = transaction.id;
         Ok(Some(transaction))
+    }
+
+    /// Seals the log entry that holds the submitted transaction and the `count - 1` pending ones after it. Fails if a page in the
+    /// entry is not the one that was written.
+    pub fn seal_entry(&self, count: usize, entry: &mut [u8]) -> Result<()> {
+        command::seal(entry, |pages| {
+            let inner = self.database.inner.lock();
+            let transactions = inner.pending.iter().skip_while(|it| it.id != self.submitted);
+            let items = transactions.take(count).flat_map(|it| &it.pages.items);
+            if items.clone().count() == pages {
+                return items.map(|item| item.hash).fold(0, u64::wrapping_add);
+            }
+            // A shared entry holds only the last version of each page.
+            let mut last = BTreeMap::new();
+            last.extend(items.map(|item| (item.number, item.hash)));
+            last.into_values().fold(0, u64::wrapping_add)
+        })
     }
 
     /// Drops the submitted transaction, unless it was applied.

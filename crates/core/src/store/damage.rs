@@ -1,12 +1,15 @@
-//! Tracks the damaged pages that readers find. Also holds intact copies of those pages, which other members have supplied.
+//! Tracks the damaged pages and tree nodes that readers find, and holds intact copies of them.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
 use super::fault::Wait;
+use super::node::{Node, NodeId};
+use super::slots::Claim;
 use crate::frames::Frame;
 
 /// How long a reader waits for a repair before it fails.
@@ -17,7 +20,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const MOST: usize = 1024;
 
 /// Identifies the content of a page by its number and its hash.
-pub(crate) type PageId = (u32, u64);
+pub type PageId = (u32, u64);
 
 #[derive(Default)]
 pub(super) struct Damage {
@@ -26,14 +29,24 @@ pub(super) struct Damage {
     changed: Condvar,
     /// Whether the cluster has other members, from which intact copies of damaged pages can be fetched.
     pub(super) has_peers: AtomicBool,
-    /// Whether an inner node of a page tree is unreadable, so that the pages to repair are unknown.
-    pub(super) has_lost_node: AtomicBool,
+    /// Whether a log entry or a tree node in memory is damaged, so that the pages to repair are unknown.
+    pub(super) needs_replacement: AtomicBool,
     pub(super) found: AtomicU64,
     pub(super) repaired: AtomicU64,
 }
 
+pub(super) struct NodeCopy {
+    pub(super) node: Node,
+    pub(super) _claims: Vec<Arc<Claim>>,
+    /// The claims on the damaged original. The copy is needed while one of them exists.
+    pub(super) holders: Vec<Weak<Claim>>,
+}
+
 #[derive(Default)]
 struct Lists {
+    /// The damaged nodes. The flag is true if an attempt to repair the node has failed.
+    nodes: BTreeMap<NodeId, bool>,
+    node_copies: BTreeMap<NodeId, NodeCopy>,
     wanted: Vec<PageId>,
     /// Damaged pages for which no member could supply an intact copy. Readers do not wait for these pages to be repaired.
     lost: Vec<PageId>,
@@ -68,8 +81,60 @@ impl Damage {
         copy(&lists)
     }
 
-    pub(super) fn note_lost_node(&self) {
-        if !self.has_lost_node.swap(true, Relaxed) {
+    pub(super) fn copy_of_node(&self, id: NodeId) -> Option<Node> {
+        self.lists
+            .lock()
+            .node_copies
+            .get(&id)
+            .map(|copy| Arc::clone(&copy.node))
+    }
+
+    /// Like `copy_of`, for a tree node.
+    pub(super) fn report_node(&self, id: NodeId, wait: Wait) -> Option<Node> {
+        let mut lists = self.lists.lock();
+        if !lists.nodes.contains_key(&id) {
+            self.found.fetch_add(1, Relaxed);
+            lists.nodes.insert(id, false);
+            lists.has_work = true;
+            self.changed.notify_all();
+        }
+        if wait == Wait::Repair && self.has_peers.load(Relaxed) {
+            let is_wanted =
+                |lists: &mut Lists| lists.nodes.get(&id) == Some(&false) && !lists.node_copies.contains_key(&id);
+            self.changed.wait_while_for(&mut lists, is_wanted, PATIENCE);
+        }
+        drop(lists);
+        self.copy_of_node(id)
+    }
+
+    /// Like `unrepaired`, for tree nodes.
+    pub(super) fn nodes(&self) -> Vec<(NodeId, bool)> {
+        self.lists.lock().nodes.clone().into_iter().collect()
+    }
+
+    pub(super) fn keep_node(&self, id: NodeId, copy: NodeCopy) {
+        // A tree may already use the blocks of an earlier copy.
+        self.lists.lock().node_copies.entry(id).or_insert(copy);
+    }
+
+    /// Records the result of an attempt to repair a node, and wakes waiting readers.
+    pub(super) fn settle_node(&self, id: NodeId, is_still_damaged: bool) {
+        let mut lists = self.lists.lock();
+        if is_still_damaged {
+            lists.nodes.insert(id, true);
+        } else if lists.nodes.remove(&id).is_some() && lists.node_copies.contains_key(&id) {
+            self.repaired.fetch_add(1, Relaxed);
+        }
+        self.changed.notify_all();
+    }
+
+    pub(super) fn drop_unused_nodes(&self) {
+        let is_used = |copy: &NodeCopy| copy.holders.iter().any(|claim| claim.strong_count() > 0);
+        self.lists.lock().node_copies.retain(|_, copy| is_used(copy));
+    }
+
+    pub(super) fn ask_for_replacement(&self) {
+        if !self.needs_replacement.swap(true, Relaxed) {
             self.found.fetch_add(1, Relaxed);
             self.wake();
         }

@@ -83,6 +83,10 @@ pub(super) struct View {
 }
 
 impl View {
+    pub(super) fn tree(&self) -> &Tree {
+        &self.state.tree
+    }
+
     /// Returns the id and the page count of the database version that this view shows, including its uncommitted transactions.
     pub(super) fn id_and_size(&self) -> (u64, u32) {
         let applied = (self.state.id, self.state.tree.size);

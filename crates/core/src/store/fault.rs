@@ -21,6 +21,8 @@ pub enum Fault {
     DamagedPage(u32),
     /// An inner node of a page tree does not match its checksum.
     DamagedNode,
+    /// A log entry does not match its seal.
+    DamagedEntry,
     DiskFull,
     /// A write failed for another reason than a full disk.
     Write(String),
@@ -54,8 +56,8 @@ impl From<std::collections::TryReserveError> for Fault {
 
 impl fmt::Display for Fault {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const REMEDY: &str = "A member of a cluster fetches it from the others, so try again. On a node that is alone, start the \
-                              node again, and restore a backup if the error stays (docs/operating/faults.md)";
+        const REMEDY: &str = "In a cluster, try again. Restart a lone node; if the error stays, restore a backup or use dqlitepy \
+                              extract (docs/operating/faults.md)";
         match self {
             Self::WouldBlock => write!(out, "the page is not in memory"),
             Self::NoMemory => write!(out, "out of memory for pages"),
@@ -67,10 +69,15 @@ impl fmt::Display for Fault {
                 out,
                 "a block of the file `pages` is damaged on this node: it does not match its checksum. {REMEDY}"
             ),
+            Self::DamagedEntry => write!(
+                out,
+                "a log entry does not match its checksum. Check this machine's memory, and start the node again, which reads the \
+                 entry from its disk"
+            ),
             Self::DiskFull => write!(
                 out,
-                "database or disk is full: the disk of the node's data directory has no room. Free some; the node then \
-                 continues by itself"
+                "database or disk is full: the disk of the node's data directory has no room. Free some, drop a table, or delete \
+                 rows in small steps; the node then continues by itself"
             ),
             Self::Write(error) => write!(out, "writing pages to the data directory failed: {error}"),
             Self::Sync(error) => write!(

@@ -9,7 +9,7 @@ use super::damage::PageId;
 use super::fault::{Fault, Result, Wait};
 use super::image::{Builder, Image, Name, STAGED};
 use super::node::{self, Entry, FANOUT};
-use super::offers::{HAS_CHECKSUM, IN_FILES, question};
+use super::offers::{HAS_CHECKSUM, HAS_DISK_FAULT, IN_FILES, IS_TIGHT, question};
 use super::tree::{Tree, span};
 use super::words::{Reader, Words};
 use crate::pages::{PAGE_SIZE, Page};
@@ -32,6 +32,9 @@ fn ask(peer: &mut dyn Peer, words: impl IntoIterator<Item = u64>) -> Result<Read
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     pub is_in_files: bool,
+    pub has_disk_fault: bool,
+    /// Whether the member's disk is nearly full.
+    pub is_tight: bool,
     /// The checksum of all databases at the requested log index. None if the member has not applied that index, or it is too old.
     pub checksum: Option<u64>,
 }
@@ -40,6 +43,8 @@ pub fn report_of(peer: &mut dyn Peer, index: u64) -> Result<Report> {
     let [flags, checksum] = ask(peer, [question::CHECKSUM, index])?.words().ok_or(MALFORMED)?;
     Ok(Report {
         is_in_files: flags & IN_FILES != 0,
+        has_disk_fault: flags & HAS_DISK_FAULT != 0,
+        is_tight: flags & IS_TIGHT != 0,
         checksum: (flags & HAS_CHECKSUM != 0).then_some(checksum),
     })
 }
@@ -61,8 +66,8 @@ pub struct Listing {
     id: u64,
     /// The log index as of which the other member offers its databases for copying.
     pub index: u64,
-    /// The name, the page count and the checksum of each database.
-    trees: Vec<(Name, u32, u64)>,
+    /// The name, the page count, the checksum and the position in the offer of each database.
+    trees: Vec<(Name, u32, u64, u64)>,
 }
 
 impl Listing {
@@ -72,13 +77,18 @@ impl Listing {
     pub fn of(peer: &mut dyn Peer, offer: Option<u64>) -> Result<Self> {
         let from = &mut ask(peer, [question::TREES].into_iter().chain(offer))?;
         let [id, index, count] = from.words().ok_or(MALFORMED)?;
-        let trees = (0..count).map(|_| Some((from.blob()?.into(), from.half()?, from.word()?)));
+        let trees = (0..count).map(|at| Some((from.blob()?.into(), from.half()?, from.word()?, at)));
         let trees = trees.collect::<Option<_>>().ok_or(MALFORMED)?;
         Ok(Self { id, index, trees })
     }
 
+    /// Leaves out the databases that `image` does not have.
+    pub(super) fn restrict_to(&mut self, image: &Image) {
+        self.trees.retain(|(name, ..)| image.contains_key(name));
+    }
+
     pub fn bytes(&self) -> u64 {
-        self.trees.iter().map(|(_, size, _)| u64::from(*size)).sum::<u64>() * PAGE_SIZE as u64
+        self.trees.iter().map(|(_, size, ..)| u64::from(*size)).sum::<u64>() * PAGE_SIZE as u64
     }
 
     /// Tells `peer` that this node no longer needs the listed version of the databases, so that `peer` can release it.
@@ -212,17 +222,16 @@ impl Store {
             wanted: Vec::new(),
             progress,
         };
-        for (name, size, sum) in &listing.trees {
+        for (name, size, sum, position) in &listing.trees {
             let similar = image.get(name).or_else(|| image.get(name.strip_suffix(STAGED)?));
             let mut tree = similar.cloned().unwrap_or_default();
-            transfer.name = Arc::clone(name);
+            (transfer.name, transfer.source[1]) = (Arc::clone(name), *position);
             let copied = transfer.copy(&mut tree, *size, *sum);
             // A tree whose node is unreadable may be half resized.
             if copied != Err(Fault::DamagedNode) {
                 image.insert(Arc::clone(name), tree);
             }
             copied?;
-            transfer.source[1] += 1;
         }
         let offered: std::collections::BTreeSet<&Name> = listing.trees.iter().map(|(name, ..)| name).collect();
         image.retain(|name, _| offered.contains(name));

@@ -3,6 +3,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use super::image::Name;
 use super::tree::Tree;
@@ -13,6 +14,9 @@ use crate::variation::tunable;
 /// The maximum number of pages (64 MiB) that are kept in memory so that clients can still read earlier versions of a database.
 /// All databases share this maximum. A memory limit may lower it.
 const MOST_KEPT: usize = (64 << 20) / PAGE_SIZE;
+
+/// The same maximum for the blocks (256 MiB) that the earlier versions keep in the page file.
+const MOST_SLOTS: usize = (256 << 20) / PAGE_SIZE;
 
 /// The maximum number of changed pages that are listed for a client. If more have changed, the client drops its whole cache.
 pub(super) const MOST_LISTED: usize = 4096;
@@ -25,6 +29,10 @@ pub(super) struct Step {
     pub(super) numbers: Option<Vec<u32>>,
     /// The memory, in pages, that it costs to keep the database's previous version (the field `before`).
     pub(super) cost: usize,
+    /// The blocks of the page file that it costs.
+    pub(super) slots: usize,
+    /// When the previous version was replaced or last read.
+    pub(super) time: Instant,
 }
 
 /// The changes of one database after the log index `oldest`.
@@ -64,8 +72,11 @@ impl Record {
 
     /// Returns the database's pages as of log index `index`, which must be at least `self.oldest`. Returns None if the database
     /// has not changed after `index`, in which case the current pages apply.
-    pub(super) fn tree_at(&self, index: u64) -> Option<&Tree> {
-        self.steps_after(index).next().map(|step| &step.before)
+    pub(super) fn read_at(&mut self, index: u64) -> Option<Tree> {
+        let at = self.steps.partition_point(|step| step.index <= index);
+        let step = self.steps.get_mut(at)?;
+        step.time = Instant::now();
+        Some(step.before.clone())
     }
 }
 
@@ -77,6 +88,7 @@ pub(super) struct History {
     order: VecDeque<Name>,
     /// The total memory, in pages, that is used to keep earlier versions of the databases.
     pub(super) kept: usize,
+    slots: usize,
 }
 
 impl History {
@@ -93,6 +105,10 @@ impl History {
         self.records.get(database)
     }
 
+    pub(super) fn get_mut(&mut self, database: &[u8]) -> Option<&mut Record> {
+        self.records.get_mut(database)
+    }
+
     pub(super) fn forget(&mut self, database: &[u8]) {
         self.drop_steps(database);
         self.records.remove(database);
@@ -100,7 +116,10 @@ impl History {
 
     fn drop_steps(&mut self, database: &[u8]) {
         if let Some(record) = self.records.get_mut(database) {
-            self.kept -= record.steps.drain(..).map(|step| step.cost).sum::<usize>();
+            for step in record.steps.drain(..) {
+                self.kept -= step.cost;
+                self.slots -= step.slots;
+            }
             self.order.retain(|other| **other != *database);
         }
     }
@@ -109,25 +128,41 @@ impl History {
     pub(super) fn add(&mut self, database: &Name, step: Step, allowance: Option<u64>) {
         let allowed = allowance.map_or(usize::MAX, |bytes| bytes as usize / PAGE_SIZE);
         let most = tunable(MOST_KEPT).min(allowed);
-        if step.cost > most {
+        let is_too_large = step.cost > most || step.slots > MOST_SLOTS;
+        if is_too_large {
             self.drop_steps(database);
         }
         let Some(record) = self.records.get_mut(database) else {
             return;
         };
-        if step.cost > most {
+        if is_too_large {
             record.oldest = step.index;
             return;
         }
         self.kept += step.cost;
+        self.slots += step.slots;
         record.steps.push_back(step);
         self.order.push_back(Arc::clone(database));
-        while self.kept > most
+        self.evict_while(|history, _| history.kept > most || history.slots > MOST_SLOTS);
+    }
+
+    /// Evicts the oldest versions that nobody has read for the time `age` before `now`.
+    pub(super) fn expire(&mut self, age: Duration, now: Instant) {
+        self.evict_while(|_, oldest| now.saturating_duration_since(oldest.time) >= age);
+    }
+
+    fn oldest(&self) -> Option<&Step> {
+        self.records.get(self.order.front()?)?.steps.front()
+    }
+
+    fn evict_while(&mut self, is_due: impl Fn(&Self, &Step) -> bool) {
+        while self.oldest().is_some_and(|oldest| is_due(self, oldest))
             && let Some(record) = self.order.pop_front().and_then(|name| self.records.get_mut(&name))
             && let Some(step) = record.steps.pop_front()
         {
             record.oldest = step.index;
             self.kept -= step.cost;
+            self.slots -= step.slots;
         }
     }
 }

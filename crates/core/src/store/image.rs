@@ -42,6 +42,11 @@ pub(crate) fn bytes_of(image: &Image) -> u64 {
     image.values().map(|tree| u64::from(tree.size)).sum::<u64>() * PAGE_SIZE as u64
 }
 
+/// Returns the name of the database to which a tree of an `Image` belongs.
+pub(super) fn database_of(tree: &[u8]) -> &[u8] {
+    tree.strip_suffix(STAGED).unwrap_or(tree)
+}
+
 fn array<const N: usize>(from: &mut dyn Read) -> Result<[u8; N]> {
     let mut bytes = [0; N];
     from.read_exact(&mut bytes).map_err(|_| MALFORMED)?;
@@ -122,7 +127,13 @@ impl<'a> Builder<'a> {
 
 /// Reads a snapshot in dqlite's format, whose format number was already consumed. `index` is the snapshot's log index.
 pub(super) fn import(blocks: &Blocks, from: &mut dyn Read, index: u64) -> Result<Image> {
-    let (mut image, mut builder) = (Image::new(), Builder::new(blocks, index));
+    let mut image = Image::new();
+    import_into(&mut image, blocks, from, index).map(|()| image)
+}
+
+/// Like `import`. After an error, `image` has the pages that were read before it.
+pub(super) fn import_into(image: &mut Image, blocks: &Blocks, from: &mut dyn Read, index: u64) -> Result<()> {
+    let mut builder = Builder::new(blocks, index);
     for _ in 0..word(from)? {
         let (name, bytes, wal_bytes) = (name(from)?, word(from)?, word(from)?);
         let size = u32::try_from(bytes / PAGE_SIZE as u64).ok();
@@ -132,7 +143,11 @@ pub(super) fn import(blocks: &Blocks, from: &mut dyn Read, index: u64) -> Result
         let (mut tree, mut page) = (Tree::default(), [0; PAGE_SIZE]);
         builder.resize(&mut tree, size)?;
         for number in 1..=size {
-            from.read_exact(&mut page).map_err(|_| MALFORMED)?;
+            if from.read_exact(&mut page).is_err() {
+                builder.resize(&mut tree, number - 1)?;
+                image.insert(name, tree);
+                return Err(MALFORMED);
+            }
             builder.add(&mut tree, number, &page)?;
         }
         import_wal(&mut builder, &mut tree, from, wal_bytes)?;
@@ -149,7 +164,7 @@ pub(super) fn import(blocks: &Blocks, from: &mut dyn Read, index: u64) -> Result
         builder.finish(&mut tree)?;
         image.insert(name, tree);
     }
-    Ok(image)
+    Ok(())
 }
 
 /// Applies the frames of a WAL. The last one must be a commit, and every page by which the database grows must be there.

@@ -6,13 +6,13 @@
 //!
 //! | files | job |
 //! | --- | --- |
-//! | `node`, `tree`, `blocks`, `cache`, `damage` | trees, and verified reads of their pages |
-//! | `slots`, `writer`, `checkpoint` | the page file |
+//! | `node`, `tree`, `blocks`, `cache`, `read_ahead`, `damage` | trees, and verified reads of their pages |
+//! | `slots`, `writer`, `checkpoint`, `hints`, `space` | the page file and its disk |
 //! | `written`, `database`, `conditions`, `connection` | transactions before they are committed |
 //! | `command`, `catalog`, `history`, `apply` | applying the log |
-//! | `image`, `snapshots` | snapshots |
+//! | `image`, `snapshots`, `salvage` | snapshots |
 //! | `answers` | pages for clients |
-//! | `offers`, `fetch`, `unapplied`, `repair`, `members` | pages for and from other members |
+//! | `offers`, `fetch`, `unapplied`, `repair`, `node_repair`, `members` | pages for and from other members |
 
 mod answers;
 mod apply;
@@ -28,14 +28,19 @@ mod database;
 mod disk;
 mod fault;
 mod fetch;
+mod hints;
 mod history;
 mod image;
 mod members;
 mod node;
+mod node_repair;
 mod offers;
+mod read_ahead;
 mod repair;
+mod salvage;
 mod slots;
 mod snapshots;
+mod space;
 #[cfg(test)]
 mod tests;
 mod tree;
@@ -54,17 +59,23 @@ pub use answers::{Answer, LARGEST_VERSION, Pin};
 pub use apply::{Committed, Limit};
 pub use catalog::Summary;
 pub use checkpoint::FORMAT as CHECKPOINT_FORMAT;
+pub use command::is_intact;
 pub use conditions::{Fences, Reservation};
 pub use connection::Connection;
+pub use damage::PageId;
 pub use database::Busy;
-pub use disk::Disk;
+pub use disk::{Disk, Space};
 pub use fault::{Fault, Result, Wait};
 pub use fetch::{Listing, Peer, Report, page_of, report_of};
+pub use hints::ScrubRecord;
 pub use image::{Export, Image};
+pub use node_repair::{DamagedNode, NodeRepair};
 pub use offers::Offer;
 pub use repair::ScrubPosition;
+pub use salvage::Salvage;
 pub use snapshots::check_checkpoint;
-pub use written::{Transaction, is_large};
+pub use space::{draw, draw_for_start};
+pub use written::{Demand, Transaction, is_large};
 
 use crate::pages::{self, PAGE_SIZE, StoreFigures};
 use blocks::{Blocks, PageFile};
@@ -87,6 +98,7 @@ pub struct Store {
     blocks: Blocks,
     catalog: Mutex<Catalog>,
     snapshots: snapshots::Snapshots,
+    watch: space::Watch,
     offers: Mutex<Vec<Arc<Offer>>>,
     members: Mutex<members::Members>,
     unapplied: Mutex<unapplied::Unapplied>,
@@ -128,6 +140,7 @@ impl Store {
             blocks,
             catalog: Mutex::default(),
             snapshots: snapshots::Snapshots::default(),
+            watch: space::Watch::default(),
             offers: Mutex::default(),
             members: Mutex::default(),
             unapplied: Mutex::default(),
@@ -234,13 +247,14 @@ impl Store {
     }
 
     pub fn figures(&self) -> StoreFigures {
-        let damage = &self.blocks.damage;
+        let (damage, disk) = (&self.blocks.damage, self.disk_state());
         let members = self.members.lock();
         StoreFigures {
             is_in_files: self.is_in_files(),
             damaged: damage.found.load(Relaxed),
             repaired: damage.repaired.load(Relaxed),
-            unrepaired: damage.unrepaired().len() as u64 + u64::from(self.has_lost_node()),
+            unrepaired: (damage.unrepaired().len() + damage.nodes().len()) as u64 + u64::from(self.needs_replacement()),
+            disk,
             is_unsound: !self.is_sound(),
             differs: members.differs,
             mismatches: members.mismatches,

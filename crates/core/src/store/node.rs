@@ -15,6 +15,9 @@ const NO_SLOT: u32 = u32::MAX;
 
 pub(super) type Node = Arc<Vec<Entry>>;
 
+/// Identifies a stored node by its slot and checksum, and by its sum.
+pub(super) type NodeId = (u64, u64);
+
 /// An entry in the tree that holds a database's pages. It refers to a page or to a subtree.
 #[derive(Clone, Default)]
 pub(super) struct Entry {
@@ -27,7 +30,7 @@ pub(super) struct Entry {
 
 #[derive(Clone, Default)]
 pub(super) enum Place {
-    /// A page or subtree that holds only zeros and takes no space.
+    /// A page or subtree that takes no space. It holds only zeros if the entry's sum is 0, and is lost otherwise.
     #[default]
     Hole,
     /// A page or tree node that is stored in the page file at block position `slot`. For a tree node, `check` is the checksum of
@@ -65,6 +68,20 @@ impl Entry {
             _ => (hash, Place::Page(frame)),
         };
         Self { sum, changed, place }
+    }
+
+    /// Returns the entry for a page or subtree whose content is unknown. Reading it fails until it is overwritten.
+    pub(super) fn lost(changed: u64) -> Self {
+        Self {
+            sum: 1,
+            changed,
+            place: Place::Hole,
+        }
+    }
+
+    pub(super) fn node_id(&self) -> NodeId {
+        let [sum, _, place] = self.words();
+        (place, sum)
     }
 
     pub(super) fn slot(&self) -> Option<u32> {
@@ -121,4 +138,19 @@ pub(super) fn decode(block: &[u8; PAGE_SIZE], check: u32, sum: u64) -> Option<No
     };
     let children: Vec<Entry> = rest.as_chunks().0[..count].iter().map(entry).collect();
     (sum_of(&children) == sum).then(|| Arc::new(children))
+}
+
+/// Decodes a node in which one bit has flipped, by trying each bit. That takes some milliseconds, and saves all pages below it.
+pub(super) fn correct(block: &mut Page, check: u32, sum: u64) -> Option<Node> {
+    const USED: usize = 8 + FANOUT * ENCODED_SIZE;
+    block[USED..].fill(0);
+    let end = block.iter().rposition(|byte| *byte != 0).unwrap_or(0) + ENCODED_SIZE;
+    decode(block, check, sum).or_else(|| {
+        (0..8 * end).find_map(|bit| {
+            block[bit / 8] ^= 1 << (bit % 8);
+            let node = decode(block, check, sum);
+            block[bit / 8] ^= 1 << (bit % 8);
+            node
+        })
+    })
 }

@@ -11,12 +11,12 @@ use parking_lot::Mutex;
 use super::Store;
 use super::answers::{Answer, PAGES_OF_ANSWER};
 use super::blocks::Access;
-use super::fault::{Fault, Result};
+use super::fault::{Fault, Result, Wait};
 use super::image::{Export, Image, Name, bytes_of};
 use super::node::FANOUT;
 use super::tree::Tree;
 use super::words::{Reader, Words};
-use crate::pages::PAGE_SIZE;
+use crate::pages::{DiskState, PAGE_SIZE};
 use crate::variation::random;
 
 /// The subtypes of the REPLICA request, with which a member asks another for checksums or pages. The subtype is the first 64-bit
@@ -33,6 +33,8 @@ pub(super) mod question {
 /// A flag in the response to a `CHECKSUM` request. It is set if this node keeps its databases on disk rather than in memory.
 pub(super) const IN_FILES: u64 = 1;
 pub(super) const HAS_CHECKSUM: u64 = 2;
+pub(super) const HAS_DISK_FAULT: u64 = 4;
+pub(super) const IS_TIGHT: u64 = 8;
 
 /// How long this node keeps an unused offer (a fixed state of all databases, held for another member to fetch).
 const EXPIRY: Duration = Duration::from_secs(60);
@@ -114,7 +116,9 @@ impl Store {
                 // A member that is being repaired has no say.
                 let checksum = checksum.filter(|_| self.is_sound());
                 let flags = u64::from(self.is_in_files()) * IN_FILES + u64::from(checksum.is_some()) * HAS_CHECKSUM;
-                out.words([flags, checksum.unwrap_or(0)]);
+                let disk = u64::from(self.disk_state() != DiskState::Ok) * HAS_DISK_FAULT
+                    + u64::from(self.is_tight()) * IS_TIGHT;
+                out.words([flags + disk, checksum.unwrap_or(0)]);
             }
             question::TREES => {
                 let offer = if from.0.is_empty() {
@@ -151,9 +155,12 @@ impl Store {
         let (number, hash, image) = (from.half()?, from.word()?, self.catalog.lock().image());
         Some(Answer::new(8 + PAGE_SIZE, move |blocks, out, wait| {
             // The repair of this node's page may itself wait for the member that asks.
-            let (access, mut page) = (Access::cached(wait.min(super::Wait::Disk)), [0; PAGE_SIZE]);
+            let (access, mut page) = (Access::cached(wait.min(Wait::Disk)), [0; PAGE_SIZE]);
             for tree in image.values() {
-                let entry = tree.find(blocks, u64::from(number).wrapping_sub(1), 0, access)?;
+                let entry = match tree.find(blocks, u64::from(number).wrapping_sub(1), 0, access) {
+                    Err(Fault::DamagedNode) => continue,
+                    found => found?,
+                };
                 if entry.sum == hash {
                     blocks.read(&entry, number, &mut page, access)?;
                     out.words([1]);
@@ -197,6 +204,9 @@ fn sums(offer: Arc<Offer>, from: &mut Reader<'_>) -> Option<Answer> {
 fn pages(offer: Arc<Offer>, from: &mut Reader<'_>) -> Option<Answer> {
     let (tree, numbers) = (tree_of(&offer, from)?, remaining_words(from, PAGES_OF_ANSWER)?);
     Some(Answer::new(numbers.len() * PAGE_SIZE, move |blocks, out, wait| {
+        if wait != Wait::No {
+            tree.prefetch(blocks, numbers.iter().map(|number| *number as u32));
+        }
         for number in &numbers {
             tree.read(blocks, *number as u32, out.next(), Access::once(wait))?;
         }

@@ -7,7 +7,7 @@ use super::Store;
 use super::blocks::Access;
 use super::damage::PageId;
 use super::fault::{Result, Wait};
-use super::image::{Image, Name, STAGED};
+use super::image::{Image, Name, STAGED, database_of};
 use super::node::{self, Entry, Place};
 use super::tree::{Tree, span};
 use crate::pages::{PAGE_SIZE, Page};
@@ -20,25 +20,23 @@ impl Store {
     /// or None at the end. May block on disk I/O.
     pub fn scrub(&self, position: Option<ScrubPosition>, mut pages: usize) -> Option<ScrubPosition> {
         let (start, first) = position.unwrap_or_else(|| (Name::default(), 1));
-        let (access, mut page) = (Access::once(Wait::Disk), [0; PAGE_SIZE]);
+        let (blocks, access, mut page) = (&self.blocks, Access::direct(), [0; PAGE_SIZE]);
         for (name, tree) in self.image().range(Arc::clone(&start)..) {
-            let mut next = None;
-            let first = if *name == start { first } else { 1 };
-            // An unreadable node is reported too, and ends this database's turn.
-            let _ = tree.walk((&self.blocks, access), first, &|_| true, &mut |number, entry| {
-                next = (pages == 0).then_some(number);
-                if next.is_none() {
-                    pages -= 1;
-                    if !self.blocks.read_original(entry, number, &mut page, access)? {
+            let mut done = if *name == start { first - 1 } else { 0 };
+            while done < tree.size {
+                for (number, entry) in tree.leaf(blocks, done + 1, access) {
+                    if pages == 0 {
+                        return Some((Arc::clone(name), number));
+                    }
+                    (done, pages) = (number, pages - 1);
+                    if let Some(entry) = entry
+                        && blocks.read_original(&entry, number, &mut page, access) == Ok(false)
+                    {
                         // The copy from an earlier repair would hide that the page is damaged again.
-                        self.blocks.damage.drop_copy((number, entry.sum));
-                        self.blocks.damage.copy_of((number, entry.sum), access.wait);
+                        blocks.damage.drop_copy((number, entry.sum));
+                        blocks.damage.copy_of((number, entry.sum), access.wait);
                     }
                 }
-                Ok(next.is_none())
-            });
-            if let Some(next) = next {
-                return Some((Arc::clone(name), next));
             }
         }
         None
@@ -54,54 +52,76 @@ impl Store {
         let (blocks, mut page) = (&self.blocks, [0; PAGE_SIZE]);
         let mut is_damaged = |tree: &Tree| {
             let entry = tree.find(blocks, u64::from(number) - 1, 0, Access::cached(Wait::Disk))?;
-            Ok(entry.sum == hash && !blocks.read_original(&entry, number, &mut page, Access::once(Wait::Disk))?)
+            let mut is_intact = |access| blocks.read_original(&entry, number, &mut page, access);
+            Ok(entry.sum == hash && !(is_intact(Access::once(Wait::Disk))? && is_intact(Access::direct())?))
         };
         let image = self.image().into_iter();
         let damaged = image.filter(|(_, tree)| is_damaged(tree) == Result::Ok(true));
         damaged.map(|(name, _)| name).collect()
     }
 
+    /// Returns an intact copy of a damaged page from this node: a cache may have it if the device has not, or the other way round.
+    pub fn own_copy(&self, (number, hash): PageId) -> Option<Page> {
+        let (cached, mut page) = (Access::cached(Wait::Disk), [0; PAGE_SIZE]);
+        let is_found = self.image().values().any(|tree| {
+            let found = tree.find(&self.blocks, u64::from(number) - 1, 0, cached);
+            found.is_ok_and(|entry| {
+                let mut reads = |access| self.blocks.read_original(&entry, number, &mut page, access) == Ok(true);
+                entry.sum == hash && (reads(cached) || reads(Access::direct()))
+            })
+        });
+        is_found.then_some(page)
+    }
+
+    /// Lets `repair` change the current tree with this name, without changing its content. The next checkpoint stores the result.
+    pub(super) fn repair_tree(&self, name: &[u8], repair: impl FnOnce(&mut Tree)) {
+        let catalog = self.catalog.lock();
+        let Some(database) = catalog.databases.get(database_of(name)) else {
+            return;
+        };
+        let inner = &mut *database.inner.lock();
+        self.outdate_snapshot();
+        repair(match &mut inner.staged {
+            Some(staged) if name.ends_with(STAGED) => &mut staged.tree,
+            _ => &mut Arc::make_mut(&mut inner.state).tree,
+        });
+        self.snapshots.owed.fetch_max(self.is_in_files().into(), Relaxed);
+    }
+
     /// Replaces the damaged page `id` with the intact `copy`, and wakes the readers that wait for the repair. Pass None for
     /// `copy` to record that no member could supply the page.
     pub fn mend(&self, id @ (number, hash): PageId, copy: Option<&Page>) {
+        if copy.is_none() && self.damaged_pages().contains(&(id, false)) {
+            self.blocks.verify_cached_nodes();
+        }
         let (names, copy) = (
             self.databases_with(id),
             copy.and_then(|page| self.blocks.frame(page).ok()),
         );
         let (position, access) = (u64::from(number) - 1, Access::cached(Wait::Disk));
         for (name, copy) in names.iter().zip(copy.iter().cycle()) {
-            let catalog = self.catalog.lock();
-            let Some(database) = catalog.databases.get(name.strip_suffix(STAGED).unwrap_or(name)) else {
-                continue;
-            };
-            let inner = &mut *database.inner.lock();
-            let tree = match &mut inner.staged {
-                Some(staged) if name.ends_with(STAGED) => &mut staged.tree,
-                _ => &mut Arc::make_mut(&mut inner.state).tree,
-            };
-            self.outdate_snapshot();
-            let found = tree.find(&self.blocks, position, 0, access).ok();
-            if let Some(Entry { changed, .. }) = found.filter(|entry| entry.sum == hash) {
-                let page = Entry::of_page(number, hash, copy.clone(), changed);
-                // After a failure readers still get the copy below.
-                let _ = tree.put(&self.blocks, position, 0, page, access);
-            }
-        }
-        if copy.is_some() && self.is_in_files() {
-            self.snapshots.owed.fetch_max(1, Relaxed);
+            self.repair_tree(name, |tree| {
+                let found = tree.find(&self.blocks, position, 0, access).ok();
+                if let Some(Entry { changed, .. }) = found.filter(|entry| entry.sum == hash) {
+                    let page = Entry::of_page(number, hash, copy.clone(), changed);
+                    // After a failure readers still get the copy below.
+                    let _ = tree.put(&self.blocks, position, 0, page, access);
+                }
+            });
         }
         self.blocks.damage.settle(id, copy, !names.is_empty());
     }
 
-    /// Returns true if an inner node of a database's page tree was unreadable. The only repair is then to `replace` all databases
-    /// with another member's copy.
-    pub fn has_lost_node(&self) -> bool {
-        self.blocks.damage.has_lost_node.load(Relaxed)
+    /// Returns true if a log entry or a tree node in memory is damaged. The only repair is then to `replace` all databases with
+    /// another member's copy.
+    pub fn needs_replacement(&self) -> bool {
+        self.blocks.damage.needs_replacement.load(Relaxed)
     }
 
     /// Returns a snapshot of all databases in which known damaged pages and unreadable subtrees are zeroed. Reads all tree nodes,
     /// so it blocks.
     pub fn readable_image(&self) -> Image {
+        self.blocks.verify_cached_nodes();
         let (mut image, lost) = (self.image(), self.damaged_pages());
         for tree in image.values_mut() {
             if let Some(root) = self.prune(&tree.root, tree.height(), 0, &lost) {
@@ -118,7 +138,7 @@ impl Store {
             let id = (position as u32 + 1, entry.sum);
             return lost.iter().any(|(other, _)| *other == id).then(Entry::default);
         }
-        let Ok(mut children) = self.blocks.children(entry, Access::once(Wait::Disk)) else {
+        let Ok(Some(mut children)) = self.blocks.children_if_intact(entry, Access::once(Wait::Disk)) else {
             return Some(Entry::default());
         };
         let mut has_changed = node::sum_of(&children) != entry.sum;
@@ -159,7 +179,7 @@ impl Store {
             return false;
         }
         catalog.replace(image, index, |tree| self.state_of(tree));
-        self.blocks.damage.has_lost_node.store(false, Relaxed);
+        self.blocks.damage.needs_replacement.store(false, Relaxed);
         for (id, _) in self.damaged_pages() {
             self.blocks.damage.settle(id, None, false);
         }

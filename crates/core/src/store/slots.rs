@@ -4,6 +4,7 @@
 //! A block is never changed in place. Everything that refers to blocks holds a `Claim` on their slots: a snapshot on the disk, a
 //! reader's tree, a transfer in progress. A slot is free when no claim covers it.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 
@@ -11,66 +12,80 @@ use parking_lot::Mutex;
 
 use super::fault::{Fault, Result};
 
-/// A set of slots (block positions in the page file).
+const CHUNK_WORDS: usize = 16;
+const CHUNK_SLOTS: u32 = 64 * CHUNK_WORDS as u32;
+
+/// A set of slots (block positions in the page file). It is sparse, because each of many small databases in a large file has one.
 #[derive(Clone, Default)]
-pub(super) struct Bitmap(Vec<u64>);
+pub(super) struct Bitmap(BTreeMap<u32, [u64; CHUNK_WORDS]>);
+
+fn word_of(slot: u32) -> usize {
+    (slot % CHUNK_SLOTS / 64) as usize
+}
 
 impl Bitmap {
     pub(super) fn has(&self, slot: u32) -> bool {
-        let word = self.0.get(slot as usize / 64);
-        word.is_some_and(|word| word >> (slot % 64) & 1 == 1)
+        let chunk = self.0.get(&(slot / CHUNK_SLOTS));
+        chunk.is_some_and(|chunk| chunk[word_of(slot)] >> (slot % 64) & 1 == 1)
     }
 
     pub(super) fn insert(&mut self, slot: u32) {
-        let at = slot as usize / 64;
-        if self.0.len() <= at {
-            self.0.resize(at + 1, 0);
-        }
-        self.0[at] |= 1 << (slot % 64);
+        self.0.entry(slot / CHUNK_SLOTS).or_default()[word_of(slot)] |= 1 << (slot % 64);
     }
 
     pub(super) fn insert_run(&mut self, run: Range<u32>) {
         let mut slot = run.start;
         while slot < run.end {
-            self.insert(slot);
-            if slot.is_multiple_of(64) && run.end - slot >= 64 {
-                self.0[slot as usize / 64] = u64::MAX;
-                slot += 63;
-            }
-            slot += 1;
+            let count = (64 - slot % 64).min(run.end - slot);
+            self.0.entry(slot / CHUNK_SLOTS).or_default()[word_of(slot)] |= u64::MAX >> (64 - count) << (slot % 64);
+            slot += count;
         }
     }
 
     pub(super) fn remove(&mut self, slot: u32) {
-        if let Some(word) = self.0.get_mut(slot as usize / 64) {
-            *word &= !(1 << (slot % 64));
+        if let Some(chunk) = self.0.get_mut(&(slot / CHUNK_SLOTS)) {
+            chunk[word_of(slot)] &= !(1 << (slot % 64));
+            if *chunk == [0; CHUNK_WORDS] {
+                self.0.remove(&(slot / CHUNK_SLOTS));
+            }
         }
     }
 
-    fn add_all(&mut self, other: &Self) {
-        self.0.resize(self.0.len().max(other.0.len()), 0);
-        self.0.iter_mut().zip(&other.0).for_each(|(own, other)| *own |= other);
+    pub(super) fn add_all(&mut self, other: &Self) {
+        for (key, other) in &other.0 {
+            let own = self.0.entry(*key).or_default();
+            own.iter_mut().zip(other).for_each(|(own, other)| *own |= other);
+        }
     }
 
     pub(super) fn remove_all(&mut self, other: &Self) {
-        self.0.iter_mut().zip(&other.0).for_each(|(own, other)| *own &= !other);
+        for (key, other) in &other.0 {
+            let own = self.0.get_mut(key).into_iter().flatten();
+            own.zip(other).for_each(|(own, other)| *own &= !other);
+        }
     }
 
     pub(super) fn count(&self) -> usize {
-        self.0.iter().map(|word| word.count_ones() as usize).sum()
+        self.0.values().flatten().map(|word| word.count_ones() as usize).sum()
     }
 
     /// Returns the first slot at or after `from` whose membership in the set equals `is_in`.
-    fn find(&self, from: u64, is_in: bool) -> Option<u64> {
-        let flip = if is_in { 0 } else { u64::MAX };
-        let mut mask = u64::MAX << (from % 64);
-        for at in from / 64..self.0.len() as u64 {
-            let word = (self.0[at as usize] ^ flip) & std::mem::replace(&mut mask, u64::MAX);
-            if word != 0 {
-                return Some(at * 64 + u64::from(word.trailing_zeros()));
+    fn find(&self, mut from: u64, is_in: bool) -> Option<u64> {
+        let (flip, size) = (if is_in { 0 } else { u64::MAX }, u64::from(CHUNK_SLOTS));
+        for (key, chunk) in self.0.range((from / size) as u32..) {
+            let start = u64::from(*key) * size;
+            if start > from && !is_in {
+                break;
+            }
+            from = from.max(start);
+            for word in &chunk[word_of(from as u32)..] {
+                match (word ^ flip) >> (from % 64) {
+                    0 => from += 64 - from % 64,
+                    rest => return Some(from + u64::from(rest.trailing_zeros())),
+                }
             }
         }
-        (!is_in).then(|| from.max(self.0.len() as u64 * 64))
+        (!is_in).then_some(from)
     }
 
     /// Returns the ranges of consecutive set bits, in ascending order.
@@ -117,6 +132,12 @@ impl Slots {
     /// another `Claim` on them, or by calling this at startup, before the first write to the page file.
     pub(super) fn claim(&self, slots: Bitmap) -> Arc<Claim> {
         self.0.lock().claim(slots)
+    }
+
+    /// Returns the claims that cover `slot`.
+    pub(super) fn holders(&self, slot: u32) -> Vec<Weak<Claim>> {
+        let covers = |claim: &&Weak<Claim>| claim.upgrade().is_some_and(|claim| claim.0.lock().has(slot));
+        self.0.lock().claims.iter().filter(covers).cloned().collect()
     }
 
     /// Marks the first `count` slots (block positions) of the page file as taken. Call it at startup with the number of existing

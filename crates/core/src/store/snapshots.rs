@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::io::Read;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
@@ -17,7 +17,9 @@ use super::fault::{Fault, Result};
 use super::image::{self, Export, Image, STAGED};
 use super::node::Node;
 use super::slots::Claim;
+use super::space;
 use super::tree::Tree;
+use crate::pages::PAGE_SIZE;
 use crate::variation::tunable;
 
 /// The amount of unused disk space, in pages (64 MiB), at which the store reclaims that space. To reclaim it, the store takes an
@@ -25,6 +27,10 @@ use crate::variation::tunable;
 const MUCH: usize = 16 << 10;
 
 pub(super) const RETRY_AFTER_MS: usize = 250;
+
+/// How long the page file keeps an earlier version of a database that no client reads: usually, and on a full disk.
+const HISTORY_AGE: Duration = Duration::from_secs(15 * 60);
+const HISTORY_AGE_WHEN_FULL: Duration = Duration::from_secs(2);
 
 /// The number of snapshots that a directory keeps.
 const KEPT: u32 = 2;
@@ -68,17 +74,18 @@ impl Store {
         self.is_in_files() && unsaved >= self.most_unsaved && self.snapshots.is_behind.load(Relaxed)
     }
 
-    /// Checks whether new writes can be accepted. They are refused if both of these hold:
-    ///
-    /// * The last attempt to write the changed pages to disk (a checkpoint) failed. Its error is returned.
-    /// * At least `most_unsaved / 2` changed pages are only in memory.
-    pub fn check_room(&self) -> Result<()> {
-        if !self.is_in_files() || !self.snapshots.is_behind.load(Relaxed) {
-            return Ok(());
-        }
-        let failure = self.snapshots.work.lock().failure.clone();
-        let is_full = self.catalog.lock().unsaved >= self.most_unsaved / 2;
-        failure.filter(|_| is_full).map_or(Ok(()), |(fault, _)| Err(fault))
+    /// Returns the error of the last attempt to write a snapshot.
+    pub(super) fn checkpoint_failure(&self) -> Option<Fault> {
+        let failure = || Some(self.snapshots.work.lock().failure.as_ref()?.0.clone());
+        self.snapshots.is_behind.load(Relaxed).then(failure)?
+    }
+
+    /// Returns the number of pages that have changed since the last complete checkpoint.
+    pub(super) fn all_unsaved(&self) -> usize {
+        let catalog = self.catalog.lock();
+        let work = self.snapshots.work.lock();
+        let saving = work.saving.as_ref().filter(|_| work.nodes.is_none());
+        catalog.unsaved + saving.map_or(0, |(_, pages)| *pages)
     }
 
     /// Returns true if the store needs a snapshot, regardless of the log's length. If `is_idle` is true, this includes snapshots
@@ -92,8 +99,17 @@ impl Store {
             let catalog = self.catalog.lock();
             (catalog.unsaved, catalog.pages)
         };
-        let has_shrunk = || self.snapshots.work.lock().last_pages > pages + tunable(MUCH) as u64;
-        is_owed || unsaved >= self.most_unsaved / 2 || (is_idle && has_shrunk())
+        self.watch_disk(0);
+        let has_shrunk = || self.snapshots.work.lock().last_pages > pages + self.much() as u64;
+        // Only a checkpoint that succeeds shows that the disk works again.
+        let has_failed = || matches!(self.checkpoint_failure(), Some(Fault::DiskFull | Fault::Write(_)));
+        let shortens_log = self.is_tight() && unsaved > space::segment() / if is_idle { 16 } else { 4 };
+        is_owed || unsaved >= self.most_unsaved / 2 || shortens_log || (is_idle && (has_shrunk() || has_failed()))
+    }
+
+    /// Returns the number of unused blocks that are worth giving back.
+    fn much(&self) -> usize {
+        if self.is_tight() { 1 } else { tunable(MUCH) }
     }
 
     /// Starts a snapshot by capturing the current state of all databases. Returns false if no snapshot can be taken now.
@@ -127,14 +143,18 @@ impl Store {
         let written = self.export(&image, id);
         let mut work = self.snapshots.work.lock();
         work.failure = written.as_ref().err().map(|fault| (fault.clone(), Instant::now()));
-        let (export, nodes) = written?;
+        let (export, nodes) = written.inspect_err(|_| self.wake())?;
         work.nodes = Some(nodes);
         Ok(export)
     }
 
     fn export(&self, image: &Image, id: u64) -> Result<(Export, HashMap<u32, Node>)> {
-        if !self.is_in_files() {
+        let Some(file) = &self.blocks.file else {
             return Ok((Export::of_image(&self.blocks, image)?, HashMap::new()));
+        };
+        // A checkpoint would let raft delete the log, which holds the only durable copy of the newest writes.
+        if file.disk.is_missing() {
+            return Err(space::missing_file());
         }
         self.release_deleted_snapshots();
         let previous = self.snapshots.work.lock().last.clone();
@@ -143,12 +163,14 @@ impl Store {
             let mut unused = previous.claim.0.lock().clone();
             unused.remove_all(&checkpoint.claim.0.lock());
             // The previous snapshot keeps these slots until one more replaces it.
-            if unused.count() >= tunable(MUCH) {
+            if unused.count() >= self.much() {
                 self.snapshots.owed.store(KEPT, Relaxed);
             }
         }
         self.snapshots.retained.lock().push((id, Arc::clone(&checkpoint.claim)));
-        let export = Export::of_bytes(checkpoint.record());
+        let record = checkpoint.record();
+        space::draw(&*file.disk, record.len() / PAGE_SIZE);
+        let export = Export::of_bytes(record);
         self.set_last(checkpoint);
         Ok((export, nodes))
     }
@@ -177,10 +199,13 @@ impl Store {
         }
         let Some(last) = &work.last else { return };
         for (name, database) in &catalog.databases {
+            let Some(holding) = last.databases.get(name) else {
+                continue;
+            };
             let saved = [last.image.get(name), last.image.get([name, STAGED].concat().as_slice())];
             let adopt = |tree: &mut Tree| {
                 saved.iter().flatten().for_each(|saved| tree.adopt(saved, &nodes));
-                tree.renew_claims(&last.claim);
+                tree.renew_claims(&holding.claim);
             };
             let inner = &mut *database.inner.lock();
             adopt(&mut Arc::make_mut(&mut inner.state).tree);
@@ -281,14 +306,26 @@ impl Store {
     pub fn release_space(&self) {
         self.release_deleted_snapshots();
         if let Some(file) = &self.blocks.file {
+            self.expire_history(Instant::now());
+            self.blocks.damage.drop_unused_nodes();
             file.slots.reclaim();
             let discard = |run: std::ops::Range<u32>| file.disk.discard(run.start, run.end - run.start);
-            file.slots.discard_idle(tunable(MUCH), discard);
+            file.slots.discard_idle(self.much(), discard);
+            self.refill_reserve();
         }
+    }
+
+    pub(super) fn expire_history(&self, now: Instant) {
+        let age = if self.is_full() {
+            HISTORY_AGE_WHEN_FULL
+        } else {
+            HISTORY_AGE
+        };
+        self.catalog.lock().history.expire(age, now);
     }
 }
 
-fn format_of(from: &mut dyn Read) -> Result<u64> {
+pub(super) fn format_of(from: &mut dyn Read) -> Result<u64> {
     let mut word = [0; 8];
     let read = from.read_exact(&mut word).map_err(|_| Fault::Malformed("the snapshot"));
     read.map(|()| u64::from_le_bytes(word))
@@ -296,7 +333,7 @@ fn format_of(from: &mut dyn Read) -> Result<u64> {
 
 /// Returns all bytes of a snapshot file that holds no pages itself and only refers to the page file. The caller has already read
 /// the format number from `from`, so this function puts that number back at the start of the result.
-fn record(from: &mut dyn Read) -> Result<Vec<u8>> {
+pub(super) fn record(from: &mut dyn Read) -> Result<Vec<u8>> {
     let mut record = checkpoint::FORMAT.to_le_bytes().to_vec();
     let read = from
         .read_to_end(&mut record)

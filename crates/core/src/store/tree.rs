@@ -86,6 +86,26 @@ impl Tree {
         Ok(entry)
     }
 
+    /// Returns the numbers and entries of the pages from `first` to the end of the node that lists it. The entries are None if a
+    /// node on the way is damaged.
+    pub(super) fn leaf(&self, blocks: &Blocks, first: u32, access: Access) -> Vec<(u32, Option<Entry>)> {
+        let node = self.find(blocks, u64::from(first) - 1, 1, access);
+        let children = node.and_then(|node| blocks.children(&node, access)).ok();
+        let entry = |number: u32| {
+            Some(
+                children
+                    .as_ref()?
+                    .get((number as usize - 1) % FANOUT)
+                    .cloned()
+                    .unwrap_or_default(),
+            )
+        };
+        let last = first.checked_next_multiple_of(FANOUT as u32).unwrap_or(u32::MAX);
+        (first..=last.min(self.size))
+            .map(|number| (number, entry(number)))
+            .collect()
+    }
+
     /// Copies a page into `into`. Pages beyond the end hold zeros.
     pub(super) fn read(&self, blocks: &Blocks, number: u32, into: &mut Page, access: Access) -> Result<()> {
         let path = Access::cached(access.wait);
@@ -273,6 +293,7 @@ impl Tree {
         if is_within(&self.root, &claim.0.lock()) {
             self.claims.clear();
         }
+        self.claims.retain(|other| !Arc::ptr_eq(other, claim));
         self.claims.push(Arc::clone(claim));
     }
 }

@@ -7,6 +7,7 @@ use super::blocks::{Access, Blocks, PageFile};
 use super::fault::{Fault, Result, Wait};
 use super::node::{self, Entry, Node, Place};
 use super::slots::{Bitmap, Claim};
+use super::space;
 use super::tree::{Tree, span};
 use crate::pages::{PAGE_SIZE, Page};
 
@@ -75,7 +76,7 @@ impl<'a> Writer<'a> {
     fn write_node(&mut self, sum: u64, children: Node) -> Result<Place> {
         // A bit has flipped in the node, which would be unreadable from then on.
         if node::sum_of(&children) != sum {
-            self.blocks.damage.note_lost_node();
+            self.blocks.damage.ask_for_replacement();
             return Err(Fault::DamagedNode);
         }
         let mut block = [0; PAGE_SIZE];
@@ -102,8 +103,16 @@ impl<'a> Writer<'a> {
         if self.buffer.is_empty() {
             return Ok(());
         }
-        let written = self.file.disk.write(self.first_slot, &self.buffer);
+        let disk = &*self.file.disk;
+        let write = || {
+            disk.write(self.first_slot, &self.buffer)
+                .map_err(|error| Fault::of_write(&error))
+        };
+        let written = match write() {
+            Err(Fault::DiskFull) if space::draw(disk, self.buffer.len() / PAGE_SIZE) => write(),
+            written => written,
+        };
         self.buffer.clear();
-        written.map_err(|error| Fault::of_write(&error))
+        written
     }
 }

@@ -9,7 +9,7 @@ use super::disk::Disk;
 use super::fault::{Fault, Result};
 use super::node;
 use crate::frames::Frame;
-use crate::pages::{Field, Page};
+use crate::pages::{Field, PAGE_SIZE, Page};
 use crate::variation::tunable;
 
 /// The number of pages (8 MiB) above which a transaction is *large*. A large transaction is split into several log entries if all
@@ -21,6 +21,10 @@ const COUNTED_AT_ONCE: usize = 64;
 
 pub fn is_large(pages: usize) -> bool {
     pages > tunable(LARGE)
+}
+
+pub(super) fn damaged_page() -> Fault {
+    Fault::Write("an uncommitted page was damaged in memory or in a temporary file".into())
 }
 
 #[derive(Clone)]
@@ -97,9 +101,7 @@ impl Written {
         };
         match is_read && node::hash(item.number, into) == item.hash {
             true => Ok(()),
-            false => Err(Fault::Write(
-                "an uncommitted page was damaged in memory or in a temporary file".into(),
-            )),
+            false => Err(damaged_page()),
         }
     }
 
@@ -129,6 +131,24 @@ impl Written {
     }
 }
 
+/// What a transaction does to the amount of data, which decides how much space it must leave.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Demand {
+    Grows,
+    Rewrites,
+    Frees,
+}
+
+/// Returns true if the database uses fewer pages after `written` than it did with the first page `before`.
+pub(super) fn frees_pages(before: Option<&Page>, written: &Written) -> bool {
+    let used = |page: &Page| Field::Size.get(page).saturating_sub(Field::FreePages.get(page));
+    let item = written.items.iter().rfind(|item| item.number == 1);
+    before.zip(item).is_some_and(|(before, item)| {
+        let mut after = [0; PAGE_SIZE];
+        written.read(item, &mut after).is_ok() && used(&after) < used(before)
+    })
+}
+
 /// A transaction that SQLite has committed and raft has not.
 pub struct Transaction {
     /// The id of the database state that results from this transaction.
@@ -140,6 +160,7 @@ pub struct Transaction {
     pub(super) sizes: (u32, u32),
     /// Whether the transaction restores the database from a backup. If so, the next backup cannot be incremental.
     pub(super) replaces: bool,
+    pub demand: Demand,
 }
 
 impl Transaction {

@@ -32,7 +32,7 @@ fn verify(path: &Path, expected: Option<Content>) -> io::Result<()> {
 }
 
 /// Verifies a snapshot written in file storage mode. In that mode, a separate file in `dir` holds the database pages, and the
-/// snapshot must match that file. Damage to individual pages is left for the running node to detect.
+/// snapshot must match that file. The module `pages` verifies the individual pages.
 fn checkpoint(dir: &Path, from: &mut impl Read) -> io::Result<()> {
     match PageFile::for_reading(dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => require(false),

@@ -3,10 +3,13 @@
 
 mod content;
 mod damage;
+mod extract;
 mod last_members;
 mod log;
+mod pages;
 mod problems;
 mod repair;
+mod replay;
 mod salvage;
 mod snapshots;
 mod votes;
@@ -21,7 +24,9 @@ use crate::error::{Error, Result};
 use crate::node::directory::cluster_identity;
 use crate::node::directory::doubt;
 use crate::node::directory::files::{self, Entry};
+pub(crate) use extract::{Extraction, extract};
 use log::Log;
+pub(crate) use pages::verify;
 use problems::Findings;
 pub(crate) use problems::is_other_voter;
 pub(crate) use salvage::Prefix;

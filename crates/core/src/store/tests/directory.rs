@@ -1,13 +1,14 @@
 //! Simulates a data directory: the page file with its unsynced writes, and the snapshot files beside it.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
 use super::model::{below, chance, note};
 use crate::pages::{PAGE_SIZE, Page};
-use crate::store::Disk;
+use crate::store::{Disk, Space};
 
 /// The content of one block of the page file. None if it takes no disk space.
 type Block = Option<Arc<Page>>;
@@ -29,6 +30,15 @@ pub(super) struct Files {
     pub(super) snapshots: Vec<SnapshotFile>,
     /// The number of blocks that can be written before the disk is full. None means unlimited.
     pub(super) room: Option<usize>,
+    /// The size of the file system in blocks, if it reports one.
+    pub(super) capacity: Option<usize>,
+    /// The blocks that the log and other programs use.
+    pub(super) foreign: usize,
+    reserved: usize,
+    header: BTreeMap<usize, Vec<u8>>,
+    pub(super) scratch: Weak<Directory>,
+    /// The slots in the kernel's cache and the number of requests to the device, if a test counts them.
+    pub(super) cold: Option<(BTreeSet<u32>, usize)>,
     pub(super) fails_next_sync: bool,
     pub(super) has_failed_sync: bool,
     pub(super) syncs: usize,
@@ -70,6 +80,7 @@ impl Files {
             durable: blocks.clone(),
             blocks,
             snapshots: self.snapshots.clone(),
+            header: self.header.clone(),
             ..Self::default()
         }
     }
@@ -101,6 +112,30 @@ impl Files {
         self.blocks.iter().flatten().count()
     }
 
+    pub(super) fn free_blocks(&self) -> Option<usize> {
+        Some(self.capacity? - self.foreign - self.reserved - self.used_blocks())
+    }
+
+    /// Flips a bit that reads do not see while the kernel caches the block. Returns false if the block is not on the device yet.
+    pub(super) fn flip_below_cache(&mut self, slot: u32, bit: usize) -> bool {
+        let is_synced = self.is_synced(slot);
+        if is_synced {
+            Arc::make_mut(self.durable[slot as usize].as_mut().unwrap())[bit / 8] ^= 1 << (bit % 8);
+        }
+        is_synced
+    }
+
+    fn is_synced(&self, slot: u32) -> bool {
+        self.unsynced.iter().all(|(other, _)| *other != slot as usize)
+    }
+
+    /// Damages a block beyond what a node can correct.
+    pub(super) fn ruin(&mut self, slot: u32) {
+        [40, 64 + below(64)]
+            .into_iter()
+            .for_each(|bit| self.flip_bit(slot, bit));
+    }
+
     pub(super) fn flip_bit(&mut self, slot: u32, bit: usize) {
         let mut block = self.blocks[slot as usize].clone().unwrap();
         Arc::make_mut(&mut block)[bit / 8] ^= 1 << (bit % 8);
@@ -114,9 +149,11 @@ pub(super) struct Directory(pub(super) Mutex<Files>);
 
 impl Disk for Directory {
     fn read(&self, slot: u32, into: &mut Page, may_block: bool) -> io::Result<()> {
-        if !may_block && chance(30) {
+        let is_cached = self.0.lock().cold.as_ref().map(|(cached, _)| cached.contains(&slot));
+        if !may_block && !is_cached.unwrap_or_else(|| chance(70)) {
             return Err(ErrorKind::WouldBlock.into());
         }
+        self.prefetch(slot, 1);
         let files = self.0.lock();
         let block = files.blocks.get(slot as usize).ok_or(ErrorKind::UnexpectedEof)?;
         *into = *block.as_deref().unwrap_or(&[0; PAGE_SIZE]);
@@ -127,6 +164,8 @@ impl Disk for Directory {
         let mut files = self.0.lock();
         let blocks = blocks.as_chunks().0;
         let fitting = files.room.map_or(blocks.len(), |room| room.min(blocks.len()));
+        let mut new = (0..fitting).filter(|at| files.blocks.get(slot as usize + at).is_none_or(Option::is_none));
+        let fitting = files.free_blocks().and_then(|free| new.nth(free)).unwrap_or(fitting);
         files.room = files.room.map(|room| room - fitting);
         for (slot, block) in (slot as usize..).zip(&blocks[..fitting]) {
             files.change(slot, Some(Arc::new(*block)));
@@ -177,6 +216,46 @@ impl Disk for Directory {
     }
 
     fn scratch(&self) -> io::Result<Arc<dyn Disk>> {
-        Ok(Arc::new(Self::default()))
+        let scratch = Arc::new(Self::default());
+        self.0.lock().scratch = Arc::downgrade(&scratch);
+        Ok(scratch)
+    }
+
+    fn read_direct(&self, slot: u32, into: &mut Page) -> io::Result<()> {
+        self.read(slot, into, true)?;
+        let files = self.0.lock();
+        if let Some(Some(block)) = files.durable.get(slot as usize).filter(|_| files.is_synced(slot)) {
+            *into = **block;
+        }
+        Ok(())
+    }
+
+    fn prefetch(&self, slot: u32, count: u32) {
+        if let Some((cached, requests)) = &mut self.0.lock().cold {
+            *requests += (slot..slot + count).filter(|slot| cached.insert(*slot)).count().min(1);
+        }
+    }
+
+    fn read_header(&self, offset: usize, into: &mut [u8]) {
+        if let Some(bytes) = self.0.lock().header.get(&offset) {
+            into[..bytes.len()].copy_from_slice(bytes);
+        }
+    }
+
+    fn write_header(&self, offset: usize, bytes: &[u8]) {
+        self.0.lock().header.insert(offset, bytes.to_vec());
+    }
+
+    fn space(&self) -> Option<Space> {
+        let files = self.0.lock();
+        Some(Space {
+            capacity: files.capacity?,
+            free: files.free_blocks()?,
+            reserved: files.reserved,
+        })
+    }
+
+    fn set_reserve(&self, blocks: usize) {
+        self.0.lock().reserved = blocks;
     }
 }

@@ -4,13 +4,14 @@
 use std::sync::Arc;
 
 use super::directory::Files;
-use super::member::{Member, NoLimit, bytes_of, joined, stamps_in};
+use super::member::{Member, bytes_of, joined, stamps_in};
 use super::model::{Log, NAMES, Writes, below, page_of, seed_random};
 use crate::pages::{LOCK_PAGE, PAGE_SIZE};
 use crate::store::blocks::Access;
 use crate::store::node::Place;
+use crate::store::salvage::NoLimit;
 use crate::store::words::Words;
-use crate::store::{Committed, Store, Wait};
+use crate::store::{Committed, Connection, Store, Wait};
 
 fn member_after(log: &Log, is_in_files: bool) -> Member {
     let mut member = Member::start(Files::default(), is_in_files, log);
@@ -142,4 +143,31 @@ fn a_large_entry_reuses_the_frames_that_no_reader_holds() {
     assert_eq!(first, second);
     assert_ne!(second, address_after(7).0);
     assert!(stamps_in(&store, &held)[1..].iter().all(|stamp| *stamp == 6));
+}
+
+#[test]
+fn an_unknown_order_of_wal_writes_commits_nothing() {
+    let commits = |writes: &str, frames| {
+        let mut connection = Connection::open(&Store::new(None).unwrap(), NAMES[0]);
+        connection.begin_read();
+        connection.lock().unwrap();
+        let written = writes.split(' ').try_for_each(|write| match write.split_at(1) {
+            ("h", at) => connection.write_frame_header(at.parse().unwrap(), 2),
+            (_, at) => connection.write_frame_page(at.parse().unwrap(), &page_of(2, 5)),
+        });
+        connection.unlock(frames, 2, false);
+        written.is_ok() && connection.submit().is_ok()
+    };
+    assert!(commits("h0 p0 h1 p1 p0", 2) && commits("p0 h0 p1 h1 p0", 2));
+    for writes in [
+        "h0 h1 p0 p1",
+        "p0 p1 h0 h1",
+        "h0 p1",
+        "h0 p0 p1",
+        "h0 p0 h1",
+        "h0 p0",
+        "h1 p1 h0 p0",
+    ] {
+        assert!(!commits(writes, 2), "{writes}");
+    }
 }

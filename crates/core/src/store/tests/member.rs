@@ -8,22 +8,9 @@ use super::model::{Log, NAMES, Stamp, assert_same, below, chance, note, one_of, 
 use crate::pages::PAGE_SIZE;
 use crate::store::blocks::Access;
 use crate::store::image::STAGED;
+use crate::store::salvage::NoLimit;
 use crate::store::tree::Tree;
-use crate::store::{
-    Answer, CHECKPOINT_FORMAT, Committed, Disk, Export, Fault, FileMode, Image, Limit, Result, Store, Wait,
-};
-
-pub(super) struct NoLimit;
-
-impl Limit for NoLimit {
-    fn admit_growth(&self, _: u64, _: u32) -> Result<()> {
-        Ok(())
-    }
-
-    fn history_allowance(&self) -> Option<u64> {
-        None
-    }
-}
+use crate::store::{Answer, CHECKPOINT_FORMAT, Committed, Disk, Export, Fault, FileMode, Image, Result, Store, Wait};
 
 /// Runs `operation` in non-blocking mode, as dqlite's event loop does. If `operation` would block, runs it again in blocking
 /// mode, as dqlite's thread pool does.
@@ -134,7 +121,7 @@ impl Member {
     /// Applies the next log entry, `bytes`. `own` is the number of transactions in the entry that this member proposed itself and
     /// still holds as uncommitted.
     pub(super) fn apply(&mut self, bytes: &[u8], term: u64, own: usize) {
-        let (index, checksum, mut wait) = (self.applied + 1, self.store.checksum(), Wait::No);
+        let (index, mut checksum, mut wait) = (self.applied + 1, self.store.checksum(), Wait::No);
         while !bytes.is_empty() {
             match self.store.apply(
                 &Committed {
@@ -153,8 +140,13 @@ impl Member {
                 }
                 Err(Fault::WouldBlock) if wait == Wait::No => {
                     note("entry needs the disk");
-                    bytes_of(&self.store, &self.store.load_for(bytes).unwrap()).unwrap();
+                    let loaded = bytes_of(&self.store, &self.store.load_for(bytes).unwrap());
+                    assert!(matches!(loaded, Ok(_) | Err(Fault::DamagedNode)));
                     wait = Wait::Disk;
+                }
+                Err(Fault::DamagedNode) if self.store.give_up_nodes(bytes, false) => {
+                    note("node given up");
+                    checksum = self.store.checksum();
                 }
                 Err(fault) => panic!("entry {index}: {fault}"),
             }

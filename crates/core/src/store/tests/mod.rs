@@ -6,8 +6,10 @@ mod damage;
 mod directory;
 mod examples;
 mod holders;
+mod lone_damage;
 mod member;
 mod model;
+mod space;
 mod transfers;
 mod world;
 mod writers;
@@ -27,13 +29,18 @@ fn seeds(usual: u64) -> Range<u64> {
 
 /// Runs `steps` operations for each seed, and checks that the runs have reached all `expected` events.
 fn run(faults: Faults, usual_seeds: u64, steps: usize, expected: &[&str]) {
+    for_seeds(usual_seeds, expected, |seed| {
+        let mut world = World::new(seed, faults);
+        (0..steps).for_each(|_| world.step());
+        world.finish();
+    });
+}
+
+fn for_seeds(usual_seeds: u64, expected: &[&str], test: impl Fn(u64)) {
     let mut reached = std::collections::BTreeMap::<&str, usize>::new();
     for seed in seeds(usual_seeds) {
-        let mut world = World::new(seed, faults);
-        let ended = catch_unwind(AssertUnwindSafe(|| {
-            (0..steps).for_each(|_| world.step());
-            world.finish();
-        }));
+        model::seed_random(seed);
+        let ended = catch_unwind(AssertUnwindSafe(|| test(seed)));
         let events = model::take_events();
         if let Err(panic) = ended {
             println!("{}\nDQLITEPY_STORE_SEEDS={seed}..{}", events.join(", "), seed + 1);
@@ -99,6 +106,14 @@ fn flipped_bits_are_never_served_and_get_repaired() {
         "flip in memory",
         "flip in a page",
         "flip in a node",
+        "flip below the kernel's cache",
+        "flip in a node in memory",
+        "flip in a cached node",
+        "flip in a cached page",
+        "flip in the log",
+        "flip in a transaction",
+        "flip in a temporary file",
+        "node fetched",
         "wrong entry",
         "mended",
         "repair during a snapshot",

@@ -7,6 +7,7 @@ use std::rc::Rc;
 
 use crate::pages::{EmptyDatabase, FRAMES, Field, PAGE_SIZE, Page};
 use crate::store::words::Words;
+use crate::store::{command, node};
 
 pub(super) const NAMES: [&[u8]; 3] = [b"a", b"accounts", b"third.db"];
 
@@ -127,7 +128,17 @@ impl Writes {
         Rc::new(stamps)
     }
 
-    /// Encodes the writes as a FRAMES log entry for this database.
+    pub(super) fn sealed(&self, database: usize) -> Vec<u8> {
+        let mut entry = self.encode(database);
+        let hashes = self
+            .0
+            .iter()
+            .map(|(number, stamp)| node::hash(*number, &page_of(*number, *stamp)));
+        command::seal(&mut entry, |_| hashes.fold(0, u64::wrapping_add)).unwrap();
+        entry
+    }
+
+    /// Encodes the writes as a FRAMES log entry for this database, as go-dqlite does.
     pub(super) fn encode(&self, database: usize) -> Vec<u8> {
         let mut out = Words([&[1, FRAMES, 0, 0, 0, 0, 0, 0], NAMES[database], &[0]].concat());
         out.0.resize(out.0.len().next_multiple_of(8), 0);

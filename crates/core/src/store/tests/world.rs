@@ -2,10 +2,10 @@
 
 use super::directory::Files;
 use super::member::{Member, Saving};
-use super::model::{Log, NAMES, Writes, below, chance, note, one_of, seed_random};
+use super::model::{Log, NAMES, Writes, below, chance, note, one_of};
 use super::writers::Large;
-use crate::store::Fault;
 use crate::store::blocks::Access;
+use crate::store::{Demand, Fault};
 use crate::store::{Wait, snapshots};
 
 #[derive(Clone, Copy, PartialEq)]
@@ -30,7 +30,7 @@ pub(super) struct World {
     file_mode: usize,
 }
 
-fn lower_limits() {
+pub(super) fn lower_limits() {
     let (few, some) = (one_of(&[2, 8, 40]), one_of(&[1, 20, 4096]));
     crate::variation::LOWERED.set(vec![
         // The pages of a part; of a transaction that is not large; of the history and of unused space; of a list of changes.
@@ -44,7 +44,6 @@ fn lower_limits() {
 
 impl World {
     pub(super) fn new(seed: u64, faults: Faults) -> Self {
-        seed_random(seed);
         lower_limits();
         let (log, file_mode) = (Log::new(), one_of(&[30, 70, 100]));
         let files = || Files::empty(faults == Faults::Crashes);
@@ -106,14 +105,14 @@ impl World {
             assert!(
                 member
                     .store
-                    .check_room()
+                    .check_room(1, Demand::Grows)
                     .err()
                     .is_none_or(|fault| fault == Fault::DiskFull)
             );
             member.check(&self.log);
             if chance(50) {
                 member.take_snapshot().unwrap();
-                assert_eq!(member.store.check_room(), Ok(()));
+                assert_eq!(member.store.check_room(1, Demand::Grows), Ok(()));
             }
         }
     }
@@ -191,15 +190,25 @@ impl World {
         if self.log.newest(database).is_empty() {
             return;
         }
-        let diverges = self.large.is_none() && chance(10);
+        if self.large.is_none() && chance(15) {
+            return self.damage_transaction(database);
+        }
+        let (diverges, hits_log) = (self.large.is_none() && chance(10), self.large.is_none() && chance(15));
         let [member, source] = self.members.get_disjoint_mut([at, (at + 1) % 3]).unwrap();
         member.apply_up_to(&self.log, self.log.last());
         if diverges {
             self.log.append(Vec::new(), None);
+        } else if hits_log {
+            let before = self.log.newest(database);
+            let writes = Writes::draw(&before, self.sizes, 1 + below(6), true);
+            self.log
+                .append(writes.sealed(database), Some((database, writes.after(&before))));
         }
         source.apply_up_to(&self.log, self.log.last());
         match diverges {
             true => member.diverge_and_repair(source, database, &self.log),
+            false if hits_log => member.damage_entry(source, &self.log),
+            false if chance(20) => member.damage_memory(source, database, &self.log),
             false => member.damage_and_repair(source, database, &self.log),
         }
     }
@@ -225,7 +234,7 @@ impl World {
     }
 }
 
-fn check_space(member: &Member) {
+pub(super) fn check_space(member: &Member) {
     let (store, mut blocks, mut pages) = (&member.store, 0, 0);
     let image = store.image();
     assert_eq!(

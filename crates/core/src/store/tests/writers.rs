@@ -1,12 +1,13 @@
 //! Simulates write transactions on the first test member's store, making the same calls as SQLite makes on a leader.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::holders::check_connection;
 use super::model::{NAMES, Stamp, Stamps, Writes, below, chance, note, page_of};
 use super::world::World;
-use crate::store::{Busy, Connection, Transaction};
+use crate::pages::PAGE_SIZE;
+use crate::store::{Busy, Connection, Transaction, Wait};
 
 /// A large transaction that is being appended to the log in several entries.
 pub(super) struct Large {
@@ -17,17 +18,45 @@ pub(super) struct Large {
     pub(super) connection: Option<Connection>,
 }
 
+fn write_frame(connection: &mut Connection, at: usize, number: u32, stamp: Stamp, is_page_first: bool) {
+    for is_page in [is_page_first, !is_page_first] {
+        match is_page {
+            true => connection.write_frame_page(at, &page_of(number, stamp)).unwrap(),
+            false => connection.write_frame_header(at, number).unwrap(),
+        }
+    }
+}
+
 /// Checks that the connection reads the content `before`, and then commits `writes` on it. Chooses at random between writing WAL
 /// frames and calling `Connection::stage`.
-fn write(connection: &mut Connection, before: &[Stamp], writes: &Writes) -> Arc<Transaction> {
+pub(super) fn write(connection: &mut Connection, before: &[Stamp], writes: &Writes) -> Arc<Transaction> {
     connection.begin_read();
     connection.lock().unwrap();
     check_connection(connection, before).unwrap();
     let (size, is_staged) = (writes.after(before).len() as u32, chance(30));
+    let is_page_first = chance(50);
+    connection.read(1, &mut [0; PAGE_SIZE], Wait::Disk).unwrap();
     for (at, (number, stamp)) in writes.0.iter().enumerate().filter(|_| size > 0) {
         match is_staged {
             true => connection.stage(*number, &page_of(*number, *stamp)).unwrap(),
-            false => connection.write_frame(at, *number, &page_of(*number, *stamp)).unwrap(),
+            false => {
+                // A rollback to a savepoint leaves a frame of another page behind.
+                if chance(10) {
+                    write_frame(connection, at, number + 1, 9, is_page_first);
+                }
+                let is_overwritten = chance(10);
+                write_frame(
+                    connection,
+                    at,
+                    *number,
+                    stamp + u64::from(is_overwritten),
+                    is_page_first,
+                );
+                if is_overwritten {
+                    connection.write_frame_page(at, &page_of(*number, *stamp)).unwrap();
+                    connection.write_frame_header(at, 0).unwrap();
+                }
+            }
         }
     }
     if is_staged {
@@ -87,7 +116,14 @@ impl World {
             let own = 1 + below(pending.len());
             note(if own > 1 { "shared entry" } else { "own entry" });
             let shared = pending.range(..own).flat_map(|(_, writes)| writes.0.clone());
-            self.log.commit(database, &Writes(shared.collect()));
+            let shared = Writes(match chance(50) {
+                true => shared.collect(),
+                false => shared.collect::<BTreeMap<_, _>>().into_iter().collect(),
+            });
+            let (mut entry, after) = (shared.encode(database), shared.after(&self.log.newest(database)));
+            // The model deletes a database with another page than the connection does.
+            assert!(pending[0].0.seal_entry(own, &mut entry).is_ok() || after.is_empty());
+            self.log.append(entry, Some((database, after)));
             self.apply_own(own);
             pending.drain(..own);
         }
@@ -103,6 +139,30 @@ impl World {
             assert_eq!(other.lock(), Err(Busy::Locked));
             pending.remove(below(pending.len())).unwrap().0.abort();
         }
+    }
+
+    /// Flips a bit in a page of a transaction, in memory or in its temporary file. No log entry may result from it.
+    pub(super) fn damage_transaction(&mut self, database: usize) {
+        let (mut connection, before) = (self.open_at_leader(database), self.log.newest(database));
+        let writes = Writes::draw(&before, &[5], 1 + below(20), true);
+        let transaction = write(&mut connection, &before, &writes);
+        let (at, bit) = (below(transaction.count()), below(8 * PAGE_SIZE));
+        if let Some(frame) = &transaction.pages.items[at].frame {
+            note("flip in a transaction");
+            frame.flip_bit(bit);
+            let mut entry = writes.encode(database);
+            let start = entry.len() - (transaction.count() - at) * PAGE_SIZE;
+            entry[start..][..PAGE_SIZE].copy_from_slice(&frame[..]);
+            assert!(connection.seal_entry(1, &mut entry).is_err());
+        } else {
+            note("flip in a temporary file");
+            let scratch = self.members[0].directory.0.lock().scratch.upgrade().unwrap();
+            scratch.0.lock().flip_bit(at as u32, bit);
+        }
+        let mut room = vec![0; Transaction::part_size(NAMES[database])];
+        assert!(
+            (0..transaction.parts()).any(|part| transaction.encode_part(NAMES[database], part, &mut room).is_err())
+        );
     }
 
     pub(super) fn begin_large(&mut self, database: usize) {

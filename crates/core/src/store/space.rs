@@ -1,0 +1,188 @@
+//! Keeps a full disk usable in file mode, and reports the disk's state.
+//!
+//! A deletion needs space before it frees any: in the log, and for its pages in the next checkpoint. So the node refuses other
+//! writes while some is left, and keeps a *reserve* allocated, which no other program can take. All sizes count blocks.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::Store;
+use super::disk::{Disk, Space};
+use super::fault::{Fault, Result};
+use super::written::Demand;
+use crate::pages::DiskState;
+use crate::variation::tunable;
+
+/// With this much space to spare (1 GiB), small writes rely on a measurement for the time `PLENTY_LASTS`.
+const PLENTY: usize = 1 << 18;
+const PLENTY_LASTS: Duration = Duration::from_millis(100);
+
+/// Returns the size of a log segment (8 MiB), which raft allocates at once.
+pub(super) fn segment() -> usize {
+    tunable(2048)
+}
+
+/// Returns the part of the reserve (1 MiB) that only a start may use.
+fn for_starts() -> usize {
+    segment().div_ceil(8)
+}
+
+impl Space {
+    fn full_reserve(&self) -> usize {
+        (4 * segment()).min(self.capacity / 5)
+    }
+
+    /// Returns the space that a transaction may use while `unsaved` pages wait for a checkpoint.
+    fn available(&self, demand: Demand, unsaved: usize) -> usize {
+        let usable = (self.free + self.reserved).saturating_sub(unsaved + for_starts());
+        match demand {
+            Demand::Grows => usable.saturating_sub(self.full_reserve() + segment()),
+            Demand::Rewrites => usable.saturating_sub(self.full_reserve() / 2),
+            // The log has prepared segments, and only a deletion can make the next checkpoint smaller.
+            Demand::Frees => usable.max(segment() / 4),
+        }
+    }
+}
+
+/// Shrinks the reserve until `blocks` are free, but not below `least`. Returns true if it has released any.
+fn draw_down_to(disk: &dyn Disk, blocks: usize, least: usize) -> bool {
+    let left = disk.space().and_then(|space| {
+        let left = (space.reserved + space.free).checked_sub(blocks)?;
+        (least..space.reserved).contains(&left).then_some(left)
+    });
+    left.inspect(|left| disk.set_reserve(*left)).is_some()
+}
+
+/// Takes from the reserve what is missing for `blocks` and some small files. Returns true if a failed write may succeed now.
+pub fn draw(disk: &dyn Disk, blocks: usize) -> bool {
+    draw_down_to(disk, blocks + for_starts() / 4, for_starts())
+}
+
+/// Takes from the reserve what is missing for the small files that a start writes.
+pub fn draw_for_start(disk: &dyn Disk) {
+    draw_down_to(disk, for_starts() / 4, 0);
+}
+
+pub(super) fn missing_file() -> Fault {
+    Fault::Write("the file `pages` was deleted or replaced. Do not stop the node, which still has its content".into())
+}
+
+#[derive(Default)]
+pub(super) struct Watch {
+    plenty_until: Mutex<Option<Instant>>,
+    is_tight: AtomicBool,
+    is_full: AtomicBool,
+    is_missing: AtomicBool,
+    is_log_full: AtomicBool,
+    is_majority_full: AtomicBool,
+}
+
+impl Store {
+    /// Measures the disk, and wakes the background thread if its state has changed. Also returns the number of unsaved pages.
+    fn measure_disk(&self) -> Option<(Space, usize)> {
+        let (disk, watch) = (&self.blocks.file.as_ref()?.disk, &self.watch);
+        let set = |flag: &AtomicBool, value| {
+            let has_changed = flag.swap(value, Relaxed) != value;
+            if has_changed {
+                self.wake();
+            }
+            has_changed && value
+        };
+        set(&watch.is_missing, disk.is_missing());
+        let (space, unsaved) = (disk.space()?, self.all_unsaved());
+        let spare = space.available(Demand::Grows, unsaved);
+        *watch.plenty_until.lock() = (spare >= PLENTY).then(|| Instant::now() + PLENTY_LASTS);
+        set(&watch.is_full, spare < segment() / 2);
+        if set(&watch.is_tight, spare < 4 * segment()) {
+            self.owe_snapshots();
+        }
+        Some((space, unsaved))
+    }
+
+    /// Measures the disk, unless it had plenty of space a moment ago and `needed` is small.
+    pub(super) fn watch_disk(&self, needed: usize) -> Option<(Space, usize)> {
+        let has_plenty = || {
+            self.watch
+                .plenty_until
+                .lock()
+                .is_some_and(|until| Instant::now() < until)
+        };
+        (self.is_in_files() && (needed > PLENTY / 2 || !has_plenty())).then(|| self.measure_disk())?
+    }
+
+    /// Fails if the disks have no room for a transaction that writes `pages` pages, or this node cannot store them.
+    pub fn check_room(&self, pages: usize, demand: Demand) -> Result<()> {
+        if demand == Demand::Grows && self.watch.is_majority_full.load(Relaxed) {
+            return Err(Fault::Refused(
+                "database or disk is full: too few voters have room on their disks; dqlitepy status names them. Free some, or \
+                 delete data"
+                    .into(),
+            ));
+        }
+        if !self.is_in_files() {
+            return Ok(());
+        }
+        // Checkpoints shorten the log while a large transaction passes through it.
+        let needed = pages + pages.min(8 * segment());
+        let measured = self.watch_disk(needed);
+        if self.watch.is_missing.load(Relaxed) {
+            return Err(missing_file());
+        }
+        if measured.is_some_and(|(space, unsaved)| needed > space.available(demand, unsaved)) {
+            return Err(Fault::DiskFull);
+        }
+        let most = self.most_unsaved / if demand == Demand::Frees { 1 } else { 2 };
+        let failure = self
+            .checkpoint_failure()
+            .filter(|_| self.catalog.lock().unsaved >= most);
+        failure.map_or(Ok(()), Err)
+    }
+
+    /// Measures the disk, and returns its state.
+    pub fn disk_state(&self) -> DiskState {
+        self.measure_disk();
+        match self.checkpoint_failure() {
+            _ if self.watch.is_missing.load(Relaxed) => DiskState::Missing,
+            Some(Fault::Write(_) | Fault::Sync(_)) => DiskState::Failing,
+            Some(Fault::DiskFull) => DiskState::Full,
+            _ if self.is_full() || self.watch.is_log_full.load(Relaxed) => DiskState::Full,
+            _ => DiskState::Ok,
+        }
+    }
+
+    /// Returns true if the disk was nearly full when it was last measured. The node then gives space back as early as it can.
+    pub fn is_tight(&self) -> bool {
+        self.watch.is_tight.load(Relaxed)
+    }
+
+    /// Returns true if the databases could hardly grow when the disk was last measured.
+    pub fn is_full(&self) -> bool {
+        self.watch.is_full.load(Relaxed)
+    }
+
+    /// Records whether the disk lacks room for the next log segment.
+    pub fn note_full_log(&self, is_full: bool) {
+        if self.watch.is_log_full.swap(is_full, Relaxed) != is_full {
+            self.wake();
+        }
+    }
+
+    /// Records whether this leader needs a voter with a full disk to commit.
+    pub fn note_full_majority(&self, is_full: bool) {
+        self.watch.is_majority_full.store(is_full, Relaxed);
+    }
+
+    /// Refills the reserve as far as that leaves room for a log segment.
+    pub(super) fn refill_reserve(&self) {
+        if let (Some(file), Some((space, _))) = (&self.blocks.file, self.measure_disk()) {
+            let wanted = space
+                .full_reserve()
+                .min(space.reserved + space.free.saturating_sub(segment() + for_starts()));
+            if wanted > space.reserved && !self.watch.is_missing.load(Relaxed) {
+                file.disk.set_reserve(wanted);
+            }
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! Measures the data directory's disk, and sizes the file `reserve`. `store::space` decides how large that file is.
+
+use std::ffi::CString;
+use std::fs::{self, File};
+use std::io;
+use std::mem::MaybeUninit;
+use std::os::fd::AsRawFd;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
+
+use crate::pages::PAGE_SIZE;
+use crate::store::Space;
+
+pub(super) const RESERVE: &str = "reserve";
+
+pub(super) fn space_of(dir: &Path) -> Option<Space> {
+    let (path, mut found) = (CString::new(dir.as_os_str().as_bytes()).ok()?, MaybeUninit::uninit());
+    // SAFETY: the path is a string, and the call fills the structure if it succeeds.
+    let found = unsafe { (libc::statvfs(path.as_ptr(), found.as_mut_ptr()) == 0).then(|| found.assume_init()) }?;
+    let blocks = |count| (u128::from(count) * u128::from(found.f_frsize) / PAGE_SIZE as u128) as usize;
+    // A copy of the file may have holes.
+    let reserved = fs::metadata(dir.join(RESERVE)).map_or(0, |file| file.len().min(file.blocks() * 512));
+    (found.f_blocks > 0).then(|| Space {
+        capacity: blocks(found.f_blocks),
+        free: blocks(found.f_bavail),
+        reserved: reserved as usize / PAGE_SIZE,
+    })
+}
+
+pub(super) fn resize(dir: &Path, blocks: usize) -> io::Result<()> {
+    let file = File::options()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .open(dir.join(RESERVE))?;
+    let length = (blocks * PAGE_SIZE) as u64;
+    if file.metadata()?.len() > length {
+        return file.set_len(length);
+    }
+    // SAFETY: the call takes only numbers.
+    match unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, length as libc::off_t) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}

@@ -1,0 +1,108 @@
+"""In file mode a full disk can be emptied: starts, elections, reads and deletions work on it (tmpfs; needs root)."""
+
+import subprocess
+from contextlib import ExitStack, closing, contextmanager
+
+import libdqlitepy
+import pytest
+from support import program, wait_until
+from support.storage import fill, stored
+
+from .test_disk import fill as fill_with_other_file
+
+
+@contextmanager
+def on_disks(work, megabytes):
+    with ExitStack() as stack:
+        for number, size in enumerate(megabytes, 1):
+            folder = work / f"node{number}-{number}"
+            folder.mkdir()
+            done = subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={size}m", "dqlitepy-test", folder], capture_output=True)
+            if done.returncode:
+                pytest.skip(f"no mount here: {done.stderr.decode().strip()}")
+            stack.callback(subprocess.run, ["umount", "--lazy", folder])
+        yield stack.enter_context(stored(work, ["file"] * len(megabytes)))
+
+
+def is_accepted(write):
+    try:
+        write()
+    except libdqlitepy.Error as error:
+        assert "disk is full" in str(error)
+        return False
+    return True
+
+
+def fill_up(cluster):
+    """Keeps retrying until many writes in a row are refused. Returns the number of rows."""
+    with closing(cluster.connect()) as connection:
+        results = []
+
+        def is_full():
+            results.append(is_accepted(lambda: fill(connection, 1)))
+            return results[-20:] == [False] * 20
+
+        wait_until(is_full, 90)
+    return 256 * sum(results)
+
+
+def disks(cluster):
+    return [cluster.status(node)["storage"]["disk"] for node in cluster.nodes]
+
+
+def empty(cluster, rows, statements):
+    with closing(cluster.connect()) as connection:
+        assert connection.execute("SELECT count(*) FROM t").fetchone() == (rows,)
+        for statement in statements:
+            connection.execute(statement)
+    with closing(cluster.connect()) as connection:
+        for _ in range(10):
+            wait_until(lambda: is_accepted(lambda: fill(connection, 1)), 30, lambda: disks(cluster))
+
+
+DELETION = ["BEGIN IMMEDIATE", "PRAGMA delete_database", "COMMIT"]
+
+
+@pytest.mark.parametrize(
+    ("members", "is_shared", "statements"),
+    [(1, False, ["DROP TABLE t"]), (1, True, DELETION), (3, False, ["DROP TABLE t", "VACUUM"])],
+)
+def test_a_full_disk_can_be_emptied(tmp_path, members, is_shared, statements):
+    with on_disks(tmp_path, [100] * members) as cluster:
+        rows = fill_up(cluster)
+        assert rows > 30 * 256
+        for node in cluster.nodes:
+            node.kill()
+            if is_shared:
+                fill_with_other_file(node)
+        cluster.start().settle()
+        empty(cluster, rows, statements)
+        if statements != ["DROP TABLE t"]:
+            wait_until(lambda: disks(cluster) == ["ok"] * members, 30)
+
+
+def test_a_node_starts_on_a_disk_that_was_filled_after_its_stop(tmp_path):
+    with on_disks(tmp_path, [100]) as one:
+        rows = fill_up(one)
+        one[1].stop()
+        fill_with_other_file(one[1])
+        one[1].restart()
+        with closing(one.connect()) as connection:
+            assert connection.execute("SELECT count(*) FROM t").fetchone() == (rows,)
+            for statement in DELETION:
+                connection.execute(statement)
+        wait_until(lambda: (one[1].dir / "pages").stat().st_blocks * 512 < 1 << 20, 30)
+
+
+def test_a_leader_with_room_leaves_its_followers_room_for_deletions(tmp_path):
+    with on_disks(tmp_path, [500, 80, 80]) as cluster:
+        cluster.make_leader(cluster[1])
+        rows = fill_up(cluster)
+        for node in cluster.followers():
+            fill_with_other_file(node)
+            assert "is full" in node.worker.call("probe").error
+        done = program.run("status", "--check", cluster.list)
+        assert done.returncode == 1 and "has a full disk" in done.stderr, done.stderr
+        for node in cluster.followers():
+            (node.dir / "ballast").unlink()
+        empty(cluster, rows, DELETION)
