@@ -89,6 +89,7 @@ fn dispatch(options: Options) -> Result<i32> {
         }) => cluster::transfer(&cluster, member.as_deref(), &confirm),
         Some(Command::Backup(command)) => command.run(),
         Some(Command::Rows(command)) => command.run(),
+        Some(Command::Extract(options)) => commands::extract::extract(&options),
         Some(Command::Doctor { directories, json }) => doctor::doctor(&directories, json),
         Some(Command::Recover(options)) => recover::recover(&options),
         Some(Command::Serve(options)) => serve::serve(&options),

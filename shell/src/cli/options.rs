@@ -114,6 +114,8 @@ pub(crate) enum Command {
         #[arg(long)]
         json: bool,
     },
+    /// Write the databases of a stopped data directory into plain SQLite files
+    Extract(crate::commands::extract::Extract),
     /// Restore a cluster that has lost its majority for good, or move a member to a new address
     Recover(Recover),
     /// Run a node, with its log on stderr

@@ -3,7 +3,9 @@
 pub(crate) mod backup;
 pub(crate) mod certs;
 pub(crate) mod cluster;
+mod directory_report;
 pub(crate) mod doctor;
+pub(crate) mod extract;
 pub(crate) mod marker;
 pub(crate) mod recover;
 pub(crate) mod rows;

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::Args;
-use dqlitepy::{Node, inspect_directory};
+use dqlitepy::{Node, Role, inspect_directory};
 use serde_json::{Value, json};
 
-use crate::commands::doctor;
+use super::directory_report::{Directory, Identity};
 use crate::connect::{self, Confirm, Connect};
 use crate::failure::{Failure, Result};
 use crate::report;
@@ -41,15 +41,15 @@ const LEADER_MS: u32 = 10_000;
 
 /// The steps of the recovery that these directories allow.
 struct Plan {
-    /// The directory that has the newest log, and doctor's report on it.
+    /// The directory that has the newest log, and the report on it.
     base: PathBuf,
-    found: Value,
+    found: Directory,
     id: u64,
     /// The node's old and new address.
     before: String,
     address: String,
     /// The other members, and their directories, which are emptied.
-    kept: Vec<Value>,
+    kept: Vec<u64>,
     others: Vec<PathBuf>,
     copies: Vec<PathBuf>,
 }
@@ -63,7 +63,7 @@ pub(crate) fn recover(options: &Recover) -> Result<i32> {
     let found = options
         .directories
         .iter()
-        .map(|directory| doctor::examine(directory))
+        .map(|directory| inspect(directory))
         .collect::<Result<Vec<_>>>()?;
     check(&found)?;
     check_majority(&found)?;
@@ -89,11 +89,10 @@ pub(crate) fn recover(options: &Recover) -> Result<i32> {
 
 /// Returns the leader of the other members, if they have one. The cluster then needs no recovery, and only the address changes.
 fn leader_of_others(directory: &str) -> Result<Option<String>> {
-    let found = doctor::examine(directory)?;
+    let found = inspect(directory)?;
     check(std::slice::from_ref(&found))?;
-    let others = found["members"].as_array().into_iter().flatten();
-    let others = others.filter(|member| member["id"] != found["node"]["id"]);
-    let addresses: Vec<String> = others.map(|member| text(&member["address"])).collect();
+    let others = found.members.iter().filter(|member| Some(member.id) != found.id());
+    let addresses: Vec<&str> = others.map(|member| member.address.as_str()).collect();
     if addresses.is_empty() {
         return Ok(None);
     }
@@ -103,11 +102,7 @@ fn leader_of_others(directory: &str) -> Result<Option<String>> {
 }
 
 fn move_to(address: &str, directory: &str, leader: &str, options: &Recover) -> Result<i32> {
-    let found = inspect_directory(directory)?;
-    let (id, before) = (
-        found["node"]["id"].as_u64().unwrap_or(0),
-        text(&found["node"]["address"]),
-    );
+    let Identity { id, address: before } = inspect(directory)?.node.unwrap_or_default();
     let explanation = format!(
         "Node {id} moves from {before} to {address}. Its cluster, which {leader} leads, replaces the address; no data is lost."
     );
@@ -130,44 +125,39 @@ fn move_to(address: &str, directory: &str, leader: &str, options: &Recover) -> R
     Ok(0)
 }
 
-fn text(value: &Value) -> String {
-    value.as_str().unwrap_or_default().to_owned()
+/// Does not verify each page, because damage within one database must not prevent the recovery of the others.
+fn inspect(directory: &str) -> Result<Directory> {
+    Directory::new(directory, &inspect_directory(directory)?)
 }
 
 /// Refuses directories that are in use, that hold nothing, or that belong to different clusters.
-fn check(found: &[Value]) -> Result<()> {
+fn check(found: &[Directory]) -> Result<()> {
     for directory in found {
-        let name = text(&directory["directory"]);
-        if directory["running"] == true {
+        let name = &directory.path;
+        if directory.running {
             return Err(Failure::new(format!(
                 "a node runs on {name}. What to do: stop it first"
             )));
         }
-        if directory["last_index"] == 0 || directory["node"].is_null() {
+        if directory.last_index == 0 || directory.node.is_none() {
             return Err(Failure::new(format!(
                 "{name} holds no data of a node, so nothing can be recovered from it"
             )));
         }
     }
-    let members = |directory: &Value| -> Vec<u64> {
-        let members = directory["members"].as_array().into_iter().flatten();
-        members.filter_map(|member| member["id"].as_u64()).collect()
-    };
     check_cluster_ids(found)?;
-    let first = members(&found[0]);
+    let is_shared = |id| found[0].members.iter().any(|member| member.id == id);
     for other in &found[1..] {
-        if !members(other).iter().any(|id| first.contains(id)) {
+        if !other.members.iter().any(|member| is_shared(member.id)) {
             return Err(Failure::new(format!(
                 "{} and {} belong to different clusters: they have no member in common",
-                text(&found[0]["directory"]),
-                text(&other["directory"])
+                found[0].path, other.path
             )));
         }
-        if other["node"]["id"] == found[0]["node"]["id"] {
+        if other.id() == found[0].id() {
             return Err(Failure::new(format!(
                 "{} and {} belong to the same node. What to do: name each member's directory once",
-                text(&found[0]["directory"]),
-                text(&other["directory"])
+                found[0].path, other.path
             )));
         }
     }
@@ -176,10 +166,10 @@ fn check(found: &[Value]) -> Result<()> {
 
 /// Refuses directories with different cluster ids. A recovered cluster and its predecessor have the same members, and the
 /// predecessor may have the longer log.
-fn check_cluster_ids(found: &[Value]) -> Result<()> {
+fn check_cluster_ids(found: &[Directory]) -> Result<()> {
     let mut known = found.iter().filter_map(|directory| {
-        let name = text(&directory["directory"]);
-        let file = fs::read_to_string(Path::new(&name).join("cluster-id")).ok()?;
+        let name = &directory.path;
+        let file = fs::read_to_string(Path::new(name).join("cluster-id")).ok()?;
         let id = file.lines().next().filter(|id| id.len() == 32)?;
         Some((name, id.to_owned()))
     });
@@ -196,20 +186,15 @@ fn check_cluster_ids(found: &[Value]) -> Result<()> {
 }
 
 /// Refuses to recover members that can elect a leader, because a recovery keeps the log of only one of them.
-fn check_majority(found: &[Value]) -> Result<()> {
+fn check_majority(found: &[Directory]) -> Result<()> {
     let newest = found.iter().max_by_key(|directory| place(directory));
-    let members = newest
-        .and_then(|directory| directory["members"].as_array())
-        .into_iter()
-        .flatten();
-    let voters: Vec<&Value> = members
-        .filter(|member| member["role"] == 0)
-        .map(|member| &member["id"])
-        .collect();
-    let is_here = |id: &Value| found.iter().any(|directory| directory["node"]["id"] == *id);
-    let can_vote = |id: &Value| found.iter().any(|it| it["node"]["id"] == *id && !is_in_doubt(it));
+    let members = newest.into_iter().flat_map(|directory| &directory.members);
+    let voters = members.filter(|member| Role::from_number(member.role) == Some(Role::Voter));
+    let voters: Vec<u64> = voters.map(|member| member.id).collect();
+    let is_here = |id: &u64| found.iter().any(|directory| directory.id() == Some(*id));
+    let can_vote = |id: &u64| found.iter().any(|it| it.id() == Some(*id) && !is_in_doubt(it));
     // Members in doubt vote again when all voters are there.
-    let here = match voters.iter().all(|id| is_here(id)) {
+    let here = match voters.iter().all(is_here) {
         true => voters.len(),
         false => voters.iter().filter(|id| can_vote(id)).count(),
     };
@@ -223,15 +208,13 @@ fn check_majority(found: &[Value]) -> Result<()> {
     Ok(())
 }
 
-fn is_in_doubt(directory: &Value) -> bool {
-    let mut problems = directory["problems"].as_array().into_iter().flatten();
-    problems.any(|problem| problem["file"] == "in-doubt")
+fn is_in_doubt(directory: &Directory) -> bool {
+    directory.problems.iter().any(|problem| problem.file == "in-doubt")
 }
 
 /// Returns the names of the segments and snapshots that a start has set aside, and of the unreadable writes that it has kept.
-fn files_set_aside(directory: &Value) -> Vec<&str> {
-    let problems = directory["problems"].as_array().into_iter().flatten();
-    let names = problems.filter_map(|problem| problem["file"].as_str());
+fn files_set_aside(directory: &Directory) -> Vec<&str> {
+    let names = directory.problems.iter().map(|problem| problem.file.as_str());
     names
         .filter(|name| name.starts_with("corrupt-") || name.starts_with("unreadable-"))
         .filter(|name| name.ends_with(|last: char| last.is_ascii_digit()) && !name.contains("metadata"))
@@ -239,40 +222,39 @@ fn files_set_aside(directory: &Value) -> Vec<&str> {
 }
 
 /// Returns the position that decides which directory has the newest log.
-fn place(directory: &Value) -> (Option<u64>, Option<u64>) {
-    (directory["last_term"].as_u64(), directory["last_index"].as_u64())
+fn place(directory: &Directory) -> (u64, u64) {
+    (directory.last_term, directory.last_index)
 }
 
-fn plan(options: &Recover, mut found: Vec<Value>) -> Result<Plan> {
+fn plan(options: &Recover, mut found: Vec<Directory>) -> Result<Plan> {
     // Among equal logs, the directory that was named first wins.
     let newest = (0..found.len()).rev().max_by_key(|n| place(&found[*n])).unwrap_or(0);
     let base = found.remove(newest);
-    if doctor::is_damaged(&base) {
+    if base.is_damaged() {
         return Err(Failure::new(format!(
             "{} has the newest log, and is damaged. What to do: see dqlitepy doctor {}, and leave it out if another \
              directory is to be used",
-            text(&base["directory"]),
-            text(&base["directory"])
+            base.path, base.path
         )));
     }
     let now = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .map_or(0, |now| now.as_secs());
-    let absolute = |directory: &Value| {
-        let name = text(&directory["directory"]);
-        fs::canonicalize(&name).map_err(|error| Failure::new(format!("{name}: {error}")))
+    let absolute = |directory: &Directory| {
+        let name = &directory.path;
+        fs::canonicalize(name).map_err(|error| Failure::new(format!("{name}: {error}")))
     };
-    let kept = found.iter().map(|directory| directory["node"]["id"].clone()).collect();
+    let kept = found.iter().filter_map(Directory::id).collect();
     let others = found.iter().map(absolute).collect::<Result<Vec<_>>>()?;
     let path = absolute(&base)?;
     let copy = |path: &PathBuf| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         path.with_file_name(format!("{name}.before-recover-{now}"))
     };
-    let before = text(&base["node"]["address"]);
+    let Identity { id, address: before } = base.node.clone().unwrap_or_default();
     Ok(Plan {
         copies: std::iter::once(&path).chain(&others).map(copy).collect(),
-        id: base["node"]["id"].as_u64().unwrap_or(0),
+        id,
         address: options.address.clone().unwrap_or_else(|| before.clone()),
         before,
         base: path,
@@ -284,18 +266,15 @@ fn plan(options: &Recover, mut found: Vec<Value>) -> Result<Plan> {
 
 impl Plan {
     fn explain(&self) -> String {
-        let kept = |id: &Value| *id == self.id || self.kept.iter().any(|kept| id == kept);
-        let members = self.found["members"].as_array().into_iter().flatten();
-        let lost: Vec<String> = members
-            .filter(|member| !kept(&member["id"]))
-            .map(|member| text(&member["address"]))
-            .collect();
+        let is_kept = |id| id == self.id || self.kept.contains(&id);
+        let lost = self.found.members.iter().filter(|member| !is_kept(member.id));
+        let lost: Vec<&str> = lost.map(|member| member.address.as_str()).collect();
         let mut lines = vec![
             format!(
                 "{} has the newest log: entry {} of term {}.",
                 self.base.display(),
-                self.found["last_index"],
-                self.found["last_term"]
+                self.found.last_index,
+                self.found.last_term
             ),
             format!("  1. It is copied to {}.", self.copies[0].display()),
             format!(
@@ -327,7 +306,7 @@ impl Plan {
                 lines.push(format!(
                     "Damaged parts of its log were set aside in {}. The recovery loses every entry after entry {} for good.",
                     files.join(", "),
-                    self.found["last_index"]
+                    self.found.last_index
                 ));
             }
         }
@@ -400,8 +379,8 @@ impl Plan {
             "directory": self.base,
             "id": self.id,
             "address": self.address,
-            "last_index": self.found["last_index"],
-            "last_term": self.found["last_term"],
+            "last_index": self.found.last_index,
+            "last_term": self.found.last_term,
             "copy": self.copies[0],
             "emptied": self.others,
             "emptied_copies": self.copies[1..],
