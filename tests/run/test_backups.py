@@ -49,7 +49,8 @@ def probe(address, page):
 
 
 def test_short_jobs_on_fresh_disks_keep_all_rows(hosts, store, both):
-    logs = [hosts(1)[1].once(*both, program=insert(number)).stderr for number in range(3)]
+    jobs = [("--databases", f"disk{n}", *both, "--", *insert(n, f"disk{n}/app.db")) for n in range(3)]
+    logs = [execute(PROGRAM, "run", *job).stderr for job in jobs]
     assert hosts(1)[1].once("--restore-from", store, program=SELECT).stdout == "0,1,2\n"
     assert not any("is silent for" in log for log in logs)
 

@@ -345,6 +345,7 @@ impl Model {
     }
 
     fn check_retention(&mut self) {
+        self.set_back(PATHS[1]);
         self.replace(PATHS[0]);
         self.restart();
         self.replace(PATHS[0]);
@@ -386,7 +387,8 @@ fn a_restore_lists_no_more_with_more_histories() {
     for round in 1..=10 {
         model.write(PATHS[0]);
         model.stop();
-        let (time, expected) = (model.world.state().pass(1).wall, model.restored(None));
+        let time = model.world.state().pass(1).wall;
+        let expected = model.restored(None);
         model.world.state().pass(10_000);
         match round % 2 {
             0 => model.deploy(),
