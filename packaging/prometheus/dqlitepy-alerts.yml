@@ -88,6 +88,14 @@ groups:
           summary: "The disk of {{ $labels.address }} is 90 % full, or has no room for a snapshot"
           remedy: Free space or enlarge the disk. Do not delete files of the data directory.
 
+      - alert: DqlitepyDiskFault
+        expr: dqlitepy_node_disk{state!="ok"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.address }} cannot store its pages: {{ $labels.state }}"
+          remedy: Run dqlitepy status --check, which says what to do.
+
       - alert: DqlitepySnapshotsFail
         expr: increase(dqlitepy_node_snapshot_failures_total[30m]) > 0
         labels: {severity: warning}
