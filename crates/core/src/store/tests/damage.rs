@@ -25,7 +25,7 @@ impl Member {
     /// if it was on disk. Returns None if the chosen page or node cannot be damaged, for example because it was never written.
     fn flip(&self, name: &[u8]) -> Option<bool> {
         let (tree, bit) = (&self.store.image()[name], below(8 * PAGE_SIZE));
-        let height = if chance(70) {
+        let height = if chance(30) {
             0
         } else {
             below(1 + tree.height() as usize) as u32
@@ -45,6 +45,10 @@ impl Member {
                 } else {
                     "flip in a node"
                 });
+                // Otherwise the cache would usually repair a node.
+                if chance(70) {
+                    self.store.blocks.file.as_ref()?.nodes.retain(|_, _| false);
+                }
                 let mut files = self.directory.0.lock();
                 match below(3) {
                     0 if files.flip_below_cache(slot, bit) => note("flip below the kernel's cache"),
