@@ -6,6 +6,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use dqlitepy::NodeState;
 use dqlitepy_folder::protocol::DEFAULT_DIRECTORY;
