@@ -95,7 +95,7 @@ pub(super) fn backup(options: &Backup) -> Result<i32> {
         keep: options.keep,
     };
     if let Some(warning) = store::location_warning(&*target.store) {
-        eprintln!("Warning: {}.", for_terminal(&warning));
+        terminal::warn(&format!("Warning: {warning}."));
     }
     if options.follow {
         // A wrong address is reported now. A cluster or a store that does not answer is waited for.
