@@ -43,6 +43,8 @@ pub(crate) struct Past<'a> {
     pub(crate) options: &'a PastOptions,
     /// A name, or a path under `run`.
     pub(crate) database: String,
+    /// The name of the database that has that path at the end of the period.
+    name: String,
 }
 
 impl<'a> Past<'a> {
@@ -55,6 +57,7 @@ impl<'a> Past<'a> {
             identities: Identities::read(options.identity.as_ref())?,
             options,
             database: String::new(),
+            name: String::new(),
         };
         let mut plan = past.plan(options.database.as_slice(), to)?;
         if let Some(warning) = &plan.warning {
@@ -63,6 +66,8 @@ impl<'a> Past<'a> {
         // The deleted databases of a folder have no path, and must be named.
         plan.choices
             .retain(|choice| choice.path.is_some() || options.database.is_some() || !is_generated(&choice.database));
+        past.name
+            .extend(plan.choices.first().map(|choice| choice.target.clone()));
         let names: Vec<String> = plan
             .choices
             .drain(..)
@@ -96,7 +101,17 @@ impl<'a> Past<'a> {
 
     /// Finds the last state at or before a time, or the newest one.
     pub(crate) fn choose(&self, time: Option<Time>) -> Result<Choice> {
-        let mut plan = self.plan(std::slice::from_ref(&self.database), time)?;
+        let by_name = self.plan(std::slice::from_ref(&self.name), time);
+        // The catalog is stored after the databases, so at the time of a database's first state it lacks the path.
+        let is_own_time = |choice: &Choice| {
+            time.is_some_and(|time| choice.json()["time"].as_str() == Some(time.to_string().as_str()))
+        };
+        let mut plan = if self.name == self.database || by_name.iter().flat_map(|plan| &plan.choices).any(is_own_time) {
+            by_name?
+        } else {
+            self.plan(std::slice::from_ref(&self.database), time)
+                .or_else(|failure| by_name.map_err(|_| failure))?
+        };
         // A restore falls back to a path's former database, which is not the state of that time.
         if plan.choices.iter().any(|choice| choice.database != choice.target) {
             return Err(Failure::new(format!(
