@@ -52,6 +52,13 @@ def test_the_second_start_gets_an_empty_node(start, address, tmp_path, monkeypat
     assert list(tmp_path.iterdir()) == [directory]
 
 
+def test_a_segment_that_the_old_node_has_prepared_meanwhile(start, address, tmp_path):
+    start(address, tmp_path).exec("CREATE TABLE old (a)")
+    delete(tmp_path, "-mindepth", "1")
+    (tmp_path / "open-9").write_bytes(bytes(4096))
+    assert tables(start(address, tmp_path)) == []
+
+
 def test_the_old_node_leaves_a_restored_copy_alone(start, address, tmp_path):
     """The copy has an open log segment, which the old node would take for its own."""
     directory, copy = tmp_path / "node", tmp_path / "copy"

@@ -37,6 +37,35 @@ fn lock_file(dir: &Path) -> io::Result<(u64, u64)> {
     fs::metadata(dir.join("dqlite-lock")).map(|found| (found.dev(), found.ino()))
 }
 
+/// Removes the files that an orphan has created in the new directory: unused log segments, its vote and its list of members. With
+/// them a new node would wait for the old cluster. A directory that names a node or has a log entry is left alone.
+fn remove_leftovers(dir: &Path) -> Result<()> {
+    if !dir.is_dir() {
+        return Ok(());
+    }
+    let names = files::list(dir)?;
+    let is_unused = |name: &str| {
+        files::is_open_segment(name) && fs::read(dir.join(name)).is_ok_and(|bytes| bytes.iter().all(|&byte| byte == 0))
+    };
+    let has_content = |name: &String| {
+        ["info.yaml", "snapshot-", "pages"]
+            .iter()
+            .any(|start| name.starts_with(start))
+            || (files::is_segment(name) && !is_unused(name))
+    };
+    if names.is_empty() || names.iter().any(has_content) {
+        return Ok(());
+    }
+    files::remove_raft_state(dir)?;
+    match fs::remove_file(dir.join("cluster.yaml")) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::internal(format!(
+            "removing cluster.yaml of the stopped node in {}: {error}",
+            dir.display()
+        ))),
+        _ => Ok(()),
+    }
+}
+
 impl Instance {
     /// Makes a node that has started available to the other handles of this process.
     pub(crate) fn publish(self: &Arc<Self>) {
@@ -116,7 +145,8 @@ impl Instance {
         orphans
             .iter()
             .try_for_each(|orphan| files::check_unlocked(&orphan.dir))?;
-        Self::stop_without_directories(&orphans)
+        Self::stop_without_directories(&orphans)?;
+        orphans.iter().try_for_each(|orphan| remove_leftovers(&orphan.dir))
     }
 
     /// Stops `orphans` while the new directories at their paths are moved aside. An engine that stops cuts, renames and removes
