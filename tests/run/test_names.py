@@ -2,11 +2,12 @@
 
 import os
 import socket
+import struct
 import subprocess
 import sys
 import tempfile
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
@@ -130,9 +131,11 @@ def test_the_list_needs_no_connection_to_the_node(host):
     host.ready().sql("a.db", CREATE)
     with ExitStack() as stack:
         for _ in range(100):
-            client = stack.enter_context(socket.create_connection(tuple(host.address.split(":"))))
-            # The version of the protocol.
-            client.sendall((1).to_bytes(8, "little"))
+            client = stack.enter_context(socket.create_connection(tuple(host.address.split(":")), timeout=5))
+            # The version of the protocol, and a request that opens a database.
+            with suppress(OSError):
+                client.sendall(struct.pack("<QIB3x8sQ8x", 1, 3, 3, b"held", 0))
+                client.recv(100)
         assert [it["path"] for it in host.listed()] == ["a.db"]
 
 
