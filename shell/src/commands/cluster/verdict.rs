@@ -192,10 +192,10 @@ fn data_fault(member: &Member, members: &[Member]) -> Option<Fault> {
     let other = members.iter().find(|other| contradicts(member, other));
     let other = other.map(|other| (other.address.clone(), differing_databases(member, other)));
     match storage.disk {
+        _ if storage.repairing => Some(Fault::Repairing),
         Disk::Full => Some(Fault::DiskFull),
         Disk::Failing => Some(Fault::DiskFailing),
         Disk::Missing => Some(Fault::PagesMissing),
-        Disk::Ok if storage.repairing => Some(Fault::Repairing),
         Disk::Ok if storage.unrepaired_pages > 0 => Some(Fault::Damaged(storage.unrepaired_pages)),
         Disk::Ok => (other.is_some() || storage.differs).then_some(Fault::Differs(other)),
     }
