@@ -14,6 +14,7 @@ import select
 import shutil
 import subprocess
 import sys
+import time
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -76,6 +77,8 @@ class Model:
         # The directories that only some hosts may have.
         self.local_directories = set()
         self.history = []
+        # How long each operation last took when it changed the folder.
+        self.seconds = {}
 
     def close(self):
         for program in (self.twin, *self.programs.values()):
@@ -91,10 +94,13 @@ class Model:
 
     def ask(self, host, *step, meanwhile=None):
         self.history.append(f"host {host.number}: {str(step)[:100]}")
+        began = time.monotonic()
         self.programs[host].send(*step)
         if meanwhile:
             meanwhile()
         answer = self.programs[host].answer()
+        if answer is None and not meanwhile and set(step) & set(INSIDE):
+            self.seconds[step[0]] = time.monotonic() - began
         self.history[-1] += f" -> {str(answer)[:200]}"
         return answer
 

@@ -19,7 +19,7 @@ SEED = int(os.environ.get("RUN_SEED", random.randrange(1 << 32)))
 SECONDS = float(os.environ.get("RUN_SECONDS", 60))
 # The methods of `Steps` with their weights. `basics` always runs.
 OPERATIONS = {"basics": 40, "connections": 25, "backups": 8, "restores": 8, "bad_names": 4, "names": 15, "directories": 8}
-FAULTS = {"crashes": 1.5, "outages": 0.5, "partitions": 0.7, "read_only": 1}
+FAULTS = {"crashes": 3, "outages": 0.7, "partitions": 1, "read_only": 3}
 FEATURES = OPERATIONS | FAULTS
 CHOSEN = ["basics", *filter(None, os.environ.get("RUN_ONLY", ",".join(list(FEATURES)[1:])).split(","))]
 TOOLS = ["shutil", "cp", "bytes"]
@@ -94,7 +94,8 @@ class Steps:
     def restores(self, host):
         _, source, target, _ = step = self.restore()
         if self.model.has(target) and self.chance.random() < 0.2:
-            # A copy that breaks off would destroy a plain file. Here it must change nothing.
+            # A copy that breaks off would destroy a plain file. It must not change a database that SQLite has opened.
+            self.model.step(host, "rows", target)
             self.model.ask(host, "copy", source, target, "half")
             self.model.audit(host)
         else:
@@ -149,7 +150,8 @@ class Steps:
         steps += [("rename", *pair) for pair in itertools.permutations(DIRECTORIES) if self.model.has_databases(pair[0])]
         if "restores" in CHOSEN and self.model.has((restore := self.restore())[2]):
             steps.append(restore)
-        step, delay = self.chance.choice(steps), self.chance.uniform(0, 0.2) ** 2
+        step = self.chance.choice(steps)
+        delay = self.chance.random() * self.model.seconds.get(step[0], 0.02)
         self.model.prepare(host, step)
         self.note(f"host {host.number} is killed {delay:.4f} s into the next step")
         self.model.step_with_fault(host, step, lambda: (time.sleep(delay), host.kill()), lambda: self.restart(host))
