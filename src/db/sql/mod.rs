@@ -51,12 +51,16 @@ impl Statement<'_> {
         }
     }
 
-    /// Returns true if the text calls `function`. Views and triggers are not examined.
+    /// Returns true if the text calls `function` without arguments. Views and triggers are not examined.
     pub(super) fn calls(&self, function: &str) -> bool {
         let tokens = || Tokens::new(self.text);
-        let mut pairs = tokens().zip(tokens().skip(1));
+        let mut triples = tokens().zip(tokens().skip(1)).zip(tokens().skip(2));
+        // A table may have the same name, and a list of columns.
+        let is_empty = |first: &Token<&str>| matches!(first.text, ")" | "*") || first.is("ALL") || first.is("DISTINCT");
         self.kind != Kind::Other
-            && pairs.any(|(name, next)| next.class == Class::Open && Name(name.text) == Name(function))
+            && triples.any(|((name, next), first)| {
+                next.class == Class::Open && Name(name.text) == Name(function) && is_empty(&first)
+            })
     }
 
     /// Returns true if the statement begins or ends a transaction or a savepoint. Such statements are not worth
