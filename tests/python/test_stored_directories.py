@@ -1,8 +1,4 @@
-"""Data directories of 0.3.0, which has storage format 2, open completely and in both modes.
-
-The archive has a directory for each mode. In each, a node with the id 1 and a snapshot after every 8 entries has run `fill`, and
-was killed. So a part of the data is in snapshots or the page file, and the rest is only in the log.
-"""
+"""The data directories of each release open completely and in both modes. stored_directories.py writes them."""
 
 import tarfile
 from contextlib import closing
@@ -12,25 +8,17 @@ import libdqlitepy
 import pytest
 from support import start_node
 
-STORED = Path(__file__).with_name("data") / "directories-0.3.0.tar.xz"
-ROWS, CHANGED = 600, 27
+from .stored_directories import CHANGED, ROWS
+
+DATA = Path(__file__).with_name("data")
+# Several releases share a version, so their commits name them. Those of 0.2 have storage format 1, and no file mode.
+# test_like_indexes.py opens a directory of the first builds of 0.2.
+STORED = [(release, "memory") for release in ("14b2c6d", "04c4cbb")]
+STORED += [(release, mode) for release in ("0.3.0", "c8d048e5") for mode in ("memory", "file")]
 
 
 def connect(node, database):
     return closing(libdqlitepy.connect(node=node, database=database, autocommit=True))
-
-
-def fill(node):
-    with connect(node, "small.db") as small, connect(node, "large.db") as large:
-        small.executescript("CREATE TABLE t(a UNIQUE); INSERT INTO t VALUES ('text'), (x'00ff'), (1.5); PRAGMA user_version = 7")
-        large.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, is_changed, filling)")
-        # Each row fills a page, so that the tree of pages has more than one level.
-        large.execute(
-            f"WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {ROWS}) "
-            "INSERT INTO t SELECT i, 0, printf('%d%.3900c', i, 'x') FROM n"
-        )
-        for number in range(1, CHANGED + 1):
-            large.execute("UPDATE t SET is_changed = 1 WHERE id = ?", [number * 20])
 
 
 def check(node):
@@ -44,9 +32,9 @@ def check(node):
 
 
 @pytest.mark.parametrize("opened_as", [None, "memory", "file"])
-@pytest.mark.parametrize("mode", ["memory", "file"])
-def test_a_directory_has_all_its_data_and_takes_more(tmp_path, address, mode, opened_as):
-    with tarfile.open(STORED) as archive:
+@pytest.mark.parametrize(("release", "mode"), STORED)
+def test_a_directory_has_all_its_data_and_takes_more(tmp_path, address, release, mode, opened_as):
+    with tarfile.open(DATA / f"directories-{release}.tar.xz") as archive:
         archive.extractall(tmp_path)
     assert (tmp_path / mode / "pages").exists() == (mode == "file")
     for starts in (1, 2):
