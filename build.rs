@@ -1,9 +1,7 @@
-//! Compiles the engine and its glue into the library, makes the bindings for Rust, and writes the C header.
+//! Compiles the engine and its glue into the library, and makes the bindings for Rust.
 //!
 //! `vendor/fetch` puts the engine's patched source into vendor/dqlite; what is there is compiled as it is.
 
-#[path = "build-steps/header.rs"]
-mod header;
 #[path = "build-steps/linker.rs"]
 mod linker;
 
@@ -83,7 +81,6 @@ fn build() -> Result<()> {
 
     compile(&root, &engine, &flags)?;
     bind(&root, &engine, &out, &flags)?;
-    header::write(&root, &out)?;
     linker::configure(&without);
     linker::link_soname(&out)
 }

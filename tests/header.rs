@@ -1,35 +1,10 @@
-//! The committed C header is what the sources say.
+//! Checks the content of include/dqlitepy.h. `scripts/header --check` compares it with the sources.
 #![allow(clippy::unwrap_used)]
 
 // Links the crate, whose link arguments (--wrap) reach every test.
 use dqlitepy as _;
 
-/// What build.rs made of the sources of this very build.
-const GENERATED: &str = include_str!(env!("DQLITEPY_GENERATED_HEADER"));
 const COMMITTED: &str = include_str!("../include/dqlitepy.h");
-
-#[test]
-fn the_committed_header_is_the_generated_one() {
-    for (number, (generated, committed)) in GENERATED.lines().zip(COMMITTED.lines()).enumerate() {
-        assert_eq!(
-            generated,
-            committed,
-            "include/dqlitepy.h line {}: run `make header`",
-            number + 1
-        );
-    }
-    assert_eq!(GENERATED.len(), COMMITTED.len(), "run `make header`");
-}
-
-#[test]
-fn the_committed_declarations_for_ffi_parsers_are_the_generated_ones() {
-    let generated = include_str!(concat!(env!("OUT_DIR"), "/dqlitepy_ffi.h"));
-    assert_eq!(
-        generated,
-        include_str!("../include/dqlitepy_ffi.h"),
-        "run `make header`"
-    );
-}
 
 #[test]
 fn every_function_is_documented_with_its_age() {

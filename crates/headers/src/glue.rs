@@ -15,7 +15,7 @@ pub(crate) fn generate() -> Result<String> {
     let mut functions = String::new();
     for file in rust_files(Path::new(SOURCES))? {
         let source = fs::read_to_string(&file)?;
-        if source.contains("#[unsafe(no_mangle)]") && source.contains(" fn glue_") {
+        if source.contains("#[unsafe(no_mangle)]") && source.contains("extern \"C\" fn glue_") {
             let declared = declarations(&source, config_for(&file, &config)?)
                 .map_err(|error| format!("{}: {error}", file.display()))?;
             write!(functions, "\n/* {} */\n{declared}", file.display())?;

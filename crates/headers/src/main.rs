@@ -1,6 +1,7 @@
 //! Writes the generated C headers of the repository in the current folder. With `--check` it only fails if one is outdated.
 
 mod glue;
+mod public;
 
 use std::error::Error;
 use std::process::ExitCode;
@@ -22,6 +23,13 @@ fn run() -> Result<()> {
         Some("--check") => true,
         Some(_) => return Err("usage: scripts/header [--check]".into()),
     };
+    let header = public::generate()?;
+    update("include/dqlitepy.h", &header, only_checks)?;
+    update(
+        "include/dqlitepy_ffi.h",
+        &public::for_ffi_parsers(&header)?,
+        only_checks,
+    )?;
     update("vendor/glue/rust_functions.h", &glue::generate()?, only_checks)
 }
 

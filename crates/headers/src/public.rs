@@ -1,33 +1,19 @@
-//! Generates the C header from src/ffi.
-
-use std::env;
-use std::fs;
-use std::path::Path;
+//! Generates the public headers from src/ffi.
 
 use crate::Result;
 
-/// The C header as the sources say it. A test compares it with include/dqlitepy.h; `make header` copies it there.
-pub(crate) fn write(root: &Path, out: &Path) -> Result<()> {
-    println!("cargo:rerun-if-changed=cbindgen.toml");
-    println!("cargo:rerun-if-changed=src/ffi");
-    let config = cbindgen::Config::from_file(root.join("cbindgen.toml"))?;
+pub(crate) fn generate() -> Result<String> {
+    let config = cbindgen::Config::from_file("cbindgen.toml")?;
     // cbindgen follows the `mod` lines from there.
-    let builder = cbindgen::Builder::new()
-        .with_config(config)
-        .with_src(root.join("src/ffi/mod.rs"));
+    let builder = cbindgen::Builder::new().with_config(config).with_src("src/ffi/mod.rs");
     let mut generated = Vec::new();
     builder.generate()?.write(&mut generated);
     let text = with_topics(without_safety(&String::from_utf8(generated)?))?;
-    let text = text.replace("@VERSION@", &env::var("CARGO_PKG_VERSION")?);
-    fs::write(out.join("dqlitepy_ffi.h"), for_ffi_parsers(&text)?)?;
-    let header = out.join("dqlitepy.h");
-    fs::write(&header, text)?;
-    println!("cargo:rustc-env=DQLITEPY_GENERATED_HEADER={}", header.display());
-    Ok(())
+    Ok(text.replace("@VERSION@", env!("CARGO_PKG_VERSION")))
 }
 
 /// Returns the header's declarations, one on each line, without comments and with enums in place of `#define`.
-fn for_ffi_parsers(header: &str) -> Result<String> {
+pub(crate) fn for_ffi_parsers(header: &str) -> Result<String> {
     let marked = header
         .split("/* dqlitepy:cdef:")
         .nth(1)
