@@ -38,4 +38,5 @@ def test_the_search_finds_each_way_to_read_a_variable():
 
 def test_the_list_is_complete_and_has_no_unused_variable():
     listed = set(re.findall(r"`(DQLITEPY_\w+)`", (ROOT / "docs/reference/environment.md").read_text()))
-    assert variables_that_are_read() == listed
+    # A name that ends with an underscore is a prefix.
+    assert not {name for name in variables_that_are_read() ^ listed if not name.endswith("_")}
