@@ -314,6 +314,7 @@ fn is_test(name: &str) -> bool {
             "wire/properties.rs",
             "db/sql/properties.rs",
             "client/fake.rs",
+            "machine/model.rs",
         ]
         .contains(&name)
 }
@@ -381,9 +382,17 @@ fn every_export_stands_behind_the_guard() {
                 .map(str::trim)
                 .find(|line| !line.starts_with("//"))
                 .unwrap();
-            let guarded = ["guard(", "guard_always(", "guard_code(", "guard_value(", "configure("]
-                .iter()
-                .any(|guard| first.starts_with(guard));
+            let guarded = [
+                "guard(",
+                "guard_always(",
+                "guard_on(",
+                "guard_always_on(",
+                "guard_code(",
+                "guard_value(",
+                "configure(",
+            ]
+            .iter()
+            .any(|guard| first.starts_with(guard));
             assert!(
                 guarded || harmless.contains(&function.as_str()),
                 "src/{name}: {function} begins with {first}"

@@ -59,11 +59,11 @@ fn the_pure_crates_do_no_io() {
 }
 
 #[test]
-fn only_the_program_parses_arguments_and_prints() {
+fn only_the_program_parses_arguments_and_writes_to_stdout() {
     for folder in crate_sources().iter().filter(|it| !it.contains("headers")) {
         for (name, code) in code_in(folder) {
             assert!(
-                !code.contains("clap::") && !code.contains("println!"),
+                !code.contains("clap::") && !code.contains(" println!"),
                 "{folder}/{name}"
             );
         }

@@ -10,8 +10,8 @@ pub(crate) type Imports = BTreeMap<String, BTreeSet<String>>;
 
 struct Module {
     file: String,
-    /// The names of the modules that the file declares.
-    children: Vec<String>,
+    /// The names that the file takes from other crates of the workspace.
+    foreign: Vec<String>,
     /// Every path that the file mentions.
     paths: Vec<ItemPath>,
     /// The names that `use` binds, with what they stand for.
@@ -60,8 +60,8 @@ fn shortest_cycle<'a>(imports: &'a Imports, start: &'a str) -> Option<Vec<&'a st
 fn defining_file(modules: &BTreeMap<ItemPath, Module>, path: &[String]) -> Option<String> {
     let depth = (0..=path.len()).rfind(|depth| modules.contains_key(&path[..*depth]))?;
     let module = &modules[&path[..depth]];
-    // A module that `#[path]` takes from another crate imports nothing of this one.
-    if path.get(depth).is_some_and(|name| module.children.contains(name)) {
+    // An item of another crate imports nothing of this one.
+    if path.get(depth).is_some_and(|name| module.foreign.contains(name)) {
         return None;
     }
     match path.get(depth).and_then(|name| module.bound.get(name)) {
@@ -79,9 +79,11 @@ fn parse(file: &str, code: &str) -> (ItemPath, Module) {
     let tokens = tokens(code);
     let declarations = tokens.windows(3).filter(|three| three[0] == "mod" && three[2] == ";");
     let children: Vec<&str> = declarations.map(|three| three[1]).collect();
+    let uses = (1..tokens.len()).filter(|at| tokens[at - 1] == "use" && tokens[*at].starts_with("dqlitepy_"));
+    let foreign = uses.flat_map(|at| tokens[at..].iter().take_while(|token| **token != ";"));
     let mut module = Module {
         file: file.to_owned(),
-        children: children.iter().map(|name| (*name).to_owned()).collect(),
+        foreign: foreign.map(|name| (*name).to_owned()).collect(),
         paths: Vec::new(),
         bound: BTreeMap::new(),
     };
