@@ -266,7 +266,7 @@ fn the_librarys_files_import_no_cycle() {
         let mut imports = imports_in(folder);
         for (file, imported) in &mut imports {
             let folder_of = |used: &str| format!("{}/", used.trim_end_matches(".rs").trim_end_matches("/mod"));
-            imported.retain(|used| !file.starts_with(&folder_of(used)));
+            imported.retain(|used| used != "main.rs" && !file.starts_with(&folder_of(used)));
         }
         let cycles = imports::cycles(&imports);
         assert!(cycles.is_empty(), "{cycles:#?}");

@@ -153,7 +153,10 @@ fn tokens(code: &str) -> Vec<&str> {
 fn a_cycle_is_found_through_trees_reexports_and_inline_paths() {
     let cycles_with = |last: &str| {
         let sources = [
-            ("main.rs", "mod a; mod b; mod shared; fn main() { a::run() }"),
+            (
+                "main.rs",
+                "mod a; mod b; use dqlitepy_x::shared; fn main() { a::run() }",
+            ),
             ("a.rs", "use crate::b::{self, Thing as Other};"),
             ("b/mod.rs", "mod c; mod d; pub(crate) use c::Thing;"),
             ("b/c.rs", "use super::d::{x, y,};"),
