@@ -106,17 +106,17 @@ impl Session {
         self.attempts(statement, deadline, attempt)
     }
 
-    pub(super) fn attempts(
+    pub(super) fn attempts<T>(
         &mut self,
         statement: &Statement<'_>,
         _: Instant,
-        mut attempt: impl FnMut(&mut Self) -> Attempt<()>,
-    ) -> Result<()> {
+        mut attempt: impl FnMut(&mut Self) -> Attempt<T>,
+    ) -> Result<T> {
         for _ in 0..TRIES {
             let error = match attempt(self) {
-                Ok(()) => {
+                Ok(value) => {
                     self.is_inside = statement.kind == Sql::Begin || (self.is_inside && statement.kind == Sql::Read);
-                    return Ok(());
+                    return Ok(value);
                 }
                 Err(Failed::Refused(error)) => return Err(error),
                 Err(Failed::NotRun(error) | Failed::Ended(error) | Failed::Undecided { error, .. }) => error,
