@@ -101,3 +101,9 @@ def test_random_rows_come_back_exactly(node: Cluster, folder: Folder) -> None:
     command = accident(node, folder, "SELECT 1", f"DELETE FROM {table} WHERE rowid % 3 > 0")
     assert "Rows copied: 267." in ok(*command, 'a "table"', "--yes")
     assert content() == before
+
+
+def test_json_has_texts_with_control_characters_in_hex(node: Cluster, folder: Folder) -> None:
+    table = "CREATE TABLE t(k PRIMARY KEY, v); INSERT INTO t VALUES ('k', 'a' || char(10))"
+    done = run(*accident(node, folder, table, "UPDATE t SET v = 0"), "t", "--yes", "--json")
+    assert json.loads(done.stdout)["tables"][0]["unplaced"][0]["values"] == {"k": "'k'", "v": "CAST(x'610a' AS TEXT)"}

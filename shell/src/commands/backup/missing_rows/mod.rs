@@ -8,7 +8,6 @@ use dqlitepy::{Connection as Session, ErrorKind};
 use dqlitepy_rows::{Database, Source};
 use serde_json::{Map, Value, json};
 
-use crate::commands::rows::render::sql::literal;
 use crate::commands::rows::states::live::Live;
 use crate::failure::{Failure, Result};
 use table::{Row, Standing, Table};
@@ -170,7 +169,7 @@ impl Outcome<'_> {
     pub(super) fn json(&self) -> Vec<Value> {
         let of_table = |tally: &Tally<'_>| {
             let unplaced = tally.unplaced.iter().map(|(row, reason)| {
-                let values = row.iter().map(|value| json!(literal(value, tally.table.encoding)));
+                let values = row.iter().map(|value| json!(tally.table.literal(value)));
                 json!({"values": tally.table.columns.iter().cloned().zip(values).collect::<Map<_, _>>(), "reason": reason})
             });
             json!({

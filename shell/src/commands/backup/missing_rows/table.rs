@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, Hash, RandomState};
 
 use dqlitepy_rows::{Database, Encoding, Kind, Schema, Value};
 
-use crate::commands::rows::render::sql::describe;
+use crate::commands::rows::render::sql::{describe, literal};
 use crate::commands::rows::states::live::{Live, Parameters};
 use crate::failure::{Failure, Result};
 use crate::output::quoted_identifier;
@@ -24,7 +24,7 @@ pub(super) struct Table {
     key: Vec<usize>,
     /// What the user should know before rows are inserted.
     pub(super) notes: Vec<String>,
-    pub(super) encoding: Encoding,
+    encoding: Encoding,
     hasher: RandomState,
 }
 
@@ -147,6 +147,14 @@ impl Table {
             &format!("INSERT OR ABORT INTO {name} ({columns}) VALUES ({})", values.join(", ")),
             &parameters.0,
         )
+    }
+
+    /// Writes a value for the JSON, whose readers expect a text in one piece: quoted, or in hex.
+    pub(super) fn literal(&self, value: &Value) -> String {
+        match value.as_str().filter(|text| text.contains(char::is_control)) {
+            Some(text) => literal(&Value::InvalidText(self.encoding.encode(text)), self.encoding),
+            None => literal(value, self.encoding),
+        }
     }
 
     pub(super) fn describe(&self, row: &Row) -> String {
