@@ -125,6 +125,8 @@ def test_a_step_is_repeated_until_it_is_acknowledged(node: Cluster) -> None:
     assert output.startswith(Path("first").read_text())
     assert [event.get("step") or event["key"] for event in events(output)] == [2, {"k": 2}, 2, 3, {"k": 3}, 3]
     assert "belongs to the database app.db" in fails(*once[:2], "other.db", *once[3:])
+    assert "follows other tables" in fails(*once[:-2])
+    assert ok(*once, "--table", "T") == ""
     assert "https://" in fails(*once, "--webhook", "nothing")
     os.truncate("state/dqlitepy-copy", 8192)
     assert "damaged" in fails(*once)

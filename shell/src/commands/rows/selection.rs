@@ -1,7 +1,9 @@
 //! Chooses the tables that a command reports, and counts their changes.
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
 use dqlitepy_rows::{Change, Comparison, Keyless, Kind, Object, Schema, Table, TablePair};
+use ring::digest::{SHA256, digest};
 
 use crate::failure::{Failure, Result};
 
@@ -18,6 +20,15 @@ pub(crate) struct Selection {
 impl Selection {
     fn names(&self, name: &str) -> bool {
         self.tables.iter().any(|table| table.eq_ignore_ascii_case(name))
+    }
+
+    /// Returns a short text that is equal for equal selections.
+    pub(super) fn digest(&self) -> String {
+        let mut names: Vec<_> = self.tables.iter().map(|name| name.to_ascii_lowercase()).collect();
+        names.sort();
+        names.dedup();
+        names.push(self.inner_tables.to_string());
+        BASE64_STANDARD.encode(digest(&SHA256, names.join("\0").as_bytes()))
     }
 
     pub(super) fn includes(&self, pair: &TablePair<'_>) -> bool {

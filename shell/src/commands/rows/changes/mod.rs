@@ -69,7 +69,8 @@ pub(super) fn follow(options: &Changes) -> Result<()> {
     };
     let connection = connect::connection(&options.cluster, &options.connect, Connection::LEADER_SECONDS)?;
     let folder = options.state.clone().map_or_else(temporary_folder, Ok)?;
-    let (mut state, mut reader) = (State::open(&folder, &options.database)?, None);
+    let mut state = State::open(&folder, &options.database, options.selection.digest())?;
+    let mut reader = None;
     let finish = |state: &mut State| state.finish(|lines, header| consumer.deliver(lines, header, options.once));
     finish(&mut state)?;
     loop {

@@ -31,6 +31,8 @@ const LINES: &str = "dqlitepy-lines";
 pub(super) struct Header {
     /// The name or path that the user follows.
     pub(super) followed: String,
+    /// The digest of the chosen tables.
+    pub(super) selection: String,
     pub(super) cluster: String,
     /// The name in the cluster. Under `run`, a rename gives a path another database.
     pub(super) database: String,
@@ -49,6 +51,7 @@ impl Header {
         let json = json!({
             "format": FORMAT, "followed": self.followed, "cluster": self.cluster, "database": self.database,
             "lineage": self.version.lineage, "index": self.version.index, "pages": self.pages, "step": self.step, "blocks": blocks,
+            "selection": self.selection,
         });
         let mut block = [b' '; PAGE_SIZE];
         serde_json::to_writer(&mut block[..], &json)
@@ -68,6 +71,7 @@ impl Header {
             );
             let header = Self {
                 followed: text("followed")?,
+                selection: text("selection")?,
                 cluster: text("cluster")?,
                 database: text("database")?,
                 version: Version {
@@ -109,8 +113,8 @@ fn open(path: PathBuf, truncate: bool) -> io::Result<File> {
 }
 
 impl State {
-    pub(super) fn open(path: &Path, followed: &str) -> Result<Self> {
-        let state = Self::load(path).map_err(file_failed(path))?;
+    pub(super) fn open(path: &Path, followed: &str, selection: String) -> Result<Self> {
+        let mut state = Self::load(path).map_err(file_failed(path))?;
         if state.header.step > 0 && state.header.followed != followed {
             return Err(Failure::new(format!(
                 "{} belongs to the database {}. What to do: give each consumer a folder of its own",
@@ -118,6 +122,14 @@ impl State {
                 state.header.followed
             )));
         }
+        // The copy advances for all tables, so changes that one start leaves out would never be reported.
+        if state.header.step > 0 && state.header.selection != selection {
+            return Err(Failure::new(format!(
+                "{} follows other tables. What to do: repeat --table and --inner-tables as at its first start, or use a new folder",
+                path.display()
+            )));
+        }
+        state.header.selection = selection;
         Ok(state)
     }
 
