@@ -9,6 +9,7 @@ import sqlite3
 import subprocess
 import time
 from contextlib import closing
+from datetime import datetime
 from pathlib import Path
 
 import pytest
@@ -60,6 +61,8 @@ def test_random_writes_are_undone_and_redone_exactly(node: Cluster, folder: Fold
 def test_rows_are_checked_again_after_the_question(node: Cluster, folder: Folder) -> None:
     command = accident(node, folder, TABLE, "UPDATE t SET v = 'oops'", "INSERT INTO t VALUES (4, 'oops')")
     assert "3 to update" in ok(*command, "--dry-run")
+    unseen = rfc3339(datetime.fromisoformat(command[-1]).timestamp() + 0.01)
+    assert "are not in this state" in run(*command[:-1], unseen, "--dry-run").stderr
     assert "--yes" in fails(*command)
     assert "nothing was changed" in fails(*command, "--yes", "--save-as", "absent/file")
     keyboard, terminal = pty.openpty()
@@ -127,3 +130,44 @@ def test_a_refusal_changes_nothing(node: Cluster, folder: Folder, reason: str) -
     rows, message = cluster_rows(node), fails(*command, "--yes")
     assert reason in message and "nothing was changed" in message
     assert cluster_rows(node) == rows
+
+
+@pytest.mark.parametrize(
+    ("mistake", "later", "rows"),
+    [
+        ("k = k + 10", "INSERT INTO t VALUES (1, 'new')", "1new,2two,3three,11one\none,two"),
+        ("k = k + 10", "UPDATE t SET v = 'uno' WHERE k = 11", "2two,3three,11uno\nuno,two"),
+        ("k = k - 1", "UPDATE t SET v = 'due' WHERE k = 1", "0one,1due,2three\none,due"),
+        ("k = 11, v = 'uno' WHERE k = 1", "INSERT INTO t VALUES (1, 'new')", "1new,2two,3three,11uno\nuno,two"),
+    ],
+)
+def test_a_changed_key_is_reverted_wholly_or_not(node: Cluster, folder: Folder, mistake: str, later: str, rows: str) -> None:
+    command = accident(node, folder, TABLE + CHILD.replace("DELETE", "UPDATE"), f"UPDATE t SET {mistake}", later)
+    parents = "SELECT group_concat((SELECT v FROM t WHERE t.k = t)) FROM child"
+    for _ in range(2):
+        assert "left alone" in run(*command, "--yes").stderr
+        assert sql(node, f"SELECT group_concat(k || v) FROM t; {parents}") == rows
+
+
+def test_rows_with_random_new_keys_are_neither_lost_nor_doubled(node: Cluster, folder: Folder) -> None:
+    dice, before, mistake, later = random.Random(0), "", "", ""
+    kinds = ["INTEGER PRIMARY KEY)", "PRIMARY KEY)", "PRIMARY KEY) WITHOUT ROWID"]
+    for table, kind in zip("abc", kinds, strict=True):
+        before += f"CREATE TABLE {table}(name, v, k {kind};"
+        before += f"INSERT INTO {table} VALUES {str([(k, 0, k) for k in range(40)])[1:-1]};"
+        for _ in range(40):
+            mistake += f"UPDATE OR IGNORE {table} SET k = {dice.randrange(80)} WHERE name = {dice.randrange(40)};"
+        for name in range(40, 48):
+            later += f"INSERT OR IGNORE INTO {table} VALUES ({name}, 0, {dice.randrange(40)});"
+            later += f"UPDATE {table} SET v = 1 WHERE name = {dice.randrange(40)};"
+    command = accident(node, folder, before, f"BEGIN; {mistake} COMMIT", f"BEGIN; {later} COMMIT")
+    query = "".join(f"SELECT name, v FROM {table} ORDER BY name;" for table in "abc")
+    rows = sql(node, query)
+    assert events(run(*command, "--yes", "--json").stdout)[0]["undone"]
+    assert sql(node, query) == rows
+
+
+def test_a_long_chain_of_changed_keys_is_refused_if_one_row_has_changed_again(node: Cluster, folder: Folder) -> None:
+    many = "WITH n(i) AS (SELECT 4 UNION SELECT i + 1 FROM n WHERE i < 50) INSERT INTO t SELECT i, i FROM n"
+    command = accident(node, folder, TABLE + many, "UPDATE t SET k = k - 1", "UPDATE t SET v = 'due' WHERE k = 1")
+    assert "nothing was changed" in run(*command, "--yes").stderr

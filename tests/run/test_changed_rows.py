@@ -3,6 +3,7 @@
 import json
 
 from support import PROGRAM
+from support.program import run
 
 from .hosts import execute
 
@@ -24,6 +25,8 @@ def test_paths_name_databases_even_after_a_rename(host, tmp_path):
     dqlitepy("backup", host.list, "store")
     assert changes() == [({"a": 1}, {"a": 2})]
     step = json.loads(dqlitepy("diff", "store", "--database", "data/app.db", "--timeline", "--json"))
+    early = run("diff", tmp_path / "store", "--from", "1 hour ago")
+    assert "the earliest backup of data/app.db" in early.stderr
 
     host.sql("data/app.db", "VACUUM INTO 'new.db'")
     host.attach("mv", "new.db", "data/app.db")

@@ -110,7 +110,13 @@ impl<'a> Past<'a> {
             by_name?
         } else {
             self.plan(std::slice::from_ref(&self.database), time)
-                .or_else(|failure| by_name.map_err(|_| failure))?
+                .or_else(|of_path| {
+                    by_name.map_err(|of_name| match of_path.message.starts_with("there is no backup") {
+                        // This one tells when the backups begin.
+                        true => Failure::new(of_name.message.replace(&self.name, &self.database)),
+                        false => of_path,
+                    })
+                })?
         };
         // A restore falls back to a path's former database, which is not the state of that time.
         if plan.choices.iter().any(|choice| choice.database != choice.target) {

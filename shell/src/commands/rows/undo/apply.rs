@@ -59,7 +59,14 @@ fn execute(live: &Live<'_>, table: &Table, batch: &[Change], pass: usize) -> Res
         statements.entry(sql).or_default().push(parameters.0);
     }
     for (sql, sets) in statements {
-        let changed = live.session.execute_many(&sql, &sets)?;
+        let changed = live.session.execute_many(&sql, &sets).map_err(|error| {
+let mut failure = Failure::from(error);
+if failure.message.contains("UNIQUE constraint") {
+failure.message += ". What to do: first change the row that has taken a former value; `dqlitepy diff --live --json` \
+                                    shows the later writes";
+}
+failure
+})?;
         if changed != sets.len() as u64 {
             return Err(Failure::new(format!(
                 "statements for {} rows of {} have changed {changed}",

@@ -2,6 +2,7 @@
 
 mod apply;
 mod list;
+mod moves;
 mod plan;
 mod references;
 mod request;
@@ -25,7 +26,7 @@ use super::states::past::{Past, PastOptions, parse_time};
 use crate::connect::{self, Confirm, Connect};
 use crate::failure::{Failure, Result};
 use crate::report;
-use crate::terminal::confirm;
+use crate::terminal::{confirm, warn};
 use plan::Plan;
 use request::Request;
 
@@ -128,7 +129,7 @@ pub(super) fn undo(options: &Undo) -> Result<()> {
     match plan.left.total() {
         left if left == 0 || options.dry_run => Ok(()),
         left => Err(Failure::new(format!(
-            "rows reverted: {}; rows left alone because they or their parents have changed again: {left}. The output lists them",
+            "rows reverted: {}; rows left alone because they or related rows have changed again: {left}. The output lists them",
             plan.ready.total()
         ))),
     }
@@ -153,10 +154,19 @@ fn read_request(options: &Undo) -> Result<Request> {
              that, say --from {time}"
         )));
     }
-    let (old, new) = (
-        past.fetch("From", &start)?,
-        past.fetch("To", &past.choose(options.to)?)?,
-    );
+    let end = past.choose(options.to)?;
+    let (old, new) = (past.fetch("From", &start)?, past.fetch("To", &end)?);
+    let facts = end.json();
+    // These times sort as texts. `fetch` warns only of a longer distance.
+    let seen = facts["time"]
+        .as_str()
+        .max(facts["confirmed"].as_str())
+        .unwrap_or_default();
+    if facts["gap"].is_null() && options.to.is_some_and(|to| to.to_string().as_str() > seen) {
+        warn(&format!(
+            "Warning: writes after {seen} are not in this state, and are not reverted."
+        ));
+    }
     let selection = Selection {
         tables: options.tables.clone(),
         inner_tables: false,
@@ -194,7 +204,9 @@ fn figures(plan: &Plan) -> impl Iterator<Item = (&String, [u64; 5])> {
 
 fn show_plan(plan: &Plan, request: &Request) -> Result<()> {
     if request.wanted.total() == 0 {
-        report::line("No row differs between these times. `dqlitepy diff --timeline` lists the times of changes.")?;
+        report::line(
+            "No row differs between these states of the backup. `dqlitepy diff --timeline` lists the times of changes.",
+        )?;
     }
     for (name, [insert, update, delete, done, left]) in figures(plan) {
         report::line(&format!(

@@ -39,7 +39,9 @@ impl Request {
         let (chosen, others): (Vec<_>, Vec<_>) = states.tables().into_iter().partition(|pair| selection.includes(pair));
         if let Some(table) = chosen.iter().map(|pair| pair.table).find(|table| table.is_inner()) {
             let name = table.owner.as_ref().unwrap_or(&table.name);
-            return Err(Failure::new(format!("{name} is not an ordinary table")));
+            return Err(Failure::new(format!(
+                "{name} is not an ordinary table. What to do: `dqlitepy restore --output FILE` reads its former content"
+            )));
         }
         let tables = chosen
             .iter()
