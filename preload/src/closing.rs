@@ -5,8 +5,8 @@ use std::ffi::c_int;
 use crate::kernel::{self, fail, keeping_errno};
 use crate::link::{self, COPY_PATIENCE, Errno, Settings};
 use crate::names::{Kind, relative};
-use crate::protocol::{Message, REPLACEMENT_PREFIX};
-use crate::reading::{complete, former_name, open_flags};
+use crate::protocol::Message;
+use crate::reading::{complete, open_flags, replacement};
 use crate::symbols::{guarded, is_own_call, replace};
 
 /// Returns what `run` has to be told after this descriptor is closed.
@@ -25,8 +25,7 @@ fn written(settings: &Settings, file: c_int, found: &libc::stat) -> Option<Messa
     if flags & libc::O_ACCMODE == libc::O_RDONLY {
         None
     } else if found.st_nlink == 0 {
-        let id = former_name(file, &mut buffer)?.strip_prefix(REPLACEMENT_PREFIX)?;
-        Some(Message::Replace(id.parse().ok()?))
+        replacement(file).map(Message::Replace)
     } else {
         let path = relative(settings, kernel::path_of(file, &mut buffer)?, b"")?;
         Some(Message::Written {

@@ -9,6 +9,7 @@
 //! | `files` | replaces `unlink`, `rename` and `link` |
 //! | `opening`, `reading`, `closing`, `status`, `numbered` | replace `open`, `read`, `close`, `stat` and `syscall`, for copies of databases |
 //! | `names` | replaces `access`, `opendir` and `mkdir`, so that they see the other hosts' changes |
+//! | `memory` | allocates in a way that is safe in a signal handler |
 //! | `link` | reads the settings, and talks to `run` |
 //! | `symbols`, `kernel`, `sqlite` | declare what is used of the dynamic linker, the kernel and SQLite |
 
@@ -19,6 +20,7 @@ mod java;
 mod kernel;
 mod link;
 mod loader;
+mod memory;
 mod names;
 mod numbered;
 mod opening;

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use crate::memory::SLOT;
 use crate::protocol::{self, DEFAULT_DIRECTORY, End, Message, variable};
 
 /// How long `run` may take to answer. Its own calls wait 30 s for a leader.
@@ -139,7 +140,7 @@ impl Settings {
         }
         stream.set_read_timeout(Some(patience))?;
         stream.set_write_timeout(Some(patience))?;
-        let mut link = Link(BufReader::new(Socket(stream, None)), self);
+        let mut link = Link(BufReader::with_capacity(SLOT, Socket(stream, None)), self);
         let mut bytes = Vec::new();
         Message::Token(self.token.clone()).send(&mut bytes)?;
         request.send(&mut bytes)?;

@@ -33,6 +33,7 @@ fn purpose(flags: c_int) -> Purpose {
         _ if flags & O_TRUNC != 0 => Purpose::Overwrite,
         _ if flags & !O_CREAT == SQLITE => Purpose::LocalSqlite,
         O_WRONLY => Purpose::Write,
+        O_RDWR => Purpose::Update,
         _ => Purpose::Read,
     }
 }
@@ -48,7 +49,11 @@ unsafe fn divert(at: c_int, path: *const c_char, flags: c_int) -> Opened {
     keeping_errno(|| {
         let mut found = look();
         if found.0 == Kind::Other
-            && (found.1.is_err() || matches!(purpose(flags), Purpose::Name | Purpose::Read | Purpose::Write))
+            && (found.1.is_err()
+                || matches!(
+                    purpose(flags),
+                    Purpose::Name | Purpose::Read | Purpose::Update | Purpose::Write
+                ))
         {
             return Ok(None);
         }
@@ -77,7 +82,11 @@ fn ask(
 ) -> Opened {
     let purpose = purpose(flags);
     let request = Message::Look(relative, purpose);
-    let needs_run = kind == Kind::Placeholder && matches!(purpose, Purpose::Read | Purpose::Write | Purpose::Overwrite);
+    let needs_run = kind == Kind::Placeholder
+        && matches!(
+            purpose,
+            Purpose::Read | Purpose::Update | Purpose::Write | Purpose::Overwrite
+        );
     let answer = match needs_run {
         true => Some(settings.ask(&request, Some(COPY_PATIENCE))?),
         false => settings.ask_if_running(&request).transpose()?,
@@ -98,7 +107,7 @@ fn ask(
     match purpose {
         Purpose::Overwrite => file.set_len(0)?,
         // Writes have to fail, and a pending snapshot would take them.
-        Purpose::Read if flags & O_ACCMODE == O_RDWR => drop(complete(descriptor.as_raw_fd())?),
+        Purpose::Update => drop(complete(descriptor.as_raw_fd())?),
         _ => {}
     }
     // SAFETY: this command takes an integer.
@@ -200,7 +209,7 @@ replace! {
         let flags = stream_flags(text(mode).unwrap_or_default().to_bytes());
         match divert(AT_FDCWD, path, flags) {
             Ok(None) => original(path, mode),
-            Ok(Some(file)) if purpose(flags) == Purpose::Read => snapshot_stream(file),
+            Ok(Some(file)) if matches!(purpose(flags), Purpose::Read | Purpose::Update) => snapshot_stream(file),
             Ok(Some(file)) => libc::fdopen(file, mode),
             Err(errno) => no_stream(errno),
         }

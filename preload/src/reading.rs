@@ -23,7 +23,7 @@ pub(crate) fn may_be_snapshot(mode: libc::mode_t, links: u64) -> bool {
 }
 
 /// Returns the name that an open file had before it was deleted.
-pub(crate) fn former_name(file: c_int, buffer: &mut kernel::PathBuffer) -> Option<&str> {
+fn former_name(file: c_int, buffer: &mut kernel::PathBuffer) -> Option<&str> {
     let name = kernel::path_of(file, buffer)?.rsplit(|byte| *byte == b'/').next()?;
     str::from_utf8(name).ok()?.strip_suffix(" (deleted)")
 }
@@ -31,6 +31,15 @@ pub(crate) fn former_name(file: c_int, buffer: &mut kernel::PathBuffer) -> Optio
 #[inline(never)]
 pub(crate) fn snapshot(file: c_int) -> Option<Snapshot> {
     Snapshot::parse(former_name(file, &mut [0; _])?)
+}
+
+/// Returns the id of a file that replaces a database.
+#[inline(never)]
+pub(crate) fn replacement(file: c_int) -> Option<u64> {
+    former_name(file, &mut [0; _])?
+        .strip_prefix(REPLACEMENT_PREFIX)?
+        .parse()
+        .ok()
 }
 
 pub(crate) fn open_flags(file: c_int) -> c_int {
@@ -181,14 +190,10 @@ replace! {
         }
         original(file, mode)
     }
-    // Each reader has a snapshot of its own, so `run` keeps a descriptor of the placeholder for its locks.
+    // Each reader and writer has a file of its own, so `run` keeps a descriptor of the placeholder for its locks.
     fn flock(file: c_int, operation: c_int) -> c_int = |original| {
         let found = kernel::status_of(file).filter(|found| found.st_nlink == 0);
-        // A replacement takes effect at once, and its lock tells `run` that it is open.
-        if found.is_some() && former_name(file, &mut [0; _]).is_some_and(|name| name.starts_with(REPLACEMENT_PREFIX)) {
-            return 0;
-        }
-        let Some(Snapshot { id, .. }) = found.and_then(|_| snapshot(file)) else {
+        let Some(id) = found.and_then(|_| snapshot(file).map(|it| it.id).or_else(|| replacement(file))) else {
             return original(file, operation);
         };
         match guarded(None, || fetch(&Message::Lock(id)).ok()) {

@@ -66,6 +66,11 @@ def copy(source, target, tool):
         Path(target).write_bytes(content[: len(content) // 2] if tool == "half" else content)
 
 
+def begin_copy(source, target):
+    kept["copy"] = open(target, "wb", buffering=0)
+    kept["copy"].write(Path(source).read_bytes())
+
+
 def archive(directory):
     """Moves a directory out of the folder, and returns the rows that have arrived."""
     try:
@@ -89,6 +94,8 @@ def names():
 OPERATIONS = {function.__name__: function for function in (insert, rows, keep, copy, archive, contents, names)} | {
     "commit": lambda slot, value: write(kept[slot], value),
     "read": lambda slot: select(kept[slot]),
+    "begin_copy": begin_copy,
+    "end_copy": lambda: kept.pop("copy").close(),
     "exists": os.path.exists,
     "remove": os.remove,
     "rename": os.rename,

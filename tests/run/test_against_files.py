@@ -98,6 +98,15 @@ class Steps:
             self.model.step(host, "rows", target)
             self.model.ask(host, "copy", source, target, "half")
             self.model.audit(host)
+        elif self.model.has(source) and self.model.has(target) and self.chance.random() < 0.3:
+            # The path gets a new database while the copy is open, so closing it must change nothing.
+            other = self.chance.choice(self.model.healthy)
+            self.model.step(host, "rows", target)
+            assert self.model.ask(host, "begin_copy", source, target) is None
+            self.model.step(other, "remove", target)
+            self.model.step(other, "insert", target, next(self.values))
+            self.model.ask(host, "end_copy")
+            self.model.audit(host)
         else:
             self.model.step(host, *step)
 

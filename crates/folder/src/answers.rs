@@ -58,7 +58,13 @@ impl Answers {
                 directories::announce(folder, path, *exists).map(|()| Message::Pass),
             ),
             Message::Fill { id, end } => ("reading", "a database", self.snapshots.fill(*id, *end).and_then(send)),
-            Message::Lock(id) => ("locking", "a database", self.snapshots.lock_holder(*id).and_then(send)),
+            Message::Lock(id) => {
+                let holder = self
+                    .replacements
+                    .lock_holder(*id)
+                    .map_or_else(|| self.snapshots.lock_holder(*id), Ok);
+                ("locking", "a database", holder.and_then(send))
+            }
             Message::Replace(id) => (
                 "writing",
                 "a database",
@@ -102,6 +108,7 @@ impl Answers {
 
     fn open(&self, path: &str, creates: bool, client: &Client<'_>) -> Answer<Message> {
         let (folder, file) = (&*self.folder, self.folder.rule.path(path));
+        self.replacements.await_closing(folder, path)?;
         let mut task = Task {
             paths: [self.covered(path), None],
             ..Task::new(Request::Open { creates }, path)
@@ -137,7 +144,7 @@ impl Answers {
             Purpose::Size => (!folder.is_cut_off()).then_some(Request::Look),
             // A source is an ordinary file, and can be read without a leader.
             Purpose::Read => (!folder.is_cut_off() || folder.placed(path).is_some()).then_some(Request::Look),
-            Purpose::Write | Purpose::Overwrite => Some(Request::Write),
+            Purpose::Write | Purpose::Overwrite | Purpose::Update => Some(Request::Write),
         };
         let reply = request
             .filter(|_| folder.knows(path))
@@ -149,7 +156,7 @@ impl Answers {
         let send = |file| client.send_descriptor(file);
         match purpose {
             Purpose::Size => return self.snapshots.size(folder, path, &database.name),
-            Purpose::Read => self.snapshots.serve(folder, path, &database.name, &send)?,
+            Purpose::Read | Purpose::Update => self.snapshots.serve(folder, path, &database.name, &send)?,
             _ => self.replacements.serve(folder, path, &database.name, &send)?,
         }
         Ok(Message::Descriptor)

@@ -9,6 +9,9 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use crate::error::{Error, Result};
+use crate::plain::is_sqlite;
+use crate::protocol::PLACEHOLDER_SIZE;
+use crate::refusal::{Answer, Refusal};
 
 pub(crate) struct Lent(pub(crate) File);
 
@@ -20,6 +23,18 @@ pub(crate) fn new_id() -> Result<u64> {
             .map_err(|_| Error::new("the system gives no random numbers"))?
             .expose(),
     ))
+}
+
+/// Opens the placeholder or the source for which a file is lent. It holds the program's `flock`.
+pub(crate) fn open_lock_holder(path: &Path) -> Answer<File> {
+    let file = File::options()
+        .read(true)
+        .custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK)
+        .open(path)?;
+    if file.metadata()?.len() != PLACEHOLDER_SIZE && !is_sqlite(path) {
+        return Err(Refusal::restless());
+    }
+    Ok(file)
 }
 
 impl Lent {

@@ -58,6 +58,11 @@ pub(crate) fn header(path: &Path) -> Option<[u8; 100]> {
     sqlite_header(path, &fs::symlink_metadata(path).ok()?)
 }
 
+pub(crate) fn page_size(header: &[u8; 100]) -> u64 {
+    // The header writes 65,536 as 1.
+    (u64::from(header[16]) << 8) | (u64::from(header[17]) << 16)
+}
+
 pub(crate) fn is_sqlite(path: &Path) -> bool {
     header(path).is_some()
 }
@@ -117,8 +122,7 @@ pub(crate) fn copy_parts(path: &Path, copy: &Path) -> Result<()> {
 /// Returns the size of a SQLite file, and fails if its last page is cut off. SQLite itself would fill that page with zeros.
 pub(crate) fn complete_size(path: &Path, may_be_empty: bool) -> Result<u64> {
     let size = fs::metadata(path).map_err(file_failed(path))?.len();
-    // The header writes 65,536 as 1.
-    match header(path).map(|header| (u64::from(header[16]) << 8) | (u64::from(header[17]) << 16)) {
+    match header(path).map(|header| page_size(&header)) {
         Some(page_size) if size.is_multiple_of(page_size) => Ok(size),
         Some(_) => Err(Error::new("it is cut off")),
         None if size == 0 && may_be_empty => Ok(0),

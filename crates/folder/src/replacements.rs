@@ -6,21 +6,28 @@ use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use tempfile::TempPath;
 
 use crate::folder::Folder;
 use crate::host::lock;
-use crate::lent::{Lent, new_id};
-use crate::machine::Request;
+use crate::journal::word;
+use crate::lent::{Lent, new_id, open_lock_holder};
+use crate::machine::{Reason, Request};
 use crate::placeholder;
-use crate::protocol::{Content, PLACEHOLDER_SIZE, REPLACEMENT_PREFIX, TEMPORARY_PREFIX};
+use crate::plain::page_size;
+use crate::protocol::{Content, PLACEHOLDER_SIZE, REPLACEMENT_PREFIX, SQLITE_HEADER, TEMPORARY_PREFIX};
 use crate::refusal::{Answer, Refusal};
 use crate::requests::{Caller, Local, perform};
 use crate::steps::Task;
 
 /// How many results are kept for writers that have not asked yet.
 const MOST_RESULTS: usize = 4096;
+/// How long a SQLite waits for a complete copy to be closed.
+const CLOSING: Duration = Duration::from_secs(2);
+const POLL: Duration = Duration::from_millis(5);
 
 #[derive(Default)]
 pub(crate) struct Replacements {
@@ -31,6 +38,7 @@ pub(crate) struct Replacements {
 struct Replacement {
     /// Begins as one zero byte. That tells `touch` from a truncation, and makes what is appended no SQLite file.
     file: Lent,
+    lock_holder: Option<File>,
     path: String,
     database: String,
     /// The error is an `errno`.
@@ -52,6 +60,7 @@ impl Replacements {
         let lent = file.lend(File::options().read(true).write(true))?;
         let replacement = Arc::new(Replacement {
             file,
+            lock_holder: open_lock_holder(&folder.rule.path(path)).ok(),
             path: path.to_owned(),
             database: name.to_owned(),
             result: OnceLock::new(),
@@ -78,6 +87,30 @@ impl Replacements {
         result.map_err(|errno| Refusal::new(errno, ""))
     }
 
+    pub(crate) fn lock_holder(&self, id: u64) -> Option<File> {
+        lock(&self.open).get(&id)?.lock_holder.as_ref()?.try_clone().ok()
+    }
+
+    /// Fails if a complete copy stays open. A SQLite would expect its content, and lose its commits when the copy is closed.
+    pub(crate) fn await_closing(&self, folder: &Folder, path: &str) -> Answer<()> {
+        let began = Instant::now();
+        let pending: Vec<_> = lock(&self.open)
+            .values()
+            .filter(|it| it.path == path && it.is_complete())
+            .cloned()
+            .collect();
+        for replacement in pending {
+            let is_current = folder.catalog.find(path)?.as_ref() == Some(&replacement.database);
+            while is_current && !replacement.file.is_returned() {
+                if began.elapsed() > CLOSING {
+                    return Err(Refusal::of(Reason::Busy, &folder.display(path)));
+                }
+                thread::sleep(POLL);
+            }
+        }
+        Ok(())
+    }
+
     /// Waits for the closed replacements of one path or of all. A process that exits without closing its file cannot wait itself.
     pub(crate) fn settle(&self, folder: &Folder, path: Option<&str>) {
         let open: Vec<_> = lock(&self.open)
@@ -92,13 +125,28 @@ impl Replacements {
 }
 
 impl Replacement {
+    /// Returns whether the file has as many pages as its header says.
+    fn is_complete(&self) -> bool {
+        let mut header = [0; 100];
+        self.file.0.read_exact_at(&mut header, 0).is_ok()
+            && header.starts_with(SQLITE_HEADER)
+            && self
+                .file
+                .0
+                .metadata()
+                .is_ok_and(|it| it.len() >= page_size(&header) * u64::from(word(&header, 28)))
+    }
+
     /// Does nothing while a descriptor is open.
     fn finish(&self, folder: &Folder) -> Result<(), i32> {
         if !self.file.is_returned() {
             return Ok(());
         }
         *self.result.get_or_init(|| {
-            self.replace(folder).map_err(|Refusal { errno, error }| {
+            let replaced = self.replace(folder);
+            // The program may take the lock again as soon as `close` returns.
+            let _ = self.lock_holder.as_ref().map(File::unlock);
+            replaced.map_err(|Refusal { errno, error }| {
                 folder
                     .alarms
                     .warn(format!("writing {} as a file has failed: {error}", self.path));
@@ -119,10 +167,12 @@ impl Replacement {
             return Ok(());
         }
         // Like an open file, it follows a rename.
-        let path = folder
-            .catalog
-            .path_of(&self.database)?
-            .unwrap_or_else(|| self.path.clone());
+        let path = folder.catalog.path_of(&self.database)?.ok_or_else(|| {
+            Refusal::new(
+                libc::ESTALE,
+                "the database was deleted or replaced while the file was open",
+            )
+        })?;
         folder.catch_up()?;
         let target = folder.rule.path(&path);
         let model = fs::symlink_metadata(&target)?;

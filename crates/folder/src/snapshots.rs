@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fs::{File, Permissions};
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -14,7 +14,7 @@ use dqlitepy::{Connection as Session, PAGE_SIZE, PageRun};
 
 use crate::folder::Folder;
 use crate::host::lock;
-use crate::lent::{Lent, new_id};
+use crate::lent::{Lent, new_id, open_lock_holder};
 use crate::protocol::{self, Message};
 use crate::refusal::{Answer, Refusal};
 
@@ -82,14 +82,8 @@ impl Snapshots {
         send: &dyn Fn(File) -> io::Result<()>,
     ) -> Answer<()> {
         let session = folder.catalog.session(name)?;
-        let placeholder = File::options()
-            .read(true)
-            .custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK)
-            .open(folder.rule.path(path))?;
+        let placeholder = open_lock_holder(&folder.rule.path(path))?;
         let (found, id, time) = (placeholder.metadata()?, new_id()?, self.time(&session, path, name)?);
-        if found.len() != protocol::PLACEHOLDER_SIZE {
-            return Err(Refusal::restless());
-        }
         let shown = protocol::Snapshot {
             id,
             time,

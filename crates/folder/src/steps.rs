@@ -150,6 +150,13 @@ impl Change<'_> {
         };
         let taken = rest.iter().try_for_each(|step| self.take(step, &places, call));
         taken.map_err(|refusal| folder.revert(&receipt, refusal))?;
+        // The WAL of a replaced source must not be applied to the new file. The deleted database has its content.
+        if let (Some(target), [Step::Call]) = (&state.target, rest)
+            && target.file == File::Source
+            && target.is_installed()
+        {
+            plain::remove_parts(&folder.rule.path(&target.path), true)?;
+        }
         for edit in edits {
             match edit {
                 Edit::Publish { .. } => task.uploaded = None,
@@ -188,8 +195,15 @@ impl Change<'_> {
             }
             Step::Unlink(path) => {
                 self.forget(path);
+                let was_source = places
+                    .iter()
+                    .any(|it| it.path == *path && matches!(it.file, File::FormerSource { .. }));
                 let path = folder.rule.path(path);
                 fs::remove_file(&path).map_err(file_failed(&path))?;
+                // SQLite would apply its WAL to the next file at this path.
+                if was_source {
+                    plain::remove_parts(&path, true)?;
+                }
             }
             Step::Keep(path) => {
                 let (original, path) = (plain::keep(&folder.rule.path(path))?, folder.display(path));

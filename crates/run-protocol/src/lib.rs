@@ -62,10 +62,12 @@ pub enum Purpose {
     Create,
     /// A SQLite that bypasses the library opens the file.
     LocalSqlite,
+    /// It opens the file for reading and writing, and keeps the content.
+    Update,
 }
 
 impl Purpose {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Name,
         Self::Size,
         Self::Read,
@@ -73,6 +75,7 @@ impl Purpose {
         Self::Overwrite,
         Self::Create,
         Self::LocalSqlite,
+        Self::Update,
     ];
 }
 
@@ -108,7 +111,7 @@ pub enum Message {
         id: u64,
         end: u64,
     },
-    /// Asks for the `Descriptor` that holds the locks of a snapshot's reader.
+    /// Asks for the `Descriptor` that holds the locks of a snapshot or a replacement.
     Lock(u64),
     /// Reports that a descriptor of a replacement was closed. Answered by `Done`.
     Replace(u64),

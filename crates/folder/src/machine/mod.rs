@@ -83,10 +83,12 @@ fn retire(place: &Place, name: &str, is_installed: bool) -> Vec<Step> {
 }
 
 fn look(place: &Place) -> Outcome {
-    if place.file == File::Placeholder {
-        Outcome::Database
-    } else {
-        Outcome::Pass
+    match (&place.file, &place.entry) {
+        // A source stays while it is busy, although the path's database has other content by now.
+        (File::Placeholder, _)
+        | (File::Source, Some(Entry { is_used: true, .. }))
+        | (File::FormerSource { .. }, Some(_)) => Outcome::Database,
+        _ => Outcome::Pass,
     }
 }
 

@@ -96,7 +96,7 @@ impl Place {
         self.entry.as_ref().is_some_and(|entry| entry.follows_file)
     }
 
-    pub(super) fn is_installed(&self) -> bool {
+    pub(crate) fn is_installed(&self) -> bool {
         self.entry.as_ref().is_some_and(|entry| entry.is_installed)
     }
 

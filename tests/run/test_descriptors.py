@@ -1,0 +1,93 @@
+"""Programs keep descriptors of databases open, lock them, and use files in signal handlers."""
+
+import shutil
+import sqlite3
+from contextlib import closing
+
+import pytest
+from support import PROGRAM
+
+from .hosts import execute, need, plain_database, plain_rows
+from .test_names import Python
+
+
+def name_of(host, path):
+    (name,) = [it["database"] for it in host.listed() if it["path"] == path and not it["deleted"]]
+    return name
+
+
+def test_a_finished_copy_that_stays_open_takes_no_later_commit_away(shared, tmp_path):
+    seed = plain_database(tmp_path / "seed", 2)
+    with Python(shared) as python:
+        python(f"create('late.db'), (file := open('late.db', 'wb', 0)).write(open('{seed}', 'rb').read())")
+        assert python("sqlite3.connect('late.db').executescript('INSERT INTO t VALUES (3)')") == "unable to open database file"
+        assert python("file.close() or rows('late.db')") == "[(2,)]"
+
+
+def test_a_copy_over_a_deleted_database_spares_the_next_one(shared, tmp_path):
+    seed = plain_database(tmp_path / "seed", 2)
+    with Python(shared) as python:
+        python(f"create('next.db'), (file := open('next.db', 'wb', 0)).write(open('{seed}', 'rb').read())")
+        python("os.remove('next.db'), create('next.db')")
+        assert [python("file.close()"), python("rows('next.db')")] == ["ESTALE", "[(1,)]"]
+
+
+def test_an_imported_file_that_stays_open_hides_no_commit(shared, tmp_path):
+    shared.attach("cp", plain_database(tmp_path / "seed", 1), "held.db")
+    with open(shared.folder / "held.db", "r+b"):
+        execute(PROGRAM, shared.address, name_of(shared, "held.db"), "INSERT INTO t VALUES (2)")
+        shared.attach("cp", "held.db", tmp_path / "copy")
+    assert plain_rows(tmp_path / "copy") == ["1", "2"]
+
+
+def test_a_program_may_hold_its_database_open_at_the_first_start(host):
+    plain_database(host.folder / "app.db", 1)
+    assert host.once(program=["sh", "-c", "exec 9<> app.db; sqlite3 app.db 'SELECT a FROM t'"]).stdout == "1\n"
+
+
+@pytest.mark.parametrize("is_deleted", [True, False])
+def test_the_wal_of_an_imported_file_does_not_reach_the_next_one(host, tmp_path, is_deleted):
+    with closing(sqlite3.connect(plain_database(tmp_path / "app.db", "old"))) as db:
+        db.executescript("PRAGMA journal_mode = WAL; INSERT INTO t VALUES ('in the WAL')")
+        for name in ("app.db", "app.db-wal"):
+            shutil.copy(tmp_path / name, host.folder)
+    host.start().ready()
+    if is_deleted:
+        # As another host does it, which has no WAL that its program could delete.
+        execute(PROGRAM, host.address, "dqlitepy-run", "UPDATE databases SET state = 'deleted', deleted_at = 'now'")
+    host.attach("cp", plain_database(tmp_path / "new.db", "new"), "app.db")
+    assert host.rows("app.db") == ["new"]
+    host.manage("undelete", "app.db", "--as", "former.db")
+    assert host.rows("former.db") == ["old", "in the WAL"]
+
+
+@pytest.mark.parametrize("redirection", [">>", "<>"])
+def test_locks_of_writers_exclude_each_other(shared, redirection):
+    shared.sql("locked.db", "CREATE TABLE IF NOT EXISTS t(a)")
+    script = f"exec 8{redirection} locked.db 9{redirection} locked.db; flock 8; flock -n 9 || echo refused; exec 8>&-; flock 9"
+    assert shared.attach("sh", "-ec", script).stdout == "refused\n"
+
+
+def test_ordinary_files_need_no_malloc(shared, tmp_path):
+    """A signal handler may have interrupted it."""
+    need("cc")
+    (tmp_path / "main.c").write_text("""
+        #include <assert.h>
+        #include <fcntl.h>
+        #include <stdio.h>
+        #include <sys/stat.h>
+        #include <unistd.h>
+        static volatile int calls;
+        void *__libc_malloc(size_t);
+        void *malloc(size_t size) { return calls++, __libc_malloc(size); }
+        int main(void) {
+            struct stat found;
+            calls = 0;
+            int file = open("crash.log", O_WRONLY | O_CREAT | O_TRUNC, 0600);
+            assert(write(file, "x", 1) == 1 && close(file) == 0 && rename("crash.log", "crash.1") == 0);
+            assert(unlink("crash.1") == 0 && unlink("crash.1") && stat("crash.1", &found) && access("crash.1", F_OK));
+            assert(mkdir("dumps", 0700) == 0 && rmdir("dumps") == 0);
+            printf("%d", calls);
+        }""")
+    execute("cc", tmp_path / "main.c", "-o", tmp_path / "main")
+    assert shared.attach(tmp_path / "main").stdout == "0"
