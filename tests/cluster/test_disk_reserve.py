@@ -106,3 +106,32 @@ def test_a_leader_with_room_leaves_its_followers_room_for_deletions(tmp_path):
         for node in cluster.followers():
             (node.dir / "ballast").unlink()
         empty(cluster, rows, DELETION)
+
+
+def test_a_few_small_writes_pass_on_a_full_disk(tmp_path):
+    """dqlitepy run needs them for its catalog, to start and to delete a file."""
+    with on_disks(tmp_path, [100]) as one:
+        with closing(one.connect()) as connection:
+            fill(connection, 1)
+        one[1].stop()
+        fill_with_other_file(one[1])
+        one[1].restart()
+        with closing(one.connect()) as connection:
+            connection.execute("CREATE TABLE small AS SELECT 0 AS a")
+            for _ in range(20):
+                connection.execute("UPDATE small SET a = a + 1")
+            assert not all(
+                is_accepted(lambda: connection.execute("INSERT INTO small VALUES (zeroblob(9000))")) for _ in range(100)
+            )
+            connection.execute("DELETE FROM small WHERE a = 20")
+            connection.execute("DROP TABLE t")
+
+
+def test_doctor_counts_the_reserve_as_room(tmp_path):
+    with on_disks(tmp_path, [200]) as one:
+        reserve = one[1].dir / "reserve"
+        wait_until(lambda: reserve.exists() and reserve.stat().st_size == 32 << 20, 30)
+        one[1].stop()
+        fill_with_other_file(one[1])
+        done = program.run("doctor", one[1].dir)
+        assert done.returncode == 0 and "Note: only" in done.stdout, done.stdout

@@ -37,8 +37,10 @@ fn examine(directory: &str) -> Result<Directory> {
     found.free_bytes = free;
     let needed = 2 * found.snapshots.iter().map(|it| it.bytes).max().unwrap_or(0) + SEGMENTS;
     if free < needed {
+        // The node takes room for its log from this file.
+        let reserve = std::fs::metadata(format!("{directory}/reserve")).map_or(0, |file| file.len());
         found.problems.push(Problem {
-            severe: free < SEGMENTS,
+            severe: free + reserve < SEGMENTS,
             file: String::new(),
             what: format!("only {} are free on this disk", report::size(free)),
             advice: format!(

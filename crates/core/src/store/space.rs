@@ -3,7 +3,7 @@
 //! A deletion needs space before it frees any: in the log, and for its pages in the next checkpoint. So the node refuses other
 //! writes while some is left, and keeps a *reserve* allocated, which no other program can take. All sizes count blocks.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -77,6 +77,18 @@ pub(super) struct Watch {
     is_missing: AtomicBool,
     is_log_full: AtomicBool,
     is_majority_full: AtomicBool,
+    /// The pages that `admits_small` has let pass since the disk became full.
+    small_writes: AtomicUsize,
+}
+
+impl Watch {
+    /// Lets transactions of up to 64 KiB pass on a full disk, 1 MiB in all. Programs need a few to start and to delete data.
+    fn admits_small(&self, pages: usize, demand: Demand) -> bool {
+        // A writer that keeps adding rows must leave a part for deletions.
+        let most = segment() / if demand == Demand::Grows { 16 } else { 8 };
+        let add = |used: usize| Some(used + pages).filter(|sum| *sum <= most);
+        pages <= segment() / 128 && self.small_writes.fetch_update(Relaxed, Relaxed, add).is_ok()
+    }
 }
 
 impl Store {
@@ -95,6 +107,9 @@ impl Store {
         let spare = space.available(Demand::Grows, unsaved);
         *watch.plenty_until.lock() = (spare >= PLENTY).then(|| Instant::now() + PLENTY_LASTS);
         set(&watch.is_full, spare < segment() / 2);
+        if !self.is_full() {
+            watch.small_writes.store(0, Relaxed);
+        }
         if set(&watch.is_tight, spare < 4 * segment()) {
             self.owe_snapshots();
         }
@@ -130,7 +145,9 @@ impl Store {
         if self.watch.is_missing.load(Relaxed) {
             return Err(missing_file());
         }
-        if measured.is_some_and(|(space, unsaved)| needed > space.available(demand, unsaved)) {
+        if measured.is_some_and(|(space, unsaved)| needed > space.available(demand, unsaved))
+            && !self.watch.admits_small(pages, demand)
+        {
             return Err(Fault::DiskFull);
         }
         let most = self.most_unsaved / if demand == Demand::Frees { 1 } else { 2 };
