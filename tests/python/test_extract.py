@@ -66,14 +66,14 @@ def test_a_damaged_page_is_named_and_the_rest_is_saved(tmp_path, saved):
     assert extract(saved, tmp_path / "whole")["complete"]
     number = (tmp_path / "whole/test.db").read_bytes().index(ROW) // PAGE + 1
     assert flip_in_file(saved.dir / "pages", lambda block: ROW in block)
-    assert f'"test.db": {number}.' in program.run("doctor", saved.dir).stdout
+    assert f'"test.db": page {number}.' in program.run("doctor", saved.dir).stdout
     report = extract(saved, tmp_path / "out")
     assert {it["file"]: it["lost_pages"] for it in report["databases"]} == {"other.db": [], "test.db.damaged": [[number, number]]}
     assert len(rows(tmp_path / "out/test.db.damaged", "SELECT * FROM t WHERE id > 701")) == 67
     assert rows(tmp_path / "out/other.db", "SELECT * FROM o")
     (saved.dir / "pages").unlink()
     done = program.run("extract", saved.dir, tmp_path / "rest")
-    assert done.returncode == 1 and ": 1 to 7" in done.stdout, done.stdout
+    assert done.returncode == 1 and ": page 1 to 7" in done.stdout, done.stdout
 
 
 @pytest.mark.parametrize("mode", ["memory"])
@@ -96,3 +96,32 @@ def test_a_damaged_log_gives_the_state_before_the_damage(tmp_path):
             segment.write_bytes(segment.read_bytes().replace(ROW, ROW.upper()))
         assert "are lost" in extract(one[1], tmp_path / "out")["problems"][0]
         assert len(rows(tmp_path / "out/test.db")) == 512
+
+
+@pytest.fixture
+def killed(tmp_path):
+    """A node without a snapshot, whose last write has added rows 513 to 768."""
+    with stored(tmp_path, ["memory"]) as one:
+        with closing(one.connect()) as connection:
+            fill(connection, 2)
+            change(connection, "id = 1")
+            # A power loss can take the manifest's last record, which is not synced.
+            manifest = (one[1].dir / "manifest").read_bytes()
+            fill(connection, 1)
+        one[1].kill()
+        (one[1].dir / "manifest").write_bytes(manifest)
+        yield one[1]
+
+
+def test_an_unreadable_last_write_is_named(tmp_path, killed):
+    for segment in killed.dir.glob("open-*"):
+        segment.write_bytes(segment.read_bytes().replace(ROW, ROW.upper()))
+    report = extract(killed, tmp_path / "out")
+    assert len(rows(tmp_path / "out/test.db")) == 512 and not report["complete"]
+
+
+def test_the_first_entry_is_not_needed(tmp_path, killed):
+    assert flip_in_file(killed.dir / f"{1:016}-{1:016}", lambda block: True, offset=40)
+    assert extract(killed, tmp_path / "out")["complete"]
+    assert len(rows(tmp_path / "out/test.db")) == 768
+    assert "dqlitepy extract" in program.run("doctor", killed.dir).stdout

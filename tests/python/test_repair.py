@@ -345,7 +345,7 @@ def test_a_lone_node_writes_below_a_ruined_list_of_free_pages(tmp_path):
 
         assert flip_in_file(one[1].dir / "pages", lists_row_300, 0xFF)
         done = program.run("doctor", one[1].dir)
-        assert done.returncode == 1 and 'damaged pages of the database "test.db": 257 to 320' in done.stdout, done.stdout
+        assert done.returncode == 1 and 'damaged pages of the database "test.db": page 257 to 320' in done.stdout, done.stdout
         assert program.run("extract", one[1].dir, tmp_path / "out").returncode == 0
         one[1].start()
         with closing(one.connect()) as connection:

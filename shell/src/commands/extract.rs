@@ -61,7 +61,11 @@ fn describe(extraction: &Extraction, target: &Path) -> String {
         };
         let lost: Vec<_> = database.lost_pages.iter().map(name).collect();
         if !lost.is_empty() {
-            lines.push(format!("  Lost pages, of {}: {}.", database.pages, lost.join(", ")));
+            lines.push(format!(
+                "  Lost, of {} pages: page {}.",
+                database.pages,
+                lost.join(", ")
+            ));
             lines.push("  What to do: sqlite3's .recover copies the remaining rows from this file.".to_owned());
         }
     }

@@ -201,8 +201,12 @@ fn read(dir: &Path, running: bool) -> Result<Option<Directory>> {
     let names = list(dir)?;
     let node = files::load_info(dir);
     if node.as_ref().is_ok_and(Option::is_none) && !files::has_raft_state(dir)? {
+        let hint = match dir.join(".dqlitepy").is_dir() {
+            true => ". What to do: name its folder .dqlitepy",
+            false => "",
+        };
         return Err(Error::invalid(format!(
-            "{} is no data directory of a node: there is neither info.yaml nor a log in it",
+            "{} is no data directory of a node: there is neither info.yaml nor a log in it{hint}",
             dir.display()
         )));
     }

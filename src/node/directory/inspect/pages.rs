@@ -83,7 +83,7 @@ fn damage_in(salvage: &Salvage) -> Vec<String> {
         let name = String::from_utf8_lossy(&name);
         if !lost.0.is_empty() {
             found.push(format!(
-                "has damaged pages of the database {name:?}: {}",
+                "has damaged pages of the database {name:?}: page {}",
                 lost.describe()
             ));
         } else if salvage.damaged_nodes() > nodes {

@@ -142,7 +142,8 @@ impl<'a> Repair<'a> {
         if salvage.reach == 0 {
             self.set_aside(&[&RAFT_FILES[..], &["info.yaml*", "cluster.yaml*", "pages"]].concat());
             return format!(
-                "No other member has the data, and none of it can be read. Restore the directory from a copy. Or run the \
+                "No other member has the data, and the node can load none of it. First save what is intact with dqlitepy \
+                 extract, which may be everything. Then restore the directory from a copy. Or run the \
                  commands below, start the node with --address {} --id {}, and restore a backup of each database",
                 me.address, me.id
             );
@@ -150,7 +151,8 @@ impl<'a> Repair<'a> {
         self.apply(salvage);
         self.set_aside(&[MANIFEST]);
         format!(
-            "No other member has the data. Put missing files back, or restore the directory from a copy. Or run the \
+            "No other member has the data; dqlitepy extract saves what is intact. Put missing files back, or \
+             restore the directory from a copy. Or run the \
              commands below, after which the node starts with the entries up to {}; later writes are lost unless a backup \
              has them",
             salvage.reach

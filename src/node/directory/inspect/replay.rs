@@ -63,13 +63,15 @@ pub(super) fn newest_state(dir: &Path, directory: &Directory) -> Result<Replayed
             "the writes of log entries {} to {end} are lost; the files show the state before them",
             reached + 1
         ));
+        let causes = directory.problems.iter().filter(|it| it.severe);
+        problems.extend(causes.map(|it| format!("{} {}", it.file, it.what)));
     } else if let Some(last) = log
         .segments
         .iter()
-        .rfind(|it| it.open && it.damage.is_some() && it.last_index >= reached)
+        .rfind(|it| it.open && (it.damage.is_some() || it.has_unclear_tail) && it.last_index >= reached)
     {
         problems.push(format!(
-            "{} is damaged, so writes after log entry {reached} may be lost",
+            "the end of {} is unreadable, so writes after log entry {reached} may be lost",
             last.name
         ));
     }
@@ -84,6 +86,10 @@ fn replay(dir: &Path, snapshot: Option<&Snapshot>, log: &Log) -> Result<Option<S
         return Ok(None);
     };
     for segment in log.segments.iter().filter(|it| !it.is_unused && it.entries > 0) {
+        // The first entry only lists the members.
+        if (salvage.applied().0, segment.first_index) == (0, 2) {
+            salvage.apply(1, None).map_err(failed)?;
+        }
         if !(segment.first_index.saturating_sub(1)..=segment.last_index).contains(&salvage.applied().0) {
             continue;
         }
