@@ -169,5 +169,5 @@ def test_rows_with_random_new_keys_are_neither_lost_nor_doubled(node: Cluster, f
 
 def test_a_long_chain_of_changed_keys_is_refused_if_one_row_has_changed_again(node: Cluster, folder: Folder) -> None:
     many = "WITH n(i) AS (SELECT 4 UNION SELECT i + 1 FROM n WHERE i < 50) INSERT INTO t SELECT i, i FROM n"
-    command = accident(node, folder, TABLE + many, "UPDATE t SET k = k - 1", "UPDATE t SET v = 'due' WHERE k = 1")
+    command = accident(node, folder, TABLE + many, "UPDATE t SET k = k - 1", "UPDATE t SET v = 'due' WHERE k = 48")
     assert "nothing was changed" in run(*command, "--yes").stderr
