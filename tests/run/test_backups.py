@@ -4,6 +4,7 @@ import json
 import os
 import re
 import shutil
+import signal
 import urllib.error
 import urllib.request
 from datetime import UTC, datetime
@@ -186,3 +187,62 @@ def test_a_volume_that_is_set_back_is_noticed(host, store):
     [(time, name)] = re.findall(r"set back.*--time (\S+) --database (app.db_\w+)", log)
     assert stored_rows(store, "--time", time, path=name) == ["1", "2"]
     assert "set back" in execute(PROGRAM, "backup", "--list", store).stderr
+
+
+def test_a_backup_of_one_path_restores_that_path_and_leaves_the_others(host, store):
+    host.start().ready().attach(*insert(1))
+    host.attach(*insert(7, "other.db"))
+    for rows in (["1"], ["1", "2"]):
+        execute(PROGRAM, "backup", host.address, store, "--database", "app.db")
+        assert stored_rows(store) == rows
+        host.attach("sh", "-c", REPLACE)
+        host.attach(*insert(2))
+    execute(PROGRAM, "restore", host.address, store, "--time", datetime.now(UTC).isoformat(), "--yes")
+    assert (host.rows("app.db"), host.rows("other.db")) == (["1", "2"], ["7"])
+
+
+def test_a_continuous_backup_follows_a_path_through_a_rename(hosts, store):
+    host, backup = hosts(1)[1].start().ready(), hosts(1)[1]
+    host.attach(*insert(1))
+    host.attach(*insert(7, "other.db"))
+    backup.spawn_command(PROGRAM, "backup", host.address, store, "--follow", "--database", "app.db")
+    backup.wait_for_log("of app.db")
+    host.attach("sh", "-c", REPLACE)
+    host.attach(*insert(2))
+    assert (backup.stop(), "no database" in backup.log()) == (0, False)
+    assert (stored_rows(store), list(store.glob("v2/other*"))) == (["1", "2"], [])
+
+
+def back_up(host, store):
+    """Returns the time that the backup reports for app.db."""
+    stored = json.loads(execute(PROGRAM, "backup", host.address, store, "--json").stdout)["databases"]
+    return next(database["time"] for database in stored if database["path"] == "app.db")
+
+
+def test_a_path_restores_at_the_time_that_its_backup_reports(host, store):
+    host.start().ready().attach(*insert(1))
+    first = back_up(host, store)
+    host.attach("sh", "-c", REPLACE)
+    host.attach(*insert(2))
+    assert stored_rows(store, "--time", back_up(host, store)) == ["1", "2"]
+    assert stored_rows(store, "--time", first, path="./app.db") == ["1"]
+
+
+def test_a_time_before_the_first_catalog_does_not_start_an_empty_folder(hosts, store):
+    host = hosts(1)[1].start().ready()
+    host.attach(*insert(1))
+    done = hosts(1)[1].once("--restore-from", store, "--restore-time", back_up(host, store), program=SELECT, check=False)
+    # On a fast disk, the catalog is stored within the same millisecond.
+    assert done.stdout == "1\n" or ("has no backup of" in done.stderr and " serves " not in done.stderr), done.stderr
+
+
+def test_a_staging_copy_does_not_get_the_store_during_a_restart_of_production(hosts, store, both):
+    production = hosts(1)[1]
+    production.once("--backup", store, program=insert(1))
+    staging = hosts(1)[1].start(*both)
+    wait_until(lambda: re.search("is silent for| serves ", staging.log()), 30, staging.log)
+    # On a busy machine, the restart could take longer than the copy waits.
+    staging.stop(signal.SIGKILL)
+    production.once("--backup", store, program=insert(2))
+    assert stored_rows(store) == ["1", "2"]
+    staging.start(*both).wait_for_log("is not backed up")

@@ -16,11 +16,11 @@ use super::pool::{Pending, Pool};
 use super::task::{RetryLog, Stop};
 use super::upkeep::Allowance;
 use crate::archive::catalog;
-use crate::cluster::databases::cannot_list;
+use crate::cluster::databases::{Listed, cannot_list};
 use crate::cluster::source::Survey;
 use crate::failure::Result;
 use crate::format::names::ClusterId;
-use crate::format::paths::CATALOG;
+use crate::format::paths::{CATALOG, is_generated};
 use crate::hooks::say;
 use crate::moment::Moment;
 use crate::ownership::claim::{Standing, Verdict};
@@ -122,6 +122,12 @@ pub fn run(job: &Arc<Job>, stop: &Stop) {
     supervisor.finish(&|_| thread::sleep(Duration::from_millis(5)));
 }
 
+/// The name of a database wins over a path.
+fn may_be_path(given: &str, survey: &Survey) -> bool {
+    let has_tables = |name: &str| survey.find(name).is_some_and(Listed::has_tables);
+    has_tables(CATALOG) && !has_tables(given) && !is_generated(given)
+}
+
 impl Supervisor {
     pub fn new(job: &Arc<Job>, stop: &Stop, pools: Pools) -> Self {
         Self {
@@ -188,8 +194,31 @@ impl Supervisor {
             let advanced = self.gate.advance(&self.job, survey, &confirmed);
             self.gate_log.note(&self.job.metrics, advanced) == Some(true)
         };
+        self.follow_named(survey);
         origin.catalog.clone_from(&self.gate.released);
         may_pass
+    }
+
+    /// Adds followers for what the user has named. A path needs the catalog, and each database that gets that path.
+    fn follow_named(&mut self, survey: &Survey) {
+        let job = Arc::clone(&self.job);
+        for given in &job.databases {
+            if !may_be_path(given, survey) {
+                self.add(given, false);
+                continue;
+            }
+            self.add(CATALOG, false);
+            let newest = self.gate.held.as_ref().or(self.gate.released.as_deref());
+            match newest.map(|snapshot| snapshot.paths.live.get(given).cloned()) {
+                Some(Some(name)) => {
+                    self.followed.remove(given);
+                    self.add(&name, false);
+                }
+                // This follower reports that the database is missing.
+                Some(None) => self.add(given, false),
+                None => {}
+            }
+        }
     }
 
     fn coverage(&mut self) -> Option<Coverage> {
@@ -237,10 +266,12 @@ impl Supervisor {
         let (verdict, _) = self.verdict.as_ref().filter(|(verdict, _)| verdict.may_write())?;
         let succession = verdict.succession.clone();
         let job = Arc::clone(&self.job);
+        self.followed
+            .retain(|_, followed| !followed.follower.as_ref().is_some_and(|it| it.is_done(&survey)));
         if job.databases.is_empty() {
-            self.followed
-                .retain(|_, followed| !followed.follower.as_ref().is_some_and(|it| it.is_done(&survey)));
             (survey.databases.iter().flat_map(BTreeMap::keys)).for_each(|name| self.add(name, false));
+        } else if self.has_searched {
+            self.follow_named(&survey);
         }
         if has_listed && self.has_searched {
             self.surveyed = Some(survey.asked);
@@ -292,6 +323,7 @@ impl Supervisor {
             if names.is_empty() {
                 names = catalog::databases(&*self.job.target.store)?;
             }
+            names.retain(|name| self.job.databases.is_empty() || !may_be_path(name, survey));
             let inherits = !self.has_searched && survey.has_tables();
             names.iter().for_each(|name| self.add(name, inherits));
             (self.has_searched, self.single_backup) = (true, single_backup);
@@ -361,7 +393,7 @@ impl Supervisor {
         self.end_histories(idle);
         if let Some(Origin { survey, succession, .. }) = &first {
             let is_alone = || self.job.source.members().is_ok_and(|members| members.len() == 1);
-            let is_final = is_complete && self.job.is_in_member && is_alone();
+            let is_final = is_complete && self.job.expects_successor && is_alone();
             note_stop(&*self.job.target.store, succession.cluster, &survey.leader, is_final);
         }
     }

@@ -220,10 +220,8 @@ impl Follower {
                 if was_deleted {
                     say("info", &format!("{} was deleted; its backups stay", self.database));
                 }
-                if !self.job.databases.is_empty() {
-                    return Err(Failure::new(
-                        "the cluster has no database of this name; --follow takes no paths",
-                    ));
+                if self.job.databases.contains(&self.database) {
+                    return Err(Failure::new("the cluster has no database of this name or path"));
                 }
                 self.empty = Some(EmptyRead { at, index });
                 self.confirmed = Some(origin.asked(&self.database));

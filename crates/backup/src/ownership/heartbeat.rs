@@ -58,7 +58,7 @@ pub fn write_heartbeat(store: &dyn Store, cluster: ClusterId, leader: &str, cove
 }
 
 /// Records that the continuous backup has stopped. The cluster must have answered just now, because this is a heartbeat too.
-/// `is_final` if its only node stops too, and the store has everything.
+/// `is_final` if its only node stops for good, and the store has everything.
 pub fn note_stop(store: &dyn Store, cluster: ClusterId, leader: &str, is_final: bool) {
     // Without it, the backup only seems to run for a few seconds more.
     let _ = write_sign(

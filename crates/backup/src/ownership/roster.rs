@@ -69,7 +69,7 @@ pub fn choose(store: &dyn Store, owners: &Owners, chosen: Option<ClusterId>) -> 
             };
             Err(Failure::new(format!(
                 "more than one living cluster has written to {name}: {}. What to do: compare them with `dqlitepy backup \
-                 --list`, and choose one with --from-cluster ID (for serve: --restore-from-cluster ID)",
+                 --list`, and choose one with --from-cluster ID (for serve and run: --restore-from-cluster ID)",
                 owners.living().into_iter().map(describe).collect::<Vec<_>>().join(", ")
             )))
         }

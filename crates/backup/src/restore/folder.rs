@@ -3,13 +3,17 @@
 use std::{fs, slice};
 
 use super::plan::{Choice, Plan};
-use crate::archive::catalog::databases;
+use crate::archive::catalog::{Catalog, databases};
+use crate::archive::history::History;
+use crate::archive::scope::Scope;
 use crate::clock::Time;
 use crate::failure::{Failure, Result};
 use crate::format::codec::Identities;
 use crate::format::names::ClusterId;
 use crate::format::notes::Notes;
 use crate::format::paths::{CATALOG, Paths, is_generated};
+use crate::ownership::owners::Owners;
+use crate::ownership::roster;
 use crate::store::Store;
 use crate::temporary::TemporaryFile;
 
@@ -33,6 +37,45 @@ pub fn read(
     Ok(Paths::parse(content).map(|paths| (choice, paths)))
 }
 
+/// Like `read`, but also finds those of `wanted` whose database was in the store at `time` while the catalog, which is
+/// stored last, did not name it yet.
+fn read_ahead(
+    store: &dyn Store,
+    keys: &Identities,
+    wanted: &[String],
+    time: Option<Time>,
+    cluster: Option<ClusterId>,
+) -> Result<Option<(Choice, Paths)>> {
+    let mut found = read(store, keys, time, cluster)?;
+    let Some(time) = time.filter(|_| !wanted.is_empty()) else {
+        return Ok(found);
+    };
+    let succession = roster::choose(store, &Owners::load(store)?, cluster)?;
+    let stored = Catalog::load(store, CATALOG, &succession, Scope::At(time))?;
+    let states = stored.histories.iter().flat_map(History::restorable);
+    let next = states.map(|state| state.time).filter(|at| *at > time).min();
+    // Damage after the wanted time must not prevent the restore.
+    let Some((catalog, later)) = next.and_then(|at| read(store, keys, Some(at), cluster).ok().flatten()) else {
+        return Ok(found);
+    };
+    let known = found.as_ref().map(|(_, paths)| paths.clone()).unwrap_or_default();
+    for (path, name) in wanted.iter().filter_map(|path| later.live.get_key_value(path)) {
+        if known.live.values().any(|other| other == name) {
+            continue;
+        }
+        // A database that replaces another one may still have been filled under another path. It counts only at the very
+        // time of a stored state, which the user has taken from a list.
+        let fits = |choice: &Choice| !known.live.contains_key(path) || choice.state.time == time;
+        let plan = Plan::of(store, slice::from_ref(name), &[], Some(time), cluster);
+        if plan.is_ok_and(|plan| plan.choices.iter().any(fits)) {
+            let (_, paths) = found.get_or_insert_with(|| (catalog.clone(), Paths::default()));
+            paths.live.insert(path.clone(), name.clone());
+            paths.of_database.insert(name.clone(), path.clone());
+        }
+    }
+    Ok(found)
+}
+
 /// Like `Plan::new`, but `named` may hold paths too. The name of a stored database wins over a path.
 pub fn plan(
     store: &dyn Store,
@@ -42,11 +85,20 @@ pub fn plan(
     cluster: Option<ClusterId>,
 ) -> Result<Plan> {
     let stored = databases(store)?;
+    let plain = |given: &String| {
+        given
+            .strip_prefix("./")
+            .filter(|_| !stored.contains(given))
+            .unwrap_or(given)
+            .to_owned()
+    };
+    let named: Vec<String> = named.iter().map(plain).collect();
+    let named = named.as_slice();
     let needs_paths = stored.iter().any(|name| name == CATALOG)
         && (named.is_empty() || named.iter().any(|name| !stored.contains(name)));
     // The catalog is read first, because a running backup stores it last.
     let Some((catalog, paths)) = needs_paths
-        .then(|| read(store, keys, time, cluster))
+        .then(|| read_ahead(store, keys, named, time, cluster))
         .transpose()?
         .flatten()
     else {
@@ -57,8 +109,8 @@ pub fn plan(
     if let Some(unknown) = wanted.iter().find(|path| !paths.live.contains_key(*path)) {
         let known: Vec<&str> = paths.live.keys().take(20).map(String::as_str).collect();
         return Err(Failure::new(format!(
-            "there is no backup of {unknown} in {} at that time; its folder had {}. What to do: for a deleted path, name an \
-             earlier time",
+            "there is no backup of {unknown} in {} at that time; its folder had {}. What to do: begin a path below the \
+             folder; for a deleted path, name an earlier time",
             store.name(),
             if known.is_empty() {
                 "no database".to_owned()

@@ -27,6 +27,7 @@ use crate::cluster::source::CLAIM_DATABASE;
 use crate::failure::{Failure, Result};
 use crate::format::codec::Identities;
 use crate::format::names::ClusterId;
+use crate::format::paths::{CATALOG, is_generated};
 use crate::hooks::say;
 use crate::ownership::descent::Descent;
 use crate::store::{self, Store};
@@ -279,7 +280,12 @@ fn restore(origin: &Origin, member: &Member<'_>, claim: &Session) -> Result<()> 
     }
     let plan = folder::plan(store, identities, &[], origin.time, origin.cluster)?;
     record_options(claim, &origin.options(plan.cluster), &complete)?;
-    if let (Some(time), true) = (origin.time, plan.choices.is_empty()) {
+    // The catalog of `run` is stored last. Without it, the program would start on an empty folder.
+    let lacks_catalog = plan.choices.iter().any(|choice| is_generated(&choice.database))
+        && plan.choices.iter().all(|choice| choice.database != CATALOG)
+        && plan.deletions.iter().all(|deletion| deletion.database != CATALOG)
+        && catalog::databases(store)?.iter().any(|name| name == CATALOG);
+    if let (Some(time), true) = (origin.time, plan.choices.is_empty() || lacks_catalog) {
         let reasons: String = plan.omitted.iter().map(|reason| format!("; {reason}")).collect();
         return Err(Failure::new(format!(
             "{} has no backup of {time}{reasons}",

@@ -62,7 +62,7 @@ fn job(world: &World, id: ClusterId) -> Arc<Job> {
         cluster: Arc::new(Mutex::new(id)),
     };
     let mut job = Job::new(Box::new(source), target, &[], None);
-    job.is_in_member = true;
+    job.expects_successor = true;
     Arc::new(job)
 }
 

@@ -36,12 +36,13 @@ impl Target {
 pub struct Job {
     pub source: Box<dyn Source>,
     pub target: Target,
-    /// The databases that the user has named; empty for all.
+    /// The databases that the user has named; empty for all. A continuous backup also takes paths of `dqlitepy run`.
     pub databases: Vec<String>,
     pub full_every: Duration,
     pub metrics: Arc<Metrics>,
-    /// The backup runs in a member's process, and ends together with that member.
-    pub is_in_member: bool,
+    /// The backup runs in a member that this process has filled from the same store, as in a container without a volume.
+    /// Any other member may return after a stop, so it does not leave the store to the next cluster that asks.
+    pub expects_successor: bool,
     /// When the cluster's only member started, and the last index of its raft log before that.
     pub lone_start: OnceLock<(Moment, u64)>,
     /// The index of the last change when the member began to stop. Later ones come from other hosts.
@@ -59,7 +60,7 @@ impl Job {
             databases: databases.to_vec(),
             full_every: full_every.unwrap_or(FULL_EVERY),
             metrics: Arc::new(Metrics::new()),
-            is_in_member: false,
+            expects_successor: false,
             lone_start: OnceLock::new(),
             last_commit: OnceLock::new(),
             claimant: Mutex::default(),

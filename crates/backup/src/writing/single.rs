@@ -125,7 +125,8 @@ pub fn copy(job: &Job, origin: &Origin, database: &str, progress: Progress<'_>) 
 pub fn run(job: &Job, progress: NewProgress<'_>, report: &mut dyn FnMut(&str, Copied)) -> Result<()> {
     let mut origin = claim(job)?;
     let asked = origin.survey.asked;
-    if job.databases.is_empty() && origin.survey.find(CATALOG).is_some() {
+    let wants_catalog = job.databases.is_empty() || job.databases.iter().any(|name| name == CATALOG);
+    if wants_catalog && origin.survey.find(CATALOG).is_some() {
         // A catalog that cannot be read must not prevent the other copies. Its own copy reports the error.
         origin.catalog = Snapshot::take(job, &origin.survey, None).ok().map(Arc::new);
         // This survey has every database that the catalog names.

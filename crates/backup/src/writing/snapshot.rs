@@ -16,7 +16,7 @@ use crate::moment::Moment;
 
 pub struct Snapshot {
     file: Vec<u8>,
-    paths: Paths,
+    pub paths: Paths,
     pub reading: Reading,
     /// The databases that have got their path since the previous snapshot, and whether each one had tables.
     pub awaited: Vec<(String, bool)>,

@@ -8,7 +8,7 @@ use dqlitepy_backup::cluster::source::Remote;
 use dqlitepy_backup::continuous::follow;
 use dqlitepy_backup::continuous::task::{RetryLog, STOP_WITHIN, Stop, Task, spawn, watch_age};
 use dqlitepy_backup::format::codec::{Identities, Recipients};
-use dqlitepy_backup::format::paths::is_generated;
+use dqlitepy_backup::format::paths::{CATALOG, is_generated};
 use dqlitepy_backup::moment::Moment;
 use dqlitepy_backup::store;
 use dqlitepy_backup::writing::job::{Job, Target};
@@ -101,7 +101,7 @@ pub(super) fn backup(options: &Backup) -> Result<i32> {
         // A wrong address is reported now. A cluster or a store that does not answer is waited for.
         connection.client()?;
     }
-    // A path can get another database at any time, so --follow takes only names.
+    // A path can get another database at any time, so a continuous backup looks it up by itself.
     let name = |given: &String| {
         if options.follow {
             given.clone()
@@ -109,7 +109,11 @@ pub(super) fn backup(options: &Backup) -> Result<i32> {
             folder::name_of(&connection, given)
         }
     };
-    let names: Vec<String> = options.databases.iter().map(name).collect();
+    let mut names: Vec<String> = options.databases.iter().map(name).collect();
+    // A restore finds a path only through the catalog.
+    if names != options.databases && !names.iter().any(|name| name == CATALOG) {
+        names.push(CATALOG.to_owned());
+    }
     let source = Box::new(Remote::new(connection.clone().into(), &names));
     let job = Job::new(source, target, &names, options.full_every);
     if options.follow {

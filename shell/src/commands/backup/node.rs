@@ -124,24 +124,27 @@ impl NodeBackup {
                 keep: options.backup_keep,
             };
             let source = Box::new(Remote::new(connection(address, BACKUP_TIMEOUT_MS), &[]));
-            let mut job = Job::new(source, target, &[], options.backup_full_every);
-            job.is_in_member = true;
-            Ok(Arc::new(job))
+            Ok(Job::new(source, target, &[], options.backup_full_every))
         });
         let resolve = |name: &str| Path::new(name).canonicalize().unwrap_or_else(|_| name.into());
         let [backup, origin] = [&options.backup, &options.restore_from].map(|name| name.as_deref().map(resolve));
+        let mut job = job.transpose()?;
+        let first_start = FirstStart::detect(
+            directory,
+            options.restore_from.as_deref(),
+            options.restore_identity.as_ref(),
+            options.restore_time,
+            options.restore_from_cluster,
+        )?;
+        if let Some(job) = &mut job {
+            job.expects_successor = backup == origin && first_start.is_some();
+        }
         Ok(Self {
             continues_store: backup == origin,
             directory: directory.to_owned(),
             address: address.to_owned(),
-            job: job.transpose()?,
-            first_start: FirstStart::detect(
-                directory,
-                options.restore_from.as_deref(),
-                options.restore_identity.as_ref(),
-                options.restore_time,
-                options.restore_from_cluster,
-            )?,
+            job: job.map(Arc::new),
+            first_start,
             is_alone: cluster.split(',').all(|member| ["", address].contains(&member.trim()))
                 && !dqlitepy::directory_addresses(directory).is_ok_and(|members| members.len() > 1),
             wait_for_predecessor: options.wait_for_predecessor,

@@ -3,6 +3,7 @@
 use std::fs;
 
 use clap::Args;
+use dqlitepy_backup::archive::catalog::databases as stored_databases;
 use dqlitepy_backup::clock::Time;
 use dqlitepy_backup::format::codec::Identities;
 use dqlitepy_backup::format::names::ClusterId;
@@ -342,6 +343,17 @@ impl Run<'_> {
                 .iter()
                 .all(|choice| choice.path.as_ref() != Some(path))
         };
-        Ok(catalog.live()?.into_keys().filter(is_later).collect())
+        // A path that existed then stays if the store has nothing of it, as after a backup of other paths.
+        let stored = stored_databases(&*self.store)?;
+        let is_covered = |path: &String| {
+            let name = self.plan.paths.as_ref().and_then(|paths| paths.live.get(path));
+            name.is_none_or(|name| stored.contains(name))
+        };
+        Ok(catalog
+            .live()?
+            .into_keys()
+            .filter(is_later)
+            .filter(is_covered)
+            .collect())
     }
 }
