@@ -1,6 +1,8 @@
 """Confirms docs/using/dqlitepy.md with unmodified dqlitepy. test_deleted_directories.py covers the nodes that it never stops."""
 
 import logging
+from datetime import datetime
+from uuid import UUID
 
 import dqlitepy.dbapi
 import libdqlitepy
@@ -200,3 +202,37 @@ def test_what_raises_in_its_dialect_works_in_ours(node, kind, value):
     with pytest.raises((sa.exc.SQLAlchemyError, AttributeError)):
         round_trip("dqlite")
     assert round_trip("libdqlitepy") == value
+
+
+def test_what_else_changes_with_the_driver(theirs, ours):
+    for sql, before, after in [
+        ("SELECT 1 a, 2 a", [(2,)], [(1, 2)]),
+        ("/**/ SELECT 1", [], [(1,)]),
+        ("SELECT char(0)", [("\0",)], [(b"\0",)]),
+    ]:
+        assert (theirs.execute(sql).fetchall(), ours.execute(sql).fetchall()) == (before, after)
+    assert not issubclass(libdqlitepy.Error, dqlitepy.dbapi.Error)
+
+    class Id(UUID):
+        """Keeps the adapter from other tests."""
+
+    query = "SELECT ?", [Id(int=1)]
+    with pytest.raises(libdqlitepy.ProgrammingError, match="register_adapter"):
+        ours.execute(*query)
+    libdqlitepy.register_adapter(Id, str)
+    assert ours.execute(*query).fetchall() == theirs.execute(*query).fetchall()
+
+
+def test_times_of_its_dialect_are_found_after_the_conversion(node, theirs):
+    def run(dialect, statement):
+        with sa.create_engine(f"{dialect}:///test.db", poolclass=sa.NullPool).begin() as connection:
+            result = connection.execute(statement)
+            return result.returns_rows and result.all()
+
+    register_dqlite_node(node)
+    table, time = sa.table("t", sa.column("a", sa.DateTime)), datetime(2024, 1, 2, 3, 4, 5)
+    run("dqlite", table.insert().values(a=time))
+    query = table.select().where(table.c.a == time)
+    assert run("libdqlitepy", query) == []
+    node.exec("UPDATE t SET a = a || '.000000' WHERE length(a) = 19")
+    assert run("libdqlitepy", query) == [(time,)]
