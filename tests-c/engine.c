@@ -105,6 +105,11 @@ void glue_not_installed(void)
 	longjmp(lost, 1);
 }
 
+bool glue_directory_is_replaced(void)
+{
+	return false;
+}
+
 void glue_not_cut(void)
 {
 	longjmp(lost, 1);

@@ -1,5 +1,6 @@
 """dqlitepy never stops a node, so test suites delete and replace the directories of nodes that still run."""
 
+import hashlib
 import shutil
 import subprocess
 
@@ -59,12 +60,16 @@ def test_a_segment_that_the_old_node_has_prepared_meanwhile(start, address, tmp_
     assert tables(start(address, tmp_path)) == []
 
 
-def test_the_old_node_leaves_a_restored_copy_alone(start, address, tmp_path):
-    """The copy has an open log segment, which the old node would take for its own."""
-    directory, copy = tmp_path / "node", tmp_path / "copy"
+def leave_open_segment(address, copy):
     code = f"support.running_node({address!r}, {str(copy)!r}).exec('CREATE TABLE kept (a);' + 'INSERT INTO kept VALUES (1);' * 9)"
     support.run_python(f"import os, support; {code}; os._exit(0)")
     assert (copy / "open-1").exists()
+
+
+def test_the_old_node_leaves_a_restored_copy_alone(start, address, tmp_path):
+    """The copy has an open log segment, which the old node would take for its own."""
+    directory, copy = tmp_path / "node", tmp_path / "copy"
+    leave_open_segment(address, copy)
     start(address, directory).exec("CREATE TABLE old (a)")
     directory.rename(tmp_path / "old")
     shutil.move(copy, directory)
@@ -91,3 +96,48 @@ def test_with_shares_a_node_until_its_directory_is_deleted(start, address, tmp_p
         if expected:
             delete(tmp_path / "node")
     assert tables(start(address, tmp_path / "node")) == []
+
+
+def contents(directory):
+    return {path.name: hashlib.sha256(path.read_bytes()).hexdigest() for path in directory.iterdir()}
+
+
+def refuses(node):
+    try:
+        node.exec("INSERT INTO old VALUES (1)")
+    except NodeError as error:
+        return "deleted, moved or replaced" in str(error)
+    return False
+
+
+@pytest.mark.parametrize("storage", ["memory", "file"])
+@pytest.mark.parametrize("then", ["stop", "write", "start", "start without a lock file"])
+def test_a_copy_in_the_same_directory_stays_whole(start, address, tmp_path, monkeypatch, then, storage):
+    """The directory keeps its inode, as a mount point does."""
+    monkeypatch.setenv("DQLITEPY_STORAGE", storage)
+    directory, copy = tmp_path / "node", tmp_path / "copy"
+    leave_open_segment(address, copy)
+    if then == "start without a lock file":
+        (copy / "dqlite-lock").unlink()
+    expected = contents(copy)
+    old = start(address, directory)
+    old.exec("CREATE TABLE old (a)")
+    support.wait_until((directory / "open-3").exists)
+    delete(directory, "-mindepth", "1")
+    for path in sorted(copy.iterdir()):
+        path.rename(directory / path.name)
+    if then == "write":
+        support.wait_until(lambda: refuses(old))
+    if then in ("stop", "write"):
+        support.end(old)
+        assert {name for name, _ in expected.items() - contents(directory).items()} <= {"reserve"}
+    # A kill while the directory has another name would let the next start begin without data.
+    renamed = tmp_path.stat().st_mtime_ns
+    assert start(address, directory).query("SELECT count(*) AS n FROM kept") == [{"n": 9}]
+    assert tmp_path.stat().st_mtime_ns == renamed
+
+
+def test_a_start_names_the_forgotten_node_that_has_its_address(start, address, tmp_path):
+    start(address, tmp_path / "first")
+    with pytest.raises(NodeError, match="first has this address"):
+        start(address, tmp_path / "second")

@@ -14,6 +14,7 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::{Fact, LINE, MANIFEST, Manifest, Run, TOKEN, VOTE_FILES, Vote, token};
+use crate::engine::lock_file::LockFile;
 use crate::memory;
 use crate::net::fork;
 
@@ -38,6 +39,7 @@ struct Loading {
 
 struct Shared {
     dir: PathBuf,
+    lock_file: Option<LockFile>,
     /// The facts about Raft's files that belong in the file `manifest`. This lock is never held during I/O, because every write to
     /// the Raft log takes it.
     facts: Mutex<Facts>,
@@ -83,6 +85,7 @@ impl Recorder {
         Self {
             shared: Arc::new(Shared {
                 dir: dir.to_owned(),
+                lock_file: LockFile::of(dir).ok(),
                 facts: Mutex::new(facts),
                 wake: Condvar::new(),
                 stored: Mutex::new(Stored { token, lines }),
@@ -204,6 +207,7 @@ impl Recorder {
         self.shared.write().and_then(|file| file.sync_data()).or_else(|_| {
             // A full disk must not keep the log from being cut. The next write creates the file again.
             let mut stored = self.shared.stored.lock();
+            self.shared.check_directory(&stored)?;
             stored.lines.clear();
             match fs::remove_file(dir.join(MANIFEST)) {
                 Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
@@ -256,9 +260,25 @@ impl Shared {
         }
     }
 
+    /// Fails if the directory was replaced, so that its manifest describes another log.
+    fn check_directory(&self, stored: &Stored) -> io::Result<()> {
+        let is_replaced = match LockFile::of(&self.dir) {
+            Ok(now) => self.lock_file.is_some_and(|before| before != now),
+            Err(_) => token(&self.dir)
+                .zip(stored.token)
+                .is_some_and(|(now, before)| now != before),
+        };
+        if is_replaced {
+            Err(ErrorKind::NotFound.into())
+        } else {
+            Ok(())
+        }
+    }
+
     /// Writes the changed lines to the file `manifest`, and returns that file without syncing it.
     fn write(&self) -> io::Result<File> {
         let mut stored = self.stored.lock();
+        self.check_directory(&stored)?;
         let wanted: Vec<Fact> = {
             let facts = self.facts.lock();
             let votes = facts.votes.iter().copied().map(Fact::Vote);

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 
 use crate::client::{Identity, ReadIndex, WakeSlot};
 use crate::engine::cipher::Ended;
+use crate::engine::lock_file::LockFile;
 use crate::engine::{self, Dialled, Piece, Progress, Reach, Stage, Start, Status};
 use crate::error::{Error, Kind, Result};
 use crate::log;
@@ -75,6 +76,8 @@ pub(crate) struct EngineCallbacks {
     refused: Mutex<Refused>,
     /// The device and inode of the data directory at startup, to detect that it was moved or replaced.
     place: OnceLock<(u64, u64)>,
+    /// The lock file at startup, to detect that the files were replaced within the same directory.
+    lock_file: OnceLock<LockFile>,
     looked_at_place: Mutex<Instant>,
     look: DiskProbe,
     outage: Mutex<Outage>,
@@ -125,6 +128,7 @@ impl EngineCallbacks {
             newcomers: Newcomers::default(),
             refused: Mutex::default(),
             place: OnceLock::new(),
+            lock_file: OnceLock::new(),
             looked_at_place: Mutex::new(Instant::now()),
             look: DiskProbe::default(),
             outage: Mutex::default(),
@@ -358,9 +362,18 @@ impl EngineCallbacks {
     /// Returns true if the data directory was deleted, moved or replaced. The node must not continue in that case, because a
     /// restart would not find the data that it writes.
     pub(crate) fn is_dir_gone(&self) -> bool {
-        let dir = self.dir.clone();
-        let now = self.look.within(LOOK_AT_DIR, move || files::identity(&dir));
-        matches!((now.flatten(), self.place.get()), (Some(now), Some(before)) if now != *before)
+        let (dir, place, lock_file) = (self.dir.clone(), self.place.get().copied(), self.lock_file());
+        let is_gone = move || {
+            files::identity(&dir)
+                .zip(place)
+                .is_some_and(|(now, before)| now != before)
+                || lock_file.is_some_and(|it| it.is_replaced_in(&dir))
+        };
+        self.look.within(LOOK_AT_DIR, is_gone).unwrap_or(false)
+    }
+
+    pub(crate) fn lock_file(&self) -> Option<LockFile> {
+        self.lock_file.get().copied()
     }
 
     fn refuse(&self, peer: u64, why: &str) {
@@ -412,6 +425,9 @@ impl engine::Owner for EngineCallbacks {
         self.prepared.store(true, Ordering::Release);
         if let Some(place) = files::identity(&self.dir) {
             let _ = self.place.set(place);
+        }
+        if let Ok(lock_file) = LockFile::of(&self.dir) {
+            let _ = self.lock_file.set(lock_file);
         }
         files::remove_drafts(&self.dir)?;
         let plan = *self.plan.lock();

@@ -1,41 +1,29 @@
 //! Lists the nodes that run in this process, so that a second handle attaches to a node instead of starting it again.
 
 use std::fs;
-use std::io::{self, ErrorKind};
-use std::os::unix::fs::MetadataExt;
+use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use parking_lot::Mutex;
 
+use crate::engine::lock_file::LockFile;
 use crate::engine::store::StorageMode;
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::metrics::Metrics;
 use crate::net::Address;
-use crate::net::fork::{self, PerProcess};
+use crate::net::fork::PerProcess;
 use crate::node::config::{Config, Goal};
 use crate::node::directory::{files, node_id};
 use crate::node::instance::Instance;
 
 /// The nodes that run in this process.
-static RUNNING: PerProcess<Mutex<Vec<Listed>>> = PerProcess::new();
+static RUNNING: PerProcess<Mutex<Vec<Weak<Instance>>>> = PerProcess::new();
 
 /// Held while orphans are being stopped. An *orphan* is a running node whose data directory was deleted, emptied or replaced.
 static STOPPING_ORPHANS: PerProcess<Mutex<()>> = PerProcess::new();
-
-struct Listed {
-    instance: Weak<Instance>,
-    /// The result of `lock_file` when the node had started.
-    lock_file: Option<(u64, u64)>,
-}
-
-/// Returns the device and inode of a data directory's lock file. They identify the directory: a running node keeps that file open,
-/// so no later file gets the same numbers.
-fn lock_file(dir: &Path) -> io::Result<(u64, u64)> {
-    fs::metadata(dir.join("dqlite-lock")).map(|found| (found.dev(), found.ino()))
-}
 
 /// Removes the files that an orphan has created in the new directory: unused log segments, its vote and its list of members. With
 /// them a new node would wait for the old cluster. A directory that names a node or has a log entry is left alone.
@@ -70,8 +58,7 @@ impl Instance {
     /// Makes a node that has started available to the other handles of this process.
     pub(crate) fn publish(self: &Arc<Self>) {
         self.callbacks.reads().set_connector(self.connector(Metrics::new()));
-        let (instance, lock_file) = (Arc::downgrade(self), lock_file(&self.dir).ok());
-        RUNNING.get().lock().push(Listed { instance, lock_file });
+        RUNNING.get().lock().push(Arc::downgrade(self));
     }
 
     /// Returns the node of this process that runs on the data directory `dir`, if any.
@@ -96,15 +83,13 @@ impl Instance {
     /// Returns all nodes of this process, including stopped ones that still have a handle.
     fn known() -> Vec<Arc<Self>> {
         let mut running = RUNNING.get().lock();
-        running.retain(|it| it.instance.strong_count() > 0);
-        running.iter().filter_map(|it| it.instance.upgrade()).collect()
+        running.retain(|it| it.strong_count() > 0);
+        running.iter().filter_map(Weak::upgrade).collect()
     }
 
     fn is_orphan(&self) -> bool {
-        let is_me = |it: &&Listed| std::ptr::eq(it.instance.as_ptr(), self);
-        let before = RUNNING.get().lock().iter().find(is_me).and_then(|it| it.lock_file);
-        match lock_file(&self.dir) {
-            Ok(now) => before.is_some_and(|before| before != now),
+        match LockFile::of(&self.dir) {
+            Ok(now) => self.callbacks.lock_file().is_some_and(|before| before != now),
             Err(error) => error.kind() == ErrorKind::NotFound,
         }
     }
@@ -133,7 +118,7 @@ impl Instance {
                 orphans.push(node);
             }
         }
-        // Also without orphans: another start may have moved this directory aside for the moment.
+        // Also without orphans: another start may be clearing this directory.
         let _stopping = STOPPING_ORPHANS.get().lock();
         orphans.retain(|orphan| !orphan.is_stopped());
         for orphan in &orphans {
@@ -145,41 +130,18 @@ impl Instance {
         orphans
             .iter()
             .try_for_each(|orphan| files::check_unlocked(&orphan.dir))?;
-        Self::stop_without_directories(&orphans)?;
-        orphans.iter().try_for_each(|orphan| remove_leftovers(&orphan.dir))
-    }
-
-    /// Stops `orphans` while the new directories at their paths are moved aside. An engine that stops cuts, renames and removes
-    /// files by their paths, which would damage a restored copy.
-    fn stop_without_directories(orphans: &[Arc<Self>]) -> Result<()> {
-        let mut moved = Vec::new();
-        for Self { dir, .. } in orphans.iter().map(Arc::as_ref) {
-            let mut aside = dir.clone().into_os_string();
-            aside.push(format!(".starting-{:016x}", fork::random()));
-            // This fails if there is no new directory, or if it is a mount point.
-            if fs::rename(dir, &aside).is_ok() {
-                moved.push((aside, dir));
-            }
-        }
+        // This creates a missing lock file, by which an engine that stops sees that the files are not its own.
+        let _locks: Vec<_> = orphans.iter().map(|it| files::DirectoryLock::take(&it.dir)).collect();
         let deadline = Instant::now() + limits::STOP.get();
-        let mut outcome = Ok(());
-        for orphan in orphans {
+        for orphan in &orphans {
             // Other errors only say that its files are missing.
             if let Err(late) = orphan.stop(deadline)
                 && late.kind() == Kind::Timeout
             {
-                outcome = Err(late);
+                return Err(late);
             }
         }
-        for (aside, dir) in moved {
-            if let Err(error) = fs::rename(&aside, dir) {
-                let (aside, dir) = (aside.display(), dir.display());
-                outcome = Err(Error::internal(format!(
-                    "{aside} cannot get its name {dir} back: {error}; rename it before the next start"
-                )));
-            }
-        }
-        outcome
+        orphans.iter().try_for_each(|orphan| remove_leftovers(&orphan.dir))
     }
 
     /// Attaches to the node that runs in this process on `config.dir`. Returns None if there is no such node. If the node has

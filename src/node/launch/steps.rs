@@ -24,7 +24,14 @@ use crate::node::start::{Plan, plan};
 
 /// Starts a node. If this process already runs a node on the directory of `config`, attaches to that node instead.
 pub(crate) fn start_or_attach(config: &Config) -> Result<Arc<Instance>> {
-    Instance::attach_to_running(config)?.map_or_else(|| start(config), Ok)
+    let name_holder = |error: Error| match Instance::running_at(&config.address.to_string()) {
+        Some(other) => error.with(format!(
+            "the node of this process in {} has this address until it is stopped",
+            other.dir().display()
+        )),
+        None => error,
+    };
+    Instance::attach_to_running(config)?.map_or_else(|| start(config).map_err(name_holder), Ok)
 }
 
 /// Starts a node, repairing damaged files if possible. If the engine fails to start in a new directory, the files created so far
