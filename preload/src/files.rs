@@ -40,6 +40,9 @@ unsafe fn handle<const N: usize>(
     let handled = keeping_errno(|| unsafe {
         paths.iter().for_each(|(at, path)| refresh(*at, *path));
         let names = paths.map(|(at, path)| Name::new(at, path));
+        if names[0].kind != Kind::Missing {
+            names.iter().try_for_each(|name| protect_node(name.at, name.path))?;
+        }
         guarded(Err(Errno(libc::EIO)), || decide(names, &|| succeeded(call().into())))
     });
     match handled {
@@ -139,36 +142,29 @@ pub(crate) fn is_writable(path: &Path) -> io::Result<()> {
     succeeded(unsafe { libc::faccessat(AT_FDCWD, parent.as_ptr(), libc::W_OK | libc::X_OK, libc::AT_EACCESS) }.into())
 }
 
-/// Refuses to delete a file of a data directory that lies in the folder. A program that empties its folder would otherwise
-/// destroy this host's copy of all databases, and on a single host nothing could undo that.
-fn protect_node(name: Name<'_>) -> Result<(), Errno> {
-    let settings = link::settings().filter(|_| name.kind != Kind::Missing);
-    let Some((settings, directory)) = settings.and_then(|it| Some((it, it.inner_directory?))) else {
+/// Refuses to change a file of a data directory that lies in the folder. A program that empties its folder, or restores a copy
+/// of it, would otherwise destroy this host's copy of all databases, and on a single host nothing could undo that.
+#[inline(never)]
+pub(crate) fn protect_node(at: c_int, path: &Path) -> Result<(), Errno> {
+    let Some((settings, directory)) = link::loaded().and_then(|it| Some((it, it.inner_directory?))) else {
         return Ok(());
     };
-    // On the stack, for signal handlers.
-    let mut buffer = [0; libc::PATH_MAX as usize];
-    let parent = name.path.parent().unwrap_or(name.path).as_os_str().as_bytes();
+    let mut buffer: kernel::PathBuffer = [0; _];
+    let parent = path.parent().unwrap_or(path).as_os_str().as_bytes();
     let room = buffer.get_mut(..=parent.len()).and_then(<[u8]>::split_last_mut);
     room.into_iter().for_each(|(_, room)| room.copy_from_slice(parent));
-    // SAFETY: the buffer holds a string, and zeros are a valid `stat`.
-    let is_inside = unsafe {
-        let mut found: libc::stat = std::mem::zeroed();
-        libc::fstatat(name.at, buffer.as_ptr().cast(), &raw mut found, libc::AT_EMPTY_PATH) == 0
-            && (found.st_dev, found.st_ino) == directory
-    };
-    if !is_inside {
+    let found = kernel::status(at, buffer.as_ptr().cast(), libc::AT_EMPTY_PATH);
+    if !found.is_ok_and(|it| (it.st_dev, it.st_ino) == directory) {
         return Ok(());
     }
     let message = format!(
-        "{} belongs to the node, and was not deleted. What to do: move {DEFAULT_DIRECTORY} out of the folder, and name it with --dir",
-        name.path.display()
+        "{} belongs to the node, and was not changed. What to do: leave {DEFAULT_DIRECTORY} out, or move it out of the folder and name it with --dir",
+        path.display()
     );
-    Err(settings.refuse(libc::EPERM, &message))
+    Err(guarded(Errno(libc::EPERM), || settings.refuse(libc::EPERM, &message)))
 }
 
 fn delete([name]: [Name<'_>; 1], call: Call<'_>) -> Handled {
-    protect_node(name)?;
     let settings = link::settings().filter(|_| matches!(name.kind, Kind::Placeholder | Kind::Sqlite));
     let Some((settings, (path, relative))) = settings.and_then(|it| Some((it, name.below(it)?))) else {
         return Ok(false);

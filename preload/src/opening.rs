@@ -1,8 +1,9 @@
 //! Replaces `open` and `fopen`. In place of a placeholder, a reader gets a snapshot of the database, and a writer an empty
 //! temporary file, which replaces the database when it is closed.
 
-use std::ffi::{c_char, c_int, c_void};
+use std::ffi::{OsStr, c_char, c_int, c_void};
 use std::os::fd::{AsRawFd, FromRawFd, IntoRawFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
 use std::ptr;
 
 use libc::{
@@ -10,6 +11,7 @@ use libc::{
     mode_t,
 };
 
+use crate::files::protect_node;
 use crate::kernel::{self, errno, fail, keeping_errno, set_errno, system_call};
 use crate::link::{COPY_PATIENCE, Errno, Settings};
 use crate::names::{Kind, in_folder};
@@ -48,6 +50,11 @@ unsafe fn divert(at: c_int, path: *const c_char, flags: c_int) -> Opened {
     };
     keeping_errno(|| {
         let mut found = look();
+        if flags & (O_ACCMODE | O_CREAT | O_TRUNC) != 0 && found.1 != Err(libc::EFAULT) {
+            // SAFETY: the caller's promise.
+            let path = unsafe { text(path) }.unwrap_or_default();
+            protect_node(at, OsStr::from_bytes(path.to_bytes()).as_ref())?;
+        }
         if found.0 == Kind::Other
             && (found.1.is_err()
                 || matches!(

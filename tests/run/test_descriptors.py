@@ -91,3 +91,14 @@ def test_ordinary_files_need_no_malloc(shared, tmp_path):
         }""")
     execute("cc", tmp_path / "main.c", "-o", tmp_path / "main")
     assert shared.attach(tmp_path / "main").stdout == "0"
+
+
+def test_restoring_the_whole_folder_spares_the_node_in_it(host):
+    script = """
+        sqlite3 a.db 'CREATE TABLE t(a)'; cp -a . ../saved; sqlite3 a.db 'INSERT INTO t VALUES (1)'
+        cp -a ../saved/. . || echo refused; mv ../saved/.dqlitepy/* .dqlitepy || echo refused
+        "$0" run --attach . -- sqlite3 a.db 'INSERT INTO t VALUES (2)' && "$0" folder list . >&2
+    """
+    run = (PROGRAM, "run", "--databases=.", "--address", host.address, "--")
+    assert execute(*run, "sh", "-c", script, PROGRAM, cwd=host.folder).stdout == "refused\n" * 2
+    assert execute(*run, "sqlite3", "a.db", "SELECT a FROM t", cwd=host.folder).stdout == "2\n"

@@ -27,6 +27,7 @@ def test_the_variables_of_the_image_suffice(tmp_path, options):
     for sql in (WRITE[2], "SELECT * FROM t"):
         done = in_own_network(PROGRAM, "run", "--databases=.", *options, "--", *WRITE[:2], sql, cwd=tmp_path, **variables)
         assert done.stdout == "7\n"
+    assert (tmp_path / "node/private.key").exists() == (not options)
 
 
 @pytest.mark.needs("sqlite3")

@@ -47,7 +47,7 @@ impl Answers {
                 let paths = [from.as_deref(), to.as_deref()];
                 (
                     "renaming",
-                    paths[0].unwrap_or("a file"),
+                    paths[0].map_or("a file", |path| if path.is_empty() { "the folder" } else { path }),
                     self.rename(paths, *replaces, *content, client),
                 )
             }

@@ -240,7 +240,7 @@ impl Folder {
     pub(crate) fn log_deletion(&self, path: &str) {
         let directory = self.rule.directory.display();
         self.host.info(&format!(
-            "the database {path} was deleted; `dqlitepy folder undelete {directory} {path}` brings it back"
+            "the database {path} was deleted; `dqlitepy folder undelete {directory} {path}` brings it back, with `--as NEW` if the path is in use"
         ));
     }
 }

@@ -33,6 +33,7 @@ pub(super) fn run(mut options: Run) -> std::result::Result<i32, Exit> {
     let parts = Parts::find()?;
     let rule = create_folders(&options)?;
     let mark = starting::mark(&rule.directory);
+    keep_on_loopback(&mut options, &rule.directory);
     check_bind(&options, &rule.directory)?;
     let has = |name| rule.directory.join(name).exists();
     let has_address = has("info.yaml");
@@ -43,7 +44,7 @@ pub(super) fn run(mut options: Run) -> std::result::Result<i32, Exit> {
     }
     if options.node.address.is_none() && options.node.cluster.is_empty() && !has_address {
         options.node.address = Some(match &options.node.bind {
-            Some(bind) => local_address(bind),
+            Some(bind) => bind.clone(),
             None => loopback_address(&rule.root)?,
         });
     }
@@ -178,11 +179,16 @@ fn create_folders(options: &Run) -> Result<Rule> {
     Ok(Rule::new(root, &directory, &options.except)?)
 }
 
-/// Returns the address at which this host reaches a node that listens at `bind`.
-fn local_address(bind: &str) -> String {
-    match bind.parse::<SocketAddr>() {
-        Ok(at) if at.ip().is_unspecified() => format!("127.0.0.1:{}", at.port()),
-        _ => bind.to_owned(),
+/// The image sets `DQLITEPY_BIND`, which must not open a lone program's databases to the network.
+fn keep_on_loopback(options: &mut Run, directory: &Path) {
+    let node = &mut options.node;
+    let is_wildcard = |bind: &mut String| bind.parse::<SocketAddr>().is_ok_and(|at| at.ip().is_unspecified());
+    let is_local = !directory.join("info.yaml").exists() || directory.join(privacy::FILE).exists();
+    if is_local && node.address.is_none() && node.cluster.is_empty() && node.bind.take_if(is_wildcard).is_some() {
+        say(
+            "info",
+            "the node listens only on loopback: a --bind to all interfaces needs --address",
+        );
     }
 }
 

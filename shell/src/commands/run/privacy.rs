@@ -12,7 +12,7 @@ use super::options::Run;
 use crate::failure::{Failure, Result, file_failed};
 use crate::terminal::say;
 
-const FILE: &str = "private.key";
+pub(super) const FILE: &str = "private.key";
 const KEY_DIGITS: usize = 32;
 
 /// Creates or removes the key before the node starts. `options` are still as the operator has given them.
