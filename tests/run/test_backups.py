@@ -2,6 +2,7 @@
 
 import json
 import os
+import random
 import re
 import shutil
 import signal
@@ -246,3 +247,27 @@ def test_a_staging_copy_does_not_get_the_store_during_a_restart_of_production(ho
     production.once("--backup", store, program=insert(2))
     assert stored_rows(store) == ["1", "2"]
     staging.start(*both).wait_for_log("is not backed up")
+
+
+def test_each_reported_state_of_a_path_restores_after_random_renames(host, store):
+    chance, paths, reported = random.Random(1), ["app.db", "b.db"], []
+    model = {path: [] for path in paths}
+    host.start().ready()
+    for step in range(8):
+        for path in paths:
+            host.attach(*insert(f"'{path}{step}'", path))
+            model[path] = [*model[path], f"{path}{step}"]
+        one, other = chance.sample(paths, 2)
+        script, model[one], model[other] = chance.choice(
+            [
+                (REPLACE.replace("app.db", one), model[one], model[other]),
+                (f"mv {other} {one}", model[other], []),
+                (f"rm {other}", model[one], []),
+            ]
+        )
+        host.attach("sh", "-c", script)
+        done = execute(PROGRAM, "backup", host.address, store, "--json", *chance.choice([(), ("--database", one)]))
+        reported += [(it["path"], it["time"], model[it["path"]]) for it in json.loads(done.stdout)["databases"] if it["path"]]
+        assert stored_rows(store, path=one) == model[one]
+    for path, time, rows in reported:
+        assert stored_rows(store, "--time", time, path=path) == rows

@@ -58,9 +58,11 @@ fn read_ahead(
     let Some((catalog, later)) = next.and_then(|at| read(store, keys, Some(at), cluster).ok().flatten()) else {
         return Ok(found);
     };
+    // A catalog that was read by then also proves the rename of a known database.
+    let was_read = catalog.steps.last().is_some_and(|step| step.confirmed <= time);
     let known = found.as_ref().map(|(_, paths)| paths.clone()).unwrap_or_default();
     for (path, name) in wanted.iter().filter_map(|path| later.live.get_key_value(path)) {
-        if known.live.values().any(|other| other == name) {
+        if !was_read && known.live.values().any(|other| other == name) {
             continue;
         }
         // A database that replaces another one may still have been filled under another path. It counts only at the very

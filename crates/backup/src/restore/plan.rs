@@ -34,7 +34,7 @@ pub struct Choice {
     /// Its path in the folder of `dqlitepy run`.
     pub path: Option<String>,
     pub(super) history: HistoryId,
-    steps: Vec<Step>,
+    pub(super) steps: Vec<Step>,
     pub(super) state: State,
     /// Some if the backup did not see the database at the wanted time. The inner value is when it saw it next, if ever.
     gap: Option<Option<Time>>,
