@@ -53,7 +53,10 @@ unsafe fn divert(at: c_int, path: *const c_char, flags: c_int) -> Opened {
         if flags & (O_ACCMODE | O_CREAT | O_TRUNC) != 0 && found.1 != Err(libc::EFAULT) {
             // SAFETY: the caller's promise.
             let path = unsafe { text(path) }.unwrap_or_default();
-            protect_node(at, OsStr::from_bytes(path.to_bytes()).as_ref())?;
+            // `run --attach` opens this empty file to lock it.
+            if !path.to_bytes().ends_with(b"/run.lock") {
+                protect_node(at, OsStr::from_bytes(path.to_bytes()).as_ref())?;
+            }
         }
         if found.0 == Kind::Other
             && (found.1.is_err()

@@ -24,7 +24,8 @@ COPIERS = {
     "sed": 'LC_ALL=C sed -n "w $2" "$1"',
     "dd": 'dd status=none bs=32k if="$1" of="$2"',
     "tar": 'set -o pipefail; tar -cPSf - "$1" | tar -xPOf - > "$2"',
-    "rsync": 'rsync "$1" "$2"',
+    # By default it skips a file whose size is equal and whose time is in the same second.
+    "rsync": 'rsync --modify-window=-1 "$1" "$2"',
     "shutil": f'{PYTHON} -c "import shutil, sys; shutil.copy2(*sys.argv[1:])" "$@"',
     "php": "php -r 'exit(copy($argv[1], $argv[2]) ? 0 : 1);' \"$@\"",
     "ruby": 'ruby -rfileutils -e "FileUtils.cp(*ARGV)" "$@"',

@@ -101,4 +101,5 @@ def test_restoring_the_whole_folder_spares_the_node_in_it(host):
     """
     run = (PROGRAM, "run", "--databases=.", "--address", host.address, "--")
     assert execute(*run, "sh", "-c", script, PROGRAM, cwd=host.folder).stdout == "refused\n" * 2
-    assert execute(*run, "sqlite3", "a.db", "SELECT a FROM t", cwd=host.folder).stdout == "2\n"
+    done = execute(*run, PROGRAM, "run", "--attach", ".", "--", "sqlite3", "a.db", "SELECT a FROM t", cwd=host.folder)
+    assert done.stdout == "2\n" and "belongs to the node" not in done.stderr
