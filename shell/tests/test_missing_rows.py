@@ -107,3 +107,15 @@ def test_json_has_texts_with_control_characters_in_hex(node: Cluster, folder: Fo
     table = "CREATE TABLE t(k PRIMARY KEY, v); INSERT INTO t VALUES ('k', 'a' || char(10))"
     done = run(*accident(node, folder, table, "UPDATE t SET v = 0"), "t", "--yes", "--json")
     assert json.loads(done.stdout)["tables"][0]["unplaced"][0]["values"] == {"k": "'k'", "v": "CAST(x'610a' AS TEXT)"}
+
+
+def test_added_columns_come_back_with_converted_defaults(node: Cluster, folder: Folder) -> None:
+    values = ["'a'", "' 1.5e1x'", "'-2.5-'", "x'3132'", "''", "'0.25'"]
+    forms = ["-{}", "CAST({} AS INTEGER)", "CAST({} AS REAL)", "CAST({} AS NUMERIC)"]
+    columns = [f"{kind} DEFAULT ({form.format(value)})" for kind in ("", "TEXT", "REAL") for form in forms for value in values]
+    added = "".join(f"ALTER TABLE t ADD c{number} {column};" for number, column in enumerate(columns))
+    sql(node, f"BEGIN; CREATE TABLE t(a); INSERT INTO t VALUES (1); {added} COMMIT")
+    query = f"SELECT {', '.join(f'quote(c{number})' for number in range(len(columns)))} FROM t"
+    before = sql(node, query)
+    ok(*accident(node, folder, "SELECT 1", "DELETE FROM t"), "t", "--yes")
+    assert sql(node, query) == before

@@ -8,6 +8,7 @@ use super::syntax::{after, grouped, span};
 use crate::value::{Encoding, Value};
 
 const MOST_NESTING: usize = 32;
+const LONGEST_NUMBER: usize = 400;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Affinity {
@@ -37,12 +38,12 @@ impl Affinity {
         }
     }
 
-    /// Returns None for a real as text, whose digits depend on SQLite's version.
+    /// Returns None for a real as text if its digits depend on SQLite's version.
     fn apply(self, value: Value) -> Option<Value> {
         let is_whole = |real: f64| real.fract() == 0.0 && real.abs() < i64::MAX as f64;
         Some(match (self, value) {
             (Self::Text, Value::Integer(integer)) => Value::Text(integer.to_string()),
-            (Self::Text, Value::Real(_)) => return None,
+            (Self::Text, Value::Real(real)) => Value::Text(short_real(real)?),
             (Self::Text | Self::Blob, value) => value,
             (_, Value::Text(text)) => number(&text)
                 .and_then(|number| self.apply(number))
@@ -63,6 +64,24 @@ fn number(text: &str) -> Option<Value> {
         .ok()
 }
 
+/// Returns the number with which a text begins, or zero.
+fn leading_number(text: &str, target: Affinity) -> Option<Value> {
+    let signs = if target == Affinity::Integer { "+-" } else { "+-.eE" };
+    let start = text
+        .trim_ascii_start()
+        .split(|c: char| !c.is_ascii_digit() && !signs.contains(c))
+        .next();
+    let start = start.filter(|start| start.len() <= LONGEST_NUMBER)?;
+    let longest = (1..=start.len()).rev().find_map(|end| number(&start[..end]));
+    target.apply(longest.unwrap_or(Value::Integer(0)))
+}
+
+/// Writes a real of at most 15 digits that needs no exponent.
+fn short_real(real: f64) -> Option<String> {
+    let text = format!("{:?}", real + 0.0);
+    (real.is_finite() && text.len() <= 16 && !text.contains('e')).then_some(text)
+}
+
 /// Returns the value of a DEFAULT clause, or None if it is not known to be constant.
 pub(super) fn evaluate(sql: &str, affinity: Affinity, encoding: Encoding, depth: usize) -> Option<Value> {
     if depth > MOST_NESTING {
@@ -75,12 +94,16 @@ pub(super) fn evaluate(sql: &str, affinity: Affinity, encoding: Encoding, depth:
         [sign, rest @ ..] if sign.is("+") => inner(span(sql, rest), affinity)?,
         [digits] if digits.class == Class::Number => numeral("", digits.text, affinity)?,
         [sign, digits] if sign.is("-") && digits.class == Class::Number => numeral("-", digits.text, affinity)?,
-        [sign, rest @ ..] if sign.is("-") => match inner(span(sql, rest), Affinity::Numeric)? {
-            Value::Integer(integer) => Value::Integer(integer.checked_neg()?),
-            Value::Real(real) => Value::Real(-real),
-            Value::Null => Value::Null,
-            _ => return None,
-        },
+        [sign, rest @ ..] if sign.is("-") => {
+            match cast(inner(span(sql, rest), Affinity::Numeric)?, Affinity::Numeric, encoding)? {
+                Value::Integer(integer) => integer
+                    .checked_neg()
+                    .map_or(Value::Real(-(integer as f64)), Value::Integer),
+                Value::Real(real) => Value::Real(-real),
+                Value::Null => Value::Null,
+                _ => return None,
+            }
+        }
         [blob] if blob.class == Class::Blob => {
             let digits = blob.text.get(2..)?.strip_suffix('\'')?;
             let byte = |pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
@@ -131,6 +154,12 @@ fn cast(value: Value, target: Affinity, encoding: Encoding) -> Option<Value> {
         (Affinity::Blob, value) => Value::Blob(encoding.encode(Affinity::Text.apply(value)?.as_str()?)),
         (Affinity::Integer, Value::Real(real)) => Value::Integer(real as i64),
         (_, value @ (Value::Integer(_) | Value::Real(_))) => value,
+        (_, Value::Text(text)) => cast(leading_number(&text, target)?, target, encoding)?,
+        (_, Value::Blob(bytes)) if encoding == Encoding::Utf8 => cast(
+            Value::Text(String::from_utf8_lossy(&bytes).into_owned()),
+            target,
+            encoding,
+        )?,
         _ => return None,
     })
 }
