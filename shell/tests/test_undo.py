@@ -17,7 +17,7 @@ from changed_rows import SCHEMA, cluster_rows, events, random_writes
 from stores import Folder, fails, listed, ok, rfc3339, sql
 from support import PROGRAM
 from support.harness import Cluster
-from support.program import run
+from support.program import run, servers
 
 pytestmark = pytest.mark.usefixtures("isolated")
 
@@ -25,6 +25,7 @@ TABLE = "CREATE TABLE t(k INTEGER PRIMARY KEY, v); INSERT INTO t VALUES (1, 'one
 CHILD = (
     "CREATE TABLE child(k PRIMARY KEY, t REFERENCES t ON DELETE CASCADE) WITHOUT ROWID; INSERT INTO child VALUES (1, 1), (2, 2);"
 )
+KEYLESS = "CREATE TABLE n(a); INSERT INTO n VALUES (1), (2)"
 INDEX = "CREATE VIRTUAL TABLE f USING fts5(v, content = 't', content_rowid = k); INSERT INTO f(f) VALUES ('rebuild');"
 ADD, REMOVE = "INSERT INTO f(rowid, v) VALUES (new.k, new.v);", "INSERT INTO f(f, rowid, v) VALUES ('delete', old.k, old.v);"
 
@@ -53,7 +54,10 @@ def test_random_writes_are_undone_and_redone_exactly(node: Cluster, folder: Fold
         after = cluster_rows(node)
         ok(*command, "--yes", "--save-as", number)
         assert cluster_rows(node) == before != after
-        assert not events(ok(*command, "--yes", "--json"))[0]["undone"]
+        if extra == "VACUUM":
+            assert "already reverted" in fails(*command, "--yes")
+        else:
+            assert not events(ok(*command, "--yes", "--json"))[0]["undone"]
         ok("undo", node.list, "--saved", number, "--yes")
         assert cluster_rows(node) == after
 
@@ -116,6 +120,8 @@ REFUSALS = {
     "changes of the schema": ("", "ALTER TABLE t ADD x", ""),
     "altered or dropped since": ("", "", "ALTER TABLE t ADD x"),
     "VACUUM": ("CREATE TABLE n(a); INSERT INTO n VALUES (1), (2)", "UPDATE n SET a = 0", "DELETE FROM n WHERE rowid = 1; VACUUM"),
+    "renumbered": (KEYLESS, "INSERT INTO n VALUES (3)", "DELETE FROM n WHERE a = 1; VACUUM"),
+    "already reverted": (KEYLESS, "DELETE FROM n WHERE a = 2", "INSERT INTO n VALUES (2); DELETE FROM n WHERE a = 1; VACUUM"),
     "NULL in their primary key": ("CREATE TABLE n(k PRIMARY KEY)", "INSERT INTO n VALUES (NULL)", ""),
     "on UPDATE of t": (f"{INDEX} CREATE TRIGGER i AFTER INSERT ON t BEGIN {ADD} END", "", ""),
     "ordinary tables": (f"{INDEX} {CHILD} CREATE TRIGGER u UPDATE ON t BEGIN {REMOVE} {ADD} DELETE FROM child; END", "", ""),
@@ -132,42 +138,52 @@ def test_a_refusal_changes_nothing(node: Cluster, folder: Folder, reason: str) -
     assert cluster_rows(node) == rows
 
 
-@pytest.mark.parametrize(
-    ("mistake", "later", "rows"),
-    [
-        ("k = k + 10", "INSERT INTO t VALUES (1, 'new')", "1new,2two,3three,11one\none,two"),
-        ("k = k + 10", "UPDATE t SET v = 'uno' WHERE k = 11", "2two,3three,11uno\nuno,two"),
-        ("k = k - 1", "UPDATE t SET v = 'due' WHERE k = 1", "0one,1due,2three\none,due"),
-        ("k = 11, v = 'uno' WHERE k = 1", "INSERT INTO t VALUES (1, 'new')", "1new,2two,3three,11uno\nuno,two"),
-    ],
-)
-def test_a_changed_key_is_reverted_wholly_or_not(node: Cluster, folder: Folder, mistake: str, later: str, rows: str) -> None:
-    command = accident(node, folder, TABLE + CHILD.replace("DELETE", "UPDATE"), f"UPDATE t SET {mistake}", later)
-    parents = "SELECT group_concat((SELECT v FROM t WHERE t.k = t)) FROM child"
-    for _ in range(2):
-        assert "left alone" in run(*command, "--yes").stderr
-        assert sql(node, f"SELECT group_concat(k || v) FROM t; {parents}") == rows
+def test_a_later_child_does_not_get_another_parent(node: Cluster, folder: Folder) -> None:
+    swap = "UPDATE t SET k = -k; UPDATE t SET k = 4 + k"
+    command = accident(node, folder, TABLE + CHILD.replace("DELETE", "UPDATE"), swap, "INSERT INTO child VALUES (3, 3)")
+    assert "a foreign key refers" in fails(*command, "--yes")
+
+
+def test_stable_keys_allow_a_partial_undo(node: Cluster, folder: Folder) -> None:
+    mistake = "DELETE FROM t WHERE k = 1; INSERT INTO t VALUES (4, 'four')"
+    command = accident(node, folder, TABLE, mistake, "UPDATE t SET v = 'later' WHERE k = 4")
+    assert "--stable-keys" in fails(*command, "--yes")
+    assert "left alone" in run(*command, "--yes", "--stable-keys").stderr
+    assert sql(node, "SELECT group_concat(v) FROM t") == "one,two,three,later"
 
 
 def test_rows_with_random_new_keys_are_neither_lost_nor_doubled(node: Cluster, folder: Folder) -> None:
-    dice, before, mistake, later = random.Random(0), "", "", ""
-    kinds = ["INTEGER PRIMARY KEY)", "PRIMARY KEY)", "PRIMARY KEY) WITHOUT ROWID"]
-    for table, kind in zip("abc", kinds, strict=True):
-        before += f"CREATE TABLE {table}(name, v, k {kind};"
-        before += f"INSERT INTO {table} VALUES {str([(k, 0, k) for k in range(40)])[1:-1]};"
-        for _ in range(40):
-            mistake += f"UPDATE OR IGNORE {table} SET k = {dice.randrange(80)} WHERE name = {dice.randrange(40)};"
-        for name in range(40, 48):
-            later += f"INSERT OR IGNORE INTO {table} VALUES ({name}, 0, {dice.randrange(40)});"
-            later += f"UPDATE {table} SET v = 1 WHERE name = {dice.randrange(40)};"
-    command = accident(node, folder, before, f"BEGIN; {mistake} COMMIT", f"BEGIN; {later} COMMIT")
-    query = "".join(f"SELECT name, v FROM {table} ORDER BY name;" for table in "abc")
+    """Each table is one case. Names identify the rows, and only later writes set v to 'later'."""
+
+    def move() -> str:
+        one = f"k = {dice.randrange(12)} WHERE name = {dice.randrange(4)};"
+        swap = "UPDATE @ SET k = k - 100; UPDATE @ SET k = -94 - k;"
+        compact = "UPDATE OR IGNORE @ SET k = k / 2;"
+        return dice.choice([f"UPDATE OR IGNORE @ SET {one}", f"UPDATE OR IGNORE @ SET w = w + 1, {one}", swap, compact])
+
+    dice, scripts, tables = random.Random(0), ["", "", ""], [f"t{number}" for number in range(40)]
+    for table in tables:
+        kind = dice.choice(["INTEGER PRIMARY KEY)", "PRIMARY KEY)", "PRIMARY KEY) WITHOUT ROWID"])
+        before = f"CREATE TABLE @(name, v, w, k {kind}; INSERT INTO @ VALUES {str([(n, 0, 0, 2 * n) for n in range(4)])[1:-1]};"
+        row = f"WHERE name = {dice.randrange(4)};"
+        insert = f"INSERT OR IGNORE INTO @ VALUES (9, 0, 0, {dice.randrange(8)});"
+        later = dice.choice([move(), insert, f"UPDATE @ SET v = 'later' {row}", f"DELETE FROM @ {row}"])
+        scripts = [old + new.replace("@", table) for old, new in zip(scripts, [before, move(), later], strict=True)]
+    command = accident(node, folder, *(f"BEGIN; {script} COMMIT" for script in scripts))
+    query = "".join(f"SELECT '{table}', name, v FROM {table} ORDER BY name;" for table in tables)
     rows = sql(node, query)
-    assert events(run(*command, "--yes", "--json").stdout)[0]["undone"]
+    results = [run(*command, "--yes", "--table", table) for table in tables]
     assert sql(node, query) == rows
+    assert all(done.returncode == 0 or "other keys" in done.stderr or "left alone" in done.stderr for done in results)
+    assert sum("Rows reverted" in done.stdout for done in results) >= 5
 
 
-def test_a_long_chain_of_changed_keys_is_refused_if_one_row_has_changed_again(node: Cluster, folder: Folder) -> None:
-    many = "WITH n(i) AS (SELECT 4 UNION SELECT i + 1 FROM n WHERE i < 50) INSERT INTO t SELECT i, i FROM n"
-    command = accident(node, folder, TABLE + many, "UPDATE t SET k = k - 1", "UPDATE t SET v = 'due' WHERE k = 48")
-    assert "nothing was changed" in run(*command, "--yes").stderr
+def test_the_changes_of_another_cluster_are_refused(node: Cluster, folder: Folder, tmp_path: Path) -> None:
+    command = accident(node, folder, TABLE, "DELETE FROM t")
+    (tmp_path / "other").mkdir()
+    with servers(tmp_path / "other", 1) as other:
+        sql(other, TABLE + "DELETE FROM t")
+        command[1] = other.list
+        assert "another cluster" in fails(*command, "--yes")
+        assert "Rows reverted: 3" in ok(*command, "--yes", "--from-cluster", listed(folder)["cluster_id"])
+    assert "another cluster" in fails("undo", node.list, "--saved", "app.db.undo", "--yes")

@@ -48,6 +48,15 @@ pub(super) fn apply(live: &Live<'_>, plan: &mut Plan) -> Result<()> {
         .try_for_each(|(reference, before)| reference.refuse_new_orphans(live, before))
 }
 
+fn with_advice(error: dqlitepy::Error) -> Failure {
+    let mut failure = Failure::from(error);
+    if failure.message.contains("UNIQUE constraint") {
+        failure.message += ". What to do: first change the row that has taken a former value; \
+                            `dqlitepy diff --live --json` shows the later writes";
+    }
+    failure
+}
+
 fn execute(live: &Live<'_>, table: &Table, batch: &[Change], pass: usize) -> Result<()> {
     let mut statements = BTreeMap::<String, Vec<_>>::new();
     for edit in batch
@@ -59,14 +68,7 @@ fn execute(live: &Live<'_>, table: &Table, batch: &[Change], pass: usize) -> Res
         statements.entry(sql).or_default().push(parameters.0);
     }
     for (sql, sets) in statements {
-        let changed = live.session.execute_many(&sql, &sets).map_err(|error| {
-let mut failure = Failure::from(error);
-if failure.message.contains("UNIQUE constraint") {
-failure.message += ". What to do: first change the row that has taken a former value; `dqlitepy diff --live --json` \
-                                    shows the later writes";
-}
-failure
-})?;
+        let changed = live.session.execute_many(&sql, &sets).map_err(with_advice)?;
         if changed != sets.len() as u64 {
             return Err(Failure::new(format!(
                 "statements for {} rows of {} have changed {changed}",

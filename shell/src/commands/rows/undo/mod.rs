@@ -53,6 +53,9 @@ pub(crate) struct Undo {
     /// Accept that this virtual table becomes stale; may be repeated
     #[arg(long = "stale-index", value_name = "NAME")]
     stale_indexes: Vec<String>,
+    /// Confirm that no primary key was changed in the period
+    #[arg(long)]
+    stable_keys: bool,
     /// The new file with which this undo can be reverted [default: DATABASE.undo]
     #[arg(long, value_name = "FILE")]
     save_as: Option<String>,
@@ -91,8 +94,9 @@ pub(super) fn undo(options: &Undo) -> Result<()> {
     let connection = connect::connection(&options.cluster, &options.connect, 600)?;
     let mut request = read_request(options).map_err(unchanged)?;
     let (_, session) = open_live(&connection, &request.database)?;
+    request.cluster = check_cluster(&connection, &request, options).map_err(unchanged)?;
     let live = Live::new(&session)?;
-    let mut plan = Plan::new(&live, &mut request, &options.stale_indexes).map_err(unchanged)?;
+    let mut plan = Plan::new(&live, &mut request, options).map_err(unchanged)?;
     if !options.json {
         show_plan(&plan, &request)?;
     }
@@ -171,14 +175,37 @@ fn read_request(options: &Undo) -> Result<Request> {
         tables: options.tables.clone(),
         inner_tables: false,
     };
-    Request::from_states(&past.database, &compare(&old, &new)?, &selection)
+    let mut request = Request::from_states(&past.database, &compare(&old, &new)?, &selection)?;
+    request.cluster = facts["cluster_id"].as_str().map(str::to_owned);
+    Ok(request)
+}
+
+/// Returns the cluster's id, and refuses the changes of another cluster unless the user has named it.
+fn check_cluster(connection: &connect::Connection, request: &Request, options: &Undo) -> Result<Option<String>> {
+    let client = connection.client()?;
+    // A leader of go-dqlite has no status.
+    let status = client.status(&client.leader()?).unwrap_or_default();
+    let own = status["cluster_id"].as_str();
+    match request.cluster.as_deref() {
+        Some(other) if own != Some(other) && options.past.from_cluster.is_none() => {
+            let advice = match options.saved {
+                Some(_) => "remove cluster_id from the file's first line".to_owned(),
+                None => format!("say --from-cluster {other}"),
+            };
+            Err(Failure::new(format!(
+                "these changes were made in another cluster, {other}. What to do: check the addresses; if this cluster was \
+                 restored or recovered from that one, {advice}"
+            )))
+        }
+        _ => Ok(own.map(str::to_owned)),
+    }
 }
 
 /// Does everything before the commit. It plans again under the write lock, because rows may have changed meanwhile.
 fn write(live: &Live<'_>, request: &mut Request, options: &Undo, path: &str) -> Result<Plan> {
     live.session.execute_batch("PRAGMA foreign_keys = OFF")?;
     live.session.execute_batch("BEGIN IMMEDIATE")?;
-    let mut plan = Plan::new(live, request, &options.stale_indexes)?;
+    let mut plan = Plan::new(live, request, options)?;
     apply::apply(live, &mut plan)?;
     request.save(path, &mut plan.ready, live.pragma("schema_version")?)?;
     Ok(plan)

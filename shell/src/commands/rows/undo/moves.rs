@@ -1,116 +1,132 @@
-//! Keeps the two halves of a changed key together. Reverting only one would lose the row or double it.
+//! Refuses an undo in which a key or a rowid may not stand for the same row throughout.
 //!
-//! Two states cannot prove that a row has moved to another key. A wrong guess only leaves more rows alone.
+//! Two states cannot prove that a row has moved, so a sign of it is enough. A collision of hashes only adds a sign.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 
-use dqlitepy_rows::{Change, Row, Table, Value};
+use dqlitepy_rows::{Change, Row, Table};
 
-use crate::commands::rows::selection::Counts;
+use super::list::List;
+use super::plan::{Plan, ambiguous};
+use crate::commands::rows::states::live::Live;
+use crate::failure::{Failure, Result};
+use crate::output::quoted_identifier;
 
-/// A key by which other rows refer to a row, with the index of its foreign key.
-pub(super) type ParentKey = (usize, Vec<Value>);
-
-/// Hashes of what a row keeps when its key changes: its other values, and its rowid.
-type Marks = [Option<u64>; 2];
-
-/// A former row that does not come back, and may exist under another key.
-struct Sought {
-    table: usize,
-    was_deleted: bool,
-    marks: Marks,
-    keys: Vec<ParentKey>,
-}
-
-#[derive(Default)]
-pub(super) struct Moves {
-    /// The tables in which keys have both appeared and vanished.
-    tables: HashSet<usize>,
-    /// The tables in which any new row may be the only version of a former one.
-    unsure: HashSet<usize>,
-    /// The marks of the changes that are left alone: of the rows that stay, and of those that do not come back.
-    staying: HashSet<u64>,
-    absent: HashSet<u64>,
-    sought: Vec<Sought>,
-    hasher: RandomState,
-    /// The remaining changes have to be checked again.
-    pub(super) is_unsettled: bool,
-}
-
-fn has_any(set: &HashSet<u64>, marks: Marks) -> bool {
-    marks.iter().flatten().any(|mark| set.contains(mark))
-}
-
-impl Moves {
-    pub(super) fn new(tables: &[Table], counts: &[Counts]) -> Self {
-        let has_moves =
-            |index: &usize| !tables[*index].key.is_empty() && counts[*index].inserted > 0 && counts[*index].deleted > 0;
-        Self {
-            tables: (0..tables.len()).filter(has_moves).collect(),
-            ..Self::default()
-        }
-    }
-
-    fn marks(&self, index: usize, table: &Table, change: &Change) -> [Marks; 2] {
-        let rows = [change.before.as_ref(), change.after.as_ref()];
-        let rowids = rows.map(|row| row.and_then(|row| row.rowid));
-        let is_kept = |column: &usize| {
-            !table.columns[*column].is_generated && table.key.iter().all(|part| part.column != *column)
-        };
-        let marks = |row: &Row| {
-            let values: Vec<_> = (0..row.values.len())
-                .filter(is_kept)
-                .map(|column| &row.values[column])
-                .collect();
-            [
-                (!values.is_empty()).then(|| self.hasher.hash_one((index, &values))),
-                row.rowid
-                    .filter(|_| rowids[0] != rowids[1])
-                    .map(|rowid| self.hasher.hash_one((index, rowid))),
-            ]
-        };
-        rows.map(|row| row.map(marks).unwrap_or_default())
-    }
-
-    /// Notes a wanted change that is not made. `keys` are those of its former row.
-    pub(super) fn leave(&mut self, index: usize, table: &Table, change: &Change, keys: Vec<ParentKey>) {
-        if self.tables.contains(&index) {
-            let [before, after] = self.marks(index, table, change);
-            self.staying.extend(before.into_iter().flatten());
-            self.absent.extend(after.into_iter().flatten());
-            self.sought.push(Sought {
-                table: index,
-                was_deleted: change.before.is_none(),
-                marks: after,
-                keys,
-            });
-            self.is_unsettled = true;
-        }
-    }
-
-    /// Whether a change may be the other half of one that is not made.
-    pub(super) fn holds_back(&self, index: usize, table: &Table, change: &Change) -> bool {
-        self.tables.contains(&index) && {
-            let [before, after] = self.marks(index, table, change);
-            has_any(&self.absent, before)
-                || has_any(&self.staying, after)
-                || (change.after.is_none() && self.unsure.contains(&index))
-        }
-    }
-
-    /// Ends a check of all remaining changes. Returns the former keys of the rows that stay under another key.
-    pub(super) fn end_check(&mut self) -> Vec<ParentKey> {
-        let mut lost_keys = Vec::new();
-        if !self.is_unsettled {
-            for row in std::mem::take(&mut self.sought) {
-                if has_any(&self.staying, row.marks) {
-                    lost_keys.extend(row.keys);
-                } else if row.was_deleted {
-                    self.is_unsettled |= self.unsure.insert(row.table);
+/// A table whose keys may have changed is reverted wholly or not at all. Half of a move would lose a row or double it.
+pub(super) fn refuse_changed_keys(plan: &Plan, wanted: &mut List) -> Result<()> {
+    for (index, table) in plan
+        .tables
+        .iter()
+        .enumerate()
+        .filter(|(_, table)| !table.key.is_empty())
+    {
+        let (counts, has_ready) = (wanted.counts[index], plan.ready.counts[index].total() > 0);
+        let is_partial = plan.left.counts[index].total() > 0 || (has_ready && plan.done[index] > 0);
+        // A later child would get another parent without violating its foreign key.
+        let is_parent = has_ready
+            && plan
+                .references
+                .iter()
+                .any(|it| it.parent.table.eq_ignore_ascii_case(&table.name));
+        if (is_partial && counts.inserted > 0 && counts.deleted > 0)
+            || ((is_partial || is_parent) && counts.updated > 0 && has_reused_keys(&plan.tables, index, wanted)?)
+        {
+            return Err(Failure::new(format!(
+                "rows of {} may have got other keys in that period, and {}. What to do: if no primary key was changed, say \
+                 --stable-keys; otherwise adapt the output of `dqlitepy diff --sql --reverse`",
+                table.name,
+                if is_partial {
+                    "some have changed again"
+                } else {
+                    "a foreign key refers to them"
                 }
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Whether a row that seems updated has passed one of its marks to another key, or has got one from there.
+fn has_reused_keys(tables: &[Table], index: usize, wanted: &mut List) -> Result<bool> {
+    // For each mark: whether a key has lost it, whether a key has gained it, and whether one of them seems updated.
+    let (mut seen, hasher) = (HashMap::<u64, [bool; 3]>::new(), RandomState::new());
+    each_change(tables, index, wanted, |change| {
+        let sides = [&change.before, &change.after].map(|row| {
+            row.as_ref()
+                .map(|row| marks(&tables[index], row, &hasher))
+                .unwrap_or_default()
+        });
+        for (side, own) in sides.iter().enumerate() {
+            for mark in own.iter().filter(|mark| !sides[1 - side].contains(mark)) {
+                let flags = seen.entry(*mark).or_default();
+                flags[side] = true;
+                flags[2] |= change.before.is_some() && change.after.is_some();
             }
         }
-        lost_keys
+    })?;
+    Ok(seen.values().any(|flags| *flags == [true; 3]))
+}
+
+/// Returns hashes of what a row may keep when its key changes: all other values, the unique ones, and its rowid.
+fn marks(table: &Table, row: &Row, hasher: &RandomState) -> Vec<u64> {
+    let others = row.values.iter().enumerate().filter(|(column, _)| {
+        !table.columns[*column].is_generated && table.key.iter().all(|part| part.column != *column)
+    });
+    let unique = others
+        .clone()
+        .filter(|(column, _)| table.columns[*column].affects_uniqueness);
+    let lists: [Vec<_>; 2] = [others.collect(), unique.collect()];
+    let hashes = lists
+        .iter()
+        .filter(|list| !list.is_empty())
+        .map(|list| hasher.hash_one(list));
+    hashes.chain(row.rowid.map(|rowid| hasher.hash_one(rowid))).collect()
+}
+
+/// After a possible VACUUM, rowids are trusted only if every row is where the period has left it, and none is back elsewhere.
+pub(super) fn refuse_renumbered_rows(live: &Live<'_>, plan: &Plan, wanted: &mut List) -> Result<()> {
+    for (index, table) in plan.tables.iter().enumerate().filter(|(_, table)| table.key.is_empty()) {
+        let counts = wanted.counts[index];
+        if plan.ready.counts[index].total() < counts.total()
+            || (counts.inserted > 0 && has_former_rows(live, &plan.tables, index, wanted)?)
+        {
+            return Err(ambiguous(
+                table,
+                "it has no primary key, and they may have been renumbered by VACUUM, or already reverted",
+            ));
+        }
     }
+    Ok(())
+}
+
+/// Whether the table has a row that equals one that the undo would add.
+fn has_former_rows(live: &Live<'_>, tables: &[Table], index: usize, wanted: &mut List) -> Result<bool> {
+    let (mut added, hasher) = (HashMap::<u64, i64>::new(), RandomState::new());
+    each_change(tables, index, wanted, |change| {
+        for (row, count) in [(&change.before, -1), (&change.after, 1)] {
+            if let Some(row) = row {
+                *added.entry(hasher.hash_one(&row.values)).or_default() += count;
+            }
+        }
+    })?;
+    let (table, mut is_found) = (&tables[index], false);
+    let columns: Vec<String> = table
+        .columns
+        .iter()
+        .map(|column| quoted_identifier(&column.name))
+        .collect();
+    live.select(&columns, &quoted_identifier(&table.name), &[], |values| {
+        is_found |= added.get(&hasher.hash_one(values)).is_some_and(|count| *count > 0);
+    })?;
+    Ok(is_found)
+}
+
+fn each_change(tables: &[Table], index: usize, list: &mut List, mut take: impl FnMut(&Change)) -> Result<()> {
+    list.read(tables, |table, batch| {
+        if table == index {
+            batch.iter().for_each(&mut take);
+        }
+        Ok(())
+    })
 }

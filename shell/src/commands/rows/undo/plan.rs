@@ -5,17 +5,17 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use dqlitepy_rows::{Change, Object, Row, Schema, Table, Value};
 
 use super::list::List;
-use super::moves::{Moves, ParentKey};
 use super::references::Reference;
 use super::request::Request;
 use super::triggers::Triggers;
+use super::{Undo, moves};
 use crate::commands::rows::render::sql::{Edit, identity};
 use crate::commands::rows::states::live::{Live, Parameters};
 use crate::failure::{Failure, Result};
 use crate::output::quoted_identifier;
 
-/// How often the changes are searched for those that depend on a row that is left alone.
-const MOST_CHECKS: usize = 20;
+/// How many generations of children stay deleted with their parent. For deeper ones the check of foreign keys fails.
+const MOST_GENERATIONS: usize = 16;
 
 pub(super) struct Plan {
     /// The request's tables, with their present unique indexes.
@@ -33,7 +33,7 @@ pub(super) struct Plan {
 
 impl Plan {
     /// Only reads. The result holds as long as the session has the write lock.
-    pub(super) fn new(live: &Live<'_>, request: &mut Request, stale_indexes: &[String]) -> Result<Self> {
+    pub(super) fn new(live: &Live<'_>, request: &mut Request, options: &Undo) -> Result<Self> {
         let schema = live.schema()?;
         let tables = present_tables(&schema, request)?;
         let changed = tables
@@ -49,17 +49,12 @@ impl Plan {
             tables,
         };
         let (mut lost_keys, mut keywords) = (HashSet::new(), vec![BTreeSet::new(); plan.tables.len()]);
-        let mut moves = Moves::new(&plan.tables, &request.wanted.counts);
         request.wanted.read(&plan.tables, |index, batch| {
             let table = &plan.tables[index];
-            for (present, wanted) in present_rows(live, table, &batch)?.into_iter().zip(batch) {
+            for (present, Change { before, mut after }) in present_rows(live, table, &batch)?.into_iter().zip(batch) {
                 let is =
                     |row: &Option<Row>| row.as_ref().map(|row| &row.values) == present.as_ref().map(|row| &row.values);
-                let (is_ready, is_done) = (is(&wanted.before), is(&wanted.after));
-                if !is_ready && !is_done {
-                    lost_keys.extend(leave(&plan.references, &mut moves, index, table, &wanted));
-                }
-                let mut after = wanted.after;
+                let (is_ready, is_done) = (is(&before), is(&after));
                 if let (Some(present), Some(after)) = (&present, &mut after) {
                     after.rowid = present.rowid;
                 }
@@ -70,14 +65,20 @@ impl Plan {
                     keywords[index].extend(Edit::passes(table, &change).iter().flatten().map(Edit::keyword));
                     plan.ready.push(index, &change)?;
                 } else {
+                    if before.is_none() {
+                        lost_keys.extend(parent_keys(&plan.references, table, &change));
+                    }
                     plan.left.push(index, &change)?;
                 }
             }
             Ok(())
         })?;
-        plan.leave_dependents(lost_keys, moves)?;
+        plan.leave_children(lost_keys)?;
         if request.schema_version != Some(live.pragma("schema_version")?) {
-            plan.refuse_ambiguous_rowids()?;
+            moves::refuse_renumbered_rows(live, &plan, &mut request.wanted)?;
+        }
+        if !options.stable_keys {
+            moves::refuse_changed_keys(&plan, &mut request.wanted)?;
         }
         let edited: Vec<_> = plan
             .tables
@@ -86,17 +87,16 @@ impl Plan {
             .filter(|(_, keywords)| !keywords.is_empty())
             .collect();
         let triggers = Triggers::new(&schema, &edited);
-        triggers.refuse_stale_indexes(&request.others, stale_indexes)?;
+        triggers.refuse_stale_indexes(&request.others, &options.stale_indexes)?;
         plan.triggers = triggers.affected();
         Ok(plan)
     }
 
     /// A deleted row stays deleted if a new row has its key. Its children must not come back as those of the new row.
-    /// The other half of a changed key is left alone too.
-    fn leave_dependents(&mut self, mut lost_keys: HashSet<ParentKey>, mut moves: Moves) -> Result<()> {
-        for _ in 0..MOST_CHECKS {
-            if !std::mem::take(&mut moves.is_unsettled) && lost_keys.is_empty() {
-                return Ok(());
+    fn leave_children(&mut self, mut lost_keys: HashSet<(usize, Vec<Value>)>) -> Result<()> {
+        for _ in 0..MOST_GENERATIONS {
+            if lost_keys.is_empty() {
+                break;
             }
             let (mut ready, parents) = (List::new(self.tables.len())?, std::mem::take(&mut lost_keys));
             self.ready.read(&self.tables, |index, batch| {
@@ -109,8 +109,10 @@ impl Plan {
                             .and_then(|row| reference.child.values(table, &row.values));
                         key.is_some_and(|key| parents.contains(&(number, loosely(key))))
                     });
-                    if is_child || moves.holds_back(index, table, change) {
-                        lost_keys.extend(leave(&self.references, &mut moves, index, table, change));
+                    if is_child && change.before.is_none() {
+                        lost_keys.extend(parent_keys(&self.references, table, change));
+                    }
+                    if is_child {
                         self.left.push(index, change)
                     } else {
                         ready.push(index, change)
@@ -118,29 +120,12 @@ impl Plan {
                 })
             })?;
             self.ready = ready;
-            lost_keys.extend(moves.end_check());
-        }
-        Err(Failure::new(
-            "a row has changed again, and a long chain of children or changed keys depends on it. What to do: choose other \
-             tables with --table, or adapt the output of `dqlitepy diff --sql --reverse`",
-        ))
-    }
-
-    /// After a possible VACUUM, rowids are trusted only if every row of a table is where it is expected.
-    fn refuse_ambiguous_rowids(&self) -> Result<()> {
-        for (index, table) in self.tables.iter().enumerate().filter(|(_, table)| table.key.is_empty()) {
-            if self.left.counts[index].total() > 0 || (self.done[index] > 0 && self.ready.counts[index].total() > 0) {
-                return Err(ambiguous(
-                    table,
-                    "it has no primary key, and a VACUUM may have renumbered them",
-                ));
-            }
         }
         Ok(())
     }
 }
 
-fn ambiguous(table: &Table, reason: &str) -> Failure {
+pub(super) fn ambiguous(table: &Table, reason: &str) -> Failure {
     Failure::new(format!(
         "the rows of {} are ambiguous: {reason}. What to do: choose other tables with --table; `dqlitepy restore \
          --missing-rows` brings deleted rows back",
@@ -148,15 +133,8 @@ fn ambiguous(table: &Table, reason: &str) -> Failure {
     ))
 }
 
-/// Notes a wanted change that is not made, and returns the keys of a row that stays deleted.
-fn leave(references: &[Reference], moves: &mut Moves, index: usize, table: &Table, change: &Change) -> Vec<ParentKey> {
-    let keys = parent_keys(references, table, change);
-    moves.leave(index, table, change, keys.clone());
-    if change.before.is_none() { keys } else { Vec::new() }
-}
-
-/// Returns the keys by which other rows would refer to a reverted row.
-fn parent_keys(references: &[Reference], table: &Table, change: &Change) -> Vec<ParentKey> {
+/// Returns the keys by which other rows would refer to a reverted row, each with the index of its foreign key.
+fn parent_keys(references: &[Reference], table: &Table, change: &Change) -> Vec<(usize, Vec<Value>)> {
     let key = |reference: &Reference| reference.parent.values(table, &change.after.as_ref()?.values);
     references
         .iter()

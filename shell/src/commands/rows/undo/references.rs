@@ -11,7 +11,7 @@ use crate::output::quoted_identifier;
 
 /// A table and some of its columns.
 pub(super) struct Columns {
-    table: String,
+    pub(super) table: String,
     names: Vec<String>,
 }
 

@@ -17,6 +17,8 @@ const FORMAT: &str = "dqlitepy-undo 1";
 pub(super) struct Request {
     /// A name, or a path under `run`.
     pub(super) database: String,
+    /// The id of the cluster in which the changes were made, if it is known.
+    pub(super) cluster: Option<String>,
     pub(super) tables: Vec<Table>,
     /// `before` is what a row must be now, and `after` what it becomes.
     pub(super) wanted: List,
@@ -66,6 +68,7 @@ impl Request {
         let version = states.old.schema_version();
         let mut request = Self {
             database: database.to_owned(),
+            cluster: None,
             tables: chosen.iter().map(|pair| pair.table.clone()).collect(),
             wanted: List::new(chosen.len())?,
             schema_version: (version == states.new.schema_version()).then_some(version.into()),
@@ -125,6 +128,7 @@ impl Request {
             .ok_or_else(invalid)?;
         Ok(Self {
             database: database.to_owned(),
+            cluster: header["cluster_id"].as_str().map(str::to_owned),
             tables,
             wanted,
             schema_version: header["schema_version"].as_i64(),
@@ -155,6 +159,7 @@ impl Request {
             .collect();
         let header = json!({
             "format": FORMAT, "database": self.database, "schema_version": schema_version, "rows": made.total(), "tables": tables,
+            "cluster_id": self.cluster,
         });
         let file = TemporaryFile::beside(path)?;
         let written = file.file().write_all(format!("{header}\n").as_bytes());
