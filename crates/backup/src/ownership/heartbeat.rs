@@ -69,6 +69,11 @@ pub fn note_stop(store: &dyn Store, cluster: ClusterId, leader: &str, is_final: 
     );
 }
 
+/// Whether the cluster's last heartbeat has left the store to a successor.
+pub fn is_final(store: &dyn Store, cluster: ClusterId) -> Result<bool> {
+    Ok(read_json(store, &heartbeat_path(cluster))?.is_some_and(|heartbeat| heartbeat["final"] == true))
+}
+
 /// Records a single backup for `last_sign` and `last_single_backup`. A store that forbids replacing files keeps the first record.
 pub fn note_single_backup(store: &dyn Store, cluster: ClusterId, leader: &str) {
     let _ = write_sign(store, &single_backup_path(cluster), leader, json!({"stopped": true}));

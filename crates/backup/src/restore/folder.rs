@@ -183,6 +183,28 @@ pub fn plan(
             )));
         }
     }
+    // Only a later catalog has the paths of later databases. It serves messages, so its damage does not matter.
+    let newest = (time.is_some() && !plan.omitted.is_empty()).then(|| read(store, keys, None, cluster));
+    let newest = newest
+        .and_then(|found| found.ok().flatten())
+        .map(|(_, paths)| paths)
+        .unwrap_or_default();
+    for reason in &mut plan.omitted {
+        if let Some(name) = reason.split(' ').find(|word| is_generated(word)) {
+            *reason = reason.replacen(name, &label(name, &paths, &newest), 1);
+        }
+    }
     plan.paths = Some(paths);
     Ok(plan)
+}
+
+/// Describes a database that is left out. A purged one has no path, and only its name restores it.
+fn label(name: &str, restored: &Paths, newest: &Paths) -> String {
+    match restored.of_database.get(name).or_else(|| newest.of_database.get(name)) {
+        Some(path) if restored.live.get(path).is_some_and(|other| other != name) => {
+            format!("another version of {path}")
+        }
+        Some(path) => path.clone(),
+        None => format!("a database without a path ({name})"),
+    }
 }

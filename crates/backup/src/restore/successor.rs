@@ -6,6 +6,7 @@
 use std::fs::{self, File, TryLockError};
 use std::io::{ErrorKind, Write};
 use std::path::Path;
+use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
@@ -13,13 +14,15 @@ use crate::failure::{Failure, Result};
 use crate::hooks::say;
 use crate::moment::Moment;
 use crate::ownership::claim::Standing;
-use crate::ownership::heartbeat::{EXPIRY, write_heartbeat};
+use crate::ownership::heartbeat::{EXPIRY, is_final, write_heartbeat};
 use crate::ownership::owners::Owners;
 use crate::temporary::TemporaryFile;
 use crate::writing::job::Job;
 
 const NOTE: &str = "backup-pending";
 const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// A store that does not answer delays the start of a node with data by this much.
+const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
 /// Receives the reason for a wait again and again, and returns false to cancel the wait.
 pub type Waiting<'a> = &'a dyn Fn(&str) -> bool;
@@ -95,16 +98,27 @@ pub fn claim(directory: &str, job: &Job, is_alone: bool, patience: Duration, wai
     loop {
         match look() {
             Ok(found) => standing = Some(found),
-            // A store that refuses writes must not prevent the start. The backup logs its failures.
-            Err(failure) if standing.is_none() => {
-                say(
-                    "warning",
-                    &format!("this cluster could not claim its store yet: {failure}"),
-                );
-                return Ok(());
+            Err(_) if standing == Some(Standing::Refused) => {}
+            Err(failure) => {
+                let expected = if is_alone {
+                    foresee(job).ok()
+                } else {
+                    Some(Standing::Owner)
+                };
+                match expected {
+                    // A store that only refuses writes must not prevent the start. The backup logs its failures.
+                    Some(Standing::Owner) => {
+                        say(
+                            "warning",
+                            &format!("this cluster could not claim its store yet: {failure}"),
+                        );
+                        return Ok(());
+                    }
+                    Some(Standing::Refused) => standing = expected,
+                    _ if began.elapsed() > 4 * EXPIRY => return Err(failure),
+                    _ => {}
+                }
             }
-            Err(failure) if standing == Some(Standing::Waiting) && began.elapsed() > 4 * EXPIRY => return Err(failure),
-            Err(_) => {}
         }
         let reason = match standing {
             Some(Standing::Owner | Standing::Shared) => return fs::remove_file(&path).map_err(failed),
@@ -120,6 +134,55 @@ pub fn claim(directory: &str, job: &Job, is_alone: bool, patience: Duration, wai
     }
 }
 
+/// Returns the standing that a claim would get, without writing to the store.
+fn foresee(job: &Job) -> Result<Standing> {
+    let store = &*job.target.store;
+    let owners = Owners::load(store)?;
+    if owners.writers().contains(&job.source.survey()?.cluster) {
+        return Ok(Standing::Owner);
+    }
+    let mut claimant = job.claimant();
+    let (seen, has_ended) = claimant.observe(store, &owners)?;
+    Ok(match &claimant.restored_at {
+        Some(before) if *before != seen => Standing::Refused,
+        _ if has_ended => Standing::Owner,
+        _ => Standing::Waiting,
+    })
+}
+
+/// Holds back a lone node that has left all its data to a successor, until `--take-over` or the end of `patience`. Writes
+/// nothing, because a sign of life would make every later restore ask which cluster is meant.
+pub fn refuse_replaced(job: &Arc<Job>, patience: Duration, waiting: Waiting<'_>) -> Result<()> {
+    let ask = || -> Option<bool> {
+        let ((send, answer), job) = (mpsc::channel(), Arc::clone(job));
+        thread::Builder::new()
+            .spawn(move || drop(send.send(is_replaced(&job))))
+            .ok()?;
+        answer.recv_timeout(ANSWER_WITHIN).ok()?.ok()
+    };
+    let (began, mut is_refused) = (Moment::now(), ask() == Some(true));
+    while is_refused {
+        if began.elapsed() >= patience {
+            return Err(Failure::new(REPLACED));
+        }
+        if !waiting(REPLACED) {
+            return Err(Failure::interrupted());
+        }
+        thread::sleep(2 * LOOK_EVERY);
+        is_refused = ask() != Some(false);
+    }
+    Ok(())
+}
+
+fn is_replaced(job: &Job) -> Result<bool> {
+    let (store, cluster) = (&*job.target.store, job.source.survey()?.cluster);
+    let owners = Owners::load(store)?;
+    Ok(owners.has_displaced(cluster) && owners.has_heir(cluster) && is_final(store, cluster)?)
+}
+
+const REPLACED: &str = "this node does not get ready: since its stop, another cluster was restored from its backup and has \
+    continued it, so this data may be outdated. What to do: if that was its successor, start with a new data directory. If it \
+    was a staging copy, run `dqlitepy backup CLUSTER STORE --take-over` for this node while it waits";
 const REFUSED: &str = "this node does not get ready: it was restored from a store that another cluster still used, so its \
     writes would reach no backup. What to do: start again with an empty data directory, after the old container has stopped \
     or with --wait-for-predecessor. Give a staging copy no --backup, or another store";

@@ -87,10 +87,13 @@ pub fn apply(target: &Target, cluster: ClusterId, database: &str) -> Result<usiz
 }
 
 /// Deletes the histories of the databases that `dqlitepy run` purged before `oldest`, the oldest history of its catalog
-/// that retention needs. Their names are never used again, so no newer history would ever replace them.
+/// that retention needs. `run` never uses their names again, so no newer history would replace them.
 fn free_purged(store: &dyn Store, succession: &Succession, oldest: &History) -> Result<usize> {
     let mut count = 0;
     for database in databases(store)?.iter().filter(|name| is_generated(name)) {
+        // Listed before the deletion is judged, so that the history of a database that is filled again meanwhile stays.
+        let mut ids = history_ids(store, database)?;
+        ids.retain(|id| succession.contains(id.cluster));
         let newest = Catalog::load(store, database, succession, Scope::Newest)?;
         let is_expired = newest
             .newest()
@@ -102,13 +105,13 @@ fn free_purged(store: &dyn Store, succession: &Succession, oldest: &History) -> 
                 } else {
                     succession.precedes(cluster, oldest.id.cluster)
                 };
-                state.is_deletion() && is_earlier && state.time <= first.time
+                // In a folder, a new history is listed a moment before its first state.
+                let are_old = ids.iter().all(|id| id.began <= first.time);
+                state.is_deletion() && is_earlier && are_old && state.time <= first.time
             });
         if !is_expired || !newest.notes.kept.is_empty() {
             continue;
         }
-        let mut ids = history_ids(store, database)?;
-        ids.retain(|id| succession.contains(id.cluster));
         if ids.iter().any(|id| succession.abandoned.contains(&id.cluster)) {
             continue;
         }

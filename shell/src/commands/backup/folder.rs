@@ -1,10 +1,13 @@
 //! Finds the folder of `dqlitepy run` in a running cluster, and restores databases to its paths.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::path::Path;
 
 use dqlitepy_backup::cluster::databases::{self, ask_leader, has_content};
 use dqlitepy_backup::restore::plan::{Choice, Plan};
-use dqlitepy_folder::{CATALOG, Catalog, Error};
+use dqlitepy_folder::protocol::{DEFAULT_DIRECTORY, PLACEHOLDER_SIZE};
+use dqlitepy_folder::{CATALOG, Catalog, Error, Record, data_directory};
 
 use crate::connect::{self, Connection};
 use crate::failure::{Failure, Result};
@@ -57,6 +60,33 @@ pub(super) fn leave_out_catalog(plan: &mut Plan) {
     }
 }
 
+/// Refuses a new path that `run` keeps for itself. If `cluster`, the CLUSTER argument, leads to the folder on this host, it
+/// also refuses the path of another file.
+pub(super) fn check_new_path(path: &str, cluster: &str) -> Result<()> {
+    let refuse = |why: &str| {
+        Err(Failure::new(format!(
+            "nothing was restored: {path} {why}. What to do: choose another path with --as"
+        )))
+    };
+    if path.ends_with(".original") || path.split('/').any(|name| name.starts_with(DEFAULT_DIRECTORY)) {
+        return refuse("is reserved for the files of `dqlitepy run`");
+    }
+    let directory = data_directory(Path::new(cluster));
+    let Ok(record) = Record::read(&directory) else {
+        return Ok(());
+    };
+    let file = record.folder.join(path);
+    if directory.canonicalize().is_ok_and(|own| file.starts_with(own)) {
+        return refuse("is in the data directory");
+    }
+    match file.symlink_metadata() {
+        // The placeholder of a database that was just deleted is no obstacle.
+        Ok(found) if !found.is_file() || found.len() != PLACEHOLDER_SIZE => refuse("is in use"),
+        Err(error) if error.kind() != ErrorKind::NotFound => refuse(&format!("cannot be used: {error}")),
+        _ => Ok(()),
+    }
+}
+
 /// Where one state goes.
 pub(super) enum Destination<'a> {
     Database {
@@ -97,7 +127,10 @@ impl<'a> Destination<'a> {
             Self::Database { name, label } if has_content(&connect::open(connection, name, true)?)? => {
                 format!("in place of the cluster's {label}, of which a copy is kept in the current folder")
             }
-            _ => format!("as the new database {}", self.label()),
+            Self::Database { label, .. } => format!("as the new database {label}"),
+            Self::NewPath(_, path) => format!(
+                "as the new database {path}; a host that has another file there keeps it with the ending .original"
+            ),
         })
     }
 

@@ -230,8 +230,14 @@ impl NodeBackup {
             }
             completed?;
         }
-        if let Some(job) = self.continuation() {
-            let claimed = successor::claim(&self.directory, job, self.is_alone, patience, waiting);
+        if let Some(job) = self.job.as_ref().filter(|_| self.continues_store) {
+            let checked = if self.is_alone && !job.expects_successor {
+                successor::refuse_replaced(job, patience, waiting)
+            } else {
+                Ok(())
+            };
+            let claimed =
+                checked.and_then(|()| successor::claim(&self.directory, job, self.is_alone, patience, waiting));
             if is_stopping() {
                 return Ok(false);
             }
@@ -264,6 +270,14 @@ impl NodeBackup {
             stopped.elapsed() > LAST_UPLOAD
                 || (has_signal && signalled.get_or_insert_with(Instant::now).elapsed() > grace)
         });
+        if self.is_alone && self.continues_store && job.metrics.has_conflict() {
+            return Err(Failure::new(format!(
+                "another cluster has written to {} too, so --restore-from will not bring this node's commits. What to do: \
+                 keep {}, compare the clusters with `dqlitepy backup --list`, and choose one with --take-over",
+                job.target.store.name(),
+                self.directory
+            )));
+        }
         if job.metrics.confirmed().is_some_and(|at| !at.is_before(stopped)) {
             return Ok(());
         }

@@ -191,7 +191,7 @@ impl Run<'_> {
 
     /// Rebuilds one state in `file`, with a progress bar.
     fn fetch(&self, choice: &Choice, file: TemporaryFile) -> Result<TemporaryFile> {
-        let bar = Bar::new(&format!("read {}", for_terminal(&choice.database)), Unit::Bytes);
+        let bar = Bar::new(&format!("read {}", for_terminal(choice.label())), Unit::Bytes);
         let fetched = choice.fetch(&*self.store, &self.identities, &file, &mut |done, total| {
             bar.update(done, total)
         });
@@ -223,12 +223,12 @@ impl Run<'_> {
         let Some(choice) = self.plan.choices.first() else {
             return Ok(0);
         };
-        let Destination::Database { name, .. } = &self.destination(choice)? else {
+        let Destination::Database { name, label } = &self.destination(choice)? else {
             return Err(Failure::new(
                 "the folder has no database at that path. What to do: restore it without --missing-rows",
             ));
         };
-        self.show_plan(&[format!("into {name}, but only the rows that are missing there")])?;
+        self.show_plan(&[format!("into {label}, but only the rows that are missing there")])?;
         let past = FileState::open(self.fetch(choice, TemporaryFile::new()?)?.path())?;
         let connection = connect::connection(&options.first, &options.connect, 600)?;
         let present = connect::open(&connection, name, false)?;
@@ -242,7 +242,7 @@ impl Run<'_> {
             );
         }
         if !options.dry_run && outcome.copied() > 0 {
-            confirm(&format!("This inserts rows into {name}."), options.confirm.yes)?;
+            confirm(&format!("This inserts rows into {label}."), options.confirm.yes)?;
             outcome = copy.run()?;
             self.say(&format!("Rows copied: {}.", outcome.copied()))?;
         }
@@ -322,7 +322,11 @@ impl Run<'_> {
     }
 
     fn destination(&self, choice: &Choice) -> Result<Destination<'_>> {
-        Destination::of(choice, self.options.new_name.as_ref(), self.catalog.as_ref())
+        let destination = Destination::of(choice, self.options.new_name.as_ref(), self.catalog.as_ref())?;
+        if let (Destination::NewPath(_, path), Some(_)) = (&destination, &self.options.new_name) {
+            folder::check_new_path(path, &self.options.first)?;
+        }
+        Ok(destination)
     }
 
     /// Returns the paths that a restore of the whole folder to an earlier time deletes.
