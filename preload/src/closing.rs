@@ -4,8 +4,9 @@ use std::ffi::c_int;
 
 use crate::kernel::{self, fail, keeping_errno};
 use crate::link::{self, COPY_PATIENCE, Errno, Settings};
+use crate::locking;
 use crate::names::{Kind, relative};
-use crate::protocol::Message;
+use crate::protocol::{Message, WAL_SUFFIX};
 use crate::reading::{complete, open_flags, replacement};
 use crate::symbols::{guarded, is_own_call, replace};
 
@@ -13,7 +14,9 @@ use crate::symbols::{guarded, is_own_call, replace};
 fn notice(file: c_int) -> Option<(&'static Settings, Message)> {
     let settings = link::loaded()?;
     let found = kernel::status_of(file).filter(|found| found.st_mode & libc::S_IFMT == libc::S_IFREG)?;
-    if (found.st_nlink > 0 && Kind::of(&Ok(found)) != Kind::Sqlite) || is_own_call() {
+    // Databases and WALs have such sizes.
+    let may_hold_pages = found.st_size >= 512 && found.st_size % 8 == 0;
+    if (found.st_nlink > 0 && !may_hold_pages) || is_own_call() {
         return None;
     }
     Some((settings, written(settings, file, &found)?))
@@ -28,7 +31,7 @@ fn written(settings: &Settings, file: c_int, found: &libc::stat) -> Option<Messa
         replacement(file).map(Message::Replace)
     } else {
         let path = relative(settings, kernel::path_of(file, &mut buffer)?, b"")?;
-        Some(Message::Written {
+        (Kind::of(&Ok(*found)) == Kind::Sqlite || path.ends_with(WAL_SUFFIX)).then_some(Message::Written {
             path,
             inode: found.st_ino,
         })
@@ -37,6 +40,15 @@ fn written(settings: &Settings, file: c_int, found: &libc::stat) -> Option<Messa
 
 /// Closes `file` with `call`. If `can_fail`, the result also tells whether `run` has accepted the file.
 pub(crate) fn close_file(file: c_int, can_fail: bool, call: impl Fn() -> c_int + Copy) -> c_int {
+    let held = locking::held(file);
+    let result = close_and_tell(file, can_fail, call);
+    if let Some(id) = held {
+        keeping_errno(|| locking::release(id));
+    }
+    result
+}
+
+fn close_and_tell(file: c_int, can_fail: bool, call: impl Fn() -> c_int + Copy) -> c_int {
     // Without a destructor, because a thread may be cancelled in `call`.
     let notice = std::mem::ManuallyDrop::new(keeping_errno(|| notice(file)));
     let result = call();

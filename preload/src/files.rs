@@ -15,7 +15,7 @@ use libc::AT_FDCWD;
 use crate::kernel::{self, fail, keeping_errno, system_call};
 use crate::link::{self, COPY_PATIENCE, Errno, Link, Settings, unexpected};
 use crate::names::{Kind, change_directory, refresh};
-use crate::protocol::{self, Content, DEFAULT_DIRECTORY, Message, SQLITE_HEADER, TEMPORARY_PREFIX};
+use crate::protocol::{self, Content, Message, Purpose, SQLITE_HEADER, TEMPORARY_PREFIX, WAL_REFUSAL, WAL_SUFFIX};
 use crate::sqlite::text;
 use crate::symbols::{guarded, is_own_call, replace};
 
@@ -158,7 +158,7 @@ pub(crate) fn protect_node(at: c_int, path: &Path) -> Result<(), Errno> {
         return Ok(());
     }
     let message = format!(
-        "{} belongs to the node, and was not changed. What to do: leave {DEFAULT_DIRECTORY} out, or move it out of the folder and name it with --dir",
+        "{} belongs to the node, and was not changed. What to do: leave its directory out, or move it out of the folder and name it with --dir",
         path.display()
     );
     Err(guarded(Errno(libc::EPERM), || settings.refuse(libc::EPERM, &message)))
@@ -221,7 +221,22 @@ fn outcome(reply: &Message) -> Handled {
     }
 }
 
+/// Refuses to move a WAL beside a replicated database, which would ignore its commits.
+fn refuse_wal(from: Name<'_>, to: Name<'_>) -> Result<(), Errno> {
+    if to.path.as_os_str().as_bytes().ends_with(WAL_SUFFIX.as_bytes())
+        && let Some(settings) = link::settings()
+        && let Some((_, wal)) = to.below(settings)
+        && let Some(database) = wal.strip_suffix(WAL_SUFFIX)
+        && resolve(from.at, from.path).is_some_and(|source| protocol::is_wal(&source))
+        && let (Message::Descriptor, _) = settings.ask(&Message::Look(database.to_owned(), Purpose::Read), None)?
+    {
+        return Err(settings.refuse(libc::EPERM, &format!("writing {wal}: {WAL_REFUSAL}")));
+    }
+    Ok(())
+}
+
 fn relocate([from, to]: [Name<'_>; 2], flags: c_uint, call: Call<'_>) -> Handled {
+    refuse_wal(from, to)?;
     let may_hold_data = |name: Name<'_>| !matches!(name.kind, Kind::Missing | Kind::Other);
     if flags & !libc::RENAME_NOREPLACE != 0 {
         return [from, to]

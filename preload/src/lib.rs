@@ -8,6 +8,7 @@
 //! | `file` | wraps an open replicated database |
 //! | `files` | replaces `unlink`, `rename` and `link` |
 //! | `opening`, `reading`, `closing`, `status`, `numbered` | replace `open`, `read`, `close`, `stat` and `syscall`, for copies of databases |
+//! | `locking` | replaces `flock`, `fcntl` and `lockf` |
 //! | `names` | replaces `access`, `opendir` and `mkdir`, so that they see the other hosts' changes |
 //! | `memory` | allocates in a way that is safe in a signal handler |
 //! | `link` | reads the settings, and talks to `run` |
@@ -20,6 +21,7 @@ mod java;
 mod kernel;
 mod link;
 mod loader;
+mod locking;
 mod memory;
 mod names;
 mod numbered;

@@ -26,7 +26,7 @@ pub(crate) const COPY_PATIENCE: Duration = Duration::from_secs(3600);
 pub(crate) struct Settings {
     pub(crate) folder: PathBuf,
     pub(crate) extension: CString,
-    /// The device and the inode of the default data directory, if the folder has one.
+    /// The device and the inode of the data directory, if it is in the folder.
     pub(crate) inner_directory: Option<(u64, u64)>,
     socket: SocketAddr,
     user: libc::uid_t,
@@ -45,19 +45,19 @@ pub(crate) fn loaded() -> Option<&'static Settings> {
 pub(crate) fn settings() -> Option<&'static Settings> {
     let read = || {
         let socket = env::var(variable::SOCKET).ok()?;
-        let mut words = socket.split(' ');
+        let mut words = socket.splitn(4, ' ');
         let folder = PathBuf::from(env::var_os(variable::FOLDER)?);
         Some(Settings {
-            inner_directory: folder
-                .join(DEFAULT_DIRECTORY)
-                .metadata()
-                .ok()
-                .map(|it| (it.dev(), it.ino())),
-            folder,
             extension: CString::new(env::var_os(variable::EXTENSION)?.into_vec()).ok()?,
             socket: SocketAddr::from_abstract_name(words.next()?).ok()?,
             user: words.next()?.parse().ok()?,
             token: words.next()?.to_owned(),
+            inner_directory: folder
+                .join(words.next().unwrap_or(DEFAULT_DIRECTORY))
+                .metadata()
+                .ok()
+                .map(|it| (it.dev(), it.ino())),
+            folder,
             is_attached: env::var_os(variable::ATTACHED).is_some(),
         })
     };

@@ -23,7 +23,7 @@ pub(crate) fn may_be_snapshot(mode: libc::mode_t, links: u64) -> bool {
 }
 
 /// Returns the name that an open file had before it was deleted.
-fn former_name(file: c_int, buffer: &mut kernel::PathBuffer) -> Option<&str> {
+pub(crate) fn former_name(file: c_int, buffer: &mut kernel::PathBuffer) -> Option<&str> {
     let name = kernel::path_of(file, buffer)?.rsplit(|byte| *byte == b'/').next()?;
     str::from_utf8(name).ok()?.strip_suffix(" (deleted)")
 }
@@ -56,7 +56,7 @@ fn pending(file: c_int) -> Option<Snapshot> {
 }
 
 /// Asks `run` for a descriptor.
-fn fetch(request: &Message) -> Result<File, Errno> {
+pub(crate) fn fetch(request: &Message) -> Result<File, Errno> {
     let settings = link::settings().ok_or(Errno(libc::EIO))?;
     settings.ask(request, Some(COPY_PATIENCE))?.1.take_file()
 }
@@ -189,17 +189,6 @@ replace! {
             return std::ptr::null_mut();
         }
         original(file, mode)
-    }
-    // Each reader and writer has a file of its own, so `run` keeps a descriptor of the placeholder for its locks.
-    fn flock(file: c_int, operation: c_int) -> c_int = |original| {
-        let found = kernel::status_of(file).filter(|found| found.st_nlink == 0);
-        let Some(id) = found.and_then(|_| snapshot(file).map(|it| it.id).or_else(|| replacement(file))) else {
-            return original(file, operation);
-        };
-        match guarded(None, || fetch(&Message::Lock(id)).ok()) {
-            Some(placeholder) => original(placeholder.as_raw_fd(), operation),
-            None => fail(libc::ENOLCK) as c_int,
-        }
     }
 }
 

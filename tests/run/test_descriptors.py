@@ -2,10 +2,11 @@
 
 import shutil
 import sqlite3
+import subprocess
 from contextlib import closing
 
 import pytest
-from support import PROGRAM
+from support import PROGRAM, wait_until
 
 from .hosts import execute, need, plain_database, plain_rows
 from .test_names import Python
@@ -93,13 +94,95 @@ def test_ordinary_files_need_no_malloc(shared, tmp_path):
     assert shared.attach(tmp_path / "main").stdout == "0"
 
 
-def test_restoring_the_whole_folder_spares_the_node_in_it(host):
-    script = """
+@pytest.mark.parametrize("node", [".dqlitepy", "the node"])
+def test_restoring_the_whole_folder_spares_the_node_in_it(host, node):
+    script = f"""
         sqlite3 a.db 'CREATE TABLE t(a)'; cp -a . ../saved; sqlite3 a.db 'INSERT INTO t VALUES (1)'
-        cp -a ../saved/. . || echo refused; mv ../saved/.dqlitepy/* .dqlitepy || echo refused
-        "$0" run --attach . -- sqlite3 a.db 'INSERT INTO t VALUES (2)' && "$0" folder list . >&2
+        cp -a ../saved/. . || echo refused; mv ../saved/'{node}'/* '{node}' || echo refused
+        "$0" run --attach '{node}' -- sqlite3 a.db 'INSERT INTO t VALUES (2)' && "$0" folder list '{node}' >&2
     """
-    run = (PROGRAM, "run", "--databases=.", "--address", host.address, "--")
+    run = (PROGRAM, "run", "--databases=.", "--dir", node, "--address", host.address, "--")
     assert execute(*run, "sh", "-c", script, PROGRAM, cwd=host.folder).stdout == "refused\n" * 2
-    done = execute(*run, PROGRAM, "run", "--attach", ".", "--", "sqlite3", "a.db", "SELECT a FROM t", cwd=host.folder)
+    done = execute(*run, PROGRAM, "run", "--attach", node, "--", "sqlite3", "a.db", "SELECT a FROM t", cwd=host.folder)
     assert done.stdout == "2\n" and "belongs to the node" not in done.stderr
+
+
+@pytest.mark.parametrize("mode", ["ab", "r+b"])
+@pytest.mark.parametrize("lock", ["os.lockf(file.fileno(), os.F_TLOCK, 0)", "fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB)"])
+def test_record_locks_exclude_other_processes(shared, mode, lock):
+    shared.sql("records.db", "CREATE TABLE IF NOT EXISTS t(a)")
+    with Python(shared) as one, Python(shared) as two:
+        for python in (one, two):
+            python(f"(fcntl := __import__('fcntl')), (file := open('records.db', '{mode}'))")
+        assert [one(lock), one(lock), one("rows('records.db')"), two(lock)] == ["None", "None", "[]", "EAGAIN"]
+        assert [one("fcntl.lockf(file, fcntl.LOCK_UN)"), two(lock), one(lock)] == ["None", "None", "EAGAIN"]
+        assert [two("file.close()"), one(lock)] == ["None", "None"]
+        # A child shares the descriptor, but not the lock.
+        assert one(f"os.wait()[1] if os.fork() else {lock}") == "EAGAIN"
+        assert one("os._exit(0)") == "0"
+
+
+@pytest.mark.parametrize("tool", ["cp", "mv"])
+def test_a_wal_beside_a_used_database_is_refused(shared, tmp_path, tool):
+    name = f"{tool}.db"
+    with closing(sqlite3.connect(plain_database(tmp_path / "seed", "old"))) as db:
+        db.executescript("PRAGMA journal_mode = WAL; INSERT INTO t VALUES ('in the WAL')")
+        pair = [shutil.copy(tmp_path / f"seed{suffix}", tmp_path / (name + suffix)) for suffix in ("", "-wal")]
+    shared.sql(name, "CREATE TABLE t(a)")
+    shared.attach("cp", pair[0], ".")
+    done = shared.attach(tool, pair[1], ".", check=False)
+    assert done.returncode == 1 and ".restore" in done.stderr and not (shared.folder / f"{name}-wal").exists()
+    shared.attach("rm", name)
+    shared.attach("cp", *pair, ".")
+    assert shared.rows(name) == ["old", "in the WAL"]
+
+
+def test_a_host_that_has_missed_a_purge_does_not_import_its_file_again(host, tmp_path):
+    host.once(program=["cp", plain_database(tmp_path / "seed", 1), "app.db"])
+    # Under `serve`, the folder misses the changes as that of a stopped host does.
+    with subprocess.Popen([PROGRAM, "serve", host.dir]) as node:
+        try:
+            delete = "UPDATE databases SET state = 'deleted', deleted_at = 'now'"
+            wait_until(lambda: execute(PROGRAM, host.address, "dqlitepy-run", delete, check=False).returncode == 0, 30)
+        finally:
+            node.terminate()
+    host.manage("purge", "--yes")
+    assert host.once(program=["ls"]).stdout == "" and host.listed() == []
+
+
+def test_threads_signal_handlers_and_forks_share_the_memory_of_the_library(shared, tmp_path):
+    need("cc")
+    shared.sql("sized.db", "CREATE TABLE t(a)")
+    (tmp_path / "main.c").write_text("""
+        #include <assert.h>
+        #include <errno.h>
+        #include <pthread.h>
+        #include <signal.h>
+        #include <sys/stat.h>
+        #include <sys/wait.h>
+        #include <unistd.h>
+        static void interrupt(int number) {
+            int before = errno;
+            assert(access("missing", F_OK) && errno == ENOENT);
+            errno = before;
+        }
+        static void *work(void *main_thread) {
+            for (int round = 0, status = 0; round < 20; round++) {
+                struct stat found;
+                pid_t child = fork();
+                assert(stat("sized.db", &found) == 0 && found.st_size == 8192);
+                if (child == 0) _exit(0);
+                pthread_kill((pthread_t)main_thread, SIGUSR1);
+                assert(waitpid(child, &status, 0) == child && status == 0);
+            }
+            return 0;
+        }
+        int main(void) {
+            pthread_t threads[8];
+            signal(SIGUSR1, interrupt);
+            for (int i = 0; i < 8; i++) pthread_create(&threads[i], 0, work, (void *)pthread_self());
+            work((void *)pthread_self());
+            for (int i = 0; i < 8; i++) pthread_join(threads[i], 0);
+        }""")
+    execute("cc", "-pthread", tmp_path / "main.c", "-o", tmp_path / "main")
+    shared.attach(tmp_path / "main")

@@ -1,6 +1,6 @@
 //! Turns the messages of the preloaded library into requests, and their results into replies.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::os::unix::fs::lchown;
 use std::sync::Arc;
 
@@ -8,8 +8,9 @@ use crate::client::Client;
 use crate::folder::Folder;
 use crate::guard::Guard;
 use crate::host::lock;
+use crate::lent::RecordLocks;
 use crate::machine::Request;
-use crate::plain::is_sqlite;
+use crate::plain::{is_sqlite, keep};
 use crate::protocol::{self, Content, Message, Purpose};
 use crate::refusal::{Answer, Refusal};
 use crate::replacements::Replacements;
@@ -26,6 +27,7 @@ pub(crate) struct Answers {
     pub(crate) settings: Vec<String>,
     pub(crate) snapshots: Snapshots,
     pub(crate) replacements: Replacements,
+    pub(crate) record_locks: RecordLocks,
 }
 
 impl Answers {
@@ -64,6 +66,11 @@ impl Answers {
                     .lock_holder(*id)
                     .map_or_else(|| self.snapshots.lock_holder(*id), Ok);
                 ("locking", "a database", holder.and_then(send))
+            }
+            Message::RecordLock(id) => {
+                let path = self.replacements.path(*id).map_or_else(|| self.snapshots.path(*id), Ok);
+                let file = path.and_then(|path| self.record_locks.lend(&folder.rule.directory, &path));
+                ("locking", "a database", file.and_then(send))
             }
             Message::Replace(id) => (
                 "writing",
@@ -224,7 +231,18 @@ impl Answers {
 
     fn written(&self, path: &str, inode: u64) -> Answer<Message> {
         let folder = &*self.folder;
-        if folder.covers(path) && (folder.knows(path) || is_sqlite(&folder.rule.path(path))) {
+        let file = folder.rule.path(path);
+        if let Some(database) = path.strip_suffix(protocol::WAL_SUFFIX).and_then(|it| self.covered(it))
+            && folder.knows(database)
+            && protocol::is_wal(&file)
+            && let Reply::Database(_) = perform_at(folder, Request::Look, database)?
+        {
+            // SQLite would apply it to the next file at that path.
+            keep(&file)?;
+            fs::remove_file(&file)?;
+            return Err(Refusal::new(libc::EPERM, protocol::WAL_REFUSAL));
+        }
+        if folder.covers(path) && (folder.knows(path) || is_sqlite(&file)) {
             self.guard.catch_up();
             // The other hosts do not see the file, and may give its path to another database. The guard tries again.
             requests::import(folder, path)?;

@@ -2,15 +2,18 @@
 //!
 //! Each descriptor that is handed out holds a shared lock. So the kernel tells when the last one is closed, in whatever process.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+use std::sync::Mutex;
 
 use crate::error::{Error, Result};
+use crate::host::lock;
 use crate::plain::is_sqlite;
-use crate::protocol::PLACEHOLDER_SIZE;
+use crate::protocol::{PLACEHOLDER_SIZE, RECORD_LOCKS};
 use crate::refusal::{Answer, Refusal};
 
 pub(crate) struct Lent(pub(crate) File);
@@ -35,6 +38,23 @@ pub(crate) fn open_lock_holder(path: &Path) -> Answer<File> {
         return Err(Refusal::restless());
     }
     Ok(file)
+}
+
+/// An empty file for each path that programs lock with `fcntl`. Such a lock on a source would pass for that of a local SQLite.
+#[derive(Default)]
+pub(crate) struct RecordLocks(Mutex<BTreeMap<String, Lent>>);
+
+impl RecordLocks {
+    pub(crate) fn lend(&self, directory: &Path, path: &str) -> Answer<File> {
+        let mut files = lock(&self.0);
+        files.retain(|_, file| !file.is_returned());
+        let file = files
+            .remove(path)
+            .map_or_else(|| Lent::create(&directory.join(RECORD_LOCKS)), Ok)?;
+        let lent = file.lend(File::options().read(true).write(true));
+        files.insert(path.to_owned(), file);
+        Ok(lent?)
+    }
 }
 
 impl Lent {

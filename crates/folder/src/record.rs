@@ -15,6 +15,8 @@ const FILE: &str = "run.json";
 #[derive(Clone)]
 pub struct Record {
     pub folder: PathBuf,
+    /// The data directory, without symbolic links. It is not stored.
+    pub directory: PathBuf,
     /// The abstract socket's name, and the secret that its clients send. Both outlast a restart, as attached programs may.
     pub socket: String,
     pub token: String,
@@ -33,6 +35,7 @@ impl Record {
         };
         Ok(Self {
             folder: folder.to_owned(),
+            directory: directory.to_owned(),
             socket,
             token,
             user: rustix::process::geteuid().as_raw(),
@@ -68,6 +71,7 @@ impl Record {
             let json: Value = serde_json::from_slice(&bytes).ok()?;
             Some(Self {
                 folder: json["folder"].as_str()?.into(),
+                directory: fs::canonicalize(directory).ok()?,
                 socket: json["socket"].as_str()?.to_owned(),
                 token: json["token"].as_str()?.to_owned(),
                 user: json["user"].as_u64()?.try_into().ok()?,

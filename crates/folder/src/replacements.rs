@@ -87,6 +87,10 @@ impl Replacements {
         result.map_err(|errno| Refusal::new(errno, ""))
     }
 
+    pub(crate) fn path(&self, id: u64) -> Option<String> {
+        Some(lock(&self.open).get(&id)?.path.clone())
+    }
+
     pub(crate) fn lock_holder(&self, id: u64) -> Option<File> {
         lock(&self.open).get(&id)?.lock_holder.as_ref()?.try_clone().ok()
     }

@@ -10,6 +10,7 @@ use crate::error::Result;
 use crate::folder::Folder;
 use crate::guard::Guard;
 use crate::host::{Host, Options};
+use crate::lent::RecordLocks;
 use crate::record::Record;
 use crate::rule::Rule;
 use crate::socket::Socket;
@@ -39,6 +40,7 @@ impl Served {
             guard,
             settings: options.extension,
             snapshots: Default::default(),
+            record_locks: RecordLocks::default(),
             replacements: Default::default(),
         });
         let socket = Socket {

@@ -33,6 +33,7 @@ pub(crate) struct Snapshots {
 
 struct Snapshot {
     file: Lent,
+    path: String,
     /// Holds the reader's `flock`.
     placeholder: File,
     progress: Mutex<Progress>,
@@ -97,6 +98,7 @@ impl Snapshots {
         file.0.set_permissions(Permissions::from_mode(libc::S_ISVTX | 0o600))?;
         let snapshot = Arc::new(Snapshot {
             file,
+            path: path.to_owned(),
             placeholder,
             progress: Mutex::default(),
             changed: Condvar::new(),
@@ -137,6 +139,10 @@ impl Snapshots {
 
     pub(crate) fn lock_holder(&self, id: u64) -> Answer<File> {
         Ok(self.find(id)?.placeholder.try_clone()?)
+    }
+
+    pub(crate) fn path(&self, id: u64) -> Answer<String> {
+        Ok(self.find(id)?.path.clone())
     }
 
     fn find(&self, id: u64) -> Answer<Arc<Snapshot>> {

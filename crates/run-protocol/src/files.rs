@@ -3,13 +3,30 @@
 //! `run` hands out temporary files that it has deleted. Their former names tell the library what they are, so it needs no table
 //! of descriptors, and the files survive `dup`, `fork` and `exec`.
 
-use std::fs::Metadata;
-use std::os::unix::fs::MetadataExt;
+use std::fs::{File, Metadata};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 /// The name of a file that replaces a database when it is closed, without its id.
 pub const REPLACEMENT_PREFIX: &str = ".dqlitepy-run-replacement-";
 const SNAPSHOT_PREFIX: &str = ".dqlitepy-run-snapshot-";
+/// The name of a file that holds the record locks of a path.
+pub const RECORD_LOCKS: &str = ".dqlitepy-run-locks";
+
+pub const WAL_SUFFIX: &str = "-wal";
+pub const WAL_REFUSAL: &str = "a replicated database cannot take the commits of a WAL. What to do: restore the pair with \
+    SQLite's .restore, or delete the database before you copy both files";
+
+/// Returns whether the file is a WAL with more than its header.
+pub fn is_wal(path: &Path) -> bool {
+    let mut start = [0; 33];
+    path.symlink_metadata().is_ok_and(|found| found.is_file())
+        && File::open(path)
+            .and_then(|file| file.read_exact_at(&mut start, 0))
+            .is_ok()
+        && matches!(start, [0x37, 0x7f, 0x06, 0x82 | 0x83, ..])
+}
 
 /// A file with one committed state of a database, and what `fstat` has to show for it.
 #[derive(Clone, Copy, Debug)]

@@ -9,7 +9,7 @@ mod files;
 
 use std::io::{self, ErrorKind, Read, Write};
 
-pub use files::{REPLACEMENT_PREFIX, Snapshot, is_same_file, stamp};
+pub use files::{RECORD_LOCKS, REPLACEMENT_PREFIX, Snapshot, WAL_REFUSAL, WAL_SUFFIX, is_same_file, is_wal, stamp};
 
 /// The size of every placeholder in bytes. It is no multiple of 512, so no SQLite file has it, and `unlink` needs only a `stat`
 /// to pass on other files.
@@ -25,7 +25,8 @@ pub const DEFAULT_DIRECTORY: &str = ".dqlitepy";
 pub mod variable {
     /// The replicated folder, without symbolic links.
     pub const FOLDER: &str = "DQLITEPY_RUN_FOLDER";
-    /// The abstract socket's name, the id of the user who listens there, and the token, separated by spaces.
+    /// The abstract socket's name, the id of the user who listens there, and the token, separated by spaces. If the data
+    /// directory is in the folder, its relative path follows.
     pub const SOCKET: &str = "DQLITEPY_RUN_SOCKET";
     /// The path of libdqlitepy.so.
     pub const EXTENSION: &str = "DQLITEPY_RUN_EXTENSION";
@@ -113,6 +114,8 @@ pub enum Message {
     },
     /// Asks for the `Descriptor` that holds the locks of a snapshot or a replacement.
     Lock(u64),
+    /// Asks for the file that holds the record locks of a snapshot's or a replacement's path.
+    RecordLock(u64),
     /// Reports that a descriptor of a replacement was closed. Answered by `Done`.
     Replace(u64),
     /// Reports that a file was written and closed, and has the size of a SQLite file. Answered by `Pass`.
@@ -210,6 +213,7 @@ impl Message {
             Self::Attach => all(&[&"attach"]),
             Self::Look(path, purpose) => all(&[&"look", path, &(*purpose as u8)]),
             Self::Fill { id, end } => all(&[&"fill", id, end]),
+            Self::RecordLock(id) => all(&[&"record-lock", id]),
             Self::Lock(id) => all(&[&"lock", id]),
             Self::Replace(id) => all(&[&"replace", id]),
             Self::Written { path, inode } => all(&[&"written", path, inode]),
@@ -260,6 +264,7 @@ impl Message {
                 id: id.parse().ok()?,
                 end: end.parse().ok()?,
             },
+            ["record-lock", id] => Self::RecordLock(id.parse().ok()?),
             ["lock", id] => Self::Lock(id.parse().ok()?),
             ["replace", id] => Self::Replace(id.parse().ok()?),
             ["written", path, inode] => Self::Written {

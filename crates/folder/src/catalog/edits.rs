@@ -7,18 +7,25 @@ use super::{CATALOG, Catalog, delete, find, new_name, publish, rows};
 use crate::error::Result;
 use crate::machine::{Edit, Place};
 
+/// The last sources at each path outlast a purge, so that a host that was away does not import its file again.
 pub(super) const SCHEMA: &str = "
     CREATE TABLE details(name TEXT PRIMARY KEY, mode INTEGER, digest TEXT, path TEXT, stamp TEXT, hash TEXT, is_installed INTEGER);
     CREATE INDEX sources ON details(path) WHERE path IS NOT NULL;
     CREATE INDEX unfinished_imports ON databases(importer) WHERE state = 'importing';
     CREATE INDEX unfinished_purges ON databases(name) WHERE state = 'purging';
     CREATE TRIGGER remove_details AFTER DELETE ON databases BEGIN
-        DELETE FROM details WHERE name = old.name;
+        DELETE FROM details WHERE name = old.name AND path IS NULL;
+        DELETE FROM details WHERE rowid IN (
+            SELECT rowid FROM details WHERE path = (SELECT path FROM details WHERE name = old.name)
+            AND name NOT IN (SELECT name FROM databases) ORDER BY rowid DESC LIMIT -1 OFFSET 100
+        );
+    END;
+    CREATE TRIGGER remove_source AFTER UPDATE OF path ON details WHEN new.path IS NULL BEGIN
+        DELETE FROM details WHERE name = new.name AND name NOT IN (SELECT name FROM databases);
     END;";
 const SELECT: &str = "
-    SELECT name, mode, digest, details.path, stamp, hash, is_installed, importer, databases.rowid,
-        (SELECT rootpage FROM sqlite_schema WHERE name = 'databases')
-    FROM databases LEFT JOIN details USING (name)";
+    SELECT name, mode, digest, details.path, stamp, hash, is_installed, coalesce(importer, ''), coalesce(databases.rowid, 0),
+        (SELECT rootpage FROM sqlite_schema WHERE name = 'databases')";
 
 /// What the catalog knows of a database.
 #[derive(Clone, Debug)]
@@ -88,7 +95,8 @@ fn database(row: &Row<'_>) -> dqlitepy::Result<Database> {
 }
 
 fn entry(session: &Session, path: &str) -> dqlitepy::Result<Option<Database>> {
-    let sql = format!("{SELECT} WHERE databases.path = ? AND state = 'live'");
+    let sql =
+        format!("{SELECT} FROM databases LEFT JOIN details USING (name) WHERE databases.path = ? AND state = 'live'");
     session.query_row(&sql, params![path], database).optional()
 }
 
@@ -118,7 +126,7 @@ impl Catalog {
         self.read(|session| {
             rows(
                 session,
-                &format!("{SELECT} WHERE details.path = ?"),
+                &format!("{SELECT} FROM details LEFT JOIN databases USING (name) WHERE details.path = ?"),
                 params![path],
                 database,
             )

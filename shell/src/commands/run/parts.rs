@@ -62,6 +62,8 @@ impl Parts {
         let Record {
             socket, user, token, ..
         } = record;
+        let inner = record.directory.strip_prefix(&record.folder);
+        let inner = inner.map(|path| format!(" {}", path.display())).unwrap_or_default();
         vec![
             // Last, because sanitizers insist on being first.
             extended("LD_PRELOAD", &format!("{folder}/{PRELOAD}"), ":", false),
@@ -71,7 +73,7 @@ impl Parts {
             // Some versions of Node.js delete and rename through io_uring, which bypasses the C library.
             ("UV_USE_IO_URING", "0".into()),
             (variable::FOLDER, record.folder.clone().into()),
-            (variable::SOCKET, format!("{socket} {user} {token}").into()),
+            (variable::SOCKET, format!("{socket} {user} {token}{inner}").into()),
             (variable::EXTENSION, self.extension.clone().into()),
         ]
     }
