@@ -271,3 +271,49 @@ def test_each_reported_state_of_a_path_restores_after_random_renames(host, store
         assert stored_rows(store, path=one) == model[one]
     for path, time, rows in reported:
         assert stored_rows(store, "--time", time, path=path) == rows
+
+
+def test_an_old_container_does_not_start_after_its_successor(hosts, store, both):
+    old = hosts(1)[1]
+    old.once(*both, program=insert(1))
+    hosts(1)[1].once(*both, program=insert(2))
+    old.start(*both)
+    wait_until(lambda: re.search("does not get ready| serves ", old.log()), 30, old.log)
+    assert (stored_rows(store), " serves " in old.log()) == (["1", "2"], False)
+    execute(PROGRAM, "backup", old.address, store, "--take-over")
+    old.ready().attach(*insert(3))
+    old.stop()
+    assert stored_rows(store) == ["1", "3"]
+
+
+def test_a_job_that_forks_the_store_fails(hosts, store, both):
+    old = hosts(1)[1].start().ready()
+    old.attach(*insert(1))
+    execute(PROGRAM, "backup", old.address, store)
+    old.stop()
+    hosts(1)[1].once(*both, program=insert(2))
+    done = old.once(*both, program=insert(3), check=False)
+    assert (done.returncode, "will not bring this node's commits" in done.stderr) == (70, True)
+
+
+def test_a_restore_refuses_the_paths_of_other_files(host, store):
+    host.start().ready().attach(*insert(1))
+    back_up(host, store)
+    (host.folder / "notes.txt").write_text("mine")
+    (host.folder / "sub").mkdir()
+    restore = (PROGRAM, "restore", host.dir, store, "--database", "app.db", "--yes", "--as")
+    for path in ("notes.txt", "notes.txt/x.db", "sub", ".dqlitepy/x.db", "sub/.dqlitepy-run-1", "app.db.original"):
+        assert "choose another path" in execute(*restore, path, check=False).stderr, path
+    execute(*restore, "sub/x.db")
+    host.wait_for_files("app.db", "notes.txt", "sub/x.db")
+
+
+def test_a_restore_names_the_paths_that_it_leaves_out(host, store):
+    host.start().ready().attach(*insert(1))
+    back_up(host, store)
+    before = datetime.now(UTC).isoformat()
+    host.attach(*insert(2, "later.db"))
+    host.attach("sh", "-c", REPLACE)
+    back_up(host, store)
+    plan = execute(PROGRAM, "restore", host.address, store, "--time", before, "--dry-run").stdout
+    assert re.findall("Left out: the earliest backup of (.*) is of", plan) == ["later.db", "another version of app.db"]
