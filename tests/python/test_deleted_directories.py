@@ -1,6 +1,7 @@
 """dqlitepy never stops a node, so test suites delete and replace the directories of nodes that still run."""
 
 import hashlib
+import random
 import shutil
 import subprocess
 
@@ -141,3 +142,34 @@ def test_a_start_names_the_forgotten_node_that_has_its_address(start, address, t
     start(address, tmp_path / "first")
     with pytest.raises(NodeError, match="first has this address"):
         start(address, tmp_path / "second")
+
+
+@pytest.mark.parametrize(("seed", "storage"), [(0, "memory"), (1, "file")])
+def test_each_start_finds_the_rows_of_its_directory(start, address, tmp_path, monkeypatch, seed, storage):
+    """The model is the list of rows in the directory. A node that no step stops is forgotten and keeps running."""
+    monkeypatch.setenv("DQLITEPY_STORAGE", storage)
+    choose, directory = random.Random(seed), tmp_path / "node"
+    leave_open_segment(address, tmp_path / "killed")
+    copies, rows, nodes, steps = [(tmp_path / "killed", [1] * 9)], [], [], []
+    for turn in range(20):
+        node = start(address, directory)
+        nodes.append(node)
+        node.exec("CREATE TABLE IF NOT EXISTS kept (a)")
+        assert [row["a"] for row in node.query("SELECT a FROM kept ORDER BY rowid")] == rows, steps
+        steps.append("start")
+        for value in choose.sample(range(1000), choose.randrange(4)):
+            node.exec(f"INSERT INTO kept VALUES ({value})")
+            rows = [*rows, value]
+        for step in choose.sample(["stop", "back up", "delete", "empty", "restore", "restore in place"], choose.randrange(3)):
+            steps.append(step)
+            if step in ("stop", "back up"):
+                while nodes:
+                    support.end(nodes.pop())
+            elif directory.exists():
+                delete(directory, *([] if step in ("delete", "restore") else ["-mindepth", "1"]))
+                rows = []
+            if step == "back up" and rows:
+                copies.append((shutil.copytree(directory, tmp_path / f"copy-{turn}"), rows))
+            if step.startswith("restore"):
+                copy, rows = choose.choice([copies[0], copies[-1]])
+                shutil.copytree(copy, directory, dirs_exist_ok=True)
