@@ -92,9 +92,9 @@ impl Damage {
     /// Like `copy_of`, for a tree node.
     pub(super) fn report_node(&self, id: NodeId, wait: Wait) -> Option<Node> {
         let mut lists = self.lists.lock();
-        if !lists.nodes.contains_key(&id) {
+        if let std::collections::btree_map::Entry::Vacant(entry) = lists.nodes.entry(id) {
             self.found.fetch_add(1, Relaxed);
-            lists.nodes.insert(id, false);
+            entry.insert(false);
             lists.has_work = true;
             self.changed.notify_all();
         }
