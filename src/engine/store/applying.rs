@@ -194,6 +194,6 @@ extern "C" fn glue_store_note_full_majority(storage: Option<&Storage>, is_full: 
     or_default(|| {
         storage
             .iter()
-            .for_each(|storage| storage.store.note_full_majority(is_full))
+            .for_each(|storage| storage.store.note_full_majority(is_full));
     });
 }
