@@ -51,7 +51,7 @@ pub(crate) fn rename(
     if let Some(to) = to.filter(|_| !from.is_some_and(|from| folder.rule.covers(from)) && !folder.is_cut_off()) {
         let mut files = Vec::new();
         folder.rule.walk(to, &mut |path, _| {
-            files.extend(is_sqlite(&folder.rule.path(path)).then(|| path.to_owned()))
+            files.extend(is_sqlite(&folder.rule.path(path)).then(|| path.to_owned()));
         });
         // The guard tries again.
         let _ = files.iter().try_for_each(|path| import(folder, path));

@@ -30,6 +30,8 @@ pub(crate) fn generate() -> Result<String> {
 #include <stddef.h>
 #include <stdint.h>
 
+#include \"rust_results.h\"
+
 {types}
 /* Rust exports every function that C can call. A hidden reference keeps it out of the library's symbol table. */
 #pragma GCC visibility push(hidden)
@@ -56,7 +58,7 @@ fn rust_files(folder: &Path) -> Result<BTreeSet<PathBuf>> {
 
 fn forward_declarations(config: &cbindgen::Config) -> String {
     let lines: BTreeSet<String> = (config.export.rename.values())
-        .filter(|name| name.starts_with("struct ") || name.starts_with("enum "))
+        .filter(|name| name.starts_with("struct "))
         .map(|name| format!("{};\n", name.trim_end_matches([' ', '*'])))
         .collect();
     lines.into_iter().collect()

@@ -270,7 +270,7 @@ impl World {
         match (end, operation) {
             (End::Answer(answer), _) => assert_eq!(*answer, apply_plain(&mut self.plain, operation), "{operation:?}"),
             (End::Crashed, Operation::Write(path, _)) if found != self.plain => {
-                assert_eq!(self.plain.insert(path.to_owned(), 0), None)
+                assert_eq!(self.plain.insert(path.to_owned(), 0), None);
             }
             (End::Crashed, _) if found != self.plain => apply_plain(&mut self.plain, operation).unwrap(),
             _ => {}
