@@ -70,6 +70,7 @@ mod tests {
     fn every_target_has_a_binary() {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/fuzz_targets");
         let binaries = fs::read_dir(dir).unwrap().count();
-        assert_eq!(binaries, TARGETS.len());
+        // The target `btree` belongs to crates/rows.
+        assert_eq!(binaries, TARGETS.len() + 1);
     }
 }

@@ -96,7 +96,7 @@ pub(super) fn undo(options: &Undo) -> Result<()> {
     let (_, session) = open_live(&connection, &request.database)?;
     request.cluster = check_cluster(&connection, &request, options).map_err(unchanged)?;
     let live = Live::new(&session)?;
-    let mut plan = Plan::new(&live, &mut request, options).map_err(unchanged)?;
+    let mut plan = checked_plan(&live, &mut request, options).map_err(unchanged)?;
     if !options.json {
         show_plan(&plan, &request)?;
     }
@@ -205,7 +205,7 @@ fn check_cluster(connection: &connect::Connection, request: &Request, options: &
 fn write(live: &Live<'_>, request: &mut Request, options: &Undo, path: &str) -> Result<Plan> {
     live.session.execute_batch("PRAGMA foreign_keys = OFF")?;
     live.session.execute_batch("BEGIN IMMEDIATE")?;
-    let mut plan = Plan::new(live, request, options)?;
+    let mut plan = checked_plan(live, request, options)?;
     apply::apply(live, &mut plan)?;
     request.save(path, &mut plan.ready, live.pragma("schema_version")?)?;
     Ok(plan)
@@ -296,4 +296,16 @@ fn show_json(plan: &mut Plan, request: &Request, saved: Option<&str>) -> Result<
                 .try_for_each(|change| out(&row_event(&plan.tables[index], change).to_string()))
         })
     })
+}
+
+/// Returns the plan, unless rows may have moved to other keys.
+fn checked_plan(live: &Live<'_>, request: &mut Request, options: &Undo) -> Result<Plan> {
+    let plan = Plan::new(live, request, &options.stale_indexes)?;
+    if request.schema_version != Some(live.pragma("schema_version")?) {
+        moves::refuse_renumbered_rows(live, &plan, &mut request.wanted)?;
+    }
+    if !options.stable_keys {
+        moves::refuse_changed_keys(&plan, &mut request.wanted)?;
+    }
+    Ok(plan)
 }

@@ -8,7 +8,6 @@ use super::list::List;
 use super::references::Reference;
 use super::request::Request;
 use super::triggers::Triggers;
-use super::{Undo, moves};
 use crate::commands::rows::render::sql::{Edit, identity};
 use crate::commands::rows::states::live::{Live, Parameters};
 use crate::failure::{Failure, Result};
@@ -33,7 +32,7 @@ pub(super) struct Plan {
 
 impl Plan {
     /// Only reads. The result holds as long as the session has the write lock.
-    pub(super) fn new(live: &Live<'_>, request: &mut Request, options: &Undo) -> Result<Self> {
+    pub(super) fn new(live: &Live<'_>, request: &mut Request, stale_indexes: &[String]) -> Result<Self> {
         let schema = live.schema()?;
         let tables = present_tables(&schema, request)?;
         let changed = tables
@@ -74,12 +73,6 @@ impl Plan {
             Ok(())
         })?;
         plan.leave_children(lost_keys)?;
-        if request.schema_version != Some(live.pragma("schema_version")?) {
-            moves::refuse_renumbered_rows(live, &plan, &mut request.wanted)?;
-        }
-        if !options.stable_keys {
-            moves::refuse_changed_keys(&plan, &mut request.wanted)?;
-        }
         let edited: Vec<_> = plan
             .tables
             .iter()
@@ -87,7 +80,7 @@ impl Plan {
             .filter(|(_, keywords)| !keywords.is_empty())
             .collect();
         let triggers = Triggers::new(&schema, &edited);
-        triggers.refuse_stale_indexes(&request.others, &options.stale_indexes)?;
+        triggers.refuse_stale_indexes(&request.others, stale_indexes)?;
         plan.triggers = triggers.affected();
         Ok(plan)
     }
