@@ -103,8 +103,8 @@ pub(crate) struct NodeBackup {
     /// `--backup` and `--restore-from` name the same store.
     continues_store: bool,
     job: Option<Arc<Job>>,
-    /// `--cluster` and the data directory name no other member.
-    is_alone: bool,
+    /// `--cluster` names no other member.
+    lists_only_itself: bool,
     wait_for_predecessor: Option<Duration>,
     has_signal: Arc<AtomicBool>,
     /// The backup, and the thread that watches its age.
@@ -145,8 +145,7 @@ impl NodeBackup {
             address: address.to_owned(),
             job: job.map(Arc::new),
             first_start,
-            is_alone: cluster.split(',').all(|member| ["", address].contains(&member.trim()))
-                && !dqlitepy::directory_addresses(directory).is_ok_and(|members| members.len() > 1),
+            lists_only_itself: cluster.split(',').all(|member| ["", address].contains(&member.trim())),
             wait_for_predecessor: options.wait_for_predecessor,
             has_signal: Arc::default(),
             tasks: None,
@@ -171,6 +170,11 @@ impl NodeBackup {
         self.job.clone().map(Overview)
     }
 
+    /// Reads the data directory, which may be slow. So it must not run before the probes answer.
+    fn is_alone(&self) -> bool {
+        self.lists_only_itself && !dqlitepy::directory_addresses(&self.directory).is_ok_and(|members| members.len() > 1)
+    }
+
     /// The backup, if it goes to the store from which the node restores.
     fn continuation(&self) -> Option<&Job> {
         self.job.as_deref().filter(|_| self.continues_store)
@@ -182,10 +186,10 @@ impl NodeBackup {
             // A node that joins others would wait for its own cluster's backup.
             let job = self
                 .continuation()
-                .filter(|_| self.is_alone && self.first_start.is_some());
+                .filter(|_| self.is_alone() && self.first_start.is_some());
             successor::await_predecessor(&self.directory, job, limit, waiting)?;
         }
-        if let Some(job) = self.job.as_ref().filter(|_| self.is_alone)
+        if let Some(job) = self.job.as_ref().filter(|_| self.is_alone())
             && let Ok(found) = dqlitepy::inspect_directory(&self.directory)
             && found["members"].as_array().is_some_and(|members| members.len() == 1)
             && let Some(index) = found["last_index"].as_u64()
@@ -231,13 +235,13 @@ impl NodeBackup {
             completed?;
         }
         if let Some(job) = self.job.as_ref().filter(|_| self.continues_store) {
-            let checked = if self.is_alone && !job.expects_successor {
+            let checked = if self.is_alone() && !job.expects_successor {
                 successor::refuse_replaced(job, patience, waiting)
             } else {
                 Ok(())
             };
             let claimed =
-                checked.and_then(|()| successor::claim(&self.directory, job, self.is_alone, patience, waiting));
+                checked.and_then(|()| successor::claim(&self.directory, job, self.is_alone(), patience, waiting));
             if is_stopping() {
                 return Ok(false);
             }
@@ -264,13 +268,13 @@ impl NodeBackup {
             return Ok(());
         };
         let (stopped, mut signalled) = (Moment::now(), None);
-        let grace = if self.is_alone { LONE_STOP_WITHIN } else { STOP_WITHIN };
+        let grace = if self.is_alone() { LONE_STOP_WITHIN } else { STOP_WITHIN };
         task.finish(|| {
             let has_signal = self.has_signal.load(Ordering::Relaxed);
             stopped.elapsed() > LAST_UPLOAD
                 || (has_signal && signalled.get_or_insert_with(Instant::now).elapsed() > grace)
         });
-        if self.is_alone && self.continues_store && job.metrics.has_conflict() {
+        if self.is_alone() && self.continues_store && job.metrics.has_conflict() {
             return Err(Failure::new(format!(
                 "another cluster has written to {} too, so --restore-from will not bring this node's commits. What to do: \
                  keep {}, compare the clusters with `dqlitepy backup --list`, and choose one with --take-over",
