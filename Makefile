@@ -17,7 +17,7 @@ static: lib ## build/libdqlitepy.a: one object that exports only dqlitepy_*
 	scripts/static-lib
 
 shell: lib ## target/release/dqlitepy, the command-line program
-	shell/build
+	program/cli/build
 
 wheel: setup ## build/dist/libdqlitepy-*.whl, for pip
 	packaging/wheel

@@ -70,7 +70,7 @@ mod tests {
     fn every_target_has_a_binary() {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/fuzz_targets");
         let binaries = fs::read_dir(dir).unwrap().count();
-        // The target `btree` belongs to crates/rows.
+        // The target `btree` belongs to program/rows.
         assert_eq!(binaries, TARGETS.len() + 1);
     }
 }

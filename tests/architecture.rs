@@ -145,12 +145,16 @@ fn sources() -> Vec<(String, String)> {
     [sources_in("src"), sources_in("crates/core/src")].concat()
 }
 
-/// Returns the source folder of each crate in `crates`.
+/// Returns the source folder of each crate of both wings, except for the command line and the preloaded library.
 fn crate_sources() -> Vec<String> {
-    let crates = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("crates")).unwrap();
-    crates
-        .map(|it| format!("crates/{}/src", it.unwrap().file_name().display()))
-        .collect()
+    let top = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut found = Vec::new();
+    for parent in ["crates", "program", "program/run", "tools"] {
+        let entries = fs::read_dir(top.join(parent)).unwrap();
+        found.extend(entries.map(|it| format!("{parent}/{}/src", it.unwrap().file_name().display())));
+    }
+    found.retain(|it| top.join(it).is_dir() && !it.contains("/cli/") && !it.contains("/preload/"));
+    found
 }
 
 /// Returns the names, relative to `folder`, and the texts of the Rust files in it.
@@ -246,19 +250,19 @@ fn the_program_uses_only_the_layers_below() {
         let found = PROGRAM_LAYERS
             .iter()
             .position(|layer| layer.contains(&module(file).as_str()));
-        found.unwrap_or_else(|| panic!("shell/src/{file} is not in PROGRAM_LAYERS"))
+        found.unwrap_or_else(|| panic!("program/cli/src/{file} is not in PROGRAM_LAYERS"))
     };
-    for (file, imported) in imports_in("shell/src") {
+    for (file, imported) in imports_in("program/cli/src") {
         let own = layer(&file);
         for used in imported.iter().filter(|used| module(used) != module(&file)) {
-            assert!(layer(used) < own, "shell/src/{file} uses {used}");
+            assert!(layer(used) < own, "program/cli/src/{file} uses {used}");
         }
     }
 }
 
 #[test]
 fn the_programs_files_import_no_cycle() {
-    let cycles = imports::cycles(&imports_in("shell/src"));
+    let cycles = imports::cycles(&imports_in("program/cli/src"));
     assert!(cycles.is_empty(), "{cycles:#?}");
 }
 
@@ -299,7 +303,7 @@ fn comments_cite_only_existing_sections_of_the_protocol() {
 
 #[test]
 fn every_module_begins_with_its_description() {
-    for folder in crate_sources().iter().map(String::as_str).chain(["src", "shell/src"]) {
+    for folder in crate_sources().iter().map(String::as_str).chain(["src", "program/cli/src"]) {
         for (name, text) in sources_in(folder) {
             assert!(text.starts_with("//! "), "{folder}/{name}");
         }

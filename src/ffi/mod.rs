@@ -8,7 +8,7 @@ mod args;
 mod guard;
 mod ret;
 
-// The header has its functions in this order; crates/headers/src/public.rs puts a heading in front of each topic.
+// The header has its functions in this order; tools/headers/src/public.rs puts a heading in front of each topic.
 mod library;
 
 mod last_errors;

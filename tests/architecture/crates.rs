@@ -12,21 +12,21 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
         &["core", "common", "features", "sqlite-amalgamation", "parking-table"],
     ),
     ("bindings/rust", &[]),
-    ("crates/backup", &["rust", "common", "files", "folder", "rows"]),
+    ("program/backup", &["rust", "common", "files", "folder", "rows"]),
     ("crates/common", &[]),
     ("crates/core", &[]),
     ("crates/features", &[]),
-    ("crates/files", &["rust", "folder"]),
-    ("crates/folder", &["rust", "run-protocol"]),
-    ("crates/headers", &[]),
-    ("crates/instance", &[]),
-    ("crates/mount", &["rust", "folder", "view"]),
-    ("crates/rows", &["common"]),
-    ("crates/run-protocol", &[]),
-    ("crates/view", &[]),
-    ("preload", &["run-protocol"]),
+    ("program/run/files", &["rust", "folder"]),
+    ("program/run/folder", &["rust", "protocol"]),
+    ("tools/headers", &[]),
+    ("program/run/instance", &[]),
+    ("program/run/mount", &["rust", "folder", "view"]),
+    ("program/rows", &["common"]),
+    ("program/run/protocol", &[]),
+    ("program/run/view", &[]),
+    ("program/run/preload", &["protocol"]),
     (
-        "shell",
+        "program/cli",
         &[
             "rust", "backup", "common", "features", "files", "folder", "instance", "mount", "rows",
         ],
@@ -60,9 +60,9 @@ fn crates_depend_only_on_the_crates_below_them() {
 fn the_pure_crates_do_no_io() {
     for folder in [
         "crates/core/src",
-        "crates/instance/src",
-        "crates/rows/src",
-        "crates/view/src",
+        "program/run/instance/src",
+        "program/rows/src",
+        "program/run/view/src",
     ] {
         for (name, code) in code_in(folder) {
             for word in ["fs::", "net::", "env::", "process::Command", "_sys::"] {
@@ -87,7 +87,7 @@ fn only_the_program_parses_arguments_and_writes_to_stdout() {
 /// The simulator is the exception: it compiles some files of the library against simulated sockets and threads.
 #[test]
 fn no_crate_includes_a_source_by_its_path() {
-    let others = ["src", "shell/src", "preload/src", "bindings/rust/src"];
+    let others = ["src", "program/cli/src", "program/run/preload/src", "bindings/rust/src"];
     for folder in crate_sources().iter().map(String::as_str).chain(others) {
         for (name, code) in code_in(folder) {
             assert!(!code.contains("#[path"), "{folder}/{name}");

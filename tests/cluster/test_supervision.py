@@ -201,7 +201,7 @@ def test_every_option_of_serve_has_a_variable_that_the_manual_names(site):
 @pytest.mark.needs("systemd-analyze")
 def test_systemd_accepts_the_unit(tmp_path):
     unit = tmp_path / "dqlitepy.service"
-    unit.write_text((ROOT / "shell/dqlitepy.service").read_text().replace("/usr/local/bin/dqlitepy", str(PROGRAM)))
+    unit.write_text((ROOT / "program/cli/dqlitepy.service").read_text().replace("/usr/local/bin/dqlitepy", str(PROGRAM)))
     done = subprocess.run(["systemd-analyze", "verify", "--man=no", unit], capture_output=True, text=True, timeout=60)
     assert done.returncode == 0 and unit.name not in done.stderr, done.stderr
     assert "\nEnvironment=DQLITEPY_BOOTSTRAP=unanimous\n" in unit.read_text()

@@ -12,7 +12,7 @@ from pathlib import Path
 import libdqlitepy
 import pytest
 import support
-from python.test_receipts import Proxy
+from library.test_receipts import Proxy
 from support import godqlite, wire
 
 from .hosts import Host, connect, marker, one

@@ -54,7 +54,7 @@ def tests_of_fixes() -> set[str]:
     sources = [*ROOT.glob("vendor/patches/**/*.patch"), *ROOT.glob("vendor/glue/**/*.[ch]"), *ROOT.glob("src/**/*.rs")]
     for source in sources:
         for kind, names in re.findall(r"^[ \t/*!]*Test: (cluster|\w+\.py) (.+?)(?: \*/)?$", source.read_text(), re.MULTILINE):
-            prefix = "tests/cluster/test_" if kind == "cluster" else f"tests/python/test_{kind}::"
+            prefix = "tests/cluster/test_" if kind == "cluster" else f"tests/library/test_{kind}::"
             found |= {prefix + name.strip() for name in names.split(",")}
     return found
 

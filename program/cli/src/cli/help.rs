@@ -1,0 +1,52 @@
+//! The text of `dqlitepy --help`. clap cannot group commands, so tests/program/test_documents.py checks that none is missing.
+
+pub(super) const TEMPLATE: &str = "\
+{about}
+
+{usage-heading} dqlitepy run --databases <FOLDER> [OPTIONS] -- <PROGRAM>...
+       dqlitepy <COMMAND> ...
+       dqlitepy [OPTIONS] <CLUSTER> <DATABASE> [STATEMENTS]...
+
+Replicate a program:
+  run        Run an unmodified program, and replicate its databases and files
+  activate   Move that program to another host
+  folder     List, undelete, purge or export its databases
+  serve      Run a node without a program
+  marker     Name a replicated database for the SQLite extension
+  convert    Turn a SQLite file into such a database
+
+Watch a cluster:
+  status     Show the members, the leader and the program
+  sessions   List clients with their statements and locks
+  end        End a client's session, or cancel its statement
+  databases  List the databases
+  changes    Follow the changed rows of a database
+
+Back up, and undo mistakes:
+  backup     Copy databases to a folder or a bucket; list and verify backups
+  restore    Bring back the newest state, or that of an earlier time
+  diff       Show the rows that differ between two states
+  undo       Revert the changes of a period, and keep later writes
+
+Change a cluster:
+  add        Add a member
+  remove     Remove a member
+  assign     Give a member another role
+  transfer   Let another voter lead
+  delete     Delete a database
+  secret     Generate or rotate the secret that turns on TLS
+  certs      Create certificates for members and clients
+
+Repair:
+  doctor     Examine a data directory without changing it
+  extract    Write a stopped data directory into plain SQLite files
+  recover    Continue after a majority is lost, or change a member's address
+
+Learn more:
+  help       Show the options of a command, as in `dqlitepy help run`
+
+Without a command, the program is an SQL shell:
+{positionals}
+
+Options of the shell:
+{options}";

@@ -1,0 +1,47 @@
+//! The commands `backup`, `restore`, `databases` and `delete`, and the backup options of a node. program/backup does the work.
+
+mod command;
+mod databases;
+mod folder;
+mod inspect;
+mod missing_rows;
+mod node;
+mod restore;
+pub(super) mod time_arguments;
+pub(super) mod wiring;
+
+use clap::Subcommand;
+
+use crate::connect::Cluster;
+use crate::failure::Result;
+pub(crate) use dqlitepy_backup::continuous::overview::Overview;
+pub(crate) use node::{NodeBackup, NodeOptions};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Copy a cluster's databases to a folder or a bucket, once or continuously; list and verify the backups
+    Backup(command::Backup),
+    /// Bring databases back from a backup: the newest state, or that of any earlier time
+    Restore(restore::Restore),
+    /// List the databases of a cluster
+    Databases(Cluster),
+    /// Delete a database from a cluster
+    Delete(databases::Delete),
+}
+
+impl Command {
+    /// Whether the command handles signals itself, to stop in order.
+    pub(crate) fn is_service(&self) -> bool {
+        matches!(self, Self::Backup(options) if options.follow)
+    }
+
+    pub(crate) fn run(&self) -> Result<i32> {
+        wiring::install();
+        match self {
+            Self::Backup(options) => command::backup(options),
+            Self::Restore(options) => restore::restore(options),
+            Self::Databases(cluster) => databases::list(cluster),
+            Self::Delete(options) => databases::delete(options),
+        }
+    }
+}

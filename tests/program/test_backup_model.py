@@ -1,0 +1,46 @@
+"""Checks that the model test of backups (program/backup/src/tests) finds planted bugs."""
+
+import os
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+
+FOLDER = Path(__file__).resolve().parent / "backup_bugs"
+
+# The assertions of the model that may report each bug.
+BUGS = {
+    "newest_by_clock": "is not restored to its newest stored state",
+    "retention_by_clock": "retention has deleted",
+    "living_owner_ignored": "another cluster has written to the store",
+    "foreign_retention": "another cluster has deleted",
+    "no_choice": "a restore did not make the user choose",
+    "deleted_between_backups": "is outdated",
+    "deleted_during_restart": "is outdated",
+}
+CONTAINER_BUGS = {
+    "short_job": "an orderly stop has lost writes",
+    "overlapping_deployment": "an outdated copy has got the store",
+    "catalog_first": "with data that it never had",
+    "replaced_database_kept": "retention never frees",
+    "setback_deleted": "the history before a setback is gone",
+}
+BUGS |= CONTAINER_BUGS
+
+
+@pytest.mark.parametrize("patch", sorted(FOLDER.glob("*.patch")), ids=lambda patch: patch.stem)
+def test_each_bug_can_be_planted(patch):
+    assert patch.stem in BUGS
+    subprocess.run(["patch", "--dry-run", "--batch", "--fuzz=0", "-p1", "-i", patch], cwd=FOLDER.parents[2], check=True)
+
+
+@pytest.mark.long
+@pytest.mark.xdist_group("backup_bugs")
+@pytest.mark.parametrize("bug", BUGS)
+def test_the_model_finds_a_planted_bug(bug):
+    environment = {**os.environ, "DQLITEPY_BACKUP_SEED": "1", "DQLITEPY_BACKUP_SEEDS": "60"}
+    model = "containers" if bug in CONTAINER_BUGS else "model"
+    done = subprocess.run([FOLDER / "run", bug, model], env=environment, text=True, capture_output=True, check=False)
+    output = done.stdout + done.stderr
+    assert re.search(f"thread 'seed \\d+'.* panicked at .*\n.*{BUGS[bug]}", output), output[-4000:]
