@@ -14,6 +14,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/prctl.h>
+#include <sys/resource.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/wait.h>
@@ -150,8 +151,11 @@ static int run_test(const struct test *test, const char *base)
 	close(pipe_fds[1]);
 	read_reason(pipe_fds[0]);
 	close(pipe_fds[0]);
-	while (pid > 0 && waitpid(pid, &status, 0) < 0 && errno == EINTR)
+	struct rusage used = { 0 };
+	while (pid > 0 && wait4(pid, &status, 0, &used) < 0 && errno == EINTR)
 		;
+	double computed = (double)(used.ru_utime.tv_sec + used.ru_stime.tv_sec) +
+			  (double)(used.ru_utime.tv_usec + used.ru_stime.tv_usec) / 1e6;
 	int code = WIFEXITED(status) ? WEXITSTATUS(status) : EXIT_FAILED;
 	if (WIFSIGNALED(status)) {
 		if (WTERMSIG(status) == SIGALRM)
@@ -167,7 +171,7 @@ static int run_test(const struct test *test, const char *base)
 			code = EXIT_FAILED;
 	}
 	if (code == 0)
-		printf("ok %s (%.1f s)\n", test->name, now() - start);
+		printf("ok %s (%.1f s, processor %.1f s)\n", test->name, now() - start, computed);
 	else
 		printf("%s %s: %s\n", code == EXIT_SKIPPED ? "skip" : "FAIL", test->name, reason);
 	fflush(stdout);
@@ -471,6 +475,15 @@ const char *free_address(void)
 int check_runs_benchmarks(void)
 {
 	return getenv("CHECK_BENCHMARKS") != NULL;
+}
+
+void check_delay(const char *what, double measured, double limit)
+{
+	if (!check_runs_benchmarks() || measured < limit)
+		return;
+	if (strcmp(getenv("CHECK_BENCHMARKS"), "counts") == 0)
+		check_skip("slower than its target: %s is %g, not below %g", what, measured, limit);
+	check_fail(__FILE__, __LINE__, "%s is %g, not below %g", what, measured, limit);
 }
 
 void check_is_benchmark(void)

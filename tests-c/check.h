@@ -28,6 +28,8 @@ void check_skip(const char *format, ...) __attribute__((noreturn, format(printf,
 int check_runs_benchmarks(void);
 /* Skip this test unless it does. */
 void check_is_benchmark(void);
+/* Checks a figure that depends on the machine's speed. With CHECK_BENCHMARKS=counts, a miss is only reported, as a skip. */
+void check_delay(const char *what, double measured, double limit);
 
 #define CHECK(condition) ((condition) ? (void)0 : check_fail(__FILE__, __LINE__, "not so: %s", #condition))
 #define CHECK_INT(got, want) check_int(__FILE__, __LINE__, #got, (long long)(got), (long long)(want))

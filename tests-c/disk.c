@@ -84,14 +84,15 @@ static int insert(dqlitepy_handle node)
 	return outcomes[rows++] = dqlitepy_node_exec(node, sql, NULL, NULL);
 }
 
-/* Of the write that meets the disk nobody can say whether it is made. */
-static int insert_until_lost(dqlitepy_handle node)
+/* A write that meets the fault has an unknown outcome. The node may also notice the fault first, between two writes. */
+static void insert_until_failed(dqlitepy_handle node)
 {
-	int got = DQLITEPY_OK;
-	for (double start = now(); got == DQLITEPY_OK && now() - start < 20;)
+	int got;
+	do
 		got = insert(node);
+	while (got == DQLITEPY_OK || got == DQLITEPY_UNKNOWN);
+	CHECK_RC(got, DQLITEPY_INTERNAL);
 	CHECK_ERROR_HAS("the node again");
-	return got;
 }
 
 /* Until the disk has refused so many. The leader steps down then and takes the lead again. */
@@ -334,7 +335,7 @@ static void read_only_while_running(void)
 	dqlitepy_handle node = node_with_rows(8);
 	CHECK(mount(dir, dir, NULL, MS_BIND, NULL) == 0);
 	CHECK(mount(NULL, dir, NULL, MS_REMOUNT | MS_BIND | MS_RDONLY, NULL) == 0);
-	CHECK_RC(insert_until_lost(node), DQLITEPY_UNKNOWN);
+	insert_until_failed(node);
 	insert_until_refused(node, 1, DQLITEPY_INTERNAL);
 	CHECK_OK(dqlitepy_node_stop(node));
 	check_start_fails(node, "read-only");

@@ -369,13 +369,24 @@ static void nothing_acknowledged_is_lost_or_doubled(void)
 
 /* ---- statements that outlast the lead ---- */
 
-/*
- * From each of many letters on it compares all that follow with many others: one instruction of SQLite, of a second or more, in
- * which nothing stops it. It is not true.
- */
-#define SLOW "replace(hex(zeroblob(%d)), '0', 'a') LIKE '%%' || replace(hex(zeroblob(5000)), '0', 'a') || 'b'"
+/* A false expression that waits inside one instruction of SQLite, where nothing can stop it. */
+#define SLOW "replace(hex(zeroblob(cosh(0))), '0', 'a') LIKE '%b'"
 
-static atomic_int ended;
+static atomic_int is_held, is_released, ended;
+
+static int is_set(void *flag)
+{
+	return atomic_load((atomic_int *)flag);
+}
+
+/* Takes the place of the C library's function, so that the test decides when the statement continues. */
+double cosh(double x);
+double cosh(double x)
+{
+	atomic_store(&is_held, 1);
+	WAIT_UNTIL(20, is_set, &is_released);
+	return x + 1;
+}
 
 static void *run_slowly(void *sql)
 {
@@ -389,22 +400,15 @@ static int outlast_the_lead(dqlitepy_handle session, const char *sql)
 {
 	pthread_t thread;
 	void *code;
-	char text[400];
-	/* Its time grows with the first text's length: six seconds of a processor, whatever the machine. */
-	snprintf(text, sizeof text, "SELECT " SLOW " AS n", 10000);
-	double before = cpu_seconds();
-	CHECK_JSON(nodes[0], text, "[{\"n\":0}]");
-	snprintf(text, sizeof text, sql, (int)(2500 + 7500 * 6 / (cpu_seconds() - before)));
-	before = cpu_seconds();
-	atomic_store(&ended, 0);
-	CHECK(pthread_create(&thread, NULL, run_slowly, text) == 0);
-	WAIT_UNTIL(10, has_computed, &before);
+	CHECK(pthread_create(&thread, NULL, run_slowly, (void *)(uintptr_t)sql) == 0);
+	WAIT_UNTIL(10, is_set, &is_held);
 	CHECK_OK(dqlitepy_client_transfer(client, 2));
 	exec(session, "INSERT INTO t(a) VALUES('between')");
 	/* Its node has to apply that, and does not wait for it. */
 	CHECK_OK(dqlitepy_client_describe(client, addresses[0], NULL, NULL));
 	CHECK(!atomic_load(&ended));
 	CHECK_OK(dqlitepy_client_transfer(client, 1));
+	atomic_store(&is_released, 1);
 	CHECK(pthread_join(thread, &code) == 0);
 	return (int)(intptr_t)code;
 }
@@ -419,7 +423,6 @@ static void check_leader(dqlitepy_handle session)
 static dqlitepy_handle start_with_table(void)
 {
 	start_cluster();
-	CHECK_OK(dqlitepy_set_default_timeout(DQLITEPY_FOR_CALLS, 120000)); /* six seconds of a processor may take long */
 	CHECK_OK(dqlitepy_client_transfer(client, 1));
 	CHECK_OK(dqlitepy_node_open_db(nodes[0], "test.db"));
 	CHECK_EXEC(nodes[0], "CREATE TABLE t(id INTEGER PRIMARY KEY, a); INSERT INTO t VALUES(1, 'old')");

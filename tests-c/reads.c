@@ -299,7 +299,7 @@ static void a_change_is_reported_at_once(void)
 		slow += now() - began > 0.05;
 	}
 	/* At first the leader does not know yet that somebody waits. */
-	CHECK(slow < 20 || !check_runs_benchmarks());
+	check_delay("the number of slow wake-ups", slow, 20);
 	end_cluster();
 }
 

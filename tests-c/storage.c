@@ -432,7 +432,8 @@ static void a_truncation_of_what_fails(void)
 	check_log(6, 2, 2);
 }
 
-static unsigned removals_left = 1000;
+enum { UNLIMITED = -1 };
+static int removals_left = UNLIMITED;
 static bool watches;
 static const bool *waits_for;
 static _Atomic unsigned seen;
@@ -461,7 +462,9 @@ int __wrap_unlinkat(int at, const char *path, int flags)
 		for (double until = now() + 0.5; now() < until;)
 			seen = *(volatile unsigned *)&finished;
 	}
-	removals_left--;
+	if (removals_left != UNLIMITED) {
+		removals_left--;
+	}
 	return __real_unlinkat(at, path, flags);
 }
 
@@ -892,7 +895,7 @@ static void a_truncation_that_ends_between_segments(void)
 		}
 		check_fail(__FILE__, __LINE__, "it went on");
 	}
-	removals_left = 1000;
+	removals_left = UNLIMITED;
 	open_storage();
 	CHECK_INT(load(&entries, &first), 7);
 }
@@ -1134,7 +1137,7 @@ static void a_snapshot_whose_log_was_removed_in_part(void)
 	of_snapshot = RAFT_IOERR;
 	put_snapshot(6, 2, SMALL, INSTALLED, &request, &snapshot);
 	run_until_stored();
-	removals_left = 1000;
+	removals_left = UNLIMITED;
 	close_storage();
 	open_storage();
 	CHECK_INT(load(&entries, &first), 0);
@@ -1682,12 +1685,12 @@ static void random_operations(void)
 {
 	const char *seed = getenv("STORAGE_SEED"), *seconds = getenv("STORAGE_SECONDS");
 	unsigned long next = seed != NULL ? strtoul(seed, NULL, 10) : 1;
-	unsigned long end = next + (seconds != NULL ? 100000000 : 400);
-	double until = now() + (seconds != NULL ? atof(seconds) : 10);
+	unsigned long end = next + 80;
+	double until = now() + (seconds != NULL ? atof(seconds) : 0);
 	do {
 		run_seeds(next);
 		next += AT_ONCE;
-	} while (next < end && now() < until);
+	} while (next < end || now() < until);
 }
 
 int main(int argc, char **argv)

@@ -589,7 +589,7 @@ static void callers_do_not_keep_the_engine_waiting(void)
 		CHECK(hammers[i].calls > 0);
 	}
 	/* A heartbeat may take a second before it is missed. */
-	CHECK(worst < 1.0 || !check_runs_benchmarks());
+	check_delay("the longest wait in seconds", worst, 1.0);
 	CHECK_OK(dqlitepy_session_close(session));
 	dqlitepy_node_destroy(node);
 }
