@@ -5,7 +5,6 @@
 pub mod aliases;
 pub mod directory;
 pub mod marker;
-pub mod script;
 pub mod secret;
 pub mod setting;
 pub mod sql;
