@@ -105,7 +105,7 @@ fn copy_sources(crate_folder: &Path, copy: &Path) -> Result<()> {
                 .into(),
         );
     }
-    for source in ["Cargo.lock", "build.rs", "build-steps", "crates", "src", "vendor"] {
+    for source in ["Cargo.lock", "build.rs", "crates", "src", "tools/build-steps", "vendor"] {
         println!("cargo::rerun-if-changed={}", top.join(source).display());
     }
     copy_folder(&top, copy)

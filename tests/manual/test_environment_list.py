@@ -6,8 +6,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 SOURCES = (
-    "src crates program tools bindings vendor packaging build.rs build-steps Makefile "
-    "scripts/setup scripts/static-lib scripts/rustc"
+    "src crates program tools bindings vendor packaging build.rs Makefile scripts/setup scripts/static-lib scripts/rustc"
 ).split()
 NOT_THE_PRODUCT = re.compile(r"(^|/|_)test(s|ing)?(/|\.rs$|$)|^packaging/check|\.md$")
 # A variable is read by its name in quotes, or by a shell's expansion.

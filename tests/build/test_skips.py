@@ -61,3 +61,32 @@ def test_a_check_of_the_packages_reports_each_part_that_lacks_its_tool(tmp_path,
     for part in parts:
         (tmp_path / "log").write_bytes(subprocess.check_output(["bash", "-c", f"PATH=/nonexistent\n{part}"]))
         assert judge(tmp_path / "log", strict=True).returncode == 1, part
+
+
+ELIGIBILITY = """
+from support.selection import SAMPLE_SECONDS, sample, seconds_in_sample
+def pytest_collection_finish(session):
+    seconds = {item.nodeid: seconds_in_sample(item) for item in session.items}
+    assert len(seconds) > 300 and None not in seconds.values()
+    left = set(seconds)
+    for seed in range(20000):
+        left -= sample(seconds, str(seed), SAMPLE_SECONDS)
+        if not left:
+            return
+    raise AssertionError(left)
+"""
+
+
+def test_each_long_case_without_a_download_is_in_some_sample(tmp_path):
+    (tmp_path / "eligibility.py").write_text(ELIGIBILITY)
+    command = [sys.executable, "-m", "pytest", "--collect-only", "-qq", "-p", "eligibility", "-m", "long and not downloads"]
+    subprocess.run(command, cwd=ROOT, env=os.environ | {"PYTHONPATH": f"{tmp_path}:{os.environ['PYTHONPATH']}"}, check=True)
+
+
+def test_a_resumed_run_repeats_only_the_cases_that_did_not_pass(tmp_path):
+    (tmp_path / "test_it.py").write_text("def test_one(): pass\ndef test_two(): open('repaired').close()")
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "support.plugin", "--record=times", "test_it.py"]
+    for code, summary in (1, "1 failed, 1 passed"), (0, "1 passed, 1 deselected"), (0, "2 deselected"):
+        done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
+        assert done.returncode == code and summary in done.stdout
+        (tmp_path / "repaired").touch()
