@@ -2,7 +2,7 @@
 //!
 //! `vendor/fetch` puts the engine's patched source into vendor/dqlite; what is there is compiled as it is.
 
-#[path = "build-steps/linker.rs"]
+#[path = "tools/build-steps/linker.rs"]
 mod linker;
 
 use std::env;

@@ -1,5 +1,4 @@
 """The benchmarks run, and their table and plot hold what was measured. Not how fast anything is."""
-
 import os
 import subprocess
 import sys
@@ -13,18 +12,8 @@ from support import LIBRARY, ROOT
 @pytest.mark.long
 @pytest.mark.skipif(not os.path.isdir("/dev/shm"), reason="no tmpfs")
 def test_a_short_run_fills_the_table(tmp_path):
-    command = [
-        sys.executable,
-        f"{ROOT}/benches/run.py",
-        "--library",
-        LIBRARY,
-        "--rounds",
-        "1",
-        "--seconds",
-        "0.01",
-        "--out",
-        tmp_path,
-    ]
+    command = [sys.executable, f"{ROOT}/benches/run.py", "--library", LIBRARY, "--rounds", "1", "--seconds", "0.01",
+               "--out", tmp_path]
     subprocess.run(command, check=True, timeout=480)
     table = (tmp_path / "results.md").read_text()
     rows = [[cell.strip() for cell in line.split("|")[1:-1]] for line in table.splitlines() if line.startswith("|")]
