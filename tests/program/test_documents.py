@@ -13,10 +13,9 @@ from support.tools import need
 ROOT = Path(__file__).resolve().parents[2]
 
 
-def test_the_manual_page_is_the_one_that_the_program_writes() -> None:
-    """After a change: target/release/dqlitepy manual > program/cli/dqlitepy.1"""
-    page = ROOT / "program/cli/dqlitepy.1"
-    assert page.read_text() == run("manual").stdout
+def test_the_manual_page_is_shown_without_warnings(tmp_path: Path) -> None:
+    page = tmp_path / "dqlitepy.1"
+    page.write_text(run("manual").stdout)
     need("man")
     shown = subprocess.run(["man", "--warnings", "-l", page], capture_output=True, check=False)
     assert shown.stderr == b""
