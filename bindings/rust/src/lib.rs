@@ -26,6 +26,7 @@ mod connection;
 mod convert;
 mod directory;
 mod error;
+#[rustfmt::skip] // generated
 mod ffi;
 mod interrupt;
 mod node;

@@ -1,7 +1,9 @@
-//! Writes the generated C headers of the repository in the current folder. With `--check` it only fails if one is outdated.
+//! Writes the C headers and the Rust crate's declarations of the repository in the current folder.
+//! With `--check` it only fails if one is outdated.
 
 mod glue;
 mod public;
+mod rust;
 
 use std::error::Error;
 use std::process::ExitCode;
@@ -25,11 +27,9 @@ fn run() -> Result<()> {
     };
     let header = public::generate()?;
     update("include/dqlitepy.h", &header, only_checks)?;
-    update(
-        "include/dqlitepy_ffi.h",
-        &public::for_ffi_parsers(&header)?,
-        only_checks,
-    )?;
+    let declarations = public::for_ffi_parsers(&header)?;
+    update("include/dqlitepy_ffi.h", &declarations, only_checks)?;
+    update("bindings/rust/src/ffi.rs", &rust::generate(&declarations)?, only_checks)?;
     update("vendor/glue/rust_functions.h", &glue::generate()?, only_checks)
 }
 

@@ -2,7 +2,6 @@
 
 mod backup;
 mod cluster;
-mod header;
 mod manual;
 mod node;
 mod queue;
