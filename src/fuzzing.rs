@@ -2,6 +2,9 @@
 //!
 //! The shipped library does not contain them. The tests replay fuzz/corpus, so that a fixed bug cannot return.
 
+mod address;
+mod handshake;
+
 type Target = fn(&[u8]);
 
 /// Every fuzz target with its name. The target's binary and its folder in fuzz/corpus have the same name.
@@ -9,11 +12,11 @@ const TARGETS: &[(&str, Target)] = &[
     ("reply", crate::wire::fuzz::reply),
     ("rows", crate::wire::fuzz::rows),
     ("json", crate::render::fuzz::json),
-    ("address", crate::net::fuzz::address),
+    ("address", address::address),
     ("yaml", crate::node::fuzz::yaml),
     ("sql", crate::db::fuzz::sql),
     ("door", crate::listener::fuzz::door),
-    ("handshake", crate::tls::fuzz::handshake),
+    ("handshake", handshake::handshake),
     ("port", crate::node::fuzz::port),
     ("statement", crate::node::fuzz::statement),
     ("link", crate::node::fuzz::link),

@@ -1,7 +1,6 @@
 //! Exposes dqlite (SQLite replicated with Raft) through a C ABI. docs/internals/architecture.md describes the modules, and
 //! tests/architecture.rs checks the dependencies between them.
 
-mod client;
 mod db;
 mod engine;
 mod extension;
@@ -9,23 +8,25 @@ mod ffi;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod handle;
-mod limits;
 mod listener;
-mod log;
-mod memory;
-mod metrics;
 #[cfg(test)]
 #[path = "../benches/micro.rs"]
 mod micro;
-mod net;
 mod node;
 mod queue;
 mod render;
 mod sessions;
 mod statements;
-#[cfg(any(test, fuzzing))]
-mod testing;
-mod tls;
+// The client crate cannot export this module: only tests may depend on rcgen.
+#[cfg(test)]
+#[path = "../crates/client/src/tls/testing.rs"]
+mod test_certificates;
 
+#[cfg(test)]
+use dqlitepy_client::fake_replies;
+use dqlitepy_client::{client, net, tls};
 use dqlitepy_common::secret;
 use dqlitepy_core::{consensus, error, pages, raft_log, receipts, store, wire};
+#[cfg(any(test, fuzzing))]
+use dqlitepy_os::testing;
+use dqlitepy_os::{fork, limits, log, memory, metrics, sys};

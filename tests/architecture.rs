@@ -15,7 +15,7 @@ mod panics;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Each module with the modules that it may use, besides the leaves `error`, `limits`, `log`, `memory`, `metrics` and `secret`.
+/// Each module with the modules that it may use, besides `LEAVES`.
 const MAY_USE: &[(&str, &[&str])] = &[
     (
         "ffi",
@@ -68,7 +68,6 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "statements",
             "store",
             "raft_log",
-            "net",
         ],
     ),
     ("sessions", &["wire"]),
@@ -116,33 +115,23 @@ const PARTS: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// The layers of the program, from the bottom up. A module may use those of the layers before its own.
-const PROGRAM_LAYERS: &[&[&str]] = &[
-    &["failure"],
-    &["output", "sql"],
-    &["terminal"],
-    &["report"],
-    &["connect"],
-    &["commands", "repl"],
-    &["cli"],
-    &["main"],
+/// The layers inside crates of the program, from the bottom up. A module may use those before it.
+const PROGRAM_LAYERS: &[(&str, &[&str])] = &[
+    ("program/base/src", &["failure", "output", "terminal", "report", "lib"]),
+    ("program/cli/src", &["commands", "cli", "main"]),
 ];
 
-const LEAVES: &[&str] = &["error", "limits", "log", "memory", "metrics", "secret"];
+/// The modules of crates/os, and the two that it uses itself.
+const LEAVES: &[&str] = &["error", "fork", "limits", "log", "memory", "metrics", "secret", "sys"];
 
 /// Modules and files that may hold `unsafe`.
-const UNSAFE: &[&str] = &[
-    "ffi/",
-    "engine/",
-    "net/sys.rs",
-    "net/fork.rs",
-    "frames.rs",
-    "variation.rs",
-];
+const UNSAFE: &[&str] = &["ffi/", "engine/", "sys.rs", "fork.rs", "frames.rs", "variation.rs"];
 
-/// Returns the sources of the library and of its core. The library names the core's modules as its own.
+/// Returns the sources of the library and of the crates whose modules it names as its own.
 fn sources() -> Vec<(String, String)> {
-    [sources_in("src"), sources_in("crates/core/src")].concat()
+    ["src", "crates/client/src", "crates/core/src", "crates/os/src"]
+        .map(sources_in)
+        .concat()
 }
 
 /// Returns the source folder of each crate of both wings, except for the command line and the preloaded library.
@@ -246,16 +235,16 @@ fn imports_in(folder: &str) -> imports::Imports {
 #[test]
 fn the_program_uses_only_the_layers_below() {
     let module = |file: &str| file.split(['/', '.']).next().unwrap().to_owned();
-    let layer = |file: &str| {
-        let found = PROGRAM_LAYERS
-            .iter()
-            .position(|layer| layer.contains(&module(file).as_str()));
-        found.unwrap_or_else(|| panic!("program/cli/src/{file} is not in PROGRAM_LAYERS"))
-    };
-    for (file, imported) in imports_in("program/cli/src") {
-        let own = layer(&file);
-        for used in imported.iter().filter(|used| module(used) != module(&file)) {
-            assert!(layer(used) < own, "program/cli/src/{file} uses {used}");
+    for (folder, layers) in PROGRAM_LAYERS {
+        let layer = |file: &str| {
+            let found = layers.iter().position(|layer| *layer == module(file));
+            found.unwrap_or_else(|| panic!("{folder}/{file} is not in PROGRAM_LAYERS"))
+        };
+        for (file, imported) in imports_in(folder) {
+            let own = layer(&file);
+            for used in imported.iter().filter(|used| module(used) != module(&file)) {
+                assert!(layer(used) < own, "{folder}/{file} uses {used}");
+            }
         }
     }
 }
@@ -303,7 +292,11 @@ fn comments_cite_only_existing_sections_of_the_protocol() {
 
 #[test]
 fn every_module_begins_with_its_description() {
-    for folder in crate_sources().iter().map(String::as_str).chain(["src", "program/cli/src"]) {
+    for folder in crate_sources()
+        .iter()
+        .map(String::as_str)
+        .chain(["src", "program/cli/src"])
+    {
         for (name, text) in sources_in(folder) {
             assert!(text.starts_with("//! "), "{folder}/{name}");
         }
@@ -315,6 +308,7 @@ fn is_test(name: &str) -> bool {
         || name.starts_with("tests/")
         || name.contains("/tests/")
         || name.ends_with("/fuzz.rs")
+        || name.starts_with("fuzzing/")
         || [
             "wire/vectors.rs",
             "wire/refusals.rs",
@@ -342,7 +336,7 @@ fn modules_use_only_the_modules_below_them() {
             .unwrap_or_else(|| panic!("{name}: the module {module} is not in MAY_USE"));
         for piece in without_tests(&text).split("crate::").skip(1) {
             let used: String = piece.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
-            let is_leaf = LEAVES.contains(&used.as_str()) || piece.starts_with("net::fork");
+            let is_leaf = LEAVES.contains(&used.as_str());
             let fine = used == module || is_leaf || allowed.contains(&used.as_str());
             assert!(fine || used.is_empty(), "src/{name} uses crate::{used}");
         }

@@ -21,7 +21,7 @@ use crate::db::sql::statements;
 use crate::engine::checksum::checksum;
 use crate::error::{Kind, Result};
 use crate::log;
-use crate::net::sys;
+use crate::sys;
 
 /// The name of a file in the data directory. It lists a database once its LIKE and GLOB indexes have been verified. Each line holds
 /// one database name, except that the last line is a checksum of the list.

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use crate::client::{Broken, Conn};
 use crate::engine::visit::shared_state::Segment;
-use crate::net::sys;
 use crate::pages::Seen;
+use crate::sys;
 
 /// How long a client waits for the node to finish updating its shared memory. After that, the client sends a request instead.
 ///

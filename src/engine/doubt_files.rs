@@ -16,8 +16,8 @@ use std::path::Path;
 use std::slice;
 
 use crate::error::{Error, Result};
+use crate::fork;
 use crate::log;
-use crate::net::fork;
 
 /// A file name prefix. If the end of the log is unreadable at startup, the node saves that part in a file with this prefix, and
 /// then truncates the log.

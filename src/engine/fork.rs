@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use libsqlite3_sys as ffi;
 
-use crate::net::fork;
+use crate::fork;
 
 /// SQLite's static mutexes: from SQLITE_MUTEX_STATIC_MAIN to SQLITE_MUTEX_STATIC_VFS3.
 const MUTEXES: std::ops::Range<c_int> = 2..14;
@@ -164,4 +164,54 @@ unsafe fn mark_device(code: c_int, out: *mut libc::stat64) -> c_int {
         unsafe { (*out).st_dev ^= fork::generation() << 32 };
     }
     code
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::File;
+    use std::os::fd::{AsRawFd, OwnedFd};
+
+    /// Runs `body` in a forked child and returns the child's exit code. `body` must not take locks.
+    fn in_forked_child(body: impl FnOnce() -> i32) -> i32 {
+        // SAFETY: the child makes system calls only and ends.
+        unsafe {
+            let pid = libc::fork();
+            if pid == 0 {
+                libc::alarm(10);
+                libc::_exit(body());
+            }
+            let mut status = 0;
+            assert_eq!(libc::waitpid(pid, &mut status, 0), pid);
+            assert!(libc::WIFEXITED(status), "{status}");
+            libc::WEXITSTATUS(status)
+        }
+    }
+
+    fn is_open(fd: i32) -> bool {
+        // SAFETY: it asks about a number.
+        unsafe { libc::fcntl(fd, libc::F_GETFD) >= 0 }
+    }
+
+    #[test]
+    fn a_child_keeps_none_of_however_many() {
+        let files: Vec<OwnedFd> = (0..300).map(|_| File::open("/dev/null").unwrap().into()).collect();
+        let copies: Vec<OwnedFd> = files.iter().map(|file| file.try_clone().unwrap()).collect();
+        let kept = || {
+            files
+                .iter()
+                .chain(&copies)
+                .filter(|file| is_open(file.as_raw_fd()))
+                .count()
+        };
+        assert_eq!(in_forked_child(|| i32::from(kept() > 0)), 0);
+        assert_eq!(kept(), 600);
+    }
+
+    #[test]
+    fn a_child_keeps_what_got_the_number_of_a_closed_one() {
+        let (ours, hosts) = (File::open("/dev/null").unwrap(), File::open("/dev/zero").unwrap());
+        // SAFETY: as if ours had been closed and the number given to the other one.
+        unsafe { libc::dup2(hosts.as_raw_fd(), ours.as_raw_fd()) };
+        assert_eq!(in_forked_child(|| i32::from(!is_open(ours.as_raw_fd()))), 0);
+    }
 }

@@ -17,8 +17,8 @@ use sqlite_amalgamation as _;
 
 use crate::engine::{c_string, literal_paths, temporary_files};
 use crate::error::{Error, Kind, Result};
+use crate::fork;
 use crate::memory;
-use crate::net::fork;
 
 /// The busy timeout in milliseconds: how long to wait while another process writes to the file.
 const BUSY_MS: c_int = 5_000;

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 
 use super::boundary::caught;
 use super::sqlite_heap;
-use crate::net::fork::{self, PerProcess};
+use crate::fork::{self, PerProcess};
 
 type Open =
     unsafe extern "C" fn(*mut ffi::sqlite3_vfs, *const c_char, *mut ffi::sqlite3_file, c_int, *mut c_int) -> c_int;

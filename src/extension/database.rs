@@ -15,8 +15,8 @@ use super::rehearsal::Rehearsal;
 use super::settings::Settings;
 use crate::db::{PagedSession, Reads, Wait};
 use crate::error::{Error, Result};
+use crate::fork::PerProcess;
 use crate::limits::{self, Timeout};
-use crate::net::fork::PerProcess;
 
 /// The maximum number of databases that stay open after their last connection has closed. This keeps the cache warm for web
 /// frameworks that connect once per request.

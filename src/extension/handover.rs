@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::net::sys;
+use crate::sys;
 
 const STARTS: i64 = 1 << 62;
 const PAUSE: Duration = Duration::from_millis(2);

@@ -17,10 +17,11 @@ use super::{directory, holder};
 use crate::client::{Connector, Wake};
 use crate::engine;
 use crate::error::{Error, Kind, Result};
+use crate::fork::{self, PerProcess};
 use crate::log;
-use crate::net::fork::{self, PerProcess};
-use crate::net::{self, Address, sys};
+use crate::net::{self, Address};
 use crate::node::Node;
+use crate::sys;
 use crate::tls::{self, Tls};
 
 /// The interval between attempts to start the node, and between checks that it is still running.

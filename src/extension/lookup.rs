@@ -13,9 +13,9 @@ use super::aliases::{Target, is_same_place};
 use super::marker::{self, Content};
 use super::settings::Settings;
 use crate::error::{Error, Result};
-use crate::net::fork::{Inherited, PerProcess};
-use crate::net::sys;
+use crate::fork::{Inherited, PerProcess};
 use crate::node;
+use crate::sys;
 
 /// The marker files (text files that name a replicated database) that this process has opened, by path. A forked child inherits
 /// the map.

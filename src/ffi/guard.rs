@@ -14,8 +14,8 @@ use crate::client::Client;
 use crate::engine::reserve;
 use crate::error::{Error, Kind, Result};
 use crate::ffi::{alloc, dqlitepy_handle, ret};
+use crate::fork::PerProcess;
 use crate::handle::{self, Object};
-use crate::net::fork::PerProcess;
 use crate::node::Node;
 use crate::secret;
 

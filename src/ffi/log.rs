@@ -4,7 +4,7 @@ use std::ffi::{CString, c_char, c_int, c_void};
 
 use crate::ffi::guard::{check_memory, guard_always};
 use crate::log::{self, Level};
-use crate::net;
+use crate::sys;
 
 /// Log level: details for finding a fault. Since 0.2.0.
 pub const DQLITEPY_LOG_DEBUG: c_int = 1;
@@ -65,7 +65,7 @@ pub unsafe extern "C" fn dqlitepy_set_log_callback(callback: dqlitepy_log_callba
                 unsafe { callback(data.0, number(level), message.as_ptr()) };
             })
         });
-        log::set(sink, |name, body| net::sys::spawn(name, body).map(drop))
+        log::set(sink, |name, body| sys::spawn(name, body).map(drop))
     })
 }
 

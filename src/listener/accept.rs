@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use socket2::Socket;
 
 use crate::net::Listening;
-use crate::net::sys::{Epoll, EventFd, Interest};
+use crate::sys::{Epoll, EventFd, Interest};
 
 /// How long to stop accepting after an `accept` error that an immediate retry would not fix.
 const PAUSE: Duration = Duration::from_millis(100);

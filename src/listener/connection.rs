@@ -8,7 +8,7 @@ use socket2::Socket;
 
 use crate::net::IS_FULL;
 use crate::net::key::IS_PRIVATE;
-use crate::net::sys::{Interest, Ready};
+use crate::sys::{Interest, Ready};
 use crate::tls::{FIRST_BYTE, Fault, NEEDS_TLS, Reason, Tls};
 use crate::wire::{self, Refused};
 

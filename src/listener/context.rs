@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use socket2::Socket;
 
 use crate::log;
-use crate::net::sys::{self, Epoll};
+use crate::sys::{self, Epoll};
 use crate::tls::{Reason, Tls};
 
 use super::{Admit, Engine, Join, Limits, ListenerState, Private};

@@ -51,7 +51,7 @@ use parking_lot::Mutex;
 use crate::engine::visit::Check;
 use crate::error::{Error, Result};
 use crate::net::ListenSocket;
-use crate::net::sys::{self, EventFd};
+use crate::sys::{self, EventFd};
 use crate::tls::{SharedSession, Tls};
 
 pub(crate) use hold::Hold;

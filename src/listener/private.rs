@@ -9,7 +9,8 @@ use socket2::Socket;
 use crate::error::{Error, Result};
 use crate::log;
 use crate::net::key::Key;
-use crate::net::{self, ListenSocket, sys};
+use crate::net::{self, ListenSocket};
+use crate::sys;
 
 /// `dqlitepy run` writes this file into the data directory. It holds for every program that serves the directory.
 const FILE: &str = "private.key";

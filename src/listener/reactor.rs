@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use socket2::Socket;
 
 use crate::error::{Error, Result};
-use crate::net::sys::{self, Epoll, Events, Ready};
 use crate::net::{ListenSocket, tune_tcp};
+use crate::sys::{self, Epoll, Events, Ready};
 use crate::tls::Tls;
 
 use super::accept::{Acceptor, Arrival};

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use socket2::Socket;
 
-use crate::net::sys::{self, Epoll, Interest};
+use crate::sys::{self, Epoll, Interest};
 use crate::tls::{Fault, Rights, Session, SharedSession, Tls};
 
 /// The buffer size for reading TLS data before the connection is handed to the dqlite engine. It is small because handshakes are

@@ -22,12 +22,12 @@ use parking_lot::{Condvar, Mutex};
 use crate::client::Changed;
 use crate::db::{SharedSession, Subscription};
 use crate::error::{Error, Kind, Result};
+use crate::fork::PerProcess;
 use crate::limits;
 use crate::memory;
-use crate::net::fork::PerProcess;
-use crate::net::sys::EventFd;
 use crate::queue::pool::{Pool, Task};
 use crate::queue::work::Cancellation;
+use crate::sys::EventFd;
 
 pub(crate) use crate::queue::work::{Outcome, Work};
 

@@ -10,7 +10,7 @@ use parking_lot::{Condvar, Mutex};
 use crate::error::Error;
 use crate::limits;
 use crate::memory;
-use crate::net::sys;
+use crate::sys;
 
 pub(super) trait Task: Send + 'static {
     /// Returns the id of the task's lane, a sequence of tasks that run one after the other.

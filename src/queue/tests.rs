@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use super::*;
 use crate::db::{BoundStatement, Next, ResultRows, SharedSession, Value};
-use crate::net::sys::{Epoll, Events, Interest};
 use crate::node::Node;
+use crate::sys::{Epoll, Events, Interest};
 use crate::testing::Dir;
 use crate::testing::{benchmark, free_address};
 

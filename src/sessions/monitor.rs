@@ -9,9 +9,9 @@ use parking_lot::Mutex;
 
 use super::facts::{Facts, Texts, Times};
 use super::literals::without_literals;
+use crate::fork;
 use crate::log;
 use crate::metrics::{Families, Histogram, Label};
-use crate::net::fork;
 use crate::wire::{SESSION_ENDED, SessionInfo, State};
 
 /// The time that a write lock must block other sessions before a warning is logged. The warning repeats at most once per

@@ -9,15 +9,28 @@ use crate::{crate_sources, is_test, sources_in, without_tests};
 const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     (
         ".",
-        &["core", "common", "features", "sqlite-amalgamation", "parking-table"],
+        &[
+            "client",
+            "os",
+            "core",
+            "common",
+            "features",
+            "sqlite-amalgamation",
+            "parking-table",
+        ],
     ),
     ("bindings/rust", &[]),
-    ("program/backup", &["rust", "common", "files", "folder", "rows"]),
+    (
+        "program/backup",
+        &["rust", "base", "common", "connect", "files", "folder", "rows"],
+    ),
+    ("crates/client", &["os", "core", "common"]),
+    ("crates/os", &["core", "common"]),
     ("crates/common", &[]),
     ("crates/core", &[]),
     ("crates/features", &[]),
-    ("program/run/files", &["rust", "folder"]),
-    ("program/run/folder", &["rust", "protocol"]),
+    ("program/run/files", &["rust", "base", "folder"]),
+    ("program/run/folder", &["rust", "base", "protocol"]),
     ("tools/headers", &[]),
     ("program/run/instance", &[]),
     ("program/run/mount", &["rust", "folder", "view"]),
@@ -25,10 +38,45 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("program/run/protocol", &[]),
     ("program/run/view", &[]),
     ("program/run/preload", &["protocol"]),
+    ("program/base", &["rust", "common", "rows"]),
+    ("program/connect", &["rust", "base", "common", "folder"]),
+    (
+        "program/cluster",
+        &["rust", "base", "connect", "files", "folder", "instance"],
+    ),
+    (
+        "program/serve",
+        &[
+            "rust", "backup", "base", "cluster", "common", "connect", "files", "folder",
+        ],
+    ),
+    (
+        "program/changes",
+        &["rust", "backup", "base", "common", "connect", "files", "folder", "rows"],
+    ),
+    ("program/repl", &["rust", "base", "common", "connect", "folder"]),
+    (
+        "program/run/supervisor",
+        &[
+            "rust", "base", "cluster", "connect", "files", "folder", "instance", "mount", "serve",
+        ],
+    ),
     (
         "program/cli",
         &[
-            "rust", "backup", "common", "features", "files", "folder", "instance", "mount", "rows",
+            "rust",
+            "backup",
+            "base",
+            "changes",
+            "cluster",
+            "common",
+            "connect",
+            "features",
+            "files",
+            "folder",
+            "repl",
+            "serve",
+            "supervisor",
         ],
     ),
     ("tests/simulation", &["core", "instance"]),
@@ -73,8 +121,10 @@ fn the_pure_crates_do_no_io() {
 }
 
 #[test]
-fn only_the_program_parses_arguments_and_writes_to_stdout() {
-    for folder in crate_sources().iter().filter(|it| !it.contains("headers")) {
+fn only_commands_parse_arguments_and_write_to_stdout() {
+    let commands = ["changes", "cluster", "connect", "repl", "serve", "supervisor", "headers"];
+    let has_commands = |folder: &str| folder.split('/').any(|part| commands.contains(&part));
+    for folder in crate_sources().iter().filter(|it| !has_commands(it)) {
         for (name, code) in code_in(folder) {
             assert!(
                 !code.contains("clap::") && !code.contains(" println!"),

@@ -4,8 +4,8 @@ use crate::{is_test, sources, without_tests};
 
 const GUARDS: [&str; 5] = ["catch_unwind", "caught", "or_default", "or_fail_node", "reported"];
 
-/// fork.rs has the handlers of the C library, which use only atomics and system calls. wrong.rs is for tests of the sanitizers.
-const EXEMPT: [&str; 2] = ["engine/fork.rs", "engine/wrong.rs"];
+/// Each fork.rs has handlers of the C library, which use only atomics and system calls. wrong.rs is for tests of the sanitizers.
+const EXEMPT: [&str; 3] = ["fork.rs", "engine/fork.rs", "engine/wrong.rs"];
 
 struct Function<'a> {
     name: &'a str,
@@ -51,8 +51,7 @@ fn every_function_that_the_glue_calls_stops_panics() {
     let mut found = Vec::new();
     for (file, text) in sources() {
         // The exports in `ffi` have their own guard and their own test.
-        if !file.starts_with("ffi/") && !file.starts_with("net/") && !is_test(&file) && !EXEMPT.contains(&file.as_str())
-        {
+        if !file.starts_with("ffi/") && !is_test(&file) && !EXEMPT.contains(&file.as_str()) {
             let code = without_tests(&text);
             found.extend(unguarded(&code).iter().map(|name| format!("src/{file}: {name}")));
         }

@@ -45,10 +45,10 @@ mod net {
         TooLong,
         Woken,
     }
+}
 
-    pub(crate) mod sys {
-        pub(crate) fn since_boot() -> std::time::Duration {
-            std::time::Duration::from_micros(crate::world::true_time())
-        }
+mod sys {
+    pub(crate) fn since_boot() -> std::time::Duration {
+        std::time::Duration::from_micros(crate::world::true_time())
     }
 }

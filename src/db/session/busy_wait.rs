@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::net::fork;
+use crate::fork;
 
 /// The pause before the first retry. Later pauses double up to `LONGEST`.
 const FIRST: Duration = Duration::from_millis(1);

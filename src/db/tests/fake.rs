@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::client::fake::{failure, message, number, text};
 use crate::db::handles::session::tests::one;
 use crate::db::*;
+use crate::fake_replies::{failure, message, number, text};
 use crate::limits::Timeout;
 use crate::net::parse_csv;
 use crate::testing::benchmark;

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::client::fake::{failure, message, number};
 use crate::db::tests::fake::*;
 use crate::db::*;
+use crate::fake_replies::{failure, message, number};
 use crate::net::parse_csv;
 use crate::wire::{Header, Request, Response};
 

@@ -16,7 +16,7 @@ use super::{Entry, Log, Outcome, Piece, Reason, reported};
 use crate::engine::boundary::{or_default, or_fail_node};
 use crate::engine::doubt_files::{self, UNREADABLE};
 use crate::engine::write_text;
-use crate::net::fork;
+use crate::fork;
 use crate::raft_log::{Access, Disk, Files, LogStore, Queue, Start, Trailing, entries};
 use crate::{log, memory};
 

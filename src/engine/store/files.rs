@@ -12,7 +12,7 @@ use parking_lot::RwLock;
 
 use super::reserve;
 use crate::engine::lz4::Decompressor;
-use crate::net::fork;
+use crate::fork;
 use crate::pages::{PAGE_SIZE, Page};
 pub(crate) use crate::raft_log::names::PAGES;
 use crate::store::{CHECKPOINT_FORMAT, Disk, Space};

@@ -11,7 +11,7 @@ use libsqlite3_sys as ffi;
 use super::transactions::File;
 use super::vfs::glue_file_of;
 use crate::engine::boundary::caught;
-use crate::net::sys::since_boot;
+use crate::sys::since_boot;
 
 const LONGEST_TEXT: usize = 1024;
 /// The mark of a client that may only read (vendor/glue/connections/read_only_clients.c).

@@ -13,9 +13,9 @@ use super::Storage;
 use super::locks::WalIndex;
 use super::outcome::{Outcome, Reason, reported, sqlite_code};
 use crate::engine::boundary::{caught, or_default, or_fail_node};
-use crate::net::sys::since_boot;
 use crate::pages::{PAGE_SIZE, Page};
 use crate::store::{self, Connection, Fault, Need, Result, Transaction, Wait};
+use crate::sys::since_boot;
 
 /// The number of pages between two memory checks of a growing transaction. A smaller transaction is checked only at its end.
 const PAGES_PER_CHECK: usize = 64;

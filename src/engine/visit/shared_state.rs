@@ -9,7 +9,7 @@ use std::ptr;
 use std::sync::atomic::Ordering::SeqCst;
 
 use crate::engine::boundary::{or_default, or_fail_node};
-use crate::net::fork;
+use crate::fork;
 use crate::pages::SharedState;
 
 /// The permissions of the shared memory segment. All users may read the segment, because it reveals only the Raft log's length.

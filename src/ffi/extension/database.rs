@@ -12,7 +12,7 @@ use super::state::Inner;
 use crate::error::{Error, Result};
 use crate::extension::{Answer, File, Level, Pragmas, Settings, warning_about};
 use crate::ffi::guard::caught;
-use crate::net::fork;
+use crate::fork;
 use crate::pages::{HEADER_SIZE, PAGE_SIZE};
 
 #[repr(C)]

@@ -18,7 +18,7 @@ use super::names;
 use super::state::Inner;
 use crate::error::{Error, Kind};
 use crate::extension::File;
-use crate::net::fork::PerProcess;
+use crate::fork::PerProcess;
 
 /// The files that have SQLite's exclusive lock, as the addresses of their connection and of their state.
 static LOCKED: PerProcess<Mutex<Vec<(usize, usize)>>> = PerProcess::new();

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use super::host::text;
 use crate::extension::was_marker;
-use crate::net::fork::PerProcess;
+use crate::fork::PerProcess;
 
 #[derive(Default)]
 struct Registry {

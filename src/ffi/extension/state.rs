@@ -9,8 +9,8 @@ use super::names::Names;
 use crate::error::{Error, Kind, Result};
 use crate::extension::{Answer, File, Host, Pragmas, RUN_AGAIN};
 use crate::ffi::guard::caught;
+use crate::fork;
 use crate::log;
-use crate::net::fork;
 use crate::pages::FENCED_OFF;
 
 pub(super) struct Inner {

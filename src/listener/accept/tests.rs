@@ -5,7 +5,7 @@ use std::io::{ErrorKind, Read};
 use std::net::{TcpListener, TcpStream};
 
 use super::*;
-use crate::net::sys::Events;
+use crate::sys::Events;
 use crate::testing::alone;
 
 fn acceptor() -> (Acceptor, Epoll, std::net::SocketAddr) {

@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 use super::*;
-use crate::net::sys::Events;
+use crate::sys::Events;
 
 fn tcp(epoll: &Epoll) -> (End, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

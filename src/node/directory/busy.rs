@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::{Condvar, Mutex};
 
-use crate::net::fork::PerProcess;
+use crate::fork::PerProcess;
 
 /// The data directories in which a node is starting or stopping. Locking is per directory, so that one hanging disk does not
 /// block nodes on other disks.

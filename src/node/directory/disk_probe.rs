@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
-use crate::net;
+use crate::sys;
 
 #[derive(Clone, Default)]
 pub(crate) struct DiskProbe(Arc<State>);
@@ -38,7 +38,7 @@ impl DiskProbe {
         let deadline = Instant::now() + timeout;
         let turn = self.turn(deadline)?;
         let (found, answer) = mpsc::sync_channel(1);
-        let thread = net::sys::spawn("dqlite-look", move || {
+        let thread = sys::spawn("dqlite-look", move || {
             let _turn = turn;
             // Who asked may have gone.
             let _ = found.send(look());

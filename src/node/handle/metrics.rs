@@ -10,12 +10,12 @@ use crate::engine::store::files::PAGES;
 use crate::error::Result;
 use crate::limits;
 use crate::metrics::{Families, Snapshot, nodes};
-use crate::net::sys;
 use crate::node::directory::files;
 use crate::node::handle::{Node, Phase};
 use crate::node::instance::Instance;
 use crate::pages::{DiskState, StoreFigures};
 use crate::sessions::Monitor;
+use crate::sys;
 use crate::tls::{Reason, Tls};
 use crate::wire::{Follower, SessionInfo, State};
 

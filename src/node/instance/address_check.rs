@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::client::{ask_unless_absent, members};
 use crate::error::{Error, Result};
-use crate::net::fork;
+use crate::fork;
 use crate::net::{Address, Stream};
 use crate::node::instance::Instance;
 use crate::tls::Tls;

@@ -11,9 +11,9 @@ use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::log;
 use crate::metrics::Metrics;
-use crate::net::{self};
 use crate::node::directory::files::{self};
 use crate::node::instance::Instance;
+use crate::sys;
 use crate::wire::LeaderPriority;
 
 /// The delay between a membership change and the background thread's next check of the members' roles. A client that has just
@@ -80,10 +80,10 @@ impl Background {
             ("dqlite-pages", pages, "check, repair or fetch pages"),
         ] {
             let (background, weak) = (Arc::clone(self), Arc::downgrade(instance));
-            let thread = net::sys::spawn(name, move || {
+            let thread = sys::spawn(name, move || {
                 drop(background.state.lock());
                 run(&background, &weak);
-                let me = net::sys::this_thread();
+                let me = sys::this_thread();
                 background.state.lock().threads.retain(|thread| *thread != me);
                 background.changed.notify_all();
             });
@@ -166,7 +166,7 @@ impl Background {
         let mut state = self.state.lock();
         state.stopping = true;
         self.changed.notify_all();
-        while state.threads.iter().any(|thread| *thread != net::sys::this_thread())
+        while state.threads.iter().any(|thread| *thread != sys::this_thread())
             && !self.changed.wait_until(&mut state, deadline).timed_out()
         {}
     }

@@ -471,7 +471,7 @@ impl Instance {
         let there = Arc::clone(&core);
         // Nobody may be waiting any more.
         let busy = DirectoryGuard::take(&self.dir);
-        let thread = net::sys::spawn("dqlite-stop", move || {
+        let thread = crate::sys::spawn("dqlite-stop", move || {
             let ended = end(there);
             drop(busy);
             drop(done.send(ended));

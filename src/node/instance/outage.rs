@@ -7,9 +7,9 @@ use crate::client;
 use crate::client::Role;
 use crate::engine::Status;
 use crate::log;
-use crate::net;
 use crate::net::Address;
 use crate::node::directory::files::Entry;
+use crate::sys;
 use crate::tls::Tls;
 
 /// How long the leader may be missing before the node first logs its absence. Elections usually take less time.
@@ -56,7 +56,7 @@ impl Outage {
 /// Spawns a thread that probes the other voters and logs the unreachable ones. `lasted` is the time without a leader.
 pub(super) fn tell_missing(me: Entry, members: Vec<Entry>, tls: Option<Arc<Tls>>, lasted: Duration) {
     // Without a thread the next line is due soon.
-    let _ = net::sys::spawn("dqlite-look", move || {
+    let _ = sys::spawn("dqlite-look", move || {
         let voters: Vec<_> = members.iter().filter(|it| it.role == u64::from(Role::Voter)).collect();
         let is_missing = |member: &Entry| {
             member.id != me.id

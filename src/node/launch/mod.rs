@@ -14,10 +14,10 @@ use crate::client::{Wake, WakeSlot};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::log;
-use crate::net;
 use crate::node::config::{Config, Goal};
 use crate::node::directory::busy::DirectoryGuard;
 use crate::node::instance::Instance;
+use crate::sys;
 
 /// The retry interval of a start that waits for name resolution or for other nodes.
 const RETRY: Duration = Duration::from_millis(200);
@@ -50,7 +50,7 @@ impl Launch {
             changed: Condvar::new(),
         });
         let doing = Arc::clone(&launch);
-        net::sys::spawn("dqlite-start", move || doing.run(&config))
+        sys::spawn("dqlite-start", move || doing.run(&config))
             .map_err(|error| Error::internal(format!("no thread to start the node on: {error}")))?;
         Ok(launch)
     }

@@ -8,11 +8,12 @@ use crate::client::{members, members_of};
 use crate::error::{Error, Result};
 use crate::log;
 use crate::metrics::Metrics;
-use crate::net::{self, Address};
+use crate::net::Address;
 use crate::node::directory::files;
 use crate::node::directory::files::entry;
 use crate::node::instance::Instance;
 use crate::node::instance::address_check;
+use crate::sys;
 
 /// The timeout of one attempt to join. The background thread retries.
 const ATTEMPT_MS: u32 = 5_000;
@@ -89,7 +90,7 @@ pub(crate) fn follow(node: &Arc<Instance>, id: u64, leader: &str) -> Result<()> 
     }
     node.check_blank()?;
     let doing = Arc::clone(node);
-    net::sys::spawn("dqlite-rejoin", move || {
+    sys::spawn("dqlite-rejoin", move || {
         if let Err(error) = leave_for(&doing, &leader) {
             let me = doing.me();
             log::warn(format_args!(

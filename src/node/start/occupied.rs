@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 
 use crate::client::{Conn, Member, ask_unless_absent, members, stall};
 use crate::error::{Error, Kind, Result};
-use crate::net::sys;
 use crate::net::{Address, Stream};
 use crate::node::config::Config;
 use crate::node::directory::files::{self, Entry};
+use crate::sys;
 
 /// How long a running dqlite node may take to answer on its Unix socket. After that time it counts as stalled.
 const ANSWER: Duration = Duration::from_secs(2);

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use super::*;
 use crate::net::dial_secured;
 use crate::node::tests::{Dir, instance, rows, soon, wait_until};
+use crate::test_certificates::{Authority, Pair};
 use crate::testing::free_address;
-use crate::tls::testing::{Authority, Pair};
 use crate::tls::{Reason, Session, Settings, Tls};
 use crate::wire::Request;
 
@@ -176,7 +176,7 @@ fn a_client_s_certificate_reads_and_writes_and_changes_no_members() {
 #[test]
 fn certificates_in_the_directory_secure_the_node() {
     let (dir, address) = (Dir::new("directory"), free_address());
-    let pair = Pair::own_authority(&["cluster"], crate::tls::testing::USUAL);
+    let pair = Pair::own_authority(&["cluster"], crate::test_certificates::USUAL);
     let start = || {
         let node = super::tests::node(1, &address, &dir);
         node.start().map(|()| node)

@@ -1,0 +1,153 @@
+//! Defines a cluster's identity: its random id, and the ids of the earlier clusters from which it was recovered.
+
+use std::fmt;
+use std::hash::{BuildHasher, RandomState};
+use std::time::SystemTime;
+
+use crate::error::{Error, Result};
+
+/// The maximum length in bytes of an `Identity` as text, which must fit into the `Profile` that a node sends. To fit, the oldest
+/// entries of `Identity::replaced` are dropped.
+const LONGEST_TEXT: usize = 4000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClusterId(u128);
+
+impl ClusterId {
+    /// The id that a recovered cluster records for its predecessor if the predecessor had no id.
+    const UNKNOWN: Self = Self(0);
+
+    fn random() -> Self {
+        // The keys come from the operating system. A forked child has the same ones, hence the process id and the time.
+        let keys = RandomState::new();
+        let half = |n: u8| u128::from(keys.hash_one((n, std::process::id(), SystemTime::now())));
+        Self((half(0) << 64 | half(1)).max(1))
+    }
+
+    /// Returns the low 64 bits of the id, or 1 if they are all zero.
+    pub(super) fn short(self) -> u64 {
+        (self.0 as u64).max(1)
+    }
+
+    pub fn parse(text: &str) -> Result<Self> {
+        let is_hex = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let number = u128::from_str_radix(text, 16).ok().filter(|_| is_hex);
+        number.map(Self).ok_or_else(|| {
+            Error::invalid(format!(
+                "{text:?} is not a cluster id: that has 32 hexadecimal digits, and `dqlitepy status` shows it"
+            ))
+        })
+    }
+}
+
+impl fmt::Display for ClusterId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", self.0)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Identity {
+    pub id: ClusterId,
+    /// The members of this cluster's predecessors, as (cluster id, address), newest cluster first. A cluster gets a predecessor
+    /// when it is created by a forced recovery from another cluster's data.
+    replaced: Vec<(ClusterId, String)>,
+}
+
+impl Identity {
+    /// The identity of a new cluster.
+    pub fn random() -> Self {
+        Self::of(ClusterId::random())
+    }
+
+    pub fn of(id: ClusterId) -> Self {
+        let replaced = Vec::new();
+        Self { id, replaced }
+    }
+
+    /// Creates the identity of a cluster recovered from `former`, with a new random id. `addresses` are the former cluster's
+    /// members.
+    pub fn recovered(former: Option<Self>, addresses: Vec<String>) -> Self {
+        let former = former.unwrap_or_else(|| Self::of(ClusterId::UNKNOWN));
+        let mut identity = Self::random();
+        identity.replaced = addresses.into_iter().map(|address| (former.id, address)).collect();
+        identity.replaced.extend(former.replaced);
+        while identity.to_string().len() > LONGEST_TEXT {
+            identity.replaced.pop();
+        }
+        identity
+    }
+
+    pub fn is_recovered(&self) -> bool {
+        !self.replaced.is_empty()
+    }
+
+    /// Returns the ids of the clusters that this one was recovered from, newest first.
+    pub fn recovered_from(&self) -> Vec<ClusterId> {
+        let mut ids: Vec<ClusterId> = self.replaced.iter().map(|(id, _)| *id).collect();
+        ids.retain(|id| *id != ClusterId::UNKNOWN);
+        ids.dedup();
+        ids
+    }
+
+    /// Returns true if this cluster was recovered from the cluster `other`, and `address` was a member of `other` at that time.
+    /// The address matters because a recovery can use a copy of the data on different hosts. In that case `other` may still be
+    /// running.
+    pub fn replaces(&self, other: ClusterId, address: &str) -> bool {
+        self.replaced.iter().any(|(id, place)| *id == other && place == address)
+    }
+
+    /// Reads the text that `Display` writes. Unknown lines are ignored, so that later versions can add some.
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut lines = text.lines();
+        let id = ClusterId::parse(lines.next()?).ok()?;
+        let member = |line: &str| {
+            let (id, address) = line.strip_prefix("replaces ")?.split_once(' ')?;
+            Some((ClusterId::parse(id).ok()?, address.to_owned()))
+        };
+        let replaced = lines.filter_map(member).collect();
+        (id != ClusterId::UNKNOWN && text.len() <= LONGEST_TEXT).then_some(Self { id, replaced })
+    }
+}
+
+impl fmt::Display for Identity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{}", self.id)?;
+        self.replaced
+            .iter()
+            .try_for_each(|(id, address)| writeln!(f, "replaces {id} {address}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_recovered_cluster_replaces_its_predecessors_at_their_addresses_only() {
+        let first = Identity::random();
+        let second = Identity::recovered(Some(first.clone()), vec!["a:1".to_owned(), "b:1".to_owned()]);
+        let third = Identity::recovered(Some(second.clone()), vec!["c:1".to_owned()]);
+        assert_eq!(Identity::parse(&format!("{third}later line\n")).as_ref(), Some(&third));
+        assert!(third.replaces(first.id, "b:1") && third.replaces(second.id, "c:1"));
+        assert!(!third.replaces(first.id, "c:1") && !first.replaces(second.id, "a:1"));
+    }
+
+    #[test]
+    fn many_recoveries_keep_the_newest() {
+        let mut identity = Identity::random();
+        for _ in 0..200 {
+            let former = identity.id;
+            identity = Identity::recovered(Some(identity), vec!["a:1".to_owned()]);
+            assert!(Identity::parse(&identity.to_string()).unwrap().replaces(former, "a:1"));
+        }
+    }
+
+    #[test]
+    fn other_texts_are_no_ids() {
+        for text in ["", "abc", &"g".repeat(32), &format!("+{}", "1".repeat(31))] {
+            assert!(ClusterId::parse(text).is_err(), "{text}");
+        }
+        assert_eq!(Identity::parse(&"0".repeat(32)), None);
+    }
+}

@@ -1,0 +1,107 @@
+//! Asks a node for its profile. On a connection to another host, the same round trip also lists the members and opens the database.
+
+use std::time::Instant;
+
+use super::cluster_id::Identity;
+use super::{Broken, Conn, garbled};
+use crate::wire::{HEADER_LEN, Profile, Request, Response, When};
+
+/// An answer that has arrived before its caller asks for it.
+pub(super) struct EarlyAnswer {
+    /// The type of its request.
+    kind: u8,
+    message: Vec<u8>,
+}
+
+impl Conn {
+    /// Returns true if the node is on another host, so that round trips cost more than requests.
+    pub fn is_distant(&self) -> bool {
+        *self.is_distant.get_or_init(|| !self.stream.is_within_host())
+    }
+
+    /// Sends the first requests of a session at once. The next call of each type gets the stored answer.
+    pub(crate) fn greet_and_open(&mut self, open: &Request<'_>, deadline: Instant) -> Result<(), Broken> {
+        let requests = [Request::Leader, Request::Cluster { format: 1 }, *open];
+        self.queue_profile_request()?;
+        requests[1..].iter().try_for_each(|it| self.queue(it, When::Always))?;
+        self.flush(Request::Leader.name(), deadline)?;
+        for request in requests {
+            let (header, body) = self.receive(deadline)?;
+            let is_first = request == Request::Leader;
+            // A follower refuses OPEN, and may lead by the time that the session asks.
+            if is_first || !header.is_failure() {
+                let (kind, message) = (request.kind(), self.buffer[body.start - HEADER_LEN..body.end].to_vec());
+                self.early.push(EarlyAnswer { kind, message });
+            }
+            // A node that turns the connection away answers once.
+            if is_first && header.is_failure() {
+                break;
+            }
+        }
+        self.requests_sent = 0;
+        Ok(())
+    }
+
+    /// If `request` was sent in advance, makes its answer the next one and returns true.
+    pub(super) fn was_sent_early(&mut self, request: &Request<'_>) -> bool {
+        let found = self.early.iter().position(|it| it.kind == request.kind());
+        let Some(at) = found.filter(|_| self.filled.is_empty()) else {
+            return false;
+        };
+        let message = self.early.swap_remove(at).message;
+        self.buffer.resize(self.buffer.len().max(message.len()), 0);
+        self.filled = 0..message.len();
+        self.buffer[..message.len()].copy_from_slice(&message);
+        true
+    }
+
+    /// Calls OPEN. Both sides number the requests after it from 1.
+    pub fn open(&mut self, request: &Request<'_>, deadline: Instant) -> Result<Response<'_>, Broken> {
+        if !self.was_sent_early(request) {
+            self.send(request, deadline)?;
+            self.requests_sent = 0;
+        }
+        self.early.clear();
+        self.answer(request.name(), deadline)
+    }
+
+    fn queue_profile_request(&mut self) -> Result<(), Broken> {
+        self.make_room_for(&Request::Leader)?;
+        Profile::encode_request(&mut self.out);
+        self.requests_queued += 1;
+        Ok(())
+    }
+
+    /// Sends a LEADER request that also asks for the node's `Profile`. Call `read_profile` next.
+    pub(crate) fn ask_for_profile(&mut self, deadline: Instant) -> Result<Response<'_>, Broken> {
+        let name = Request::Leader.name();
+        if !self.was_sent_early(&Request::Leader) {
+            self.queue_profile_request()?;
+            if !self.took_shortcut() {
+                self.flush(name, deadline)?;
+            }
+        }
+        self.answer(name, deadline)
+    }
+
+    /// Decodes the profile in the last answer, and notes the node's cluster and features.
+    pub(crate) fn read_profile(&mut self) -> Result<Option<Profile>, Broken> {
+        let profile = Profile::decode(self.last_body()).map_err(|fault| garbled("LEADER", &fault))?;
+        self.checks_fences = Profile::offers_fences(self.last_body());
+        self.locks_behind = Profile::offers_lock_behind(self.last_body());
+        let identity = profile.as_ref().and_then(|profile| Identity::parse(&profile.identity));
+        self.cluster = Some(identity.map_or(0, |it| it.id.short()));
+        Ok(profile)
+    }
+
+    /// Returns the 64-bit id (`ClusterId::short`) of the node's cluster, or 0 if the node knows none. The answer is cached. A
+    /// cached 0 may be outdated, because a node learns the id only some time after it starts. The node is therefore asked again
+    /// if the cached value is 0 and the caller expects an id (`expected` is not 0).
+    pub fn cluster(&mut self, expected: u64, deadline: Instant) -> Result<u64, Broken> {
+        if self.cluster.is_none_or(|cluster| cluster == 0 && expected != 0) {
+            self.ask_for_profile(deadline)?;
+            self.read_profile()?;
+        }
+        Ok(self.cluster.unwrap_or(0))
+    }
+}

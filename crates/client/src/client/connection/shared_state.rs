@@ -1,0 +1,78 @@
+//! Locates the shared memory in which a node on this host publishes its log index to other processes. [protocol 5.10]
+
+use std::time::{Duration, Instant};
+
+use super::{Broken, Conn, garbled};
+use crate::wire::{Profile, Request};
+
+/// A callback that reads a log index from shared memory. That index includes every acknowledged write, or with an age every
+/// write that is older. The callback returns None if the caller must send a request instead.
+type CurrentIndex = Box<dyn Fn(Option<Duration>) -> Option<u64> + Send + Sync>;
+
+/// Whether a connection can read its node's log index from shared memory, which saves a request.
+#[derive(Default)]
+pub(super) enum Watch {
+    #[default]
+    NotAsked,
+    Unavailable,
+    Shared(CurrentIndex),
+}
+
+impl Conn {
+    /// Returns true if the caller should call `locate_shared_state` to find the node's shared memory. A connection does that only
+    /// once, and only after an earlier read has received a `Response::Version`. A program that reads only once thus avoids a
+    /// useless request.
+    pub fn may_locate_shared_state(&self) -> bool {
+        self.version != 0 && matches!(self.watch, Watch::NotAsked)
+    }
+
+    /// Asks the node for the location of its shared memory. Returns None unless the node is another process on this host.
+    ///
+    /// The first three values are the arguments for `Segment::open`: the segment's id, a random number that identifies the
+    /// segment, and the uid of its creator. The fourth is the node's time in ms since boot. The caller uses it to check that both
+    /// processes have the same clock.
+    pub fn locate_shared_state(&mut self, deadline: Instant) -> Result<Option<[u64; 4]>, Broken> {
+        self.watch = Watch::Unavailable;
+        if self.stream.has_shortcut() || self.is_distant() {
+            return Ok(None);
+        }
+        let name = Request::Leader.name();
+        self.make_room_for(&Request::Leader)?;
+        Profile::encode_location_request(&mut self.out);
+        self.requests_queued += 1;
+        self.flush(name, deadline)?;
+        self.answer(name, deadline)?;
+        Profile::decode_location(self.last_body()).map_err(|fault| garbled(name, &fault))
+    }
+
+    pub fn watch(&mut self, current_index: CurrentIndex) {
+        self.watch = Watch::Shared(current_index);
+    }
+
+    /// Returns the Raft log index that `note_version` recorded, if it is still the node's last applied index. Sends no request.
+    /// Returns None if the node has applied a later entry, or if that cannot be determined without a request, as for a node on
+    /// another host. If `needs_lease` is true, also returns None unless the node has a lease.
+    pub fn unchanged_version(&self, needs_lease: bool) -> Option<u64> {
+        let index = match &self.watch {
+            Watch::Shared(current_index) => current_index((!needs_lease).then_some(Duration::MAX)),
+            Watch::NotAsked | Watch::Unavailable => self.stream.settled(needs_lease),
+        };
+        index.filter(|index| *index == self.version)
+    }
+
+    /// Takes an applied index from an answer. The node answers before it publishes that index, so `unchanged_version` could still
+    /// find an earlier one.
+    pub fn note_applied(&mut self, index: u64) {
+        if index != self.version {
+            self.version = 0;
+        }
+    }
+
+    /// Returns true if the node is known, without a request, to have applied every acknowledged write, or those older than `age`.
+    pub fn is_current(&self, age: Option<Duration>) -> bool {
+        match &self.watch {
+            Watch::Shared(current_index) => current_index(age).is_some(),
+            Watch::NotAsked | Watch::Unavailable => self.stream.settled(true).is_some(),
+        }
+    }
+}

@@ -1,0 +1,416 @@
+//! Finds the leader and connects to it. The local node and the last known leader are asked before a full search. The algorithm is
+//! that of go-dqlite's connector, with an overall deadline and an error that lists each node's failure.
+
+use std::collections::VecDeque;
+use std::sync::mpsc::{self, Sender};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::client::connection::cluster_id::ClusterId;
+use crate::client::connection::interrupt::{Wake, WakeSlot, interrupted};
+use crate::client::connection::successor::FindSuccessor;
+use crate::client::connection::{Conn, before_fallback};
+use crate::client::leader::cluster_choice::{ClusterChoice, parse_list};
+use crate::client::leader::dialer::{Dialer, Local};
+use crate::client::leader::host_node::HostNode;
+use crate::client::leader::inquirer::{Answer, Inquirer, Opening};
+use crate::client::leader::read_index::{FindLeader, ReadIndex};
+use crate::client::leader::search::{Found, Search};
+use crate::client::leader::survey::{Report, Survey, introduce, survey};
+use crate::error::{Error, Kind, Result};
+use crate::limits;
+use crate::metrics::{Count, Metrics};
+use crate::net::Address;
+use crate::sys;
+use crate::tls::Tls;
+
+/// Finds the leader of one cluster, and remembers it for the next call.
+pub struct Connector {
+    dialer: Dialer,
+    choice: Arc<ClusterChoice>,
+    addresses: Arc<[Address]>,
+    /// The address of the last leader that was found.
+    remembered: Arc<Mutex<Option<String>>>,
+    /// The address of the last leader found, for the metric that counts leader changes. Unlike `remembered`, it is kept after a
+    /// failed search.
+    led_last: Arc<Mutex<String>>,
+    patience: Patience,
+    host_node: Option<Arc<HostNode>>,
+    opening: Option<Arc<Opening>>,
+    /// When a call has last begun to ask for a successor of the leader, and when one has last found one.
+    probed: Arc<Mutex<[Option<Instant>; 2]>>,
+}
+
+/// The timeouts for a node's response to a LEADER request.
+#[derive(Clone, Copy)]
+struct Patience {
+    /// The timeout for one node's response in the first phase of finding the leader. In that phase the connector asks a few nodes
+    /// one at a time.
+    alone: Duration,
+    /// The timeout for one node's response in the second phase of finding the leader. In that phase the connector asks many nodes
+    /// in parallel.
+    in_search: Duration,
+}
+
+/// The maximum number of nodes that the connector asks one at a time who the leader is. It covers the local node, the last known
+/// leader, and the leader that each of them names. If that finds no leader, the connector asks many nodes in parallel.
+const QUICK_QUESTIONS: usize = 4;
+
+impl Connector {
+    pub fn new(local: Option<Arc<dyn Local>>, addresses: Vec<Address>) -> Self {
+        Self::counted(local, addresses, Metrics::new())
+    }
+
+    /// Creates a connector from a comma-separated address list. An entry `cluster_id=ID` restricts it to that cluster.
+    pub fn of_list(csv: &str) -> Result<Self> {
+        let (addresses, pinned) = parse_list(csv)?;
+        Ok(Self::new(None, addresses).pinned(pinned))
+    }
+
+    /// Makes the connector accept only a leader of the cluster `id`.
+    pub fn pinned(mut self, id: Option<ClusterId>) -> Self {
+        self.choice = Arc::new(ClusterChoice::new(&self.addresses, id));
+        self
+    }
+
+    /// Creates a connector that counts its work in `metrics`.
+    pub fn counted(local: Option<Arc<dyn Local>>, addresses: Vec<Address>, metrics: Arc<Metrics>) -> Self {
+        Self {
+            dialer: Dialer {
+                local,
+                metrics,
+                tls: None,
+                call: Arc::default(),
+            },
+            choice: Arc::new(ClusterChoice::new(&addresses, None)),
+            addresses: addresses.into(),
+            remembered: Arc::default(),
+            led_last: Arc::default(),
+            host_node: None,
+            probed: Arc::default(),
+            opening: None,
+            patience: Patience {
+                alone: limits::QUICK,
+                in_search: limits::PROBE,
+            },
+        }
+    }
+
+    /// Sets the TLS settings for connections to other nodes.
+    pub fn secured(mut self, tls: Option<Arc<Tls>>) -> Self {
+        self.dialer.tls = tls;
+        self
+    }
+
+    /// Returns a copy of the connector whose blocking operations fail when `call` is interrupted or closed.
+    pub fn for_call(&self, call: &Arc<WakeSlot>) -> Self {
+        Self {
+            dialer: Dialer {
+                call: Arc::clone(call),
+                ..self.dialer.clone()
+            },
+            choice: Arc::clone(&self.choice),
+            addresses: Arc::clone(&self.addresses),
+            remembered: Arc::clone(&self.remembered),
+            led_last: Arc::clone(&self.led_last),
+            patience: self.patience,
+            host_node: self.host_node.clone(),
+            probed: Arc::clone(&self.probed),
+            opening: None,
+        }
+    }
+
+    /// Like `leader_for`, but may send `opening` in advance. The caller must pass that request to `Conn::open`.
+    pub fn leader_to_open(
+        &self,
+        opening: &Arc<Opening>,
+        waiting: &WakeSlot,
+        deadline: Instant,
+    ) -> Result<(Conn, String)> {
+        let mut connector = self.for_call(&self.dialer.call);
+        connector.opening = Some(Arc::clone(opening));
+        connector.leader_for(waiting, deadline)
+    }
+
+    /// Names the node that another process runs on this host, whose copy then serves reads.
+    pub fn with_host_node(mut self, address: Option<String>) -> Self {
+        self.host_node = address.map(|address| Arc::new(HostNode::new(address)));
+        self
+    }
+
+    pub fn host_node(&self) -> Option<&HostNode> {
+        self.host_node.as_deref()
+    }
+
+    /// Returns true if the host's node is the last known leader.
+    pub fn host_node_leads(&self) -> bool {
+        self.host_node()
+            .is_some_and(|node| self.remembered.lock().as_ref() == Some(&node.address))
+    }
+
+    /// Returns true if this host has a node, and another one is the last known leader.
+    pub fn is_beside_follower(&self) -> bool {
+        let in_process = self.dialer.local.as_ref().map(|local| local.address());
+        let own = in_process.or_else(|| self.host_node().map(|node| node.address.as_str()));
+        own.is_some_and(|own| self.remembered.lock().as_ref().is_some_and(|leader| leader != own))
+    }
+
+    /// Sleeps for `time`. Fails early if the call is interrupted.
+    pub fn pause(&self, time: Duration) -> Result<()> {
+        self.dialer.call.pause(time)
+    }
+
+    pub fn metrics(&self) -> &Arc<Metrics> {
+        &self.dialer.metrics
+    }
+
+    /// Returns a connection to the leader, and the leader's address.
+    pub fn leader(&self, deadline: Instant) -> Result<(Conn, String)> {
+        self.leader_for(&self.dialer.call, deadline)
+    }
+
+    /// Like `leader`, but uses `waiting` to interrupt the search, instead of the connector's own interrupt handle.
+    pub(crate) fn leader_for(&self, waiting: &WakeSlot, deadline: Instant) -> Result<(Conn, String)> {
+        let found = match self.quickly(waiting, deadline)? {
+            Some(found) => Ok(found),
+            None => Search::new(&self.inquirer(), self.candidates(), deadline).run(waiting),
+        };
+        if let Ok(Found { address, .. }) = &found {
+            self.note_leader(address);
+        }
+        let sure = found.as_ref().ok().filter(|found| !found.hearsay);
+        *self.remembered.lock() = sure.map(|found| found.address.clone());
+        found.map(|Found { conn, address, .. }| (conn, address))
+    }
+
+    /// Returns the local node's `ReadIndex`, which tracks the freshness of its replica, or None without a local node.
+    pub fn read_index(&self) -> Option<Arc<ReadIndex>> {
+        self.dialer.local.as_ref()?.read_index()
+    }
+
+    /// Returns a connection to the node of this process or host, and the node's address.
+    pub fn here(&self, deadline: Instant) -> Result<(Conn, String)> {
+        if let Some(node) = self.host_node() {
+            return Ok((
+                self.dial_host_node(node, before_fallback(deadline))?,
+                node.address.clone(),
+            ));
+        }
+        let local = self.dialer.local.as_ref();
+        let local = local.ok_or_else(|| Error::misuse("there is no node in this process"))?;
+        let address = local.address().to_owned();
+        Ok((Conn::counted(local.dial()?, Arc::clone(&self.dialer.metrics)), address))
+    }
+
+    fn dial_host_node(&self, node: &HostNode, deadline: Instant) -> Result<Conn> {
+        let unused = |why| Err(Error::new(Kind::Stale, format!("the node at {} {why}", node.address)));
+        if node.is_avoided() {
+            return unused("has not answered lately");
+        }
+        let mut conn = self.dialer.dial(&node.address, deadline)?;
+        let introduction = introduce(&mut conn, deadline)?;
+        node.note_answer();
+        if self.choice.excludes(&introduction) {
+            return unused("belongs to another cluster");
+        }
+        // A leader may have founded a cluster of its own, so it has to pass the checks of the search.
+        if introduction.leader.as_ref() == Some(&node.address) {
+            *self.remembered.lock() = introduction.leader;
+            return unused("leads");
+        }
+        conn.has_fallback = true;
+        Ok(conn)
+    }
+
+    fn note_leader(&self, address: &str) {
+        let mut last = self.led_last.lock();
+        if *last != address {
+            let known = !std::mem::replace(&mut *last, address.to_owned()).is_empty();
+            self.metrics().add(Count::LeaderChanges, u64::from(known));
+        }
+    }
+
+    /// Connects to the node at `address`, whatever its role. It connects on another thread, so that the caller can be
+    /// interrupted while an unreachable host blocks the attempt.
+    pub fn dial(&self, address: &str, deadline: Instant) -> Result<Conn> {
+        let (dialer, wanted) = (self.dialer.clone(), address.to_owned());
+        let (reply, replies) = mpsc::channel();
+        let waits = Arc::new(());
+        self.dialer.call.watch(Box::new(GivenUp {
+            waits: Arc::downgrade(&waits),
+            reply: reply.clone(),
+        }))?;
+        sys::spawn("dqlite-dial", move || {
+            // Nobody may be listening any more.
+            let _ = reply.send(Some(dialer.dial(&wanted, deadline)));
+        })
+        .map_err(|error| Error::internal(format!("no thread to connect to {address} on: {error}")))?;
+        let left = deadline.saturating_duration_since(Instant::now());
+        // The thread has the same deadline, and knows better why it failed.
+        match replies.recv_timeout(left + limits::QUICK) {
+            Ok(Some(dialled)) => {
+                let conn = dialled?;
+                self.dialer.call.watch(Box::new(conn.waker()))?;
+                Ok(conn)
+            }
+            Ok(None) => self.dialer.call.check().and(Err(interrupted())),
+            Err(_) => Err(Error::new(
+                Kind::Timeout,
+                format!("connecting to {address}: no answer before the deadline"),
+            )),
+        }
+    }
+
+    pub fn dialer(&self) -> Dialer {
+        self.dialer.clone()
+    }
+
+    pub fn inquirer(&self) -> Inquirer {
+        Inquirer {
+            dialer: self.dialer(),
+            choice: Arc::clone(&self.choice),
+            patience: self.patience.in_search,
+            opening: self.opening.clone(),
+        }
+    }
+
+    /// Asks the nodes at `addresses` in parallel for their leader, cluster id and members. Returns when all have answered, when
+    /// `enough` returns true for the reports so far, or at the deadline. Fails only if the call is interrupted.
+    pub fn survey(
+        &self,
+        addresses: &[String],
+        deadline: Instant,
+        enough: impl Fn(&[Report]) -> bool,
+    ) -> Result<Survey> {
+        survey(&self.dialer, addresses, deadline, enough)
+    }
+
+    /// Tries to find the leader without a full search, by asking the in-process node and the last known leader on the caller's
+    /// thread. Returns None if that finds no leader.
+    fn quickly(&self, waiting: &WakeSlot, deadline: Instant) -> Result<Option<Found>> {
+        // This process's node first: it notices sooner than anybody who asks that the last leader is gone.
+        let mut next: VecDeque<String> = self
+            .dialer
+            .local
+            .iter()
+            .map(|local| local.address().to_owned())
+            .collect();
+        next.extend(self.remembered.lock().iter().cloned());
+        if let ([only], true) = (&*self.addresses, next.is_empty()) {
+            next.push_back(only.to_string());
+        }
+        let mut asked = Vec::new();
+        while let Some(address) = next.pop_front() {
+            if asked.contains(&address) || asked.len() == QUICK_QUESTIONS {
+                continue;
+            }
+            waiting.check()?;
+            match self
+                .inquirer()
+                .ask_for(waiting, &address, self.patience.alone, deadline)
+            {
+                Ok(Answer::Leads(conn)) => {
+                    let hearsay = false;
+                    return Ok(Some(Found { conn, address, hearsay }));
+                }
+                Ok(Answer::Follows(_, leader)) => next.push_front(leader),
+                Ok(Answer::Unknown(_)) | Err(_) => {}
+            }
+            asked.push(address);
+        }
+        waiting.check()?;
+        Ok(None)
+    }
+
+    /// Returns the addresses of the nodes to ask who the leader is. The last known leader comes first, then the local node and
+    /// its peers, then the configured addresses.
+    fn candidates(&self) -> Vec<String> {
+        let mut all: Vec<String> = self.remembered.lock().iter().cloned().collect();
+        if let Some(local) = &self.dialer.local {
+            all.push(local.address().to_owned());
+            all.extend(local.peers().iter().map(ToString::to_string));
+        }
+        all.extend(self.addresses.iter().map(ToString::to_string));
+        all
+    }
+}
+
+impl FindLeader for Connector {
+    fn find_leader(&self, deadline: Instant) -> Result<Conn> {
+        Ok(self.leader(deadline)?.0)
+    }
+}
+
+impl FindSuccessor for Connector {
+    /// Many writers may wait for the lock at once, and one question serves them all.
+    fn begin_probe(&self) -> bool {
+        let [began, found] = &mut *self.probed.lock();
+        let is_due = began.is_none_or(|at| at.elapsed() >= limits::LEADER_LOOK / 2)
+            || found.is_some_and(|at| at.elapsed() < limits::PROBE);
+        if is_due {
+            *began = Some(Instant::now());
+        }
+        is_due
+    }
+
+    fn successor(&self, address: &str, wanted: &dyn Fn() -> bool, deadline: Instant) -> Option<String> {
+        self.ask_for_successor(address, wanted, deadline)
+            .inspect(|_| self.probed.lock()[1] = Some(Instant::now()))
+    }
+}
+
+impl Connector {
+    /// Returns the address of the leader that has replaced the one at `address`, if the new leader itself confirms that it leads.
+    /// Asks the local node if there is one, and otherwise each configured address in turn. Gives up when `wanted` returns false.
+    fn ask_for_successor(&self, address: &str, wanted: &dyn Fn() -> bool, deadline: Instant) -> Option<String> {
+        let informants: Vec<String> = match &self.dialer.local {
+            Some(local) => vec![local.address().to_owned()],
+            None => self.addresses.iter().map(ToString::to_string).collect(),
+        };
+        let ask = |informant: &str| self.inquirer().ask(informant, limits::QUICK, deadline);
+        // A leader on this host that still answers notices by itself when it is cut off, like one in this process.
+        if self.host_node().is_some_and(|it| it.address == address) && matches!(ask(address), Ok(Answer::Leads(_))) {
+            return None;
+        }
+        for informant in informants.iter().filter(|informant| *informant != address) {
+            if !wanted() {
+                return None;
+            }
+            match ask(informant) {
+                Ok(Answer::Leads(_)) => return Some(informant.clone()),
+                // A node that was cut off may name one that led before.
+                Ok(Answer::Follows(_, leader)) if leader != address => {
+                    if let Ok(Answer::Leads(_)) = ask(&leader) {
+                        return Some(leader);
+                    }
+                }
+                // The host's node hears of an election without being asked over the network.
+                Ok(Answer::Follows(..)) if self.host_node().is_some_and(|it| it.address == *informant) => return None,
+                Ok(_) | Err(_) => {}
+            }
+        }
+        None
+    }
+}
+
+/// A waker that unblocks a caller of `Connector::dial` when its call is interrupted.
+struct GivenUp {
+    waits: Weak<()>,
+    reply: Sender<Option<Result<Conn>>>,
+}
+
+impl Wake for GivenUp {
+    fn wake(&self) {
+        // It may be there already.
+        let _ = self.reply.send(None);
+    }
+
+    fn is_alive(&self) -> bool {
+        self.waits.strong_count() > 0
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,67 @@
+//! Opens connections to the local node and to other nodes.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use crate::client::connection::Conn;
+use crate::client::connection::cluster_id::ClusterId;
+use crate::client::connection::interrupt::WakeSlot;
+use crate::client::leader::read_index::ReadIndex;
+use crate::error::{Error, Kind, Result};
+use crate::limits;
+use crate::metrics::Metrics;
+use crate::net::{self, Address, Stream};
+use crate::tls::Tls;
+
+/// The node that runs in this process. Connections to it bypass its listening socket.
+pub trait Local: Send + Sync {
+    /// Returns the node's address in the cluster.
+    fn address(&self) -> &str;
+    fn dial(&self) -> Result<Stream>;
+    /// Returns the addresses of nodes that may know the leader: the other members and the configured addresses.
+    fn peers(&self) -> Vec<Address>;
+    /// Returns the other members' addresses.
+    fn members(&self) -> Vec<Address>;
+    /// Returns true if the node at `address` is known to belong to a different cluster than this node. That holds even if the two
+    /// member lists overlap.
+    fn is_other_cluster(&self, address: &str) -> bool;
+    /// Returns the id of the node's cluster, if it knows one.
+    fn cluster_id(&self) -> Option<ClusterId>;
+    /// Returns the node's `ReadIndex`, which tracks the freshness of its replica, or None if the node has stopped.
+    fn read_index(&self) -> Option<Arc<ReadIndex>>;
+}
+
+/// Opens connections to nodes. Each thread that asks a node gets a clone.
+#[derive(Clone)]
+pub struct Dialer {
+    pub(super) local: Option<Arc<dyn Local>>,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) tls: Option<Arc<Tls>>,
+    /// The default interrupt handle for blocking operations on the opened connections.
+    pub(super) call: Arc<WakeSlot>,
+}
+
+impl Dialer {
+    pub fn call(&self) -> &WakeSlot {
+        &self.call
+    }
+
+    pub fn dial(&self, address: &str, deadline: Instant) -> Result<Conn> {
+        let stream = match &self.local {
+            Some(local) if local.address() == address => local.dial()?,
+            _ => Stream::connect(&Address::parse_peer(address, "address")?, self.tls.as_deref(), deadline)?,
+        };
+        Ok(Conn::counted(stream, Arc::clone(&self.metrics)))
+    }
+
+    /// Checks whether a connection without TLS failed with `error` because the node at `address` requires TLS. If so, returns an
+    /// error that says so. Otherwise returns None.
+    pub fn expects_tls(&self, address: &str, error: &Error, deadline: Instant) -> Option<Error> {
+        let is_local = self.local.as_ref().is_some_and(|local| local.address() == address);
+        let place = Address::parse_peer(address, "address").ok()?;
+        let deadline = deadline.min(Instant::now() + limits::PROBE);
+        let found =
+            self.tls.is_none() && error.kind() == Kind::Retry && !is_local && net::expects_tls(&place, deadline);
+        found.then(|| Error::invalid("it expects TLS, and this connection was made without it: see dqlitepy_set_tls"))
+    }
+}

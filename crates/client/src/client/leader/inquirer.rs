@@ -1,0 +1,109 @@
+//! Asks one node for the leader, and refuses a leader of the wrong cluster.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::client::connection::interrupt::WakeSlot;
+use crate::client::connection::queries::members;
+use crate::client::connection::{Broken, Conn};
+use crate::client::leader::cluster_choice::ClusterChoice;
+use crate::client::leader::dialer::Dialer;
+use crate::client::leader::survey::{Introduction, introduce};
+use crate::error::{Error, Result};
+use crate::wire::Request;
+
+/// The fields of a session's OPEN request.
+pub struct Opening {
+    pub database: String,
+    pub flags: u64,
+    pub process: String,
+}
+
+impl Opening {
+    pub fn request(&self) -> Request<'_> {
+        Request::Open {
+            name: self.database.as_bytes(),
+            flags: self.flags,
+            vfs: self.process.as_bytes(),
+        }
+    }
+}
+
+/// A node's response to a LEADER request, together with the connection to that node.
+pub enum Answer {
+    Leads(Conn),
+    Follows(Conn, String),
+    Unknown(Conn),
+}
+
+/// Asks nodes for the leader and checks that the leader belongs to the right cluster. Each thread that asks a node gets a clone.
+#[derive(Clone)]
+pub struct Inquirer {
+    pub dialer: Dialer,
+    pub(super) choice: Arc<ClusterChoice>,
+    /// The timeout for one node's response during a leader search.
+    pub(super) patience: Duration,
+    /// The request that the caller will send to the leader first.
+    pub(super) opening: Option<Arc<Opening>>,
+}
+
+impl Inquirer {
+    /// Asks the node at `address` who the leader is. Fails if the node does not answer within `limit`, or by `deadline`.
+    pub fn ask(&self, address: &str, limit: Duration, deadline: Instant) -> Result<Answer> {
+        self.ask_for(self.dialer.call(), address, limit, deadline)
+    }
+
+    pub(super) fn ask_for(
+        &self,
+        waiting: &WakeSlot,
+        address: &str,
+        limit: Duration,
+        deadline: Instant,
+    ) -> Result<Answer> {
+        let deadline = deadline.min(Instant::now() + limit);
+        let mut conn = self.dialer.dial(address, deadline)?;
+        waiting.watch(Box::new(conn.waker()))?;
+        if let Some(opening) = self.opening.as_ref().filter(|_| conn.is_distant()) {
+            conn.greet_and_open(&opening.request(), deadline)
+                .map_err(Broken::into_error)?;
+        }
+        self.ask_on(conn, address, deadline)
+    }
+
+    /// Like `ask`, but uses the existing connection `conn` to the node at `address`.
+    pub(super) fn ask_on(&self, mut conn: Conn, address: &str, deadline: Instant) -> Result<Answer> {
+        let node = introduce(&mut conn, deadline)?;
+        self.choice.check_node(&node)?;
+        match &node.leader {
+            None => Ok(Answer::Unknown(conn)),
+            Some(leader) if leader == address => {
+                self.choice
+                    .check_leader(&self.dialer, &mut conn, address, &node, deadline)?;
+                self.check_ours(conn, address, &node, deadline).map(Answer::Leads)
+            }
+            Some(leader) => Ok(Answer::Follows(conn, leader.clone())),
+        }
+    }
+
+    /// Fails if the leader at `address` belongs to a different cluster than the local node, so that no write goes to the wrong
+    /// cluster.
+    ///
+    /// The leader's member list must contain the local node. It must also contain another member of the local node's cluster. The
+    /// reason is that the local node may have lost its data and created a new cluster, while its old leader still lists it.
+    fn check_ours(&self, mut leader: Conn, address: &str, node: &Introduction, deadline: Instant) -> Result<Conn> {
+        if let Some(local) = self.dialer.local.as_ref().filter(|local| local.address() != address) {
+            let its_members = members(&mut leader, deadline)?;
+            let lists = |address: &str| its_members.iter().any(|member| member.address == address);
+            let known = local.members();
+            let is_known = lists(local.address()) && known.iter().any(|member| lists(&member.to_string()));
+            let ids = local.cluster_id().zip(node.cluster_id());
+            if !is_known || local.is_other_cluster(address) || ids.is_some_and(|(ours, theirs)| ours != theirs) {
+                return Err(Error::internal(format!(
+                    "leads a cluster to which {} does not belong",
+                    local.address()
+                )));
+            }
+        }
+        Ok(leader)
+    }
+}

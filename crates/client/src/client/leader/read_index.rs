@@ -1,0 +1,401 @@
+//! Implements Raft's read index, which tells whether this node's replica is fresh enough for a read.
+//!
+//! The node asks the leader for its commit index with an INDEX request (a *question*). Once the node has applied that index, it
+//! has every write that was acknowledged before the request. Concurrent reads share one request.
+
+mod changes;
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
+
+use crate::client::connection::Conn;
+use crate::client::connection::queries::unexpected;
+use crate::client::replica::Replica;
+use crate::error::{Error, Kind, Result};
+use crate::limits;
+use crate::sys;
+use crate::wire::{Request, Response};
+use changes::{Feed, Polls};
+
+/// The error code of a FAILURE response from a node that is not the leader. [protocol 8]
+const NOT_LEADER: u64 = 10250;
+/// The error code of a FAILURE response from a node that does not support the request. [protocol 8]
+const UNKNOWN_REQUEST: u64 = 1005;
+
+/// The pause between two requests for the commit index while the cluster has no leader.
+const RETRY_PAUSE: Duration = Duration::from_millis(5);
+/// The pause between two requests for the leader's commit index while this node's replica cannot serve reads.
+const RECOVERY_PAUSE: Duration = Duration::from_millis(200);
+/// The interval for sending INDEX requests while callers wait for database changes. Each request subscribes this node to the
+/// current leader's commit notifications, so the notifications resume after a leader change.
+const LISTEN_PAUSE: Duration = Duration::from_secs(1);
+/// How long, in ms, the leader keeps notifying this node of commits after the node has subscribed with an INDEX request.
+const LISTEN_MS: u64 = 5000;
+/// The minimum interval between the background thread's requests for the leader's commit index. It limits the request rate when
+/// reads allow almost no staleness.
+const SHORTEST_PAUSE: Duration = Duration::from_millis(1);
+
+/// A timestamp in ns since boot (`CLOCK_BOOTTIME`). This clock keeps running while the host is suspended; one that stopped would
+/// make stale data look fresh.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct BootTime(u64);
+
+impl BootTime {
+    pub fn now() -> Self {
+        Self(nanos(sys::since_boot()))
+    }
+
+    pub fn before(self, time: Duration) -> Self {
+        Self(self.0.saturating_sub(nanos(time)))
+    }
+
+    pub fn elapsed(self) -> Duration {
+        Duration::from_nanos(Self::now().0.saturating_sub(self.0))
+    }
+}
+
+/// An atomic `BootTime` that only moves forward.
+#[derive(Default)]
+pub struct LatestBootTime(AtomicU64);
+
+impl LatestBootTime {
+    pub fn get(&self) -> BootTime {
+        BootTime(self.0.load(Ordering::Acquire))
+    }
+
+    pub fn advance(&self, to: BootTime) {
+        self.0.fetch_max(to.0, Ordering::AcqRel);
+    }
+
+    fn forget(&self) {
+        self.0.store(0, Ordering::Release);
+    }
+}
+
+fn nanos(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
+}
+
+/// Connects to the leader. This trait avoids a dependency cycle between `ReadIndex` and `Connector`.
+pub trait FindLeader: Send + Sync {
+    fn find_leader(&self, deadline: Instant) -> Result<Conn>;
+}
+
+pub struct ReadIndex {
+    /// This node's id.
+    member: u64,
+    replica: Replica,
+    /// Finds the leader, asking this node first.
+    connector: OnceLock<Box<dyn FindLeader>>,
+    /// The time up to which this replica is current: it has every write acknowledged before then. 0 means unknown.
+    current_at: LatestBootTime,
+    /// Whether this node was the leader when last checked. If so, reads are sent to it as ordinary leader requests, and need no
+    /// freshness check.
+    leads: AtomicBool,
+    /// When a read last tried to use this node's replica.
+    wanted_at: LatestBootTime,
+    /// The strictest staleness limit, in ns, among the reads since the background thread last asked the leader for its commit
+    /// index. `u64::MAX` if none of those reads had a limit.
+    wanted_age: AtomicU64,
+    /// The last time at which a caller was waiting for a database change.
+    listened_at: LatestBootTime,
+    /// True while a background thread is polling the leader's commit index.
+    refreshes: AtomicBool,
+    questions: Mutex<Questions>,
+    /// Notified when a request for the leader's commit index has succeeded or failed.
+    answered: Condvar,
+    polls: Polls,
+}
+
+#[derive(Default)]
+struct Questions {
+    /// Whether a request for the leader's commit index is in progress.
+    asking: bool,
+    conn: Option<Conn>,
+    /// The result of the last successful INDEX request: the time at which it was sent, and the leader's commit index.
+    answer: Option<(BootTime, u64)>,
+    /// When the background thread last asked the leader for its commit index.
+    refreshed_at: BootTime,
+    /// The reason why this node's replica cannot serve reads, or None if it can. While it is set, a background thread keeps
+    /// asking the leader for its commit index and waiting for the replica to reach it.
+    unusable: Option<Error>,
+    closed: bool,
+}
+
+impl ReadIndex {
+    pub fn new(member: u64) -> Self {
+        Self {
+            member,
+            replica: Replica::default(),
+            connector: OnceLock::new(),
+            current_at: LatestBootTime::default(),
+            leads: AtomicBool::new(false),
+            wanted_at: LatestBootTime::default(),
+            wanted_age: AtomicU64::new(u64::MAX),
+            listened_at: LatestBootTime::default(),
+            refreshes: AtomicBool::new(false),
+            questions: Mutex::default(),
+            answered: Condvar::new(),
+            polls: Polls::default(),
+        }
+    }
+
+    pub fn replica(&self) -> &Replica {
+        &self.replica
+    }
+
+    pub fn set_connector(&self, connector: impl FindLeader + 'static) {
+        let _ = self.connector.set(Box::new(connector));
+    }
+
+    pub fn set_leads(&self, leads: bool) {
+        self.leads.store(leads, Ordering::Relaxed);
+    }
+
+    pub fn leads(&self) -> bool {
+        self.leads.load(Ordering::Relaxed)
+    }
+
+    /// Forgets the leader's commit index and how fresh the replica is. Called each time the node starts Raft, because the node
+    /// may have discarded its log.
+    pub fn begin(&self) {
+        let mut questions = self.questions.lock();
+        (questions.answer, questions.conn) = (None, None);
+        self.current_at.forget();
+        self.replica.begin();
+    }
+
+    /// Ends all waits and closes the connections, because the node stops.
+    pub fn close(&self) {
+        let conn = {
+            let mut questions = self.questions.lock();
+            questions.closed = true;
+            questions.conn.take()
+        };
+        drop(conn);
+        self.answered.notify_all();
+        self.replica.close();
+        self.end_polls();
+    }
+
+    /// Returns an upper bound on the staleness of this node's replica, or None if it is unknown.
+    pub fn age(&self) -> Option<Duration> {
+        let current_at = self.current_at.get();
+        (current_at != BootTime::default()).then(|| current_at.elapsed())
+    }
+
+    /// Records that this node has applied every write that was acknowledged before `since`.
+    pub fn note_current(&self, since: BootTime) {
+        self.current_at.advance(since);
+    }
+
+    /// Waits until this node has applied every write that was acknowledged before `since`. If this fails, the caller must send
+    /// its read to the leader. `age` is the maximum staleness that the caller's reads allow. If it is given, a background thread
+    /// keeps asking the leader for its commit index, so that later reads need not wait.
+    pub fn reach(self: &Arc<Self>, since: BootTime, age: Option<Duration>, deadline: Instant) -> Result<()> {
+        self.wanted_at.advance(BootTime::now());
+        if let Some(age) = age {
+            self.wanted_age.fetch_min(nanos(age), Ordering::Relaxed);
+            self.refresh();
+        }
+        if self.current_at.get() >= since {
+            return Ok(());
+        }
+        if let Some(reason) = &self.questions.lock().unusable {
+            return Err(reason.clone());
+        }
+        let reached = self.ask_and_apply(since, deadline.min(Instant::now() + limits::CATCH_UP));
+        reached.inspect_err(|reason| {
+            self.questions.lock().unusable = Some(reason.clone());
+            self.refresh();
+        })
+    }
+
+    /// Records that a caller is waiting for database changes. The background thread then asks the leader to announce commits
+    /// immediately instead of with the next heartbeat.
+    pub fn listen(self: &Arc<Self>) {
+        let is_new = !self.listens();
+        self.listened_at.advance(BootTime::now());
+        self.start_polling();
+        if !self.has_node() {
+            return;
+        }
+        // With the lock, because the thread may be about to end.
+        let _questions = self.questions.lock();
+        self.refresh();
+        if is_new {
+            self.answered.notify_all();
+        }
+    }
+
+    fn listens(&self) -> bool {
+        self.listened_at.get().elapsed() < limits::READS_IDLE
+    }
+
+    fn ask_and_apply(&self, since: BootTime, deadline: Instant) -> Result<()> {
+        let (asked_at, index) = self.answer(since, deadline)?;
+        self.set_feed(if index == 0 { Feed::Polling } else { Feed::Log });
+        if index == 0 {
+            return Err(behind("the leader sends it no data: it is a spare, or no member"));
+        }
+        if !self.replica.wait_applied(index, deadline) {
+            return Err(behind("it has not applied yet what the leader has committed"));
+        }
+        self.current_at.advance(asked_at);
+        Ok(())
+    }
+
+    /// Returns the leader's commit index as of `since` or later, paired with the time at which it was requested. Asks the leader
+    /// if the cached index is older.
+    fn answer(&self, since: BootTime, deadline: Instant) -> Result<(BootTime, u64)> {
+        let mut questions = self.questions.lock();
+        loop {
+            let newest = questions.answer;
+            match newest {
+                Some(answer) if answer.0 >= since => return Ok(answer),
+                _ if questions.closed => return Err(Error::new(Kind::Stopped, "the node is stopped")),
+                _ if !questions.asking => questions = self.ask(questions, deadline)?,
+                _ if self.answered.wait_until(&mut questions, deadline).timed_out() => {
+                    return Err(behind("the leader did not say in time how much is committed"));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Asks the leader for its commit index. All waiting reads share this one request.
+    fn ask<'a>(
+        &'a self,
+        mut questions: MutexGuard<'a, Questions>,
+        deadline: Instant,
+    ) -> Result<MutexGuard<'a, Questions>> {
+        let asked_at = BootTime::now();
+        let conn = questions.conn.take();
+        questions.asking = true;
+        drop(questions);
+        let asked = self.ask_leader(conn, deadline);
+        let mut questions = self.questions.lock();
+        questions.asking = false;
+        self.answered.notify_all();
+        let (conn, index) = asked?;
+        questions.conn = (!questions.closed).then_some(conn);
+        questions.answer = Some((asked_at, index));
+        Ok(questions)
+    }
+
+    /// Asks the leader for its commit index. `kept` is the connection on which the previous request was answered.
+    fn ask_leader(&self, mut kept: Option<Conn>, deadline: Instant) -> Result<(Conn, u64)> {
+        let connector = self.connector.get().ok_or_else(|| behind("it is starting"))?;
+        loop {
+            let is_new = kept.is_none();
+            let mut conn = match kept.take() {
+                Some(conn) => conn,
+                None => connector
+                    .find_leader(deadline)
+                    .map_err(|error| behind(error.message()))?,
+            };
+            let request = Request::Index {
+                member: self.member,
+                applied: self.replica.applied_index(),
+                listen_ms: if self.listens() { LISTEN_MS } else { 0 },
+            };
+            let index = match conn.call(&request, deadline) {
+                Ok(Response::Index { index }) => Some(index),
+                Ok(Response::Failure { code: NOT_LEADER, .. }) => None,
+                Ok(Response::Failure {
+                    code: UNKNOWN_REQUEST, ..
+                }) => {
+                    if self.listens() {
+                        self.find_feed(&mut conn, deadline);
+                    }
+                    return Err(behind(
+                        "the leader runs go-dqlite or version 0.2, and does not say how much is committed: upgrade it to 0.3",
+                    ));
+                }
+                Ok(other) => return Err(behind(unexpected("INDEX", &other).message())),
+                Err(broken) if is_new || Instant::now() >= deadline => return Err(behind(&broken.reason)),
+                // The connection that was kept has ended.
+                Err(_) => None,
+            };
+            if let Some(index) = index {
+                return Ok((conn, index));
+            }
+            if Instant::now() + RETRY_PAUSE >= deadline {
+                return Err(behind("there is no leader"));
+            }
+            if is_new {
+                std::thread::sleep(RETRY_PAUSE);
+            }
+        }
+    }
+
+    /// Starts the background thread that polls the leader's commit index while reads need it. Does nothing if the thread is
+    /// running.
+    fn refresh(self: &Arc<Self>) {
+        if self.refreshes.load(Ordering::Acquire) || self.refreshes.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        let index = Arc::clone(self);
+        // Without the thread each read asks for itself.
+        if sys::spawn("dqlite-reads", move || index.refresh_while_wanted()).is_err() {
+            self.refreshes.store(false, Ordering::Release);
+        }
+    }
+
+    fn refresh_while_wanted(self: &Arc<Self>) {
+        let mut age = u64::MAX;
+        loop {
+            age = age.min(self.wanted_age.load(Ordering::Relaxed));
+            if !self.replica.awaited().is_empty() {
+                self.listened_at.advance(BootTime::now());
+            }
+            let mut questions = self.questions.lock();
+            let is_read = self.wanted_at.get().elapsed() < limits::READS_IDLE;
+            let pause = match &questions.unusable {
+                Some(_) if is_read => Some(RECOVERY_PAUSE),
+                // An answer takes its time, and so does applying what it covers.
+                None if is_read && age != u64::MAX => Some((Duration::from_nanos(age) / 2).max(SHORTEST_PAUSE)),
+                _ => None,
+            };
+            let listens = self.listens().then_some(LISTEN_PAUSE);
+            let Some(pause) = pause.into_iter().chain(listens).min().filter(|_| !questions.closed) else {
+                // With the lock, so that a read that finds the copy unusable afterwards starts another thread.
+                questions.unusable = None;
+                self.refreshes.store(false, Ordering::Release);
+                return;
+            };
+            let left = pause.saturating_sub(questions.refreshed_at.elapsed());
+            if !left.is_zero() {
+                self.answered.wait_for(&mut questions, left.min(limits::READS_IDLE));
+                continue;
+            }
+            questions.refreshed_at = BootTime::now();
+            if self.leads() && !is_read {
+                // Nobody learns of changes before this node.
+                continue;
+            }
+            drop(questions);
+            // The smallest age that reads have asked for since the last question.
+            age = match self.wanted_age.swap(u64::MAX, Ordering::Relaxed) {
+                u64::MAX => age,
+                wanted => wanted,
+            };
+            let asked = self.ask_and_apply(BootTime::now(), Instant::now() + limits::CATCH_UP);
+            self.questions.lock().unusable = asked.err();
+            if self.listens() {
+                self.start_polling();
+            }
+        }
+    }
+}
+
+/// Creates a `Kind::Stale` error, which tells the caller to send its read to the leader instead.
+fn behind(reason: &str) -> Error {
+    Error::new(Kind::Stale, format!("this node's own copy cannot be used: {reason}"))
+}
+
+#[cfg(test)]
+mod tests;

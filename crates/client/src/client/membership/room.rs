@@ -1,0 +1,34 @@
+//! Asks the members how much more data they can take.
+
+use std::time::Instant;
+
+use crate::client::connection::queries::members;
+use crate::client::leader::connector::Connector;
+use crate::error::Result;
+use crate::limits;
+use crate::pages::Room;
+use crate::wire::{Request, Response, Role};
+
+/// Returns how much more data the cluster can store. `Room::growth` is the smallest value among the members that have a copy of
+/// the data. The other fields come from the leader.
+///
+/// A member counts as having unlimited room if it does not answer. So does a member that runs go-dqlite or libdqlitepy 0.2,
+/// because it cannot report its room.
+pub fn room(connector: &Connector, deadline: Instant) -> Result<Room> {
+    let (mut conn, leader) = connector.leader(deadline)?;
+    let mut least = Room::UNLIMITED;
+    for member in members(&mut conn, deadline)? {
+        let deadline = deadline.min(Instant::now() + limits::PROBE);
+        let conn = (member.role != Role::Spare).then(|| connector.dial(&member.address, deadline));
+        // Old versions of dqlite do not answer an unknown request at all.
+        if let Some(Ok(mut conn)) = conn
+            && let Ok(Response::Store(report)) = conn.call(&Request::Store, deadline)
+        {
+            least.growth = least.growth.min(report.room.growth);
+            if member.address == leader {
+                (least.transaction, least.takes_large) = (report.room.transaction, report.room.takes_large);
+            }
+        }
+    }
+    Ok(least)
+}

@@ -1,0 +1,182 @@
+//! Lists the sessions of all members, and stops one of them.
+
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
+
+use crate::client::connection::queries::{Member, members, unexpected};
+use crate::client::connection::{Broken, Conn};
+use crate::client::leader::dialer::Dialer;
+use crate::client::leader::survey::introduce;
+use crate::client::membership::client::Client;
+use crate::error::{Error, Kind, Result};
+use crate::sys;
+use crate::wire::{Follower, Request, Response, SessionInfo};
+
+/// How long a follower may take to list its sessions, so that one that hangs does not delay the whole list for long.
+const FOLLOWER_ANSWER: Duration = Duration::from_secs(3);
+
+/// The error codes in FAILURE responses to the requests that list and stop sessions. [protocol 5.11]
+const NO_SESSION: u64 = 12;
+const NO_STATEMENT: u64 = 21;
+const NOT_AUTHORISED: u64 = 23;
+const UNKNOWN_REQUEST: u64 = 1005;
+
+/// The SESSIONS request flag that omits each session's peer, process and statement. This saves the node some system calls.
+const BRIEF: u64 = 1;
+
+/// The target of a STOP request: the running statement or the whole session. The values are the protocol's codes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stop {
+    Statement = 1,
+    Session = 2,
+}
+
+/// A member with its sessions, or with the reason why they are unknown.
+pub struct MemberSessions {
+    pub member: Member,
+    pub leads: bool,
+    pub sessions: Result<Vec<SessionInfo>>,
+}
+
+impl Client {
+    /// Returns the sessions of every member, starting with the leader. Fails if there is no leader, or if the client's TLS
+    /// certificate does not belong to a member.
+    pub fn sessions(&self) -> Result<Vec<MemberSessions>> {
+        self.all_sessions(self.deadline())
+    }
+
+    /// Cancels the running statement of the session `id`, or ends the session, on whichever member has it.
+    pub fn stop_session(&self, id: u64, what: Stop) -> Result<()> {
+        let deadline = self.deadline();
+        let address = self.find_session(id, deadline)?;
+        let request = Request::Stop { id, what: what as u64 };
+        match self.connector.dial(&address, deadline)?.call(&request, deadline) {
+            Ok(Response::Empty) => Ok(()),
+            Ok(Response::Failure { code: NO_SESSION, .. }) => {
+                Err(Error::new(Kind::NotFound, format!("session {id} has just ended")))
+            }
+            Ok(Response::Failure { code: NO_STATEMENT, .. }) => Err(Error::misuse(format!(
+                "session {id} runs no statement; end the session to roll back its transaction"
+            ))),
+            Ok(other) => Err(unexpected(request.name(), &other)),
+            Err(broken) if broken.sent => Err(Error::new(Kind::Unknown, broken.reason)
+                .with("it is not known whether the session was stopped; list the sessions again")),
+            Err(broken) => Err(broken.into_error()),
+        }
+    }
+
+    /// Returns the address of the member that has the session.
+    fn find_session(&self, id: u64, deadline: Instant) -> Result<String> {
+        let (mut owners, mut unknown) = (Vec::new(), String::new());
+        for MemberSessions { member, sessions, .. } in self.all_sessions(deadline)? {
+            match sessions {
+                Ok(sessions) if sessions.iter().any(|session| session.id == id) => owners.push(member.address),
+                Ok(_) => {}
+                Err(error) => unknown += &format!("; the sessions of {} are unknown: {error}", member.address),
+            }
+        }
+        match owners.as_slice() {
+            [owner] => Ok(owner.clone()),
+            [] => Err(Error::new(
+                Kind::NotFound,
+                format!("no member lists a session {id}{unknown}"),
+            )),
+            _ => Err(Error::misuse(format!(
+                "{} each have a session {id}, so none was stopped",
+                owners.join(" and ")
+            ))),
+        }
+    }
+
+    fn all_sessions(&self, deadline: Instant) -> Result<Vec<MemberSessions>> {
+        let (mut conn, leader) = self.connector.leader(deadline)?;
+        let (leaders, others): (Vec<_>, Vec<_>) =
+            (members(&mut conn, deadline)?.into_iter()).partition(|member| member.address == leader);
+        let limit = deadline.min(Instant::now() + FOLLOWER_ANSWER);
+        let asked: Vec<_> = (others.iter())
+            .map(|member| ask_in_background(self.connector.dialer(), member.address.clone(), limit))
+            .collect();
+        let mut all = Vec::new();
+        for member in leaders {
+            let (leads, sessions) = (true, sessions_if_supported(&mut conn, deadline));
+            if let Some(refusal) = sessions.as_ref().err().filter(|error| error.kind() == Kind::Invalid) {
+                return Err(refusal.clone());
+            }
+            all.push(MemberSessions {
+                member,
+                leads,
+                sessions,
+            });
+        }
+        for (member, answer) in others.into_iter().zip(asked) {
+            let sessions = answer
+                .recv()
+                .unwrap_or_else(|_| Err(Error::internal("no thread to ask the member")));
+            let leads = false;
+            all.push(MemberSessions {
+                member,
+                leads,
+                sessions,
+            });
+        }
+        // An interrupt would otherwise look like members that do not answer.
+        self.connector.dialer().call().check()?;
+        Ok(all)
+    }
+}
+
+fn ask_in_background(dialer: Dialer, address: String, deadline: Instant) -> mpsc::Receiver<Result<Vec<SessionInfo>>> {
+    let (sender, answer) = mpsc::channel();
+    let ask = move || sessions_if_supported(&mut dialer.dial(&address, deadline)?, deadline);
+    drop(sys::spawn("dqlite-probe", move || drop(sender.send(ask()))));
+    answer
+}
+
+/// Returns the connected node's sessions. First checks that the node describes itself with a `Profile` in its LEADER response. If
+/// it does not, this fails without sending the SESSIONS request. Such a node may run an old dqlite that would never answer that
+/// request.
+fn sessions_if_supported(conn: &mut Conn, deadline: Instant) -> Result<Vec<SessionInfo>> {
+    match introduce(conn, deadline)?.profile {
+        Some(_) => ask_sessions(conn, 0, deadline),
+        None => Err(unsupported("go-dqlite or libdqlitepy 0.2")),
+    }
+}
+
+fn unsupported(software: &str) -> Error {
+    Error::misuse(format!(
+        "it runs {software}, which cannot list or end sessions; that needs libdqlitepy 0.3"
+    ))
+}
+
+/// Returns the connected node's sessions other than this connection, without their peer, process and statement details.
+pub fn own_sessions(conn: &mut Conn, deadline: Instant) -> Result<Vec<SessionInfo>> {
+    ask_sessions(conn, BRIEF, deadline)
+}
+
+fn ask_sessions(conn: &mut Conn, flags: u64, deadline: Instant) -> Result<Vec<SessionInfo>> {
+    match conn
+        .call(&Request::Sessions { flags }, deadline)
+        .map_err(Broken::into_error)?
+    {
+        Response::Sessions(sessions) => Ok(sessions),
+        Response::Failure {
+            code: UNKNOWN_REQUEST, ..
+        } => Err(unsupported("libdqlitepy 0.2")),
+        Response::Failure {
+            code: NOT_AUTHORISED,
+            message,
+        } => Err(Error::invalid(format!(
+            "listing and ending sessions needs a member's certificate: {}",
+            String::from_utf8_lossy(message)
+        ))),
+        other => Err(unexpected("SESSIONS", &other)),
+    }
+}
+
+/// Returns the followers to which the connected node replicates its log. The list is empty unless the node is the leader.
+pub fn own_followers(conn: &mut Conn, deadline: Instant) -> Result<Vec<Follower>> {
+    match conn.call(&Request::Progress, deadline).map_err(Broken::into_error)? {
+        Response::Progress(followers) => Ok(followers),
+        other => Err(unexpected("PROGRESS", &other)),
+    }
+}

@@ -1,0 +1,148 @@
+//! Asks a single node for its status.
+
+use std::time::Instant;
+
+use crate::client::connection::cluster_id::{ClusterId, Identity};
+use crate::client::connection::queries::{text, unexpected};
+use crate::client::connection::{Broken, Conn};
+use crate::client::leader::survey::introduce;
+use crate::client::membership::client::Client;
+use crate::client::membership::probe::{Metadata, describe};
+use crate::error::{Error, Kind, Result};
+use crate::net::Address;
+use crate::wire::{Profile, Request, Response, StoreReport};
+
+/// The FAILURE code with which a node rejects an unsupported request. [protocol 8]
+const UNKNOWN_REQUEST: u64 = 1005;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Status {
+    pub metadata: Metadata,
+    /// The node's raft state and databases. None if it runs go-dqlite or a version of this library before 0.2.0.
+    pub more: Option<More>,
+    /// The state of the node's page store. None if the node runs go-dqlite or version 0.2 of this library.
+    pub store: Option<StoreReport>,
+    pub profile: Option<Profile>,
+    pub cluster_id: Option<ClusterId>,
+    pub recovered_from: Vec<ClusterId>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct More {
+    pub id: u64,
+    /// The leader's id, 0 if the node knows none.
+    pub leader: u64,
+    pub term: u64,
+    pub last_index: u64,
+    pub applied_index: u64,
+    pub version: String,
+    /// The name of each database and its size in bytes.
+    pub databases: Vec<(String, u64)>,
+    /// For each entry of `databases`, a raft log index after which that database has not changed. Empty if the node runs version
+    /// 0.2 of this library.
+    pub database_versions: Vec<u64>,
+    pub doubt: Option<Doubt>,
+}
+
+/// The status of a node that does not vote because it may have lost acknowledged log entries. Holds the reason for suspecting a
+/// loss, and the members that the node is waiting for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Doubt {
+    pub reason: String,
+    /// True if the node is waiting for log entries, which any one member in `addresses` can supply. False if it is waiting for
+    /// every member in `addresses` to respond.
+    pub awaits_entries: bool,
+    pub addresses: Vec<String>,
+}
+
+impl Client {
+    /// Returns the status of the node at `address`, which need not be the leader.
+    pub fn status(&self, address: &Address) -> Result<Status> {
+        let deadline = self.deadline();
+        let mut conn = self.connector.dial(&address.to_string(), deadline)?;
+        let metadata = describe(&mut conn, deadline)?;
+        let node = introduce(&mut conn, deadline)?;
+        let more = more(&mut conn, deadline)?;
+        Ok(Status {
+            metadata,
+            store: if more.is_some() {
+                store(&mut conn, deadline)?
+            } else {
+                None
+            },
+            more,
+            cluster_id: node.cluster_id(),
+            recovered_from: node.identity.as_ref().map(Identity::recovered_from).unwrap_or_default(),
+            profile: node.profile,
+        })
+    }
+}
+
+/// Returns (name, size in bytes) of each database on the connected node.
+pub fn own_databases(conn: &mut Conn, deadline: Instant) -> Result<Vec<(String, u64)>> {
+    Ok(more(conn, deadline)?.map(|more| more.databases).unwrap_or_default())
+}
+
+/// Returns true if the connected node may have lost acknowledged writes, and so does not vote.
+pub fn is_in_doubt(conn: &mut Conn, deadline: Instant) -> Result<bool> {
+    Ok(more(conn, deadline)?.is_some_and(|more| more.doubt.is_some()))
+}
+
+/// Reports to the leader that node `member` has applied the log up to `applied`, and returns the leader's commit index. Returns
+/// None if the leader does not support INDEX requests.
+pub fn committed_index(leader: &mut Conn, member: u64, applied: u64, deadline: Instant) -> Result<Option<u64>> {
+    let request = Request::Index {
+        member,
+        applied,
+        listen_ms: 0,
+    };
+    match leader.call(&request, deadline).map_err(Broken::into_error)? {
+        Response::Index { index: 0 } => Err(Error::new(Kind::Stale, "the leader does not send its log to this node")),
+        Response::Index { index } => Ok(Some(index)),
+        Response::Failure { code, .. } if code == UNKNOWN_REQUEST => Ok(None),
+        Response::Failure { .. } => Err(Error::new(
+            Kind::NoLeader,
+            "the leader has lost its majority or its leadership",
+        )),
+        other => Err(Error::new(Kind::NoLeader, unexpected("INDEX", &other).message())),
+    }
+}
+
+fn store(conn: &mut Conn, deadline: Instant) -> Result<Option<StoreReport>> {
+    match conn.call(&Request::Store, deadline).map_err(Broken::into_error)? {
+        Response::Store(report) => Ok(Some(report)),
+        Response::Failure { code, .. } if code == UNKNOWN_REQUEST => Ok(None),
+        other => Err(unexpected("STORE", &other)),
+    }
+}
+
+pub(super) fn more(conn: &mut Conn, deadline: Instant) -> Result<Option<More>> {
+    Ok(
+        match conn.call(&Request::Status, deadline).map_err(Broken::into_error)? {
+            Response::Status(status) => Some(More {
+                id: status.id,
+                leader: status.leader,
+                term: status.term,
+                last_index: status.last_index,
+                applied_index: status.applied_index,
+                version: text(status.version)?,
+                database_versions: (status.database_versions.iter().copied().map(u64::from_le_bytes)).collect(),
+                databases: status
+                    .databases
+                    .into_iter()
+                    .map(|(name, size)| Ok((text(name)?, size)))
+                    .collect::<Result<_>>()?,
+                doubt: match status.doubt {
+                    Some(doubt) => Some(Doubt {
+                        reason: text(doubt.reason)?,
+                        awaits_entries: doubt.awaits_entries,
+                        addresses: doubt.addresses.into_iter().map(text).collect::<Result<_>>()?,
+                    }),
+                    None => None,
+                },
+            }),
+            Response::Failure { code, .. } if code == UNKNOWN_REQUEST => None,
+            other => return Err(unexpected("STATUS", &other)),
+        },
+    )
+}

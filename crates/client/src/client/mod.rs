@@ -1,0 +1,32 @@
+//! Implements the client side of cluster operations other than SQL.
+//!
+//! The submodules are layered, from top to bottom: `membership`, `leader`, `replica`, `connection`.
+
+mod connection;
+#[cfg(test)]
+pub(crate) mod fake;
+mod leader;
+mod membership;
+mod replica;
+
+pub use connection::cluster_id::{ClusterId, Identity};
+pub use connection::interrupt::{Cancel, Wake, WakeSlot, cancelled, interrupted};
+pub use connection::queries::{Member, members, members_of, who_leads};
+pub use connection::stall::{ask_unless_absent, is_stall, is_stalled, stall};
+pub use connection::{Body, Broken, Conn, Incoming};
+pub use leader::connector::Connector;
+pub use leader::dialer::Local;
+pub use leader::inquirer::Opening;
+pub use leader::read_index::{BootTime, LatestBootTime, ReadIndex};
+pub use leader::survey::{Report, Survey, introduce};
+pub use membership::change::assign;
+pub use membership::client::Client;
+pub use membership::release::has_release_0_2_0;
+pub use membership::role_changes::{adjust_once, give_lead_away, handover, is_adjusted, stand_by};
+pub use membership::roles::{Targets, may_change};
+pub use membership::room::room;
+pub use membership::sessions::{MemberSessions, Stop, own_followers, own_sessions};
+pub use membership::status::{More, committed_index, is_in_doubt, own_databases};
+pub use replica::{Change, Changed};
+
+pub use crate::wire::{Role, SessionInfo, StoreReport};

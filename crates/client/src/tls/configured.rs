@@ -1,0 +1,313 @@
+//! Holds the current certificates of a node or client, and reloads them when their files change.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, RwLock};
+use rustls::pki_types::ServerName;
+use rustls::{ClientConnection, ServerConnection};
+
+use super::fault::{Reason, Rights};
+use super::loaded::{Identity, Loaded, internal};
+use super::session::Session;
+use super::source::{self, Pem, Stamp};
+use super::{PoolSource, Settings, source::now};
+use crate::error::{Error, Result};
+use crate::log;
+
+/// The organizational unit (OU) that marks a certificate as having restricted rights. `dqlitepy certs` writes it into the
+/// certificates of administrators and readers.
+const RESTRICTED: &[u8] = b"dqlitepy restricted client";
+
+/// The minimum interval between two checks for changed certificate files.
+const LOOK: Duration = Duration::from_secs(1);
+
+/// The time before the certificate's expiry at which warnings begin, in seconds.
+const SOON: i64 = 30 * 24 * 3600;
+/// The interval between two expiry warnings, in seconds.
+const WARN_AGAIN: i64 = 24 * 3600;
+
+/// The TLS configuration of a node or client: its certificate, its key and the certificates that it trusts.
+pub struct Tls {
+    sources: Sources,
+    current: RwLock<Arc<Loaded>>,
+    /// The number of times that the certificates have been reloaded.
+    generation: AtomicU64,
+    looked: Mutex<Look>,
+    warned_at: AtomicI64,
+    accepts_plain: AtomicBool,
+    handshakes: AtomicU64,
+    failures: [AtomicU64; Reason::ALL.len()],
+}
+
+#[derive(Clone)]
+struct Sources {
+    certificate: Pem,
+    key: Pem,
+    pool: Option<Pem>,
+    /// The sets of trusted certificates for peers that are not cluster members, each with the rights that it grants.
+    others: Vec<(Rights, Pem)>,
+}
+
+impl Sources {
+    /// Returns the inode, size and change time of each certificate or key file, for detecting changes. The order is
+    /// `certificate`, `key`, `pool`, then `others`.
+    fn stamps(&self) -> Vec<Option<Stamp>> {
+        let own = [Some(&self.certificate), Some(&self.key), self.pool.as_ref()];
+        let others = self.others.iter().map(|(_, pem)| Some(pem));
+        own.into_iter().chain(others).map(|pem| pem?.stamp()).collect()
+    }
+
+    fn identity(&self) -> Result<Arc<Identity>> {
+        Identity::read(&self.certificate, &self.key, self.pool.as_ref())
+    }
+}
+
+/// The number of files that make up the node's own credentials: `certificate`, `key` and `pool`. They come first in the result of
+/// `Sources::stamps`.
+const OWN_STAMPS: usize = 3;
+
+/// The record of the last check for changed certificate files: its time, and each file's inode, size and change time.
+struct Look {
+    at: Instant,
+    stamps: Vec<Option<Stamp>>,
+}
+
+impl Tls {
+    /// Loads the certificates and the key specified in `settings`. Fails if any of them is unusable.
+    pub fn new(settings: &Settings) -> Result<Arc<Self>> {
+        let clients = settings.clients.iter().map(|pem| (Rights::Client, Pem::new(pem)));
+        let sources = Sources {
+            certificate: Pem::new(&settings.certificate),
+            key: Pem::new(settings.key.expose()),
+            pool: settings.pool.as_deref().map(Pem::new),
+            others: clients.collect(),
+        };
+        let stamps = sources.stamps();
+        let identity = sources.identity()?;
+        let others = sources.others.iter();
+        let others = others.map(|(rights, pem)| Ok((*rights, source::pool(pem, false)?)));
+        let loaded = Loaded::new(identity, others.collect::<Result<_>>()?)?;
+        let tls = Self::with(sources, stamps, loaded, 0);
+        tls.warn_of_expiry();
+        Ok(tls)
+    }
+
+    /// Returns a copy of this configuration that additionally trusts the certificates in `pools`. Each node gets its own copy, so
+    /// that its settings do not affect other nodes of the process.
+    pub fn for_node(&self, pools: Vec<PoolSource>) -> Result<Arc<Self>> {
+        let mut look = self.looked.lock();
+        self.read_changed(&mut look);
+        let (mut sources, mut stamps, current) = (self.sources.clone(), look.stamps.clone(), self.current());
+        drop(look);
+        let mut others = current.others.clone();
+        for pool in pools {
+            let pem = Pem::new(&pool.pem);
+            stamps.push(pem.stamp());
+            others.push((pool.rights, source::pool(&pem, pool.is_optional)?));
+            sources.others.push((pool.rights, pem));
+        }
+        let loaded = Loaded::new(Arc::clone(&current.identity), others)?;
+        warn_of_overlap(&loaded);
+        let warned_at = self.warned_at.load(Ordering::Relaxed);
+        Ok(Self::with(sources, stamps, loaded, warned_at))
+    }
+
+    fn with(sources: Sources, stamps: Vec<Option<Stamp>>, loaded: Arc<Loaded>, warned_at: i64) -> Arc<Self> {
+        Arc::new(Self {
+            sources,
+            current: RwLock::new(loaded),
+            generation: AtomicU64::new(0),
+            looked: Mutex::new(Look {
+                at: Instant::now(),
+                stamps,
+            }),
+            warned_at: AtomicI64::new(warned_at),
+            accepts_plain: AtomicBool::new(false),
+            handshakes: AtomicU64::new(0),
+            failures: Default::default(),
+        })
+    }
+
+    fn current(&self) -> Arc<Loaded> {
+        Arc::clone(&self.current.read())
+    }
+
+    /// Reloads changed files and warns if the certificate expires soon, at most once per second. May block on disk I/O. If a
+    /// changed file is unusable, that is logged once and the previous content stays in use.
+    pub fn refresh(&self) {
+        let Some(mut look) = self.looked.try_lock() else { return };
+        if look.at.elapsed() >= LOOK {
+            self.read_changed(&mut look);
+            self.warn_of_expiry();
+        }
+    }
+
+    /// Reloads the certificate files that have changed.
+    ///
+    /// The node's own credentials and each set of trusted client certificates are reloaded independently. Removing a CA from one
+    /// file therefore takes effect even if another file is invalid. A set that failed to load is retried whenever any file
+    /// changes.
+    fn read_changed(&self, look: &mut Look) {
+        look.at = Instant::now();
+        let stamps = self.sources.stamps();
+        if stamps == look.stamps {
+            return;
+        }
+        let is_renewed = stamps[..OWN_STAMPS] != look.stamps[..OWN_STAMPS];
+        look.stamps = stamps;
+        if is_renewed {
+            let identity = self.sources.identity();
+            let loaded = identity.and_then(|identity| Loaded::new(identity, self.current().others.clone()));
+            if self.replace(loaded) {
+                log::info(format_args!(
+                    "TLS: read the changed certificate {}, valid until {}",
+                    self.sources.certificate,
+                    self.current().identity.facts.not_after
+                ));
+                self.warned_at.store(0, Ordering::Relaxed);
+            }
+        }
+        for (index, (rights, pem)) in self.sources.others.iter().enumerate() {
+            let current = self.current();
+            let read = source::pool(pem, true);
+            if read.as_ref().is_ok_and(|read| *read == current.others[index].1) {
+                continue;
+            }
+            let loaded = read.and_then(|read| {
+                let mut others = current.others.clone();
+                others[index].1 = read;
+                Loaded::new(Arc::clone(&current.identity), others)
+            });
+            if self.replace(loaded) {
+                log::info(format_args!(
+                    "TLS: the pool of the {}, {pem}, has changed; certificates in it: {}",
+                    rights.owners(),
+                    self.current().others[index].1.len()
+                ));
+            }
+        }
+    }
+
+    /// Switches to the newly `loaded` certificates and returns true. If loading failed, logs the reason and returns false. Does
+    /// the same if the switch would give the rights of cluster members to peers that currently have fewer rights.
+    fn replace(&self, loaded: Result<Arc<Loaded>>) -> bool {
+        let checked = loaded.and_then(|loaded| match loaded.pools.promotes(&self.current().pools) {
+            Some(rights) => Err(Error::invalid(format!(
+                "former {} would become members, because the members' pool trusts the root of their authority; remove \
+                 that root from the members' pool",
+                rights.owners()
+            ))),
+            None => Ok(loaded),
+        });
+        match checked {
+            Ok(loaded) => {
+                warn_of_overlap(&loaded);
+                *self.current.write() = loaded;
+                self.generation.fetch_add(1, Ordering::Release);
+                true
+            }
+            Err(error) => {
+                log::warn(format_args!(
+                    "TLS: the certificates that were read before stay in use, because the changed ones are not usable: {error}"
+                ));
+                false
+            }
+        }
+    }
+
+    /// Returns a counter that increases whenever the certificates are replaced.
+    pub fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Acquire)
+    }
+
+    /// Returns true if the currently trusted certificates still grant the rights that the session's peer got in its handshake.
+    pub fn still_grants(&self, session: &mut Session) -> bool {
+        session.is_granted_by(&self.current().pools)
+    }
+
+    /// Returns true if our own certificate has restricted rights, because it was issued for an administrator or a reader. This
+    /// client must then not use the Unix socket, which would bypass TLS and grant it all rights.
+    pub(crate) fn is_restricted(&self) -> bool {
+        memchr::memmem::find(&self.current().identity.facts.subject, RESTRICTED).is_some()
+    }
+
+    #[cfg(test)]
+    pub(super) fn look_at_once(&self) {
+        self.looked.lock().at = Instant::now() - LOOK;
+    }
+
+    fn warn_of_expiry(&self) {
+        let (now, not_after) = (now(), self.current().identity.facts.not_after);
+        let warned_at = self.warned_at.load(Ordering::Relaxed);
+        if not_after.0 - now.0 > SOON || now.0 - warned_at < WARN_AGAIN {
+            return;
+        }
+        self.warned_at.store(now.0, Ordering::Relaxed);
+        let verb = if now > not_after { "expired" } else { "expires" };
+        log::warn(format_args!(
+            "TLS: the certificate {} {verb} on {not_after}; put a new one and its key in the place of the old files, and \
+             they are read without a restart",
+            self.sources.certificate
+        ));
+    }
+
+    /// Creates the server-side TLS session for an incoming connection.
+    pub fn accept(&self) -> Result<Session> {
+        let current = self.current();
+        let connection = ServerConnection::new(Arc::clone(&current.server)).map_err(internal)?;
+        let (identity, pools) = (Arc::clone(&current.identity), Arc::clone(&current.pools));
+        Ok(Session::new(connection.into(), identity, Some(pools)))
+    }
+
+    /// Creates the client-side TLS session for a connection to `host`, a DNS name or an IP address.
+    pub fn dial(&self, host: &str) -> Result<Session> {
+        let current = self.current();
+        let name = ServerName::try_from(host.to_owned())
+            .map_err(|_| Error::invalid(format!("{host} is no name that a certificate can be valid for")))?;
+        let connection = ClientConnection::new(Arc::clone(&current.client), name).map_err(internal)?;
+        Ok(Session::new(connection.into(), Arc::clone(&current.identity), None))
+    }
+
+    /// Returns true if unencrypted connections are allowed, as needed while a cluster migrates to TLS. They are then accepted,
+    /// and are also used to reach nodes without TLS.
+    pub fn accepts_plain(&self) -> bool {
+        self.accepts_plain.load(Ordering::Relaxed)
+    }
+
+    pub fn set_accepts_plain(&self, accepts: bool) {
+        self.accepts_plain.store(accepts, Ordering::Relaxed);
+    }
+
+    /// Returns the expiry time of our own certificate, in seconds since 1970.
+    pub fn not_after(&self) -> i64 {
+        self.current().identity.facts.not_after.0
+    }
+
+    /// Counts a handshake in the metrics. `failure` is None if it succeeded.
+    pub fn count(&self, failure: Option<Reason>) {
+        let counter = failure.map_or(&self.handshakes, |reason| &self.failures[reason as usize]);
+        counter.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns the number of successful handshakes.
+    pub fn handshakes(&self) -> u64 {
+        self.handshakes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of handshakes that failed for `reason`.
+    pub fn failures(&self, reason: Reason) -> u64 {
+        self.failures[reason as usize].load(Ordering::Relaxed)
+    }
+}
+
+fn warn_of_overlap(loaded: &Loaded) {
+    if let Some(rights) = loaded.pools.below_members() {
+        log::warn(format_args!(
+            "TLS: the members' pool trusts the root of the authority of the {0}, so the {0} have all rights on a node \
+             that lacks their pool; remove that root from the members' pool (docs/operating/security.md)",
+            rights.owners()
+        ));
+    }
+}

@@ -1,0 +1,82 @@
+//! Defines the results of a handshake: the peer's permissions, or the reason for a refusal.
+
+use std::fmt;
+
+/// The permissions of a peer whose certificate is accepted. Each level includes the levels before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Rights {
+    /// The peer may read databases.
+    Reader,
+    /// The peer may read, write and create databases.
+    Client,
+    /// The peer has a client's rights, and may also change the cluster's members, their roles and the leader.
+    Administrator,
+    /// The peer is a cluster member. It has an administrator's rights, and may also open Raft connections.
+    Member,
+}
+
+impl Rights {
+    /// Returns the plural noun that messages use for peers with these rights.
+    pub(crate) fn owners(self) -> &'static str {
+        match self {
+            Self::Reader => "readers",
+            Self::Client => "clients",
+            Self::Administrator => "administrators",
+            Self::Member => "members",
+        }
+    }
+}
+
+/// The category of a TLS failure. The metrics have a counter for each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reason {
+    /// The peer's certificate is not accepted.
+    Certificate,
+    /// The peer does not accept our certificate, or has sent another fatal alert.
+    Refused,
+    /// The peer does not speak TLS.
+    Plain,
+    /// Any other violation of the TLS protocol.
+    Protocol,
+}
+
+impl Reason {
+    pub const ALL: [Self; 4] = [Self::Certificate, Self::Refused, Self::Plain, Self::Protocol];
+
+    /// Returns the label of this reason in the metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Certificate => "certificate",
+            Self::Refused => "refused",
+            Self::Plain => "plain",
+            Self::Protocol => "protocol",
+        }
+    }
+}
+
+/// The error that has ended a TLS connection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Fault {
+    pub reason: Reason,
+    pub message: String,
+    /// Whether the error occurred before the peer had sent any application data.
+    pub is_first: bool,
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for Fault {}
+
+impl Fault {
+    pub(super) fn protocol(message: &str) -> Self {
+        Self {
+            reason: Reason::Protocol,
+            message: message.to_owned(),
+            is_first: false,
+        }
+    }
+}

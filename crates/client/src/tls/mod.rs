@@ -1,0 +1,78 @@
+//! Implements mutual TLS without socket I/O (docs/operating/security.md). `net::Stream` does the I/O of outgoing connections. For
+//! an incoming connection, the `listener` module does the I/O at first, and then dqlite's C event loop takes over. A *pool* is a
+//! set of trusted certificates.
+//!
+//! | file | holds |
+//! | --- | --- |
+//! | `source` | reading and validating certificates and keys from files or text |
+//! | `encoding` | their formats: PEM, DER and base64 |
+//! | `process` | the process-wide default settings |
+//! | `certificate` | parsing a certificate's names and validity dates |
+//! | `algorithm` | names of algorithms |
+//! | `pool`, `trust` | whose certificates are accepted |
+//! | `pools` | which rights an accepted certificate grants |
+//! | `loaded`, `configured` | the configurations of rustls, and their renewal when files change |
+//! | `session` | one connection |
+//! | `fault`, `explain` | why a handshake failed |
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use crate::secret::Secret;
+
+mod algorithm;
+mod certificate;
+mod configured;
+mod encoding;
+mod explain;
+mod fault;
+mod loaded;
+mod pool;
+mod pools;
+mod process;
+mod session;
+mod source;
+#[cfg(test)]
+pub(crate) mod testing;
+#[cfg(test)]
+mod tests;
+mod trust;
+
+pub use fault::{Fault, Reason, Rights};
+pub use process::{of_process, set_for_process};
+pub use {configured::Tls, session::Session};
+
+/// The TLS session of an accepted connection. dqlite's C event loop uses it to read and write. The `listener` module, which
+/// accepted the connection, keeps a reference too. It can thus encrypt a final error response after the C code has closed its
+/// descriptor of the connection.
+pub type SharedSession = Arc<Mutex<Session>>;
+
+/// The first byte of every TLS connection. dqlite's plain protocol never begins with this byte, so it tells the two apart.
+pub const FIRST_BYTE: u8 = 0x16;
+
+/// The prefix of the error that a node sends to a client without TLS. Clients match on it, so it must not change.
+pub const NEEDS_TLS: &str = "this node takes encrypted connections only";
+/// The error message fragment for a peer that rejects our certificate. Clients match on it to avoid useless retries.
+pub(crate) const NOT_ACCEPTED: &str = "does not accept the certificate of this side";
+
+/// The TLS settings of a node or client. Each value is either PEM text or the path of a PEM file.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Settings {
+    /// The certificate, followed by its chain of intermediate certificates.
+    pub certificate: String,
+    pub key: Secret,
+    /// The certificates trusted for cluster members. If None, our own `certificate` chain is trusted, as in go-dqlite's shell.
+    pub pool: Option<String>,
+    /// The certificates trusted for clients that may read and write, but not change the cluster's membership.
+    pub clients: Option<String>,
+}
+
+/// An additional set of certificates that a node trusts. Peers that are verified against this set get the limited `rights`.
+pub struct PoolSource {
+    pub rights: Rights,
+    /// The trusted certificates as PEM text, or the path of a PEM file.
+    pub pem: String,
+    /// True if the file at the path `pem` may be missing at startup.
+    pub is_optional: bool,
+}

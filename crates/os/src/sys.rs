@@ -1,0 +1,505 @@
+//! Safe wrappers for system calls that the standard library lacks: epoll, eventfd, signal masks, and send and recv with flags.
+
+use std::fs::File;
+use std::io;
+use std::mem::MaybeUninit;
+use std::ops::Range;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::os::unix::thread::RawPthread;
+use std::ptr;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crate::memory;
+
+/// The signals that a fault in a thread raises, such as SIGSEGV. They are never blocked, so that the host program's handlers see
+/// the fault.
+const SYNCHRONOUS: [libc::c_int; 7] = [
+    libc::SIGSEGV,
+    libc::SIGBUS,
+    libc::SIGFPE,
+    libc::SIGILL,
+    libc::SIGTRAP,
+    libc::SIGABRT,
+    libc::SIGSYS,
+];
+
+/// The stack size of the library's threads, in bytes. It is large because a SQL statement runs directly on its caller's thread
+/// only if that thread has enough stack (docs/internals/adr/0009). Unused stack costs only address space.
+const STACK: usize = 8 << 20;
+
+/// An upper bound of the heap memory that starting a thread needs.
+const THREAD: usize = 256 << 10;
+
+unsafe extern "C" {
+    /// Returns false if the host program has closed `fd`, a descriptor that this library opened. [vendor/glue/node/descriptors.h]
+    fn glue_descriptor_is_ours(fd: libc::c_int) -> bool;
+}
+
+fn check(result: libc::c_int) -> io::Result<libc::c_int> {
+    if result < 0 {
+        Err(io::Error::last_os_error())
+    } else {
+        Ok(result)
+    }
+}
+
+fn check_size(result: isize) -> io::Result<usize> {
+    usize::try_from(result).map_err(|_| io::Error::last_os_error())
+}
+
+/// Returns the time since boot, including time spent suspended.
+#[inline]
+pub fn since_boot() -> Duration {
+    let mut time = MaybeUninit::<libc::timespec>::zeroed();
+    // SAFETY: the clock exists since Linux 2.6.39, and `time` is writable; a failure would leave it zero, which is valid.
+    let time = unsafe {
+        libc::clock_gettime(libc::CLOCK_BOOTTIME, time.as_mut_ptr());
+        time.assume_init()
+    };
+    Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec.unsigned_abs() as u32)
+}
+
+/// Blocks all asynchronous signals in the calling thread permanently.
+pub fn block_signals() {
+    let _ = mask_signals();
+}
+
+/// Blocks asynchronous signals in the calling thread and returns the previous mask.
+fn mask_signals() -> libc::sigset_t {
+    let mut before = MaybeUninit::<libc::sigset_t>::zeroed();
+    let mut block = MaybeUninit::<libc::sigset_t>::zeroed();
+    // SAFETY: both sets are live, writable and of the right type; sigfillset makes `block` a valid
+    // set before it is used, and an all-zero `before` is a valid (empty) set should pthread_sigmask
+    // fail.
+    unsafe {
+        libc::sigfillset(block.as_mut_ptr());
+        for signal in SYNCHRONOUS {
+            libc::sigdelset(block.as_mut_ptr(), signal);
+        }
+        libc::pthread_sigmask(libc::SIG_BLOCK, block.as_ptr(), before.as_mut_ptr());
+        before.assume_init()
+    }
+}
+
+/// A guard that blocks asynchronous signals in the calling thread until dropped. Threads created meanwhile inherit the mask.
+pub struct SignalsBlocked(libc::sigset_t);
+
+impl SignalsBlocked {
+    pub fn new() -> Self {
+        Self(mask_signals())
+    }
+}
+
+impl Drop for SignalsBlocked {
+    fn drop(&mut self) {
+        // SAFETY: the set came from pthread_sigmask; a null third argument asks for nothing back.
+        unsafe {
+            libc::pthread_sigmask(libc::SIG_SETMASK, &raw const self.0, ptr::null_mut());
+        }
+    }
+}
+
+/// Spawns a thread that never runs the host's signal handlers. Signals are blocked before the thread is created, because one
+/// could arrive before `body` starts.
+pub fn spawn<T: Send + 'static>(
+    name: &str,
+    body: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<thread::JoinHandle<T>> {
+    // Rust would end the process over what it notes of a thread, the C library over the thread's own variables.
+    if memory::check(THREAD, "a thread").is_err() {
+        return Err(io::ErrorKind::OutOfMemory.into());
+    }
+    let _blocked = SignalsBlocked::new();
+    thread::Builder::new()
+        .name(name.to_owned())
+        .stack_size(STACK)
+        .spawn(body)
+}
+
+/// Returns an id of the calling thread. Unlike `thread::current`, this also works while the thread is exiting and runs the host
+/// program's thread-local destructors.
+pub fn this_thread() -> RawPthread {
+    // SAFETY: it takes nothing and cannot fail.
+    unsafe { libc::pthread_self() }
+}
+
+/// The epoll events to wait for, in addition to errors.
+#[derive(Clone, Copy)]
+pub struct Interest(u32);
+
+impl Interest {
+    pub const NOTHING: Self = Self(0);
+    pub const READ_LEVEL: Self = Self(libc::EPOLLIN as u32);
+    pub const WRITE_LEVEL: Self = Self(libc::EPOLLOUT as u32);
+    /// Waits for the peer to close its sending side. The event is edge-triggered, so it is reported once.
+    pub const END: Self = Self(libc::EPOLLRDHUP as u32 | libc::EPOLLET as u32);
+}
+
+/// One epoll event.
+#[derive(Clone, Copy)]
+pub struct Ready {
+    pub token: u64,
+    flags: u32,
+}
+
+impl Ready {
+    fn has(self, flags: libc::c_int) -> bool {
+        self.flags & flags as u32 != 0
+    }
+
+    /// Returns true if the peer will send no more.
+    pub fn ended(self) -> bool {
+        self.has(libc::EPOLLRDHUP | libc::EPOLLHUP | libc::EPOLLERR)
+    }
+
+    /// Returns true if the connection has failed or is closed in both directions.
+    pub fn broken(self) -> bool {
+        self.has(libc::EPOLLHUP | libc::EPOLLERR)
+    }
+}
+
+/// A buffer for the events of one wait.
+pub struct Events {
+    slots: Vec<libc::epoll_event>,
+    filled: usize,
+}
+
+impl Events {
+    pub fn with_capacity(slots: usize) -> Self {
+        Self {
+            slots: vec![libc::epoll_event { events: 0, u64: 0 }; slots.max(1)],
+            filled: 0,
+        }
+    }
+
+    pub fn len(&self) -> usize {
+        self.filled
+    }
+
+    pub fn get(&self, index: usize) -> Option<Ready> {
+        let slot = self.slots[..self.filled].get(index)?;
+        Some(Ready {
+            token: slot.u64,
+            flags: slot.events,
+        })
+    }
+}
+
+pub struct Epoll(OwnedFd);
+
+impl Epoll {
+    pub fn new() -> io::Result<Self> {
+        // SAFETY: no pointers; the result is checked before it is owned.
+        let fd = check(unsafe { libc::epoll_create1(libc::EPOLL_CLOEXEC) })?;
+        // SAFETY: a fresh descriptor that nobody else owns.
+        Ok(Self(unsafe { OwnedFd::from_raw_fd(fd) }))
+    }
+
+    fn control(&self, operation: libc::c_int, fd: impl AsFd, token: u64, interest: Interest) -> io::Result<()> {
+        let mut event = libc::epoll_event {
+            events: interest.0,
+            u64: token,
+        };
+        // SAFETY: both descriptors are open, being borrowed; the kernel copies `event` before
+        // returning.
+        check(unsafe { libc::epoll_ctl(self.0.as_raw_fd(), operation, fd.as_fd().as_raw_fd(), &raw mut event) })
+            .map(drop)
+    }
+
+    pub fn add(&self, fd: impl AsFd, token: u64, interest: Interest) -> io::Result<()> {
+        self.control(libc::EPOLL_CTL_ADD, fd, token, interest)
+    }
+
+    /// Changes the events to wait for. If `fd` is already ready for one of them, epoll reports that event even in edge-triggered
+    /// mode.
+    pub fn modify(&self, fd: impl AsFd, token: u64, interest: Interest) -> io::Result<()> {
+        self.control(libc::EPOLL_CTL_MOD, fd, token, interest)
+    }
+
+    /// Waits for events, at most for `timeout`. A timeout is not an error.
+    pub fn wait(&self, events: &mut Events, timeout: Option<Duration>) -> io::Result<()> {
+        events.filled = 0;
+        let slots = libc::c_int::try_from(events.slots.len()).unwrap_or(libc::c_int::MAX);
+        // SAFETY: the pointer leads to `slots` writable entries that outlive the call.
+        let count = check(unsafe {
+            libc::epoll_wait(
+                self.0.as_raw_fd(),
+                events.slots.as_mut_ptr(),
+                slots,
+                milliseconds(timeout),
+            )
+        });
+        match count {
+            Ok(count) => events.filled = usize::try_from(count).unwrap_or(0),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+}
+
+/// Converts a timeout to milliseconds for epoll. Rounds up, because a wait that ended just before its deadline would make the
+/// caller spin.
+fn milliseconds(timeout: Option<Duration>) -> libc::c_int {
+    timeout.map_or(-1, |timeout| {
+        let whole = timeout.as_nanos().div_ceil(1_000_000);
+        libc::c_int::try_from(whole).unwrap_or(libc::c_int::MAX)
+    })
+}
+
+/// An eventfd, with which one thread can wake another from an epoll wait.
+pub struct EventFd(OwnedFd);
+
+impl EventFd {
+    pub fn new() -> io::Result<Self> {
+        // SAFETY: no pointers; the result is checked before it is owned.
+        let fd = check(unsafe { libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK) })?;
+        // SAFETY: a fresh descriptor that nobody else owns.
+        Ok(Self(unsafe { OwnedFd::from_raw_fd(fd) }))
+    }
+
+    /// Signals the eventfd to wake its reader. Does nothing if the host program has closed the descriptor, whose number may now
+    /// refer to another file. Write errors are ignored: they mean that the counter is full, which wakes the reader too.
+    ///
+    /// It is inline so that only its callers refer to the glue, and the tests of this crate link without the engine.
+    #[inline]
+    pub fn signal(&self) {
+        let one = 1_u64;
+        // SAFETY: it takes any number.
+        if !unsafe { glue_descriptor_is_ours(self.0.as_raw_fd()) } {
+            return;
+        }
+        // SAFETY: eight readable bytes, the size that an eventfd takes.
+        let _ = unsafe { libc::write(self.0.as_raw_fd(), (&raw const one).cast(), size_of::<u64>()) };
+    }
+
+    /// Resets the eventfd's counter to zero.
+    pub fn clear(&self) {
+        let mut count = 0_u64;
+        // SAFETY: eight writable bytes, the size that an eventfd fills.
+        let _ = unsafe { libc::read(self.0.as_raw_fd(), (&raw mut count).cast(), size_of::<u64>()) };
+    }
+}
+
+impl AsFd for EventFd {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
+    }
+}
+
+/// Waits until `fd` is writable or has failed. Returns false at the deadline.
+pub fn wait_writable(fd: impl AsFd, deadline: Instant) -> io::Result<bool> {
+    wait_for(fd, libc::POLLOUT, deadline)
+}
+
+/// Waits until `fd` is readable, closed by the peer or in error. Returns false at the deadline.
+pub fn wait_readable(fd: impl AsFd, deadline: Instant) -> io::Result<bool> {
+    wait_for(fd, libc::POLLIN, deadline)
+}
+
+fn wait_for(fd: impl AsFd, events: libc::c_short, deadline: Instant) -> io::Result<bool> {
+    loop {
+        let left = deadline.saturating_duration_since(Instant::now());
+        let mut entry = libc::pollfd {
+            fd: fd.as_fd().as_raw_fd(),
+            events,
+            revents: 0,
+        };
+        // SAFETY: one writable entry, and the count says one.
+        match check(unsafe { libc::poll(&raw mut entry, 1, milliseconds(Some(left))) }) {
+            Ok(0) if left.is_zero() => return Ok(false),
+            Ok(0) => {}
+            Ok(_) => return Ok(true),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+/// Returns Some(true) if a byte is readable, Some(false) if the stream has ended, and None otherwise.
+pub fn speaks(fd: impl AsFd) -> Option<bool> {
+    let mut byte = 0_u8;
+    let flags = libc::MSG_PEEK | libc::MSG_DONTWAIT;
+    // SAFETY: the buffer is one live byte, and the descriptor is open while it is borrowed.
+    let result = unsafe { libc::recv(fd.as_fd().as_raw_fd(), (&raw mut byte).cast(), 1, flags) };
+    match check_size(result) {
+        Ok(count) => Some(count > 0),
+        Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => None,
+        Err(_) => Some(false),
+    }
+}
+
+/// Sends as much as possible without blocking, and never raises SIGPIPE. A write to the standard library's `UnixStream` can raise
+/// that signal, which by default kills the host program.
+pub fn send_now(fd: impl AsFd, bytes: &[u8]) -> io::Result<usize> {
+    retry(|| {
+        // SAFETY: `bytes` is readable for its length.
+        check_size(unsafe {
+            libc::send(
+                fd.as_fd().as_raw_fd(),
+                bytes.as_ptr().cast(),
+                bytes.len(),
+                libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT,
+            )
+        })
+    })
+}
+
+/// Receives into `buffer`. If `wait` is true, blocks up to the socket's receive timeout. A signal ends the wait with
+/// `Interrupted`, so that the caller can check its deadline.
+pub fn receive(fd: impl AsFd, buffer: &mut [u8], wait: bool) -> io::Result<usize> {
+    let flags = if wait { 0 } else { libc::MSG_DONTWAIT };
+    // SAFETY: `buffer` is writable for its length.
+    check_size(unsafe { libc::recv(fd.as_fd().as_raw_fd(), buffer.as_mut_ptr().cast(), buffer.len(), flags) })
+}
+
+/// Appends up to `most` received bytes to `buffer` without blocking, and returns their number. Uses only the buffer's spare
+/// capacity, and never reallocates it.
+pub fn receive_more(fd: impl AsFd, buffer: &mut Vec<u8>, most: usize) -> io::Result<usize> {
+    let received = retry(|| {
+        let spare = buffer.spare_capacity_mut();
+        // SAFETY: the spare capacity is writable for its length, initialised or not.
+        check_size(unsafe {
+            libc::recv(
+                fd.as_fd().as_raw_fd(),
+                spare.as_mut_ptr().cast(),
+                spare.len().min(most),
+                libc::MSG_DONTWAIT,
+            )
+        })
+    })?;
+    // SAFETY: the kernel wrote `received` bytes at the start of the spare capacity, and never more
+    // than fit.
+    unsafe { buffer.set_len(buffer.len() + received) };
+    Ok(received)
+}
+
+fn retry(mut call: impl FnMut() -> io::Result<usize>) -> io::Result<usize> {
+    loop {
+        match call() {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            other => return other,
+        }
+    }
+}
+
+/// Returns the user id of the process at the other end of a Unix socket.
+pub fn peer_user(fd: impl AsFd) -> Option<u32> {
+    let mut peer = libc::ucred { pid: 0, uid: 0, gid: 0 };
+    let mut size = size_of_val(&peer) as libc::socklen_t;
+    // SAFETY: `peer` is writable for the `size` bytes that are told.
+    let asked = unsafe {
+        libc::getsockopt(
+            fd.as_fd().as_raw_fd(),
+            libc::SOL_SOCKET,
+            libc::SO_PEERCRED,
+            (&raw mut peer).cast(),
+            &raw mut size,
+        )
+    };
+    check(asked).ok().map(|_| peer.uid)
+}
+
+/// The user id that the kernel reports for users of another user namespace.
+pub const NOBODY: u32 = 65_534;
+
+/// Returns this process's effective user id.
+pub fn user() -> u32 {
+    // SAFETY: it takes nothing and cannot fail.
+    unsafe { libc::geteuid() }
+}
+
+/// Returns true if any process, in any container, has the file open for writing. `file` must be open for reading.
+///
+/// This tries to take a read lease (`F_SETLEASE`), which the kernel refuses if there is a writer. It returns false on network
+/// file systems and on file systems without leases, where writers cannot be detected.
+pub fn has_writer(file: &File) -> bool {
+    /// The `fcntl` command that selects the signal for a broken lease. The crate libc defines it only for some targets.
+    const F_SETSIG: libc::c_int = 10;
+    /// The `statfs` file system type of CIFS. [linux/magic.h]
+    const CIFS: i64 = 0xff53_4d42;
+    /// The `statfs` file system type of SMB2. [linux/magic.h]
+    const SMB2: i64 = 0xfe53_4d42;
+    let fd = file.as_raw_fd();
+    let mut system = MaybeUninit::<libc::statfs>::zeroed();
+    // SAFETY: the struct is of the right type and writable; all zeros are valid.
+    let kind = unsafe {
+        libc::fstatfs(fd, system.as_mut_ptr());
+        system.assume_init().f_type
+    };
+    if [libc::NFS_SUPER_MAGIC, libc::SMB_SUPER_MAGIC, CIFS, SMB2].contains(&kind) {
+        return false;
+    }
+    // SAFETY: no pointers. Whoever opens the file in this moment waits for the end of the lease, of which the signal tells: by
+    // default one that would end the process, so it is one that nobody hears who does not want to.
+    unsafe {
+        libc::fcntl(fd, F_SETSIG, libc::SIGURG);
+        let refused = check(libc::fcntl(fd, libc::F_SETLEASE, libc::F_RDLCK));
+        libc::fcntl(fd, libc::F_SETLEASE, libc::F_UNLCK);
+        refused.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+    }
+}
+
+/// Takes a shared lock (`F_OFD_SETLK`) on a byte range of `file`, ignoring errors. Closing `file` releases the lock.
+pub fn share_bytes(file: &File, bytes: Range<i64>) {
+    control_lock(file, libc::F_OFD_SETLK, libc::F_RDLCK, bytes);
+}
+
+pub fn unlock_bytes(file: &File, bytes: Range<i64>) {
+    control_lock(file, libc::F_OFD_SETLK, libc::F_UNLCK, bytes);
+}
+
+/// Looks for a lock on the range `bytes` of `file`. Only locks of other open file descriptions count. Returns the lock's start
+/// offset, or None if no lock is found.
+pub fn locked_byte(file: &File, bytes: Range<i64>) -> Option<i64> {
+    let found = control_lock(file, libc::F_OFD_GETLK, libc::F_WRLCK, bytes)?;
+    (libc::c_int::from(found.l_type) != libc::F_UNLCK).then_some(found.l_start)
+}
+
+fn control_lock(file: &File, command: libc::c_int, kind: libc::c_int, bytes: Range<i64>) -> Option<libc::flock> {
+    let mut lock = libc::flock {
+        l_type: kind as libc::c_short,
+        l_whence: libc::SEEK_SET as libc::c_short,
+        l_start: bytes.start,
+        l_len: bytes.end - bytes.start,
+        l_pid: 0,
+    };
+    // SAFETY: the descriptor is open, and these commands take a writable `flock`.
+    check(unsafe { libc::fcntl(file.as_raw_fd(), command, &raw mut lock) }).ok()?;
+    Some(lock)
+}
+
+/// The size and free space of a file system, in bytes.
+pub struct DiskSpace {
+    /// The number of bytes available to users other than root.
+    pub free: u64,
+    pub size: u64,
+}
+
+/// Returns the space of the file system that holds `dir`. It blocks while that file system hangs.
+pub fn disk_space(dir: &std::path::Path) -> Option<DiskSpace> {
+    let (dir, mut found) = (File::open(dir).ok()?, MaybeUninit::<libc::statvfs64>::zeroed());
+    // SAFETY: the struct is of the right type and writable; all zeros are valid.
+    let found = unsafe {
+        check(libc::fstatvfs64(dir.as_raw_fd(), found.as_mut_ptr())).ok()?;
+        found.assume_init()
+    };
+    Some(DiskSpace {
+        free: found.f_bavail.saturating_mul(found.f_frsize),
+        size: found.f_blocks.saturating_mul(found.f_frsize),
+    })
+}
+
+/// Returns the maximum number of file descriptors that this process may have open.
+pub fn descriptor_limit() -> u64 {
+    let mut limit = libc::rlimit {
+        rlim_cur: 0,
+        rlim_max: 0,
+    };
+    // SAFETY: `limit` is writable and of the right type.
+    match check(unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) }) {
+        Ok(_) => limit.rlim_cur,
+        Err(_) => 1024,
+    }
+}
