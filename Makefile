@@ -49,13 +49,13 @@ check-install: setup ## try every way of installing the library, in minimal syst
 upgrade: ## move to another dqlite: VERSION=1.18.8, VERSION=newest, or VERSION=path/of/a/source
 	vendor/upgrade $(VERSION)
 
-header: setup ## write the headers in include/ and vendor/glue/rust_functions.h anew from the sources
+header: setup ## write the C headers and the declarations of the Rust crate anew from the sources
 	scripts/header
 
-demo: shell ## load real data, kill -9, and find all of it; a cluster that loses its leader; the same for an unmodified program; a takeover
+demo: lib ## load real data, kill -9, and find all of it; a cluster that loses its leader; the same for an unmodified program; a takeover
 	examples/demo/run
 
-check: setup ## format, lints, unit tests and a short test of each area
+check: setup ## format, lints, packaging, set-up, unit tests and a short test of each area
 	scripts/test check
 
 test: setup ## a test of every feature: Rust, C, Python
@@ -78,8 +78,8 @@ leave-one-out: setup ## build without each fix of the engine in turn: its test m
 
 cures: leave-one-out ## the same as leave-one-out
 
-lint: setup ## style and types of the scripts and of the Python files
-	scripts/lint
+lint: setup ## format, lints and types of Rust, C, Python, scripts and documents
+	scripts/test lint
 
 fuzz-short: setup ## every fuzz target for a minute (a quarter of an hour with the build)
 	scripts/fuzz 60
@@ -146,7 +146,8 @@ bench-network: shell ## round trips and bytes between hosts with delayed links, 
 
 bench-counts: lib ## system calls, wake-ups and short delays of statements, writes and idle nodes, on a quiet machine
 	CHECK_BENCHMARKS=1 JOBS=1 tests-c/run reads replication turn writers
-	CHECK_BENCHMARKS=1 RUST_MIN_STACK=8388608 DQLITEPY_TEST_OPTIMIZED=1 $(CARGO) test --release --locked --lib -- --test-threads=1 ::timed_
+	CHECK_BENCHMARKS=1 RUST_MIN_STACK=8388608 DQLITEPY_TEST_OPTIMIZED=1 $(CARGO) test --release --locked --lib \
+	  --package=libdqlitepy --package=dqlitepy-client -- --test-threads=1 ::timed_
 	build/venv/bin/python benches/idle.py
 
 bench-instructions: lib ## instructions per call against benches/instructions.json; WRITE=--write renews it

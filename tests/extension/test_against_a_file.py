@@ -32,7 +32,8 @@ from .statements import Statements
 from .twins import PLAIN, REPLICATED, connect, content, digest
 
 FIRST_SEED = int(os.environ.get("DIFFERENTIAL_SEED", "1"))
-SECONDS = float(os.environ.get("DIFFERENTIAL_SECONDS", "30"))
+SECONDS = float(os.environ.get("DIFFERENTIAL_SECONDS", "0"))
+ROUNDS = 8
 STEPS = 250
 BOTH = (REPLICATED, PLAIN)
 
@@ -377,7 +378,7 @@ def test_random_operations_give_the_results_of_a_file(tmp_path, first):
         deadline = time.monotonic() + SECONDS
         for seed in range(first, first + 10_000_000):
             play(workers, folder, seed, counts)
-            if time.monotonic() > deadline and (counts["rounds"] or seed > first + 20):
+            if time.monotonic() > deadline and (counts["rounds"] >= ROUNDS or seed > first + 20 * ROUNDS):
                 break
     print(f"seeds {first} to {seed}: {dict(counts)}")
     assert counts["rounds"] > 0

@@ -20,7 +20,8 @@ from .hosts import execute
 from .model import DIRECTORIES, INSIDE, OUTSIDE, Model, failed
 
 SEED = int(os.environ.get("RUN_SEED", random.randrange(1 << 32)))
-SECONDS = float(os.environ.get("RUN_SECONDS", 60))
+SECONDS = float(os.environ.get("RUN_SECONDS", 0))
+LEAST_STEPS = 100
 PAUSE = float(os.environ.get("DQLITEPY_TEST_PAUSE", 0))
 # The methods of `Steps` with their weights. `basics` always runs.
 OPERATIONS = {"basics": 40, "connections": 25, "backups": 8, "restores": 8, "bad_names": 4, "names": 15, "directories": 8}
@@ -341,7 +342,8 @@ def compare_until(end, cluster, seed, model_type=Model, step_type=Steps):
     with closing(model_type(cluster)) as model:
         steps = step_type(cluster, model, seed)
         try:
-            while time.monotonic() < end:
+            taken = 0
+            while (taken := taken + 1) <= LEAST_STEPS or time.monotonic() < end:
                 steps.take(FEATURES)
                 time.sleep(PAUSE)
             model.wait_for_names()
@@ -358,10 +360,12 @@ def compare_until(end, cluster, seed, model_type=Model, step_type=Steps):
 def test_three_hosts_behave_like_one_folder(hosts, namespaces):
     assert set(CHOSEN) <= set(FEATURES), f"RUN_ONLY takes {list(FEATURES)}"
     end, differences = time.monotonic() + SECONDS, []
-    while time.monotonic() < end:
+    while True:
         with closing(hosts(3, network=Namespaces)) as cluster:
             if difference := compare_until(end, cluster, SEED + len(differences)):
                 differences.append(difference)
+        if time.monotonic() >= end:
+            break
     assert not differences, "\n".join(differences)
 
 

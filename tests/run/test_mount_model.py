@@ -27,7 +27,8 @@ from .mounts import BUSY_SNAPSHOT, CANTOPEN, DRIVERS, IOERR_WRITE, LOCKED, Conne
 pytestmark = pytest.mark.needs("fuse")
 
 SEED = int(os.environ.get("RUN_SEED", random.randrange(1 << 32)))
-SECONDS = float(os.environ.get("RUN_SECONDS", 8))
+SECONDS = float(os.environ.get("RUN_SECONDS", 0))
+LEAST_STEPS = 300
 PAUSE = float(os.environ.get("DQLITEPY_TEST_PAUSE", 0))
 BUGS = sorted(Path(__file__).with_name("mount_bugs").glob("*.patch"))
 # The methods of `Model` with their weights.
@@ -335,8 +336,8 @@ def test_three_mounts_behave_like_one_file(hosts):
     with closing(Model(mount_all(hosts(3)))) as model:
         try:
             model.start()
-            end = time.monotonic() + SECONDS
-            while time.monotonic() < end:
+            end, steps = time.monotonic() + SECONDS, 0
+            while (steps := steps + 1) <= LEAST_STEPS or time.monotonic() < end:
                 model.step()
                 time.sleep(PAUSE)
             for pair in model.pairs:

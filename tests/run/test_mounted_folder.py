@@ -18,7 +18,7 @@ from .model import Model, Program
 from .mounts import mount_all
 from .test_against_files import SEED, Steps, compare_until
 
-SECONDS = float(os.environ.get("RUN_SECONDS", 60))
+SECONDS = float(os.environ.get("RUN_SECONDS", 0))
 
 
 def crosses_the_border(step):

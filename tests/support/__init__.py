@@ -16,6 +16,7 @@
     mptest.py        SQLite's test of several processes
     tools.py         optional tools, without which a test is skipped
     plugin.py        fixtures and time limits; selection.py chooses and orders the tests
+    records.py       the times of each case, from which a run resumes
 
 Tests run side by side. Each one takes its addresses from `free_address` or a `Cluster`, and keeps its files in `tmp_path`.
 Importing this package makes `libdqlitepy` importable, also in child processes.

@@ -16,7 +16,7 @@ from .godqlite import GoDqlite, Missing
 from .harness import SLOW_TIMERS, Cluster, voters
 from .tools import need
 
-pytest_plugins = ["support.selection"]
+pytest_plugins = ["support.records", "support.selection"]
 
 # Longer than any test's own deadlines. A hang in Python fails its test; one in C ends the process a minute later.
 TEST_SECONDS = int(float(os.environ.get("CLUSTER_TEST_SECONDS", "900")) + float(os.environ.get("CLUSTER_SOAK", "0")))

@@ -14,8 +14,7 @@ from .paths import ROOT
 
 DURATIONS = Path(__file__).with_name("durations.txt")
 SHORTEST_LISTED = 3.0
-UNKNOWN_LONG = 120.0  # the estimate for a long test that is not listed
-UNKNOWN_OF_CLUSTERS = 12.0
+UNKNOWN_LONG = 20.0  # the estimate for a long test that is not listed
 SAMPLE_SECONDS = 400.0  # five minutes with three workers, beside the patches' tests in CI
 # scripts/test sets them for each build of scripts/build-released.
 RELEASED_BUILD = re.compile("CLUSTER_EARLIER_LIBRARY|DQLITEPY_EARLIER_PROGRAM|DQLITEPY_OLD_PROGRAM")
@@ -52,6 +51,7 @@ def tests_of_fixes() -> set[str]:
     """Returns the files and functions in the "Test:" lines of patches and switches (vendor/README.md)."""
     found = set()
     sources = [*ROOT.glob("vendor/patches/**/*.patch"), *ROOT.glob("vendor/glue/**/*.[ch]"), *ROOT.glob("src/**/*.rs")]
+    sources += ROOT.glob("crates/*/src/**/*.rs")
     for source in sources:
         for kind, names in re.findall(r"^[ \t/*!]*Test: (cluster|\w+\.py) (.+?)(?: \*/)?$", source.read_text(), re.MULTILINE):
             prefix = "tests/cluster/test_" if kind == "cluster" else f"tests/library/test_{kind}::"
@@ -75,11 +75,8 @@ def choose(config: pytest.Config, items: list[pytest.Item], choice: str, is_mean
 
 
 def seconds_in_sample(item: pytest.Item) -> float | None:
-    """Tests of clusters are short even if they are not listed. Other unlisted ones compile or run whole suites, and stay out."""
-    if item.get_closest_marker("downloads"):
-        return None
-    is_of_clusters = item.nodeid.startswith(("tests/cluster/", "tests/interop/"))
-    return durations.get(function_of(item.nodeid), UNKNOWN_OF_CLUSTERS if is_of_clusters else None)
+    """Returns None for a test that CI cannot run. A test that is longer than a sample gets one for itself."""
+    return None if item.get_closest_marker("downloads") else min(seconds_of(item), SAMPLE_SECONDS)
 
 
 def sample(seconds: dict[str, float], seed: str, total: float) -> set[str]:
@@ -116,7 +113,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker(pytest.mark.xdist_group(group.replace("/", ".")))
     yield
     if (seed := config.getoption("sample")) is not None:
-        seconds = {names[item]: estimate for item in items if (estimate := seconds_in_sample(item))}
+        seconds = {names[item]: estimate for item in items if (estimate := seconds_in_sample(item)) is not None}
         chosen = sample(seconds, seed, SAMPLE_SECONDS)
         choose(config, items, "only", lambda item: names[item] in chosen)
     has_budget = config.getoption("budget") is not None
