@@ -122,7 +122,15 @@ fn the_pure_crates_do_no_io() {
 
 #[test]
 fn only_commands_parse_arguments_and_write_to_stdout() {
-    let commands = ["changes", "cluster", "connect", "repl", "serve", "supervisor", "headers"];
+    let commands = [
+        "changes",
+        "cluster",
+        "connect",
+        "repl",
+        "serve",
+        "supervisor",
+        "headers",
+    ];
     let has_commands = |folder: &str| folder.split('/').any(|part| commands.contains(&part));
     for folder in crate_sources().iter().filter(|it| !has_commands(it)) {
         for (name, code) in code_in(folder) {

@@ -15,8 +15,8 @@
 //! | `cluster` | reads from the cluster |
 //! | `format` | names, compresses and encrypts files |
 //! | `store` | keeps files in a folder or a bucket |
-//! | `moment`, `temporary` | monotonic time; temporary files |
-//! | `clock`, `failure`, `hooks` | wall time; errors; callbacks for messages and progress |
+//! | `moment`, `temporary`, `time_arguments` | monotonic time; temporary files; times as users write them |
+//! | `clock`, `progress` | wall time; callbacks for progress |
 
 #![forbid(unsafe_code)]
 
@@ -24,14 +24,14 @@ pub mod archive;
 pub mod clock;
 pub mod cluster;
 pub mod continuous;
-pub mod failure;
 pub mod format;
-pub mod hooks;
 pub mod moment;
 pub mod ownership;
+pub mod progress;
 pub mod restore;
 pub mod store;
 pub mod temporary;
 #[cfg(test)]
 mod tests;
+pub mod time_arguments;
 pub mod writing;

@@ -5,10 +5,9 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::terminal;
 use tempfile::{NamedTempFile, TempPath};
-
-use crate::failure::{Failure, Result};
-use crate::hooks;
 
 /// The beginning of the names of temporary files.
 pub const PREFIX: &str = ".dqlitepy-";
@@ -62,7 +61,7 @@ struct Registered(String);
 
 impl Drop for Registered {
     fn drop(&mut self) {
-        (hooks::get().forget_file)(PathBuf::from(&self.0));
+        terminal::forget(&PathBuf::from(&self.0));
     }
 }
 
@@ -85,7 +84,7 @@ impl TemporaryFile {
             .to_str()
             .ok_or_else(|| failed("its name is not UTF-8"))?
             .to_owned();
-        (hooks::get().remember_file)(PathBuf::from(&path));
+        terminal::remember(PathBuf::from(&path));
         Ok(Self {
             file,
             path: Registered(path),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dqlitepy_backup::clock::Time;
+use crate::clock::Time;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -13,7 +13,7 @@ const MONTHS: [&str; 12] = [
 const FORMS: &str = "write a time with its zone, such as 2026-01-31T12:00:00Z, or as `date -u` or `date -R` print it";
 
 /// Reads a duration such as "90s", "10 minutes" or "1h 30m".
-pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
     // The crate reads "5M" as five months, which is more likely a mistyped "5m".
     let duration = humantime::parse_duration(text.trim())
         .ok()
@@ -24,7 +24,7 @@ pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
 }
 
 /// Reads a date with its time and zone, or a duration followed by "ago".
-pub(crate) fn parse_time(text: &str) -> Result<Time, String> {
+pub fn parse_time(text: &str) -> Result<Time, String> {
     match text.trim().strip_suffix("ago") {
         Some(duration) => Ok(Time::now().minus(parse_duration(duration)?)),
         None => parse_date(text).map_err(|advice| format!("{advice}; or write \"10 minutes ago\"")),
@@ -32,7 +32,7 @@ pub(crate) fn parse_time(text: &str) -> Result<Time, String> {
 }
 
 /// Reads a date with its time and zone: RFC 3339, or the output of `date -u` or `date -R` in English.
-pub(super) fn parse_date(text: &str) -> Result<Time, String> {
+pub fn parse_date(text: &str) -> Result<Time, String> {
     let date = match OffsetDateTime::parse(text.trim(), &Rfc3339) {
         Ok(date) => date,
         Err(_) => Fields::read(&text.to_ascii_uppercase())?.date().ok_or(FORMS)?,

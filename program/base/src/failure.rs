@@ -4,89 +4,153 @@ use std::path::Path;
 use std::{fmt, io};
 
 use dqlitepy::ErrorKind;
-
-use crate::secret;
+use dqlitepy_common::secret;
 
 /// An error of the library, or one that this program has found.
 #[derive(Clone, Debug)]
-pub(crate) struct Failure {
-    /// The kind of error, or None if the reader of the output has gone.
-    pub(crate) kind: Option<ErrorKind>,
-    pub(crate) message: String,
+pub struct Failure {
+    pub cause: Cause,
+    /// For people only. Code decides by the cause.
+    pub message: String,
 }
 
-pub(crate) type Result<T> = std::result::Result<T, Failure>;
+/// What callers can tell apart. A variant without a comment means the same as the library's `ErrorKind` of that name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// Wrong arguments, settings or data, without a more exact cause.
+    Invalid,
+    /// The store has no backup of a database or path.
+    NoBackup,
+    /// A line of an imported file is wrong. The message begins with that line's number.
+    BadLine,
+    /// Nobody reads the output any more.
+    OutputClosed,
+    /// The leader lacks an SQL function.
+    MissingFunction,
+    NoLeader,
+    Timeout,
+    Retry,
+    Unknown,
+    Interrupted,
+    Internal,
+    /// Any other error of the library or of SQLite.
+    Library(ErrorKind),
+}
+
+impl Cause {
+    fn of(error: &dqlitepy::Error) -> Self {
+        match error.kind() {
+            ErrorKind::Invalid => Self::Invalid,
+            ErrorKind::NoLeader => Self::NoLeader,
+            ErrorKind::Timeout => Self::Timeout,
+            ErrorKind::Retry => Self::Retry,
+            ErrorKind::Unknown => Self::Unknown,
+            ErrorKind::Interrupted => Self::Interrupted,
+            ErrorKind::Internal => Self::Internal,
+            // SQLite has no code for this, only its fixed text.
+            ErrorKind::Sqlite(1) if error.to_string().contains("no such function") => Self::MissingFunction,
+            kind => Self::Library(kind),
+        }
+    }
+}
+
+pub type Result<T> = std::result::Result<T, Failure>;
 
 impl Failure {
     /// An error that this program found itself.
-    pub(crate) fn new(message: impl Into<String>) -> Self {
+    pub fn new(message: impl Into<String>) -> Self {
+        Self::with_cause(Cause::Invalid, message)
+    }
+
+    /// Secret keys are removed from the message.
+    pub fn with_cause(cause: Cause, message: impl Into<String>) -> Self {
         Self {
-            kind: Some(ErrorKind::Invalid),
+            cause,
             message: secret::redact(&message.into()).into_owned(),
         }
     }
 
     /// The user pressed Ctrl-C, or a progress callback ended the operation.
-    pub(crate) fn interrupted() -> Self {
+    pub fn interrupted() -> Self {
         Self {
-            kind: Some(ErrorKind::Interrupted),
+            cause: Cause::Interrupted,
             message: "interrupted".to_owned(),
         }
     }
 
     /// Nobody reads the output any more.
-    pub(crate) fn closed() -> Self {
+    pub fn closed() -> Self {
         Self {
-            kind: None,
+            cause: Cause::OutputClosed,
             message: "the output was closed".to_owned(),
         }
     }
 
-    pub(crate) fn is_closed(&self) -> bool {
-        self.kind.is_none()
+    pub fn is_closed(&self) -> bool {
+        self.cause == Cause::OutputClosed
     }
 
     /// The program's exit code for this failure, as docs/using/shell.md lists them.
-    pub(crate) fn exit_code(&self) -> i32 {
-        match self.kind {
-            Some(ErrorKind::NoLeader | ErrorKind::Timeout | ErrorKind::Retry) => 3,
-            Some(ErrorKind::Unknown) => 4,
-            Some(ErrorKind::Interrupted) => 130,
-            Some(_) => 1,
+    pub fn exit_code(&self) -> i32 {
+        match self.cause {
+            Cause::NoLeader | Cause::Timeout | Cause::Retry => 3,
+            Cause::Unknown => 4,
+            Cause::Interrupted => 130,
             // As if the signal that a closed pipe sends had ended the program.
-            None => 141,
+            Cause::OutputClosed => 141,
+            _ => 1,
         }
     }
 
     /// Returns the text that follows the message in a command with `--timeout`.
-    pub(crate) fn timeout_advice(&self) -> &'static str {
-        if self.is_temporary() && !self.message.contains("--timeout") {
+    pub fn timeout_advice(&self) -> &'static str {
+        if self.is_unanswered() {
             " (--timeout sets how long to wait)"
         } else {
             ""
         }
     }
 
-    pub(crate) fn is_interrupt(&self) -> bool {
-        self.kind == Some(ErrorKind::Interrupted)
+    pub fn is_interrupt(&self) -> bool {
+        self.cause == Cause::Interrupted
     }
 
-    /// Returns true for the error of a start that continues in the background: it waits for other members or reads a
-    /// long log.
-    pub(crate) fn is_temporary(&self) -> bool {
-        matches!(self.kind, Some(ErrorKind::NoLeader | ErrorKind::Timeout))
+    /// Whether arguments, settings or data are wrong, so that another attempt does not help.
+    pub fn needs_operator(&self) -> bool {
+        matches!(self.cause, Cause::Invalid | Cause::NoBackup | Cause::BadLine)
+    }
+
+    /// Whether no leader was found, or the time ran out. A node's start then continues in the background.
+    pub fn is_unanswered(&self) -> bool {
+        matches!(self.cause, Cause::NoLeader | Cause::Timeout)
+    }
+
+    /// Whether the cluster could not serve the request now, and nothing was changed.
+    pub fn is_safe_to_retry(&self) -> bool {
+        self.is_unanswered() || self.cause == Cause::Retry
+    }
+
+    /// Whether the cause may pass by itself. A write may have been applied nevertheless.
+    pub fn is_transient(&self) -> bool {
+        use ErrorKind::{Shutdown, Sqlite, Stale, Stopped, TransactionLost};
+        const BUSY: i32 = 5;
+        self.is_safe_to_retry()
+            || matches!(
+                self.cause,
+                Cause::Unknown | Cause::Library(TransactionLost | Stale | Stopped | Shutdown | Sqlite(BUSY))
+            )
     }
 
     /// Returns true for the error of a start that waits for other nodes or a name, not for its own disk.
-    pub(crate) fn lacks_other_nodes(&self) -> bool {
-        self.kind == Some(ErrorKind::NoLeader)
+    pub fn lacks_other_nodes(&self) -> bool {
+        self.cause == Cause::NoLeader
     }
 }
 
 impl From<dqlitepy::Error> for Failure {
     fn from(error: dqlitepy::Error) -> Self {
         Self {
-            kind: Some(error.kind()),
+            cause: Cause::of(&error),
             message: error.to_string(),
         }
     }
@@ -95,6 +159,12 @@ impl From<dqlitepy::Error> for Failure {
 impl From<serde_json::Error> for Failure {
     fn from(error: serde_json::Error) -> Self {
         Self::new(format!("unexpected JSON: {error}"))
+    }
+}
+
+impl From<dqlitepy_rows::Error> for Failure {
+    fn from(error: dqlitepy_rows::Error) -> Self {
+        Self::new(error.to_string())
     }
 }
 
@@ -108,7 +178,7 @@ impl std::error::Error for Failure {}
 
 /// Converts an error of writing the output. A closed pipe is no error: the user has left the pager, or `head` has read
 /// enough.
-pub(crate) fn output_failed(error: &io::Error) -> Failure {
+pub fn output_failed(error: &io::Error) -> Failure {
     match error.kind() {
         io::ErrorKind::BrokenPipe => Failure::closed(),
         _ => Failure::new(format!("writing the output: {error}")),
@@ -116,6 +186,6 @@ pub(crate) fn output_failed(error: &io::Error) -> Failure {
 }
 
 /// Returns a function that turns an I/O error into a failure that names `path`.
-pub(crate) fn file_failed(path: &Path) -> impl Fn(io::Error) -> Failure {
+pub fn file_failed(path: &Path) -> impl Fn(io::Error) -> Failure {
     move |error| Failure::new(format!("{}: {error}", path.display()))
 }

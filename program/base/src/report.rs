@@ -8,7 +8,7 @@ use crate::failure::{Result, output_failed};
 use crate::output::{Format, Mode, Printer, for_terminal};
 
 /// Writes rows below their names: in a box on a terminal, else in columns that awk can take apart.
-pub(crate) fn table(names: &[&str], rows: &[Vec<String>]) -> Result<()> {
+pub fn table(names: &[&str], rows: &[Vec<String>]) -> Result<()> {
     let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
     let mut format = Format::new();
     format.terminal = io::stdout().is_terminal();
@@ -25,7 +25,7 @@ pub(crate) fn table(names: &[&str], rows: &[Vec<String>]) -> Result<()> {
     write().map_err(|error: io::Error| output_failed(&error))
 }
 
-pub(crate) fn json(value: &serde_json::Value) -> Result<()> {
+pub fn json(value: &serde_json::Value) -> Result<()> {
     let mut value = value.clone();
     add_id_texts(&mut value);
     let json = format!("{value:#}\n");
@@ -49,7 +49,7 @@ fn add_id_texts(value: &mut serde_json::Value) {
     }
 }
 
-pub(crate) fn text(text: &str) -> Result<()> {
+pub fn text(text: &str) -> Result<()> {
     let written = io::stdout()
         .write_all(text.as_bytes())
         .and_then(|()| io::stdout().flush());
@@ -57,11 +57,11 @@ pub(crate) fn text(text: &str) -> Result<()> {
 }
 
 /// Writes a line that may contain names from a cluster or a store.
-pub(crate) fn line(line: &str) -> Result<()> {
+pub fn line(line: &str) -> Result<()> {
     text(&format!("{}\n", for_terminal(line)))
 }
 
 /// A size for people: "1.2 MiB".
-pub(crate) fn size(bytes: u64) -> String {
+pub fn size(bytes: u64) -> String {
     indicatif::BinaryBytes(bytes).to_string()
 }

@@ -3,6 +3,10 @@
 use clap::{ArgGroup, Args};
 use dqlitepy_backup::clock::Time;
 use dqlitepy_backup::temporary::TemporaryFile;
+use dqlitepy_base::failure::Result;
+use dqlitepy_base::report;
+use dqlitepy_base::terminal::{Bar, Unit};
+use dqlitepy_connect::{self as connect, Connect};
 use dqlitepy_rows::Source;
 
 use super::render::{self, json, script};
@@ -11,10 +15,6 @@ use super::states::file::{FileState, compare, with_file};
 use super::states::live::open_live;
 use super::states::past::{Past, PastOptions, parse_time};
 use super::timeline;
-use crate::connect::{self, Connect};
-use crate::failure::Result;
-use crate::report;
-use crate::terminal::{Bar, Unit};
 
 #[derive(Args, Debug)]
 #[command(
@@ -23,7 +23,7 @@ use crate::terminal::{Bar, Unit};
     group = ArgGroup::new("states").args(["new_file", "from", "timeline"]).required(true).multiple(true),
     group = ArgGroup::new("connection").args(["timeout", "cert"]).multiple(true).requires("live")
 )]
-pub(crate) struct Diff {
+pub struct Diff {
     /// A folder, or a bucket such as s3://BUCKET/PREFIX. With FILE, the older SQLite file
     store: String,
     /// The newer SQLite file

@@ -3,24 +3,30 @@
 //! | module | job |
 //! | --- | --- |
 //! | `diff` with `timeline`, `undo`, `changes` | the commands |
+//! | `missing_rows` | copies the rows that a database lacks, for `restore` |
 //! | `states` | gets states from files, a store or the cluster |
 //! | `render` | writes changes as JSON and SQL |
 //! | `selection` | chooses tables and counts their changes |
 
+#![forbid(unsafe_code)]
+
 mod changes;
 mod diff;
-pub(super) mod render;
+pub mod missing_rows;
+mod render;
 mod selection;
-pub(super) mod states;
+mod states;
 mod timeline;
 mod undo;
 
 use clap::Subcommand;
 
-use crate::failure::{Failure, Result};
+pub use states::file::FileState;
+
+use dqlitepy_base::failure::Result;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Command {
+pub enum Command {
     /// Show the rows that differ between two times of a backup, a backup and the cluster, or two SQLite files
     Diff(diff::Diff),
     /// Revert the changes of rows between two times, and keep later writes
@@ -30,19 +36,12 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    pub(crate) fn run(&self) -> Result<i32> {
-        super::backup::wiring::install();
+    pub fn run(&self) -> Result<i32> {
         match self {
             Self::Diff(options) => diff::diff(options),
             Self::Undo(options) => undo::undo(options),
             Self::Changes(options) => changes::follow(options),
         }
         .map(|()| 0)
-    }
-}
-
-impl From<dqlitepy_rows::Error> for Failure {
-    fn from(error: dqlitepy_rows::Error) -> Self {
-        Self::new(error.to_string())
     }
 }

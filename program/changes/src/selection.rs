@@ -2,10 +2,9 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
+use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_rows::{Change, Comparison, Keyless, Kind, Object, Schema, Table, TablePair};
 use ring::digest::{SHA256, digest};
-
-use crate::failure::{Failure, Result};
 
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct Selection {

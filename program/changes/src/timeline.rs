@@ -4,9 +4,11 @@ use dqlitepy_backup::archive::catalog::Catalog;
 use dqlitepy_backup::archive::history::{History, State};
 use dqlitepy_backup::archive::rebuild::{Chain, Output};
 use dqlitepy_backup::clock::Time;
-use dqlitepy_backup::failure as backup;
 use dqlitepy_backup::format::names::Step;
 use dqlitepy_backup::ownership::{owners::Owners, roster};
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::report;
+use dqlitepy_base::terminal::{Bar, Unit, warn};
 use serde_json::json;
 
 use super::render;
@@ -14,9 +16,6 @@ use super::selection::{Counts, Selection, redefinition};
 use super::states::file::{scratch, scratch_failed};
 use super::states::mirror::Mirror;
 use super::states::past::Past;
-use crate::failure::{Failure, Result};
-use crate::report;
-use crate::terminal::{Bar, Unit, warn};
 
 /// What one step has done to one table. Its times select exactly that step in `diff` and `undo`.
 struct Entry {
@@ -166,22 +165,13 @@ impl Replay<'_> {
     }
 }
 
-fn for_backup(failure: Failure) -> backup::Failure {
-    backup::Failure::new(failure.message)
-}
-
 impl Output for Replay<'_> {
-    fn write(&mut self, first_page: u32, run: &[u8]) -> backup::Result<()> {
-        self.mirror
-            .put(first_page, run)
-            .map_err(scratch_failed)
-            .map_err(for_backup)
+    fn write(&mut self, first_page: u32, run: &[u8]) -> Result<()> {
+        self.mirror.put(first_page, run).map_err(scratch_failed)
     }
 
-    fn finish_step(&mut self, step: &Step) -> backup::Result<()> {
+    fn finish_step(&mut self, step: &Step) -> Result<()> {
         let state = self.states.next().flatten();
-        state
-            .map_or(Ok(()), |state| self.advance(state, step.pages))
-            .map_err(for_backup)
+        state.map_or(Ok(()), |state| self.advance(state, step.pages))
     }
 }

@@ -1,41 +1,36 @@
 //! dqlitepy: a shell for clusters of libdqlitepy and dqlite.
 //!
-//! A module imports only from the rows below its own (tests/architecture.rs checks this).
+//! `cli` defines the command line and the manual page. This file passes each command to its place.
 //!
-//! | module | holds |
+//! | commands | place |
 //! | --- | --- |
-//! | `cli` | the command line and the manual page |
-//! | `commands`, `repl` | the subcommands; SQL and dot commands from a prompt or a script |
-//! | `connect` | shared arguments, addresses, certificates, markers and sessions |
-//! | `report` | tables and JSON of the subcommands |
-//! | `terminal` | signals, progress, questions, the pager, the log and output files |
-//! | `output`, `sql` | rows as text, in the modes of sqlite3; reading scripts and splitting them into statements |
-//! | `failure` | errors and exit codes |
-//! | `secret` | keeps keys out of messages; the library has the same file |
+//! | SQL and dot commands | program/repl |
+//! | `status`, `sessions`, `end`, `add`, `remove`, `assign`, `transfer`, `activate` | program/cluster |
+//! | `serve` | program/serve |
+//! | `run`, `folder` | program/run/supervisor |
+//! | `diff`, `undo`, `changes` | program/changes |
+//! | `backup`, `restore`, `databases`, `delete` | `commands::backup`, on top of program/backup |
+//! | all others | `commands` |
 
 #![deny(unsafe_code)]
 
 mod cli;
 mod commands;
-mod connect;
-mod failure;
-mod output;
-mod repl;
-mod report;
-mod sql;
-mod terminal;
+
+use dqlitepy_base::failure::{Failure, Result, output_failed};
+use dqlitepy_base::output::Mode;
+use dqlitepy_base::terminal;
+use dqlitepy_cluster as cluster;
+use dqlitepy_repl::script::{self, Flow};
+use dqlitepy_repl::shell::Shell;
+use dqlitepy_repl::{Source, database, prompt};
 
 use cli::options::{Command, Options, Sql};
 use cli::{invocation, manual};
-use commands::{certs, cluster, doctor, marker, recover, run, serve};
-use dqlitepy_common::secret;
-use failure::{Failure, Result, output_failed};
-use output::Mode;
-use repl::prompt;
-use repl::script::{self, Flow};
-use repl::shell::Shell;
+use commands::{certs, doctor, marker, recover};
 
 fn main() {
+    terminal::start_log();
     let (options, has_timeout) = invocation::parse();
     let code = dispatch(options).unwrap_or_else(|failure| {
         if !failure.is_closed() {
@@ -92,10 +87,10 @@ fn dispatch(options: Options) -> Result<i32> {
         Some(Command::Extract(options)) => commands::extract::extract(&options),
         Some(Command::Doctor { directories, json }) => doctor::doctor(&directories, json),
         Some(Command::Recover(options)) => recover::recover(&options),
-        Some(Command::Serve(options)) => serve::serve(&options),
-        Some(Command::Run(options)) => Ok(run::run(*options)),
+        Some(Command::Serve(options)) => dqlitepy_serve::serve(&options),
+        Some(Command::Run(options)) => Ok(dqlitepy_supervisor::run(*options)),
         Some(Command::Activate(options)) => cluster::activate(&options),
-        Some(Command::RunProgram(options)) => Ok(run::launch(&options)),
+        Some(Command::RunProgram(options)) => Ok(dqlitepy_supervisor::launch(&options)),
         Some(Command::Folder(command)) => command.run(),
         Some(Command::Secret(options)) => commands::secret::secret(&options),
         Some(Command::Certs(options)) => certs::certs(&options),
@@ -110,8 +105,8 @@ fn run_sql(options: Sql) -> Result<i32> {
         return Err(Failure::new("the cluster or the database is missing"));
     };
     invocation::check_cluster(&cluster)?;
-    let connection = connect::connection(&cluster, &options.connect, 600)?;
-    let (database, session) = repl::database::open(&connection, &cluster, &database, options.create)?;
+    let connection = dqlitepy_connect::connection(&cluster, &options.connect, 600)?;
+    let (database, session) = database::open(&connection, &cluster, &database, options.create)?;
     let mut shell = Shell::new(connection, cluster, database, session);
     if options.json {
         shell.format.set_mode(Mode::Json);
@@ -139,7 +134,7 @@ fn run_input(shell: &mut Shell, statements: &[String]) -> Result<i32> {
         return prompt::run(shell);
     }
     let flow = match statements {
-        [] => script::run(shell, sql::Source::stdin())?,
+        [] => script::run(shell, Source::stdin())?,
         _ => script::run_arguments(shell, statements)?,
     };
     Ok(match flow {

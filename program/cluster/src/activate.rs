@@ -4,28 +4,27 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use dqlitepy::ErrorKind;
+use dqlitepy_base::failure::{Cause, Failure, Result};
+use dqlitepy_base::report;
+use dqlitepy_base::terminal::{Running, is_interrupted};
+use dqlitepy_connect::{self as connect, Cluster};
 use serde_json::json;
 
 use super::change::Now;
 use super::leases::{Leases, Right};
 use super::survey::PATIENCE_MS;
-use crate::connect::{self, Cluster};
-use crate::failure::{Failure, Result};
-use crate::report;
-use crate::terminal::{Running, is_interrupted};
 
 const POLL: Duration = Duration::from_millis(100);
 
 #[derive(Args, Debug)]
-pub(crate) struct Activate {
+pub struct Activate {
     #[command(flatten)]
     cluster: Cluster,
     /// The id or the address of the member whose host is to run the program
     member: String,
 }
 
-pub(crate) fn activate(Activate { cluster, member }: &Activate) -> Result<i32> {
+pub fn activate(Activate { cluster, member }: &Activate) -> Result<i32> {
     let now = Now::new(cluster)?;
     let address = &now.find(member)?.address;
     let all: Vec<&str> = now.members.iter().map(|it| it.address.as_str()).collect();
@@ -41,7 +40,7 @@ pub(crate) fn activate(Activate { cluster, member }: &Activate) -> Result<i32> {
         && let Err(error) = connect::client(address, PATIENCE_MS)?.status(address)
     {
         return Err(Failure {
-            kind: Some(ErrorKind::Timeout),
+            cause: Cause::Timeout,
             message: format!("{address} has the lease and does not answer, so nothing was changed: {error}"),
         });
     }
@@ -91,7 +90,7 @@ fn switch(leases: &Leases, address: &str, to_accept: Duration, to_start: Duratio
             continue;
         };
         return Err(Failure {
-            kind: Some(ErrorKind::Timeout),
+            cause: Cause::Timeout,
             message,
         });
     }

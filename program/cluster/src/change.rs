@@ -1,12 +1,11 @@
 //! The commands that change the members. Each explains the change and asks for confirmation first.
 
 use dqlitepy::{Client, Member, Role, generate_node_id};
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::report;
+use dqlitepy_base::terminal::{Running, confirm, warn};
+use dqlitepy_connect::{self as connect, Cluster, Confirm};
 use serde_json::json;
-
-use crate::connect::{self, Cluster, Confirm};
-use crate::failure::{Failure, Result};
-use crate::report;
-use crate::terminal::{Running, confirm, warn};
 
 /// The present state of the cluster, which every change needs.
 pub(super) struct Now {
@@ -97,7 +96,7 @@ fn tolerance(voters: usize) -> String {
     }
 }
 
-pub(crate) fn add(cluster: &Cluster, address: &str, id: Option<u64>, yes: &Confirm) -> Result<i32> {
+pub fn add(cluster: &Cluster, address: &str, id: Option<u64>, yes: &Confirm) -> Result<i32> {
     let now = Now::new(cluster)?;
     // A node knows its id best; those of go-dqlite do not say it.
     let said = || {
@@ -119,7 +118,7 @@ pub(crate) fn add(cluster: &Cluster, address: &str, id: Option<u64>, yes: &Confi
     now.show(cluster)
 }
 
-pub(crate) fn remove(cluster: &Cluster, member: &str, yes: &Confirm) -> Result<i32> {
+pub fn remove(cluster: &Cluster, member: &str, yes: &Confirm) -> Result<i32> {
     let now = Now::new(cluster)?;
     let member = now.find(member)?;
     let votes = usize::from(member.role == Role::Voter);
@@ -134,7 +133,7 @@ pub(crate) fn remove(cluster: &Cluster, member: &str, yes: &Confirm) -> Result<i
     now.show(cluster)
 }
 
-pub(crate) fn assign(cluster: &Cluster, member: &str, role: Role, yes: &Confirm) -> Result<i32> {
+pub fn assign(cluster: &Cluster, member: &str, role: Role, yes: &Confirm) -> Result<i32> {
     let now = Now::new(cluster)?;
     let member = now.find(member)?;
     let (before, after) = (
@@ -153,7 +152,7 @@ pub(crate) fn assign(cluster: &Cluster, member: &str, role: Role, yes: &Confirm)
     now.show(cluster)
 }
 
-pub(crate) fn transfer(cluster: &Cluster, member: Option<&str>, yes: &Confirm) -> Result<i32> {
+pub fn transfer(cluster: &Cluster, member: Option<&str>, yes: &Confirm) -> Result<i32> {
     let now = Now::new(cluster)?;
     let member = member.map(|member| now.find(member)).transpose()?;
     let next = member.map_or("Another voter".to_owned(), |it| {

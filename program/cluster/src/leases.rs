@@ -5,12 +5,11 @@
 use std::time::Duration;
 
 use dqlitepy::{Connection as Session, OptionalExtension, ReadMode, params};
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_connect as connect;
 use dqlitepy_folder::fence::LEASES;
 use dqlitepy_instance::{Claim, Lease};
 use serde::Serialize;
-
-use crate::connect;
-use crate::failure::{Failure, Result};
 
 /// Fences rely on `leases` being the first table, and on `token` being its first column.
 const SCHEMA: &str = "
@@ -24,11 +23,11 @@ const HOSTS: &str =
     "CREATE TABLE IF NOT EXISTS hosts(address TEXT PRIMARY KEY, state TEXT NOT NULL, restarts INTEGER NOT NULL)";
 
 /// Stands in place of a host's address while a restore holds the lease, or waits for it.
-pub(crate) const RESTORER: &str = "dqlitepy restore";
+pub const RESTORER: &str = "dqlitepy restore";
 
 /// What a lease allows. The number is its row.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Right {
+pub enum Right {
     /// To run the only instance. The row exists while the cluster is in that mode.
     Run = 1,
     /// To start one of several instances.
@@ -37,34 +36,34 @@ pub(crate) enum Right {
 
 /// The part of `status` about the program.
 #[derive(Clone, Serialize)]
-pub(crate) struct Program {
-    pub(crate) one_instance: bool,
-    pub(crate) active: Option<String>,
+pub struct Program {
+    pub one_instance: bool,
+    pub active: Option<String>,
     /// The best state among the hosts that may run the program.
-    pub(crate) state: &'static str,
-    pub(crate) restarts: u64,
-    pub(crate) hosts: Vec<ProgramHost>,
+    pub state: &'static str,
+    pub restarts: u64,
+    pub hosts: Vec<ProgramHost>,
     /// Which file of `--files` cannot be stored, and why.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) file_problem: Option<String>,
+    pub file_problem: Option<String>,
 }
 
 #[derive(Clone, Serialize)]
-pub(crate) struct ProgramHost {
-    pub(crate) address: String,
-    pub(crate) state: String,
-    pub(crate) restarts: u64,
+pub struct ProgramHost {
+    pub address: String,
+    pub state: String,
+    pub restarts: u64,
 }
 
-pub(crate) struct Leases(Session);
+pub struct Leases(Session);
 
 /// Returns the fence that holds while `token` has the right to run.
-pub(crate) fn fence_of(token: &str) -> String {
+pub fn fence_of(token: &str) -> String {
     format!("{LEASES}/2/{}/0={token}", Right::Run as i64)
 }
 
 /// Returns a text with which no other process begins a token.
-pub(crate) fn random_token() -> Result<String> {
+pub fn random_token() -> Result<String> {
     let random = ring::rand::generate::<[u8; 16]>(&ring::rand::SystemRandom::new());
     let random = random.map_err(|_| Failure::new("the system gives no random numbers"))?;
     Ok(format!("{:032x}-", u128::from_le_bytes(random.expose())))
@@ -72,47 +71,47 @@ pub(crate) fn random_token() -> Result<String> {
 
 impl Leases {
     /// Takes a session on `LEASES`.
-    pub(crate) fn new(session: Session, timeout: Duration) -> Result<Self> {
+    pub fn new(session: Session, timeout: Duration) -> Result<Self> {
         // Only the leader has the timers.
         session.set_read_mode(ReadMode::Leader)?;
         session.set_timeout(timeout)?;
         Ok(Self(session))
     }
 
-    pub(crate) fn connect(addresses: &str, timeout_ms: u32) -> Result<Self> {
+    pub fn connect(addresses: &str, timeout_ms: u32) -> Result<Self> {
         Self::new(
             connect::session(addresses, LEASES, timeout_ms)?,
             connect::milliseconds(timeout_ms),
         )
     }
 
-    pub(crate) fn session(&self) -> &Session {
+    pub fn session(&self) -> &Session {
         &self.0
     }
 
-    pub(crate) fn exist(&self) -> Result<bool> {
+    pub fn exist(&self) -> Result<bool> {
         let sql = "SELECT count(*) > 0 FROM sqlite_schema WHERE name = 'hosts'";
         Ok(self.0.query_row(sql, &[], |row| row.get(0))?)
     }
 
-    pub(crate) fn is_one_instance(&self) -> Result<bool> {
+    pub fn is_one_instance(&self) -> Result<bool> {
         let sql = "SELECT count(*) > 0 FROM leases WHERE id = ?";
         Ok(self.exist()? && self.0.query_row(sql, params![Right::Run as i64], |row| row.get(0))?)
     }
 
-    pub(crate) fn create(&self, right: Right) -> Result<()> {
+    pub fn create(&self, right: Right) -> Result<()> {
         self.0.execute_batch(SCHEMA)?;
         self.change("INSERT OR IGNORE INTO leases(id) VALUES (?)", params![right as i64])?;
         Ok(self.0.execute_batch(HOSTS)?)
     }
 
     /// Ends the mode, which also fences its instance.
-    pub(crate) fn end_one_instance(&self) -> Result<()> {
+    pub fn end_one_instance(&self) -> Result<()> {
         self.change("DELETE FROM leases WHERE id = ?", params![Right::Run as i64])
             .map(drop)
     }
 
-    pub(crate) fn read(&self, right: Right) -> Result<Option<Lease>> {
+    pub fn read(&self, right: Right) -> Result<Option<Lease>> {
         let sql = "SELECT token, holder, length_ms, dqlitepy_lease_remaining(token, length_ms), successor, is_accepted \
                    FROM leases WHERE id = ?";
         let lease = self.0.query_row(sql, params![right as i64], |row| {
@@ -129,14 +128,7 @@ impl Leases {
     }
 
     /// Returns false if another host came first, or the holder has renewed the lease.
-    pub(crate) fn claim(
-        &self,
-        right: Right,
-        claim: &Claim,
-        token: &str,
-        holder: &str,
-        length: Duration,
-    ) -> Result<bool> {
+    pub fn claim(&self, right: Right, claim: &Claim, token: &str, holder: &str, length: Duration) -> Result<bool> {
         let sql = "UPDATE leases SET token = ?, holder = ?, length_ms = ?, successor = '', is_accepted = 0, grants = grants + ? \
                    WHERE id = ? AND CASE WHEN token <> ? THEN 0 WHEN ? THEN dqlitepy_lease_expire(token, length_ms) ELSE 1 END";
         let ms = length.as_millis() as i64;
@@ -155,7 +147,7 @@ impl Leases {
     }
 
     /// Returns whether the lease was renewed, and the successor that waits for it. Writes nothing.
-    pub(crate) fn renew(&self, token: &str) -> Result<(bool, Option<String>)> {
+    pub fn renew(&self, token: &str) -> Result<(bool, Option<String>)> {
         let sql =
             "SELECT dqlitepy_lease_renew(token), CASE WHEN is_accepted THEN successor END FROM leases WHERE token = ?";
         let answer = self
@@ -164,7 +156,7 @@ impl Leases {
         Ok(answer.optional()?.unwrap_or_default())
     }
 
-    pub(crate) fn release(&self, token: &str) -> Result<()> {
+    pub fn release(&self, token: &str) -> Result<()> {
         self.change(
             "UPDATE leases SET token = '', holder = '' WHERE token = ?",
             params![token],
@@ -172,12 +164,12 @@ impl Leases {
         .map(drop)
     }
 
-    pub(crate) fn propose(&self, successor: &str) -> Result<()> {
+    pub fn propose(&self, successor: &str) -> Result<()> {
         let sql = "UPDATE leases SET successor = ?1, is_accepted = 0 WHERE id = ?2 AND holder <> ?1";
         self.change(sql, params![successor, Right::Run as i64]).map(drop)
     }
 
-    pub(crate) fn accept(&self, successor: &str) -> Result<()> {
+    pub fn accept(&self, successor: &str) -> Result<()> {
         self.change(
             "UPDATE leases SET is_accepted = 1 WHERE successor = ?",
             params![successor],
@@ -186,7 +178,7 @@ impl Leases {
     }
 
     /// Returns false if the successor has accepted.
-    pub(crate) fn withdraw(&self, successor: &str) -> Result<bool> {
+    pub fn withdraw(&self, successor: &str) -> Result<bool> {
         self.change(
             "UPDATE leases SET successor = '' WHERE successor = ? AND NOT is_accepted",
             params![successor],
@@ -194,31 +186,31 @@ impl Leases {
     }
 
     /// Lets the hosts claim the lease that a restore has asked for.
-    pub(crate) fn cancel_suspension(&self) -> Result<()> {
+    pub fn cancel_suspension(&self) -> Result<()> {
         let sql = "UPDATE leases SET successor = '', is_accepted = 0 WHERE successor = ?";
         self.change(sql, params![RESTORER]).map(drop)
     }
 
     /// Releases the lease for `successor`, or for any host if that is empty. A planned switch takes precedence. Returns false if
     /// the lease was lost.
-    pub(crate) fn release_to(&self, token: &str, successor: &str) -> Result<bool> {
+    pub fn release_to(&self, token: &str, successor: &str) -> Result<bool> {
         let sql = "UPDATE leases SET token = '', holder = '', successor = iif(is_accepted, successor, ?2), \
                    is_accepted = is_accepted OR ?2 <> '' WHERE token = ?1";
         self.change(sql, params![token, successor])
     }
 
-    pub(crate) fn report(&self, address: &str, state: &str, restarts: u32) -> Result<()> {
+    pub fn report(&self, address: &str, state: &str, restarts: u32) -> Result<()> {
         self.change("REPLACE INTO hosts VALUES (?, ?, ?)", params![address, state, restarts])
             .map(drop)
     }
 
-    pub(crate) fn forget(&self, address: &str) -> Result<()> {
+    pub fn forget(&self, address: &str) -> Result<()> {
         self.change("DELETE FROM hosts WHERE address = ?", params![address])
             .map(drop)
     }
 
     /// Returns None if no host reports on its program. The last report of a host that is not reachable does not count.
-    pub(crate) fn program(&self, is_reachable: impl Fn(&str) -> bool) -> Result<Option<Program>> {
+    pub fn program(&self, is_reachable: impl Fn(&str) -> bool) -> Result<Option<Program>> {
         let sql = "SELECT holder, max(grants - 1, 0) FROM leases WHERE id = ?";
         let lease = self
             .0
@@ -260,7 +252,7 @@ impl Leases {
 
 impl Program {
     /// Returns why the service is down, if it is.
-    pub(crate) fn fault(&self) -> Option<String> {
+    pub fn fault(&self) -> Option<String> {
         match (&self.file_problem, self.state) {
             (Some(problem), _) => Some(format!("the program's commits fail: {problem}")),
             (_, "stopped") => Some("the program runs on no host".to_owned()),
@@ -270,7 +262,7 @@ impl Program {
         }
     }
 
-    pub(crate) fn describe(&self) -> String {
+    pub fn describe(&self) -> String {
         let shown = self
             .hosts
             .iter()

@@ -1,17 +1,19 @@
 //! The commands that show and change the members of a cluster, and its sessions.
 
+#![forbid(unsafe_code)]
+
 mod activate;
 mod change;
-pub(crate) mod leases;
-pub(crate) mod sessions;
+pub mod leases;
+pub mod sessions;
 mod status;
 mod survey;
 mod suspension;
 mod verdict;
 
-pub(crate) use activate::{Activate, activate};
-pub(crate) use change::{add, assign, remove, transfer};
-pub(crate) use status::{Status, status};
-pub(crate) use survey::{Database, Member, Survey, leader_of};
-pub(crate) use suspension::without_program;
-pub(crate) use verdict::{MIXED_MODES_REMEDY, Verdict, member_fault, mixed_modes, only_copy};
+pub use activate::{Activate, activate};
+pub use change::{add, assign, remove, transfer};
+pub use status::{Status, status};
+pub use survey::{Database, Member, Survey, leader_of};
+pub use suspension::without_program;
+pub use verdict::{MIXED_MODES_REMEDY, Verdict, member_fault, mixed_modes, only_copy};

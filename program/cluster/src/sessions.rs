@@ -4,19 +4,18 @@ use std::cmp::Reverse;
 
 use clap::Args;
 use dqlitepy::{Client, Session, SessionState, Sessions};
+use dqlitepy_base::failure::Result;
+use dqlitepy_base::output::for_terminal;
+use dqlitepy_base::report;
+use dqlitepy_base::terminal::{Running, confirm};
+use dqlitepy_connect::{self as connect, Cluster, Confirm, Connection, LeaderWatch, Paths};
 use serde_json::json;
-
-use crate::connect::{self, Cluster, Confirm, Connection, LeaderWatch, Paths};
-use crate::failure::Result;
-use crate::output::for_terminal;
-use crate::report;
-use crate::terminal::{Running, confirm};
 
 /// The most characters of a statement that the table shows.
 const STATEMENT_WIDTH: usize = 60;
 
 #[derive(Args, Debug)]
-pub(crate) struct ListSessions {
+pub struct ListSessions {
     #[command(flatten)]
     cluster: Cluster,
     /// Also list the connections that have no database open, such as those that only ask for the leader
@@ -25,7 +24,7 @@ pub(crate) struct ListSessions {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct EndSession {
+pub struct EndSession {
     #[command(flatten)]
     cluster: Cluster,
     /// The session's id, as "dqlitepy sessions" shows it
@@ -58,7 +57,7 @@ fn paths(connection: Connection) -> Paths {
         .unwrap_or_default()
 }
 
-pub(crate) fn list(options: &ListSessions) -> Result<i32> {
+pub fn list(options: &ListSessions) -> Result<i32> {
     let connection = connection_to(&options.cluster)?;
     let watch = LeaderWatch::start(&connection.addresses);
     let mut found = ask(&connection.client()?)?;
@@ -164,7 +163,7 @@ fn shortened(statement: &str) -> String {
     }
 }
 
-pub(crate) fn end(options: &EndSession) -> Result<i32> {
+pub fn end(options: &EndSession) -> Result<i32> {
     let (client, id) = (connection_to(&options.cluster)?.client()?, options.session);
     // The library explains an id that no member lists.
     if !options.confirm.yes

@@ -6,19 +6,19 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use dqlitepy::Client;
+use dqlitepy_base::failure::Result;
+use dqlitepy_base::report;
+use dqlitepy_base::terminal::{Running, is_interrupted, warn};
+use dqlitepy_connect::{self as connect, Cluster, LeaderWatch, Paths};
 use dqlitepy_folder::CATALOG;
 use serde::Serialize;
 
 use super::leases::Leases;
 use super::survey::{Database, Member, PATIENCE_MS, Survey};
 use super::verdict::{self, Verdict};
-use crate::connect::{self, Cluster, LeaderWatch, Paths};
-use crate::failure::Result;
-use crate::report;
-use crate::terminal::{Running, is_interrupted, warn};
 
 #[derive(Args, Debug)]
-pub(crate) struct Status {
+pub struct Status {
     #[command(flatten)]
     cluster: Cluster,
     /// Show it anew every so many seconds
@@ -37,7 +37,7 @@ struct Report {
     survey: Survey,
 }
 
-pub(crate) fn status(options: Status) -> Result<i32> {
+pub fn status(options: Status) -> Result<i32> {
     let Status { cluster, watch, check } = options;
     let addresses = connect::prepare(&cluster.addresses, &cluster.connect)?;
     let client = connect::client(&addresses, cluster.connect.timeout_ms(10))?;

@@ -4,60 +4,60 @@ use std::thread;
 use std::time::Instant;
 
 use dqlitepy::Client;
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_connect::{self as connect, Paths};
 use dqlitepy_folder::fence::LEASES;
 use serde::{Deserialize, Serialize};
 
 use super::leases::{Leases, Program};
-use crate::connect::{self, Paths};
-use crate::failure::{Failure, Result};
 
 /// A member that does not answer within this time counts as unreachable.
 pub(super) const PATIENCE_MS: u32 = 3000;
 
 #[derive(Clone, Serialize)]
-pub(crate) struct Survey {
-    pub(crate) leader: Option<String>,
+pub struct Survey {
+    pub leader: Option<String>,
     /// Why there is no leader.
-    pub(crate) problem: Option<String>,
-    pub(crate) cluster_id: Option<String>,
+    pub problem: Option<String>,
+    pub cluster_id: Option<String>,
     /// The leader comes first.
-    pub(crate) members: Vec<Member>,
+    pub members: Vec<Member>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) program: Option<Program>,
+    pub program: Option<Program>,
 }
 
 #[derive(Clone, Default, Serialize)]
-pub(crate) struct Member {
-    pub(crate) id: Option<u64>,
-    pub(crate) address: String,
+pub struct Member {
+    pub id: Option<u64>,
+    pub address: String,
     /// Only a leader tells the roles.
-    pub(crate) role: Option<&'static str>,
-    pub(crate) reachable: bool,
+    pub role: Option<&'static str>,
+    pub reachable: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) error: Option<String>,
+    pub error: Option<String>,
     #[serde(flatten)]
-    pub(crate) answer: Option<Answer>,
+    pub answer: Option<Answer>,
     /// How many entries of the leader's log it lacks.
-    pub(crate) behind: Option<u64>,
-    pub(crate) leader: bool,
+    pub behind: Option<u64>,
+    pub leader: bool,
 }
 
 /// What `dqlitepy_client_status` returns. Nodes of go-dqlite and of earlier releases leave fields out.
 #[derive(Clone, Default, Deserialize, Serialize)]
-pub(crate) struct Answer {
+pub struct Answer {
     #[serde(skip_serializing)]
     id: Option<u64>,
     #[serde(skip_deserializing)]
-    pub(crate) response_ms: f64,
+    pub response_ms: f64,
     last_index: Option<u64>,
-    pub(crate) databases: Option<Vec<Database>>,
-    pub(crate) version: Option<String>,
+    pub databases: Option<Vec<Database>>,
+    pub version: Option<String>,
     failure_domain: Option<u64>,
     weight: Option<u64>,
     applied_index: Option<u64>,
     cluster_id: Option<String>,
-    pub(crate) tls: Option<String>,
-    pub(crate) certificate_expiry: Option<u64>,
+    pub tls: Option<String>,
+    pub certificate_expiry: Option<u64>,
     leader_priority: Option<String>,
     doubt: Option<Doubt>,
     storage: Option<Storage>,
@@ -65,41 +65,41 @@ pub(crate) struct Answer {
 
 #[derive(Clone, Default, Deserialize, Serialize)]
 #[serde(default)]
-pub(crate) struct Database {
-    pub(crate) name: String,
-    pub(crate) bytes: u64,
-    pub(crate) version: Option<u64>,
-    pub(crate) checksum: Option<String>,
+pub struct Database {
+    pub name: String,
+    pub bytes: u64,
+    pub version: Option<u64>,
+    pub checksum: Option<String>,
     /// Its path in the folder of `run`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) path: Option<String>,
+    pub path: Option<String>,
 }
 
 #[derive(Clone, Deserialize, Serialize)]
-pub(crate) struct Doubt {
-    pub(crate) reason: String,
-    pub(crate) waits_for: String,
-    pub(crate) members: Vec<String>,
+pub struct Doubt {
+    pub reason: String,
+    pub waits_for: String,
+    pub members: Vec<String>,
 }
 
 #[derive(Clone, Default, Deserialize, Serialize)]
 #[serde(default)]
-pub(crate) struct Storage {
-    pub(crate) mode: String,
-    pub(crate) checksum: String,
-    pub(crate) changed_index: u64,
-    pub(crate) differs: bool,
-    pub(crate) repairing: bool,
-    pub(crate) unrepaired_pages: u64,
+pub struct Storage {
+    pub mode: String,
+    pub checksum: String,
+    pub changed_index: u64,
+    pub differs: bool,
+    pub repairing: bool,
+    pub unrepaired_pages: u64,
     damaged_pages: u64,
     repaired_pages: u64,
     mismatches: u64,
-    pub(crate) disk: Disk,
+    pub disk: Disk,
 }
 
 #[derive(Clone, Copy, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Disk {
+pub enum Disk {
     #[default]
     Ok,
     Full,
@@ -109,7 +109,7 @@ pub(crate) enum Disk {
 
 impl Survey {
     /// Asks the leader for the members, and each member for its state. Without a leader it asks the given addresses.
-    pub(crate) fn take(client: &Client, addresses: &str) -> Result<Self> {
+    pub fn take(client: &Client, addresses: &str) -> Result<Self> {
         let listed = client.members().and_then(|members| Ok((members, client.leader()?)));
         let (mut members, leader, problem): (Vec<Member>, _, _) = match listed.map_err(Failure::from) {
             Ok((members, leader)) => (
@@ -148,7 +148,7 @@ impl Survey {
     }
 
     /// Returns the leader's copy of `run`'s catalog, if the cluster has one.
-    pub(crate) fn catalog(&self) -> Option<&Database> {
+    pub fn catalog(&self) -> Option<&Database> {
         leader_of(&self.members)?
             .databases()?
             .iter()
@@ -156,7 +156,7 @@ impl Survey {
     }
 
     /// Adds the state of the program of `run`, if the cluster records it. `open` gets the leader's address.
-    pub(crate) fn add_program(&mut self, open: impl FnOnce(&str) -> Result<Leases>) {
+    pub fn add_program(&mut self, open: impl FnOnce(&str) -> Result<Leases>) {
         self.program = leader_of(&self.members).and_then(|leader| {
             leader.databases()?.iter().find(|it| it.name == LEASES)?;
             let is_reachable = |address: &str| self.members.iter().any(|it| it.reachable && it.address == address);
@@ -165,7 +165,7 @@ impl Survey {
     }
 
     /// Adds the state of `--files` to that of the program. `open` gets the leader's address, and opens the files' database.
-    pub(crate) fn add_files(&mut self, open: impl FnOnce(&str) -> Result<dqlitepy::Connection>) {
+    pub fn add_files(&mut self, open: impl FnOnce(&str) -> Result<dqlitepy::Connection>) {
         let read = || {
             let leader = leader_of(&self.members)?;
             leader
@@ -181,7 +181,7 @@ impl Survey {
         }
     }
 
-    pub(crate) fn add_paths(&mut self, paths: &Paths) {
+    pub fn add_paths(&mut self, paths: &Paths) {
         let lists = self
             .members
             .iter_mut()
@@ -192,7 +192,7 @@ impl Survey {
     }
 }
 
-pub(crate) fn leader_of(members: &[Member]) -> Option<&Member> {
+pub fn leader_of(members: &[Member]) -> Option<&Member> {
     members.iter().find(|member| member.leader)
 }
 
@@ -231,39 +231,39 @@ impl Member {
         }
     }
 
-    pub(crate) fn is_spare(&self) -> bool {
+    pub fn is_spare(&self) -> bool {
         self.role == Some(dqlitepy::Role::Spare.name())
     }
 
-    pub(crate) fn applied_index(&self) -> Option<u64> {
+    pub fn applied_index(&self) -> Option<u64> {
         self.answer.as_ref()?.applied_index
     }
 
-    pub(crate) fn cluster_id(&self) -> Option<&str> {
+    pub fn cluster_id(&self) -> Option<&str> {
         self.answer.as_ref()?.cluster_id.as_deref()
     }
 
-    pub(crate) fn databases(&self) -> Option<&[Database]> {
+    pub fn databases(&self) -> Option<&[Database]> {
         self.answer.as_ref()?.databases.as_deref()
     }
 
-    pub(crate) fn doubt(&self) -> Option<&Doubt> {
+    pub fn doubt(&self) -> Option<&Doubt> {
         self.answer.as_ref()?.doubt.as_ref()
     }
 
-    pub(crate) fn storage(&self) -> Option<&Storage> {
+    pub fn storage(&self) -> Option<&Storage> {
         self.answer.as_ref()?.storage.as_ref()
     }
 }
 
 impl Database {
     /// Returns its path, or else its name.
-    pub(crate) fn label(&self) -> &str {
+    pub fn label(&self) -> &str {
         self.path.as_ref().unwrap_or(&self.name)
     }
 
     /// Returns true for the databases of `run` itself, which lists for people leave out.
-    pub(crate) fn is_internal(&self) -> bool {
+    pub fn is_internal(&self) -> bool {
         self.name == dqlitepy_folder::CATALOG || self.name == LEASES || self.name == dqlitepy_files::DATABASE
     }
 }

@@ -6,15 +6,14 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
-use dqlitepy::ErrorKind;
+use dqlitepy_base::failure::{Cause, Failure, Result};
+use dqlitepy_base::terminal::{Running, is_interrupted, warn};
+use dqlitepy_connect::{self as connect, Connection};
 use dqlitepy_folder::fence::LEASES;
 use dqlitepy_folder::protocol::variable;
 use dqlitepy_instance::{Candidate, Move};
 
 use super::leases::{Leases, RESTORER, Right, random_token};
-use crate::connect::{self, Connection};
-use crate::failure::{Failure, Result};
-use crate::terminal::{Running, is_interrupted, warn};
 
 /// How long the program stays stopped after this process has died. It outlasts a renewal that a silent leader never answers.
 const LENGTH: Duration = Duration::from_secs(20);
@@ -23,7 +22,7 @@ const PATIENCE_MS: u32 = 10_000;
 const POLL: Duration = Duration::from_millis(100);
 
 /// Stops the program if the cluster has only one instance, calls `restore`, and lets the program start again.
-pub(crate) fn without_program<T>(connection: &Connection, restore: impl FnOnce() -> Result<T>) -> Result<T> {
+pub fn without_program<T>(connection: &Connection, restore: impl FnOnce() -> Result<T>) -> Result<T> {
     if !connection.database_names()?.iter().any(|name| name == LEASES) {
         return restore();
     }
@@ -88,7 +87,7 @@ fn acquire(leases: &Leases, token: &str, limit: Duration) -> Result<String> {
         thread::sleep(POLL);
     }
     Err(Failure {
-        kind: Some(ErrorKind::Timeout),
+        cause: Cause::Timeout,
         message: "nothing was restored: the program has not stopped, or another restore is running".to_owned(),
     })
 }

@@ -12,7 +12,7 @@ use super::survey::{Disk, Member, Survey, leader_of};
 const TOLERATED_LAG: u64 = 100;
 
 /// What is wrong with one member. Its text follows the member's address.
-pub(crate) enum Fault {
+pub enum Fault {
     /// Holds whether the cluster has a leader.
     Unreachable(bool),
     DiskFull,
@@ -56,7 +56,7 @@ impl fmt::Display for Fault {
 
 impl Fault {
     /// Returns a word or two for a table.
-    pub(crate) fn name(&self) -> &'static str {
+    pub fn name(&self) -> &'static str {
         match self {
             Self::Unreachable(_) => "unreachable",
             Self::DiskFull => "disk full",
@@ -71,7 +71,7 @@ impl Fault {
     }
 
     /// Returns what to do, with commands between backticks.
-    pub(crate) fn remedy(&self) -> &'static str {
+    pub fn remedy(&self) -> &'static str {
         match self {
             Self::DiskFull => "Free space on it, or delete data (docs/operating/faults.md).",
             Self::DiskFailing => "Read its log, and check its disk.",
@@ -103,15 +103,15 @@ impl Fault {
 }
 
 #[derive(Clone, Serialize)]
-pub(crate) struct Verdict {
-    pub(crate) healthy: bool,
+pub struct Verdict {
+    pub healthy: bool,
     pub(super) faults: Vec<String>,
     /// Risks that are no faults, because the operator may have chosen them.
     pub(super) warnings: Vec<String>,
 }
 
 impl Verdict {
-    pub(crate) fn of(Survey { members, program, .. }: &Survey) -> Self {
+    pub fn of(Survey { members, program, .. }: &Survey) -> Self {
         let mut faults = faults(members);
         faults.extend(program.as_ref().and_then(Program::fault));
         if program.as_ref().is_some_and(|it| it.one_instance) {
@@ -167,11 +167,11 @@ pub(super) fn data_advice(members: &[Member]) -> Vec<String> {
     lines
 }
 
-pub(crate) const MIXED_MODES_REMEDY: &str =
+pub const MIXED_MODES_REMEDY: &str =
     "Restart the members one by one with the same `--storage`. Until then, all databases have to fit into memory.";
 
 /// Lists the members of each storage mode, if there are several modes.
-pub(crate) fn mixed_modes(members: &[Member]) -> Option<String> {
+pub fn mixed_modes(members: &[Member]) -> Option<String> {
     let mut modes = BTreeMap::<&str, Vec<&str>>::new();
     for (member, storage) in members.iter().filter_map(|member| Some((member, member.storage()?))) {
         modes.entry(&storage.mode).or_default().push(&member.address);
@@ -184,7 +184,7 @@ pub(crate) fn mixed_modes(members: &[Member]) -> Option<String> {
 }
 
 /// Returns the leader's address if none of the other members holds the databases.
-pub(crate) fn only_copy(members: &[Member]) -> Option<&str> {
+pub fn only_copy(members: &[Member]) -> Option<&str> {
     let has_copy = |member: &&Member| !member.is_spare() && member.applied_index() != Some(0);
     match members.iter().filter(has_copy).collect::<Vec<_>>()[..] {
         [only] if members.len() > 1 && only.leader => Some(&only.address),
@@ -244,7 +244,7 @@ fn differing_databases(one: &Member, other: &Member) -> Vec<String> {
 }
 
 /// Returns the most important fault of one of `members`.
-pub(crate) fn member_fault(member: &Member, members: &[Member]) -> Option<Fault> {
+pub fn member_fault(member: &Member, members: &[Member]) -> Option<Fault> {
     let leader = leader_of(members);
     if !member.reachable {
         return Some(Fault::Unreachable(leader.is_some()));

@@ -2,15 +2,16 @@
 
 use std::path::Path;
 
+use dqlitepy_base::failure::{Failure, Result};
+
 use super::arguments::Connect;
 use super::certificate::choose_certificate;
 use super::marker::Marker;
 use super::session::Connection;
-use crate::failure::{Failure, Result};
 
 /// Resolves the CLUSTER argument to comma-separated addresses, and selects the certificate. The argument is a list of
 /// addresses, a data directory or the folder of `run` that contains it, a cluster.yaml or a marker.
-pub(crate) fn prepare(cluster: &str, options: &Connect) -> Result<String> {
+pub fn prepare(cluster: &str, options: &Connect) -> Result<String> {
     if let Some(marker) = Marker::read(cluster) {
         return marker?.prepare(options);
     }
@@ -37,7 +38,7 @@ pub(crate) fn prepare(cluster: &str, options: &Connect) -> Result<String> {
 }
 
 /// Calls `prepare`, and adds the timeouts. Without `--timeout`, a statement may take `default_seconds`.
-pub(crate) fn connection(cluster: &str, options: &Connect, default_seconds: u32) -> Result<Connection> {
+pub fn connection(cluster: &str, options: &Connect, default_seconds: u32) -> Result<Connection> {
     Ok(Connection {
         addresses: prepare(cluster, options)?,
         timeout_ms: options.timeout_ms(default_seconds),

@@ -4,12 +4,12 @@ use std::env;
 use std::path::Path;
 
 use dqlitepy::Tls;
+use dqlitepy_base::failure::{Failure, Result};
 
 use super::arguments::Connect;
 use super::authority::{CERTIFICATE, KEY, MEMBER};
 use super::session::client;
 use super::tls_secret::TlsSecrets;
-use crate::failure::{Failure, Result};
 
 /// How long to wait for the members to say whether they need TLS.
 const PROBE_MS: u32 = 2000;
@@ -45,6 +45,6 @@ pub(super) fn choose_certificate(options: &Connect, dir: Option<&Path>, addresse
 }
 
 /// Sets the certificate that all later connections use.
-pub(crate) fn set_tls(certificate: &str, key: &str, pool: Option<&str>) -> Result<()> {
+pub fn set_tls(certificate: &str, key: &str, pool: Option<&str>) -> Result<()> {
     Ok(dqlitepy::set_default_tls(Some(&Tls::new(certificate, key, pool)?))?)
 }

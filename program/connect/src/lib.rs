@@ -1,24 +1,26 @@
 //! Connects to a cluster: shared arguments, addresses, certificates, markers and sessions.
 
+#![forbid(unsafe_code)]
+
 mod addresses;
 mod arguments;
-pub(crate) mod authority;
+pub mod authority;
 mod certificate;
 mod marker;
 mod paths;
 mod replace;
 mod session;
-pub(crate) mod tls_files;
+pub mod tls_files;
 mod tls_secret;
 mod waiting;
 
-pub(crate) use addresses::{connection, prepare};
-pub(crate) use arguments::{Cluster, Confirm, Connect};
-pub(crate) use authority::{CERTIFICATE, KEY};
-pub(crate) use certificate::set_tls;
-pub(crate) use marker::Marker;
-pub(crate) use paths::Paths;
-pub(crate) use replace::{copy_name, replace};
-pub(crate) use session::{Connection, client, exists, milliseconds, open, session, text_rows};
-pub(crate) use tls_secret::{SECRET_VARIABLE, SHARED_NAME, TlsSecret, TlsSecrets};
-pub(crate) use waiting::LeaderWatch;
+pub use addresses::{connection, prepare};
+pub use arguments::{Cluster, Confirm, Connect};
+pub use authority::{CERTIFICATE, KEY};
+pub use certificate::set_tls;
+pub use marker::Marker;
+pub use paths::Paths;
+pub use replace::{copy_name, replace};
+pub use session::{Connection, client, exists, milliseconds, open, session, text_rows};
+pub use tls_secret::{SECRET_VARIABLE, SHARED_NAME, TlsSecret, TlsSecrets};
+pub use waiting::LeaderWatch;

@@ -5,25 +5,25 @@ use std::io::Write;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use aliases::Target;
+use dqlitepy::{Bootstrap, Node, Storage};
+use dqlitepy_base::failure::{Failure, Result, file_failed};
 use dqlitepy_common::{aliases, marker as format};
+use format::{CONVERTED_AT, LONGEST, PREFIX, VERSION, WRITTEN_AT};
 use tempfile::NamedTempFile;
 
 use super::arguments::Connect;
 use super::certificate::choose_certificate;
-use crate::failure::{Failure, Result, file_failed};
 
-use aliases::Target;
-use format::{CONVERTED_AT, LONGEST, PREFIX, VERSION, WRITTEN_AT};
-
-pub(crate) struct Marker {
+pub struct Marker {
     /// The marker's path. Its folder contains no symbolic links, as in the path that SQLite gives the extension.
-    pub(crate) path: PathBuf,
-    pub(crate) settings: Vec<(String, String)>,
+    pub path: PathBuf,
+    pub settings: Vec<(String, String)>,
 }
 
 impl Marker {
     /// Returns None if the file is no marker.
-    pub(crate) fn read(path: &str) -> Option<Result<Self>> {
+    pub fn read(path: &str) -> Option<Result<Self>> {
         let path = fs::canonicalize(path).ok()?;
         fs::metadata(&path)
             .ok()
@@ -37,8 +37,36 @@ impl Marker {
         })
     }
 
-    /// Prepares connections as `connect::prepare` does. A certificate in `options` takes precedence over the marker's.
-    pub(crate) fn prepare(&self, options: &Connect) -> Result<String> {
+    /// Returns the node of this host, not started, configured as the extension does it.
+    pub fn node(&self) -> Result<Option<Node>> {
+        let (Some(address), Some(dir)) = (self.get("address"), self.file("dir")) else {
+            return Ok(None);
+        };
+        let cluster = self.get("cluster").unwrap_or_default();
+        let node = Node::new(dqlitepy::generate_node_id(address)?, address, &dir, &[cluster])?;
+        if let Some(bind) = self.get("bind") {
+            node.set_bind_address(bind)?;
+        }
+        if let Some(megabytes) = self.get("memory_limit_mb").and_then(|it| it.parse::<u64>().ok()) {
+            node.set_memory_limit(megabytes.saturating_mul(1 << 20))?;
+        }
+        match self.get("storage") {
+            Some("memory") => node.set_storage(Storage::Memory)?,
+            Some("file") => node.set_storage(Storage::File)?,
+            Some(other) => return Err(Failure::new(format!("storage is {other:?}; it must be memory or file"))),
+            None => {}
+        }
+        node.set_bootstrap(match self.get("bootstrap") {
+            Some("auto") => Bootstrap::Auto,
+            Some("never") => Bootstrap::Never,
+            Some("force") => Bootstrap::Force,
+            _ => Bootstrap::Unanimous,
+        })?;
+        Ok(Some(node))
+    }
+
+    /// Prepares connections as `crate::prepare` does. A certificate in `options` takes precedence over the marker's.
+    pub fn prepare(&self, options: &Connect) -> Result<String> {
         let addresses: Vec<&str> = ["address", "cluster"].iter().filter_map(|key| self.get(key)).collect();
         let addresses = addresses.join(",");
         let mut options = options.clone();
@@ -50,31 +78,31 @@ impl Marker {
         Ok(addresses)
     }
 
-    pub(crate) fn get(&self, wanted: &str) -> Option<&str> {
+    pub fn get(&self, wanted: &str) -> Option<&str> {
         let found = self.settings.iter().find(|(key, _)| key == wanted);
         found.map(|(_, value)| value.as_str())
     }
 
-    pub(crate) fn database(&self) -> &str {
+    pub fn database(&self) -> &str {
         self.get("database").unwrap_or_default()
     }
 
     /// Returns the absolute path that a setting names.
-    pub(crate) fn file(&self, key: &str) -> Option<String> {
+    pub fn file(&self, key: &str) -> Option<String> {
         Some(self.folder().join(self.get(key)?).to_string_lossy().into_owned())
     }
 
-    pub(crate) fn folder(&self) -> &Path {
+    pub fn folder(&self) -> &Path {
         self.path.parent().unwrap_or(&self.path)
     }
 
     /// Writes the marker durably under a temporary name in its folder.
-    pub(crate) fn draft(&self) -> Result<NamedTempFile> {
+    pub fn draft(&self) -> Result<NamedTempFile> {
         self.write_draft(WRITTEN_AT)
     }
 
     /// Like `draft`, for a database that has content. The extension then refuses to open it in a new, empty cluster after a move.
-    pub(crate) fn draft_converted(&self) -> Result<NamedTempFile> {
+    pub fn draft_converted(&self) -> Result<NamedTempFile> {
         self.write_draft(CONVERTED_AT)
     }
 
@@ -106,12 +134,12 @@ impl Marker {
     }
 
     /// Returns a warning if another marker on this host names the same database. This one has to be in its place.
-    pub(crate) fn find_alias(&self) -> Option<String> {
+    pub fn find_alias(&self) -> Option<String> {
         let target = Target::of(&self.path, &format::read(&self.path)?.ok()?)?;
         target.record(&self.path, fs::metadata("/proc/self").ok()?.uid())
     }
 
-    pub(crate) fn sync_folder(&self) -> Result<()> {
+    pub fn sync_folder(&self) -> Result<()> {
         let synced = File::open(self.folder()).and_then(|folder| folder.sync_all());
         synced.map_err(file_failed(self.folder()))
     }

@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
+use dqlitepy_base::failure::Result;
 use dqlitepy_folder::{CATALOG, Record, data_directory, live_paths};
 
 use super::session::{Connection, session};
-use crate::failure::Result;
 
 /// The path of each database that has one, by the database's name.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Paths(BTreeMap<String, String>);
+pub struct Paths(BTreeMap<String, String>);
 
 impl Paths {
     /// `catalog` is a session on the catalog.
-    pub(crate) fn read(catalog: &dqlitepy::Connection) -> Result<Self> {
+    pub fn read(catalog: &dqlitepy::Connection) -> Result<Self> {
         Ok(Self(
             live_paths(catalog)?
                 .into_iter()
@@ -24,25 +24,25 @@ impl Paths {
     }
 
     /// Reads the catalog if it is among `names`, the cluster's databases. Opening it would otherwise create it.
-    pub(crate) fn ask(connection: &Connection, names: &[String]) -> Result<Self> {
+    pub fn ask(connection: &Connection, names: &[String]) -> Result<Self> {
         if !names.iter().any(|name| name == CATALOG) {
             return Ok(Self::default());
         }
         Self::read(&session(&connection.addresses, CATALOG, connection.leader_timeout_ms)?)
     }
 
-    pub(crate) fn path(&self, name: &str) -> Option<String> {
+    pub fn path(&self, name: &str) -> Option<String> {
         self.0.get(name).cloned()
     }
 
     /// Returns the database's path, or else its name.
-    pub(crate) fn label(&self, name: &str) -> String {
+    pub fn label(&self, name: &str) -> String {
         self.path(name).unwrap_or_else(|| name.to_owned())
     }
 
     /// Returns the database at a path, which is relative to the folder or leads to its placeholder on this host. `cluster` is
     /// the CLUSTER argument.
-    pub(crate) fn find(&self, path: &str, cluster: &str) -> Option<&str> {
+    pub fn find(&self, path: &str, cluster: &str) -> Option<&str> {
         let at = |wanted: &Path| {
             let found = self.0.iter().find(|(_, path)| Path::new(path) == wanted);
             found.map(|(name, _)| name.as_str())

@@ -4,16 +4,16 @@ use std::fs;
 use std::path::Path;
 
 use dqlitepy::RestoreMode;
+use dqlitepy_base::failure::Result;
+use dqlitepy_base::terminal::{Bar, Running, Unit};
 
 use super::session::{Connection, open};
-use crate::failure::Result;
-use crate::terminal::{Bar, Running, Unit};
 
 /// Bytes of the largest file that replaces a database in one commit in memory mode.
 const LARGEST_ATOMIC: u64 = 480 << 20;
 
 /// Replaces a database by a SQLite file. Returns the name of the safety copy, unless the database had no tables.
-pub(crate) fn replace(connection: &Connection, database: &str, path: &str) -> Result<Option<String>> {
+pub fn replace(connection: &Connection, database: &str, path: &str) -> Result<Option<String>> {
     let session = open(connection, database, true)?;
     let copy = copy_name(database);
     if fs::metadata(path).is_ok_and(|file| file.len() > LARGEST_ATOMIC) {
@@ -32,7 +32,7 @@ pub(crate) fn replace(connection: &Connection, database: &str, path: &str) -> Re
 }
 
 /// Returns an unused name for a safety copy in the working directory. An earlier copy may be the only one of its data.
-pub(crate) fn copy_name(database: &str) -> String {
+pub fn copy_name(database: &str) -> String {
     let first = format!("{database}.before-restore");
     let numbered = (2..100_000).map(|number| format!("{first}.{number}"));
     let mut names = std::iter::once(first.clone()).chain(numbered);

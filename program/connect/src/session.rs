@@ -3,30 +3,29 @@
 use std::time::Duration;
 
 use dqlitepy::{Client, Connection as Session, DefaultTimeout};
-
-use crate::failure::{Failure, Result};
+use dqlitepy_base::failure::{Failure, Result};
 
 /// How to reach a cluster.
 #[derive(Clone, Debug)]
-pub(crate) struct Connection {
-    pub(crate) addresses: String,
+pub struct Connection {
+    pub addresses: String,
     /// How long a statement may take, in milliseconds.
-    pub(crate) timeout_ms: u32,
+    pub timeout_ms: u32,
     /// How long the search for the leader or a question about the cluster may take, in milliseconds.
-    pub(crate) leader_timeout_ms: u32,
+    pub leader_timeout_ms: u32,
 }
 
 impl Connection {
     /// The default of `leader_timeout_ms`, in seconds. An election usually takes up to 6 s.
-    pub(crate) const LEADER_SECONDS: u32 = 10;
+    pub const LEADER_SECONDS: u32 = 10;
 
     /// Returns a client for questions about the cluster.
-    pub(crate) fn client(&self) -> Result<Client> {
+    pub fn client(&self) -> Result<Client> {
         client(&self.addresses, self.leader_timeout_ms)
     }
 
     /// Returns the names of the leader's databases; none if it does not tell them.
-    pub(crate) fn database_names(&self) -> Result<Vec<String>> {
+    pub fn database_names(&self) -> Result<Vec<String>> {
         let client = self.client()?;
         let ask = || client.leader().map(|leader| client.status(&leader).ok());
         // The leader may have stopped between the two questions.
@@ -38,25 +37,25 @@ impl Connection {
     }
 }
 
-pub(crate) fn milliseconds(count: u32) -> Duration {
+pub fn milliseconds(count: u32) -> Duration {
     Duration::from_millis(count.into())
 }
 
 /// Returns a client whose calls take `timeout_ms` at most. `addresses` are separated by commas.
-pub(crate) fn client(addresses: &str, timeout_ms: u32) -> Result<Client> {
+pub fn client(addresses: &str, timeout_ms: u32) -> Result<Client> {
     let client = Client::new(&[addresses])?;
     client.set_timeout(milliseconds(timeout_ms))?;
     Ok(client)
 }
 
 /// Opens a database within `timeout_ms`, and creates it if it does not exist.
-pub(crate) fn session(addresses: &str, database: &str, timeout_ms: u32) -> Result<Session> {
+pub fn session(addresses: &str, database: &str, timeout_ms: u32) -> Result<Session> {
     dqlitepy::set_default_timeout(DefaultTimeout::Calls, milliseconds(timeout_ms))?;
     Ok(Session::open(&[addresses], database)?)
 }
 
 /// Returns all rows of a short result as texts. NULL is empty.
-pub(crate) fn text_rows(session: &Session, sql: &str) -> Result<Vec<Vec<String>>> {
+pub fn text_rows(session: &Session, sql: &str) -> Result<Vec<Vec<String>>> {
     let (mut rows, mut table) = (session.query(sql, &[])?, Vec::new());
     while let Some(row) = rows.next_row()? {
         table.push(row.values().iter().map(ToString::to_string).collect());
@@ -66,7 +65,7 @@ pub(crate) fn text_rows(session: &Session, sql: &str) -> Result<Vec<Vec<String>>
 }
 
 /// Opens a database. One that does not exist is an error unless `create` is set: a mistyped name would look empty.
-pub(crate) fn open(connection: &Connection, database: &str, create: bool) -> Result<Session> {
+pub fn open(connection: &Connection, database: &str, create: bool) -> Result<Session> {
     let session = session(&connection.addresses, database, connection.leader_timeout_ms)?;
     session.set_timeout(milliseconds(connection.timeout_ms))?;
     if !create && !exists(&session)? {
@@ -85,7 +84,7 @@ pub(crate) fn open(connection: &Connection, database: &str, create: bool) -> Res
 }
 
 /// Returns true if the database was ever written to. Merely opening a name creates an empty database in the engine.
-pub(crate) fn exists(session: &Session) -> Result<bool> {
+pub fn exists(session: &Session) -> Result<bool> {
     for pragma in ["schema_version", "user_version", "application_id"] {
         if text_rows(session, &format!("PRAGMA {pragma}"))?.concat().concat() != "0" {
             return Ok(true);

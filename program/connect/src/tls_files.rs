@@ -8,13 +8,12 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, fchown};
 use std::path::Path;
 
+use dqlitepy_base::failure::{Cause, Failure, Result, file_failed};
 use dqlitepy_common::secret::Secret;
 use tempfile::NamedTempFile;
 
 use super::authority::{ADMINISTRATOR, CERTIFICATE, CLIENT, KEY, MEMBER, READER};
 use super::tls_secret::TlsSecrets;
-use crate::failure::{Failure, Result, file_failed};
-use crate::terminal::say;
 
 /// The first line of the files that may be replaced. Readers of PEM ignore it.
 const DERIVED: &str = "Derived from the TLS secret. A start with --tls-secret replaces this file.\n";
@@ -22,7 +21,7 @@ const DERIVED: &str = "Derived from the TLS secret. A start with --tls-secret re
 const PROGRAM: &str = "program.pem";
 
 /// Writes the certificates of a secret into a data directory. It replaces none of another origin.
-pub(crate) fn install_secret(given: &Secret, dir: &Path) -> Result<()> {
+pub fn install_secret(given: &Secret, dir: &Path) -> Result<()> {
     let secrets = TlsSecrets::read(given)?;
     let ((certificate, key), (program, program_key)) = (secrets.identity(&MEMBER)?, secrets.identity(&CLIENT)?);
     let mut files = vec![
@@ -52,7 +51,7 @@ pub(crate) fn install_secret(given: &Secret, dir: &Path) -> Result<()> {
     // A running node would read the new files, and might lose its cluster.
     if !changed.is_empty() && dqlitepy::inspect_directory(dir).is_ok_and(|report| report["running"] == true) {
         return Err(Failure {
-            kind: Some(dqlitepy::ErrorKind::Internal),
+            cause: Cause::Internal,
             message: format!(
                 "a node with other TLS settings runs on {}. What to do: stop it first",
                 dir.display()
@@ -65,27 +64,27 @@ pub(crate) fn install_secret(given: &Secret, dir: &Path) -> Result<()> {
         write(&dir.join("tls-only"), DERIVED, 0o600)?;
     }
     changed.iter().try_for_each(|(path, text)| write(path, text, 0o600))?;
-    say("info", &format!("TLS: {}", secrets.describe()?));
+    log::info!("TLS: {}", secrets.describe()?);
     Ok(())
 }
 
 /// Returns the certificate and the key for the program of `run` as one PEM text, if the node's come from a secret.
-pub(crate) fn program_identity(dir: &Path) -> Result<Option<String>> {
+pub fn program_identity(dir: &Path) -> Result<Option<String>> {
     let is_derived = fs::read(dir.join(CERTIFICATE)).is_ok_and(|pem| pem.starts_with(DERIVED.as_bytes()));
     is_derived.then(|| read(&dir.join(PROGRAM))).transpose()
 }
 
-pub(crate) fn make_dir(dir: &Path) -> Result<()> {
+pub fn make_dir(dir: &Path) -> Result<()> {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
     made.map_err(file_failed(dir))
 }
 
-pub(crate) fn read(path: &Path) -> Result<String> {
+pub fn read(path: &Path) -> Result<String> {
     fs::read_to_string(path).map_err(file_failed(path))
 }
 
 /// Replaces the file as a whole, because a node may be reading it.
-pub(crate) fn write(path: &Path, text: &str, mode: u32) -> Result<()> {
+pub fn write(path: &Path, text: &str, mode: u32) -> Result<()> {
     let folder = path
         .parent()
         .filter(|it| *it != Path::new(""))

@@ -7,18 +7,18 @@ use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_common::secret::{self, Secret, TLS_SECRET_PREFIX};
 use rcgen::KeyPair;
 use ring::digest::{SHA256, digest};
 use ring::hkdf::{HKDF_SHA256, Salt};
 use ring::rand::{SecureRandom, SystemRandom};
 
-use super::authority::{Authority, Kind, MEMBER};
-use crate::failure::{Failure, Result};
+use super::authority::{Authority, Kind, MEMBER, certificate_failed};
 
-pub(crate) const SECRET_VARIABLE: &str = "DQLITEPY_TLS_SECRET";
+pub const SECRET_VARIABLE: &str = "DQLITEPY_TLS_SECRET";
 /// The first DNS name of all certificates. A peer with the same first name is accepted at any address.
-pub(crate) const SHARED_NAME: &str = "cluster.dqlitepy.invalid";
+pub const SHARED_NAME: &str = "cluster.dqlitepy.invalid";
 
 const SALT: &[u8] = b"dqlitepy TLS secret 1";
 /// What precedes the 32 bytes of an Ed25519 key in PKCS #8 (RFC 8410).
@@ -27,10 +27,10 @@ const LONGEST_FILE: u64 = 64 << 10;
 
 /// The prefix, the format "1-", 256 random bits and a checksum, which tells it from a password or a damaged copy.
 #[derive(PartialEq)]
-pub(crate) struct TlsSecret(String);
+pub struct TlsSecret(String);
 
 impl TlsSecret {
-    pub(crate) fn generate() -> Result<Self> {
+    pub fn generate() -> Result<Self> {
         let mut random = [0; 32];
         let filled = SystemRandom::new().fill(&mut random);
         filled.map_err(|_| Failure::new("the system provides no random numbers"))?;
@@ -59,31 +59,31 @@ impl TlsSecret {
     }
 
     /// Returns a public name, by which operators compare the secrets of hosts.
-    pub(crate) fn id(&self) -> Result<String> {
+    pub fn id(&self) -> Result<String> {
         Ok(hexadecimal(&self.derive("id")?[..4]))
     }
 
     /// Any 32 bytes are an Ed25519 key, and its signatures are deterministic. So all hosts get the same certificates.
     fn key(&self, label: &str) -> Result<KeyPair> {
-        Ok(KeyPair::try_from([&PKCS8_HEADER[..], &self.derive(label)?].concat())?)
+        KeyPair::try_from([&PKCS8_HEADER[..], &self.derive(label)?].concat()).map_err(certificate_failed)
     }
 
-    pub(crate) fn authority(&self, kind: &Kind) -> Result<Authority> {
+    pub fn authority(&self, kind: &Kind) -> Result<Authority> {
         let title = format!("dqlitepy {} of the secret {}", kind.authority, self.id()?);
         Authority::new(&title, self.key(kind.authority)?, None)
     }
 }
 
 /// The content of a secret's file.
-pub(crate) struct TlsSecrets {
-    pub(crate) signing: TlsSecret,
+pub struct TlsSecrets {
+    pub signing: TlsSecret,
     /// During a rotation, the secret whose certificates are accepted too.
-    pub(crate) other: Option<TlsSecret>,
+    pub other: Option<TlsSecret>,
 }
 
 impl TlsSecrets {
     /// `given` is the path of a file, or its content.
-    pub(crate) fn read(given: &Secret) -> Result<Self> {
+    pub fn read(given: &Secret) -> Result<Self> {
         let (given, path) = (given.expose(), Path::new(given.expose()));
         // Someone may have given a password in place of the path.
         let name = match path.exists() || given.starts_with(['/', '.']) {
@@ -112,16 +112,16 @@ impl TlsSecrets {
         }
     }
 
-    pub(crate) fn all(&self) -> impl Iterator<Item = &TlsSecret> {
+    pub fn all(&self) -> impl Iterator<Item = &TlsSecret> {
         [&self.signing].into_iter().chain(&self.other)
     }
 
-    pub(crate) fn file_content(&self) -> String {
+    pub fn file_content(&self) -> String {
         self.all().map(|secret| secret.0.clone() + "\n").collect()
     }
 
     /// Names the secrets without revealing them.
-    pub(crate) fn describe(&self) -> Result<String> {
+    pub fn describe(&self) -> Result<String> {
         let other = self.other.as_ref().map(TlsSecret::id).transpose()?;
         let other = other
             .map(|id| format!(", and {id} is accepted too"))
@@ -130,14 +130,14 @@ impl TlsSecrets {
     }
 
     /// Returns the certificates of the authorities that are trusted for a kind.
-    pub(crate) fn pool(&self, kind: &Kind) -> Result<String> {
+    pub fn pool(&self, kind: &Kind) -> Result<String> {
         self.all()
             .map(|secret| Ok(secret.authority(kind)?.certificate))
             .collect()
     }
 
     /// Returns a certificate followed by the members' authorities, and its key. It lasts as long as the secret.
-    pub(crate) fn identity(&self, kind: &Kind) -> Result<(String, String)> {
+    pub fn identity(&self, kind: &Kind) -> Result<(String, String)> {
         let (key, names) = (self.signing.key(kind.owner)?, [SHARED_NAME.to_owned()]);
         let certificate = self
             .signing

@@ -5,8 +5,9 @@ use std::sync::{Mutex, Once, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use dqlitepy_base::terminal::warn;
+
 use super::session::client;
-use crate::terminal::warn;
 
 /// How long an operation runs before the members are asked for a leader, and how long they get to name one.
 const PATIENCE_MS: u32 = 1000;
@@ -16,10 +17,10 @@ static WATCHED: Mutex<Option<(Instant, String)>> = Mutex::new(None);
 
 /// Watches an operation until it is dropped. The library does not say whether a call waits for a leader or runs a long statement,
 /// so another thread asks the members.
-pub(crate) struct LeaderWatch;
+pub struct LeaderWatch;
 
 impl LeaderWatch {
-    pub(crate) fn start(addresses: &str) -> Self {
+    pub fn start(addresses: &str) -> Self {
         static THREAD: Once = Once::new();
         THREAD.call_once(|| {
             if io::stderr().is_terminal() {
@@ -51,7 +52,8 @@ fn watch() {
             continue;
         };
         let leader = client(&addresses, PATIENCE_MS).and_then(|client| Ok(client.leader()?));
-        if leader.is_err_and(|failure| failure.is_temporary()) && watched().is_some_and(|(current, _)| current == began)
+        if leader.is_err_and(|failure| failure.is_unanswered())
+            && watched().is_some_and(|(current, _)| current == began)
         {
             warn(&format!(
                 "Waiting for a leader at {addresses}. Ctrl-C cancels; --timeout limits the wait."

@@ -6,7 +6,7 @@ use crate::sql::words;
 pub(crate) type Place = Option<(String, usize)>;
 
 #[derive(Default)]
-pub(crate) struct Applied {
+pub struct Applied {
     committed: usize,
     /// Statements of the open transaction.
     open: usize,
@@ -15,17 +15,17 @@ pub(crate) struct Applied {
     /// The savepoints of the open transaction, each with the value of `open` after it.
     savepoints: Vec<(String, usize)>,
     /// The innermost file in which the script failed.
-    pub(crate) failed_in: Option<String>,
+    pub failed_in: Option<String>,
 }
 
 impl Applied {
     /// Notes that the next statement begins a transaction.
-    pub(crate) fn begin(&mut self, place: Place) {
+    pub fn begin(&mut self, place: Place) {
         self.began = Some(place);
     }
 
     /// Counts a successful statement. `inside` says whether a transaction is open after it.
-    pub(crate) fn count(&mut self, sql: &str, inside: bool) {
+    pub fn count(&mut self, sql: &str, inside: bool) {
         self.open += 1;
         let verb = words(sql).next().unwrap_or_default();
         let name = || words(sql).last().unwrap_or_default();
@@ -48,23 +48,23 @@ impl Applied {
     }
 
     /// Counts successful statements that change rows inside a transaction.
-    pub(crate) fn count_changes(&mut self, count: usize) {
+    pub fn count_changes(&mut self, count: usize) {
         self.open += count;
     }
 
     /// Forgets the open transaction.
-    pub(crate) fn end_transaction(&mut self) {
+    pub fn end_transaction(&mut self) {
         (self.open, self.began) = (0, None);
         self.savepoints.clear();
     }
 
     /// Where the script began the transaction that is still open.
-    pub(crate) fn open_transaction(&self) -> Option<&Place> {
+    pub fn open_transaction(&self) -> Option<&Place> {
         self.began.as_ref()
     }
 
     /// The end of an error message. `unknown`: the failed statement may have been applied.
-    pub(crate) fn summary(&self, unknown: bool) -> String {
+    pub fn summary(&self, unknown: bool) -> String {
         let committed = match self.committed {
             0 => String::new(),
             1 => "; the statement before it was applied".to_owned(),

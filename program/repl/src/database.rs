@@ -3,26 +3,25 @@
 use std::time::{Duration, Instant};
 
 use dqlitepy::Connection as Session;
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_connect::{self as connect, Connection, LeaderWatch, Paths};
 use dqlitepy_folder::CATALOG;
-
-use crate::connect::{self, Connection, LeaderWatch, Paths};
-use crate::failure::{Failure, Result};
 
 /// How long `.open` assumes that a cluster still has no catalog. Asking lists all databases, which a script that opens thousands
 /// of them cannot afford each time.
 const NO_CATALOG_FOR: Duration = Duration::from_secs(1);
 
-pub(crate) struct Database {
-    pub(crate) name: String,
+pub struct Database {
+    pub name: String,
     /// Its path if it has one, or else its name.
-    pub(crate) label: String,
+    pub label: String,
     /// When the cluster was found to have no catalog.
     lacked_catalog: Option<Instant>,
 }
 
 impl Database {
     /// Opens another database of the same cluster, like `open`.
-    pub(crate) fn open_next(
+    pub fn open_next(
         &self,
         connection: &Connection,
         cluster: &str,
@@ -40,7 +39,7 @@ impl Database {
 }
 
 /// `cluster` is the CLUSTER argument.
-pub(crate) fn open(connection: &Connection, cluster: &str, given: &str, create: bool) -> Result<(Database, Session)> {
+pub fn open(connection: &Connection, cluster: &str, given: &str, create: bool) -> Result<(Database, Session)> {
     let _watch = LeaderWatch::start(&connection.addresses);
     let names = connection.database_names()?;
     let is_name = names.iter().any(|name| name == given);

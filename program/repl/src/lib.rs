@@ -1,8 +1,13 @@
 //! Runs SQL and dot commands, from a prompt or a script.
 
+#![forbid(unsafe_code)]
+
 mod applied;
-pub(crate) mod database;
-pub(crate) mod dot;
-pub(crate) mod prompt;
-pub(crate) mod script;
-pub(crate) mod shell;
+pub mod database;
+pub mod dot;
+pub mod prompt;
+pub mod script;
+pub mod shell;
+mod sql;
+
+pub use sql::Source;

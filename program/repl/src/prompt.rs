@@ -7,6 +7,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::output::for_terminal;
+use dqlitepy_base::terminal::{self, Running};
 use rustyline::completion::Completer;
 use rustyline::error::ReadlineError;
 use rustyline::highlight::Highlighter;
@@ -18,16 +21,13 @@ use rustyline::{
     RepeatCount,
 };
 
-use crate::failure::{Failure, Result};
-use crate::output::for_terminal;
-use crate::repl::dot;
-use crate::repl::script::{self, Flow};
-use crate::repl::shell::Shell;
+use crate::dot;
+use crate::script::{self, Flow};
+use crate::shell::Shell;
 use crate::sql::{Splitter, Statement};
-use crate::terminal::{self, Running};
 
 /// Runs what the user types until the end. The result is the exit code.
-pub(crate) fn run(shell: &mut Shell) -> Result<i32> {
+pub fn run(shell: &mut Shell) -> Result<i32> {
     let failed = |error: ReadlineError| Failure::new(format!("the terminal: {error}"));
     let config = Config::builder()
         .max_history_size(10_000)
@@ -74,7 +74,7 @@ pub(crate) fn run(shell: &mut Shell) -> Result<i32> {
             Ok(Flow::Continue) => {}
             Err(failure) => {
                 show(&failure);
-                refresh &= !failure.is_interrupt() && !failure.is_temporary();
+                refresh &= !failure.is_interrupt() && !failure.is_unanswered();
             }
         }
     }

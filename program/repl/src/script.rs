@@ -1,10 +1,11 @@
 //! Runs SQL and dot commands from files, pipes and arguments, and reports the place of an error and what was kept.
 
-use crate::failure::{Failure, Result};
-use crate::repl::dot::{self, Next};
-use crate::repl::shell::Shell;
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::terminal::{Running, is_interrupted, warn};
+
+use crate::dot::{self, Next};
+use crate::shell::Shell;
 use crate::sql::{self, Source, Splitter, Statement, only_changes_rows};
-use crate::terminal::{Running, is_interrupted, warn};
 
 /// How deep scripts may read scripts.
 const DEPTH: usize = 25;
@@ -15,13 +16,13 @@ const BATCH: usize = 64 << 10;
 
 /// Whether the program continues after a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Flow {
+pub enum Flow {
     Continue,
     Exit(i32),
 }
 
 /// Runs a line that begins with a dot, including the script that `.read` names.
-pub(crate) fn run_dot_command(shell: &mut Shell, line: &str) -> Result<Flow> {
+pub fn run_dot_command(shell: &mut Shell, line: &str) -> Result<Flow> {
     Ok(match dot::run(shell, line)? {
         Next::Continue => Flow::Continue,
         Next::Exit(code) => Flow::Exit(code),
@@ -34,7 +35,7 @@ pub(crate) fn run_dot_command(shell: &mut Shell, line: &str) -> Result<Flow> {
 }
 
 /// Runs the arguments of the command line as one script.
-pub(crate) fn run_arguments(shell: &mut Shell, arguments: &[String]) -> Result<Flow> {
+pub fn run_arguments(shell: &mut Shell, arguments: &[String]) -> Result<Flow> {
     enter(shell, |shell| {
         for text in arguments {
             let mut once = Some(text.as_bytes().to_vec());
@@ -47,7 +48,7 @@ pub(crate) fn run_arguments(shell: &mut Shell, arguments: &[String]) -> Result<F
 }
 
 /// Runs a script to its end, or to its first error.
-pub(crate) fn run(shell: &mut Shell, mut source: Source) -> Result<Flow> {
+pub fn run(shell: &mut Shell, mut source: Source) -> Result<Flow> {
     let name = source.name().to_owned();
     enter(shell, |shell| Script::new(shell, Some(&name)).run(|| source.next()))
 }
@@ -238,7 +239,7 @@ impl<'a> Script<'a> {
     fn fail(&mut self, mut failure: Failure, line: usize) -> Result<()> {
         // The library reports an interruption inside a transaction as the loss of that transaction.
         if is_interrupted() && failure.exit_code() == 1 {
-            failure.kind = Failure::interrupted().kind;
+            failure.cause = Failure::interrupted().cause;
         }
         let message = format!("{}{failure}", self.place(line));
         if self.shell.bail || failure.is_interrupt() || failure.is_closed() {

@@ -4,42 +4,42 @@ use std::io;
 use std::time::Instant;
 
 use dqlitepy::{Connection as Session, InterruptHandle, Rows};
+use dqlitepy_base::failure::{Failure, Result, output_failed};
+use dqlitepy_base::output::{Format, Mode, Printer};
+use dqlitepy_base::terminal::{Running, Sink, is_interactive, is_interrupted};
+use dqlitepy_connect::{Connection, LeaderWatch, text_rows};
 
-use crate::connect::{Connection, LeaderWatch, text_rows};
-use crate::failure::{Failure, Result, output_failed};
-use crate::output::{Format, Mode, Printer};
-use crate::repl::applied::Applied;
-use crate::repl::database::Database;
+use crate::applied::Applied;
+use crate::database::Database;
 use crate::sql::{may_have_rows, words};
-use crate::terminal::{Running, Sink, is_interactive, is_interrupted};
 
-pub(crate) struct Shell {
-    pub(crate) connection: Connection,
+pub struct Shell {
+    pub connection: Connection,
     /// The CLUSTER argument.
-    pub(crate) cluster: String,
-    pub(crate) database: Database,
-    pub(crate) session: Session,
-    pub(crate) format: Format,
+    pub cluster: String,
+    pub database: Database,
+    pub session: Session,
+    pub format: Format,
     /// The destination of all output (.output), and that of the next command's (.once).
-    pub(crate) output: Option<Sink>,
-    pub(crate) once: Option<Sink>,
-    pub(crate) timer: bool,
-    pub(crate) changes: bool,
-    pub(crate) echo: bool,
+    pub output: Option<Sink>,
+    pub once: Option<Sink>,
+    pub timer: bool,
+    pub changes: bool,
+    pub echo: bool,
     /// Whether a script ends at its first error.
-    pub(crate) bail: bool,
+    pub bail: bool,
     /// The nesting depth of running scripts.
-    pub(crate) depth: usize,
+    pub depth: usize,
     /// Something failed without ending the script.
-    pub(crate) failed: bool,
-    pub(crate) applied: Applied,
-    pub(crate) readonly: bool,
+    pub failed: bool,
+    pub applied: Applied,
+    pub readonly: bool,
     /// The session of the last .await, and the version of the database that it saw.
-    pub(crate) awaited: Option<(InterruptHandle, u64)>,
+    pub awaited: Option<(InterruptHandle, u64)>,
 }
 
 impl Shell {
-    pub(crate) fn new(connection: Connection, cluster: String, database: Database, session: Session) -> Self {
+    pub fn new(connection: Connection, cluster: String, database: Database, session: Session) -> Self {
         let mut format = Format::new();
         if is_interactive() {
             format.set_mode(Mode::Box);
@@ -67,7 +67,7 @@ impl Shell {
     }
 
     /// Runs one statement and writes its rows.
-    pub(crate) fn statement(&mut self, sql: &str) -> Result<()> {
+    pub fn statement(&mut self, sql: &str) -> Result<()> {
         let began = Instant::now();
         let watch = LeaderWatch::start(&self.connection.addresses);
         if self.readonly {
@@ -107,7 +107,7 @@ impl Shell {
     }
 
     /// Refuses a command that changes something, if the program was started with --readonly.
-    pub(crate) fn check_writable(&self, command: &str) -> Result<()> {
+    pub fn check_writable(&self, command: &str) -> Result<()> {
         match self.readonly {
             true => Err(Failure::new(format!("{command} is not allowed with --readonly"))),
             false => Ok(()),
@@ -120,7 +120,7 @@ impl Shell {
     }
 
     /// Calls `write` with the current destination of output. A file gets its final name only if that succeeds.
-    pub(crate) fn write<T>(&mut self, write: impl FnOnce(&Session, &Format, &mut Sink) -> Result<T>) -> Result<T> {
+    pub fn write<T>(&mut self, write: impl FnOnce(&Session, &Format, &mut Sink) -> Result<T>) -> Result<T> {
         let stays = self.once.is_none() && self.output.is_some();
         let sink = self.once.take().or_else(|| self.output.take());
         let mut sink = sink.unwrap_or_else(Sink::standard);
@@ -137,12 +137,12 @@ impl Shell {
         written.and_then(|value| finished.map(|()| value))
     }
 
-    pub(crate) fn write_text(&mut self, text: &str) -> Result<()> {
+    pub fn write_text(&mut self, text: &str) -> Result<()> {
         self.write(|_, _, sink| io::Write::write_all(sink, text.as_bytes()).map_err(|error| output_failed(&error)))
     }
 
     /// The first column of a short result, as texts.
-    pub(crate) fn texts(&self, sql: &str) -> Result<Vec<String>> {
+    pub fn texts(&self, sql: &str) -> Result<Vec<String>> {
         let rows = text_rows(&self.session, sql)?;
         Ok(rows.into_iter().filter_map(|row| row.into_iter().next()).collect())
     }

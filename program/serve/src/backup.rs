@@ -21,14 +21,13 @@ use dqlitepy_backup::restore::founding::{FirstStart, Member};
 use dqlitepy_backup::restore::successor::{self, Waiting};
 use dqlitepy_backup::store;
 use dqlitepy_backup::temporary;
+use dqlitepy_backup::time_arguments::{parse_date, parse_duration};
 use dqlitepy_backup::writing::job::{Job, Target};
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::terminal::notify;
+use dqlitepy_common::secret::Secret;
+use dqlitepy_connect::{self as connect, Connect};
 use signal_hook::consts::{SIGINT, SIGTERM};
-
-use super::time_arguments::{parse_date, parse_duration};
-use crate::connect::{self, Connect};
-use crate::failure::{Failure, Result};
-use crate::secret::Secret;
-use crate::terminal::{notify, say};
 
 const BACKUP_TIMEOUT_MS: u32 = 30_000;
 const RESTORE_TIMEOUT_MS: u32 = 600_000;
@@ -38,7 +37,7 @@ const LONE_STOP_WITHIN: Duration = Duration::from_secs(25);
 const ASK_OTHERS_WITHIN: Duration = Duration::from_secs(5);
 
 #[derive(Args, Debug)]
-pub(crate) struct NodeOptions {
+pub struct NodeOptions {
     /// Back up all databases continuously to a folder, or to a bucket such as s3://BUCKET/PREFIX. One of the members with this option does it
     #[arg(long, value_name = "STORE", env = "DQLITEPY_BACKUP", help_heading = "Backup")]
     backup: Option<String>,
@@ -96,12 +95,12 @@ pub(crate) struct NodeOptions {
 }
 
 impl NodeOptions {
-    pub(crate) fn restores(&self) -> bool {
+    pub fn restores(&self) -> bool {
         self.restore_from.is_some()
     }
 
     /// Returns the stores that are folders, and the file with the secret key.
-    pub(crate) fn local_paths(&self) -> Vec<std::path::PathBuf> {
+    pub fn local_paths(&self) -> Vec<std::path::PathBuf> {
         let identity = self.restore_identity.as_ref().map(Secret::expose);
         let names = [self.backup.as_deref(), self.restore_from.as_deref(), identity];
         names
@@ -132,7 +131,6 @@ pub(crate) struct NodeBackup {
 impl NodeBackup {
     /// Checks the options. Must be called before the node is created.
     pub(crate) fn prepare(options: &NodeOptions, directory: &str, address: &str, cluster: &str) -> Result<Self> {
-        super::wiring::install();
         temporary::use_data_directory(directory);
         let job = options.backup.as_ref().map(|store| -> Result<_> {
             let target = Target {
@@ -271,7 +269,7 @@ impl NodeBackup {
                 registered.map_err(|error| Failure::new(format!("listening for signals: {error}")))?;
             }
             if let Some(warning) = store::location_warning(&*job.target.store) {
-                say("warning", &warning);
+                log::warn!("{warning}");
             }
             let address = self.address.clone();
             let watch = watch_age(Arc::clone(&job.metrics))?;
@@ -324,7 +322,7 @@ impl NodeBackup {
             .tasks
             .is_some_and(|(task, _)| !task.finish(|| began.elapsed() > STOP_WITHIN))
         {
-            say("warning", "the last changes could not be stored in the backup in time");
+            log::warn!("the last changes could not be stored in the backup in time");
         }
     }
 }

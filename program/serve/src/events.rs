@@ -5,12 +5,11 @@ use std::sync::mpsc::{self, Receiver};
 use std::thread;
 
 use dqlitepy::{LogLevel, set_log_callback};
+use dqlitepy_base::failure::{Failure, Result};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use super::service::Service;
-use crate::failure::{Failure, Result};
-use crate::terminal::say;
 
 /// The first signal asks the service to stop. The second one ends the process, whatever it is doing.
 pub(super) fn listen(service: Arc<Service>) -> Result<Receiver<()>> {
@@ -37,20 +36,20 @@ pub(super) fn listen(service: Arc<Service>) -> Result<Receiver<()>> {
 }
 
 /// Writes the library's log to stderr, and calls `wake` after each error, because the node may have failed.
-pub(crate) fn forward_log(wake: impl Fn() + Send + Sync + 'static) -> Result<()> {
+pub fn forward_log(wake: impl Fn() + Send + Sync + 'static) -> Result<()> {
     Ok(set_log_callback(move |level, message| {
-        say(name(level), message);
+        log::log!(level_of(level), "{message}");
         if level == LogLevel::Error {
             wake();
         }
     })?)
 }
 
-fn name(level: LogLevel) -> &'static str {
+fn level_of(level: LogLevel) -> log::Level {
     match level {
-        LogLevel::Debug => "debug",
-        LogLevel::Info => "info",
-        LogLevel::Warn => "warning",
-        LogLevel::Error => "error",
+        LogLevel::Debug => log::Level::Debug,
+        LogLevel::Info => log::Level::Info,
+        LogLevel::Warn => log::Level::Warn,
+        LogLevel::Error => log::Level::Error,
     }
 }

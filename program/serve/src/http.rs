@@ -8,10 +8,11 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::terminal::log_metrics;
+
 use super::service::{Service, lock};
 use super::status::StatusPage;
-use crate::failure::{Failure, Result};
-use crate::terminal::log_metrics;
 
 /// Connections that may wait for their request. A further one closes the oldest, so that idle ones cannot block a probe.
 const WAITING: usize = 64;

@@ -1,5 +1,8 @@
 //! `dqlitepy serve`: runs a node as a service.
 
+#![forbid(unsafe_code)]
+
+mod backup;
 mod events;
 mod http;
 mod options;
@@ -10,17 +13,18 @@ mod status;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::failure::Result;
-pub(crate) use events::forward_log;
-pub(crate) use options::{Serve, ServerOptions, StorageMode};
-pub(crate) use server::Server;
-pub(crate) use service::{Service, lock};
+use dqlitepy_base::failure::Result;
+
+pub use events::forward_log;
+pub use options::{Serve, ServerOptions, StorageMode};
+pub use server::Server;
+pub use service::{Service, lock};
 
 /// How often the node's state is checked, in case the log has dropped the message about its failure.
 const CHECK: Duration = Duration::from_secs(10);
 
 /// Runs a node until a signal ends it, or until it fails.
-pub(crate) fn serve(options: &Serve) -> Result<i32> {
+pub fn serve(options: &Serve) -> Result<i32> {
     let mut server = Server::new(&options.directory, &options.node)?;
     let events = events::listen(Arc::clone(&server.service))?;
     if server.start()? {

@@ -6,23 +6,22 @@ use std::net::UdpSocket;
 use clap::{Args, ValueEnum};
 use dqlitepy::{Bootstrap, Storage};
 use dqlitepy_common::secret::Secret;
-
-use crate::connect::SECRET_VARIABLE;
+use dqlitepy_connect::SECRET_VARIABLE;
 
 #[derive(Args, Debug)]
-pub(crate) struct Serve {
+pub struct Serve {
     /// The node's data directory, created if it is missing
     #[arg(value_name = "DIR", env = "DQLITEPY_DIR")]
-    pub(crate) directory: String,
+    pub directory: String,
     #[command(flatten)]
-    pub(crate) node: ServerOptions,
+    pub node: ServerOptions,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct ServerOptions {
+pub struct ServerOptions {
     /// Address at which other nodes and clients reach this node ("10.0.0.1:9001") [default: the one that the directory knows]
     #[arg(long, env = "DQLITEPY_ADDRESS")]
-    pub(crate) address: Option<String>,
+    pub address: Option<String>,
     /// The members of a new cluster, or of one to join: the same list for each of them
     #[arg(
         long,
@@ -31,51 +30,51 @@ pub(crate) struct ServerOptions {
         default_value = "",
         hide_default_value = true
     )]
-    pub(crate) cluster: String,
+    pub cluster: String,
     /// Use mutual TLS with the file of `dqlitepy secret`; the same for each member
     #[arg(long, value_name = "FILE", env = SECRET_VARIABLE)]
-    pub(crate) tls_secret: Option<Secret>,
+    pub tls_secret: Option<Secret>,
     /// When a node with an empty directory creates a cluster; use "unanimous" on several hosts
     #[arg(long, value_name = "MODE", env = "DQLITEPY_BOOTSTRAP", default_value = "auto")]
-    pub(crate) bootstrap: BootstrapMode,
+    pub bootstrap: BootstrapMode,
     /// Join only the cluster with this id, and refuse data of any other one
     #[arg(long, value_name = "ID", env = "DQLITEPY_CLUSTER_ID")]
-    pub(crate) cluster_id: Option<String>,
+    pub cluster_id: Option<String>,
     /// Address to listen on, if it is another one; ":9001" means every interface
     #[arg(long, value_name = "ADDRESS", env = "DQLITEPY_BIND", value_parser = listening_address)]
-    pub(crate) bind: Option<String>,
+    pub bind: Option<String>,
     /// The node's id [default: the one generated from its address]
     #[arg(long, env = "DQLITEPY_ID")]
-    pub(crate) id: Option<u64>,
+    pub id: Option<u64>,
     /// How many members vote; the same for each of them [default: 3]
     #[arg(long, env = "DQLITEPY_VOTERS")]
-    pub(crate) voters: Option<u32>,
+    pub voters: Option<u32>,
     /// How many further members hold the data; the same for each of them [default: 3]
     #[arg(long, env = "DQLITEPY_STANDBYS")]
-    pub(crate) standbys: Option<u32>,
+    pub standbys: Option<u32>,
     /// Nodes that can fail together have the same number [default: 0]
     #[arg(long, env = "DQLITEPY_FAILURE_DOMAIN")]
-    pub(crate) failure_domain: Option<u64>,
+    pub failure_domain: Option<u64>,
     /// Take the leadership whenever another member has led for a minute
     #[arg(long, env = "DQLITEPY_PREFERRED_LEADER", value_parser = clap::builder::BoolishValueParser::new())]
-    pub(crate) preferred_leader: bool,
+    pub preferred_leader: bool,
     /// Memory limit of the node, in MiB or as a size such as 2G [default: that of the cgroup]
     #[arg(long, value_name = "MIB", env = "DQLITEPY_MEMORY_LIMIT_MB")]
-    pub(crate) memory_limit_mb: Option<u64>,
+    pub memory_limit_mb: Option<u64>,
     /// Where the node keeps its databases [default: as the directory does; memory for a new one]
     #[arg(long, value_name = "MODE", env = "DQLITEPY_STORAGE")]
-    pub(crate) storage: Option<StorageMode>,
+    pub storage: Option<StorageMode>,
     /// End sessions whose transaction is idle for this time; the same for each member [default: never]
     #[arg(long, value_name = "MS", env = "DQLITEPY_IDLE_TRANSACTION_TIMEOUT_MS")]
-    pub(crate) idle_transaction_timeout_ms: Option<u32>,
+    pub idle_transaction_timeout_ms: Option<u32>,
     /// Log statements that take at least this time, without their values [default: none]
     #[arg(long, value_name = "MS", env = "DQLITEPY_SLOW_STATEMENT_MS")]
-    pub(crate) slow_statement_ms: Option<u32>,
+    pub slow_statement_ms: Option<u32>,
     /// Serve a status page, /metrics, /livez, /healthz, /readyz and /active by HTTP: a port, which listens on loopback only, or an address
     #[arg(long, value_name = "PORT", env = "DQLITEPY_HTTP", value_parser = listening_address)]
-    pub(crate) http: Option<String>,
+    pub http: Option<String>,
     #[command(flatten)]
-    pub(crate) backup: crate::commands::backup::NodeOptions,
+    pub backup: crate::backup::NodeOptions,
 }
 
 /// Completes ":PORT" to the address of every interface, which includes IPv6 if the kernel has it.
@@ -88,7 +87,7 @@ fn listening_address(text: &str) -> Result<String, Infallible> {
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-pub(crate) enum BootstrapMode {
+pub enum BootstrapMode {
     /// The first node of the list does, unless another one answers that it belongs to a cluster
     Auto,
     /// The first node of the list does, when all others have answered that they are empty
@@ -111,7 +110,7 @@ impl From<BootstrapMode> for Bootstrap {
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-pub(crate) enum StorageMode {
+pub enum StorageMode {
     /// All of them in memory
     Memory,
     /// In the data directory, with memory as a cache; go-dqlite and 0.2 cannot open such a directory

@@ -7,14 +7,14 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use dqlitepy::{LeaderPriority, Node, NodeState, Probe, generate_node_id};
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::terminal::notify;
 
 use super::http;
 use super::options::ServerOptions;
 use super::service::{Hold, Service, failure_of, is_in};
 use super::status::StatusPage;
-use crate::commands::backup::NodeBackup;
-use crate::failure::{Failure, Result};
-use crate::terminal::{notify, say};
+use crate::backup::NodeBackup;
 
 /// The time after which a start logs what it waits for.
 const START: Duration = Duration::from_secs(2);
@@ -25,14 +25,14 @@ const EXTEND_US: u32 = 60_000_000;
 /// How often a thread that waits for a call checks whether to interrupt it.
 const POLL: Duration = Duration::from_millis(100);
 
-pub(crate) struct Server<'a> {
-    pub(crate) node: Arc<Node>,
-    pub(crate) service: Arc<Service>,
-    pub(crate) address: String,
+pub struct Server<'a> {
+    pub node: Arc<Node>,
+    pub service: Arc<Service>,
+    pub address: String,
     /// How long a new node that is refused the store of its backup stays unready before its start fails.
-    pub(crate) patience: Duration,
+    pub patience: Duration,
     /// A load balancer on another host asks /active.
-    pub(crate) has_balancer: bool,
+    pub has_balancer: bool,
     directory: &'a str,
     options: &'a ServerOptions,
     backup: NodeBackup,
@@ -41,10 +41,10 @@ pub(crate) struct Server<'a> {
 
 impl<'a> Server<'a> {
     /// Checks the options and creates the node, without starting it.
-    pub(crate) fn new(directory: &'a str, options: &'a ServerOptions) -> Result<Self> {
+    pub fn new(directory: &'a str, options: &'a ServerOptions) -> Result<Self> {
         let address = address(directory, options)?;
         if let Some(secret) = &options.tls_secret {
-            crate::connect::tls_files::install_secret(secret, directory.as_ref())?;
+            dqlitepy_connect::tls_files::install_secret(secret, directory.as_ref())?;
         }
         let backup = NodeBackup::prepare(&options.backup, directory, &address, &options.cluster)?;
         let node = Arc::new(create(directory, options, &address)?);
@@ -65,7 +65,7 @@ impl<'a> Server<'a> {
     }
 
     /// Starts the HTTP pages, the node and the backup. Returns false if a signal or a failure of the node came first.
-    pub(crate) fn start(&mut self) -> Result<bool> {
+    pub fn start(&mut self) -> Result<bool> {
         // Before the start, which may wait for other members for a long time: the probes say so meanwhile.
         if let Some(place) = &self.options.http {
             let status = StatusPage::start(
@@ -79,7 +79,7 @@ impl<'a> Server<'a> {
             let pages = format!(
                 "HTTP: http://{at}/metrics, /livez, /healthz, /readyz and /active; the status page is http://{at}/"
             );
-            say("info", &pages);
+            log::info!("{pages}");
             if self.has_balancer && place.parse::<u16>().is_ok() {
                 self.open_for_balancer(at.port());
             }
@@ -88,7 +88,7 @@ impl<'a> Server<'a> {
         let held = RefCell::new(None::<(String, Hold)>);
         let waiting = |reason: &str| {
             if held.borrow().as_ref().is_none_or(|(known, _)| known != reason) {
-                say("warning", reason);
+                log::warn!("{reason}");
                 held.replace(Some((reason.to_owned(), self.service.hold(reason))));
             }
             notify(&format!("EXTEND_TIMEOUT_USEC={EXTEND_US}\nSTATUS={reason}"));
@@ -110,22 +110,19 @@ impl<'a> Server<'a> {
         let host = self.address.rsplit_once(':').map(|(host, _)| host);
         if let Some(host) = host.filter(|host| !["127.0.0.1", "localhost"].contains(host)) {
             match http::open(&format!("{host}:{port}"), Arc::clone(&self.service), None) {
-                Ok(at) => say("info", &format!("a load balancer can ask http://{at}/active")),
-                Err(failure) => say(
-                    "warning",
-                    &format!("other hosts reach /active only with --http 0.0.0.0:{port} ({failure})"),
-                ),
+                Ok(at) => log::info!("a load balancer can ask http://{at}/active"),
+                Err(failure) => log::warn!("other hosts reach /active only with --http 0.0.0.0:{port} ({failure})"),
             }
         }
     }
 
     /// Ends the backup. Fails unless the last commit is in the store, or another member continues the backup.
-    pub(crate) fn finish_backup(&mut self) -> Result<()> {
+    pub fn finish_backup(&mut self) -> Result<()> {
         self.backup.finish()
     }
 
     /// Tells the readiness probe, systemd and the log that the start is complete.
-    pub(crate) fn announce(&mut self) -> Result<()> {
+    pub fn announce(&mut self) -> Result<()> {
         self.starting = None;
         notify("READY=1\nSTATUS=the node serves");
         let cluster = if self.node.status()?.founded {
@@ -134,12 +131,12 @@ impl<'a> Server<'a> {
             ""
         };
         let serves = format!("the node at {} serves {}{cluster}", self.address, self.directory);
-        say("info", &serves);
+        log::info!("{serves}");
         Ok(())
     }
 
     /// Ends the backup, hands the leadership over and stops the node. Returns an error if the node has failed.
-    pub(crate) fn stop(self) -> Result<i32> {
+    pub fn stop(self) -> Result<i32> {
         self.backup.stop();
         stop(&self.node)
     }
@@ -214,7 +211,7 @@ fn start(node: &Node, service: &Service) -> Result<bool> {
         // The start goes on in the background; starting again waits for it.
         let waiting = match call_unless(node, Node::launch, || service.is_stopping()) {
             _ if service.is_stopping() => return Ok(false),
-            Err(failure) if failure.is_temporary() => failure,
+            Err(failure) if failure.is_unanswered() => failure,
             done => return done.map(|()| true),
         };
         let is_loading = !waiting.lacks_other_nodes();
@@ -223,12 +220,12 @@ fn start(node: &Node, service: &Service) -> Result<bool> {
             let seconds = began.elapsed().as_secs();
             // The library's message speaks of a deadline, which is only this loop's interval.
             match is_loading {
-                true => say("info", &format!("the node is still loading its data after {seconds} s")),
+                true => log::info!("the node is still loading its data after {seconds} s"),
                 false if is_in(node, NodeState::Joining) => {
                     let advice = "check that the members of --cluster run, and that this host reaches their ports";
-                    say("warning", &format!("{}. What to do: {advice}", waiting.message));
+                    log::warn!("{}. What to do: {advice}", waiting.message);
                 }
-                false => say("warning", &waiting.message),
+                false => log::warn!("{waiting}"),
             }
         }
         match is_loading {
@@ -243,11 +240,11 @@ fn start(node: &Node, service: &Service) -> Result<bool> {
 fn stop(node: &Node) -> Result<i32> {
     notify("STOPPING=1\nSTATUS=handing over");
     if is_in(node, NodeState::Running) {
-        say("info", "stopping: another member takes over first, if there is one");
+        log::info!("stopping: another member takes over first, if there is one");
         // A handover would wait for a leader until its deadline, and the others may be stopping too.
         match call_unless(node, Node::handover, || node.probe(Probe::Member).is_err()) {
-            Err(failure) if failure.is_interrupt() => say("warning", "no handover, because there is no leader"),
-            Err(failure) => say("warning", &failure.message),
+            Err(failure) if failure.is_interrupt() => log::warn!("no handover, because there is no leader"),
+            Err(failure) => log::warn!("{failure}"),
             Ok(()) => {}
         }
     }
@@ -258,7 +255,7 @@ fn stop(node: &Node) -> Result<i32> {
         node.shut_down()
     };
     failure.map_or_else(|| Ok(stopped?), Err)?;
-    say("info", "stopped");
+    log::info!("stopped");
     Ok(0)
 }
 

@@ -4,13 +4,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use dqlitepy::{MetricsFormat, Node, NodeState, Probe};
-
-use crate::failure::{Failure, Result};
+use dqlitepy_base::failure::{Failure, Result};
 
 type Metrics = Box<dyn Fn() -> String + Send + Sync>;
 type ProgramProbe = Box<dyn Fn() -> Result<()> + Send + Sync>;
 
-pub(crate) struct Service {
+pub struct Service {
     /// A weak reference, because the HTTP threads never end and must not keep the node alive.
     node: Weak<Node>,
     stopping: AtomicBool,
@@ -21,7 +20,7 @@ pub(crate) struct Service {
 }
 
 /// Keeps the service from being ready until it is dropped.
-pub(crate) struct Hold {
+pub struct Hold {
     service: Arc<Service>,
     reason: String,
 }
@@ -47,7 +46,7 @@ impl Service {
         !lock(&self.holds).is_empty()
     }
 
-    pub(crate) fn hold(self: &Arc<Self>, reason: &str) -> Hold {
+    pub fn hold(self: &Arc<Self>, reason: &str) -> Hold {
         lock(&self.holds).push(reason.to_owned());
         Hold {
             service: Arc::clone(self),
@@ -56,12 +55,12 @@ impl Service {
     }
 
     /// Appends the text that `source` returns to every answer of /metrics.
-    pub(crate) fn add_metrics(&self, source: impl Fn() -> String + Send + Sync + 'static) {
+    pub fn add_metrics(&self, source: impl Fn() -> String + Send + Sync + 'static) {
         lock(&self.metrics).push(Box::new(source));
     }
 
     /// Sets what /active asks.
-    pub(crate) fn set_program_probe(&self, probe: impl Fn() -> Result<()> + Send + Sync + 'static) {
+    pub fn set_program_probe(&self, probe: impl Fn() -> Result<()> + Send + Sync + 'static) {
         let _ = self.program.set(Box::new(probe));
     }
 
@@ -72,17 +71,17 @@ impl Service {
             .ok_or_else(|| Failure::new("this node runs no program"))?()
     }
 
-    pub(crate) fn begin_stopping(&self) {
+    pub fn begin_stopping(&self) {
         self.stopping.store(true, Ordering::Release);
     }
 
     /// Whether a signal has come or the node has failed.
-    pub(crate) fn is_stopping(&self) -> bool {
+    pub fn is_stopping(&self) -> bool {
         self.stopping.load(Ordering::Acquire) || self.failure().is_some()
     }
 
     /// Why the node has failed, if it has.
-    pub(crate) fn failure(&self) -> Option<Failure> {
+    pub fn failure(&self) -> Option<Failure> {
         failure_of(&*self.node.upgrade()?)
     }
 
@@ -98,7 +97,7 @@ impl Service {
     }
 
     /// The membership probe. Returns the leader's address.
-    pub(crate) fn member(&self) -> Result<String> {
+    pub fn member(&self) -> Result<String> {
         Ok(self.node.upgrade().ok_or_else(stopping)?.probe(Probe::Member)?)
     }
 
@@ -150,6 +149,6 @@ fn stopping() -> Failure {
 }
 
 /// Locks a mutex even if it is poisoned: the lists stay valid after a panic.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,7 +1,7 @@
 //! Simulates the hosts of `run --one-instance`, and checks the lease and the fence.
 //!
 //! The decisions of hosts and leaders, and the fences, are the product's. The program's database is history 0. The lease is page 2
-//! of history 1, whose stamp is the token, and `evaluate` stands for the WHERE clauses of program/cli/src/commands/cluster/leases.rs.
+//! of history 1, whose stamp is the token, and `evaluate` stands for the WHERE clauses of program/cluster/src/leases.rs.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

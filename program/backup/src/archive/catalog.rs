@@ -10,13 +10,13 @@ use super::history::{History, State};
 pub use super::scope::PRECISION;
 use super::scope::{self, Scope};
 use crate::clock::Time;
-use crate::failure::{Failure, Result};
 use crate::format::names::{CONTINUED, ClusterId, Format, HistoryId, database_folder, database_name};
 use crate::format::notes::{Note, Notes};
 use crate::moment::Moment;
 use crate::ownership::heartbeat::{self, Coverage};
 use crate::ownership::owners::Succession;
 use crate::store::{PARALLEL, Store, in_parallel};
+use dqlitepy_base::failure::{Cause, Failure, Result};
 
 /// The longest interval between two marks of an idle database, unless there are thousands of databases.
 pub const LONGEST_UNMARKED: Duration = Duration::from_secs(600);
@@ -248,11 +248,14 @@ impl Catalog {
             others.splice(20.., ["and more"]);
         }
         let known = if others.is_empty() { "" } else { "; it has " };
-        Err(Failure::new(format!(
-            "there is no backup of {missing} in {}{known}{}",
-            store.name(),
-            others.join(", ")
-        )))
+        Err(Failure::with_cause(
+            Cause::NoBackup,
+            format!(
+                "there is no backup of {missing} in {}{known}{}",
+                store.name(),
+                others.join(", ")
+            ),
+        ))
     }
 
     /// Returns a warning for each history with writes that the cluster has lost.

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use dqlitepy_base::failure::Result;
+
 use crate::clock::Time;
-use crate::failure::Result;
 use crate::format::names::{EXPIRED, HistoryId, Kind, Mark, Step};
 use crate::store::Store;
 

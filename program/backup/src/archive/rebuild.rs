@@ -7,10 +7,11 @@ use std::panic::resume_unwind;
 use std::sync::mpsc;
 use std::thread;
 
-use crate::failure::{Failure, Result};
+use dqlitepy_base::failure::{Failure, Result};
+
 use crate::format::codec::{Decoded, Identities, StoredFile};
 use crate::format::names::{HistoryId, Kind, PAGE, PageHashes, Step};
-use crate::hooks::Progress;
+use crate::progress::Progress;
 use crate::store::{PARALLEL, Store, in_parallel};
 
 /// Files up to this size are fetched in parallel before they are needed, in batches of `AHEAD` files.

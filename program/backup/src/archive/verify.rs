@@ -1,13 +1,14 @@
 //! Reads all histories of a store and compares their checksums.
 
+use dqlitepy_base::failure::{Cause, Failure, Result};
+
 use super::catalog::Catalog;
 use super::history::History;
 use super::rebuild::Chain;
-use crate::failure::{Failure, Result};
 use crate::format::codec::Identities;
 use crate::format::names::HistoryId;
-use crate::hooks::NewProgress;
 use crate::ownership::owners::Owners;
+use crate::progress::NewProgress;
 use crate::store::Store;
 
 /// The result for one history.
@@ -29,7 +30,10 @@ pub fn all(
 ) -> Result<Vec<Checked>> {
     let catalogs = Catalog::load_all(store, named, &Owners::load(store)?.successions())?;
     if catalogs.is_empty() {
-        return Err(Failure::new(format!("there is no backup in {}", store.name())));
+        return Err(Failure::with_cause(
+            Cause::NoBackup,
+            format!("there is no backup in {}", store.name()),
+        ));
     }
     let mut results = Vec::new();
     for Catalog {

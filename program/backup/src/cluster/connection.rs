@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use dqlitepy::{Client, Connection as Session};
-
-use crate::failure::Result;
+use dqlitepy_base::failure::Result;
+use dqlitepy_connect::{self as connect, milliseconds};
 
 #[derive(Clone, Debug)]
 pub struct Connection {
@@ -19,6 +19,16 @@ pub struct Connection {
 impl Connection {
     pub(crate) fn client(&self) -> Result<Client> {
         client(&self.addresses, self.leader_timeout)
+    }
+}
+
+impl From<connect::Connection> for Connection {
+    fn from(connection: connect::Connection) -> Self {
+        Self {
+            timeout: milliseconds(connection.timeout_ms),
+            leader_timeout: milliseconds(connection.leader_timeout_ms),
+            addresses: connection.addresses,
+        }
     }
 }
 

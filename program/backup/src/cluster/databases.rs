@@ -1,10 +1,10 @@
 //! Lists, opens and deletes the databases of a cluster.
 
 use dqlitepy::{Client, Connection as Session};
+use dqlitepy_base::failure::{Failure, Result};
 use serde_json::Value;
 
 use super::connection::{Connection, text_rows};
-use crate::failure::{Failure, Result};
 use crate::format::names::PAGE;
 
 /// A database in the leader's list. It may be empty, because opening a name is enough to add it to that list.

@@ -6,20 +6,20 @@ use std::io::Read;
 use std::sync::{Mutex, PoisonError};
 
 use dqlitepy::{Connection as Session, ErrorKind, Version};
+use dqlitepy_base::failure::{Cause, Failure, Result};
 
 use super::connection::{Connection, text_rows};
 use super::databases::{self, Listed};
-use crate::failure::{Failure, Result};
 use crate::format::names::{ClusterId, PAGE};
-use crate::hooks::Progress;
 use crate::moment::Moment;
+use crate::progress::Progress;
 use crate::temporary::TemporaryFile;
 
 pub const CLAIM_DATABASE: &str = "dqlitepy-restore-from";
 
 /// The error of a leader that cannot send pages.
 const NO_PAGES: ErrorKind = ErrorKind::Sqlite(12);
-const CORRUPT: ErrorKind = ErrorKind::Sqlite(11);
+const CORRUPT: Cause = Cause::Library(ErrorKind::Sqlite(11));
 
 /// What the leader says about the whole cluster, in one request however many databases there are.
 pub struct Survey {
@@ -178,7 +178,7 @@ impl Remote {
             }
         };
         match text_rows(&session, "SELECT 1") {
-            Err(failure) if failure.kind != CORRUPT => return Err(failure),
+            Err(failure) if failure.cause != CORRUPT => return Err(failure),
             _ => {}
         }
         let survey = self.ask(session.leader()?, asked, memory)?;

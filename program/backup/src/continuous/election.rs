@@ -7,15 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dqlitepy::{Client, Member, Role};
+use dqlitepy_base::failure::{Failure, Result};
 use serde_json::{Value, json};
 
 use super::follow;
 use super::task::{RetryLog, Stop, Task};
 use crate::cluster::connection;
 use crate::cluster::databases::listed_in;
-use crate::failure::{Failure, Result};
 use crate::format::names::ClusterId;
-use crate::hooks::say;
 use crate::moment::Moment;
 use crate::ownership::claim::Standing;
 use crate::ownership::heartbeat::{EXPIRY, LEASE, RENEW_EVERY, read_json};
@@ -196,7 +195,7 @@ impl Candidate {
             let is_member = members.iter().any(|member| member.address == holder);
             if is_member && !self.is_holder_down() {
                 if self.active.take().is_some() {
-                    say("info", &format!("the member at {holder} has taken over the backup"));
+                    log::info!("the member at {holder} has taken over the backup");
                 }
                 return Ok(());
             }
@@ -216,10 +215,7 @@ impl Candidate {
         std::thread::sleep(SETTLE);
         self.read_lease(&members)?;
         if self.holder().is_none() {
-            say(
-                "info",
-                &format!("this member runs the backup to {}", self.job.target.store.name()),
-            );
+            log::info!("this member runs the backup to {}", self.job.target.store.name());
             let job = Arc::clone(&self.job);
             self.active = Some(Task::start(move |stop| follow::run(&job, &stop))?);
         }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use dqlitepy_base::failure::Result;
 use serde_json::Value;
 
 use super::follower::{Follower, Turn};
@@ -18,10 +19,8 @@ use super::upkeep::Allowance;
 use crate::archive::catalog;
 use crate::cluster::databases::{Listed, cannot_list};
 use crate::cluster::source::Survey;
-use crate::failure::Result;
 use crate::format::names::ClusterId;
 use crate::format::paths::{CATALOG, is_generated};
-use crate::hooks::say;
 use crate::moment::Moment;
 use crate::ownership::claim::{Standing, Verdict};
 use crate::ownership::heartbeat::{Coverage, RENEW_EVERY, last_single_backup, note_stop, write_heartbeat};
@@ -117,7 +116,7 @@ pub fn run(job: &Arc<Job>, stop: &Stop) {
     };
     let mut supervisor = match pools() {
         Ok(pools) => Supervisor::new(job, stop, pools),
-        Err(failure) => return say("error", &failure.message),
+        Err(failure) => return log::error!("{failure}"),
     };
     while !stop.is_requested() {
         let began = Moment::now();
@@ -404,10 +403,7 @@ impl Supervisor {
         let is_missing = |followed: &Followed| followed.confirmed.is_none_or(|moment| moment.is_before(stopped));
         let mut is_complete = self.surveyed.is_some_and(|surveyed| !surveyed.is_before(stopped));
         for (database, _) in self.followed.iter().filter(|(_, followed)| is_missing(followed)) {
-            say(
-                "warning",
-                &format!("the last changes of {database} may be missing in the backup"),
-            );
+            log::warn!("the last changes of {database} may be missing in the backup");
             is_complete = false;
         }
         if is_complete {

@@ -6,13 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dqlitepy_base::failure::{Failure, Result};
+
 use super::pool::Pool;
 use super::task::{RetryLog, Stop};
 use super::upkeep::{Allowance, Upkeep};
 use crate::archive::catalog::is_overtaken;
 use crate::cluster::source::Survey;
-use crate::failure::{Failure, Result};
-use crate::hooks::say;
 use crate::moment::Moment;
 use crate::writing::files_first::FILES;
 use crate::writing::job::Job;
@@ -203,12 +203,12 @@ impl Follower {
             Outcome::Current => {}
             Outcome::Replaced => self.upkeep.request_full_copy(),
             Outcome::Deleted => {
-                say("info", &format!("{database} was deleted; its backups stay"));
+                log::info!("{database} was deleted; its backups stay");
                 self.retired = self.writer.take();
             }
             Outcome::WentBack => {
                 let message = format!("the cluster has lost a part of its log; the earlier backups of {database} stay");
-                say("error", &message);
+                log::error!("{message}");
                 self.retired = self.writer.take();
                 return self.begin(origin);
             }
@@ -227,7 +227,7 @@ impl Follower {
             }
             Begun::Nothing { was_deleted, index } => {
                 if was_deleted {
-                    say("info", &format!("{} was deleted; its backups stay", self.database));
+                    log::info!("{} was deleted; its backups stay", self.database);
                 }
                 if self.job.databases.contains(&self.database) {
                     return Err(Failure::new("the cluster has no database of this name or path"));
@@ -243,10 +243,7 @@ impl Follower {
     fn adopt(&mut self, writer: Box<Writer>) {
         let (database, store) = (&self.database, self.job.target.store.name());
         let size = indicatif::BinaryBytes(writer.last().database_bytes());
-        say(
-            "info",
-            &format!("stored a full copy of {database} ({size}) in {store}; its changes follow"),
-        );
+        log::info!("stored a full copy of {database} ({size}) in {store}; its changes follow");
         if let Some(previous) = self.writer.replace(writer) {
             // A later mark would make a damaged history look newer than its replacement.
             self.retired = (!self.upkeep.has_found_damage()).then_some(previous);

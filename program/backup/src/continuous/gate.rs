@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use dqlitepy_base::failure::Result;
+
 use crate::archive::catalog::history_ids;
 use crate::cluster::source::Survey;
-use crate::failure::Result;
 use crate::format::paths::CATALOG;
 use crate::moment::Moment;
 use crate::writing::job::Job;

@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
+use dqlitepy_base::failure::Result;
 use serde_json::{Value, json};
 
 use crate::archive::catalog::{Catalog, damaged_times, gaps, is_only_deletion};
 use crate::clock::Time;
-use crate::failure::Result;
-use crate::hooks::say;
 use crate::ownership::owners::Owners;
 use crate::writing::job::Job;
 
@@ -34,10 +33,7 @@ impl Overview {
     /// the log, because it may name accounts and paths.
     pub fn store(&self) -> Value {
         self.list().unwrap_or_else(|failure| {
-            say(
-                "warning",
-                &format!("the status page cannot list the backups: {failure}"),
-            );
+            log::warn!("the status page cannot list the backups: {failure}");
             json!({ "is_listed": false })
         })
     }

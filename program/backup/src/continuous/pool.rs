@@ -5,8 +5,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{self, Receiver, TryRecvError};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
+use dqlitepy_base::failure::{Failure, Result};
+
 use super::task::spawn;
-use crate::failure::{Failure, Result};
 
 type Work = Box<dyn FnOnce() + Send>;
 

@@ -4,8 +4,8 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crate::failure::{Failure, Result};
-use crate::hooks::say;
+use dqlitepy_base::failure::{Failure, Result};
+
 use crate::writing::metrics::Metrics;
 
 /// How long a stop waits for the last changes, so that it ends before a service manager would kill the process.
@@ -90,7 +90,7 @@ impl RetryLog {
     /// Counts and logs the result if it is a failure, and otherwise returns its value.
     pub fn note<T>(&mut self, metrics: &Metrics, result: Result<T>) -> Option<T> {
         match &result {
-            Ok(_) if self.logged.take().is_some() => say("info", &format!("{} works again", self.subject)),
+            Ok(_) if self.logged.take().is_some() => log::info!("{} works again", self.subject),
             Ok(_) => {}
             Err(failure) => {
                 metrics.count_failure();
@@ -98,7 +98,7 @@ impl RetryLog {
                     .logged
                     .is_none_or(|logged| logged.elapsed() > Duration::from_secs(60))
                 {
-                    say("warning", &format!("{} failed and is retried: {failure}", self.subject));
+                    log::warn!("{} failed and is retried: {failure}", self.subject);
                     self.logged = Some(Instant::now());
                 }
             }
@@ -112,10 +112,7 @@ pub fn watch_age(metrics: Arc<Metrics>) -> Result<Task> {
     Task::start(move |stop| {
         while !stop.wait(STALLED_AFTER.saturating_sub(metrics.age())) {
             if metrics.age() >= STALLED_AFTER {
-                say(
-                    "warning",
-                    &format!("no backup has succeeded for {} s", metrics.age().as_secs()),
-                );
+                log::warn!("no backup has succeeded for {} s", metrics.age().as_secs());
                 stop.wait(STALLED_AFTER);
             }
         }

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dqlitepy_base::failure::{Failure, Result};
+
 use super::pool::{Pending, Pool};
 use super::task::Stop;
 use crate::archive::catalog::{LONGEST_UNMARKED, is_overtaken};
 use crate::archive::history::History;
-use crate::failure::{Failure, Result};
 use crate::format::names::{ClusterId, HistoryId};
-use crate::hooks::say;
 use crate::moment::Moment;
 use crate::writing::job::Job;
 use crate::writing::retention;
@@ -125,10 +125,7 @@ impl Upkeep {
     pub fn collect(&mut self) -> Option<Box<Writer>> {
         match self.retention.result() {
             None | Some(Ok(0)) => {}
-            Some(Ok(count)) => say(
-                "info",
-                &format!("deleted expired histories of {}: {count}", self.database),
-            ),
+            Some(Ok(count)) => log::info!("deleted expired histories of {}: {count}", self.database),
             Some(Err(failure)) => self.warn("deleting expired backups", &failure),
         }
         match self.check.result() {
@@ -193,10 +190,7 @@ impl Upkeep {
 
     fn warn(&self, action: &str, failure: &Failure) {
         self.job.metrics.count_failure();
-        say(
-            "warning",
-            &format!("the backup of {}: {action} failed: {failure}", self.database),
-        );
+        log::warn!("the backup of {}: {action} failed: {failure}", self.database);
     }
 }
 

@@ -7,12 +7,12 @@ use std::path::Path;
 
 use age::stream::StreamWriter;
 use age::{DecryptError, Decryptor, Encryptor, Identity, IdentityFile, Recipient, pq};
+use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_common::secret::{self, Secret};
 use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
 use twox_hash::XxHash3_64;
 
 use super::names::{HistoryId, Step};
-use crate::failure::{Failure, Result};
 use crate::store::{Store, Upload};
 
 /// The public keys that files are encrypted to; none for no encryption.

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use dqlitepy_base::failure::Result;
+
 use super::names::{Format, HistoryId, database_folder};
 use crate::clock::Time;
-use crate::failure::Result;
 use crate::store::Store;
 
 /// The last log index and time at which a finished history has confirmed a state.

@@ -6,13 +6,13 @@
 
 use std::time::Duration;
 
+use dqlitepy_base::failure::Result;
 use serde_json::{Value, json};
 
 use super::descent;
 use super::heartbeat::{EXPIRY, LEASE, RENEW_EVERY, heartbeat_path, read_json};
 use super::owners::{CHANGED, Event, Owners, Succession};
 use crate::cluster::source::Source;
-use crate::failure::Result;
 use crate::format::names::ClusterId;
 use crate::moment::Moment;
 use crate::store::Store;

@@ -3,7 +3,8 @@
 //! Owning a store after another cluster does not prove that: the operator may have forgotten `--restore-from`. Without a
 //! record, the missing databases are not deletions, and the other cluster's last backups are the only copy of its data.
 
-use crate::failure::Result;
+use dqlitepy_base::failure::Result;
+
 use crate::format::names::{ClusterId, Format, database_folder};
 use crate::store::Store;
 

@@ -3,11 +3,11 @@
 use std::io::Read;
 use std::time::Duration;
 
+use dqlitepy_base::failure::{Failure, Result};
 use serde_json::{Value, json};
 
 use super::descent::FOLDER;
 use crate::clock::Time;
-use crate::failure::{Failure, Result};
 use crate::format::names::ClusterId;
 use crate::moment::Moment;
 use crate::store::Store;

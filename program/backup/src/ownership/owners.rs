@@ -5,9 +5,10 @@
 
 use std::collections::BTreeSet;
 
+use dqlitepy_base::failure::Result;
+
 use super::descent::FOLDER;
 use super::descent::{self, Descent};
-use crate::failure::Result;
 use crate::format::names::ClusterId;
 use crate::store::Store;
 

@@ -1,11 +1,11 @@
 //! Describes the clusters that have owned a store, so that an operator can tell them apart.
 
+use dqlitepy_base::failure::{Failure, Result};
 use serde_json::{Value, json};
 
 use super::heartbeat::last_sign;
 use super::owners::{Owners, Succession};
 use crate::clock::Time;
-use crate::failure::{Failure, Result};
 use crate::format::names::ClusterId;
 use crate::store::Store;
 

@@ -5,13 +5,13 @@
 use std::time::Duration;
 
 use dqlitepy::Connection as Session;
+use dqlitepy_base::failure::Result;
 
 use super::plan::{Choice, Plan};
 use crate::archive::catalog::Catalog;
 use crate::archive::history::{History, State};
 use crate::archive::scope::Scope;
 use crate::clock::Time;
-use crate::failure::Result;
 use crate::format::names::ClusterId;
 use crate::ownership::owners::Owners;
 use crate::ownership::roster;
@@ -61,8 +61,7 @@ pub(super) fn align(plan: &mut Plan, store: &dyn Store, time: Option<Time>, clus
     }
     if let Some(files) = Plan::of(store, &[FILES.to_owned()], &[], later, cluster)?.choices.pop() {
         plan.choices.retain(|choice| choice.database != FILES);
-        plan.omitted
-            .retain(|reason| !reason.split(' ').any(|word| word == FILES));
+        plan.omitted.retain(|it| it.database != FILES);
         plan.choices.push(files);
     }
     Ok(())

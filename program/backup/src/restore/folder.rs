@@ -2,13 +2,14 @@
 
 use std::{fs, slice};
 
+use dqlitepy_base::failure::{Cause, Failure, Result};
+
 use super::files;
 use super::plan::{Choice, Plan};
 use crate::archive::catalog::{Catalog, databases};
 use crate::archive::history::History;
 use crate::archive::scope::Scope;
 use crate::clock::Time;
-use crate::failure::{Failure, Result};
 use crate::format::codec::Identities;
 use crate::format::names::ClusterId;
 use crate::format::notes::Notes;
@@ -119,16 +120,19 @@ pub fn plan(
             ),
             false => ("", ""),
         };
-        return Err(Failure::new(format!(
-            "there is no backup of {subject}{unknown} in {} at that time; its folder had {}. What to do: begin a path below the \
+        return Err(Failure::with_cause(
+            Cause::NoBackup,
+            format!(
+                "there is no backup of {subject}{unknown} in {} at that time; its folder had {}. What to do: begin a path below the \
              folder; for a deleted path, name an earlier time{advice}",
-            store.name(),
-            if known.is_empty() {
-                "no database".to_owned()
-            } else {
-                known.join(", ")
-            }
-        )));
+                store.name(),
+                if known.is_empty() {
+                    "no database".to_owned()
+                } else {
+                    known.join(", ")
+                }
+            ),
+        ));
     }
     let required = names.clone();
     if named.is_empty() {
@@ -201,10 +205,9 @@ pub fn plan(
         .and_then(|found| found.ok().flatten())
         .map(|(_, paths)| paths)
         .unwrap_or_default();
-    for reason in &mut plan.omitted {
-        if let Some(name) = reason.split(' ').find(|word| is_generated(word)) {
-            *reason = reason.replacen(name, &label(name, &paths, &newest), 1);
-        }
+    for omission in plan.omitted.iter_mut().filter(|it| is_generated(&it.database)) {
+        let name = &omission.database;
+        omission.reason = omission.reason.replacen(name, &label(name, &paths, &newest), 1);
     }
     plan.paths = Some(paths);
     Ok(plan)

@@ -15,6 +15,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use dqlitepy::{Connection as Session, Node, RestoreMode, Role};
+use dqlitepy_base::failure::{Cause, Failure, Result};
 use dqlitepy_common::secret::Secret;
 
 use super::plan::Choice;
@@ -24,11 +25,9 @@ use crate::clock::Time;
 use crate::cluster::connection::{Connection, text_rows};
 use crate::cluster::databases;
 use crate::cluster::source::CLAIM_DATABASE;
-use crate::failure::{Failure, Result};
 use crate::format::codec::Identities;
 use crate::format::names::ClusterId;
 use crate::format::paths::{CATALOG, is_generated};
-use crate::hooks::say;
 use crate::ownership::descent::Descent;
 use crate::store::{self, Store};
 use crate::temporary::{self, TemporaryFile};
@@ -103,10 +102,9 @@ impl FirstStart {
         let is_new = || !dqlitepy::inspect_directory(directory).is_ok_and(|found| found["node"]["address"].is_string());
         if !(is_resumed || (store.is_some() && is_new())) {
             if time.is_some() {
-                say(
-                    "warning",
+                log::warn!(
                     "--restore-time is ignored, because this node has data. What to do: remove the option, or \
-                     the next rebuild goes back to that time; `dqlitepy restore --time` sets a running cluster back",
+                     the next rebuild goes back to that time; `dqlitepy restore --time` sets a running cluster back"
                 );
             }
             return Ok(None);
@@ -146,7 +144,7 @@ impl FirstStart {
         loop {
             let claim = match read_claim(member.connection) {
                 // The founder has stopped, or an election is under way.
-                Err(failure) if failure.is_temporary() => Claim::Unknown,
+                Err(failure) if failure.is_safe_to_retry() => Claim::Unknown,
                 claim => claim?,
             };
             match (claim, &self.origin) {
@@ -162,7 +160,7 @@ impl FirstStart {
                 (_, None) => break,
                 (Claim::By(owner), _) => {
                     if !std::mem::replace(&mut has_logged, true) {
-                        say("info", &format!("waiting for {owner}, which restores the cluster"));
+                        log::info!("waiting for {owner}, which restores the cluster");
                     }
                 }
                 (Claim::None { is_empty }, _) if member.has_founded || (self.is_resumed && is_empty) => {
@@ -178,7 +176,7 @@ impl FirstStart {
                 (Claim::None { is_empty }, Some(Origin { store, .. })) => {
                     let may_have_backups = || !catalog::databases(&**store).is_ok_and(|names| names.is_empty());
                     if !(is_empty && began.elapsed() < CLAIM_WAIT && may_have_backups()) {
-                        say("info", "this node has joined a cluster, so it restores nothing itself");
+                        log::info!("this node has joined a cluster, so it restores nothing itself");
                         break;
                     }
                 }
@@ -287,27 +285,28 @@ fn restore(origin: &Origin, member: &Member<'_>, claim: &Session) -> Result<()> 
         && plan.deletions.iter().all(|deletion| deletion.database != CATALOG)
         && catalog::databases(store)?.iter().any(|name| name == CATALOG);
     if let (Some(time), true) = (origin.time, plan.choices.is_empty() || lacks_catalog) {
-        let reasons: String = plan.omitted.iter().map(|reason| format!("; {reason}")).collect();
+        let reasons: String = plan
+            .omission_reasons()
+            .iter()
+            .map(|reason| format!("; {reason}"))
+            .collect();
         return Err(Failure::new(format!(
             "{} has no backup of {time}{reasons}",
             store.name()
         )));
     }
     if plan.choices.is_empty() {
-        say(
-            "warning",
-            &format!(
-                "there is no backup to restore in {}; the cluster starts empty",
-                store.name()
-            ),
+        log::warn!(
+            "there is no backup to restore in {}; the cluster starts empty",
+            store.name()
         );
     }
     for warning in plan.warning.iter().chain(&plan.losses) {
-        say("warning", warning);
+        log::warn!("{warning}");
     }
-    plan.omitted
+    plan.omission_reasons()
         .iter()
-        .for_each(|reason| say("warning", &format!("not restored: {reason}")));
+        .for_each(|reason| log::warn!("not restored: {reason}"));
     if identities.is_empty() && plan.choices.iter().any(Choice::is_encrypted) {
         return Err(Failure::new(
             "the backup is encrypted, and --restore-identity is missing",
@@ -330,13 +329,13 @@ fn restore(origin: &Origin, member: &Member<'_>, claim: &Session) -> Result<()> 
         let restored = session.restore_with(file.path(), RestoreMode::IntoEmpty, |_, _| (member.proceed)());
         if let Err(failure) = restored.map_err(Failure::from) {
             // Unless the outcome is unknown, later content can only come from a client.
-            if failure.kind != dqlitepy::ErrorKind::Unknown {
+            if failure.cause != Cause::Unknown {
                 let _ = claim.execute_batch(&format!("DELETE FROM begun WHERE name = {}", literal(database)));
             }
             return Err(failure);
         }
-        say("info", &format!("restored {}", choice.describe()));
-        choice.warning().inspect(|warning| say("info", warning));
+        log::info!("restored {}", choice.describe());
+        choice.warning().inspect(|warning| log::info!("{warning}"));
     }
     if plan.choices.iter().any(|choice| choice.target == FILES) {
         files::complete(&plan, origin.time, &mut open(member, FILES)?)?;
@@ -383,10 +382,7 @@ fn record_descent(origin: &Origin, member: &Member<'_>, source: ClusterId) -> Re
     };
     // Without the record the backup only keeps more, so a store that refuses writes must not prevent the start.
     if let Err(failure) = descent.record(&*origin.store) {
-        say(
-            "warning",
-            &format!("the store has no record of this restore: {failure}"),
-        );
+        log::warn!("the store has no record of this restore: {failure}");
     }
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dqlitepy_base::failure::{Failure, Result};
 use serde_json::{Value, json};
 
 use crate::archive::catalog::{Catalog, Found, PRECISION, databases};
@@ -9,16 +10,15 @@ use crate::archive::history::{History, State};
 use crate::archive::rebuild::Chain;
 use crate::archive::scope::Scope;
 use crate::clock::{Time, describe};
-use crate::failure::{Failure, Result};
 use crate::format::codec::Identities;
 use crate::format::names::{ClusterId, HistoryId, Step};
 use crate::format::paths::Paths;
-use crate::hooks::Progress;
 use crate::moment::Moment;
 use crate::ownership::descent;
 use crate::ownership::heartbeat::{RENEW_EVERY, last_heartbeat};
 use crate::ownership::owners::Owners;
 use crate::ownership::roster;
+use crate::progress::Progress;
 use crate::store::Store;
 use crate::temporary::TemporaryFile;
 
@@ -48,7 +48,7 @@ pub struct Choice {
 pub struct Plan {
     pub choices: Vec<Choice>,
     /// Why other databases of the store are left out.
-    pub omitted: Vec<String>,
+    pub omitted: Vec<Omission>,
     /// The cluster whose backups are read.
     pub cluster: ClusterId,
     /// Is set if the user has not chosen that cluster, and it may lack the data of the store's previous owner.
@@ -58,6 +58,12 @@ pub struct Plan {
     /// The folder of `dqlitepy run` at the restored time, if it was read.
     pub paths: Option<Paths>,
     pub(super) deletions: Vec<Deletion>,
+}
+
+/// A database that is left out, with a sentence that names it and says why.
+pub struct Omission {
+    pub database: String,
+    pub reason: String,
 }
 
 /// A database that is left out because it was deleted.
@@ -70,6 +76,10 @@ pub(super) struct Deletion {
 }
 
 impl Plan {
+    pub fn omission_reasons(&self) -> Vec<&str> {
+        self.omitted.iter().map(|it| it.reason.as_str()).collect()
+    }
+
     /// Plans to restore the named databases, or all, to `time` or to their newest state. `cluster` chooses between
     /// clusters that have written to the same store. A store without backups gives an empty plan.
     pub fn new(store: &dyn Store, named: &[String], time: Option<Time>, cluster: Option<ClusterId>) -> Result<Self> {
@@ -138,7 +148,10 @@ impl Plan {
             if named.contains(database) {
                 return Err(Failure::new(format!("nothing was restored: {reason}")));
             }
-            plan.omitted.push(reason);
+            plan.omitted.push(Omission {
+                database: database.clone(),
+                reason,
+            });
         }
         Ok(plan)
     }

@@ -10,8 +10,8 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
-use crate::failure::{Failure, Result};
-use crate::hooks::say;
+use dqlitepy_base::failure::{Failure, Result};
+
 use crate::moment::Moment;
 use crate::ownership::claim::Standing;
 use crate::ownership::heartbeat::{EXPIRY, is_final, write_heartbeat};
@@ -108,10 +108,7 @@ pub fn claim(directory: &str, job: &Job, is_alone: bool, patience: Duration, wai
                 match expected {
                     // A store that only refuses writes must not prevent the start. The backup logs its failures.
                     Some(Standing::Owner) => {
-                        say(
-                            "warning",
-                            &format!("this cluster could not claim its store yet: {failure}"),
-                        );
+                        log::warn!("this cluster could not claim its store yet: {failure}");
                         return Ok(());
                     }
                     Some(Standing::Refused) => standing = expected,

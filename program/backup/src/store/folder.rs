@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use dqlitepy_base::failure::{Cause, Failure, Result};
 use tempfile::{NamedTempFile, TempPath};
 
 use super::deadline::{LIMIT, TimedFile, within};
 use super::interface::{Listing, Store, Upload};
-use crate::failure::{Failure, Result};
 
 /// Files are written here and then renamed.
 const UNFINISHED: &str = "unfinished";
@@ -62,7 +62,7 @@ impl Folder {
 /// The cause may pass, like a disk that is not mounted yet, so the kind is not that of a wrong option.
 fn unavailable(message: String) -> Failure {
     Failure {
-        kind: dqlitepy::ErrorKind::Internal,
+        cause: Cause::Internal,
         ..Failure::new(message)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::io::{Read, Write};
 
-use crate::failure::{Failure, Result};
+use dqlitepy_base::failure::{Failure, Result};
 
 /// How many requests `in_parallel` makes at a time.
 pub const PARALLEL: usize = 8;

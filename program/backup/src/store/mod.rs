@@ -9,7 +9,8 @@ mod remote;
 use std::path::Path;
 use std::thread;
 
-use crate::failure::{Failure, Result};
+use dqlitepy_base::failure::{Failure, Result};
+
 pub use interface::{Listing, PARALLEL, Store, Upload};
 use name::Location;
 pub use remote::network::Network;

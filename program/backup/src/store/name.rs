@@ -1,8 +1,7 @@
 //! Decides whether the name of a store means a folder or a bucket, and refuses mistyped URLs.
 
+use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_common::setting::oddity;
-
-use crate::failure::{Failure, Result};
 
 const FORMS: &str = "name a folder, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX";
 

@@ -216,7 +216,7 @@ impl Model {
         self.start_on_volume();
     }
 
-    fn plan(&self, named: &[String], time: Option<Time>) -> crate::failure::Result<Plan> {
+    fn plan(&self, named: &[String], time: Option<Time>) -> dqlitepy_base::failure::Result<Plan> {
         folder::plan(&self.world, &Identities::read(None)?, named, time, None)
     }
 

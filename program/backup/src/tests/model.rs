@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dqlitepy::Version;
+use dqlitepy_base::failure::{Failure, Result};
 use twox_hash::XxHash3_64;
 
 use super::simulation::{Address, Cluster, Database, Stored, World, for_each_seed, pools, work};
@@ -15,7 +16,6 @@ use crate::archive::verify;
 use crate::clock::Time;
 use crate::continuous::follow::Supervisor;
 use crate::continuous::task::Stop;
-use crate::failure::{Failure, Result};
 use crate::format::codec::{Identities, Recipients};
 use crate::format::names::{ClusterId, PAGE};
 use crate::moment::SIMULATED;

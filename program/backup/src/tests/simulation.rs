@@ -5,6 +5,7 @@ use std::io::{self, Read, Write};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use dqlitepy::Version;
+use dqlitepy_base::failure::{Failure, Result};
 use twox_hash::XxHash3_64;
 
 use crate::clock::Time;
@@ -12,11 +13,10 @@ use crate::cluster::databases::Listed;
 use crate::cluster::source::{Reading, Source, Survey, Take};
 use crate::continuous::follow::Pools;
 use crate::continuous::pool::Pool;
-use crate::failure::{Failure, Result};
 use crate::format::names::{ClusterId, PAGE};
 use crate::format::paths::CATALOG;
-use crate::hooks::Progress;
 use crate::moment::{Moment, SIMULATED};
+use crate::progress::Progress;
 use crate::store::{Listing, Store, Upload};
 
 /// The true time at which a simulation begins, in ms since 1970.

@@ -7,7 +7,6 @@ pub use dqlitepy_files::DATABASE as FILES;
 
 use crate::cluster::source::{Reading, Source};
 use crate::format::paths::is_generated;
-use crate::hooks::say;
 
 /// After this time a database is stored anyway: without some files it is worth more than none.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -65,10 +64,7 @@ impl FilesFirst {
         let (mut state, result) = waited.unwrap_or_else(PoisonError::into_inner);
         if result.timed_out() {
             state.is_late = true;
-            say(
-                "warning",
-                &format!("the backup of {FILES} lags, so the databases in the store may refer to files that it lacks"),
-            );
+            log::warn!("the backup of {FILES} lags, so the databases in the store may refer to files that it lacks");
         }
     }
 }

@@ -3,13 +3,13 @@
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
+use dqlitepy_base::failure::Result;
+
 use super::files_first::FilesFirst;
 use super::metrics::Metrics;
 use crate::cluster::source::Source;
-use crate::failure::Result;
 use crate::format::codec::{Encoder, Recipients};
 use crate::format::names::ClusterId;
-use crate::hooks::say;
 use crate::moment::Moment;
 use crate::ownership::claim::{Claimant, Standing, Verdict};
 use crate::store::Store;
@@ -85,7 +85,7 @@ impl Job {
     /// Logs a new standing, and repeats a conflict from time to time.
     pub fn log_standing(&self, verdict: &Verdict) {
         if let Some(warning) = &verdict.warning {
-            say("warning", warning);
+            log::warn!("{warning}");
         }
         let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
         let is_known = |(standing, at): (Standing, Moment)| standing == verdict.standing && at.elapsed() < REMIND_EVERY;
@@ -94,7 +94,12 @@ impl Job {
         }
         *logged = Some((verdict.standing, Moment::now()));
         if let Some(message) = verdict.message(&*self.target.store) {
-            say(if verdict.is_conflict() { "error" } else { "info" }, &message);
+            let level = if verdict.is_conflict() {
+                log::Level::Error
+            } else {
+                log::Level::Info
+            };
+            log::log!(level, "{message}");
         }
     }
 }

@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use crate::failure::{Failure, Result};
+use dqlitepy_base::failure::{Failure, Result};
+
 use crate::moment::Moment;
 use crate::temporary::TemporaryFile;
 

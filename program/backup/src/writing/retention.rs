@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use dqlitepy_base::failure::{Failure, Result};
+
 use super::ages::minimum_ages;
 use super::job::Target;
 use crate::archive::catalog::{Catalog, PRECISION, databases, history_ids};
@@ -9,7 +11,6 @@ use crate::archive::history::History;
 use crate::archive::rebuild::Chain;
 use crate::archive::scope::Scope;
 use crate::clock::Time;
-use crate::failure::{Failure, Result};
 use crate::format::codec::Identities;
 use crate::format::names::{ClusterId, EXPIRED, Format, HistoryId, Mark, Step};
 use crate::format::notes::{Note, Notes};

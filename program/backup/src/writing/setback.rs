@@ -1,11 +1,11 @@
 //! Notices that a cluster has lost the end of its raft log, as when a volume is set back, and protects the lost writes.
 
+use dqlitepy_base::failure::Result;
+
 use super::job::Job;
 use crate::archive::catalog::setback_warning;
 use crate::archive::history::History;
-use crate::failure::Result;
 use crate::format::notes::Note;
-use crate::hooks::say;
 use crate::moment::Moment;
 
 /// Returns true if the history has entries that the cluster has lost. It then warns, and exempts it from retention.
@@ -26,7 +26,7 @@ pub fn check(job: &Job, database: &str, history: &History, index: Option<u64>) -
     let is_shorter = index < last.index && job.source.survey()?.index.is_some_and(|now| now < last.index);
     if was_shorter || is_shorter {
         Note::Kept(history.id).write(&*job.target.store, database)?;
-        say("warning", &setback_warning(database, history));
+        log::warn!("{}", setback_warning(database, history));
     }
     Ok(was_shorter || is_shorter)
 }

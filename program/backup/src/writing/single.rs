@@ -5,6 +5,9 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::terminal::warn;
+
 use super::files_first::FILES;
 use super::job::Job;
 use super::retention;
@@ -13,14 +16,13 @@ use super::writer::{Begun, Origin, Writer};
 use crate::archive::catalog;
 use crate::cluster::databases::cannot_list;
 use crate::cluster::source::Survey;
-use crate::failure::{Failure, Result};
 use crate::format::names::Step;
 use crate::format::paths::CATALOG;
-use crate::hooks::{NewProgress, Progress, warn};
 use crate::ownership::claim::Standing;
 use crate::ownership::descent;
 use crate::ownership::heartbeat::note_single_backup;
 use crate::ownership::owners::{Event, Owners};
+use crate::progress::{NewProgress, Progress};
 use crate::store::{PARALLEL, in_parallel};
 
 /// Databases up to this size are copied several at a time, because waiting for the store takes most of their time.

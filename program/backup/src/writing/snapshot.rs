@@ -4,11 +4,11 @@
 //! a path whose database is missing or half filled.
 
 use dqlitepy::Version;
+use dqlitepy_base::failure::Result;
 
 use super::job::Job;
 use crate::cluster::databases::Listed;
 use crate::cluster::source::{Reading, Survey, Take};
-use crate::failure::Result;
 use crate::format::names::PAGE;
 use crate::format::notes::Note;
 use crate::format::paths::{CATALOG, Paths};

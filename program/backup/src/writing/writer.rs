@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use dqlitepy::Version;
+use dqlitepy_base::failure::{Failure, Result};
 use ring::rand::{SecureRandom, SystemRandom};
 
 use super::job::{Job, Target};
@@ -12,15 +13,14 @@ use crate::archive::catalog::{Catalog, PRECISION, history_ids_in};
 use crate::archive::history::History;
 use crate::archive::scope::{self, Scope};
 use crate::cluster::source::{Reading, Survey, Take};
-use crate::failure::{Failure, Result};
 use crate::format::codec::Encoder;
 use crate::format::names::{ClusterId, Format, HistoryId, Kind, Mark, PageHashes, Step};
 use crate::format::notes::{End, Note, Notes};
 use crate::format::paths::CATALOG;
-use crate::hooks::{Progress, say};
 use crate::moment::Moment;
 use crate::ownership::descent;
 use crate::ownership::owners::Succession;
+use crate::progress::Progress;
 
 /// How many of the last histories a new one is compared with.
 const RECENT: usize = 16;
@@ -191,7 +191,7 @@ fn has_unrecorded_deletion(
     let descends = origin.succession.descends_from(writer);
     // For a writer with an id, the claim of the store has warned.
     if !descends && writer == ClusterId::UNKNOWN {
-        say("warning", &descent::absence_warning(&*target.store, database));
+        log::warn!("{}", descent::absence_warning(&*target.store, database));
     }
     Ok(inherits && descends)
 }

@@ -1,7 +1,7 @@
 //! How rows are to be written: the settings of .mode, .headers, .nullvalue, .separator and .width.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mode {
+pub enum Mode {
     List,
     Csv,
     Tabs,
@@ -16,7 +16,7 @@ pub(crate) enum Mode {
 }
 
 impl Mode {
-    pub(crate) const ALL: [(&'static str, Self); 11] = [
+    pub const ALL: [(&'static str, Self); 11] = [
         ("box", Self::Box),
         ("column", Self::Column),
         ("csv", Self::Csv),
@@ -31,7 +31,7 @@ impl Mode {
     ];
 
     /// The mode of this name; an unambiguous beginning will do, as in sqlite3.
-    pub(crate) fn parse(name: &str) -> Option<Self> {
+    pub fn parse(name: &str) -> Option<Self> {
         let exact = Self::ALL.iter().find(|(known, _)| *known == name);
         let mut begins = Self::ALL
             .iter()
@@ -41,7 +41,7 @@ impl Mode {
             .map(|(_, mode)| *mode)
     }
 
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         Self::ALL
             .iter()
             .find(|(_, mode)| *mode == self)
@@ -55,26 +55,26 @@ impl Mode {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Format {
-    pub(crate) mode: Mode,
+pub struct Format {
+    pub mode: Mode,
     /// None: what suits the mode.
-    pub(crate) headers: Option<bool>,
-    pub(crate) null: String,
+    pub headers: Option<bool>,
+    pub null: String,
     /// The separators between columns and after rows.
-    pub(crate) separators: (String, String),
+    pub separators: (String, String),
     /// The columns' widths. A negative one aligns to the right; 0 or a missing one fits the content.
-    pub(crate) widths: Vec<i64>,
+    pub widths: Vec<i64>,
     /// The table that INSERT statements name.
-    pub(crate) table: String,
+    pub table: String,
     /// The widest column of columnar modes; 0: any width.
-    pub(crate) wrap: usize,
+    pub wrap: usize,
     /// Whether the output is a terminal, where the first rows are not held back for long.
-    pub(crate) terminal: bool,
+    pub terminal: bool,
 }
 
 impl Format {
     /// Returns sqlite3's defaults for a pipe.
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         Self {
             mode: Mode::List,
             headers: None,
@@ -88,7 +88,7 @@ impl Format {
     }
 
     /// Sets the mode and the separators that belong to it.
-    pub(crate) fn set_mode(&mut self, mode: Mode) {
+    pub fn set_mode(&mut self, mode: Mode) {
         self.mode = mode;
         let separators = match mode {
             Mode::List => ("|", "\n"),

@@ -6,6 +6,6 @@ mod number;
 mod printer;
 mod text;
 
-pub(crate) use format::{Format, Mode};
-pub(crate) use printer::{Printer, values_of};
-pub(crate) use text::{for_terminal, identifier, quoted_identifier};
+pub use format::{Format, Mode};
+pub use printer::{Printer, values_of};
+pub use text::{for_terminal, identifier, quoted_identifier};

@@ -8,7 +8,7 @@ use super::columns::Columns;
 use super::format::{Format, Mode};
 use super::{number, text};
 
-pub(crate) struct Printer<'a> {
+pub struct Printer<'a> {
     format: &'a Format,
     out: &'a mut dyn Write,
     names: Vec<String>,
@@ -17,7 +17,7 @@ pub(crate) struct Printer<'a> {
 }
 
 impl<'a> Printer<'a> {
-    pub(crate) fn new(format: &'a Format, out: &'a mut dyn Write, names: &[String]) -> Self {
+    pub fn new(format: &'a Format, out: &'a mut dyn Write, names: &[String]) -> Self {
         Self {
             format,
             out,
@@ -27,7 +27,7 @@ impl<'a> Printer<'a> {
         }
     }
 
-    pub(crate) fn row(&mut self, values: &[ValueRef<'_>]) -> io::Result<()> {
+    pub fn row(&mut self, values: &[ValueRef<'_>]) -> io::Result<()> {
         if self.rows == 0 {
             self.write_head()?;
         }
@@ -44,7 +44,7 @@ impl<'a> Printer<'a> {
         }
     }
 
-    pub(crate) fn finish(mut self) -> io::Result<()> {
+    pub fn finish(mut self) -> io::Result<()> {
         if let Some(columns) = self.columns.take() {
             return columns.finish(self.format, self.out);
         }
@@ -191,7 +191,7 @@ fn sql(value: &ValueRef<'_>, literal: fn(&[u8]) -> Vec<u8>) -> Vec<u8> {
 }
 
 /// The values of an INSERT statement, on one line.
-pub(crate) fn values_of(values: &[ValueRef<'_>]) -> Vec<u8> {
+pub fn values_of(values: &[ValueRef<'_>]) -> Vec<u8> {
     let literals: Vec<Vec<u8>> = values.iter().map(|value| sql(value, text::one_line_literal)).collect();
     literals.join(&b","[..])
 }

@@ -24,7 +24,7 @@ fn push_visible(c: char, into: &mut String) {
 }
 
 /// Makes unsafe characters visible. Line ends and tabs stay.
-pub(crate) fn for_terminal(text: &str) -> Cow<'_, str> {
+pub fn for_terminal(text: &str) -> Cow<'_, str> {
     let keep = |c: char| !is_unsafe(c) || c == '\n' || c == '\t';
     if text.chars().all(keep) {
         return Cow::Borrowed(text);
@@ -118,7 +118,7 @@ fn unused(text: &[u8], names: [&str; 2]) -> String {
 }
 
 /// An identifier, in quotes where SQL needs them.
-pub(crate) fn identifier(name: &str) -> String {
+pub fn identifier(name: &str) -> String {
     let plain = name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
         && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
         && !KEYWORDS.contains(&name.to_ascii_uppercase().as_str());
@@ -129,7 +129,7 @@ pub(crate) fn identifier(name: &str) -> String {
 }
 
 /// An identifier in quotes.
-pub(crate) fn quoted_identifier(name: &str) -> String {
+pub fn quoted_identifier(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 

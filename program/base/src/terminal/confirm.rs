@@ -6,7 +6,7 @@ use crate::failure::{Failure, Result};
 use crate::output::for_terminal;
 
 /// Explains a change and asks whether to make it. `yes` answers for the user, and so is needed where nobody can be asked.
-pub(crate) fn confirm(explanation: &str, yes: bool) -> Result<()> {
+pub fn confirm(explanation: &str, yes: bool) -> Result<()> {
     if yes {
         return Ok(());
     }

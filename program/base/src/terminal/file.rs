@@ -7,7 +7,7 @@ use std::process;
 
 use super::interrupt;
 
-pub(crate) struct NewFile {
+pub struct NewFile {
     file: BufWriter<File>,
     /// The temporary name and the final one; None for a device or a pipe, which is written to directly.
     names: Option<(PathBuf, PathBuf)>,
@@ -15,7 +15,7 @@ pub(crate) struct NewFile {
 }
 
 impl NewFile {
-    pub(crate) fn create(path: &Path) -> io::Result<Self> {
+    pub fn create(path: &Path) -> io::Result<Self> {
         // A symbolic link stays one.
         let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
         let existing = fs::metadata(&path).ok();
@@ -42,12 +42,12 @@ impl NewFile {
         Ok(new)
     }
 
-    pub(crate) fn is_terminal(&self) -> bool {
+    pub fn is_terminal(&self) -> bool {
         self.is_terminal
     }
 
     /// Brings everything to the disk and gives the file its name.
-    pub(crate) fn finish(mut self) -> io::Result<()> {
+    pub fn finish(mut self) -> io::Result<()> {
         self.file.flush()?;
         let Some((unfinished, path)) = &self.names else {
             return Ok(());

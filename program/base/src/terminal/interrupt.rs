@@ -34,7 +34,7 @@ static UNFINISHED: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 const REPEAT: Duration = Duration::from_millis(20);
 
 /// Starts to listen for signals, on a thread of its own.
-pub(crate) fn listen() -> io::Result<()> {
+pub fn listen() -> io::Result<()> {
     signal_hook::flag::register(SIGINT, Arc::clone(&PRESSED))?;
     let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
     thread::Builder::new().name("signals".to_owned()).spawn(move || {
@@ -70,18 +70,18 @@ fn interrupt(target: &Mutex<Option<InterruptHandle>>) -> bool {
 }
 
 /// Forgets earlier presses of Ctrl-C. A prompt calls this when the user has entered a line.
-pub(crate) fn reset_interrupt() {
+pub fn reset_interrupt() {
     PRESSED.store(false, Ordering::SeqCst);
     HANDLED.store(false, Ordering::SeqCst);
 }
 
 /// From now on Ctrl-C never ends the program.
-pub(crate) fn stay() {
+pub fn stay() {
     PROMPT.store(true, Ordering::SeqCst);
 }
 
 /// Ends the program and leaves no incomplete file behind.
-pub(crate) fn exit(code: i32) -> ! {
+pub fn exit(code: i32) -> ! {
     for path in UNFINISHED.lock().unwrap_or_else(PoisonError::into_inner).drain(..) {
         let _ = std::fs::remove_file(&path).or_else(|_| std::fs::remove_dir_all(&path));
     }
@@ -89,11 +89,11 @@ pub(crate) fn exit(code: i32) -> ! {
     process::exit(code)
 }
 
-pub(crate) fn remember(path: PathBuf) {
+pub fn remember(path: PathBuf) {
     UNFINISHED.lock().unwrap_or_else(PoisonError::into_inner).push(path);
 }
 
-pub(crate) fn forget(path: &PathBuf) {
+pub fn forget(path: &PathBuf) {
     UNFINISHED
         .lock()
         .unwrap_or_else(PoisonError::into_inner)
@@ -101,28 +101,28 @@ pub(crate) fn forget(path: &PathBuf) {
 }
 
 /// Whether Ctrl-C was pressed since the operation began, or at a prompt since the line was entered.
-pub(crate) fn is_interrupted() -> bool {
+pub fn is_interrupted() -> bool {
     PRESSED.load(Ordering::SeqCst)
 }
 
 /// An operation that Ctrl-C ends, until it is dropped.
-pub(crate) struct Running {
+pub struct Running {
     outermost: bool,
 }
 
 impl Running {
-    pub(crate) fn session(session: &Session) -> Self {
+    pub fn session(session: &Session) -> Self {
         *SESSION.lock().unwrap_or_else(PoisonError::into_inner) = Some(session.get_interrupt_handle());
         Self::begin()
     }
 
     /// A single SQL statement. Returns None if Ctrl-C came before it, so that it must not run.
-    pub(crate) fn statement(session: &Session) -> Option<Self> {
+    pub fn statement(session: &Session) -> Option<Self> {
         *STATEMENT.lock().unwrap_or_else(PoisonError::into_inner) = Some(session.get_interrupt_handle());
         Some(Self::session(session)).filter(|_| !is_interrupted())
     }
 
-    pub(crate) fn client(client: &Client) -> Self {
+    pub fn client(client: &Client) -> Self {
         *CLIENT.lock().unwrap_or_else(PoisonError::into_inner) = Some(client.get_interrupt_handle());
         Self::begin()
     }

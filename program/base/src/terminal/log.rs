@@ -3,6 +3,8 @@
 use std::sync::OnceLock;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use log::{Level, LevelFilter, Log, Metadata, Record};
+
 use super::stderr;
 use super::systemd::is_journal;
 use crate::output::for_terminal;
@@ -10,28 +12,54 @@ use crate::output::for_terminal;
 static RENAMED: OnceLock<[String; 2]> = OnceLock::new();
 
 /// Makes messages show a path that means nothing to the operator as another one.
-pub(crate) fn rename_in_log(internal: &str, shown: &str) {
+pub fn rename_in_log(internal: &str, shown: &str) {
     let _ = RENAMED.set([internal, shown].map(str::to_owned));
 }
 
-pub(crate) fn renamed(message: &str) -> String {
+pub fn renamed(message: &str) -> String {
     RENAMED.get().map_or_else(
         || message.to_owned(),
         |[internal, shown]| message.replace(internal, shown),
     )
 }
 
-pub(crate) fn say(level: &str, message: &str) {
+/// Sends the messages of the crate `log` to stderr.
+pub fn start_log() {
+    if log::set_logger(&Logger).is_ok() {
+        log::set_max_level(LevelFilter::Debug);
+    }
+}
+
+struct Logger;
+
+impl Log for Logger {
+    /// Dependencies log too. Their messages are not meant for operators, and may contain keys.
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        metadata.target().starts_with("dqlitepy")
+    }
+
+    fn log(&self, record: &Record<'_>) {
+        if self.enabled(record.metadata()) {
+            write(record.level(), &record.args().to_string());
+        }
+    }
+
+    fn flush(&self) {
+        stderr::flush();
+    }
+}
+
+fn write(level: Level, message: &str) {
     static JOURNAL: OnceLock<bool> = OnceLock::new();
     let journal = *JOURNAL.get_or_init(is_journal);
     let message = for_terminal(&renamed(message)).replace('\n', " ");
+    let (level, priority) = match level {
+        Level::Trace | Level::Debug => ("debug", 7),
+        Level::Info => ("info", 6),
+        Level::Warn => ("warning", 4),
+        Level::Error => ("error", 3),
+    };
     let line = if journal {
-        let priority = match level {
-            "debug" => 7,
-            "info" => 6,
-            "warning" => 4,
-            _ => 3,
-        };
         format!("<{priority}>{message}\n")
     } else {
         let now = humantime::format_rfc3339_millis(SystemTime::now().max(UNIX_EPOCH));

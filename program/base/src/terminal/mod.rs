@@ -12,20 +12,20 @@ mod systemd;
 
 use std::io::IsTerminal;
 
-pub(crate) use confirm::confirm;
-pub(crate) use interrupt::{Running, exit, forget, is_interrupted, listen, remember, reset_interrupt, stay};
-pub(crate) use log::{rename_in_log, renamed, say};
-pub(crate) use progress::{Bar, Unit};
-pub(crate) use sink::Sink;
-pub(crate) use stderr::{log_metrics, never_block};
-pub(crate) use systemd::notify;
+pub use confirm::confirm;
+pub use interrupt::{Running, exit, forget, is_interrupted, listen, remember, reset_interrupt, stay};
+pub use log::{rename_in_log, renamed, start_log};
+pub use progress::{Bar, Unit};
+pub use sink::Sink;
+pub use stderr::{log_metrics, never_block};
+pub use systemd::notify;
 
 /// Whether a person types and reads here.
-pub(crate) fn is_interactive() -> bool {
+pub fn is_interactive() -> bool {
     std::io::stdin().is_terminal() && std::io::stdout().is_terminal()
 }
 
 /// Writes a line to stderr, with its control characters made visible.
-pub(crate) fn warn(message: &str) {
+pub fn warn(message: &str) {
     stderr::write(format!("{}\n", crate::output::for_terminal(message)));
 }

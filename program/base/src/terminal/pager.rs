@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use terminal_size::{Height, Width, terminal_size};
 
 /// Writes to the terminal until the screen is full, then starts the pager with everything from the first line on.
-pub(crate) struct Screen {
+pub struct Screen {
     shown: Vec<u8>,
     lines: usize,
     /// Lines and columns of the screen, and how much of the last line is used.

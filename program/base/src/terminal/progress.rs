@@ -5,18 +5,18 @@ use indicatif::{ProgressBar, ProgressStyle};
 use super::interrupt::is_interrupted;
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Unit {
+pub enum Unit {
     Bytes,
     Rows,
 }
 
-pub(crate) struct Bar {
+pub struct Bar {
     bar: ProgressBar,
     unit: Unit,
 }
 
 impl Bar {
-    pub(crate) fn new(what: &str, unit: Unit) -> Self {
+    pub fn new(what: &str, unit: Unit) -> Self {
         let bar = ProgressBar::new_spinner().with_message(what.to_owned());
         let bar = Self { bar, unit };
         bar.set_style(false);
@@ -24,7 +24,7 @@ impl Bar {
     }
 
     /// Shows the state; false if the user wants the operation to end.
-    pub(crate) fn update(&self, done: u64, total: u64) -> bool {
+    pub fn update(&self, done: u64, total: u64) -> bool {
         if total > 0 && self.bar.length() != Some(total) {
             self.bar.set_length(total);
             self.set_style(true);

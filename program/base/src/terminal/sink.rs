@@ -8,7 +8,7 @@ use super::file::NewFile;
 use super::pager::Screen;
 use crate::output::for_terminal;
 
-pub(crate) enum Sink {
+pub enum Sink {
     Screen(Screen),
     Stdout(BufWriter<io::Stdout>),
     File(NewFile),
@@ -17,7 +17,7 @@ pub(crate) enum Sink {
 
 impl Sink {
     /// The standard output. On a terminal, results that are longer than the screen go through a pager.
-    pub(crate) fn standard() -> Self {
+    pub fn standard() -> Self {
         if io::stdout().is_terminal() {
             return Self::Screen(Screen::new(io::stdin().is_terminal()));
         }
@@ -25,7 +25,7 @@ impl Sink {
     }
 
     /// Opens the target of .once or .output: a file name, or `|` and a command.
-    pub(crate) fn open(target: &str) -> io::Result<Self> {
+    pub fn open(target: &str) -> io::Result<Self> {
         let Some(command) = target.strip_prefix('|') else {
             return Ok(Self::File(NewFile::create(Path::new(target))?));
         };
@@ -37,7 +37,7 @@ impl Sink {
         Ok(Self::Command(child))
     }
 
-    pub(crate) fn is_terminal(&self) -> bool {
+    pub fn is_terminal(&self) -> bool {
         match self {
             Self::Screen(_) => true,
             Self::File(file) => file.is_terminal(),
@@ -46,7 +46,7 @@ impl Sink {
     }
 
     /// Ends the output. A file gets its name now if it is `complete`, and is removed otherwise.
-    pub(crate) fn finish(self, complete: bool) -> io::Result<()> {
+    pub fn finish(self, complete: bool) -> io::Result<()> {
         match self {
             Self::Screen(screen) => screen.finish(),
             Self::Stdout(mut stdout) => stdout.flush(),

@@ -37,17 +37,13 @@ fn queue() -> MutexGuard<'static, Queue> {
 }
 
 /// From now on, a blocked stderr does not block the callers of `write`.
-pub(crate) fn never_block() -> io::Result<()> {
+pub fn never_block() -> io::Result<()> {
     thread::Builder::new().name("stderr".to_owned()).spawn(drain)?;
     queue().has_writer = true;
     Ok(())
 }
 
 pub(super) fn write(line: String) {
-    if cfg!(test) {
-        // The test runner captures only this macro.
-        return eprint!("{line}");
-    }
     let mut queue = queue();
     if !queue.has_writer {
         drop(queue);
@@ -72,7 +68,7 @@ pub(super) fn flush() {
 }
 
 /// Returns the queue's metrics in Prometheus' format. They are the only way to report a blocked log.
-pub(crate) fn log_metrics() -> String {
+pub fn log_metrics() -> String {
     let Queue { bytes, dropped, .. } = *queue();
     format!(
         "# HELP dqlitepy_log_waiting_bytes Bytes of the log that stderr has not accepted yet.\n\

@@ -14,7 +14,7 @@ use super::stderr;
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Sends assignments such as `READY=1`, one in each line. Does nothing unless systemd has asked for them.
-pub(crate) fn notify(state: &str) {
+pub fn notify(state: &str) {
     if let Some(socket) = env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) {
         // The variable may be inherited from a service that has ended. Otherwise systemd reports the missing message.
         if send(&socket, state).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {

@@ -9,13 +9,12 @@ use std::thread;
 use std::time::Duration;
 
 use dqlitepy_backup::store::Network;
+use dqlitepy_base::failure::{Failure, Result, file_failed, output_failed};
 use ureq::Agent;
 use ureq::http::{HeaderName, HeaderValue, Uri};
 
 use super::state::Header;
-use crate::commands::rows::render;
-use crate::failure::{Failure, Result, file_failed, output_failed};
-use crate::terminal::say;
+use crate::render;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
@@ -74,12 +73,9 @@ impl Consumer {
             if matches!(self, Self::Output) || (gives_up && attempts == ATTEMPTS_ONCE) {
                 return Err(failure);
             }
-            say(
-                "warning",
-                &format!(
-                    "step {} was not delivered: {failure}; retrying in {pause:?}",
-                    header.step
-                ),
+            log::warn!(
+                "step {} was not delivered: {failure}; retrying in {pause:?}",
+                header.step
             );
             thread::sleep(pause);
             pause = LONGEST_PAUSE.min(2 * pause);

@@ -14,14 +14,14 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use dqlitepy_backup::clock::Time;
 use dqlitepy_backup::temporary;
+use dqlitepy_base::failure::{Result, file_failed};
+use dqlitepy_base::terminal;
+use dqlitepy_connect::{self as connect, Connect, Connection, milliseconds};
 use serde_json::json;
 
 use super::render::json;
 use super::selection::Selection;
 use super::states::file::scratch_failed;
-use crate::connect::{self, Connect, Connection, milliseconds};
-use crate::failure::{Result, file_failed};
-use crate::terminal::{self, say};
 use consumer::Consumer;
 use reader::Reader;
 use state::{Header, State};
@@ -29,7 +29,7 @@ use state::{Header, State};
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Args, Debug)]
-pub(crate) struct Changes {
+pub struct Changes {
     /// Addresses of members, a node's data directory, a cluster.yaml, or a marker
     cluster: String,
     /// The database's name, or its path under `run`
@@ -124,16 +124,13 @@ fn read(options: &Changes, connection: &Connection, reader: &mut Option<Reader>,
             Ok(_) if has_moved => {}
             Err(failure) if state.header.step > 0 && !options.once => {
                 if last_message.as_ref() != Some(&failure.message) {
-                    say(
-                        "warning",
-                        &format!("{} cannot be read; retrying: {failure}", options.database),
-                    );
+                    log::warn!("{} cannot be read; retrying: {failure}", options.database);
                 }
                 (*reader, last_message) = (None, Some(failure.message));
                 thread::sleep(RETRY_PAUSE);
             }
             Ok(header) if last_message.is_some() => {
-                say("info", &format!("{} can be read again", options.database));
+                log::info!("{} can be read again", options.database);
                 return Ok(header);
             }
             result => return result,

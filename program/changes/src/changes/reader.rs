@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use dqlitepy::{Connection as Session, ErrorKind};
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_connect::{self as connect, Connection, milliseconds};
 
 use super::state::Header;
-use crate::commands::rows::states::live::open_live;
-use crate::connect::{self, Connection, milliseconds};
-use crate::failure::{Failure, Result};
+use crate::states::live::open_live;
 
 /// How often an idle reader checks whether its path belongs to another database.
 const CHECK_EVERY: Duration = Duration::from_secs(1);

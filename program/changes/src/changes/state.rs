@@ -15,10 +15,10 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use dqlitepy::{PAGE_SIZE, Version};
+use dqlitepy_base::failure::{Failure, Result, file_failed};
 use serde_json::{Value, json};
 
-use crate::commands::rows::states::mirror::{Mirror, block_offset};
-use crate::failure::{Failure, Result, file_failed};
+use crate::states::mirror::{Mirror, block_offset};
 
 const FORMAT: u64 = 1;
 const COPY: &str = "dqlitepy-copy";

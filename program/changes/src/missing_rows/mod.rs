@@ -4,38 +4,58 @@
 
 mod table;
 
-use dqlitepy::{Connection as Session, ErrorKind};
+use std::fmt;
+
+use dqlitepy::Connection as Session;
+use dqlitepy_base::failure::{Cause, Failure, Result};
 use dqlitepy_rows::{Database, Source};
 use serde_json::{Map, Value, json};
 
-use crate::commands::rows::states::live::Live;
-use crate::failure::{Failure, Result};
+use crate::states::live::Live;
 use table::{Row, Standing, Table};
 
 /// SQLite's codes for a row that the table refuses: SQLITE_CONSTRAINT and SQLITE_MISMATCH.
 const REFUSALS: [i32; 2] = [19, 20];
-const KEY_IS_TAKEN: &str = "its key belongs to a row with other values, which was updated or is new";
+/// SQLITE_CONSTRAINT_FOREIGNKEY.
+const FOREIGN_KEY: i32 = 787;
+
+/// Why a row was not placed.
+enum Reason {
+    KeyIsTaken,
+    Ignored,
+    Refused(dqlitepy::Error),
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::KeyIsTaken => f.write_str("its key belongs to a row with other values, which was updated or is new"),
+            Self::Ignored => f.write_str("a trigger has ignored it"),
+            Self::Refused(error) => error.fmt(f),
+        }
+    }
+}
 
 /// A copy of missing rows whose tables have been checked.
-pub(super) struct RowCopy<'a> {
+pub struct RowCopy<'a> {
     past: Database<'a>,
     present: Live<'a>,
     tables: Vec<Table>,
 }
 
 /// What a copy has done, or would do, in each table.
-pub(super) struct Outcome<'a>(Vec<Tally<'a>>);
+pub struct Outcome<'a>(Vec<Tally<'a>>);
 
 struct Tally<'a> {
     table: &'a Table,
     present: u64,
     copied: u64,
     /// Rows of the past state that are not in the table afterwards, and why.
-    unplaced: Vec<(Row, String)>,
+    unplaced: Vec<(Row, Reason)>,
 }
 
 impl<'a> RowCopy<'a> {
-    pub(super) fn new(past: &'a dyn Source, present: &'a Session, names: &[String]) -> Result<Self> {
+    pub fn new(past: &'a dyn Source, present: &'a Session, names: &[String]) -> Result<Self> {
         let (past, present) = (Database::open(past)?, Live::new(present)?);
         let schema = present.schema()?;
         let mut tables: Vec<Table> = Vec::new();
@@ -48,21 +68,21 @@ impl<'a> RowCopy<'a> {
     }
 
     /// Counts the missing rows, and changes nothing. Constraints other than the primary key are not checked.
-    pub(super) fn plan(&self) -> Result<Outcome<'_>> {
+    pub fn plan(&self) -> Result<Outcome<'_>> {
         let tallies = self.tables.iter().map(|table| self.tally(table, |_| Ok(None)));
         Ok(Outcome(tallies.collect::<Result<_>>()?))
     }
 
     /// Inserts the missing rows in one transaction. It compares the tables again, because they may have changed since the plan.
-    pub(super) fn run(&self) -> Result<Outcome<'_>> {
+    pub fn run(&self) -> Result<Outcome<'_>> {
         self.present.session.execute_batch("BEGIN IMMEDIATE")?;
         let done = self.insert_all().and_then(|outcome| {
             self.present.session.execute_batch("COMMIT")?;
             Ok(outcome)
         });
         // Closing the session rolls the transaction back.
-        done.map_err(|failure| match failure.kind {
-            Some(ErrorKind::Unknown) => failure,
+        done.map_err(|failure| match failure.cause {
+            Cause::Unknown => failure,
             _ => Failure {
                 message: format!("nothing was changed: {failure}"),
                 ..failure
@@ -82,9 +102,11 @@ impl<'a> RowCopy<'a> {
         while std::mem::take(&mut has_progress) {
             for tally in &mut tallies {
                 for (row, reason) in std::mem::take(&mut tally.unplaced).into_iter().rev() {
-                    let refusal = match reason.contains("FOREIGN KEY") {
-                        true => self.insert(tally.table, &row)?,
-                        false => Some(reason),
+                    let refusal = match &reason {
+                        Reason::Refused(error) if error.sqlite_code() == Some(FOREIGN_KEY) => {
+                            self.insert(tally.table, &row)?
+                        }
+                        _ => Some(reason),
                     };
                     match refusal {
                         Some(reason) => tally.unplaced.push((row, reason)),
@@ -97,7 +119,7 @@ impl<'a> RowCopy<'a> {
     }
 
     /// Compares a table with its past. `insert` gets each missing row, and returns the reason if the row is refused.
-    fn tally<'t>(&self, table: &'t Table, mut insert: impl FnMut(&Row) -> Result<Option<String>>) -> Result<Tally<'t>> {
+    fn tally<'t>(&self, table: &'t Table, mut insert: impl FnMut(&Row) -> Result<Option<Reason>>) -> Result<Tally<'t>> {
         let mut tally = Tally {
             table,
             present: 0,
@@ -107,7 +129,7 @@ impl<'a> RowCopy<'a> {
         table.compare(&self.past, &self.present, |standing, row| {
             match standing {
                 Standing::Present => tally.present += 1,
-                Standing::KeyIsTaken => tally.unplaced.push((row, KEY_IS_TAKEN.to_owned())),
+                Standing::KeyIsTaken => tally.unplaced.push((row, Reason::KeyIsTaken)),
                 Standing::Missing => match insert(&row)? {
                     Some(reason) => tally.unplaced.push((row, reason)),
                     None => tally.copied += 1,
@@ -119,9 +141,9 @@ impl<'a> RowCopy<'a> {
     }
 
     /// Inserts a row, and returns the reason if the table refuses it.
-    fn insert(&self, table: &Table, row: &Row) -> Result<Option<String>> {
+    fn insert(&self, table: &Table, row: &Row) -> Result<Option<Reason>> {
         match table.insert(&self.present, row) {
-            Ok(0) => Ok(Some("a trigger has ignored it".to_owned())),
+            Ok(0) => Ok(Some(Reason::Ignored)),
             Ok(_) => Ok(None),
             // A trigger may have rolled the whole transaction back.
             Err(error)
@@ -130,7 +152,7 @@ impl<'a> RowCopy<'a> {
                     .is_some_and(|code| REFUSALS.contains(&(code & 0xff)))
                     && self.present.session.in_transaction() =>
             {
-                Ok(Some(error.to_string()))
+                Ok(Some(Reason::Refused(error)))
             }
             Err(error) => Err(error.into()),
         }
@@ -138,12 +160,12 @@ impl<'a> RowCopy<'a> {
 }
 
 impl Outcome<'_> {
-    pub(super) fn copied(&self) -> u64 {
+    pub fn copied(&self) -> u64 {
         self.0.iter().map(|tally| tally.copied).sum()
     }
 
     /// Returns the lines that present a plan.
-    pub(super) fn summary(&self) -> Vec<String> {
+    pub fn summary(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for tally in &self.0 {
             let (name, taken) = (&tally.table.name, tally.unplaced.len());
@@ -157,20 +179,21 @@ impl Outcome<'_> {
     }
 
     /// Returns a line for each row that was not placed.
-    pub(super) fn unplaced_rows(&self) -> impl Iterator<Item = String> {
+    pub fn unplaced_rows(&self) -> impl Iterator<Item = String> {
         self.0.iter().flat_map(|Tally { table, unplaced, .. }| {
-            let line = |(row, reason): &(Row, String)| {
+            let line = |(row, reason): &(Row, Reason)| {
                 format!("Not placed in {}: {} ({reason})", table.name, table.describe(row))
             };
             unplaced.iter().map(line)
         })
     }
 
-    pub(super) fn json(&self) -> Vec<Value> {
+    pub fn json(&self) -> Vec<Value> {
         let of_table = |tally: &Tally<'_>| {
             let unplaced = tally.unplaced.iter().map(|(row, reason)| {
                 let values = row.iter().map(|value| json!(tally.table.literal(value)));
-                json!({"values": tally.table.columns.iter().cloned().zip(values).collect::<Map<_, _>>(), "reason": reason})
+                let values: Map<_, _> = tally.table.columns.iter().cloned().zip(values).collect();
+                json!({"values": values, "reason": reason.to_string()})
             });
             json!({
                 "name": tally.table.name,

@@ -3,12 +3,12 @@
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, Hash, RandomState};
 
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::output::quoted_identifier;
 use dqlitepy_rows::{Database, Encoding, Kind, Schema, Value};
 
-use crate::commands::rows::render::sql::{describe, literal};
-use crate::commands::rows::states::live::{Live, Parameters};
-use crate::failure::{Failure, Result};
-use crate::output::quoted_identifier;
+use crate::render::sql::{describe, literal};
+use crate::states::live::{Live, Parameters};
 
 /// The values of `Table::columns`.
 pub(super) type Row = Vec<Value>;

@@ -1,12 +1,12 @@
 //! Writes values and changes as JSON, as docs/using/changes.md specifies it.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use dqlitepy_base::failure::Result;
 use dqlitepy_rows::{Change, Comparison, Keyless, Row, Table, TablePair, Value};
 use serde_json::{Value as Json, json};
 
 use super::Lines;
-use crate::commands::rows::selection::Selection;
-use crate::failure::Result;
+use crate::selection::Selection;
 
 /// JavaScript and jq round integers from here on.
 const INEXACT: u64 = 1 << 53;

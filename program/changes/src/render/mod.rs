@@ -6,8 +6,8 @@ pub(crate) mod sql;
 
 use std::io::{self, BufWriter, IsTerminal, StdoutLock, Write};
 
-use crate::failure::{Result, output_failed};
-use crate::output::for_terminal;
+use dqlitepy_base::failure::{Result, output_failed};
+use dqlitepy_base::output::for_terminal;
 
 /// Receives a line without its end.
 pub(super) type Lines<'a> = &'a mut dyn FnMut(&str) -> Result<()>;

@@ -4,13 +4,13 @@
 
 use std::io::{BufRead, BufReader, BufWriter, Seek, Write};
 
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::output::quoted_identifier;
 use dqlitepy_rows::{Comparison, Encoding, Keyless, Kind, Object, TablePair, Value};
 
 use super::Lines;
 use super::sql::{Edit, literal};
-use crate::commands::rows::selection::{Counts, Selection};
-use crate::failure::{Failure, Result};
-use crate::output::quoted_identifier;
+use crate::selection::{Counts, Selection};
 
 struct Script<'a> {
     states: &'a Comparison<'a>,

@@ -1,9 +1,8 @@
 //! Writes values as literals, and a changed row as statements.
 
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::output::{identifier, quoted_identifier};
 use dqlitepy_rows::{Change, Encoding, KeyPart, Row, Table, Value};
-
-use crate::failure::{Failure, Result};
-use crate::output::{identifier, quoted_identifier};
 
 /// A text with more control characters is written in hex, because SQLite limits the depth of expressions.
 const MOST_CONCATENATIONS: usize = 100;

@@ -6,18 +6,17 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use dqlitepy_backup::temporary;
+use dqlitepy_base::failure::{Failure, Result, file_failed};
 use dqlitepy_rows::{Comparison, Database, SharedPages, Source, WithWal};
 
-use crate::failure::{Failure, Result, file_failed};
-
-pub(crate) struct FileState {
+pub struct FileState {
     file: File,
     size: u64,
 }
 
 impl FileState {
     /// The file may be removed afterwards.
-    pub(crate) fn open(path: impl AsRef<Path>) -> Result<Self> {
+    pub fn open(path: impl AsRef<Path>) -> Result<Self> {
         let path = path.as_ref();
         let found = fs::metadata(path).map_err(file_failed(path))?;
         // A pipe has the size 0, and would look like an empty database.

@@ -5,12 +5,12 @@
 
 use dqlitepy::{Connection as Session, ValueRef};
 use dqlitepy_backup::cluster::databases::{has_content, listed_in};
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_connect::{self as connect, Connection, text_rows};
 use dqlitepy_folder::{CATALOG, live_paths};
 use dqlitepy_rows::{Encoding, Schema, Value};
 
-use crate::commands::rows::render::sql::literal;
-use crate::connect::{self, Connection, text_rows};
-use crate::failure::{Failure, Result};
+use crate::render::sql::literal;
 
 /// Opens an existing database by its name or else by its path under `run`, and returns its name too.
 pub(crate) fn open_live(connection: &Connection, given: &str) -> Result<(String, Session)> {

@@ -8,10 +8,10 @@ use std::io;
 use std::os::unix::fs::FileExt;
 
 use dqlitepy::PAGE_SIZE;
+use dqlitepy_base::failure::Result;
 use dqlitepy_rows::{Comparison, Source, Tracker};
 
 use super::file::compare;
-use crate::failure::Result;
 
 pub(crate) fn block_offset(block: u32) -> u64 {
     u64::from(block) * PAGE_SIZE as u64

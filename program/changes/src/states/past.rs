@@ -9,12 +9,12 @@ use dqlitepy_backup::restore::folder;
 use dqlitepy_backup::restore::plan::{Choice, Plan};
 use dqlitepy_backup::store::{self, Store};
 use dqlitepy_backup::temporary::TemporaryFile;
+use dqlitepy_backup::time_arguments;
+use dqlitepy_base::failure::{Cause, Failure, Result};
+use dqlitepy_base::terminal::{Bar, Unit, warn};
 use dqlitepy_common::secret::Secret;
 
 use super::file::FileState;
-use crate::commands::backup::time_arguments;
-use crate::failure::{Failure, Result};
-use crate::terminal::{Bar, Unit, warn};
 
 #[derive(Args, Debug)]
 pub(crate) struct PastOptions {
@@ -79,7 +79,7 @@ impl<'a> Past<'a> {
                 return Ok(past);
             }
             [] if plan.omitted.is_empty() => format!("there is no backup in {}", past.store.name()),
-            [] => plan.omitted.join("; "),
+            [] => plan.omission_reasons().join("; "),
             _ => format!(
                 "the store has several databases. What to do: choose one of {} with --database",
                 names.join(", ")
@@ -92,7 +92,7 @@ impl<'a> Past<'a> {
         let plan = folder::plan(&*self.store, &self.identities, named, time, self.options.from_cluster);
         let mut plan = plan.map_err(|failure| Failure {
             message: failure.message.replace("nothing was restored: ", ""),
-            ..failure.into()
+            ..failure
         })?;
         plan.choices.retain(|choice| {
             ![dqlitepy_folder::CATALOG, dqlitepy_files::DATABASE].contains(&choice.database.as_str())
@@ -113,7 +113,7 @@ impl<'a> Past<'a> {
         } else {
             self.plan(std::slice::from_ref(&self.database), time)
                 .or_else(|of_path| {
-                    by_name.map_err(|of_name| match of_path.message.starts_with("there is no backup") {
+                    by_name.map_err(|of_name| match of_path.cause == Cause::NoBackup {
                         // This one tells when the backups begin.
                         true => Failure::new(of_name.message.replace(&self.name, &self.database)),
                         false => of_path,

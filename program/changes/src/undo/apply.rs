@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::output::quoted_identifier;
 use dqlitepy_rows::{Change, Table};
 
 use super::plan::Plan;
-use crate::commands::rows::render::sql::Edit;
-use crate::commands::rows::states::live::{Live, Parameters};
-use crate::failure::{Failure, Result};
-use crate::output::quoted_identifier;
+use crate::render::sql::Edit;
+use crate::states::live::{Live, Parameters};
 
 pub(super) fn apply(live: &Live<'_>, plan: &mut Plan) -> Result<()> {
     if live.pragma("foreign_keys")? != 0 {
@@ -49,8 +49,10 @@ pub(super) fn apply(live: &Live<'_>, plan: &mut Plan) -> Result<()> {
 }
 
 fn with_advice(error: dqlitepy::Error) -> Failure {
+    // SQLITE_CONSTRAINT_PRIMARYKEY, _UNIQUE and _ROWID.
+    let is_taken = matches!(error.sqlite_code(), Some(1555 | 2067 | 2579));
     let mut failure = Failure::from(error);
-    if failure.message.contains("UNIQUE constraint") {
+    if is_taken {
         failure.message += ". What to do: first change the row that has taken a former value; \
                             `dqlitepy diff --live --json` shows the later writes";
     }

@@ -3,13 +3,13 @@
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Seek, Write};
 
+use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_rows::{Change, Row, Table, Value};
 use serde_json::Value as Json;
 
-use crate::commands::rows::render::json;
-use crate::commands::rows::selection::Counts;
-use crate::commands::rows::states::file::{scratch, scratch_failed};
-use crate::failure::{Failure, Result};
+use crate::render::json;
+use crate::selection::Counts;
+use crate::states::file::{scratch, scratch_failed};
 
 /// A batch ends at either limit. The second also keeps it below SQLite's limit for parameters.
 const BATCH_ROWS: usize = 500;

@@ -12,8 +12,11 @@ use std::fs;
 use std::path::PathBuf;
 
 use clap::Args;
-use dqlitepy::ErrorKind;
 use dqlitepy_backup::clock::Time;
+use dqlitepy_base::failure::{Cause, Failure, Result};
+use dqlitepy_base::report;
+use dqlitepy_base::terminal::{confirm, warn};
+use dqlitepy_connect::{self as connect, Confirm, Connect};
 use dqlitepy_rows::{Encoding, Row};
 use serde_json::{Value as Json, json};
 
@@ -23,10 +26,6 @@ use super::selection::Selection;
 use super::states::file::compare;
 use super::states::live::{Live, open_live};
 use super::states::past::{Past, PastOptions, parse_time};
-use crate::connect::{self, Confirm, Connect};
-use crate::failure::{Failure, Result};
-use crate::report;
-use crate::terminal::{confirm, warn};
 use plan::Plan;
 use request::Request;
 
@@ -35,7 +34,7 @@ use request::Request;
     override_usage = "dqlitepy undo [OPTIONS] <CLUSTER> <STORE> --from <TIME> --to <TIME>\n       \
                             dqlitepy undo [OPTIONS] <CLUSTER> --saved <FILE>"
 )]
-pub(crate) struct Undo {
+pub struct Undo {
     /// Addresses of members, a node's data directory, a cluster.yaml, or a marker
     cluster: String,
     /// A folder, or a bucket such as s3://BUCKET/PREFIX
@@ -117,7 +116,7 @@ pub(super) fn undo(options: &Undo) -> Result<()> {
         session
             .execute_batch("COMMIT")
             .map_err(|error| match Failure::from(error) {
-                failure if failure.kind == Some(ErrorKind::Unknown) => Failure {
+                failure if failure.cause == Cause::Unknown => Failure {
                     message: format!(
                         "{failure}. What to do: keep {path}, and repeat the command; it skips reverted rows"
                     ),

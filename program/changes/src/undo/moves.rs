@@ -5,13 +5,13 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::output::quoted_identifier;
 use dqlitepy_rows::{Change, Row, Table};
 
 use super::list::List;
 use super::plan::{Plan, ambiguous};
-use crate::commands::rows::states::live::Live;
-use crate::failure::{Failure, Result};
-use crate::output::quoted_identifier;
+use crate::states::live::Live;
 
 /// A table whose keys may have changed is reverted wholly or not at all. Half of a move would lose a row or double it.
 pub(super) fn refuse_changed_keys(plan: &Plan, wanted: &mut List) -> Result<()> {

@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::output::quoted_identifier;
 use dqlitepy_rows::{Change, Object, Row, Schema, Table, Value};
 
 use super::list::List;
 use super::references::Reference;
 use super::request::Request;
 use super::triggers::Triggers;
-use crate::commands::rows::render::sql::{Edit, identity};
-use crate::commands::rows::states::live::{Live, Parameters};
-use crate::failure::{Failure, Result};
-use crate::output::quoted_identifier;
+use crate::render::sql::{Edit, identity};
+use crate::states::live::{Live, Parameters};
 
 /// How many generations of children stay deleted with their parent. For deeper ones the check of foreign keys fails.
 const MOST_GENERATIONS: usize = 16;

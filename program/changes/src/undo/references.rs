@@ -2,12 +2,12 @@
 
 use std::collections::HashMap;
 
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::output::quoted_identifier;
 use dqlitepy_rows::{Schema, Table, Value};
 
-use crate::commands::rows::render::sql::describe;
-use crate::commands::rows::states::live::Live;
-use crate::failure::{Failure, Result};
-use crate::output::quoted_identifier;
+use crate::render::sql::describe;
+use crate::states::live::Live;
 
 /// A table and some of its columns.
 pub(super) struct Columns {

@@ -5,12 +5,12 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::path::Path;
 
 use dqlitepy_backup::temporary::TemporaryFile;
+use dqlitepy_base::failure::{Failure, Result, file_failed};
 use dqlitepy_rows::{Change, Comparison, Encoding, Keyless, Schema, Table, Value};
 use serde_json::{Value as Json, json};
 
 use super::list::{self, List};
-use crate::commands::rows::selection::{Counts, Selection, redefinition, verb};
-use crate::failure::{Failure, Result, file_failed};
+use crate::selection::{Counts, Selection, redefinition, verb};
 
 const FORMAT: &str = "dqlitepy-undo 1";
 

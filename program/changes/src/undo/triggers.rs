@@ -5,9 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_rows::{Kind, Object, Schema, Table, Trigger};
-
-use crate::failure::{Failure, Result};
 
 /// A table that the undo changes, and the keywords of the statements that it needs.
 pub(super) type Edited<'a> = (&'a Table, BTreeSet<&'static str>);

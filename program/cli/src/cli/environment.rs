@@ -7,10 +7,10 @@ use std::env;
 use std::ffi::OsStr;
 
 use clap::Command;
+use dqlitepy_base::terminal::warn;
+use dqlitepy_connect::SECRET_VARIABLE;
 
 use super::values::{Kind, SECONDS};
-use crate::connect::SECRET_VARIABLE;
-use crate::terminal::warn;
 
 const PREFIX: &str = "DQLITEPY_";
 

@@ -8,13 +8,13 @@ use std::process;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, CommandFactory, FromArgMatches};
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::terminal::warn;
+use dqlitepy_common::secret;
+use dqlitepy_connect::SECRET_VARIABLE;
 
 use crate::cli::options::Options;
 use crate::cli::{environment, settings};
-use crate::connect::SECRET_VARIABLE;
-use crate::failure::{Failure, Result};
-use crate::secret;
-use crate::terminal::warn;
 
 /// These names are commands even where a data directory has the same name. Any other command yields to such a directory, so that a
 /// new command does not change what an existing script does.

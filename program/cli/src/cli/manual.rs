@@ -3,12 +3,12 @@
 use clap::CommandFactory;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::report;
+use dqlitepy_repl::dot;
 
 use crate::cli::invocation::hide_variables;
 use crate::cli::options::Options;
-use crate::failure::{Failure, Result};
-use crate::repl::dot;
-use crate::report;
 
 /// Writes dqlitepy.1 to stdout.
 pub(crate) fn write() -> Result<i32> {

@@ -2,16 +2,16 @@
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use dqlitepy::Role;
+use dqlitepy_cluster::Status;
+use dqlitepy_cluster::sessions::{EndSession, ListSessions};
+use dqlitepy_connect::{Cluster, Confirm, Connect};
+use dqlitepy_serve::Serve;
+use dqlitepy_supervisor::{FolderCommand, Launch, Run};
 
 use crate::commands::certs::Certs;
-use crate::commands::cluster::Status;
-use crate::commands::cluster::sessions::{EndSession, ListSessions};
 use crate::commands::marker::MarkerOptions;
 use crate::commands::recover::Recover;
-use crate::commands::run::{FolderCommand, Launch, Run};
 use crate::commands::secret::SecretOptions;
-use crate::commands::serve::Serve;
-use crate::connect::{Cluster, Confirm, Connect};
 
 /// Replicated SQLite: keeps a program and its data available when a host fails.
 #[derive(Debug, Parser)]
@@ -106,7 +106,7 @@ pub(crate) enum Command {
     #[command(flatten)]
     Backup(crate::commands::backup::Command),
     #[command(flatten)]
-    Rows(crate::commands::rows::Command),
+    Rows(dqlitepy_changes::Command),
     /// Examine a data directory without changing it, also while its node runs
     Doctor {
         #[arg(required = true, value_name = "DIR")]
@@ -124,7 +124,7 @@ pub(crate) enum Command {
     /// Run a node and an unmodified program, and replicate the program's SQLite databases
     Run(Box<Run>),
     /// Move the program of `run --one-instance` to another host
-    Activate(crate::commands::cluster::Activate),
+    Activate(dqlitepy_cluster::Activate),
     /// List, undelete and purge the databases of `run`, or turn them back into plain files
     #[command(subcommand)]
     Folder(FolderCommand),

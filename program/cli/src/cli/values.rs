@@ -5,10 +5,9 @@
 use std::path::Path;
 use std::time::Duration;
 
+use dqlitepy_base::terminal::warn;
 use dqlitepy_common::secret;
 use dqlitepy_common::setting::{oddity, unwrapped, with_home};
-
-use crate::terminal::warn;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {

@@ -5,14 +5,13 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::report;
 use dqlitepy_common::secret::Secret;
+use dqlitepy_connect::authority::{ADMINISTRATOR, Authority, CLIENT, Kind, MEMBER, READER, certificate_failed};
+use dqlitepy_connect::tls_files::{make_dir, read, write};
+use dqlitepy_connect::{CERTIFICATE, KEY, SECRET_VARIABLE, SHARED_NAME, TlsSecrets};
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
-
-use crate::connect::authority::{ADMINISTRATOR, Authority, CLIENT, Kind, MEMBER, READER};
-use crate::connect::tls_files::{make_dir, read, write};
-use crate::connect::{CERTIFICATE, KEY, SECRET_VARIABLE, SHARED_NAME, TlsSecrets};
-use crate::failure::{Failure, Result};
-use crate::report;
 
 #[derive(Args, Debug)]
 pub(crate) struct Certs {
@@ -44,21 +43,15 @@ pub(crate) struct Certs {
 
 const AUTHORITY_DAYS: u32 = 3650;
 
-impl Kind {
-    /// The kind of the certificate that this program has written into a folder, if there is one.
-    fn of_folder(place: &Path) -> Option<&'static Self> {
-        /// The extended key usage serverAuth in DER.
-        const SERVER_AUTH: &[u8] = &[0x06, 0x08, 0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x01];
-        let der = first_certificate(&fs::read_to_string(place.join(CERTIFICATE)).ok()?);
-        let has = |part: &[u8]| der.windows(part.len()).any(|window| window == part);
-        let mut restricted = [&ADMINISTRATOR, &READER].into_iter();
-        let restricted = restricted.find(|kind| kind.unit().is_some_and(|unit| has(unit.as_bytes())));
-        restricted.or((!der.is_empty()).then_some(if has(SERVER_AUTH) { &MEMBER } else { &CLIENT }))
-    }
-
-    fn file(&self, dir: &Path, ending: &str) -> PathBuf {
-        dir.join(format!("{}.{ending}", self.authority))
-    }
+/// The kind of the certificate that this program has written into a folder, if there is one.
+fn kind_in(place: &Path) -> Option<&'static Kind> {
+    /// The extended key usage serverAuth in DER.
+    const SERVER_AUTH: &[u8] = &[0x06, 0x08, 0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x01];
+    let der = first_certificate(&fs::read_to_string(place.join(CERTIFICATE)).ok()?);
+    let has = |part: &[u8]| der.windows(part.len()).any(|window| window == part);
+    let mut restricted = [&ADMINISTRATOR, &READER].into_iter();
+    let restricted = restricted.find(|kind| kind.unit().is_some_and(|unit| has(unit.as_bytes())));
+    restricted.or((!der.is_empty()).then_some(if has(SERVER_AUTH) { &MEMBER } else { &CLIENT }))
 }
 
 /// A certificate that the command asks for.
@@ -179,9 +172,7 @@ fn check(dir: &Path, orders: &[Order<'_>], has_secret: bool) -> Result<()> {
     for (index, order) in orders.iter().enumerate() {
         let (place, owner) = (order.place.display(), order.kind.owner);
         let earlier = orders[..index].iter().find(|other| other.place == order.place);
-        let present = earlier
-            .map(|other| other.kind)
-            .or_else(|| Kind::of_folder(&order.place));
+        let present = earlier.map(|other| other.kind).or_else(|| kind_in(&order.place));
         if let Some(other) = present.filter(|other| *other != order.kind) {
             let problem = format!("{place} is the folder of the {} {}", other.owner, order.names[0]);
             return refuse(problem, &format!("give the {owner} another name"));
@@ -206,7 +197,7 @@ fn check(dir: &Path, orders: &[Order<'_>], has_secret: bool) -> Result<()> {
 fn member_folders(dir: &Path, orders: &[Order<'_>]) -> Result<Vec<PathBuf>> {
     let entries = fs::read_dir(dir).map_err(|error| Failure::new(format!("{}: {error}", dir.display())))?;
     let mut folders: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
-    folders.retain(|place| Kind::of_folder(place) == Some(&MEMBER));
+    folders.retain(|place| kind_in(place) == Some(&MEMBER));
     let position = |place: &Path| orders.iter().position(|order| order.place == place);
     folders.sort_by_key(|place| (position(place).unwrap_or(usize::MAX), place.clone()));
     Ok(folders)
@@ -258,7 +249,7 @@ fn host(address: &str) -> &str {
 /// Generates a P-256 key, for which the library has assembly code. A handshake takes a tenth of the time of one with
 /// P-384, rcgen's default.
 fn new_key() -> Result<KeyPair> {
-    Ok(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(certificate_failed)
 }
 
 /// Loads an authority from the folder, or creates it.

@@ -1,10 +1,9 @@
 //! Gives types to the library's report on a data directory. The fields have the names and the order of `doctor --json`.
 
+use dqlitepy_base::failure::{Failure, Result};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-
-use crate::failure::{Failure, Result};
 
 #[derive(Deserialize, Serialize)]
 pub(super) struct Directory {

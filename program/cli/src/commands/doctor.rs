@@ -1,11 +1,11 @@
 //! `dqlitepy doctor`: what is in a data directory, what is wrong with it, and what to do.
 
 use dqlitepy::{Role, verify_directory};
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::report;
 use serde_json::json;
 
 use super::directory_report::{Directory, Problem};
-use crate::failure::{Failure, Result};
-use crate::report;
 
 /// Room that a node needs beside its next snapshot: three segments that are written ahead, and one that grows.
 const SEGMENTS: u64 = 32 << 20;
@@ -23,7 +23,7 @@ pub(crate) fn doctor(directories: &[String], as_json: bool) -> Result<i32> {
         })?;
     } else {
         let texts: Vec<String> = found.iter().map(describe).collect();
-        report::text(&crate::output::for_terminal(&texts.join("\n")))?;
+        report::text(&dqlitepy_base::output::for_terminal(&texts.join("\n")))?;
     }
     Ok(i32::from(found.iter().any(Directory::is_damaged)))
 }

@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use dqlitepy_base::failure::Result;
+use dqlitepy_base::report;
 use serde::Deserialize;
 
 use super::directory_report::parse;
-use crate::failure::Result;
-use crate::report;
 
 #[derive(Args, Debug)]
 pub(crate) struct Extract {
@@ -45,7 +45,10 @@ pub(crate) fn extract(options: &Extract) -> Result<i32> {
     let extraction: Extraction = parse(&json)?;
     match options.json {
         true => report::json(&json)?,
-        false => report::text(&crate::output::for_terminal(&describe(&extraction, &options.target)))?,
+        false => report::text(&dqlitepy_base::output::for_terminal(&describe(
+            &extraction,
+            &options.target,
+        )))?,
     }
     Ok(i32::from(!extraction.complete))
 }

@@ -10,13 +10,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::Args;
 use dqlitepy::{Node, Role, inspect_directory};
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::report;
+use dqlitepy_base::terminal::{Bar, Unit, confirm};
+use dqlitepy_connect::{self as connect, Confirm, Connect};
 use serde_json::{Value, json};
 
 use super::directory_report::{Directory, Identity};
-use crate::connect::{self, Confirm, Connect};
-use crate::failure::{Failure, Result};
-use crate::report;
-use crate::terminal::{Bar, Unit, confirm};
 
 #[derive(Args, Debug)]
 pub(crate) struct Recover {

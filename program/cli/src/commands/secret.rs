@@ -6,10 +6,9 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use clap::{Args, ValueEnum};
-
-use crate::connect::{TlsSecret, TlsSecrets, tls_files};
-use crate::failure::{Failure, Result, file_failed};
-use crate::report;
+use dqlitepy_base::failure::{Failure, Result, file_failed};
+use dqlitepy_base::report;
+use dqlitepy_connect::{TlsSecret, TlsSecrets, tls_files};
 
 #[derive(Args, Debug)]
 pub(crate) struct SecretOptions {

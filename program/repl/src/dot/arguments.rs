@@ -1,6 +1,6 @@
 //! The words of a dot command, quoted as in sqlite3: '...' is literal, "..." knows backslashes.
 
-use crate::failure::{Failure, Result};
+use dqlitepy_base::failure::{Failure, Result};
 
 pub(super) fn split(line: &str) -> Result<Vec<String>> {
     let mut words = Vec::new();

@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use dqlitepy::Connection as Session;
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::terminal::{Running, is_interrupted};
+use dqlitepy_connect::milliseconds;
 
 use super::arguments::Arguments;
-use crate::connect::milliseconds;
-use crate::failure::{Failure, Result};
-use crate::repl::shell::Shell;
-use crate::terminal::{Running, is_interrupted};
+use crate::shell::Shell;
 
 const USAGE: &str = ".await ?SECONDS?";
 /// The interval at which the wait checks that there is a leader. An election takes less.
@@ -62,7 +62,7 @@ fn wait(session: &Session, since: u64, deadline: Option<Instant>) -> Result<Opti
         session.set_timeout(left.clamp(Duration::from_millis(1), STEP))?;
         match session.await_change(since).map_err(Failure::from) {
             Ok(None) if left > STEP => had_leader = true,
-            Err(failure) if left > STEP && failure.is_temporary() && had_leader => had_leader = false,
+            Err(failure) if left > STEP && failure.is_unanswered() && had_leader => had_leader = false,
             done => return done,
         }
     }

@@ -1,13 +1,13 @@
 //! The dot commands about the cluster, as go-dqlite's and rqlite's shells have them.
 
 use dqlitepy::{Client, ValueRef};
+use dqlitepy_base::failure::{Result, output_failed};
+use dqlitepy_base::output::{Format, Printer};
+use dqlitepy_base::terminal::Running;
+use dqlitepy_connect::LeaderWatch;
 
 use super::arguments::Arguments;
-use crate::connect::LeaderWatch;
-use crate::failure::{Result, output_failed};
-use crate::output::{Format, Printer};
-use crate::repl::shell::Shell;
-use crate::terminal::Running;
+use crate::shell::Shell;
 
 /// Asks the cluster a question. Ctrl-C ends the wait for the answer.
 pub(super) fn ask<T>(shell: &Shell, question: impl FnOnce(&Client) -> dqlitepy::Result<T>) -> Result<T> {

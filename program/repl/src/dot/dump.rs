@@ -3,13 +3,13 @@
 use std::io::Write;
 
 use dqlitepy::{Connection as Session, ValueRef};
+use dqlitepy_base::failure::{Failure, Result, output_failed};
+use dqlitepy_base::output::{identifier, quoted_identifier, values_of};
+use dqlitepy_base::terminal::{Bar, Running, Sink, Unit};
+use dqlitepy_connect::text_rows;
 
 use super::schema::{end, matches, repeatable, text};
-use crate::connect::text_rows;
-use crate::failure::{Failure, Result, output_failed};
-use crate::output::{identifier, quoted_identifier, values_of};
-use crate::repl::shell::Shell;
-use crate::terminal::{Bar, Running, Sink, Unit};
+use crate::shell::Shell;
 
 pub(super) fn dump(shell: &mut Shell, words: &[String]) -> Result<()> {
     let patterns: Vec<String> = words.iter().map(|word| matches("name", word)).collect();

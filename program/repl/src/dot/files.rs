@@ -1,13 +1,13 @@
 //! Commands that read and write files.
 
 use dqlitepy::Client;
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::terminal::{Sink, warn};
 
 use super::arguments::Arguments;
 use super::cluster::ask;
-use crate::failure::{Failure, Result};
-use crate::repl::shell::Shell;
+use crate::shell::Shell;
 use crate::sql::Source;
-use crate::terminal::{Sink, warn};
 
 pub(super) fn once(shell: &mut Shell, words: &[String]) -> Result<()> {
     shell.once = Some(sink(&words.join(" "), ".once FILE")?);

@@ -10,12 +10,13 @@ mod restore;
 mod schema;
 mod settings;
 
-use crate::failure::{Failure, Result};
-use crate::repl::shell::Shell;
+use dqlitepy_base::failure::{Failure, Result};
+
+use crate::shell::Shell;
 use crate::sql::Source;
 
 /// What the caller has to do after a dot command.
-pub(crate) enum Next {
+pub enum Next {
     Continue,
     Exit(i32),
     /// Run this script (`.read`).
@@ -74,12 +75,12 @@ const COMMANDS: &[Command] = commands! {
 };
 
 /// Names for completion.
-pub(crate) fn names() -> impl Iterator<Item = String> {
+pub fn names() -> impl Iterator<Item = String> {
     COMMANDS.iter().map(|command| format!(".{}", command.name))
 }
 
 /// Each command with its arguments, and what it does.
-pub(crate) fn list() -> impl Iterator<Item = (String, &'static str)> {
+pub fn list() -> impl Iterator<Item = (String, &'static str)> {
     COMMANDS
         .iter()
         .map(|command| (format!(".{} {}", command.name, command.arguments), command.help))
@@ -87,7 +88,7 @@ pub(crate) fn list() -> impl Iterator<Item = (String, &'static str)> {
 
 /// Returns true if completion may need new names after the command on this line: the command can create tables, open
 /// another database, or reveal another session's changes.
-pub(crate) fn uses_schema(line: &str) -> bool {
+pub fn uses_schema(line: &str) -> bool {
     const NAMES: [&str; 7] = ["await", "import", "open", "read", "restore", "schema", "tables"];
     let name = without_semicolon(line.trim_start_matches('.').trim_end())
         .split_whitespace()
@@ -96,7 +97,7 @@ pub(crate) fn uses_schema(line: &str) -> bool {
 }
 
 /// Runs a line that begins with a dot.
-pub(crate) fn run(shell: &mut Shell, line: &str) -> Result<Next> {
+pub fn run(shell: &mut Shell, line: &str) -> Result<Next> {
     let words = arguments::split(without_semicolon(line.trim_start_matches('.').trim_end()))?;
     let Some((name, arguments)) = words.split_first() else {
         return Ok(Next::Continue);

@@ -4,14 +4,14 @@ use std::io::{self, IsTerminal};
 use std::path::Path;
 
 use dqlitepy::RestoreMode;
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::output::for_terminal;
+use dqlitepy_base::terminal::{Bar, Running, Unit, confirm, is_interactive};
+use dqlitepy_connect::{copy_name, replace};
 
 use super::arguments::Arguments;
 use super::schema::check_main;
-use crate::connect::{copy_name, replace};
-use crate::failure::{Failure, Result};
-use crate::output::for_terminal;
-use crate::repl::shell::Shell;
-use crate::terminal::{Bar, Running, Unit, confirm, is_interactive};
+use crate::shell::Shell;
 
 /// Returns the file name, which may follow the word "main".
 fn file(words: &[String]) -> Result<&String> {

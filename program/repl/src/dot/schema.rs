@@ -1,9 +1,10 @@
 //! Commands that list the tables, indexes and statements of a schema.
 
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_connect::text_rows;
+
 use super::arguments::Arguments;
-use crate::connect::text_rows;
-use crate::failure::{Failure, Result};
-use crate::repl::shell::Shell;
+use crate::shell::Shell;
 use crate::sql::Splitter;
 
 /// Quotes a text as an SQL literal.
@@ -95,10 +96,13 @@ pub(super) fn schema(shell: &mut Shell, words: &[String]) -> Result<()> {
             // A view whose tables are gone has no columns.
             let columns = shell.texts(&format!("SELECT name FROM pragma_table_info({})", self::text(name)));
             if let Ok(columns) = columns {
-                let columns: Vec<String> = columns.iter().map(|name| crate::output::identifier(name)).collect();
+                let columns: Vec<String> = columns
+                    .iter()
+                    .map(|name| dqlitepy_base::output::identifier(name))
+                    .collect();
                 text.push_str(&format!(
                     "\n/* {}({}) */",
-                    crate::output::identifier(name),
+                    dqlitepy_base::output::identifier(name),
                     columns.join(",")
                 ));
             }

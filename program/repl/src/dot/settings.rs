@@ -1,10 +1,11 @@
 //! Settings of the output and of the shell.
 
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::output::Mode;
+use dqlitepy_connect as connect;
+
 use super::arguments::{Arguments, switch};
-use crate::connect;
-use crate::failure::{Failure, Result};
-use crate::output::Mode;
-use crate::repl::shell::Shell;
+use crate::shell::Shell;
 
 fn one_switch(words: &[String], usage: &str) -> Result<bool> {
     match words {

@@ -2,12 +2,14 @@
 
 mod raw_bytes;
 mod source;
+mod splitter;
 
 use dqlitepy_common::sql::{Class, pieces, unquoted};
 
-pub(crate) use dqlitepy_common::script::{Splitter, Statement, may_have_rows, only_changes_rows};
 pub(crate) use raw_bytes::to_utf8;
-pub(crate) use source::{Source, open, protect_line_ends};
+pub use source::Source;
+pub(crate) use source::{open, protect_line_ends};
+pub(crate) use splitter::{Splitter, Statement, may_have_rows, only_changes_rows};
 
 /// Returns the keywords, names and literals of a statement, in upper case and without quotes.
 pub(crate) fn words(sql: &str) -> impl Iterator<Item = String> {

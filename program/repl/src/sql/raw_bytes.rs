@@ -1,9 +1,8 @@
 //! Rewrites statements that contain a NUL or bytes that are not UTF-8, which SQLite accepts and the library does not send.
 
+use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_common::sql::{Class, pieces, unquoted};
 use encoding_rs::WINDOWS_1252;
-
-use crate::failure::{Failure, Result};
 
 /// After these words SQLite takes '...' for a name, and an expression is a syntax error.
 const BEFORE_NAME: [&str; 8] = ["AS", "EXISTS", "INDEX", "INTO", "JOIN", "TABLE", "UPDATE", "VIEW"];

@@ -5,12 +5,12 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::process::{Child, Command, Stdio};
 
-use dqlitepy_common::script::with_unix_line_ends;
+use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_common::sql::{Class, pieces};
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use memchr::memrchr;
 
-use crate::failure::{Failure, Result};
+use super::splitter::with_unix_line_ends;
 
 /// Bytes of one read.
 const BLOCK: usize = 64 << 10;
@@ -53,7 +53,7 @@ impl Drop for Output {
 }
 
 /// A script. One in UTF-16 is converted, and a byte order mark is left out.
-pub(crate) struct Source {
+pub struct Source {
     name: String,
     reader: Box<dyn Read>,
     /// The beginning of a line whose end has not been read yet.
@@ -62,11 +62,11 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    pub(crate) fn open(path: &str) -> Result<Self> {
+    pub fn open(path: &str) -> Result<Self> {
         Ok(Self::new(path, open(path)?))
     }
 
-    pub(crate) fn stdin() -> Self {
+    pub fn stdin() -> Self {
         Self::new("stdin", io::stdin())
     }
 
@@ -84,13 +84,13 @@ impl Source {
         }
     }
 
-    pub(crate) fn name(&self) -> &str {
+    pub fn name(&self) -> &str {
         &self.name
     }
 
     /// Returns the whole lines that have arrived, at least one; None at the end. CR LF becomes LF, also inside a string, as in
     /// sqlite3.
-    pub(crate) fn next(&mut self) -> Result<Option<Vec<u8>>> {
+    pub fn next(&mut self) -> Result<Option<Vec<u8>>> {
         let mut lines = std::mem::take(&mut self.partial);
         loop {
             let before = lines.len();

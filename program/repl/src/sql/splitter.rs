@@ -1,11 +1,8 @@
 //! Cuts a text into statements, by the rules of sqlite3_complete(), and into dot commands: lines that begin with a dot where no
 //! statement has begun.
-//!
-//! Only the program uses this. It is here because it reads every byte of a script, and the program's crate is barely optimized.
 
+use dqlitepy_common::sql::{Class, first, missing_end};
 use memchr::{memchr_iter, memchr2_iter, memmem};
-
-use crate::sql::{Class, first, missing_end};
 
 /// The UTF-8 byte order mark. Concatenated files have it in the middle.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
@@ -16,14 +13,14 @@ const VERBS: &str = "ALTER ANALYZE ATTACH BEGIN COMMIT CREATE DELETE DETACH DROP
 
 /// A statement, or a dot command, and the line that it begins in, counted from 1.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Statement {
-    pub text: Vec<u8>,
-    pub line: usize,
-    pub is_dot_command: bool,
+pub(crate) struct Statement {
+    pub(crate) text: Vec<u8>,
+    pub(crate) line: usize,
+    pub(crate) is_dot_command: bool,
 }
 
 #[derive(Debug, Default)]
-pub struct Splitter {
+pub(crate) struct Splitter {
     text: Vec<u8>,
     /// The text before this offset has been examined.
     at: usize,
@@ -73,7 +70,7 @@ impl Head {
 
 impl Splitter {
     /// Appends text. `next_statement` may be called only after the end of a line, or at the end of the text.
-    pub fn push(&mut self, text: &[u8]) {
+    pub(crate) fn push(&mut self, text: &[u8]) {
         if self.start.is_none() && self.at == self.text.len() {
             self.line_of(self.at);
             self.text.clear();
@@ -88,12 +85,12 @@ impl Splitter {
     }
 
     /// Whether the text could end here: nothing has begun that needs more lines.
-    pub fn is_whole(&self) -> bool {
+    pub(crate) fn is_whole(&self) -> bool {
         self.awaited.is_none() && (self.start.is_none() || self.terminator.is_some())
     }
 
     /// The next whole statement, with its semicolon, or dot command. Empty ones are left out.
-    pub fn next_statement(&mut self) -> Option<Statement> {
+    pub(crate) fn next_statement(&mut self) -> Option<Statement> {
         while self.at < self.text.len() {
             if let Some(end) = &self.awaited {
                 let found = memmem::find(&self.text[self.at..], end);
@@ -107,7 +104,7 @@ impl Splitter {
     }
 
     /// Returns the rest at the end of the text: a statement without its semicolon.
-    pub fn rest(mut self) -> Option<Statement> {
+    pub(crate) fn rest(mut self) -> Option<Statement> {
         let end = self.terminator.unwrap_or(self.text.len());
         self.take(self.text[..end].trim_ascii_end().len())
     }
@@ -206,12 +203,12 @@ impl Splitter {
 
 /// Returns true if a statement may return rows. The others need a third of the round trips, which matters in long
 /// scripts.
-pub fn may_have_rows(sql: &str) -> bool {
+pub(crate) fn may_have_rows(sql: &str) -> bool {
     !only_changes_rows(sql) && !begins_with(sql, &["BEGIN", "COMMIT", "ROLLBACK", "SAVEPOINT", "RELEASE"])
 }
 
 /// Whether a statement changes rows and returns none.
-pub fn only_changes_rows(sql: &str) -> bool {
+pub(crate) fn only_changes_rows(sql: &str) -> bool {
     let is_returning = |at: usize| {
         sql.get(at..at + 9)
             .is_some_and(|word| word.eq_ignore_ascii_case("returning"))
@@ -226,7 +223,7 @@ fn begins_with(sql: &str, verbs: &[&str]) -> bool {
 }
 
 /// Replaces each CR LF with LF.
-pub fn with_unix_line_ends(mut lines: Vec<u8>) -> Vec<u8> {
+pub(crate) fn with_unix_line_ends(mut lines: Vec<u8>) -> Vec<u8> {
     let finder = memmem::Finder::new(b"\r\n");
     let (mut kept, mut from) = (0, 0);
     while let Some(length) = finder.find(&lines[from..]) {

@@ -8,7 +8,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use dqlitepy::{ErrorKind, params};
-use dqlitepy_folder::{Error, Event};
+use dqlitepy_base::failure::{Cause, Failure};
+use dqlitepy_folder::Event;
 
 use crate::entry::Known;
 use crate::kinds::is_sqlite;
@@ -30,7 +31,7 @@ const LARGE: u64 = 256 << 10;
 const REST: u32 = 10;
 /// How many files are checked at each tick, and at the end, for writes that cause no event.
 const AUDITED: [usize; 2] = [200, 5000];
-const FULL: ErrorKind = ErrorKind::Sqlite(13);
+const FULL: Cause = Cause::Library(ErrorKind::Sqlite(13));
 
 pub(crate) struct Active<'a> {
     replica: &'a mut Replica,
@@ -176,13 +177,13 @@ impl<'a> Active<'a> {
         }
     }
 
-    fn refuse(&mut self, path: PathBuf, error: &Error, spent: Duration) {
+    fn refuse(&mut self, path: PathBuf, error: &Failure, spent: Duration) {
         self.writer.discard();
         self.replica.watcher.open.extend(self.background.take().map(|it| it.0));
-        if error.kind == FULL && self.writer.prune(Duration::ZERO).is_ok() {
+        if error.cause == FULL && self.writer.prune(Duration::ZERO).is_ok() {
             while self.writer.collect(None).unwrap_or(false) {}
         }
-        let pause = if error.is_temporary() {
+        let pause = if error.is_transient() {
             TICK
         } else {
             (spent * REST).clamp(TICK, 100 * TICK)
@@ -200,10 +201,10 @@ impl<'a> Active<'a> {
         let is_new = self.logged.as_ref() != problem;
         match problem {
             _ if !is_new => {}
-            Some(problem) => self.replica.host.warn(&format!(
+            Some(problem) => log::warn!(
                 "{problem}. The program's commits fail meanwhile. What to do: correct that, remove the file, or leave it out with --except"
-            )),
-            None => self.replica.host.info("all files are stored again"),
+            ),
+            None => log::info!("all files are stored again"),
         }
         self.logged = problem.cloned();
         if self.recorded != self.logged

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use dqlitepy::params;
-use dqlitepy_folder::{Error, Result};
+use dqlitepy_base::failure::{Failure, Result};
 
 use crate::entry::Known;
 use crate::mirror::accepts;
@@ -103,7 +103,7 @@ impl FirstStart<'_> {
         if differing.is_empty() || self.keep_cluster {
             return Ok(chosen);
         }
-        Err(Error::new(format!(
+        Err(Failure::new(format!(
             "files differ between this host and {} ({} in all): {}. What to do: start all hosts with --import-from and the \
              address of the one whose files count, or this one with --keep-cluster; --except keeps a file local",
             reported.join(", "),
@@ -136,8 +136,8 @@ fn load(replica: &mut Replica, writer: &Writer) -> Result<()> {
     }
 }
 
-fn unreadable(path: &Path, reason: &dyn std::fmt::Display) -> Error {
-    Error::new(format!(
+fn unreadable(path: &Path, reason: &dyn std::fmt::Display) -> Failure {
+    Failure::new(format!(
         "{path:?} in the folder cannot be stored: {reason}. What to do: correct that, or leave it out with --except"
     ))
 }

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dqlitepy_folder::{Error, Patterns, Result};
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_folder::Patterns;
 
 use crate::entry::{SECOND, changed};
 use crate::placing::Placing;
@@ -41,10 +42,8 @@ pub(crate) fn follow(replica: &mut Replica) {
                     gate.set_problem(None);
                 }
                 // One failure is normal if the active host has replaced a file meanwhile.
-                Err(error) if failures % 20 == 2 && !error.is_temporary() && replica.proceed().is_ok() => {
-                    replica
-                        .host
-                        .warn(&format!("this host cannot take the program over at present: {error}"));
+                Err(error) if failures % 20 == 2 && !error.is_transient() && replica.proceed().is_ok() => {
+                    log::warn!("this host cannot take the program over at present: {error}");
                     gate.set_problem(Some(error.message));
                 }
                 Err(_) => {}
@@ -85,7 +84,7 @@ fn sift(replica: &mut Replica) -> Paths {
 }
 
 /// Keeps the first local error, so that one file does not hold up the others.
-fn note(first: &mut Option<Error>, replica: &Replica, path: &Path, attempt: Attempt<()>) -> Result<()> {
+fn note(first: &mut Option<Failure>, replica: &Replica, path: &Path, attempt: Attempt<()>) -> Result<()> {
     match attempt {
         Err(Fault::Cluster(error)) => return Err(error),
         Err(Fault::Local(error)) if first.is_none() => *first = Some(replica.failed(path, &error)),

@@ -9,7 +9,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use dqlitepy_folder::Error;
+use dqlitepy_base::failure::Failure;
 use dqlitepy_folder::protocol::TEMPORARY_PREFIX;
 use ring::digest::{Context, SHA256};
 use tempfile::TempPath;
@@ -181,9 +181,7 @@ impl<'a> Placing<'a> {
         self.count_aside += 1;
         if self.count_aside <= MOST_LOGGED {
             let [path, target] = [path, &target].map(|path| self.replica.display(path));
-            self.replica.host.warn(&format!(
-                "the cluster does not have this host's {path}, so it was set aside as {target}"
-            ));
+            log::warn!("the cluster does not have this host's {path}, so it was set aside as {target}");
         }
         Ok(())
     }
@@ -304,7 +302,7 @@ impl<'a> Placing<'a> {
     fn fetch(&self, content: Content, mut start: i64, take: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> Attempt<()> {
         while start < content.size {
             self.replica.proceed()?;
-            let bytes = store::read(&self.replica.session, content, start).map_err(Error::from)?;
+            let bytes = store::read(&self.replica.session, content, start).map_err(Failure::from)?;
             if bytes.is_empty() {
                 return Err(io::Error::other("its content is no longer stored").into());
             }
@@ -330,11 +328,11 @@ impl Drop for Placing<'_> {
             }
         }
         if self.count_aside > MOST_LOGGED {
-            replica.host.warn(&format!(
+            log::warn!(
                 "{} files in all were set aside in {}",
                 self.count_aside,
                 replica.display(&self.aside)
-            ));
+            );
         }
         replica.index.save();
     }

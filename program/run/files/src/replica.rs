@@ -8,9 +8,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use dqlitepy::{Connection as Session, ErrorKind, Node, ReadMode};
+use dqlitepy::{Connection as Session, Node, ReadMode};
+use dqlitepy_base::failure::{Cause, Failure, Result};
 use dqlitepy_folder::protocol::stamp;
-use dqlitepy_folder::{Databases, Error, Host, Result, Rule};
+use dqlitepy_folder::{Databases, Host, Rule};
 use ring::digest::{Context, SHA256};
 
 use crate::entry::{Entry, Known, digest};
@@ -26,7 +27,7 @@ use crate::watcher::{Look, Paths, Watcher, mark};
 pub(crate) enum Fault {
     /// The work on other paths can continue.
     Local(io::Error),
-    Cluster(Error),
+    Cluster(Failure),
 }
 
 pub(crate) type Attempt<T> = std::result::Result<T, Fault>;
@@ -37,8 +38,8 @@ impl From<io::Error> for Fault {
     }
 }
 
-impl From<Error> for Fault {
-    fn from(error: Error) -> Self {
+impl From<Failure> for Fault {
+    fn from(error: Failure) -> Self {
         Self::Cluster(error)
     }
 }
@@ -76,7 +77,8 @@ impl Replica {
         rule: &Rule,
         selection: Selection,
     ) -> Result<Self> {
-        let failed = |error: io::Error| Error::new(format!("{} cannot be watched: {error}", selection.root.display()));
+        let failed =
+            |error: io::Error| Failure::new(format!("{} cannot be watched: {error}", selection.root.display()));
         let root = File::open(&rule.root).map_err(failed)?;
         let gate = Arc::new(Gate::new().map_err(failed)?);
         Ok(Self {
@@ -98,10 +100,10 @@ impl Replica {
     pub(crate) fn state(&self) -> Result<State> {
         match store::format(&self.session)? {
             Some(FORMAT) => Ok(store::state(&self.session)?),
-            Some(_) => Err(Error::new(
+            Some(_) => Err(Failure::new(
                 "a later release has stored the files. What to do: upgrade this host",
             )),
-            None => Err(Error::new(format!(
+            None => Err(Failure::new(format!(
                 "{DATABASE} was deleted. What to do: restart `dqlitepy run` on all hosts"
             ))),
         }
@@ -127,7 +129,7 @@ impl Replica {
     /// Fails if the work has to end.
     pub(crate) fn proceed(&self) -> Result<()> {
         match self.gate.is_halted.load(Ordering::SeqCst) || self.host.is_stopping() {
-            true => Err(Error::interrupted()),
+            true => Err(Failure::interrupted()),
             false => Ok(()),
         }
     }
@@ -142,9 +144,9 @@ impl Replica {
     }
 
     /// Returns an error that may pass, like that of a full disk.
-    pub(crate) fn failed(&self, path: &Path, error: &io::Error) -> Error {
-        Error {
-            kind: ErrorKind::Internal,
+    pub(crate) fn failed(&self, path: &Path, error: &io::Error) -> Failure {
+        Failure {
+            cause: Cause::Internal,
             message: format!("{} cannot be brought up to date: {error}", self.display(path)),
         }
     }

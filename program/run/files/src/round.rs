@@ -5,7 +5,8 @@ use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use dqlitepy_folder::{Barrier, Result};
+use dqlitepy_base::failure::Result;
+use dqlitepy_folder::Barrier;
 
 use crate::entry::{Content, Entry, Known, SECOND, changed, now};
 use crate::kinds::{companions, is_sqlite};

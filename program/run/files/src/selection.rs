@@ -3,8 +3,9 @@
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_folder::Patterns;
 use dqlitepy_folder::protocol::DEFAULT_DIRECTORY;
-use dqlitepy_folder::{Error, Patterns, Result};
 
 use crate::kinds::holds_process_id;
 use crate::tree::Directory;
@@ -34,7 +35,7 @@ impl Selection {
         private.dedup();
         let files = Patterns::new("--files", root, files)?;
         if files.has_empty() {
-            return Err(Error::new(
+            return Err(Failure::new(
                 "--files needs a pattern for paths in the folder. What to do: say --files '*' for all",
             ));
         }

@@ -7,8 +7,9 @@ use std::sync::{Arc, Mutex, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use dqlitepy::{ErrorKind, InterruptHandle, Node};
-use dqlitepy_folder::{Barrier, Databases, Error, Event, Host, Patterns, Result, Rule, Waiting, lock};
+use dqlitepy::{InterruptHandle, Node};
+use dqlitepy_base::failure::{Cause, Failure, Result};
+use dqlitepy_folder::{Barrier, Databases, Event, Host, Patterns, Rule, Waiting, lock};
 
 use crate::active::Active;
 use crate::first_start::FirstStart;
@@ -53,7 +54,7 @@ impl Files {
         }
         match waiting.until_done(|| catch_up(&mut replica).and_then(|state| reconcile(&mut replica, state.writer))) {
             // The cluster needs the node, also if this host cannot run the program.
-            Err(error) if error.kind == ErrorKind::Internal => host.warn(&error.message),
+            Err(error) if error.cause == Cause::Internal => log::warn!("{error}"),
             done => done?,
         }
         let (gate, node) = (Arc::downgrade(&replica.gate), Arc::clone(node));
@@ -154,7 +155,7 @@ impl Drop for Files {
 
 fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>> {
     let thread = thread::Builder::new().name(name.to_owned()).spawn(body);
-    thread.map_err(|error| Error::new(format!("starting a thread: {error}")))
+    thread.map_err(|error| Failure::new(format!("starting a thread: {error}")))
 }
 
 /// Lets the files of a directory follow its databases, if the last active host was lost in between.
@@ -218,7 +219,7 @@ pub fn export(host: Arc<dyn Host>, node: &Arc<Node>, rule: &Rule, selection: Sel
     let state = catch_up(&mut replica)?;
     reconcile(&mut replica, state.writer)?;
     if replica.state()?.position != state.position {
-        return Err(Error::new(
+        return Err(Failure::new(
             "the files have changed meanwhile. What to do: stop the program on all hosts, and repeat this",
         ));
     }

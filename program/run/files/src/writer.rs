@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use dqlitepy::{Connection as Session, ErrorKind, OptionalExtension, Value, params};
-use dqlitepy_folder::{Error, Host, Result, fence};
+use dqlitepy::{Connection as Session, OptionalExtension, Value, params};
+use dqlitepy_base::failure::{Cause, Failure, Result};
+use dqlitepy_folder::{Host, fence};
 
 use crate::entry::{Entry, now};
 use crate::gate::Gate;
@@ -222,7 +223,7 @@ impl Writer {
                 }
                 store::state(session)
             });
-            match written.map_err(Error::from) {
+            match written.map_err(Failure::from) {
                 Ok(state) if state.stamp == next => {
                     (self.state, self.has_leftovers) = (state, false);
                     return Ok(());
@@ -231,7 +232,7 @@ impl Writer {
                     self.gate.is_superseded.store(true, Ordering::SeqCst);
                     return Err(superseded());
                 }
-                Err(error) if !error.is_temporary() => return Err(error),
+                Err(error) if !error.is_transient() => return Err(error),
                 Err(error) if began.elapsed() > PATIENCE => {
                     self.gate
                         .answer(self.gate.ticket().0, Some(format!("files cannot be stored: {error}")));
@@ -240,13 +241,13 @@ impl Writer {
             }
             std::thread::sleep(Duration::from_millis(100));
         }
-        Err(Error::interrupted())
+        Err(Failure::interrupted())
     }
 }
 
-fn superseded() -> Error {
-    Error {
-        kind: ErrorKind::Retry,
+fn superseded() -> Failure {
+    Failure {
+        cause: Cause::Retry,
         message: "another host or a restore has changed the stored files".to_owned(),
     }
 }

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use dqlitepy::{Connection as Session, params};
+use dqlitepy_base::failure::Result;
 
 use crate::catalog::{Catalog, rows};
-use crate::error::Result;
 use crate::plain::PlainFile;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

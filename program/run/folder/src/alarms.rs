@@ -22,7 +22,7 @@ impl Alarms {
     }
 
     pub(crate) fn warn(&self, message: String) {
-        self.host.warn(&message);
+        log::warn!("{message}");
         self.broadcast(&Message::Warning(message));
     }
 

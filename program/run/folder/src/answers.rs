@@ -85,7 +85,7 @@ impl Answers {
             let mut message = error.message;
             if !message.is_empty() {
                 message = format!("{what} {path}: {message}");
-                folder.host.warn(&message);
+                log::warn!("{message}");
             }
             Message::Refused { errno, message }
         })

@@ -9,10 +9,9 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-use dqlitepy::ErrorKind;
+use dqlitepy_base::failure::{Cause, Failure};
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg, sockopt};
 
-use crate::error::Error;
 use crate::plain::COPY_STEP;
 use crate::protocol::{self, Message};
 use crate::refusal::{Answer, Refusal};
@@ -61,8 +60,8 @@ impl Client<'_> {
         match Message::receive(&mut self.0) {
             Ok(Message::Done) => Ok(()),
             Ok(Message::Refused { errno, .. }) => Err(Refusal::new(errno, "")),
-            _ => Err(Error {
-                kind: ErrorKind::Unknown,
+            _ => Err(Failure {
+                cause: Cause::Unknown,
                 message: "the program has not answered".to_owned(),
             }
             .into()),

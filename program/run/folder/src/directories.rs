@@ -98,7 +98,7 @@ fn rename_inside(folder: &Folder, from: &str, to: Option<&str>, replaces: bool, 
                 let _ = right.repair_each(&paths.into_iter().collect());
                 Ok(())
             }
-            Err(refusal) if refusal.error.is_temporary() => Err(refusal),
+            Err(refusal) if refusal.error.is_transient() => Err(refusal),
             Err(refusal) => {
                 let reverted = catalog
                     .change_directory(to.unwrap_or(from), &reverse, id)

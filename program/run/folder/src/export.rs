@@ -5,8 +5,8 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
 use dqlitepy::Node;
+use dqlitepy_base::failure::{Failure, Result, file_failed};
 
-use crate::error::{Error, Result, file_failed};
 use crate::first_start::open_catalog;
 use crate::host::{Event, Host};
 use crate::machine::File as Found;
@@ -38,14 +38,11 @@ pub fn export(host: &dyn Host, node: &Arc<Node>, rule: &Rule) -> Result<()> {
                 plain::remove_parts(&path, true)?;
             }
             Found::Sqlite => {
-                host.warn(&format!(
-                    "{} is a plain file already, and was NOT replaced",
-                    path.display()
-                ));
+                log::warn!("{} is a plain file already, and was NOT replaced", path.display());
                 continue;
             }
             Found::Other { .. } | Found::Directory | Found::Obstacle => {
-                return Err(Error::new(format!(
+                return Err(Failure::new(format!(
                     "{} is another file. What to do: move it away",
                     path.display()
                 )));
@@ -58,7 +55,7 @@ pub fn export(host: &dyn Host, node: &Arc<Node>, rule: &Rule) -> Result<()> {
             .iter()
             .find(|part| part.exists())
         {
-            return Err(Error::new(format!(
+            return Err(Failure::new(format!(
                 "{} belongs to another database. What to do: move it away",
                 part.display()
             )));
@@ -80,7 +77,7 @@ pub fn export(host: &dyn Host, node: &Arc<Node>, rule: &Rule) -> Result<()> {
         is_unchanged &= catalog.session(database)?.database_version()? == *version;
     }
     if !is_unchanged {
-        return Err(Error::new(
+        return Err(Failure::new(
             "the databases have changed meanwhile, so nothing was replaced. What to do: stop the program on all hosts, and repeat this",
         ));
     }

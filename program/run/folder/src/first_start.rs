@@ -8,10 +8,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use dqlitepy::Node;
+use dqlitepy_base::failure::{Failure, Result, file_failed};
 
 use crate::agreement::{self, Verdict};
 use crate::catalog::{Catalog, Database};
-use crate::error::{Error, Result, file_failed};
 use crate::folder::Folder;
 use crate::host::{Event, Host, Options};
 use crate::machine::{Entry, File, Request};
@@ -44,7 +44,7 @@ impl<'a> Waiting<'a> {
         }
         thread::sleep(POLL);
         if self.host.is_stopping() {
-            Err(Error::interrupted())
+            Err(Failure::interrupted())
         } else {
             Ok(())
         }
@@ -54,7 +54,7 @@ impl<'a> Waiting<'a> {
     pub fn until_done<T>(&mut self, mut step: impl FnMut() -> Result<T>) -> Result<T> {
         loop {
             match self.host.leader().and_then(|_| step()) {
-                Err(error) if error.is_temporary() => {
+                Err(error) if error.is_transient() => {
                     self.pause(&format!("for a majority of the members: {error}"))?;
                 }
                 done => return done,
@@ -122,7 +122,7 @@ fn check_exceptions(folder: &Folder) -> Result<()> {
                 folder.log_deletion(path);
             }
             Some(_) => {
-                return Err(Error::new(format!(
+                return Err(Failure::new(format!(
                     "--except matches {path}, which is replicated, and the program would find an empty file. What to do: start \
                      without that pattern, and move the database out of the folder with `dqlitepy run --attach DIR -- mv`"
                 )));
@@ -152,7 +152,7 @@ fn check_conflict(folder: &Folder, options: &Options, path: &str) -> Result<()> 
     let is_chosen = |host: &String| Some(host) == options.import_from.as_ref() && *host != folder.address;
     match folder.catalog.import_of(path, &plain::hash(&folder.rule.path(path))?)? {
         Some((host, is_settled)) if is_settled || is_chosen(&host) => Ok(()),
-        _ => Err(Error::new(format!(
+        _ => Err(Failure::new(format!(
             "{} is a local SQLite file, and the cluster has another database for that path. Both are unchanged. What to do: to \
              use the cluster's, start once with --keep-cluster. To use the file, move it out of the folder, start again, and move \
              it back with `dqlitepy run --attach {} -- mv`",
@@ -190,7 +190,7 @@ fn survey(folder: &Folder) -> Result<(Vec<String>, BTreeSet<String>)> {
             Ok(File::Sqlite) => files.push(relative),
             Ok(File::Outdated) => drop(placeholders.insert(relative)),
             Ok(File::Foreign) => {
-                return Err(Error::new(format!(
+                return Err(Failure::new(format!(
                     "{} stands for a database of another cluster than the one in {}, so the program would find no data. What to \
                      do: correct --dir and --cluster; or remove this new data directory and use --restore-from; or delete the \
                      placeholder to begin without that database",
@@ -203,9 +203,7 @@ fn survey(folder: &Folder) -> Result<(Vec<String>, BTreeSet<String>)> {
         }
     }
     for fault in faults {
-        folder.host.warn(&format!(
-            "{fault}. Databases there are NOT replicated; --except silences this"
-        ));
+        log::warn!("{fault}. Databases there are NOT replicated; --except silences this");
     }
     Ok((files, placeholders))
 }
@@ -226,7 +224,7 @@ fn agree(folder: &Folder, options: &Options, files: &[PlainFile], waiting: &mut 
                     waiting.until_done(|| {
                         requests::perform_at(folder, Request::Import, &file.relative).map_err(|it| it.error)?;
                         let changed = format!("{} has changed meanwhile. What to do: stop the programs that use it", file.relative);
-                        catalog.find(&file.relative)?.ok_or_else(|| Error::new(changed))
+                        catalog.find(&file.relative)?.ok_or_else(|| Failure::new(changed))
                     })?;
                 }
                 if let Some((path, host)) = importers.iter().find(|(_, host)| *host != address) {
@@ -242,7 +240,7 @@ fn agree(folder: &Folder, options: &Options, files: &[PlainFile], waiting: &mut 
                 {
                     thread::sleep(POLL);
                 }
-                return Err(Error::new(reason));
+                return Err(Failure::new(reason));
             }
         }
     }

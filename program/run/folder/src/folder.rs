@@ -8,9 +8,10 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use dqlitepy_base::failure::{Result, file_failed};
+
 use crate::alarms::Alarms;
 use crate::catalog::{Catalog, Database, Position};
-use crate::error::{Result, file_failed};
 use crate::flocks::{Flocks, open_regular};
 use crate::host::{Host, lock};
 use crate::machine::File;
@@ -247,9 +248,9 @@ impl Change<'_> {
             watch: self.folder.readers.watch(file, relative),
         };
         if placed.watch.is_none() && !std::mem::replace(&mut self.notes.has_warned_of_watches, true) {
-            self.folder.host.warn(&format!(
+            log::warn!(
                 "copies of {relative} and further placeholders go unnoticed. What to do: raise fs.inotify.max_user_watches"
-            ));
+            );
         }
         lock(&self.folder.placed).insert(relative.to_owned(), placed);
         Ok(())

@@ -8,10 +8,10 @@ use std::fs;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
+use dqlitepy_base::failure::{Result, file_failed};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use crate::catalog::{self, DirectoryChange};
-use crate::error::{Result, file_failed};
 use crate::folder::{Change, Folder};
 use crate::host::lock;
 use crate::machine::File;
@@ -144,7 +144,7 @@ impl Change<'_> {
             }
             // A full disk must not keep this host from following the others.
             self.save_position(change.position.id)
-                .unwrap_or_else(|error| self.folder.host.warn(&error.message));
+                .unwrap_or_else(|error| log::warn!("{error}"));
         }
         self.notes.directories_seen = changes
             .last()

@@ -10,10 +10,10 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use dqlitepy_base::failure::{Failure, Result};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::inotify::{self, ReadFlags, WatchFlags};
 
-use crate::error::{Error, Result};
 use crate::folder::Folder;
 use crate::host::lock;
 use crate::journal::{LOCK_BYTE, word};
@@ -86,7 +86,7 @@ impl Guard {
         let thread = thread::Builder::new()
             .name("run-guard".to_owned())
             .spawn(move || watcher.watch());
-        thread.map_err(|error| Error::new(format!("starting a thread: {error}")))?;
+        thread.map_err(|error| Failure::new(format!("starting a thread: {error}")))?;
         Ok(guard)
     }
 

@@ -1,10 +1,10 @@
-//! What the folder needs from the process that serves it: options, the node's state, and a receiver of messages.
+//! What the folder needs from the process that serves it: options, the node's state, and a receiver of events.
 
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crate::error::Result;
+use dqlitepy_base::failure::Result;
 
 pub struct Options {
     /// The address of this host's node.
@@ -24,10 +24,8 @@ pub struct Options {
     pub extension: Vec<String>,
 }
 
-/// Progress and messages.
+/// The progress of the folder.
 pub enum Event<'a> {
-    Info(&'a str),
-    Warning(&'a str),
     /// The start hashes and imports files, which may take long.
     Examining,
     /// The start waits for other hosts. The text begins with "for".
@@ -46,16 +44,6 @@ pub trait Host: Send + Sync {
 
     /// Returns the leader's address, or fails after a few seconds.
     fn leader(&self) -> Result<String>;
-}
-
-impl dyn Host + '_ {
-    pub fn info(&self, message: &str) {
-        self.report(Event::Info(message));
-    }
-
-    pub fn warn(&self, message: &str) {
-        self.report(Event::Warning(message));
-    }
 }
 
 /// Locks a mutex even if it is poisoned: the lists stay valid after a panic.

@@ -10,7 +10,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Mutex;
 
-use crate::error::{Error, Result};
+use dqlitepy_base::failure::{Failure, Result};
+
 use crate::host::lock;
 use crate::protocol::RECORD_LOCKS;
 use crate::refusal::Answer;
@@ -22,7 +23,7 @@ pub(crate) fn new_id() -> Result<u64> {
     let random = ring::rand::generate(&ring::rand::SystemRandom::new());
     Ok(u64::from_le_bytes(
         random
-            .map_err(|_| Error::new("the system gives no random numbers"))?
+            .map_err(|_| Failure::new("the system gives no random numbers"))?
             .expose(),
     ))
 }

@@ -17,7 +17,7 @@
 //! | `flocks` | keeps programs' locks when a file is replaced |
 //! | `plain`, `journal`, `placeholder`, `lent`, `catalog`, `refusal` | SQLite files; their stand-ins; the list of databases; programs' errors |
 //! | `machine`, `writers` | all decisions about paths; who writes a file. Neither has I/O |
-//! | `rule`, `readers`, `record`, `users`, `alarms`, `fence`, `host`, `pruned`, `error` | which paths are replicated, and other basics |
+//! | `rule`, `readers`, `record`, `users`, `alarms`, `fence`, `host`, `pruned` | which paths are replicated, and other basics |
 
 #![forbid(unsafe_code)]
 
@@ -28,7 +28,6 @@ mod catalog;
 mod client;
 mod direct;
 mod directories;
-mod error;
 mod export;
 pub mod fence;
 mod first_start;
@@ -64,7 +63,6 @@ mod writers;
 pub use catalog::{CATALOG, Catalog, Deleted, LIVE_PATHS, Opener, all_databases, live_paths};
 pub use direct::Direct;
 pub use dqlitepy_run_protocol as protocol;
-pub use error::{Error, Result};
 pub use export::export;
 pub use first_start::Waiting;
 pub use guard::ADVICE;

@@ -5,8 +5,9 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixStream};
 use std::time::Duration;
 
+use dqlitepy_base::failure::Result;
+
 use crate::catalog::Catalog;
-use crate::error::Result;
 use crate::protocol::Message;
 use crate::record::Record;
 use crate::refusal::Answer;

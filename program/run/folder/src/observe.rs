@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
+use dqlitepy_base::failure::{Failure, Result, file_failed};
+
 use crate::catalog::{Database, Source};
-use crate::error::{Error, Result, file_failed};
 use crate::folder::Change;
 use crate::host::lock;
 use crate::machine::{Entry, File, Place};
@@ -18,7 +19,7 @@ impl Change<'_> {
     pub(crate) fn observe(&mut self, relative: &str, needs_file: bool) -> Result<(Place, Option<Database>)> {
         let (folder, path) = (self.folder, self.folder.rule.path(relative));
         if !is_relative(relative) {
-            return Err(Error::new(format!("{relative:?} is no path below the folder")));
+            return Err(Failure::new(format!("{relative:?} is no path below the folder")));
         }
         let mut database = folder.catalog.entry(relative)?;
         let mut file = self.examine(relative, database.as_ref())?;

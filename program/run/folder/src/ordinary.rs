@@ -6,8 +6,9 @@ use std::os::fd::BorrowedFd;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
+use dqlitepy_base::failure;
+
 use crate::client::Client;
-use crate::error;
 use crate::folder::Folder;
 use crate::guard::Guard;
 use crate::host::lock;
@@ -50,7 +51,7 @@ impl Databases {
     }
 
     /// Returns whether the cluster has databases below a directory.
-    pub fn are_below(&self, directory: &str) -> error::Result<bool> {
+    pub fn are_below(&self, directory: &str) -> failure::Result<bool> {
         Ok(!self.0.catalog.below(directory)?.is_empty())
     }
 
@@ -61,7 +62,7 @@ impl Databases {
     }
 
     /// Imports a SQLite file now. Returns false if it is being written. Otherwise `has` tells whether it was accepted.
-    pub fn import(&self, path: &Path, fence: &str) -> error::Result<bool> {
+    pub fn import(&self, path: &Path, fence: &str) -> failure::Result<bool> {
         let folder = &*self.0;
         let Some(path) = path.to_str().filter(|path| folder.covers(path)) else {
             return Ok(true);
@@ -73,12 +74,10 @@ impl Databases {
         }
         let stamp = plain::stamp(&folder.rule.path(path));
         match fence::scope(fence, || perform_at(folder, Request::Import, path)) {
-            Err(refusal) if refusal.error.is_temporary() => Err(refusal.error),
+            Err(refusal) if refusal.error.is_transient() => Err(refusal.error),
             _ if folder.knows(path) => Ok(true),
             Err(_) if stamp == plain::stamp(&folder.rule.path(path)) => {
-                folder.host.info(&format!(
-                    "{path:?} is no usable database, so --files replicates it as an ordinary file"
-                ));
+                log::info!("{path:?} is no usable database, so --files replicates it as an ordinary file");
                 Ok(true)
             }
             _ => Ok(false),

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use dqlitepy::Connection as Session;
+use dqlitepy_base::failure::{Failure, Result, file_failed};
 use ring::digest::{Context, SHA256};
 use tempfile::TempDir;
 
-use crate::error::{Error, Result, file_failed};
 use crate::placeholder::{sqlite_header, sync_parent};
 use crate::protocol;
 use crate::record::hex;
@@ -114,7 +114,7 @@ pub(crate) fn copy_parts(path: &Path, copy: &Path) -> Result<()> {
             part.sync_all()?;
             io::copy(&mut part, &mut File::create_new(&to)?)
         };
-        copied().map_err(|error| Error::new(format!("copying {} to {}: {error}", path.display(), to.display())))?;
+        copied().map_err(|error| Failure::new(format!("copying {} to {}: {error}", path.display(), to.display())))?;
     }
     Ok(())
 }
@@ -124,10 +124,10 @@ pub(crate) fn complete_size(path: &Path, may_be_empty: bool) -> Result<u64> {
     let size = fs::metadata(path).map_err(file_failed(path))?.len();
     match header(path).map(|header| page_size(&header)) {
         Some(page_size) if size.is_multiple_of(page_size) => Ok(size),
-        Some(_) => Err(Error::new("it is cut off")),
+        Some(_) => Err(Failure::new("it is cut off")),
         None if size == 0 && may_be_empty => Ok(0),
-        None if size == 0 => Err(Error::new("it is empty, and only a deletion resets a database")),
-        None => Err(Error::new("it is no SQLite file")),
+        None if size == 0 => Err(Failure::new("it is empty, and only a deletion resets a database")),
+        None => Err(Failure::new("it is no SQLite file")),
     }
 }
 
@@ -143,7 +143,7 @@ pub(crate) fn keep(path: &Path) -> Result<PathBuf> {
     let original = numbers
         .map(|number| with_suffix(path, &format!("{number}{ORIGINAL}")))
         .find(fits);
-    let original = original.ok_or_else(|| Error::new(format!("{} has too many originals", path.display())))?;
+    let original = original.ok_or_else(|| Failure::new(format!("{} has too many originals", path.display())))?;
     for (suffix, _) in parts(path) {
         let (part, kept) = (with_suffix(path, suffix), with_suffix(&original, suffix));
         if !kept.exists() {

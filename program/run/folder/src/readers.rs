@@ -7,9 +7,9 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Mutex;
 
+use dqlitepy_base::failure::{Failure, Result};
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 
-use crate::error::{Error, Result};
 use crate::host::lock;
 
 pub(crate) struct Readers {
@@ -55,7 +55,7 @@ impl Readers {
 
 pub(crate) fn new_inotify() -> Result<OwnedFd> {
     inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).map_err(|error| {
-        Error::new(format!(
+        Failure::new(format!(
             "the folder cannot be watched: {error}. What to do: raise fs.inotify.max_user_instances"
         ))
     })

@@ -4,10 +4,10 @@ use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
+use dqlitepy_base::failure::{Failure, Result, file_failed};
 use ring::rand::{SecureRandom, SystemRandom};
 use serde_json::{Value, json};
 
-use crate::error::{Error, Result, file_failed};
 use crate::protocol::{DEFAULT_DIRECTORY, TEMPORARY_PREFIX};
 
 const FILE: &str = "run.json";
@@ -54,7 +54,7 @@ impl Record {
             } else {
                 ", and there is no such folder"
             };
-            return Err(Error::new(format!(
+            return Err(Failure::new(format!(
                 "`dqlitepy run` has not served {} yet{remark}. What to do: name its --dir, or its --databases if it has no \
                  --dir; or start it, and wait until its log says \"serves\"",
                 directory.display()
@@ -62,7 +62,7 @@ impl Record {
         }
         let path = directory.join(FILE);
         let bytes = fs::read(&path).map_err(|error| {
-            Error::new(format!(
+            Failure::new(format!(
                 "{}: {error}. What to do: name the data directory of `dqlitepy run`, as its user or as root",
                 path.display()
             ))
@@ -78,7 +78,7 @@ impl Record {
             })
         };
         parse().ok_or_else(|| {
-            Error::new(format!(
+            Failure::new(format!(
                 "{} is damaged. What to do: restart `dqlitepy run`",
                 path.display()
             ))
@@ -113,12 +113,12 @@ pub fn data_directory(given: &Path) -> PathBuf {
 }
 
 pub fn utf8(path: &Path) -> Result<&str> {
-    (path.to_str()).ok_or_else(|| Error::new(format!("{} is not UTF-8", path.display())))
+    (path.to_str()).ok_or_else(|| Failure::new(format!("{} is not UTF-8", path.display())))
 }
 
 pub(crate) fn random_hex(bytes: usize) -> Result<String> {
     let mut random = vec![0; bytes];
-    (SystemRandom::new().fill(&mut random)).map_err(|_| Error::new("the system gives no random numbers"))?;
+    (SystemRandom::new().fill(&mut random)).map_err(|_| Failure::new("the system gives no random numbers"))?;
     Ok(hex(&random))
 }
 

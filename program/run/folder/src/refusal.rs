@@ -2,14 +2,15 @@
 
 use std::io;
 
-use crate::error::Error;
+use dqlitepy_base::failure::Failure;
+
 use crate::machine::Reason;
 
 /// The `errno` for the program, and the cause. Its message is empty for an error that a plain folder gives too.
 #[derive(Clone, Debug)]
 pub(crate) struct Refusal {
     pub(crate) errno: i32,
-    pub(crate) error: Error,
+    pub(crate) error: Failure,
 }
 
 pub(crate) type Answer<T> = Result<T, Refusal>;
@@ -18,7 +19,7 @@ impl Refusal {
     pub(crate) fn new(errno: i32, message: impl Into<String>) -> Self {
         Self {
             errno,
-            error: Error::new(message),
+            error: Failure::new(message),
         }
     }
 
@@ -79,8 +80,8 @@ impl Refusal {
     }
 }
 
-impl From<Error> for Refusal {
-    fn from(error: Error) -> Self {
+impl From<Failure> for Refusal {
+    fn from(error: Failure) -> Self {
         Self {
             errno: libc::EIO,
             error,
@@ -90,7 +91,7 @@ impl From<Error> for Refusal {
 
 impl From<dqlitepy::Error> for Refusal {
     fn from(error: dqlitepy::Error) -> Self {
-        Error::from(error).into()
+        Failure::from(error).into()
     }
 }
 

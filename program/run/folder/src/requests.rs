@@ -5,8 +5,9 @@ use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use dqlitepy_base::failure::{Failure, Result};
+
 use crate::catalog::{Commit, Database, Uploaded};
-use crate::error::{Error, Result};
 use crate::folder::Folder;
 use crate::host::lock;
 use crate::machine::{Outcome, Place, Reason, Request};
@@ -124,7 +125,7 @@ pub(crate) fn perform(folder: &Folder, task: &mut Task<'_>, caller: &mut dyn Cal
         ));
     }
     // Otherwise the next import or start does it.
-    if importing.is_some() && !folder.host.is_stopping() && !reply.as_ref().is_err_and(|it| it.error.is_temporary()) {
+    if importing.is_some() && !folder.host.is_stopping() && !reply.as_ref().is_err_and(|it| it.error.is_transient()) {
         let _ = folder.catalog.abandon_imports(&folder.address);
     }
     reply
@@ -138,13 +139,9 @@ fn upload(folder: &Folder, path: &str, caller: &mut dyn Caller) -> Answer<Result
     let fill = || -> Result<Uploaded> {
         let hash = plain::hash(&copy)?;
         let was_hot =
-            journal::roll_back(&copy).map_err(|error| Error::new(format!("rolling its journal back: {error}")))?;
+            journal::roll_back(&copy).map_err(|error| Failure::new(format!("rolling its journal back: {error}")))?;
         let size = plain::complete_size(&copy, was_hot)?;
-        folder.host.info(&format!(
-            "importing {} ({})",
-            folder.display(path),
-            indicatif::BinaryBytes(size)
-        ));
+        log::info!("importing {} ({})", folder.display(path), indicatif::BinaryBytes(size));
         let name = folder.catalog.begin_import(path, &folder.address)?;
         let session = folder.catalog.session(&name)?;
         session.set_timeout(COPY_STEP)?;
@@ -165,7 +162,7 @@ fn upload(folder: &Folder, path: &str, caller: &mut dyn Caller) -> Answer<Result
         })
     };
     match fill() {
-        Err(error) if error.is_temporary() || folder.host.is_stopping() => Err(error.into()),
+        Err(error) if error.is_transient() || folder.host.is_stopping() => Err(error.into()),
         filled => Ok(filled),
     }
 }
@@ -227,14 +224,14 @@ pub(crate) fn import(folder: &Folder, path: &str) -> Result<()> {
         if folder.knows(path) || !plain::is_sqlite(&folder.rule.path(path)) {
             lock(&folder.postponed).remove(path);
         } else {
-            folder.host.warn(&format!(
+            log::warn!(
                 "{path} is imported when this host becomes active, and is NOT replicated as a database until then"
-            ));
+            );
         }
         return Ok(());
     }
     match perform_at(folder, Request::Import, path) {
-        Err(Refusal { error, .. }) if error.is_temporary() => return Err(error),
+        Err(Refusal { error, .. }) if error.is_transient() => return Err(error),
         Err(Refusal { error, .. }) => folder
             .alarms
             .warn(format!("{path} is NOT replicated as a database: {error}")),

@@ -4,9 +4,9 @@ use std::fs::{self, Metadata};
 use std::os::unix::fs::FileExt;
 use std::path::{Component, Path, PathBuf};
 
+use dqlitepy_base::failure::{Failure, Result, file_failed};
 use glob::{MatchOptions, Pattern};
 
-use crate::error::{Error, Result, file_failed};
 use crate::protocol::SQLITE_HEADER;
 
 /// The end of the name of a file that was imported or set aside.
@@ -40,7 +40,7 @@ impl Patterns {
             let relative = path
                 .strip_prefix(root)
                 .map_or(text.clone(), |it| format!("./{}", it.display()));
-            let wrong = |why: &str| Error::new(format!("{option} {text}: {why}"));
+            let wrong = |why: &str| Failure::new(format!("{option} {text}: {why}"));
             if relative.starts_with('/') || path.components().any(|part| part == Component::ParentDir) {
                 return Err(wrong(&format!("it is not below {}", root.display())));
             }
@@ -82,7 +82,7 @@ impl Rule {
         let [root, directory] = [root, directory].map(|path| fs::canonicalize(path).map_err(file_failed(path)));
         let (root, directory) = (root?, directory?);
         if root.starts_with(&directory) {
-            return Err(Error::new(
+            return Err(Failure::new(
                 "--databases names the data directory or a folder in it. What to do: choose another one",
             ));
         }

@@ -3,11 +3,11 @@
 use std::sync::{Arc, Mutex, OnceLock};
 
 use dqlitepy::Node;
+use dqlitepy_base::failure::Result;
 
 use crate::alarms::Alarms;
 use crate::answers::Answers;
 use crate::direct::Direct;
-use crate::error::Result;
 use crate::folder::Folder;
 use crate::guard::Guard;
 use crate::host::{Host, Options, lock};

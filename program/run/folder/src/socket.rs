@@ -8,9 +8,10 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::thread;
 use std::time::Duration;
 
+use dqlitepy_base::failure::{Failure, Result};
+
 use crate::answers::Answers;
 use crate::client::Client;
-use crate::error::{Error, Result};
 use crate::folder::Folder;
 use crate::host::lock;
 use crate::ordinary::{self, Barrier};
@@ -80,7 +81,7 @@ impl Listener {
 impl Socket {
     pub(crate) fn listen(self) -> Result<()> {
         let name = self.record.socket.clone();
-        let failed = |error: io::Error| Error::new(format!("listening at the socket @{name}: {error}"));
+        let failed = |error: io::Error| Failure::new(format!("listening at the socket @{name}: {error}"));
         let listener = SocketAddr::from_abstract_name(&name).and_then(|at| UnixListener::bind_addr(&at));
         let listener = Arc::new(Listener {
             connections: listener.map_err(failed)?,
@@ -108,7 +109,7 @@ impl Socket {
         let answer = || crate::fence::scope(fence, || self.answers.answer(&request, &mut Client(stream)));
         match &request {
             // The sender waits for the end of the connection, so that its warning precedes its exit.
-            Message::Warning(text) => folder.host.warn(text),
+            Message::Warning(text) => log::warn!("{text}"),
             Message::Outside(path) => self.log_outside(path),
             Message::AwaitFiles | Message::FileSignal { .. } => {
                 ordinary::answer(self.barrier.get(), &request, Client(link))?;
@@ -132,11 +133,9 @@ impl Socket {
             let folder = self.folder.rule.root.display();
             let text = format!("the program has opened {path}, which is outside {folder} and so NOT replicated");
             if self.folder.catalog.live().is_ok_and(|live| live.is_empty()) {
-                self.folder
-                    .host
-                    .warn(&format!("{text}. That folder has no database yet: check --databases"));
+                log::warn!("{text}. That folder has no database yet: check --databases");
             } else {
-                self.folder.host.info(&text);
+                log::info!("{text}");
             }
         }
     }

@@ -3,8 +3,9 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 
+use dqlitepy_base::failure::{Failure, file_failed};
+
 use crate::catalog::{Commit, Database, Receipt, Uploaded};
-use crate::error::{Error, file_failed};
 use crate::fence;
 use crate::folder::{Change, Folder};
 use crate::host::lock;
@@ -23,7 +24,7 @@ pub(crate) struct Task<'a> {
     /// The permissions of a new database, unless its directory decides them.
     pub(crate) mode: Option<u32>,
     /// The result of the upload, until it is published.
-    pub(crate) uploaded: Option<Result<Uploaded, Error>>,
+    pub(crate) uploaded: Option<Result<Uploaded, Failure>>,
     pub(crate) has_created: bool,
     /// The rename finishes a copy, so the target keeps its locks.
     pub(crate) is_copy: bool,
@@ -84,7 +85,7 @@ impl Change<'_> {
     }
 
     /// Makes this host's file at the path agree with the catalog. Fails only if the cluster does, and warns of other trouble once.
-    pub(crate) fn repair(&mut self, path: &str) -> Result<(), Error> {
+    pub(crate) fn repair(&mut self, path: &str) -> Result<(), Failure> {
         let trouble = match self.advance(&mut Task::new(Request::Look, path), &mut || Ok(())) {
             Ok(Decided {
                 state:
@@ -105,7 +106,7 @@ impl Change<'_> {
                 lock(&self.folder.troubled).remove(path);
                 return Ok(());
             }
-            Err(refusal) if refusal.error.is_temporary() => return Err(refusal.error),
+            Err(refusal) if refusal.error.is_transient() => return Err(refusal.error),
             Err(refusal) => refusal.error.message,
         };
         let is_new = lock(&self.folder.troubled).insert(path.to_owned());
@@ -186,7 +187,7 @@ impl Change<'_> {
     fn take(&mut self, step: &Step, places: &[&Place], call: &mut dyn FnMut() -> Answer<()>) -> Answer<()> {
         let folder = self.folder;
         match step {
-            Step::Commit(_) => return Err(Error::new("a plan may commit only at its beginning").into()),
+            Step::Commit(_) => return Err(Failure::new("a plan may commit only at its beginning").into()),
             Step::Call => {
                 call()?;
                 places.iter().for_each(|place| self.forget(&place.path));
@@ -221,10 +222,10 @@ impl Change<'_> {
             }
             Step::Keep(path) => {
                 let (original, path) = (plain::keep(&folder.rule.path(path))?, folder.display(path));
-                folder.host.info(&format!(
+                log::info!(
                     "{path} is replicated, and the local file is kept as {}",
                     original.display()
-                ));
+                );
             }
             Step::SetAside(path) => {
                 let original = plain::keep(&folder.rule.path(path))?;
@@ -245,7 +246,7 @@ impl Folder {
     /// Reverts a commit after a later step has failed, and returns the error for the program.
     pub(crate) fn revert(&self, receipt: &Receipt, refusal: Refusal) -> Refusal {
         // The program may have made its call, or another host may be using the new database. The next repair finishes the work.
-        if refusal.error.is_temporary() || self.catalog.revert(receipt).unwrap_or(false) {
+        if refusal.error.is_transient() || self.catalog.revert(receipt).unwrap_or(false) {
             return refusal;
         }
         Refusal::unreverted(refusal.errno)
@@ -253,8 +254,8 @@ impl Folder {
 
     pub(crate) fn log_deletion(&self, path: &str) {
         let directory = self.rule.directory.display();
-        self.host.info(&format!(
+        log::info!(
             "the database {path} was deleted; `dqlitepy folder undelete {directory} {path}` brings it back, with `--as NEW` if the path is in use"
-        ));
+        );
     }
 }

@@ -4,8 +4,9 @@ use std::env;
 use std::io::ErrorKind::NotFound;
 use std::path::Path;
 
+use dqlitepy_base::failure::{Failure, Result, file_failed};
+
 use crate::catalog::{Catalog, Deleted};
-use crate::error::{Error, Result, file_failed};
 use crate::rule::is_relative;
 
 /// `wanted` is a former path or a database's name. Returns that database with its new path.
@@ -16,7 +17,7 @@ pub fn undelete(catalog: &Catalog, root: &Path, wanted: &str, new_path: Option<&
         let full = here.unwrap_or_default().join(path);
         let inside = full.strip_prefix(root).ok().and_then(Path::to_str).unwrap_or(path);
         let inside = Some(inside.to_owned()).filter(|it| is_relative(it));
-        inside.ok_or_else(|| Error::new(format!("{path} is no path below {}", root.display())))
+        inside.ok_or_else(|| Failure::new(format!("{path} is no path below {}", root.display())))
     };
     let mut all = catalog.deleted()?;
     // A database that cannot be shown at its path is out of the programs' reach too.
@@ -45,7 +46,7 @@ pub fn undelete(catalog: &Catalog, root: &Path, wanted: &str, new_path: Option<&
     };
     let deleted = all.into_iter().find(|it| it.path == wanted || it.name == wanted);
     let deleted = deleted.ok_or_else(|| {
-        Error::new(format!(
+        Failure::new(format!(
             "no deleted database is {wanted}. What to do: see `dqlitepy folder list`"
         ))
     })?;
@@ -64,7 +65,7 @@ pub fn undelete(catalog: &Catalog, root: &Path, wanted: &str, new_path: Option<&
         .symlink_metadata()
         .is_ok_and(|it| it.len() != crate::protocol::PLACEHOLDER_SIZE);
     if is_taken || !catalog.undelete(&deleted.name, &path)? {
-        return Err(Error::new(format!(
+        return Err(Failure::new(format!(
             "{path} is in use. What to do: choose another path with --as, or move that file first"
         )));
     }

@@ -6,7 +6,8 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 use std::time::Duration;
 
-use crate::error::{Error, Result};
+use dqlitepy_base::failure::{Failure, Result};
+
 use crate::folder::Folder;
 use crate::requests::import;
 
@@ -37,7 +38,7 @@ pub(crate) fn start(folder: &Arc<Folder>, keep_deleted: Duration) -> Result<Send
         let thread = thread::Builder::new()
             .name(name.to_owned())
             .spawn(move || work(&folder));
-        thread.map_err(|error| Error::new(format!("starting a thread: {error}")))
+        thread.map_err(|error| Failure::new(format!("starting a thread: {error}")))
     };
     spawn("run-follow", Box::new(move |folder| follow(folder, &changes)))?;
     spawn("run-sync", Box::new(move |folder| work(folder, &queue)))?;
@@ -76,7 +77,7 @@ fn work(folder: &Folder, queue: &Receiver<Job>) {
         jobs.extend(queue.try_iter());
         while jobs
             .first()
-            .is_some_and(|job| !run(folder, job).is_err_and(|error| error.is_temporary()))
+            .is_some_and(|job| !run(folder, job).is_err_and(|error| error.is_transient()))
         {
             jobs.pop_first();
         }
@@ -85,7 +86,7 @@ fn work(folder: &Folder, queue: &Receiver<Job>) {
 
 fn run(folder: &Folder, job: &Job) -> Result<()> {
     // A catalog that was restored from a backup of 0.3 has no log.
-    folder.catch_up().or_else(|error| match error.is_temporary() {
+    folder.catch_up().or_else(|error| match error.is_transient() {
         true => Err(error),
         false => folder.catalog.extend().and_then(|()| folder.catch_up()),
     })?;
@@ -114,9 +115,9 @@ fn purge(folder: &Folder, keep: Duration) {
             match purged {
                 Ok(paths) => paths
                     .iter()
-                    .for_each(|path| folder.host.info(&format!("the deleted database {path} was purged"))),
+                    .for_each(|path| log::info!("the deleted database {path} was purged")),
                 Err(_) if folder.host.is_stopping() => {}
-                Err(error) => folder.host.warn(&format!("purging deleted databases: {error}")),
+                Err(error) => log::warn!("purging deleted databases: {error}"),
             }
         }
     }

@@ -6,10 +6,9 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process;
 
+use dqlitepy_base::failure::{Failure, Result, file_failed};
 use rustix::fs::{AtFlags, CWD, StatxFlags, makedev, statx};
 use rustix::process::{FlockType, fcntl_getlk};
-
-use crate::error::{Error, Result, file_failed};
 
 /// Fails if another process has the file open or locked. It sees the descriptors of processes that this user may
 /// inspect, and all locks. SQLite holds a lock during a transaction, and in WAL mode as long as it is connected.
@@ -19,7 +18,7 @@ pub fn refuse_others(path: &Path) -> Result<()> {
         None if is_locked(path) => "another process".to_owned(),
         None => return Ok(()),
     };
-    Err(Error::new(format!(
+    Err(Failure::new(format!(
         "{user} has {} open. What to do: stop the programs that use it",
         path.display()
     )))

@@ -3,11 +3,11 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
+use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_instance::{Condition, Health};
+use dqlitepy_serve::{Service, lock};
 
 use super::grant::Grant;
-use crate::commands::serve::{Service, lock};
-use crate::failure::{Failure, Result};
 
 #[derive(Clone, Default)]
 pub(super) enum Phase {

@@ -12,6 +12,8 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use dqlitepy_base::terminal::warn;
+use dqlitepy_cluster::leases::RESTORER;
 use dqlitepy_folder::protocol::{self, Message, variable};
 use dqlitepy_folder::{Record, data_directory};
 
@@ -23,8 +25,6 @@ use super::program;
 use super::starting;
 use super::status::{Exit, NEEDS_OPERATOR, NOT_ACTIVE, NOT_RUNNING, WRONG_ARGUMENTS};
 use super::supervisor::Supervisor;
-use crate::commands::cluster::leases::RESTORER;
-use crate::terminal::warn;
 
 /// How long `run` may take to start, and to accept this process.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -1,7 +1,8 @@
 //! Defines what accompanies each start and end of the program.
 
+use dqlitepy_base::failure::Result;
+
 use super::status::Exit;
-use crate::failure::Result;
 
 /// The main thread makes these calls. They may block, because another thread renews the lease.
 pub(super) trait Companion {

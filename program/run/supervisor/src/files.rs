@@ -5,14 +5,13 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_files::{DATABASE, Files, FirstStart, INDEX_FILE, Selection, is_in_use, local_files};
 use dqlitepy_folder::{Databases, Host, Rule, Served, Waiting};
+use dqlitepy_serve::{Server, ServerOptions, StorageMode};
 
 use super::companion::Companion;
 use super::options::Run;
-use crate::commands::serve::{Server, ServerOptions, StorageMode};
-use crate::failure::{Failure, Result};
-use crate::terminal::say;
 
 /// The variables that may name a file with a secret of the node.
 const SECRETS: [&str; 10] = [
@@ -148,12 +147,9 @@ fn tell_of_local_files(selection: &Selection, databases: &Databases) -> bool {
     if !names.is_empty() {
         let more = if found.len() > MOST_NAMED { " and more" } else { "" };
         let advice = "--one-instance --files '*' replicates them";
-        say(
-            "info",
-            &format!(
-                "these files would stay behind if this host were lost: {}{more}. {advice}",
-                names.join(", ")
-            ),
+        log::info!(
+            "these files would stay behind if this host were lost: {}{more}. {advice}",
+            names.join(", ")
         );
     }
     !names.is_empty()

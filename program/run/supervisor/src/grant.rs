@@ -6,11 +6,11 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
 use dqlitepy_instance::{Deadlines, Order, Tenure};
+use dqlitepy_serve::lock;
 use rustix::net::{SendFlags, send};
 
 use super::clock;
 use super::descendants::GRACE;
-use crate::commands::serve::lock;
 
 /// A message to a reaper: both deadlines in microseconds.
 pub(super) type Notice = [u8; 16];

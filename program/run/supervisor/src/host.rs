@@ -9,9 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dqlitepy::NodeState;
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_connect::{CERTIFICATE, KEY, tls_files};
 use dqlitepy_files::Selection;
 use dqlitepy_folder::protocol::DEFAULT_DIRECTORY;
 use dqlitepy_folder::{Options, Rule, Served, Waiting, fence, utf8};
+use dqlitepy_serve::{Server, StorageMode, forward_log};
 
 use super::activity::Activity;
 use super::companion::Companion;
@@ -24,10 +27,6 @@ use super::reporter::Reporter;
 use super::status::{Exit, NODE_FAILED};
 use super::supervisor::Supervisor;
 use super::{attach, deadlines, files, mode, privacy, program, starting};
-use crate::commands::serve::{Server, StorageMode, forward_log};
-use crate::connect::{CERTIFICATE, KEY, tls_files};
-use crate::failure::{Failure, Result};
-use crate::terminal::say;
 
 /// The ports for a node without `--address`. They lie below those that the kernel hands out.
 const PORTS: std::ops::Range<u16> = 19_000..20_000;
@@ -65,7 +64,7 @@ pub(super) fn run(mut options: Run) -> std::result::Result<i32, Exit> {
     if options.node.slow_statement_ms.is_some_and(|ms| ms > 0) {
         let text = "--slow-statement-ms logs the program's commits and waits for the write lock, and the statements of other \
             clients. It cannot see the program's SELECTs and other statements, which run in the program's own process";
-        say("info", text);
+        log::info!("{text}");
     }
     if options.mount {
         mount::go_beneath(&options, &mut rule)?;
@@ -98,7 +97,7 @@ pub(super) fn run(mut options: Run) -> std::result::Result<i32, Exit> {
             Err(Exit(NODE_FAILED, failure.message))
         }
         (ended, Err(failure)) => {
-            say("error", &failure.message);
+            log::error!("{failure}");
             ended
         }
         (ended, Ok(())) => ended,
@@ -258,10 +257,7 @@ fn keep_on_loopback(options: &mut Run, directory: &Path) {
     let is_wildcard = |bind: &mut String| bind.parse::<SocketAddr>().is_ok_and(|at| at.ip().is_unspecified());
     let is_local = !directory.join("info.yaml").exists() || directory.join(privacy::FILE).exists();
     if is_local && node.address.is_none() && node.cluster.is_empty() && node.bind.take_if(is_wildcard).is_some() {
-        say(
-            "info",
-            "the node listens only on loopback: a --bind to all interfaces needs --address",
-        );
+        log::info!("the node listens only on loopback: a --bind to all interfaces needs --address");
     }
 }
 

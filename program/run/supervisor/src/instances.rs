@@ -6,9 +6,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use dqlitepy::ErrorKind;
+use dqlitepy_base::failure::{Cause, Failure, Result};
+use dqlitepy_base::terminal::notify;
+use dqlitepy_cluster::leases::{RESTORER, Right, fence_of};
 use dqlitepy_folder::Served;
 use dqlitepy_instance::{Condition, Health, Lease, Restarts};
+use dqlitepy_serve::{Service, lock};
 
 use super::activity::{Activity, Phase};
 use super::check::Check;
@@ -22,10 +25,6 @@ use super::status::{Exit, NEEDS_OPERATOR};
 use super::supervisor::Supervisor;
 use super::tenant::{Attempt, Held, Tenant};
 use super::{clock, descendants, mode};
-use crate::commands::cluster::leases::{RESTORER, Right, fence_of};
-use crate::commands::serve::{Service, lock};
-use crate::failure::{Failure, Result};
-use crate::terminal::{notify, say};
 
 const RETRY: Duration = Duration::from_millis(200);
 /// How often the reason of a wait is logged.
@@ -84,7 +83,7 @@ impl Course {
     }
 }
 
-/// Repeats `step` until it has a result, or fails with the kind `Invalid`. Returns None if `run` stops first.
+/// Repeats `step` until it has a result, or a failure that needs the operator. Returns None if `run` stops first.
 pub(super) fn persist<T>(
     service: &Service,
     supervisor: &Supervisor,
@@ -94,16 +93,16 @@ pub(super) fn persist<T>(
     while !service.is_stopping() && supervisor.departure().is_none() {
         match step() {
             Ok(None) => supervisor.pause(Duration::ZERO, || true),
-            Err(failure) if failure.kind != Some(ErrorKind::Invalid) => {
+            Err(failure) if !failure.needs_operator() => {
                 if logged.is_none_or(|at| at.elapsed() >= REPEAT) {
                     logged = Some(Instant::now());
-                    let is_older = failure.message.contains("no such function");
+                    let is_older = failure.cause == Cause::MissingFunction;
                     let reason = if is_older {
                         "the leader is older than 0.4. What to do: upgrade it"
                     } else {
                         &failure.message
                     };
-                    say("warning", &format!("the program cannot start yet: {reason}"));
+                    log::warn!("the program cannot start yet: {reason}");
                     notify("READY=1\nSTATUS=waiting for the other members");
                 }
                 supervisor.pause(RETRY, || service.is_stopping());
@@ -159,29 +158,23 @@ impl Instances<'_> {
                 End::Stopping => break,
                 End::Fatal(exit) => return Err(exit),
                 End::Exited(code) if is_last() => return Ok(Some(code)),
-                End::Failed(failure) if is_last() || failure.kind == Some(ErrorKind::Invalid) => {
+                End::Failed(failure) if is_last() || failure.needs_operator() => {
                     return Err(failure.into());
                 }
                 End::Exited(code) => format!("the program has ended with code {code}"),
                 End::Failed(failure) => failure.message,
                 End::LeaseLost => {
-                    say(
-                        "warning",
-                        "the program was stopped, because this host has lost the lease",
-                    );
+                    log::warn!("the program was stopped, because this host has lost the lease");
                     self.activity.restarts.fetch_add(1, Ordering::Relaxed);
                     continue;
                 }
                 End::Restart(reason) => {
-                    say("info", &format!("the program starts again, because {reason}"));
+                    log::info!("the program starts again, because {reason}");
                     continue;
                 }
                 End::Switch(successor) => {
                     course.release();
-                    say(
-                        "info",
-                        &format!("the program was stopped on request, and {successor} takes over"),
-                    );
+                    log::info!("the program was stopped on request, and {successor} takes over");
                     continue;
                 }
             };
@@ -192,12 +185,9 @@ impl Instances<'_> {
             }
             if restart.yields && self.options.one_instance {
                 delay = restart.pause;
-                say(
-                    "warning",
-                    &format!("{cause}; it starts again on another host, or here in {delay:?}"),
-                );
+                log::warn!("{cause}; it starts again on another host, or here in {delay:?}");
             } else {
-                say("warning", &format!("{cause}; it starts again in {:?}", restart.pause));
+                log::warn!("{cause}; it starts again in {:?}", restart.pause);
                 self.supervisor
                     .pause(restart.pause, || self.reason_to_end(course, None).is_some());
             }
@@ -216,7 +206,8 @@ impl Instances<'_> {
             let attempt = tenant.attempt(candidate, |lease| self.note_holder(lease));
             // The former grant must not keep the lease from a successor.
             course.held.take();
-            if attempt.as_ref().is_err_and(Failure::is_temporary) && !matches!(self.activity.phase(), Phase::Waiting(_))
+            if attempt.as_ref().is_err_and(Failure::is_unanswered)
+                && !matches!(self.activity.phase(), Phase::Waiting(_))
             {
                 self.activity.set(Phase::CutOff);
             }
@@ -242,7 +233,7 @@ impl Instances<'_> {
             (_, false) => format!("waiting until the program on {holder} has passed its check"),
         };
         self.activity.set(Phase::Waiting(holder.clone()));
-        say("info", &text);
+        log::info!("{text}");
     }
 
     fn run_once(&self, course: &Course, health: &Arc<Mutex<Health>>) -> End {
@@ -254,7 +245,7 @@ impl Instances<'_> {
             .map(|it| Arc::clone(&it.grant));
         let fence = grant.as_ref().map(|grant| fence_of(&grant.token)).unwrap_or_default();
         if grant.is_some() {
-            say("info", "this host is active");
+            log::info!("this host is active");
             self.folder.set_fence(&fence);
         }
         let mut begun = Vec::new();
@@ -280,7 +271,7 @@ impl Instances<'_> {
         for companion in begun.into_iter().rev() {
             companion
                 .after_end(has_lease())
-                .unwrap_or_else(|failure| say("error", &failure.message));
+                .unwrap_or_else(|failure| log::error!("{failure}"));
         }
         course.report();
         end
@@ -345,8 +336,8 @@ impl Instances<'_> {
             if health.condition() != before || (result.is_err() && logged.elapsed() >= REPEAT) {
                 logged = Instant::now();
                 match result {
-                    Ok(()) => say("info", "the program passes its check"),
-                    Err(error) => say("warning", &format!("the program does not pass its check: {error}")),
+                    Ok(()) => log::info!("the program passes its check"),
+                    Err(error) => log::warn!("the program does not pass its check: {error}"),
                 }
             }
             wake();
@@ -369,7 +360,7 @@ impl Instances<'_> {
             return None;
         };
         Some(End::Failed(Failure {
-            kind: Some(ErrorKind::Timeout),
+            cause: Cause::Timeout,
             message,
         }))
     }

@@ -16,6 +16,8 @@
 //! | `program`, `descendants`, `privacy` | check and start the program; find and end its processes; decide whom the node serves |
 //! | `reporter`, `starting`, `parts`, `options`, `check`, `clock`, `heaps`, `periodic`, `status` | the messages of the crate `dqlitepy-folder`, and other basics |
 
+#![deny(unsafe_code)]
+
 mod activity;
 mod attach;
 mod check;
@@ -44,12 +46,12 @@ mod status;
 mod supervisor;
 mod tenant;
 
-pub(crate) use manage::FolderCommand;
-pub(crate) use options::{Launch, Run};
-pub(crate) use reaper::launch;
+pub use manage::FolderCommand;
+pub use options::{Launch, Run};
+pub use reaper::launch;
 
 /// Runs the program to its end, and returns the exit code.
-pub(crate) fn run(options: Run) -> i32 {
+pub fn run(options: Run) -> i32 {
     heaps::limit();
     let ended = match &options.attach {
         Some(directory) => attach::run(directory, &options.program),

@@ -5,22 +5,22 @@ use std::sync::Arc;
 
 use clap::{Args, Subcommand};
 use dqlitepy::Node;
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::report;
+use dqlitepy_base::terminal::confirm;
+use dqlitepy_connect::{self as connect, Confirm, Connect};
 use dqlitepy_folder::{Catalog, Listed, Record, Rule, data_directory, list_served, undelete, utf8};
+use dqlitepy_serve::{Server, ServerOptions, forward_log};
 use serde_json::json;
 
 use super::files;
 use super::reporter::Reporter;
 use super::supervisor::Supervisor;
-use crate::commands::serve::{Server, ServerOptions, forward_log};
-use crate::connect::{self, Confirm, Connect};
-use crate::failure::{Failure, Result};
-use crate::report;
-use crate::terminal::{confirm, say};
 
 const TIMEOUT_MS: u32 = 30_000;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum FolderCommand {
+pub enum FolderCommand {
     /// List the paths with their databases in the cluster, and the deleted ones that can be brought back
     List {
         #[command(flatten)]
@@ -56,7 +56,7 @@ pub(crate) enum FolderCommand {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Place {
+pub struct Place {
     /// The data directory of `dqlitepy run`, or a folder that has the default one
     #[arg(value_name = "DIR")]
     dir: PathBuf,
@@ -64,11 +64,11 @@ pub(crate) struct Place {
 
 impl FolderCommand {
     /// Whether the command runs a node, and handles signals itself.
-    pub(crate) fn is_service(&self) -> bool {
+    pub fn is_service(&self) -> bool {
         matches!(self, Self::Export { .. })
     }
 
-    pub(crate) fn run(&self) -> Result<i32> {
+    pub fn run(&self) -> Result<i32> {
         match self {
             Self::List { place, json } => match list_served(&Record::read(&data_directory(&place.dir))?) {
                 Some(all) => list(all, *json).map(|()| 0),
@@ -103,7 +103,7 @@ impl Place {
             Box::new(move |name| Ok(connect::session(&addresses, name, TIMEOUT_MS)?)),
             false,
         );
-        let done = catalog.map_err(Failure::from).and_then(|catalog| body(&catalog, &root));
+        let done = catalog.and_then(|catalog| body(&catalog, &root));
         node.map(|node| node.shut_down()).transpose()?;
         done.map(|()| 0)
     }
@@ -131,10 +131,7 @@ fn export(directory: &Path, options: &ServerOptions) -> Result<i32> {
     let _signals = Supervisor::new(false, move || service.begin_stopping())?;
     forward_log(|| {})?;
     if dqlitepy::directory_addresses(directory)?.len() > 1 {
-        say(
-            "info",
-            "this needs a majority of the members: run `dqlitepy serve DIR` on the other hosts meanwhile",
-        );
+        log::info!("this needs a majority of the members: run `dqlitepy serve DIR` on the other hosts meanwhile");
     }
     let exported = server.start().and_then(|is_started| match is_started {
         true => {

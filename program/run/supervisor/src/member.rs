@@ -5,11 +5,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dqlitepy::{Client, LeaderPriority, Node, Session, SessionState, Tls};
+use dqlitepy_base::failure::Result;
+use dqlitepy_cluster::leases::Leases;
+use dqlitepy_connect::{CERTIFICATE, KEY};
 use dqlitepy_folder::fence::LEASES;
-
-use crate::commands::cluster::leases::Leases;
-use crate::connect::{CERTIFICATE, KEY};
-use crate::failure::Result;
 
 pub(super) const PATIENCE: Duration = Duration::from_secs(3);
 /// A commit that takes this long explains why a program does not answer.
@@ -107,7 +106,7 @@ impl Member {
             Ok(all) => {
                 all.sessions.iter().any(is_slow) || all.members.iter().any(|it| it.is_leader && it.error.is_some())
             }
-            Err(failure) => failure.is_temporary(),
+            Err(failure) => failure.is_unanswered(),
         }
     }
 }

@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dqlitepy::{ErrorKind, MetricsFormat};
+use dqlitepy::MetricsFormat;
+use dqlitepy_base::failure::{Cause, Failure, Result};
+use dqlitepy_cluster::leases::Right;
 use dqlitepy_folder::fence::LEASES;
 
 use super::activity::Activity;
 use super::member::{Member, PATIENCE};
 use super::options::InstanceOptions;
 use super::periodic::Periodic;
-use crate::commands::cluster::leases::Right;
-use crate::failure::{Failure, Result};
 
 pub(super) const NEEDS_ONE_INSTANCE: &str = "this cluster runs its program on one host at a time. What to do: add \
     --one-instance; or to run it on all hosts from now on, start once with --all-hosts";
@@ -33,7 +33,7 @@ pub(super) fn agree(member: &Member, options: &InstanceOptions) -> Result<()> {
                 None => leases.create(Right::Run),
                 // This node keeps running, so the others can be upgraded one by one.
                 Some(older) => Err(Failure {
-                    kind: Some(ErrorKind::Retry),
+                    cause: Cause::Retry,
                     message: format!("--one-instance needs 0.4 on all members. What to do: upgrade {older}"),
                 }),
             };

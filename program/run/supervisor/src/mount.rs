@@ -8,18 +8,18 @@ use std::path::{Path, PathBuf, absolute};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use dqlitepy_base::failure::{Failure, Result, file_failed};
+use dqlitepy_base::terminal::rename_in_log;
+use dqlitepy_cluster::leases::fence_of;
 use dqlitepy_folder::{Barrier, Rule, Served};
 use dqlitepy_mount::{Host, Mount};
+use dqlitepy_serve::Server;
 
 use super::companion::Companion;
 use super::options::{Run, Stage};
 use super::parts::Environment;
 use super::program;
 use super::status::{Exit, NEEDS_OPERATOR, NODE_FAILED};
-use crate::commands::cluster::leases::fence_of;
-use crate::commands::serve::Server;
-use crate::failure::{Failure, Result, file_failed};
-use crate::terminal::rename_in_log;
 
 /// Tells the reaper which folder is mounted.
 const VARIABLE: &str = "DQLITEPY_RUN_MOUNT";

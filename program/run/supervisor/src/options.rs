@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, ValueEnum};
+use dqlitepy_serve::ServerOptions;
 
 use super::check::Check;
-use crate::commands::serve::ServerOptions;
 
 #[derive(Args, Debug)]
 #[command(mut_arg("bootstrap", |it| it.default_value("unanimous")))]
@@ -30,7 +30,7 @@ use crate::commands::serve::ServerOptions;
 #[command(mut_arg("storage", |it| it.help(
     "Where the node keeps its databases [default: as the directory does; file for a new one]"
 )))]
-pub(crate) struct Run {
+pub struct Run {
     /// Replicate every SQLite database below this folder, which is created if it is missing
     #[arg(long, value_name = "FOLDER", required_unless_present = "attach")]
     pub(super) databases: Option<PathBuf>,
@@ -130,7 +130,7 @@ pub(super) enum Stage {
 
 /// The arguments of such a process.
 #[derive(Args, Debug)]
-pub(crate) struct Launch {
+pub struct Launch {
     pub(super) parent: u32,
     pub(super) stage: Stage,
     /// The soft limit on file descriptors with which `run` was started

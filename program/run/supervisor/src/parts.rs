@@ -5,11 +5,10 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_cluster::leases::fence_of;
 use dqlitepy_folder::protocol::variable;
 use dqlitepy_folder::{Record, utf8};
-
-use crate::commands::cluster::leases::fence_of;
-use crate::failure::{Failure, Result};
 
 const FOLDER: &str = "dqlitepy-run";
 const PRELOAD: &str = "libdqlitepy_preload.so";

@@ -4,9 +4,7 @@ use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread;
 use std::time::Duration;
 
-use dqlitepy::ErrorKind;
-
-use crate::failure::{Failure, Result};
+use dqlitepy_base::failure::{Cause, Failure, Result};
 
 /// Dropping it ends the thread, without waiting for a round that has begun.
 pub(super) struct Periodic(Sender<()>);
@@ -26,7 +24,7 @@ impl Periodic {
         };
         let thread = thread::Builder::new().name(name.to_owned()).spawn(repeat);
         thread.map(|_| Self(sender)).map_err(|error| Failure {
-            kind: Some(ErrorKind::Internal),
+            cause: Cause::Internal,
             message: format!("starting a thread: {error}"),
         })
     }

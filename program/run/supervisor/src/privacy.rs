@@ -5,12 +5,11 @@ use std::io::Write;
 use std::net::ToSocketAddrs;
 use std::path::Path;
 
+use dqlitepy_base::failure::{Failure, Result, file_failed};
 use dqlitepy_folder::protocol::TEMPORARY_PREFIX;
 use ring::rand::{SystemRandom, generate};
 
 use super::options::Run;
-use crate::failure::{Failure, Result, file_failed};
-use crate::terminal::say;
 
 pub(super) const FILE: &str = "private.key";
 const KEY_DIGITS: usize = 32;
@@ -33,11 +32,11 @@ pub(super) fn decide(options: &Run, directory: &Path, is_new: bool) -> Result<()
     } else if path.exists() && !is_held() {
         fs::remove_file(&path).map_err(file_failed(&path))?;
         let text = "the node is no longer private, because --address, --bind or --cluster is given without --private";
-        say("warning", text);
+        log::warn!("{text}");
     } else if !is_chosen && !directory.join("tls-only").exists() && is_alone_on_loopback(options, directory) {
         let text = "every user of this host can read and change the databases through the node's port. What to do: add \
             --private, or name the node's --address if other users need it";
-        say("warning", text);
+        log::warn!("{text}");
     }
     Ok(())
 }

@@ -8,6 +8,7 @@ use std::os::unix::process::parent_id;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use dqlitepy_base::terminal::warn;
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal, setsid};
 use signal_hook::consts::SIGCHLD;
 use signal_hook::iterator::Signals;
@@ -16,7 +17,6 @@ use super::descendants::{self, GRACE};
 use super::options::{Launch, Stage};
 use super::status::{Exit, NODE_FAILED};
 use super::{deadlines, mount, program};
-use crate::terminal::{say, warn};
 
 /// Makes the reaper end all processes with SIGTERM, and after `GRACE` with SIGKILL.
 pub(super) const END_ALL: Signal = Signal::ALARM;
@@ -25,7 +25,7 @@ const ORPHAN_GRACE: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(20);
 
 /// Runs a process that `run` or its reaper has started, and returns its exit code.
-pub(crate) fn launch(
+pub fn launch(
     &Launch {
         parent,
         stage,
@@ -86,10 +86,9 @@ impl Reaper {
             return Ok(code);
         }
         match (code, descendants::signal_all(Signal::TERM)) {
-            (Some(_), true) if !was_asked_to_end => say(
-                "warning",
-                "the program has left processes behind, which were ended. It has to stay in the foreground",
-            ),
+            (Some(_), true) if !was_asked_to_end => {
+                log::warn!("the program has left processes behind, which were ended. It has to stay in the foreground")
+            }
             // /proc may be that of another PID namespace.
             (None, false) => drop(kill_process(child, Signal::TERM)),
             _ => {}

@@ -1,14 +1,12 @@
-//! Passes the folder's messages to the log and to systemd, and converts its errors.
+//! Passes the folder's events to the log and to systemd.
 
 use std::sync::Arc;
 
-use dqlitepy::ErrorKind;
-use dqlitepy_folder::{Error, Event, Host};
-
-use crate::commands::serve::Service;
-use crate::failure::Failure;
-use crate::report;
-use crate::terminal::{notify, say};
+use dqlitepy_base::failure::Failure;
+use dqlitepy_base::report;
+use dqlitepy_base::terminal::notify;
+use dqlitepy_folder::{Event, Host};
+use dqlitepy_serve::Service;
 
 /// How much more time systemd is asked for while files are hashed and imported.
 const EXTEND_US: u32 = 3_600_000_000;
@@ -31,11 +29,9 @@ impl Reporter {
 impl Host for Reporter {
     fn report(&self, event: Event<'_>) {
         match event {
-            Event::Info(text) => say("info", text),
-            Event::Warning(text) => say("warning", text),
             Event::Examining => notify(&format!("EXTEND_TIMEOUT_USEC={EXTEND_US}\nSTATUS=examining the folder")),
             Event::Waiting(reason) => {
-                say("warning", &format!("waiting {reason}"));
+                log::warn!("waiting {reason}");
                 // Otherwise `systemctl start`, and the boot of this host, would wait for the other hosts.
                 notify("READY=1\nSTATUS=waiting for the other members");
             }
@@ -49,25 +45,7 @@ impl Host for Reporter {
         self.service.is_stopping()
     }
 
-    fn leader(&self) -> Result<String, Error> {
-        Ok(self.service.member()?)
-    }
-}
-
-impl From<Error> for Failure {
-    fn from(error: Error) -> Self {
-        Self {
-            kind: Some(error.kind),
-            ..Self::new(error.message)
-        }
-    }
-}
-
-impl From<Failure> for Error {
-    fn from(failure: Failure) -> Self {
-        Self {
-            kind: failure.kind.unwrap_or(ErrorKind::Interrupted),
-            message: failure.message,
-        }
+    fn leader(&self) -> Result<String, Failure> {
+        self.service.member()
     }
 }

@@ -1,7 +1,7 @@
 //! The exit codes of `run` that are not the program's. They are those of shells and of sysexits.h.
 
-use crate::failure::Failure;
-use crate::terminal::{renamed, warn};
+use dqlitepy_base::failure::Failure;
+use dqlitepy_base::terminal::{renamed, warn};
 
 pub(super) const WRONG_ARGUMENTS: i32 = 2;
 pub(super) const NOT_RUNNING: i32 = 69;
@@ -26,13 +26,13 @@ impl Exit {
 
 impl From<Failure> for Exit {
     fn from(failure: Failure) -> Self {
-        let is_setting = failure.kind == Some(dqlitepy::ErrorKind::Invalid);
-        Self(if is_setting { NEEDS_OPERATOR } else { NODE_FAILED }, failure.message)
-    }
-}
-
-impl From<dqlitepy_folder::Error> for Exit {
-    fn from(error: dqlitepy_folder::Error) -> Self {
-        Failure::from(error).into()
+        Self(
+            if failure.needs_operator() {
+                NEEDS_OPERATOR
+            } else {
+                NODE_FAILED
+            },
+            failure.message,
+        )
     }
 }

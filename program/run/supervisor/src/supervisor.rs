@@ -7,6 +7,8 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::terminal;
 use rustix::process::{Pid, Signal, kill_process};
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGTSTP};
 use signal_hook::iterator::SignalsInfo;
@@ -18,8 +20,6 @@ use super::parts::Environment;
 use super::program::{self, ENDING};
 use super::reaper;
 use super::status::Exit;
-use crate::failure::{Failure, Result};
-use crate::terminal::{self, say};
 
 /// How often `must_end` is asked without an event.
 const CHECK: Duration = Duration::from_secs(5);
@@ -160,10 +160,7 @@ impl Supervisor {
             }
             match self.events.recv_timeout(CHECK).ok().flatten() {
                 Some(SIGTSTP) => {
-                    say(
-                        "warning",
-                        "the program cannot be suspended, because this process runs a node",
-                    );
+                    log::warn!("the program cannot be suspended, because this process runs a node");
                     descendants::signal_all(Signal::CONT);
                 }
                 Some(signal) => drop(Signal::from_named_raw(signal).map(|signal| kill_process(reaper, signal))),

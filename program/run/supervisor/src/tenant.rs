@@ -6,18 +6,16 @@ use std::sync::mpsc::{self, Receiver};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use dqlitepy::ErrorKind;
+use dqlitepy_base::failure::{Cause, Failure, Result};
+use dqlitepy_cluster::leases::{Leases, Right, random_token};
 use dqlitepy_folder::fence::LEASES;
 use dqlitepy_instance::{Candidate, Claim, Lease, Move, Tenure};
+use dqlitepy_serve::lock;
 
 use super::clock;
 use super::grant::Grant;
 use super::member::{Member, PATIENCE};
 use super::periodic::Periodic;
-use crate::commands::cluster::leases::{Leases, Right, random_token};
-use crate::commands::serve::lock;
-use crate::failure::{Failure, Result};
-use crate::terminal::say;
 
 const RETRY: Duration = Duration::from_millis(50);
 const MEMBERSHIP_INTERVAL: Duration = Duration::from_secs(5);
@@ -83,7 +81,7 @@ impl Removal {
             return Ok(());
         }
         Err(Failure {
-            kind: Some(ErrorKind::Retry),
+            cause: Cause::Retry,
             message: "this node was removed from its cluster. What to do: stop it, or add it again".to_owned(),
         })
     }
@@ -136,7 +134,7 @@ impl Tenant {
         self.removal.check()?;
         let lease = match self.read() {
             Ok(Some(lease)) => lease,
-            Err(failure) if failure.is_temporary() || self.leases.exist()? => return Err(failure),
+            Err(failure) if failure.is_unanswered() || self.leases.exist()? => return Err(failure),
             Ok(None) if self.leases.exist()? && self.read()?.is_none() => return Ok(Attempt::Abolished),
             // Somebody has deleted the database, which has also fenced the holder.
             _ => return self.leases.create(self.right).map(|()| Attempt::Waited),
@@ -206,7 +204,7 @@ impl Tenant {
             let was_failing = std::mem::replace(&mut has_warned, answer.is_err());
             match answer {
                 Ok((is_renewed, successor)) => grant.answer(sent, is_renewed, successor),
-                Err(failure) if !was_failing => say("warning", &format!("renewing the lease: {failure}")),
+                Err(failure) if !was_failing => log::warn!("renewing the lease: {failure}"),
                 Err(_) => {}
             }
             if !grant.is_valid() || grant.successor().is_some() {
@@ -233,10 +231,7 @@ impl Tenant {
         if held.grant.is_valid()
             && let Err(failure) = self.leases.release(&held.grant.token)
         {
-            say(
-                "warning",
-                &format!("the lease was not released, so the others wait until it expires: {failure}"),
-            );
+            log::warn!("the lease was not released, so the others wait until it expires: {failure}");
         }
     }
 }

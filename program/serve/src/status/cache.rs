@@ -4,7 +4,7 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::commands::serve::service::lock;
+use crate::service::lock;
 
 /// How long a request waits for an answer if there is no recent one.
 const WAIT: Duration = Duration::from_secs(1);

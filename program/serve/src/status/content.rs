@@ -3,11 +3,11 @@
 use std::cmp::Reverse;
 use std::fs;
 
+use dqlitepy_cluster::{Database, Member, leader_of};
 use serde::{Deserialize, Serialize};
 
 use super::figures::Figures;
 use super::members::Cluster;
-use crate::commands::cluster::{Database, Member, leader_of};
 
 /// The number of databases that the page lists.
 const LARGEST: usize = 20;

@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dqlitepy::{Node, Session};
+use dqlitepy_cluster::leases::Leases;
+use dqlitepy_cluster::{Survey, Verdict, member_fault};
+use dqlitepy_connect::{self as connect, Connect, Paths};
 use dqlitepy_folder::CATALOG;
 use dqlitepy_folder::fence::LEASES;
 use serde::Serialize;
-
-use crate::commands::cluster::leases::Leases;
-use crate::commands::cluster::{Survey, Verdict, member_fault};
-use crate::connect::{self, Connect, Paths};
 
 /// How long the members get to name a leader.
 const LEADER_MS: u32 = 2000;

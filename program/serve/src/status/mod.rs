@@ -14,11 +14,11 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
+use dqlitepy_backup::continuous::overview::Overview;
+use dqlitepy_cluster::leases::Program;
 use serde::Serialize;
 
 use super::service::{Service, lock};
-use crate::commands::backup::Overview;
-use crate::commands::cluster::leases::Program;
 use cache::Cache;
 use content::{Backup, Databases, Listing, ThisNode};
 use figures::Figures;

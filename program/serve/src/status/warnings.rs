@@ -5,16 +5,16 @@
 use std::time::UNIX_EPOCH;
 
 use dqlitepy::NodeState;
+use dqlitepy_base::report::size;
+use dqlitepy_cluster::leases::Program;
+use dqlitepy_cluster::{MIXED_MODES_REMEDY, Member, leader_of, member_fault, mixed_modes, only_copy};
 use serde::Serialize;
 
 use super::content::Backup;
 use super::figures::Figures;
 use super::history::History;
 use super::members::{Cluster, Oldest};
-use crate::commands::cluster::leases::Program;
-use crate::commands::cluster::{MIXED_MODES_REMEDY, Member, leader_of, member_fault, mixed_modes, only_copy};
-use crate::commands::serve::service::Service;
-use crate::report::size;
+use crate::service::Service;
 
 const DAY: f64 = 86_400.0;
 const CERTIFICATE_DAYS: f64 = 30.0;

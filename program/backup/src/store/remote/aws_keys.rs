@@ -5,6 +5,7 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_common::setting::with_home;
 use object_store::aws::{AwsAuthorizer, AwsCredential};
 use serde_json::Value;
@@ -18,7 +19,6 @@ use super::keys::{self, FORM, Issued, Source, ask, header_value};
 use super::network::{endpoint, is_metadata_service};
 use super::transport::Transport;
 use super::variables::variable;
-use crate::failure::{Failure, Result};
 
 /// How many profiles may refer to each other with `source_profile`. The limit ends a cycle.
 const LONGEST_CHAIN: u32 = 8;

@@ -4,8 +4,9 @@ use std::collections::HashMap;
 use std::fs;
 use std::io::ErrorKind;
 
+use dqlitepy_base::failure::{Failure, Result};
+
 use super::variables::variable;
-use crate::failure::{Failure, Result};
 
 /// The settings of one profile, from both files.
 #[derive(Clone, Default)]

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use dqlitepy_base::failure::{Failure, Result};
 use object_store::ObjectStore;
 use object_store::azure::{AzureAccessKey, AzureCredential, MicrosoftAzureBuilder, split_sas};
 
@@ -9,7 +10,6 @@ use super::keys::{self, FORM, Issued, Provider, Source, ask, oauth_token};
 use super::network::{Network, endpoint};
 use super::transport::{Transport, no_retries};
 use super::variables::variable;
-use crate::failure::{Failure, Result};
 
 const TOKEN_SERVICE: &str = "https://login.microsoftonline.com";
 const METADATA_SERVICE: &str = "http://169.254.169.254/metadata/identity/oauth2/token";

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use dqlitepy_base::failure::{Failure, Result};
 use object_store::ObjectStore;
 use object_store::gcp::{GcpCredential, GcpSigningCredential, GoogleCloudStorageBuilder};
 use ring::rand::SystemRandom;
@@ -18,7 +19,6 @@ use super::keys::{self, FORM, Provider, Source, ask, oauth_token};
 use super::network::{Network, endpoint};
 use super::transport::{Transport, no_retries};
 use super::variables::variable;
-use crate::failure::{Failure, Result};
 
 const TOKEN_SERVICE: &str = "https://oauth2.googleapis.com/token";
 const METADATA_SERVICE: &str =

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use std::{fmt, fs};
 
 use async_trait::async_trait;
+use dqlitepy_base::failure::{Failure, Result};
 use object_store::CredentialProvider;
 use serde_json::Value;
 use ureq::http::Request;
@@ -14,7 +15,6 @@ use ureq::http::Request;
 use super::answer::{self, Fault};
 use super::transport::Transport;
 use super::variables::variable;
-use crate::failure::{Failure, Result};
 
 /// Keys are renewed after half of their lifetime, and after this time at the latest: the lifetime may have been
 /// calculated with a wrong clock, and keys in a file may have been replaced.

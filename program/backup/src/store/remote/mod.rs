@@ -27,6 +27,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use dqlitepy_base::failure::{Cause, Failure, Result};
 use futures_executor::{block_on, block_on_stream};
 use object_store::path::Path;
 use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt};
@@ -34,7 +35,6 @@ use tempfile::SpooledTempFile;
 
 use super::interface::{Listing, Store, Upload};
 use super::name::{BucketLocation, Service, mistaken_prefix};
-use crate::failure::{Failure, Result};
 use crate::temporary;
 use answer::Fault;
 pub use variables::own_variables;
@@ -84,7 +84,7 @@ impl Bucket {
                 Ok(found) if found.folders.is_empty() && found.files.is_empty() => Err(mistake),
                 Ok(_) => Ok(bucket),
                 Err(failure) => Err(Failure {
-                    kind: dqlitepy::ErrorKind::Internal,
+                    cause: Cause::Internal,
                     message: format!(
                         "{mistake}. It would be used if it held backups, but {}",
                         failure.message.replace(&format!(" {name}"), "")

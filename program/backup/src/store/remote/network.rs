@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dqlitepy_base::failure::{Failure, Result};
 use ureq::http::Uri;
 use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig};
 use ureq::unversioned::resolver::DefaultResolver;
@@ -14,7 +15,6 @@ use ureq::{Agent, Proxy};
 
 use super::trust::BundleConnector;
 use super::variables::variable;
-use crate::failure::{Failure, Result};
 use crate::store::interface::PARALLEL;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_common::setting::with_home;
 use object_store::ObjectStore;
 use object_store::aws::{AmazonS3Builder, Checksum};
@@ -12,7 +13,6 @@ use super::keys::Provider;
 use super::network::{Network, endpoint};
 use super::transport::{Transport, no_retries};
 use super::variables::variable;
-use crate::failure::{Failure, Result};
 
 /// Returns two clients for a bucket. The second one sends a checksum with each upload.
 pub(super) fn clients(bucket: &str) -> Result<(Arc<dyn ObjectStore>, Arc<dyn ObjectStore>)> {

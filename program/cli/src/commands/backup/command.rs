@@ -11,22 +11,22 @@ use dqlitepy_backup::format::codec::{Identities, Recipients};
 use dqlitepy_backup::format::paths::{CATALOG, is_generated};
 use dqlitepy_backup::moment::Moment;
 use dqlitepy_backup::store;
+use dqlitepy_backup::time_arguments::parse_duration;
 use dqlitepy_backup::writing::job::{Job, Target};
 use dqlitepy_backup::writing::single::{self, Copied};
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::output::for_terminal;
+use dqlitepy_base::report;
+use dqlitepy_base::terminal;
+use dqlitepy_common::secret::Secret;
+use dqlitepy_connect::{self as connect, Connect, Connection};
 use serde_json::{Value, json};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use super::folder;
 use super::inspect;
-use super::time_arguments::parse_duration;
-use super::wiring::bars;
-use crate::connect::{self, Connect, Connection};
-use crate::failure::{Failure, Result};
-use crate::output::for_terminal;
-use crate::report;
-use crate::secret::Secret;
-use crate::terminal;
+use super::progress::bars;
 
 #[derive(Args, Debug)]
 #[command(
@@ -221,7 +221,7 @@ impl Summary {
         }
         if let Some(failure) = copied.failure {
             eprintln!("Error: {}", for_terminal(&format!("{name}: {failure}")));
-            self.exit_code = Failure::from(failure).exit_code();
+            self.exit_code = failure.exit_code();
         }
     }
 }

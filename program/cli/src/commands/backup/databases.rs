@@ -2,13 +2,13 @@
 
 use clap::Args;
 use dqlitepy_backup::cluster::databases::{existing, has_content, is_zero, remove};
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::report;
+use dqlitepy_base::terminal::confirm;
+use dqlitepy_connect::{self as connect, Cluster, Confirm, text_rows};
 use serde_json::json;
 
 use super::folder;
-use crate::connect::{self, Cluster, Confirm, text_rows};
-use crate::failure::{Failure, Result};
-use crate::report;
-use crate::terminal::confirm;
 
 #[derive(Args, Debug)]
 pub(crate) struct Delete {

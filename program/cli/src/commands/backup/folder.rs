@@ -6,11 +6,10 @@ use std::path::Path;
 
 use dqlitepy_backup::cluster::databases::{self, ask_leader, has_content};
 use dqlitepy_backup::restore::plan::{Choice, Plan};
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_connect::{self as connect, Connection};
 use dqlitepy_folder::protocol::{DEFAULT_DIRECTORY, PLACEHOLDER_SIZE};
-use dqlitepy_folder::{CATALOG, Catalog, Error, Record, data_directory};
-
-use crate::connect::{self, Connection};
-use crate::failure::{Failure, Result};
+use dqlitepy_folder::{CATALOG, Catalog, Record, data_directory};
 
 /// Stands in the catalog in place of the host that imports a database.
 const IMPORTER: &str = "dqlitepy restore";
@@ -25,12 +24,7 @@ pub(super) fn open(connection: &Connection) -> Result<Option<Catalog>> {
         return Ok(None);
     }
     let connection = connection.clone().into();
-    let opener = move |name: &str| {
-        databases::open(&connection, name).map_err(|it| Error {
-            kind: it.kind,
-            message: it.message,
-        })
-    };
+    let opener = move |name: &str| databases::open(&connection, name);
     Ok(Some(Catalog::open(Box::new(opener), false)?))
 }
 
@@ -44,7 +38,7 @@ pub(super) fn paths(connection: &Connection) -> BTreeMap<String, String> {
 pub(super) fn name_of(connection: &Connection, given: &str) -> String {
     let is_name = match connect::open(connection, given, true) {
         Ok(session) => has_content(&session).unwrap_or(true),
-        Err(failure) => failure.is_temporary(),
+        Err(failure) => failure.is_unanswered(),
     };
     let found = (!is_name).then(|| paths(connection).into_iter().find(|(_, path)| path == given));
     found.flatten().map_or_else(|| given.to_owned(), |(name, _)| name)

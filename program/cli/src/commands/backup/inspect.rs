@@ -10,12 +10,12 @@ use dqlitepy_backup::ownership::owners::Owners;
 use dqlitepy_backup::ownership::roster::{self, Entry};
 use dqlitepy_backup::restore::folder;
 use dqlitepy_backup::store::Store;
+use dqlitepy_base::failure::Result;
+use dqlitepy_base::output::for_terminal;
+use dqlitepy_base::report;
 use serde_json::{Value, json};
 
-use super::wiring::bars;
-use crate::failure::Result;
-use crate::output::for_terminal;
-use crate::report;
+use super::progress::bars;
 
 /// Returns the newest stored paths, and `named` with each path replaced by the databases that have or had it.
 fn resolve(store: &dyn Store, named: &[String], identities: &Identities) -> Result<(Paths, Vec<String>)> {

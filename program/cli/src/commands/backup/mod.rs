@@ -1,21 +1,15 @@
-//! The commands `backup`, `restore`, `databases` and `delete`, and the backup options of a node. program/backup does the work.
+//! The commands `backup`, `restore`, `databases` and `delete`. program/backup does the work.
 
 mod command;
 mod databases;
 mod folder;
 mod inspect;
-mod missing_rows;
-mod node;
+mod progress;
 mod restore;
-pub(super) mod time_arguments;
-pub(super) mod wiring;
 
 use clap::Subcommand;
-
-use crate::connect::Cluster;
-use crate::failure::Result;
-pub(crate) use dqlitepy_backup::continuous::overview::Overview;
-pub(crate) use node::{NodeBackup, NodeOptions};
+use dqlitepy_base::failure::Result;
+use dqlitepy_connect::Cluster;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -36,7 +30,6 @@ impl Command {
     }
 
     pub(crate) fn run(&self) -> Result<i32> {
-        wiring::install();
         match self {
             Self::Backup(options) => command::backup(options),
             Self::Restore(options) => restore::restore(options),

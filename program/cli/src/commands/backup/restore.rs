@@ -11,21 +11,21 @@ use dqlitepy_backup::restore::folder as stored_folder;
 use dqlitepy_backup::restore::plan::{Choice, Plan};
 use dqlitepy_backup::store::{self, Store};
 use dqlitepy_backup::temporary::TemporaryFile;
+use dqlitepy_backup::time_arguments::parse_time;
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::output::for_terminal;
+use dqlitepy_base::report;
+use dqlitepy_base::terminal::{Bar, Unit, confirm};
+use dqlitepy_changes::FileState;
+use dqlitepy_changes::missing_rows::RowCopy;
+use dqlitepy_cluster::without_program;
+use dqlitepy_common::secret::Secret;
+use dqlitepy_connect::{self as connect, Confirm, Connect, Connection};
 use dqlitepy_files::DATABASE as FILES;
 use dqlitepy_folder::{CATALOG, Catalog};
 use serde_json::{Value, json};
 
 use super::folder::{self, Destination};
-use super::missing_rows::RowCopy;
-use super::time_arguments::parse_time;
-use crate::commands::cluster::without_program;
-use crate::commands::rows::states::file::FileState;
-use crate::connect::{self, Confirm, Connect, Connection};
-use crate::failure::{Failure, Result};
-use crate::output::for_terminal;
-use crate::report;
-use crate::secret::Secret;
-use crate::terminal::{Bar, Unit, confirm};
 
 #[derive(Args, Debug)]
 #[command(
@@ -138,7 +138,7 @@ pub(super) fn restore(options: &Restore) -> Result<i32> {
         report::json(&json!({
             "restored": !options.dry_run,
             "databases": databases,
-            "omitted": run.plan.omitted,
+            "omitted": run.plan.omission_reasons(),
             "warning": run.plan.warning,
             "losses": run.plan.losses,
             "deleted_paths": later,
@@ -153,7 +153,7 @@ impl Run<'_> {
         let problem = if choices.is_empty() && omitted.is_empty() {
             format!("there is no backup in {}", self.store.name())
         } else if choices.is_empty() {
-            format!("nothing was restored: {}", omitted.join("; "))
+            format!("nothing was restored: {}", self.plan.omission_reasons().join("; "))
         } else if choices.len() > 1
             && (options.new_name.is_some() || options.output.is_some() || !options.missing_rows.is_empty())
         {
@@ -190,7 +190,7 @@ impl Run<'_> {
             }
         }
         self.plan
-            .omitted
+            .omission_reasons()
             .iter()
             .try_for_each(|reason| self.say(&format!("Left out: {reason}.")))
     }
@@ -203,7 +203,7 @@ impl Run<'_> {
         });
         fetched.map(|()| file).map_err(|failure| Failure {
             message: format!("nothing was changed: {failure}"),
-            ..failure.into()
+            ..failure
         })
     }
 

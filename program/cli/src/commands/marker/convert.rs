@@ -8,15 +8,15 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use dqlitepy::{Node, RestoreMode, Role};
+use dqlitepy_base::failure::{Failure, Result, file_failed};
+use dqlitepy_base::report;
+use dqlitepy_base::terminal::{self, Bar, Running, Unit};
+use dqlitepy_connect::{self as connect, Connect, Marker, text_rows};
 use dqlitepy_folder::{refuse_others, with_suffix};
 use tempfile::NamedTempFile;
 
 use super::directory;
 use super::options::MarkerOptions;
-use crate::connect::{self, Connect, Marker, text_rows};
-use crate::failure::{Failure, Result, file_failed};
-use crate::report;
-use crate::terminal::{self, Bar, Running, Unit};
 
 const WAIT_MS: u32 = 30_000;
 const RESTORE_STEP_MS: u32 = 600_000;

@@ -3,11 +3,11 @@
 use std::fs;
 use std::path::Path;
 
+use dqlitepy_base::failure::{Failure, Result, file_failed};
+use dqlitepy_base::{report, terminal};
 use dqlitepy_folder::with_suffix;
 
 use super::options::MarkerOptions;
-use crate::failure::{Failure, Result, file_failed};
-use crate::{report, terminal};
 
 pub(crate) fn create(options: &MarkerOptions) -> Result<i32> {
     let file = &options.file;

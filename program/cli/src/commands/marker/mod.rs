@@ -7,4 +7,5 @@ mod options;
 pub(crate) use convert::convert;
 pub(crate) use create::create;
 use dqlitepy_common::directory;
+
 pub(crate) use options::MarkerOptions;

@@ -4,10 +4,8 @@ use std::env;
 use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args};
-use dqlitepy::{Bootstrap, Node, Storage};
-
-use crate::connect::{self, Marker};
-use crate::failure::{Failure, Result, file_failed};
+use dqlitepy_base::failure::{Failure, Result, file_failed};
+use dqlitepy_connect::{self as connect, Marker};
 
 #[derive(Args, Debug)]
 #[command(group = ArgGroup::new("nodes").args(["address", "cluster"]).required(true).multiple(true))]
@@ -122,36 +120,6 @@ impl MarkerOptions {
         }
         marker.node()?;
         Ok(marker)
-    }
-}
-
-impl Marker {
-    /// Returns the node of this host, not started, configured as the extension does it.
-    pub(super) fn node(&self) -> Result<Option<Node>> {
-        let (Some(address), Some(dir)) = (self.get("address"), self.file("dir")) else {
-            return Ok(None);
-        };
-        let cluster = self.get("cluster").unwrap_or_default();
-        let node = Node::new(dqlitepy::generate_node_id(address)?, address, &dir, &[cluster])?;
-        if let Some(bind) = self.get("bind") {
-            node.set_bind_address(bind)?;
-        }
-        if let Some(megabytes) = self.get("memory_limit_mb").and_then(|it| it.parse::<u64>().ok()) {
-            node.set_memory_limit(megabytes.saturating_mul(1 << 20))?;
-        }
-        match self.get("storage") {
-            Some("memory") => node.set_storage(Storage::Memory)?,
-            Some("file") => node.set_storage(Storage::File)?,
-            Some(other) => return Err(Failure::new(format!("storage is {other:?}; it must be memory or file"))),
-            None => {}
-        }
-        node.set_bootstrap(match self.get("bootstrap") {
-            Some("auto") => Bootstrap::Auto,
-            Some("never") => Bootstrap::Never,
-            Some("force") => Bootstrap::Force,
-            _ => Bootstrap::Unanimous,
-        })?;
-        Ok(Some(node))
     }
 }
 

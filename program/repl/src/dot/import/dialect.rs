@@ -2,11 +2,12 @@
 
 use std::cmp::Reverse;
 
+use dqlitepy_base::failure::{Cause, Failure, Result};
+use dqlitepy_base::terminal::{Bar, Unit};
+
 use super::input::Input;
 use super::records::{Dialect, MOST_COLUMNS, Record, Records};
 use super::request::Request;
-use crate::failure::{Failure, Result};
-use crate::terminal::{Bar, Unit};
 
 const SEPARATORS: [char; 4] = ['\t', ',', ';', '|'];
 /// The sample ends after this many records or bytes.
@@ -198,13 +199,16 @@ fn check_separator(sample: &Sample) -> Result<()> {
         .find(|other| *other != mine && first.fields[0].contains(*other))
     {
         None => Ok(()),
-        Some(other) => Err(Failure::new(format!(
-            "line {}: there is no {mine} in this line, but {other}. What to do: say --separator {other}, or for a single column \
+        Some(other) => Err(Failure::with_cause(
+            Cause::BadLine,
+            format!(
+                "line {}: there is no {mine} in this line, but {other}. What to do: say --separator {other}, or for a single column \
              --separator {mine} --columns NAME",
-            first.line,
-            mine = name(mine),
-            other = name(other)
-        ))),
+                first.line,
+                mine = name(mine),
+                other = name(other)
+            ),
+        )),
     }
 }
 
@@ -267,12 +271,15 @@ fn read_all(input: &Input, records: &mut Records<'_>, dialect: Dialect, skip: u6
     let (mut last_values, mut spanning, mut empty_rows, mut width) = (Vec::new(), None, 0, 0);
     while let Some(record) = records.next()? {
         if record.is_too_wide {
-            return Err(Failure::new(format!(
-                "line {} has more than {MOST_COLUMNS} fields, and a table may have {MOST_COLUMNS} columns. What to do: check the \
+            return Err(Failure::with_cause(
+                Cause::BadLine,
+                format!(
+                    "line {} has more than {MOST_COLUMNS} fields, and a table may have {MOST_COLUMNS} columns. What to do: check the \
                  file's line ends, and that its separator is {}",
-                record.line,
-                name(dialect.separator)
-            )));
+                    record.line,
+                    name(dialect.separator)
+                ),
+            ));
         }
         last_values.resize(last_values.len().max(record.fields.len()), 0);
         for (last, field) in last_values.iter_mut().zip(&record.fields) {

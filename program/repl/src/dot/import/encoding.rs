@@ -3,11 +3,11 @@
 use std::io::BufRead;
 
 use chardetng::{EncodingDetector, Iso2022JpDetection, Utf8Detection};
+use dqlitepy_base::failure::{Cause, Failure, Result};
+use dqlitepy_base::terminal::is_interrupted;
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 
 use super::line;
-use crate::failure::{Failure, Result};
-use crate::terminal::is_interrupted;
 
 /// Bytes of lines that are not UTF-8, from which the encoding is guessed.
 const SAMPLE: usize = 64 << 10;
@@ -64,7 +64,8 @@ fn utf_16(start: &[u8]) -> Option<&'static Encoding> {
 fn single_bytes(mut file: impl BufRead, notes: &mut Vec<String>) -> Result<&'static Encoding> {
     let (mut first_valid, mut first_invalid, mut sample) = (None, None, Vec::new());
     for number in 1_u64.. {
-        let line = line::read(&mut file).map_err(|error| Failure::new(format!("line {number}: {error}")))?;
+        let line = line::read(&mut file)
+            .map_err(|error| Failure::with_cause(Cause::BadLine, format!("line {number}: {error}")))?;
         if line.is_empty() {
             break;
         }
@@ -80,9 +81,12 @@ fn single_bytes(mut file: impl BufRead, notes: &mut Vec<String>) -> Result<&'sta
     }
     let Some(invalid) = first_invalid else { return Ok(UTF_8) };
     if let Some(valid) = first_valid {
-        return Err(Failure::new(format!(
-            "line {invalid} is not UTF-8, but line {valid} is. What to do: repair the file, or name its encoding with --encoding"
-        )));
+        return Err(Failure::with_cause(
+            Cause::BadLine,
+            format!(
+                "line {invalid} is not UTF-8, but line {valid} is. What to do: repair the file, or name its encoding with --encoding"
+            ),
+        ));
     }
     let mut detector = EncodingDetector::new(Iso2022JpDetection::Deny);
     detector.feed(&sample, true);
@@ -100,15 +104,18 @@ fn single_bytes(mut file: impl BufRead, notes: &mut Vec<String>) -> Result<&'sta
         ));
         return Ok(WINDOWS_1252);
     }
-    Err(Failure::new(format!(
-        "line {invalid} is not UTF-8, and the file does not look like Windows-1252. What to do: name its encoding, such as \
+    Err(Failure::with_cause(
+        Cause::BadLine,
+        format!(
+            "line {invalid} is not UTF-8, and the file does not look like Windows-1252. What to do: name its encoding, such as \
          --encoding {}, or convert it with iconv -t UTF-8",
-        if is_other {
-            guess.name()
-        } else {
-            "macintosh or windows-1252"
-        }
-    )))
+            if is_other {
+                guess.name()
+            } else {
+                "macintosh or windows-1252"
+            }
+        ),
+    ))
 }
 
 /// Other encodings, read as Windows-1252, give control characters, words of accents only, or symbols inside words.

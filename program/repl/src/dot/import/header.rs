@@ -1,10 +1,11 @@
 //! Finds the titles and the header of a file, and the column that each field goes to.
 
+use dqlitepy_base::failure::{Cause, Failure, Result};
+
 use super::dialect::{MOST_TITLES, Survey, name, usual};
 use super::names::{columns_of, distinct, is_in_order, option};
 use super::records::Record;
 use super::request::Request;
-use crate::failure::{Failure, Result};
 
 pub(super) struct Layout {
     /// Lines before the first row.
@@ -144,13 +145,16 @@ fn unclear_header(line: &Record, named: &[Option<String>], columns: &[Option<Str
         ),
         None => format!("only one column of {}", request.table),
     };
-    Failure::new(format!(
-        "line {} names {problem}. What to do: if it is the header, say --header --columns {} and add the column of each other \
+    Failure::with_cause(
+        Cause::BadLine,
+        format!(
+            "line {} names {problem}. What to do: if it is the header, say --header --columns {} and add the column of each other \
          field (an empty name leaves a field out); if it is a row, say --columns {}",
-        line.line,
-        option(named),
-        option(columns)
-    ))
+            line.line,
+            option(named),
+            option(columns)
+        ),
+    )
 }
 
 /// The layout for a new table, whose columns the header names.
@@ -218,27 +222,33 @@ fn count_titles(survey: &Survey, request: &Request) -> Result<usize> {
     }
     let first = &records[leading];
     if first.fields.len() < filled {
-        return Err(Failure::new(format!(
-            "line {} has {} fields, but most lines have {filled}. What to do: say --skip {} if the header is in line {}, or name \
+        return Err(Failure::with_cause(
+            Cause::BadLine,
+            format!(
+                "line {} has {} fields, but most lines have {filled}. What to do: say --skip {} if the header is in line {}, or name \
              all columns with --skip {} --columns A,B",
-            first.line,
-            first.fields.len(),
-            header.line - 1,
-            header.line,
-            first.end
-        )));
+                first.line,
+                first.fields.len(),
+                header.line - 1,
+                header.line,
+                first.end
+            ),
+        ));
     }
     // "Smith, John" below "name" is one column.
     let dialect = survey.dialect;
     let is_doubtful = dialect.padded || (request.separator.is_none() && dialect.separator != request.usual_separator);
     if width == 2 && is_doubtful && before.fields.len() == 1 {
-        return Err(Failure::new(format!(
-            "line {} is either a title above two columns, or part of a single column whose values contain {}. What to do: say \
+        return Err(Failure::with_cause(
+            Cause::BadLine,
+            format!(
+                "line {} is either a title above two columns, or part of a single column whose values contain {}. What to do: say \
              --skip {} for a title, or else name a separator that does not occur with --separator",
-            before.line,
-            name(dialect.separator),
-            before.end
-        )));
+                before.line,
+                name(dialect.separator),
+                before.end
+            ),
+        ));
     }
     Ok(leading)
 }
@@ -263,11 +273,14 @@ fn check_header(survey: &Survey, table: &[Record], request: &Request) -> Result<
     };
     match header.fields.iter().enumerate().find(is_data) {
         None => Ok(()),
-        Some((_, field)) => Err(Failure::new(format!(
-            "line {}: \"{field}\" is not a name of a column, so this line seems to be data. What to do: create table {} first, \
+        Some((_, field)) => Err(Failure::with_cause(
+            Cause::BadLine,
+            format!(
+                "line {}: \"{field}\" is not a name of a column, so this line seems to be data. What to do: create table {} first, \
              name its columns with --columns A,B, or say --header if this line is the header",
-            header.line, request.table
-        ))),
+                header.line, request.table
+            ),
+        )),
     }
 }
 

@@ -5,13 +5,13 @@ use std::io::{self, BufReader, Read, Seek};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use dqlitepy_base::failure::{Cause, Failure, Result};
+use dqlitepy_base::terminal::is_interrupted;
 use encoding_rs::{Encoding, UTF_8};
 use encoding_rs_io::DecodeReaderBytesBuilder;
 
 use super::{encoding, line};
-use crate::failure::{Failure, Result};
 use crate::sql;
-use crate::terminal::is_interrupted;
 
 pub(super) struct Input {
     file: File,
@@ -91,7 +91,8 @@ impl Lines<'_> {
             return Err(Failure::interrupted());
         }
         let number = self.number + 1;
-        let line = line::read(&mut self.reader).map_err(|error| Failure::new(format!("line {number}: {error}")))?;
+        let line = line::read(&mut self.reader)
+            .map_err(|error| Failure::with_cause(Cause::BadLine, format!("line {number}: {error}")))?;
         if line.is_empty() {
             return Ok(None);
         }
@@ -99,14 +100,18 @@ impl Lines<'_> {
         // A decoder puts U+FFFD in the place of invalid bytes. Only Unicode files can contain that character themselves.
         let is_unicode = self.encoding.output_encoding() == UTF_8;
         match String::from_utf8(line) {
-            Ok(line) if line.contains('\0') => Err(Failure::new(format!(
-                "line {number} contains a NUL byte. What to do: check that this is a text file"
-            ))),
+            Ok(line) if line.contains('\0') => Err(Failure::with_cause(
+                Cause::BadLine,
+                format!("line {number} contains a NUL byte. What to do: check that this is a text file"),
+            )),
             Ok(line) if is_unicode || !line.contains('\u{fffd}') => Ok(Some(line)),
-            _ => Err(Failure::new(format!(
-                "line {number} is not {}. What to do: name the file's encoding with --encoding",
-                self.encoding.name()
-            ))),
+            _ => Err(Failure::with_cause(
+                Cause::BadLine,
+                format!(
+                    "line {number} is not {}. What to do: name the file's encoding with --encoding",
+                    self.encoding.name()
+                ),
+            )),
         }
     }
 }

@@ -1,12 +1,12 @@
 //! Inserts the records of a file in batches, and reports the rows that the table refuses.
 
 use dqlitepy::{Connection as Session, ErrorKind};
+use dqlitepy_base::failure::Result;
+use dqlitepy_base::output::quoted_identifier;
+use dqlitepy_base::terminal::{Bar, Unit, warn};
 
 use super::header::Layout;
 use super::records::{Record, Records};
-use crate::failure::Result;
-use crate::output::quoted_identifier;
-use crate::terminal::{Bar, Unit, warn};
 
 /// Bytes of rows that go in one transaction: all of them or none.
 const BATCH: usize = 1 << 20;

@@ -10,11 +10,12 @@ mod names;
 mod records;
 mod request;
 
+use dqlitepy_base::failure::{Cause, Failure, Result};
+use dqlitepy_base::output::quoted_identifier;
+use dqlitepy_base::terminal::{Running, warn};
+
 use super::schema::text;
-use crate::failure::{Failure, Result};
-use crate::output::quoted_identifier;
-use crate::repl::shell::Shell;
-use crate::terminal::{Running, warn};
+use crate::shell::Shell;
 use header::Layout;
 use input::Input;
 use insert::Inserter;
@@ -28,7 +29,7 @@ pub(super) fn import(shell: &mut Shell, words: &[String]) -> Result<()> {
     let _running = Running::session(session);
     let existing = shell.texts(&format!("SELECT name FROM pragma_table_info({})", text(table)))?;
     let (dialect, layout) = examine(&mut input, &request, &existing).map_err(|failure| {
-        let joint = if failure.message.starts_with("line ") { "," } else { ":" };
+        let joint = if failure.cause == Cause::BadLine { "," } else { ":" };
         Failure {
             message: format!("{path}{joint} {failure}; nothing was imported"),
             ..failure

@@ -1,8 +1,9 @@
 //! Reads records of separated values. Unlike most CSV readers it reports a misplaced quote, which would merge rows.
 
+use dqlitepy_base::failure::{Cause, Failure, Result};
+
 use super::input::{Input, Lines};
 use super::line::{LONGEST_ROW, NO_MEMORY};
-use crate::failure::{Failure, Result};
 
 /// SQLite's limit on the number of columns.
 pub(super) const MOST_COLUMNS: usize = 2000;
@@ -53,10 +54,13 @@ impl From<BadQuote> for Failure {
                 format!("is closed in line {line}, in the middle of a field. What to do: write it twice inside quotes")
             }
         };
-        Self::new(format!(
-            "line {}: a quote that begins here {problem}, or say --quote none if quotes are ordinary characters",
-            quote.opened
-        ))
+        Self::with_cause(
+            Cause::BadLine,
+            format!(
+                "line {}: a quote that begins here {problem}, or say --quote none if quotes are ordinary characters",
+                quote.opened
+            ),
+        )
     }
 }
 
@@ -174,7 +178,8 @@ impl<'a> Records<'a> {
 
     fn append(&self, field: &mut String, text: &str) -> Result<()> {
         let reserved = field.try_reserve(text.len());
-        reserved.map_err(|_| Failure::new(format!("line {}: {NO_MEMORY}", self.lines.number)))?;
+        reserved
+            .map_err(|_| Failure::with_cause(Cause::BadLine, format!("line {}: {NO_MEMORY}", self.lines.number)))?;
         field.push_str(text);
         Ok(())
     }

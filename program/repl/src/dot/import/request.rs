@@ -1,9 +1,9 @@
 //! The arguments of `.import`.
 
+use dqlitepy_base::failure::{Failure, Result};
 use encoding_rs::Encoding;
 
-use crate::failure::{Failure, Result};
-use crate::repl::dot::arguments::Arguments;
+use crate::dot::arguments::Arguments;
 
 const USAGE: &str =
     ".import ?--csv? ?--separator X? ?--quote none? ?--encoding NAME? ?--skip N? ?--header? ?--columns A,B? FILE TABLE";

@@ -1,11 +1,11 @@
 //! Reads the entries that the state machine needs, and commits and reverts its edits.
 
 use dqlitepy::{Connection as Session, OptionalExtension, Row, params};
+use dqlitepy_base::failure::Result;
 
 use super::log::has_changed_directories;
 use super::owners::{self, Owner};
 use super::{CATALOG, Catalog, delete, find, new_name, publish, rows};
-use crate::error::Result;
 use crate::machine::{Edit, Place};
 
 /// The last sources at each path outlast a purge, so that a host that was away does not import its file again.

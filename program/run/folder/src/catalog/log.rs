@@ -3,9 +3,9 @@
 //! Triggers write it, so it also has the changes of hosts that run 0.3.
 
 use dqlitepy::{Connection as Session, Row, params};
+use dqlitepy_base::failure::Result;
 
 use super::{Catalog, rows};
-use crate::error::Result;
 
 pub(super) const SCHEMA: &str = "
     CREATE TABLE changes(id INTEGER PRIMARY KEY, nonce INTEGER DEFAULT (random()), path TEXT NOT NULL, directory TEXT, target TEXT);

@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use dqlitepy::{Connection as Session, OptionalExtension, ReadMode, Row, Value, params};
+use dqlitepy_base::failure::{Failure, Result};
 
-use crate::error::{Error, Result};
 use crate::fence;
 use crate::host::lock;
 use crate::record::random_hex;
@@ -84,11 +84,11 @@ impl Catalog {
         catalog.id = match found {
             Some((FORMAT, id)) => id,
             Some(_) => {
-                return Err(Error::new(
+                return Err(Failure::new(
                     "a later release has written the catalog. What to do: upgrade this host",
                 ));
             }
-            None => return Err(Error::new("`dqlitepy run` has not been used with this cluster")),
+            None => return Err(Failure::new("`dqlitepy run` has not been used with this cluster")),
         };
         Ok(catalog)
     }

@@ -2,9 +2,9 @@
 //! through a placeholder that another host has made as root.
 
 use dqlitepy::{Connection as Session, OptionalExtension, params};
+use dqlitepy_base::failure::Result;
 
 use super::Catalog;
-use crate::error::Result;
 
 /// The numbers of a user and a group.
 pub(crate) type Owner = (u32, u32);

@@ -1,0 +1,17 @@
+//! What all parts of the program share: the error type, the log, the terminal and the forms of output.
+//!
+//! A module uses only those in the rows below its own.
+//!
+//! | module | holds |
+//! | --- | --- |
+//! | `report` | tables and JSON of the subcommands |
+//! | `terminal` | signals, progress, questions, the pager, output files, and the receiver of the crate `log` |
+//! | `output` | rows as text, in the modes of sqlite3 |
+//! | `failure` | errors, their causes and exit codes |
+
+#![forbid(unsafe_code)]
+
+pub mod failure;
+pub mod output;
+pub mod report;
+pub mod terminal;
