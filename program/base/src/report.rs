@@ -10,7 +10,7 @@ use crate::output::{Format, Mode, Printer, for_terminal};
 /// Writes rows below their names: in a box on a terminal, else in columns that awk can take apart.
 pub fn table(names: &[&str], rows: &[Vec<String>]) -> Result<()> {
     let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-    let mut format = Format::new();
+    let mut format = Format::for_pipe();
     format.terminal = io::stdout().is_terminal();
     format.set_mode(if format.terminal { Mode::Box } else { Mode::Column });
     let write = || {

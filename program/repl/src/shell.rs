@@ -40,7 +40,7 @@ pub struct Shell {
 
 impl Shell {
     pub fn new(connection: Connection, cluster: String, database: Database, session: Session) -> Self {
-        let mut format = Format::new();
+        let mut format = Format::for_pipe();
         if is_interactive() {
             format.set_mode(Mode::Box);
             format.wrap = 80;

@@ -74,7 +74,7 @@ pub struct Format {
 
 impl Format {
     /// Returns sqlite3's defaults for a pipe.
-    pub fn new() -> Self {
+    pub fn for_pipe() -> Self {
         Self {
             mode: Mode::List,
             headers: None,

@@ -228,7 +228,7 @@ mod tests {
     use super::*;
 
     fn written(mode: Mode, rows: &[[ValueRef<'_>; 2]]) -> String {
-        let mut format = Format::new();
+        let mut format = Format::for_pipe();
         format.set_mode(mode);
         let mut out = Vec::new();
         let mut printer = Printer::new(&format, &mut out, &["a".to_owned(), "b".to_owned()]);
