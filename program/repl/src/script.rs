@@ -50,7 +50,9 @@ pub fn run_arguments(shell: &mut Shell, arguments: &[String]) -> Result<Flow> {
 /// Runs a script to its end, or to its first error.
 pub fn run(shell: &mut Shell, mut source: Source) -> Result<Flow> {
     let name = source.name().to_owned();
-    enter(shell, |shell| Script::new(shell, Some(&name)).run(|| source.next()))
+    enter(shell, |shell| {
+        Script::new(shell, Some(&name)).run(|| source.read_lines())
+    })
 }
 
 /// A transaction may span arguments and files, so only the outermost script ends it and reports what was kept.

@@ -172,7 +172,7 @@ impl NodeBackup {
     pub(crate) fn hold_clients(&self, node: &Node) -> Result<()> {
         self.first_start
             .as_ref()
-            .map_or(Ok(()), |first_start| Ok(first_start.hold_clients(node)?))
+            .map_or(Ok(()), |first_start| first_start.hold_clients(node))
     }
 
     /// Returns a function that writes the backup's metrics, if the node has `--backup`.

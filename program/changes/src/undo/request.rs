@@ -166,6 +166,6 @@ impl Request {
         written
             .and_then(|()| io::copy(&mut made.lines()?, &mut file.file()))
             .map_err(file_failed(Path::new(path)))?;
-        Ok(file.keep_as(path, false)?)
+        file.keep_as(path, false)
     }
 }

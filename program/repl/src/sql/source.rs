@@ -90,7 +90,7 @@ impl Source {
 
     /// Returns the whole lines that have arrived, at least one; None at the end. CR LF becomes LF, also inside a string, as in
     /// sqlite3.
-    pub fn next(&mut self) -> Result<Option<Vec<u8>>> {
+    pub fn read_lines(&mut self) -> Result<Option<Vec<u8>>> {
         let mut lines = std::mem::take(&mut self.partial);
         loop {
             let before = lines.len();

@@ -158,12 +158,12 @@ fn tell_of_local_files(selection: &Selection, databases: &Databases) -> bool {
 /// Writes the stored files for `folder export`.
 pub(super) fn export(host: Arc<dyn Host>, server: &Server<'_>, rule: &Rule, node: &ServerOptions) -> Result<()> {
     let selection = Selection::new(&rule.root, &[], &[], &private_paths(&rule.directory, node))?;
-    Ok(dqlitepy_files::export(host, &server.node, rule, selection)?)
+    dqlitepy_files::export(host, &server.node, rule, selection)
 }
 
 impl Companion for Files {
     fn before_start(&self, fence: &str) -> Result<()> {
-        Ok(self.activate(fence)?)
+        self.activate(fence)
     }
 
     fn after_end(&self, has_lease: bool) -> Result<()> {

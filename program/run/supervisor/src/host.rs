@@ -202,7 +202,7 @@ fn prepare(
     let reporter = Reporter::new(&server.service, supervisor.waker());
     let options = Options {
         is_waiting: options.instance.one_instance
-            && Waiting::new(&*reporter).until_done(|| Ok(mode::is_active_elsewhere(member)?))?,
+            && Waiting::new(&*reporter).until_done(|| mode::is_active_elsewhere(member))?,
         address: server.address.clone(),
         listed: listed.to_vec(),
         import_from: options.import_from.clone(),
@@ -219,7 +219,7 @@ fn prepare(
         ]
         .concat(),
     };
-    Ok(Served::start(reporter, &server.node, rule, options)?)
+    Served::start(reporter, &server.node, rule, options)
 }
 
 fn create_folders(options: &Run) -> Result<Rule> {
@@ -248,7 +248,7 @@ fn create_folders(options: &Run) -> Result<Rule> {
         .mode(0o700)
         .create(&directory)
         .map_err(|error| failed(&directory, option, error))?;
-    Ok(Rule::new(root, &directory, &options.except)?)
+    Rule::new(root, &directory, &options.except)
 }
 
 /// The image sets `DQLITEPY_BIND`, which must not open a lone program's databases to the network.

@@ -100,7 +100,7 @@ impl Place {
         };
         let addresses = connect::prepare(name, &Connect::default())?;
         let catalog = Catalog::open(
-            Box::new(move |name| Ok(connect::session(&addresses, name, TIMEOUT_MS)?)),
+            Box::new(move |name| connect::session(&addresses, name, TIMEOUT_MS)),
             false,
         );
         let done = catalog.and_then(|catalog| body(&catalog, &root));

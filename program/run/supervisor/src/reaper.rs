@@ -87,7 +87,7 @@ impl Reaper {
         }
         match (code, descendants::signal_all(Signal::TERM)) {
             (Some(_), true) if !was_asked_to_end => {
-                log::warn!("the program has left processes behind, which were ended. It has to stay in the foreground")
+                log::warn!("the program has left processes behind, which were ended. It has to stay in the foreground");
             }
             // /proc may be that of another PID namespace.
             (None, false) => drop(kill_process(child, Signal::TERM)),
