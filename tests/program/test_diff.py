@@ -112,6 +112,19 @@ def test_names_and_values_do_not_control_the_terminal(options: list[str]) -> Non
     assert "2J" in shown and "\x1b[2J" not in shown and "\x9b" not in shown
 
 
+@pytest.mark.parametrize("changed", ["old.db", "new.db"])
+def test_the_script_of_a_failed_run_commits_nothing(changed: str) -> None:
+    execute("old.db", "CREATE TABLE t(a)")
+    execute("new.db", "CREATE TABLE t(a); INSERT INTO t VALUES (zeroblob(1000000))")
+    with subprocess.Popen([PROGRAM, "diff", "old.db", "new.db", "--sql"], stdout=subprocess.PIPE, text=True) as process:
+        # The full pipe holds the program up.
+        assert process.stdout
+        script = process.stdout.readline()
+        execute(changed, "CREATE TABLE later(a)")
+        script += process.stdout.read()
+    assert (process.returncode, execute("old.db", script, "SELECT count(*) FROM t")) == (1, [(0,)])
+
+
 def test_bad_input_is_refused() -> None:
     execute("a.db", "CREATE TABLE t(a)")
     Path("text").write_text("no database")

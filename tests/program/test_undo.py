@@ -81,6 +81,8 @@ def test_rows_are_checked_again_after_the_question(node: Cluster, folder: Folder
     assert "exists" in fails(*command, "--save-as", "app.db.undo")
     Path("cut").write_text("".join(Path("app.db.undo").read_text().splitlines(keepends=True)[:-1]))
     assert "not a complete file" in fails("undo", node.list, "--saved", "cut", "--yes")
+    Path("edited").write_text("\n" + Path("app.db.undo").read_text().replace("\n", "\r\n \r\n"), "utf-8-sig")
+    assert "Rows reverted: 2" in ok("undo", node.list, "--saved", "edited", "--yes")
 
 
 def test_triggers_and_cascades_do_not_act_twice_and_the_search_index_follows(node: Cluster, folder: Folder) -> None:
@@ -116,6 +118,13 @@ REFUSALS = {
         "DELETE FROM u",
         "INSERT INTO u VALUES (2, 1)",
     ),
+    "would replace a row": (
+        "CREATE TABLE u(k PRIMARY KEY, v UNIQUE ON CONFLICT REPLACE); INSERT INTO u VALUES (1, 1);"
+        "CREATE VIRTUAL TABLE f USING fts5(v); CREATE TRIGGER i AFTER INSERT ON u BEGIN INSERT INTO f VALUES (new.v); END;"
+        "CREATE TRIGGER suspended AFTER UPDATE ON t BEGIN SELECT 1; END",
+        "DELETE FROM u",
+        "INSERT INTO u VALUES (2, 1)",
+    ),
     "FOREIGN KEY": (CHILD, "INSERT INTO t VALUES (4, 4)", "INSERT INTO child VALUES (4, 4)"),
     "changes of the schema": ("", "ALTER TABLE t ADD x", ""),
     "altered or dropped since": ("", "", "ALTER TABLE t ADD x"),
@@ -133,9 +142,28 @@ REFUSALS = {
 def test_a_refusal_changes_nothing(node: Cluster, folder: Folder, reason: str) -> None:
     before, mistake, later = REFUSALS[reason]
     command = accident(node, folder, TABLE + before, f"UPDATE t SET v = 'oops'; {mistake}", f"SELECT 1; {later}")
-    rows, message = cluster_rows(node), fails(*command, "--yes")
+    state, message = (cluster_rows(node), sql(node, ".schema")), fails(*command, "--yes")
     assert reason in message and "nothing was changed" in message
-    assert cluster_rows(node) == rows
+    assert ("has taken a former value" in message) == ("UNIQUE" in message)
+    assert (cluster_rows(node), sql(node, ".schema")) == state
+
+
+@pytest.mark.parametrize(
+    ("kind", "parent", "child", "orphan"),
+    [
+        ("INTEGER", "7", "'7.0'", "8"),
+        ("TEXT", "'7'", "7", "'7 '"),
+        ("COLLATE NOCASE", "'a'", "'A'", "x'61'"),
+        ("", "'a'", "'a'", "'A'"),
+    ],
+)
+def test_only_old_orphans_return(node: Cluster, folder: Folder, kind: str, parent: str, child: str, orphan: str) -> None:
+    before = f"PRAGMA foreign_keys = OFF; CREATE TABLE p(k {kind} PRIMARY KEY); INSERT INTO p VALUES ({parent});"
+    before += f"CREATE TABLE c(k PRIMARY KEY, p REFERENCES p); INSERT INTO c VALUES (1, {child}), (2, {orphan})"
+    command = accident(node, folder, before, "DELETE FROM c", "DELETE FROM p")
+    assert f"with p = {child} would have no parent" in fails(*command, "--yes")
+    sql(node, f"INSERT INTO p VALUES ({parent})")
+    assert "Rows reverted: 2" in ok(*command, "--yes")
 
 
 def test_a_later_child_does_not_get_another_parent(node: Cluster, folder: Folder) -> None:

@@ -7,9 +7,11 @@ use dqlitepy_base::failure::Result;
 use dqlitepy_base::report;
 use dqlitepy_base::terminal::{Bar, Unit};
 use dqlitepy_connect::{self as connect, Connect};
-use dqlitepy_rows::Source;
+use dqlitepy_rows::schema_text::readable;
+use dqlitepy_rows::{Comparison, Source};
 
-use super::render::{self, json, script};
+use super::render::{self, json};
+use super::script;
 use super::selection::{Counts, Selection, redefinition, verb};
 use super::states::file::{FileState, compare, with_file};
 use super::states::live::open_live;
@@ -59,13 +61,36 @@ pub struct Diff {
 }
 
 pub(super) fn diff(options: &Diff) -> Result<()> {
+    let selection = &options.selection;
+    if options.timeline {
+        let past = Past::open(&options.store, &options.past, options.from, options.to)?;
+        timeline::list(&past, options.from, options.to, selection, options.json)
+    } else if options.sql {
+        script::transaction(|out| with_states(options, |states| script::write(states, selection, out)))
+    } else if options.json {
+        with_states(options, |states| {
+            render::print(|out| json::write(states, selection, None, out).map(drop))
+        })
+    } else {
+        with_states(options, |states| summarize(states, selection))
+    }
+}
+
+/// It can fail after `read` has succeeded, if a file has changed meanwhile.
+fn with_states(options: &Diff, read: impl FnOnce(&Comparison<'_>) -> Result<()>) -> Result<()> {
+    let show = |old: &dyn Source, new: &dyn Source| {
+        let states = if options.reverse {
+            compare(new, old)?
+        } else {
+            compare(old, new)?
+        };
+        options.selection.unknown(&states).refuse()?;
+        read(&states)
+    };
     if let Some(new_file) = &options.new_file {
-        return with_file(&options.store, |old| with_file(new_file, |new| show(options, old, new)));
+        return with_file(&options.store, |old| with_file(new_file, |new| show(old, new)));
     }
     let past = Past::open(&options.store, &options.past, options.from, options.to)?;
-    if options.timeline {
-        return timeline::list(&past, options.from, options.to, &options.selection, options.json);
-    }
     let old = past.fetch("From", &past.choose(options.from)?)?;
     let new = match &options.live {
         Some(cluster) => {
@@ -76,28 +101,15 @@ pub(super) fn diff(options: &Diff) -> Result<()> {
         }
         None => past.fetch("To", &past.choose(options.to)?)?,
     };
-    show(options, &old, &new)
+    show(&old, &new)
 }
 
-fn show(options: &Diff, old: &dyn Source, new: &dyn Source) -> Result<()> {
-    let states = if options.reverse {
-        compare(new, old)?
-    } else {
-        compare(old, new)?
-    };
-    let selection = &options.selection;
-    selection.unknown(&states).refuse()?;
-    if options.json {
-        return render::print(|out| json::write(&states, selection, None, out).map(drop));
-    }
-    if options.sql {
-        return render::print(|out| script::write(&states, selection, out));
-    }
+fn summarize(states: &Comparison<'_>, selection: &Selection) -> Result<()> {
     let (mut rows, mut notes) = (Vec::new(), Vec::new());
-    for pair in selection.pairs(&states) {
-        let counts = Counts::of(&states, &pair)?;
+    for pair in selection.pairs(states) {
+        let counts = Counts::of(states, &pair)?;
         if counts.total() > 0 {
-            rows.push([pair.table.name.clone()].into_iter().chain(counts.texts()).collect());
+            rows.push([readable(&pair.table.name)].into_iter().chain(counts.texts()).collect());
         }
         if pair.is_redefined() {
             notes.push(format!("The table {} was {}.", pair.table.name, redefinition(&pair)));
@@ -114,12 +126,12 @@ fn show(options: &Diff, old: &dyn Source, new: &dyn Source) -> Result<()> {
             .as_ref()
             .map(|owner| format!("The virtual table {owner} differs; see --inner-tables."));
         if let Some(note) = note.filter(|note| !notes.contains(note) && !pair.is_redefined())
-            && Counts::of(&states, pair)?.total() > 0
+            && Counts::of(states, pair)?.total() > 0
         {
             notes.push(note);
         }
     }
-    for (object, versions) in selection.objects(&states) {
+    for (object, versions) in selection.objects(states) {
         notes.push(format!(
             "The {} {} was {}.",
             object.kind.name(),
@@ -127,7 +139,7 @@ fn show(options: &Diff, old: &dyn Source, new: &dyn Source) -> Result<()> {
             verb(versions)
         ));
     }
-    for (name, old, new) in selection.pragmas(&states) {
+    for (name, old, new) in selection.pragmas(states) {
         notes.push(format!("PRAGMA {name} was changed from {old} to {new}."));
     }
     if !rows.is_empty() {
@@ -135,5 +147,5 @@ fn show(options: &Diff, old: &dyn Source, new: &dyn Source) -> Result<()> {
     } else if notes.is_empty() {
         report::line("No row differs.")?;
     }
-    notes.iter().try_for_each(|note| report::line(note))
+    notes.iter().try_for_each(|note| report::line(&readable(note)))
 }

@@ -2,10 +2,11 @@
 //!
 //! | module | job |
 //! | --- | --- |
-//! | `diff` with `timeline`, `undo`, `changes` | the commands |
+//! | `diff` with `timeline` and `script`, `undo`, `changes` | the commands |
 //! | `missing_rows` | copies the rows that a database lacks, for `restore` |
 //! | `states` | gets states from files, a store or the cluster |
 //! | `render` | writes changes as JSON and SQL |
+//! | `triggers` | decides which triggers run while changes are applied |
 //! | `selection` | chooses tables and counts their changes |
 
 #![forbid(unsafe_code)]
@@ -14,9 +15,11 @@ mod changes;
 mod diff;
 pub mod missing_rows;
 mod render;
+mod script;
 mod selection;
 mod states;
 mod timeline;
+mod triggers;
 mod undo;
 
 use clap::Subcommand;

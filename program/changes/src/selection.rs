@@ -3,7 +3,8 @@
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
 use dqlitepy_base::failure::{Failure, Result};
-use dqlitepy_rows::{Change, Comparison, Keyless, Kind, Object, Schema, Table, TablePair};
+use dqlitepy_rows::schema_text::readable;
+use dqlitepy_rows::{Change, Comparison, Kind, Matching, Object, Schema, Table, TablePair};
 use ring::digest::{SHA256, digest};
 
 #[derive(Args, Clone, Debug, Default)]
@@ -18,7 +19,14 @@ pub(crate) struct Selection {
 
 impl Selection {
     fn names(&self, name: &str) -> bool {
-        self.tables.iter().any(|table| table.eq_ignore_ascii_case(name))
+        self.tables
+            .iter()
+            .any(|table| table.eq_ignore_ascii_case(&readable(name)))
+    }
+
+    /// Whether the definition, indexes and triggers of this table, virtual table or view are chosen.
+    pub(super) fn covers(&self, name: &str) -> bool {
+        self.tables.is_empty() || self.names(name)
     }
 
     /// Returns a short text that is equal for equal selections.
@@ -48,9 +56,7 @@ impl Selection {
             .changed_objects()
             .into_iter()
             .filter_map(|[old, new]| Some((new.or(old)?, [old, new])));
-        changed
-            .filter(|(object, _)| self.tables.is_empty() || self.names(&object.table))
-            .collect()
+        changed.filter(|(object, _)| self.covers(&object.table)).collect()
     }
 
     /// Returns the changed PRAGMAs with their old and new values.
@@ -62,8 +68,10 @@ impl Selection {
 
     /// Returns the names that neither state has.
     pub(super) fn unknown(&self, states: &Comparison<'_>) -> Self {
-        let lacks =
-            |schema: &Schema, name| schema.table(name).is_none() && schema.object(Kind::VirtualTable, name).is_none();
+        let lacks = |schema: &Schema, name: &str| {
+            let mut tables = schema.all(Kind::Table).chain(schema.all(Kind::VirtualTable));
+            !tables.any(|table| readable(&table.name).eq_ignore_ascii_case(name))
+        };
         let unknown = self
             .tables
             .iter()
@@ -92,7 +100,7 @@ pub(super) struct Counts {
 impl Counts {
     pub(super) fn of(states: &Comparison<'_>, pair: &TablePair<'_>) -> Result<Self> {
         let mut counts = Self::default();
-        states.changes(pair, Keyless::ByValues, |change| {
+        states.changes(pair, Matching::KeyOrValues, |change| {
             counts.add(&change);
             Ok::<_, Failure>(())
         })?;
@@ -120,7 +128,7 @@ impl Counts {
 pub(super) fn redefinition(pair: &TablePair<'_>) -> String {
     match (pair.old, pair.new) {
         _ if !pair.is_redefined() => String::new(),
-        (Some(old), Some(new)) if old.name != new.name => format!("renamed from {}", old.name),
+        (Some(old), Some(new)) if old.name != new.name => format!("renamed from {}", readable(&old.name)),
         (old, new) => verb([old, new]).to_owned(),
     }
 }

@@ -9,6 +9,7 @@ use dqlitepy_backup::ownership::{owners::Owners, roster};
 use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_base::report;
 use dqlitepy_base::terminal::{Bar, Unit, warn};
+use dqlitepy_rows::schema_text::readable;
 use serde_json::json;
 
 use super::render;
@@ -153,7 +154,7 @@ impl Replay<'_> {
                     self.entries.push(Entry {
                         from,
                         to: state.time,
-                        table: pair.table.name.clone(),
+                        table: readable(&pair.table.name),
                         counts,
                         schema: redefinition(&pair),
                     });

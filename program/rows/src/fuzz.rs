@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::{Comparison, Database, Error, Keyless, Result, ScratchFile, Tracker, WithWal};
+use crate::{Comparison, Database, Error, Matching, Result, ScratchFile, Tracker, WithWal};
 
 /// Compares a state with a valid one in both directions. Returns whether that has succeeded.
 pub fn run(data: &[u8]) -> bool {
@@ -46,7 +46,7 @@ fn compare(old: &Vec<u8>, new: &Vec<u8>, tracks: bool) -> Result<()> {
     }
     for pair in states.tables() {
         let _ = pair.old.map(|old| pair.table.columns_added_to(old));
-        states.changes(&pair, Keyless::ByValues, |change| {
+        states.changes(&pair, Matching::KeyOrValues, |change| {
             assert_ne!(change.before, change.after);
             Ok::<_, Error>(())
         })?;

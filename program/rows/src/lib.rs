@@ -9,6 +9,7 @@
 //! | `database` | one state: its schema and its rows |
 //! | `schema` | what the CREATE statements say about records, keys and virtual tables |
 //! | `file` | SQLite's file format: header, pages, cells, records and the write-ahead log |
+//! | `schema_text` | names and statements that are not UTF-8 |
 //! | `value`, `error` | values and errors |
 
 #![forbid(unsafe_code)]
@@ -20,11 +21,12 @@ mod file;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod schema;
+pub mod schema_text;
 #[cfg(test)]
 mod tests;
 mod value;
 
-pub use compare::{Change, Comparison, Keyless, Scratch, ScratchFile, SharedPages, TablePair, Tracker};
+pub use compare::{Change, Comparison, Matching, Scratch, ScratchFile, SharedPages, TablePair, Tracker};
 pub use database::{Database, Row};
 pub use error::{Error, Result};
 pub use file::{Source, WithWal};

@@ -106,12 +106,16 @@ impl Metrics {
         lines.concat()
     }
 
-    /// Replaces a file atomically. A collector that runs as another user can read it.
     pub fn write(&self, path: &str) -> Result<()> {
-        let new = TemporaryFile::beside(path)?;
-        let written = new.file().write_all(self.text().as_bytes());
-        let written = written.and_then(|()| new.file().set_permissions(Permissions::from_mode(0o644)));
-        written.map_err(|error| Failure::new(format!("cannot write {path}: {error}")))?;
-        new.keep_as(path, true)
+        write_for_collector(path, &self.text())
     }
+}
+
+/// Replaces a file atomically. A collector that runs as another user can read it.
+pub fn write_for_collector(path: &str, text: &str) -> Result<()> {
+    let new = TemporaryFile::beside(path)?;
+    let written = new.file().write_all(text.as_bytes());
+    let written = written.and_then(|()| new.file().set_permissions(Permissions::from_mode(0o644)));
+    written.map_err(|error| Failure::new(format!("cannot write {path}: {error}")))?;
+    new.keep_as(path, true)
 }

@@ -3,8 +3,11 @@
 //! The old pages are in the consumer's own copy, so the cluster keeps nothing for it and never waits for it.
 
 mod consumer;
+mod metrics;
 mod reader;
+mod retries;
 mod state;
+mod webhook;
 
 use std::io::{BufWriter, Write};
 use std::path::PathBuf;
@@ -23,8 +26,11 @@ use super::render::json;
 use super::selection::Selection;
 use super::states::file::scratch_failed;
 use consumer::Consumer;
+use metrics::Metrics;
 use reader::Reader;
+use retries::Retries;
 use state::{Header, State};
+use webhook::{Webhook, WebhookOptions};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
@@ -46,15 +52,14 @@ pub struct Changes {
     /// The least time between two steps
     #[arg(long, value_name = "MS", default_value_t = 500, conflicts_with = "once")]
     interval_ms: u32,
-    /// Post each step to this URL until it answers with 2xx
-    #[arg(long, value_name = "URL", requires = "state")]
-    webhook: Option<String>,
-    /// A file with headers for the webhook, such as "Authorization: Bearer TOKEN"
-    #[arg(long, value_name = "FILE", requires = "webhook", conflicts_with = "exec")]
-    webhook_headers: Option<PathBuf>,
+    #[command(flatten)]
+    webhook: WebhookOptions,
     /// Run this shell command with each step on its stdin until it exits with 0
     #[arg(long, value_name = "COMMAND", requires = "state", conflicts_with = "webhook")]
     exec: Option<String>,
+    /// Write the consumer's lag and failures to this file, in Prometheus' text format
+    #[arg(long, value_name = "FILE")]
+    metrics_file: Option<String>,
     #[command(flatten)]
     selection: Selection,
     #[command(flatten)]
@@ -62,19 +67,47 @@ pub struct Changes {
 }
 
 pub(super) fn follow(options: &Changes) -> Result<()> {
-    let consumer = match (&options.webhook, &options.exec) {
-        (Some(url), _) => Consumer::webhook(url, options.webhook_headers.as_deref())?,
+    let consumer = match (Webhook::new(&options.webhook)?, &options.exec) {
+        (Some(webhook), _) => Consumer::Webhook(Box::new(webhook)),
         (_, Some(command)) => Consumer::Command(command.clone()),
         _ => Consumer::Output,
     };
     let connection = connect::connection(&options.cluster, &options.connect, Connection::LEADER_SECONDS)?;
     let folder = options.state.clone().map_or_else(temporary_folder, Ok)?;
-    let mut state = State::open(&folder, &options.database, options.selection.digest())?;
+    let state = State::open(&folder, &options.database, options.selection.digest())?;
+    let label = options
+        .state
+        .as_ref()
+        .and_then(|folder| std::path::absolute(folder).ok())
+        .unwrap_or_default();
+    let metrics = Metrics::new(
+        &options.database,
+        &label.to_string_lossy(),
+        state.step_age().unwrap_or_default(),
+    );
+    let work = |metrics: &Metrics| deliver_steps(options, &connection, &consumer, state, metrics);
+    match &options.metrics_file {
+        Some(path) => metrics.write_during(path, work),
+        None => work(&metrics),
+    }
+}
+
+fn deliver_steps(
+    options: &Changes,
+    connection: &Connection,
+    consumer: &Consumer,
+    mut state: State,
+    metrics: &Metrics,
+) -> Result<()> {
     let mut reader = None;
-    let finish = |state: &mut State| state.finish(|lines, header| consumer.deliver(lines, header, options.once));
+    let finish = |state: &mut State| {
+        state.finish(|lines, header| consumer.deliver(lines, header, Retries::new(header.step, options.once, metrics)))
+    };
     finish(&mut state)?;
     loop {
-        let (header, began) = (read(options, &connection, &mut reader, &mut state)?, Instant::now());
+        let asked = Time::now();
+        let header = read(options, connection, &mut reader, &mut state, metrics)?;
+        let began = Instant::now();
         let last = &state.header;
         if state.mirror.blocks.is_empty()
             && last.step > 0
@@ -85,6 +118,7 @@ pub(super) fn follow(options: &Changes) -> Result<()> {
             commit_step(options, &mut state, header)?;
             finish(&mut state)?;
         }
+        metrics.confirm(asked);
         if options.once {
             return Ok(());
         }
@@ -102,7 +136,13 @@ fn temporary_folder() -> Result<PathBuf> {
 }
 
 /// Reads the next state into the mirror. After the first step, failures of the cluster are retried without end.
-fn read(options: &Changes, connection: &Connection, reader: &mut Option<Reader>, state: &mut State) -> Result<Header> {
+fn read(
+    options: &Changes,
+    connection: &Connection,
+    reader: &mut Option<Reader>,
+    state: &mut State,
+    metrics: &Metrics,
+) -> Result<Header> {
     let mut last_message = None;
     loop {
         state.mirror.blocks.clear();
@@ -120,7 +160,7 @@ fn read(options: &Changes, connection: &Connection, reader: &mut Option<Reader>,
             Ok(header)
         });
         stored.map_err(file_failed(&state.path))?;
-        match result {
+        match result.inspect_err(|_| metrics.count_failed_read()) {
             Ok(_) if has_moved => {}
             Err(failure) if state.header.step > 0 && !options.once => {
                 if last_message.as_ref() != Some(&failure.message) {

@@ -13,6 +13,7 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use dqlitepy::{PAGE_SIZE, Version};
 use dqlitepy_base::failure::{Failure, Result, file_failed};
@@ -164,6 +165,11 @@ impl State {
             mirror,
             has_step,
         })
+    }
+
+    /// Returns how long the committed step has waited for its delivery, if there is one.
+    pub(super) fn step_age(&self) -> Option<Duration> {
+        fs::metadata(self.path.join(STEP)).ok()?.modified().ok()?.elapsed().ok()
     }
 
     /// Creates the file for the next step's lines.

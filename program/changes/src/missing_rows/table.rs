@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, Hash, RandomState};
 
 use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_base::output::quoted_identifier;
-use dqlitepy_rows::{Database, Encoding, Kind, Schema, Value};
+use dqlitepy_rows::{Database, Encoding, Kind, Schema, Value, schema_text};
 
 use crate::render::sql::{describe, literal};
 use crate::states::live::{Live, Parameters};
@@ -143,10 +143,9 @@ impl Table {
         let mut parameters = Parameters::default();
         let values: Vec<String> = row.iter().map(|value| parameters.add(value, self.encoding)).collect();
         let (name, columns) = (quoted_identifier(&self.name), self.quoted_columns().join(", "));
-        present.session.execute(
-            &format!("INSERT OR ABORT INTO {name} ({columns}) VALUES ({})", values.join(", ")),
-            &parameters.0,
-        )
+        let sql = format!("INSERT OR ABORT INTO {name} ({columns}) VALUES ({})", values.join(", "));
+        // `compare` has refused names that are not UTF-8.
+        present.session.execute(&schema_text::readable(&sql), &parameters.0)
     }
 
     /// Writes a value for the JSON, whose readers expect a text in one piece: quoted, or in hex.

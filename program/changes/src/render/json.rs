@@ -2,7 +2,8 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use dqlitepy_base::failure::Result;
-use dqlitepy_rows::{Change, Comparison, Keyless, Row, Table, TablePair, Value};
+use dqlitepy_rows::schema_text::readable;
+use dqlitepy_rows::{Change, Comparison, Matching, Row, Table, TablePair, Value};
 use serde_json::{Value as Json, json};
 
 use super::Lines;
@@ -53,7 +54,7 @@ pub(crate) fn parse(json: &Json) -> Option<Value> {
 }
 
 pub(crate) fn row_event(table: &Table, change: &Change) -> Json {
-    let member = |row: &Row, column: usize| (table.columns[column].name.clone(), value(&row.values[column]));
+    let member = |row: &Row, column: usize| (readable(&table.columns[column].name), value(&row.values[column]));
     let values = |row: &Row| {
         (0..table.columns.len())
             .map(|column| member(row, column))
@@ -73,7 +74,7 @@ pub(crate) fn row_event(table: &Table, change: &Change) -> Json {
     // The macro json! would copy the values.
     Json::from_iter([
         ("op", Json::from(op)),
-        ("table", table.name.as_str().into()),
+        ("table", readable(&table.name).into()),
         ("key", key.into()),
         ("before", change.before.as_ref().map(values).into()),
         ("after", change.after.as_ref().map(values).into()),
@@ -87,16 +88,18 @@ fn table_event(pair: &TablePair<'_>) -> Json {
         .iter()
         .zip(&pair.origins)
         .map(|(column, origin)| match pair.old.zip(*origin) {
-            Some((old, origin)) => json!({"name": column.name, "old_name": old.columns[origin].name}),
-            None => json!({"name": column.name, "default": column.default.as_ref().map(value)}),
+            Some((old, origin)) => {
+                json!({"name": readable(&column.name), "old_name": readable(&old.columns[origin].name)})
+            }
+            None => json!({"name": readable(&column.name), "default": column.default.as_ref().map(value)}),
         });
     json!({
         "op": "schema",
         "type": "table",
-        "name": pair.table.name,
-        "before": pair.old.map(|table| &table.sql),
-        "after": pair.new.map(|table| &table.sql),
-        "old_name": pair.old.map(|table| &table.name),
+        "name": readable(&pair.table.name),
+        "before": pair.old.map(|table| readable(&table.sql)),
+        "after": pair.new.map(|table| readable(&table.sql)),
+        "old_name": pair.old.map(|table| readable(&table.name)),
         "columns": pair.new.map(|_| columns.collect::<Json>()),
     })
 }
@@ -120,15 +123,17 @@ pub(crate) fn write(
         if pair.is_redefined() && pair.new.is_some() {
             emit(table_event(&pair))?;
         }
-        states.changes(&pair, Keyless::ByValues, |change| emit(row_event(pair.table, &change)))?;
+        states.changes(&pair, Matching::KeyOrValues, |change| {
+            emit(row_event(pair.table, &change))
+        })?;
         if pair.new.is_none() {
             emit(table_event(&pair))?;
         }
     }
     for (object, versions) in selection.objects(states) {
-        let [before, after] = versions.map(|version| version.map(|object| &object.sql));
+        let [before, after] = versions.map(|version| version.map(|object| readable(&object.sql)));
         emit(
-            json!({"op": "schema", "type": object.kind.name(), "name": object.name, "before": before, "after": after}),
+            json!({"op": "schema", "type": object.kind.name(), "name": readable(&object.name), "before": before, "after": after}),
         )?;
     }
     for (name, before, after) in selection.pragmas(states) {

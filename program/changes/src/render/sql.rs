@@ -2,18 +2,19 @@
 
 use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_base::output::{identifier, quoted_identifier};
-use dqlitepy_rows::{Change, Encoding, KeyPart, Row, Table, Value};
+use dqlitepy_rows::{Change, Encoding, KeyPart, Row, Table, Value, schema_text};
 
 /// A text with more control characters is written in hex, because SQLite limits the depth of expressions.
 const MOST_CONCATENATIONS: usize = 100;
 
 /// Writes a value on one line, for a database with this encoding.
 pub(crate) fn literal(value: &Value, encoding: Encoding) -> String {
+    let needs_code = |c: char| c.is_control() || schema_text::is_escape(c);
     match value {
         Value::Null => "NULL".to_owned(),
         Value::Integer(integer) => integer.to_string(),
         Value::Real(real) => format!("{real:?}").replace("inf", "9e999"),
-        Value::Text(text) if text.contains('\0') || text.matches(char::is_control).count() > MOST_CONCATENATIONS => {
+        Value::Text(text) if text.contains('\0') || text.matches(needs_code).count() > MOST_CONCATENATIONS => {
             literal(&Value::InvalidText(encoding.encode(text)), encoding)
         }
         Value::Text(text) => {
@@ -21,7 +22,7 @@ pub(crate) fn literal(value: &Value, encoding: Encoding) -> String {
             for c in text.chars() {
                 match c {
                     '\'' => quoted += "''",
-                    _ if c.is_control() => quoted += &format!("' || char({}) || '", u32::from(c)),
+                    _ if needs_code(c) => quoted += &format!("' || char({}) || '", u32::from(c)),
                     _ => quoted.push(c),
                 }
             }
@@ -29,6 +30,32 @@ pub(crate) fn literal(value: &Value, encoding: Encoding) -> String {
         }
         Value::InvalidText(bytes) => format!("CAST(x'{}' AS TEXT)", hex(bytes)),
         Value::Blob(bytes) => format!("x'{}'", hex(bytes)),
+    }
+}
+
+/// Writes a literal from which SQLite computes exactly this value. It may round decimal digits wrongly.
+pub(crate) fn exact_literal(value: &Value, encoding: Encoding) -> String {
+    let text = literal(value, encoding);
+    match *value {
+        Value::Real(mut real) if real.is_finite() && (text.len() > 12 || text.contains('e')) => {
+            // Scaling by a power of two is exact, and avoids the exponents at which even 19 digits do not suffice.
+            const FACTOR: u64 = 1 << 62;
+            let mut scaling = String::new();
+            while !(1e-9..1e18).contains(&real.abs()) {
+                let (sign, scaled) = if real.abs() < 1.0 {
+                    ('/', real * FACTOR as f64)
+                } else {
+                    ('*', real / FACTOR as f64)
+                };
+                scaling += &format!(" {sign} {FACTOR}");
+                real = scaled;
+            }
+            format!("{real:.18e}{scaling}")
+        }
+        Value::Real(real) if text.rsplit('.').next().is_some_and(|fraction| fraction.len() > 4) && real.is_finite() => {
+            format!("{real:.18e}")
+        }
+        _ => text,
     }
 }
 
@@ -61,7 +88,10 @@ impl<'a> Edit<'a> {
     pub(crate) fn passes(table: &Table, change: &'a Change) -> [Option<Self>; 2] {
         if let (Some(before), Some(after)) = (&change.before, &change.after) {
             let changed = changed_columns(table, before, after);
-            if !changed.is_empty() && !changed.iter().any(|column| table.columns[*column].affects_uniqueness) {
+            let may_collide = |column: &usize| {
+                table.columns[*column].affects_uniqueness || table.key.iter().any(|part| part.column == *column)
+            };
+            if !changed.is_empty() && !changed.iter().any(may_collide) {
                 return [None, Some(Self::Update(before, after))];
             }
         }
@@ -79,8 +109,10 @@ impl<'a> Edit<'a> {
         }
     }
 
-    /// OR ABORT overrides a table's ON CONFLICT REPLACE, which would delete another row.
-    pub(crate) fn sql(&self, table: &Table, spell: Spell<'_>) -> Result<String> {
+    /// OR ABORT overrides a table's ON CONFLICT REPLACE, which would delete another row. It would also override the OR REPLACE
+    /// and OR IGNORE inside triggers, so a statement that `fires_triggers` goes without it.
+    pub(crate) fn sql(&self, table: &Table, fires_triggers: bool, spell: Spell<'_>) -> Result<String> {
+        let or_abort = if fires_triggers { "" } else { " OR ABORT" };
         let name = quoted_identifier(&table.name);
         let column = |index: usize| quoted_identifier(&table.columns[index].name);
         Ok(match *self {
@@ -89,7 +121,7 @@ impl<'a> Edit<'a> {
                 let assign = |index| format!("{} = {}", column(index), spell(&after.values[index]));
                 let assignments: Vec<_> = changed_columns(table, before, after).into_iter().map(assign).collect();
                 format!(
-                    "UPDATE OR ABORT {name} SET {} WHERE {}",
+                    "UPDATE{or_abort} {name} SET {} WHERE {}",
                     assignments.join(", "),
                     condition(table, before, spell)?
                 )
@@ -112,7 +144,7 @@ impl<'a> Edit<'a> {
                     });
                 }
                 format!(
-                    "INSERT OR ABORT INTO {name} ({}) VALUES ({})",
+                    "INSERT{or_abort} INTO {name} ({}) VALUES ({})",
                     columns.join(", "),
                     values.join(", ")
                 )

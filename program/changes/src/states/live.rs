@@ -6,9 +6,10 @@
 use dqlitepy::{Connection as Session, ValueRef};
 use dqlitepy_backup::cluster::databases::{has_content, listed_in};
 use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::output::quoted_identifier;
 use dqlitepy_connect::{self as connect, Connection, text_rows};
 use dqlitepy_folder::{CATALOG, live_paths};
-use dqlitepy_rows::{Encoding, Schema, Value};
+use dqlitepy_rows::{Encoding, Schema, Value, schema_text};
 
 use crate::render::sql::literal;
 
@@ -36,6 +37,18 @@ pub(crate) fn open_live(connection: &Connection, given: &str) -> Result<(String,
     )))
 }
 
+/// Returns a statement with names of the schema as the library takes it, which is only in UTF-8.
+pub(crate) fn sendable(sql: &str) -> Result<String> {
+    String::from_utf8(schema_text::to_bytes(sql).into_owned()).map_err(|_| {
+        let name = sql.split('"').find(|name| name.contains(schema_text::is_escape));
+        Failure::new(format!(
+            "the name {} is not UTF-8, so no session can use it. What to do: choose other tables, or run the output of \
+             `dqlitepy diff --sql --reverse` in your program",
+            schema_text::readable(name.unwrap_or_default())
+        ))
+    })
+}
+
 pub(crate) struct Live<'a> {
     pub(crate) session: &'a Session,
     pub(crate) encoding: Encoding,
@@ -60,6 +73,12 @@ impl<'a> Live<'a> {
             .query_row(&format!("PRAGMA {name}"), &[], |row| row.get(0))?)
     }
 
+    pub(crate) fn count(&self, table: &str) -> Result<u64> {
+        let sql = sendable(&format!("SELECT count(*) FROM {}", quoted_identifier(table)))?;
+        let count: i64 = self.session.query_row(&sql, &[], |row| row.get(0))?;
+        Ok(count.unsigned_abs())
+    }
+
     pub(crate) fn schema(&self) -> Result<Schema> {
         let rows = self.collect(
             &["type", "name", "tbl_name", "rootpage", "sql"],
@@ -79,9 +98,10 @@ impl<'a> Live<'a> {
     ) -> Result<()> {
         let exact = |column: &str| format!("CASE typeof({column}) WHEN 'text' THEN hex({column}) ELSE {column} END");
         let columns: Vec<String> = columns.iter().map(|column| exact(column.as_ref())).collect();
-        let mut rows = self
-            .session
-            .query(&format!("SELECT {} FROM {from}", columns.join(", ")), parameters)?;
+        let mut rows = self.session.query(
+            &sendable(&format!("SELECT {} FROM {from}", columns.join(", ")))?,
+            parameters,
+        )?;
         while let Some(row) = rows.next_row()? {
             let values: Option<_> = row.values().iter().map(|value| self.decode(*value)).collect();
             take(values.ok_or_else(|| Failure::new("the leader has sent invalid hex digits"))?);

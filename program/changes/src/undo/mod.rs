@@ -1,12 +1,12 @@
 //! `dqlitepy undo`: reverts the changes of a period in one transaction, and keeps later writes.
 
 mod apply;
+mod former;
 mod list;
 mod moves;
 mod plan;
 mod references;
 mod request;
-mod triggers;
 
 use std::fs;
 use std::path::PathBuf;
@@ -17,13 +17,13 @@ use dqlitepy_base::failure::{Cause, Failure, Result};
 use dqlitepy_base::report;
 use dqlitepy_base::terminal::{confirm, warn};
 use dqlitepy_connect::{self as connect, Confirm, Connect};
+use dqlitepy_rows::schema_text::readable;
 use dqlitepy_rows::{Encoding, Row};
 use serde_json::{Value as Json, json};
 
 use super::render::json::row_event;
 use super::render::{self, sql::describe};
 use super::selection::Selection;
-use super::states::file::compare;
 use super::states::live::{Live, open_live};
 use super::states::past::{Past, PastOptions, parse_time};
 use plan::Plan;
@@ -174,7 +174,7 @@ fn read_request(options: &Undo) -> Result<Request> {
         tables: options.tables.clone(),
         inner_tables: false,
     };
-    let mut request = Request::from_states(&past.database, &compare(&old, &new)?, &selection)?;
+    let mut request = Request::from_states(&past.database, old, &new, &selection)?;
     request.cluster = facts["cluster_id"].as_str().map(str::to_owned);
     Ok(request)
 }
@@ -205,8 +205,8 @@ fn write(live: &Live<'_>, request: &mut Request, options: &Undo, path: &str) -> 
     live.session.execute_batch("PRAGMA foreign_keys = OFF")?;
     live.session.execute_batch("BEGIN IMMEDIATE")?;
     let mut plan = checked_plan(live, request, options)?;
-    apply::apply(live, &mut plan)?;
-    request.save(path, &mut plan.ready, live.pragma("schema_version")?)?;
+    let orphans = apply::apply(live, &mut plan, &request.former)?;
+    request.save(path, &mut plan.ready, &orphans, live.pragma("schema_version")?)?;
     Ok(plan)
 }
 
@@ -252,7 +252,7 @@ fn show_plan(plan: &Plan, request: &Request) -> Result<()> {
         ("Other tables that have changed in that period", request.others.clone()),
     ];
     let mut notes = notes.iter().filter(|(_, names)| !names.is_empty());
-    notes.try_for_each(|(label, names)| report::line(&format!("{label}: {}.", names.join(", "))))
+    notes.try_for_each(|(label, names)| report::line(&format!("{label}: {}.", readable(&names.join(", ")))))
 }
 
 fn show_outcome(plan: &mut Plan, encoding: Encoding, saved: Option<&str>) -> Result<()> {
@@ -284,11 +284,9 @@ fn show_json(plan: &mut Plan, request: &Request, saved: Option<&str>) -> Result<
     let tables: Json = figures(plan).map(|(name, [inserted, updated, deleted, done, left])| {
         json!({"name": name, "inserted": inserted, "updated": updated, "deleted": deleted, "already_reverted": done, "left_alone": left})
     }).collect();
+    let others: Json = request.others.iter().map(|name| readable(name)).collect();
     render::print(|out| {
-        out(
-            &json!({"undone": saved.is_some(), "saved": saved, "tables": tables, "other_tables": request.others})
-                .to_string(),
-        )?;
+        out(&json!({"undone": saved.is_some(), "saved": saved, "tables": tables, "other_tables": others}).to_string())?;
         plan.left.read(&plan.tables, |index, batch| {
             batch
                 .iter()

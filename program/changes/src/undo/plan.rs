@@ -4,17 +4,20 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_base::output::quoted_identifier;
+use dqlitepy_rows::schema_text::readable;
 use dqlitepy_rows::{Change, Object, Row, Schema, Table, Value};
 
 use super::list::List;
 use super::references::Reference;
 use super::request::Request;
-use super::triggers::Triggers;
 use crate::render::sql::{Edit, identity};
 use crate::states::live::{Live, Parameters};
+use crate::triggers::Triggers;
 
 /// How many generations of children stay deleted with their parent. For deeper ones the check of foreign keys fails.
 const MOST_GENERATIONS: usize = 16;
+/// A result may have only as many columns as a table, which leaves no room for the rowid.
+const COLUMNS_PER_QUERY: usize = 1000;
 
 pub(super) struct Plan {
     /// The request's tables, with their present unique indexes.
@@ -149,7 +152,8 @@ fn loosely(key: Vec<Value>) -> Vec<Value> {
 
 fn present_tables(schema: &Schema, request: &Request) -> Result<Vec<Table>> {
     let tables = request.tables.iter().zip(&request.wanted.counts).map(|(table, counts)| match schema.table(&table.name) {
-        Some(present) if present.sql == table.sql => Ok(present.clone()),
+        // The saved files of 0.4 have the readable form.
+        Some(present) if present.sql == table.sql || readable(&present.sql) == table.sql => Ok(present.clone()),
         _ if counts.total() == 0 => Ok(table.clone()),
         _ => Err(Failure::new(format!(
             "the table {} was altered or dropped since. What to do: choose other tables with --table, or adapt the output \
@@ -160,7 +164,7 @@ fn present_tables(schema: &Schema, request: &Request) -> Result<Vec<Table>> {
     tables.collect()
 }
 
-/// Returns for each change the row that has exactly its key now, in one query.
+/// Returns for each change the row that has exactly its key now.
 fn present_rows(live: &Live<'_>, table: &Table, batch: &[Change]) -> Result<Vec<Option<Row>>> {
     let rows = batch
         .iter()
@@ -170,17 +174,18 @@ fn present_rows(live: &Live<'_>, table: &Table, batch: &[Change]) -> Result<Vec<
     }
     let keys = rows.map(|row| identity(table, row)).collect::<Result<Vec<_>>>()?;
     let mut parameters = Parameters::default();
-    let tuples = keys.iter().map(|key| {
-        key.iter()
+    let tuples = keys.iter().enumerate().map(|(number, key)| {
+        let values: Vec<_> = key
+            .iter()
             .map(|(_, value)| parameters.add(value, live.encoding))
-            .collect::<Vec<_>>()
-            .join(", ")
+            .collect();
+        format!("{number}, {}", values.join(", "))
     });
     let matches = keys
         .iter()
         .take(1)
         .flatten()
-        .zip(1..)
+        .zip(2..)
         .map(|((expression, _), n)| format!("t.{expression} = +k.column{n}"));
     let from = format!(
         "(VALUES ({})) AS k CROSS JOIN {} AS t ON {}",
@@ -194,8 +199,15 @@ fn present_rows(live: &Live<'_>, table: &Table, batch: &[Change]) -> Result<Vec<
         .map(|column| format!("t.{}", quoted_identifier(&column.name)))
         .collect();
     columns.extend(table.rowid_name().map(|rowid| format!("t.{rowid}")));
-    let mut found = HashMap::new();
-    for mut values in live.collect(&columns, &from, &parameters.0)? {
+    let (mut by_number, mut found) = (HashMap::<_, Vec<Value>>::new(), HashMap::new());
+    for chunk in columns.chunks(COLUMNS_PER_QUERY) {
+        let numbered = [chunk, &["k.column1".to_owned()]].concat();
+        live.select(&numbered, &from, &parameters.0, |mut values| {
+            by_number.entry(values.pop()).or_default().append(&mut values);
+        })?;
+    }
+    // Without the write lock, a row may come or go between two queries.
+    for mut values in by_number.into_values().filter(|values| values.len() == columns.len()) {
         let rowid = match values.get(table.columns.len()) {
             Some(Value::Integer(rowid)) => Some(*rowid),
             _ => None,

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_base::output::quoted_identifier;
-use dqlitepy_rows::{Schema, Table, Value};
+use dqlitepy_rows::{Schema, Table, Value, schema_text};
 
 use crate::render::sql::describe;
 use crate::states::live::Live;
@@ -12,7 +12,7 @@ use crate::states::live::Live;
 /// A table and some of its columns.
 pub(super) struct Columns {
     pub(super) table: String,
-    names: Vec<String>,
+    pub(super) names: Vec<String>,
 }
 
 impl Columns {
@@ -38,6 +38,17 @@ pub(super) struct Reference {
 /// How many rows refer to each key that does not exist.
 pub(super) type Orphans = HashMap<Vec<Value>, u64>;
 
+/// Returns the orphans that `all` has beyond `known`.
+pub(super) fn surplus(all: &Orphans, known: &Orphans) -> Orphans {
+    let counts = all
+        .iter()
+        .map(|(key, count)| (key, count.saturating_sub(known.get(key).copied().unwrap_or(0))));
+    counts
+        .filter(|(_, count)| *count > 0)
+        .map(|(key, count)| (key.clone(), count))
+        .collect()
+}
+
 impl Reference {
     /// Returns the foreign keys from or to these tables.
     pub(super) fn load(live: &Live<'_>, schema: &Schema, tables: &[&Table]) -> Result<Vec<Self>> {
@@ -45,10 +56,7 @@ impl Reference {
                     WHERE s.type = 'table' AND s.rootpage ORDER BY s.name, k.id, k.seq";
         let rows = live.collect(&["s.name", "k.id", "k.[table]", "k.[from]", "k.[to]"], from, &[])?;
         let references = rows.chunk_by(|a, b| a.get(..2) == b.get(..2)).map(|rows| {
-            let texts = |at: usize| {
-                rows.iter()
-                    .filter_map(move |row| row.get(at)?.as_str().map(str::to_owned))
-            };
+            let texts = |at: usize| rows.iter().filter_map(move |row| schema_text::from_value(row.get(at)?));
             let [child, mut parent] = [(0, 3), (2, 4)].map(|(table, names)| Columns {
                 table: texts(table).take(1).collect(),
                 names: texts(names).collect(),
@@ -97,14 +105,10 @@ impl Reference {
         Ok(orphans)
     }
 
-    pub(super) fn refuse_new_orphans(&self, live: &Live<'_>, before: &Orphans) -> Result<()> {
-        match self
-            .orphans(live)?
-            .iter()
-            .find(|(key, count)| before.get(*key) < Some(*count))
-        {
+    pub(super) fn refuse(&self, live: &Live<'_>, orphans: &Orphans) -> Result<()> {
+        match orphans.keys().next() {
             None => Ok(()),
-            Some((key, _)) => Err(Failure::new(format!(
+            Some(key) => Err(Failure::new(format!(
                 "a FOREIGN KEY would be violated: a row of {} with {} would have no parent in {}. What to do: undo both \
                  tables, or correct that row first",
                 self.child.table,

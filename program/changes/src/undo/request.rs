@@ -6,11 +6,14 @@ use std::path::Path;
 
 use dqlitepy_backup::temporary::TemporaryFile;
 use dqlitepy_base::failure::{Failure, Result, file_failed};
-use dqlitepy_rows::{Change, Comparison, Encoding, Keyless, Schema, Table, Value};
+use dqlitepy_rows::{Change, Encoding, Matching, Schema, Table, Value, schema_text};
 use serde_json::{Value as Json, json};
 
+use super::former::Former;
 use super::list::{self, List};
+use crate::render::json;
 use crate::selection::{Counts, Selection, redefinition, verb};
+use crate::states::file::{FileState, compare};
 
 const FORMAT: &str = "dqlitepy-undo 1";
 
@@ -26,6 +29,7 @@ pub(super) struct Request {
     pub(super) schema_version: Option<i64>,
     /// The tables and virtual tables that have changed within the period too, and are not reverted.
     pub(super) others: Vec<String>,
+    pub(super) former: Former,
 }
 
 fn reversed(Change { before, after }: Change) -> Change {
@@ -36,9 +40,11 @@ fn reversed(Change { before, after }: Change) -> Change {
 }
 
 impl Request {
-    pub(super) fn from_states(database: &str, states: &Comparison<'_>, selection: &Selection) -> Result<Self> {
+    pub(super) fn from_states(database: &str, old: FileState, new: &FileState, selection: &Selection) -> Result<Self> {
+        let states = &compare(&old, new)?;
         selection.unknown(states).refuse()?;
-        let (chosen, others): (Vec<_>, Vec<_>) = states.tables().into_iter().partition(|pair| selection.includes(pair));
+        let (chosen, unchosen): (Vec<_>, Vec<_>) =
+            states.tables().into_iter().partition(|pair| selection.includes(pair));
         if let Some(table) = chosen.iter().map(|pair| pair.table).find(|table| table.is_inner()) {
             let name = table.owner.as_ref().unwrap_or(&table.name);
             return Err(Failure::new(format!(
@@ -66,35 +72,41 @@ impl Request {
             )));
         }
         let version = states.old.schema_version();
-        let mut request = Self {
-            database: database.to_owned(),
-            cluster: None,
-            tables: chosen.iter().map(|pair| pair.table.clone()).collect(),
-            wanted: List::new(chosen.len())?,
-            schema_version: (version == states.new.schema_version()).then_some(version.into()),
-            others: Vec::new(),
-        };
+        let schema_version = (version == states.new.schema_version()).then_some(version.into());
+        let (mut wanted, mut others) = (List::new(chosen.len())?, Vec::new());
         for (index, pair) in chosen.iter().enumerate() {
             // Rows that VACUUM has only renumbered need no undo.
-            if request.schema_version.is_some() || !pair.table.key.is_empty() || Counts::of(states, pair)?.total() > 0 {
-                states.changes(pair, Keyless::ByRowid, |change| {
-                    request.wanted.push(index, &reversed(change))
+            if schema_version.is_some() || !pair.table.key.is_empty() || Counts::of(states, pair)?.total() > 0 {
+                states.changes(pair, Matching::KeyOrRowid, |change| {
+                    wanted.push(index, &reversed(change))
                 })?;
             }
         }
-        for pair in others.iter().filter(|pair| !pair.table.name.starts_with("sqlite_")) {
+        for pair in unchosen.iter().filter(|pair| !pair.table.name.starts_with("sqlite_")) {
             let name = pair.table.owner.as_ref().unwrap_or(&pair.table.name);
-            if !request.others.contains(name) && Counts::of(states, pair)?.total() > 0 {
-                request.others.push(name.clone());
+            if !others.contains(name) && Counts::of(states, pair)?.total() > 0 {
+                others.push(name.clone());
             }
         }
-        Ok(request)
+        Ok(Self {
+            database: database.to_owned(),
+            cluster: None,
+            tables: chosen.iter().map(|pair| pair.table.clone()).collect(),
+            wanted,
+            schema_version,
+            others,
+            former: Former::State(old),
+        })
     }
 
     /// Returns the request that reverts a saved undo.
     pub(super) fn from_file(path: &Path) -> Result<Self> {
         let invalid = || Failure::new(format!("{} is not a complete file of `dqlitepy undo`", path.display()));
-        let mut lines = BufReader::new(File::open(path).map_err(file_failed(path))?).lines();
+        let lines = BufReader::new(File::open(path).map_err(file_failed(path))?).lines();
+        // Editors add byte order marks and blank lines.
+        let mut lines = lines
+            .map(|line| line.map(|line| line.trim_start_matches('\u{feff}').trim().to_owned()))
+            .filter(|line| !line.as_ref().is_ok_and(String::is_empty));
         let header = lines
             .next()
             .and_then(|line| serde_json::from_str::<Json>(&line.ok()?).ok());
@@ -105,7 +117,11 @@ impl Request {
             .flatten()
             .zip(2..)
             .map(|(table, root)| {
-                let text = |key: &str| Value::Text(table[key].as_str().unwrap_or_default().to_owned());
+                let text = |key: &str| {
+                    json::parse(&table[key])
+                        .filter(|text| *text != Value::Null)
+                        .unwrap_or(Value::Text(String::new()))
+                };
                 vec![
                     Value::Text("table".to_owned()),
                     text("name"),
@@ -133,6 +149,7 @@ impl Request {
             wanted,
             schema_version: header["schema_version"].as_i64(),
             others: Vec::new(),
+            former: Former::Saved(header["orphans"].as_array().cloned().unwrap_or_default()),
         })
     }
 
@@ -150,16 +167,17 @@ impl Request {
             .unwrap_or_else(|| first.clone())
     }
 
-    /// Writes the changes that were made to a new file, durably.
-    pub(super) fn save(&self, path: &str, made: &mut List, schema_version: i64) -> Result<()> {
+    /// Writes the changes that were made, and the orphans that they removed, to a new file, durably.
+    pub(super) fn save(&self, path: &str, made: &mut List, orphans: &[Json], schema_version: i64) -> Result<()> {
+        let exact = |text: &str| json::value(&schema_text::to_value(text));
         let tables: Json = self
             .tables
             .iter()
-            .map(|table| json!({"name": table.name, "sql": table.sql}))
+            .map(|table| json!({"name": exact(&table.name), "sql": exact(&table.sql)}))
             .collect();
         let header = json!({
             "format": FORMAT, "database": self.database, "schema_version": schema_version, "rows": made.total(), "tables": tables,
-            "cluster_id": self.cluster,
+            "cluster_id": self.cluster, "orphans": orphans,
         });
         let file = TemporaryFile::beside(path)?;
         let written = file.file().write_all(format!("{header}\n").as_bytes());

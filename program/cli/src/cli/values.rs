@@ -169,8 +169,12 @@ fn refusal(kind: Kind, written: &str, mistake: &str) -> String {
         ),
         _ => ("path", ""),
     };
-    // A URL may contain a password or a token.
-    let shown = match written.contains(['@', '?']) {
+    // A URL may contain a password or a token. So may a header or a secret that was given in place of its file.
+    let is_header = kind == Kind::File
+        && written
+            .split_once(':')
+            .is_some_and(|(_, rest)| !rest.starts_with(['/', '\\']));
+    let shown = match written.contains(['@', '?']) || is_header || written.contains("whsec_") {
         true => "the value".into(),
         false => secret::file_name(Path::new(written)),
     };

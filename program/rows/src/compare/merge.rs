@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use super::pair::TablePair;
 use super::unmatched::Unmatched;
-use super::{Change, Comparison, Keyless};
+use super::{Change, Comparison, Matching};
 use crate::database::{Row, fields};
 use crate::error::{Error, Result};
 use crate::file::{Cell, Cursor};
@@ -21,15 +21,17 @@ pub(super) struct Merge<'a> {
 }
 
 impl<'a> Merge<'a> {
-    pub(super) fn new(states: &'a Comparison<'a>, pair: &'a TablePair<'a>, old: &'a Table, keyless: Keyless) -> Self {
-        let trusts_rowids = keyless == Keyless::ByRowid || states.old.schema_version() == states.new.schema_version();
+    pub(super) fn new(states: &'a Comparison<'a>, pair: &'a TablePair<'a>, old: &'a Table, matching: Matching) -> Self {
+        let trusts_rowids =
+            matching != Matching::KeyOrValues || states.old.schema_version() == states.new.schema_version();
         Self {
             states,
             pair,
             old,
             has_same_layout: pair.has_same_layout() && states.old.schema.encoding == states.new.schema.encoding,
             is_keyed_by_rowid: old.rowid_alias.and(pair.table.rowid_alias).is_some()
-                || (old.key.is_empty() && trusts_rowids),
+                || (old.key.is_empty() && trusts_rowids)
+                || (matching == Matching::Rowid && pair.table.rowid_name().is_some()),
         }
     }
 

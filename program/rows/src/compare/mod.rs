@@ -23,13 +23,15 @@ pub struct Change {
     pub after: Option<Row>,
 }
 
-/// How to match the rows of a table without a primary key. VACUUM may give them new rowids.
+/// How to match the rows of two states. VACUUM may give new rowids to those of a table without a primary key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Keyless {
-    /// Always by rowid. A renumbered row counts as changed.
-    ByRowid,
-    /// By all values if the schema's version has changed. An update then appears as a deletion and an insertion.
-    ByValues,
+pub enum Matching {
+    /// By rowid wherever SQL can read it, so the two sides of a change may have different keys.
+    Rowid,
+    /// Without a key, by rowid. A renumbered row counts as changed.
+    KeyOrRowid,
+    /// Without a key, by all values if the schema's version has changed. An update then appears as a deletion and an insertion.
+    KeyOrValues,
 }
 
 pub struct Comparison<'a> {
@@ -70,11 +72,11 @@ impl Comparison<'_> {
     pub fn changes<E: From<Error>>(
         &self,
         pair: &TablePair<'_>,
-        keyless: Keyless,
+        matching: Matching,
         mut take: impl FnMut(Change) -> Result<(), E>,
     ) -> Result<(), E> {
         match (pair.old, pair.new) {
-            (Some(old), Some(_)) => Merge::new(self, pair, old, keyless).run(take),
+            (Some(old), Some(_)) => Merge::new(self, pair, old, matching).run(take),
             (Some(old), None) => self.old.rows(old).try_for_each(|row| {
                 take(Change {
                     before: Some(row?),

@@ -5,6 +5,7 @@
 use dqlitepy_common::sql::Class;
 
 use super::syntax::{after, grouped, span};
+use crate::schema_text;
 use crate::value::{Encoding, Value};
 
 const MOST_NESTING: usize = 32;
@@ -39,7 +40,7 @@ impl Affinity {
     }
 
     /// Returns None for a real as text if its digits depend on SQLite's version.
-    fn apply(self, value: Value) -> Option<Value> {
+    pub(super) fn apply(self, value: Value) -> Option<Value> {
         let is_whole = |real: f64| real.fract() == 0.0 && real.abs() < i64::MAX as f64;
         Some(match (self, value) {
             (Self::Text, Value::Integer(integer)) => Value::Text(integer.to_string()),
@@ -121,7 +122,9 @@ pub(super) fn evaluate(sql: &str, affinity: Affinity, encoding: Encoding, depth:
         }
         [word] if word.is("NULL") => Value::Null,
         [word] if word.is_any(&["TRUE", "FALSE"]) => Value::Integer(word.is("TRUE").into()),
-        [word] if !word.is_any(&["CURRENT_TIME", "CURRENT_DATE", "CURRENT_TIMESTAMP"]) => Value::Text(word.name()?),
+        [word] if !word.is_any(&["CURRENT_TIME", "CURRENT_DATE", "CURRENT_TIMESTAMP"]) => {
+            schema_text::to_value(&word.name()?)
+        }
         _ => return None,
     };
     affinity.apply(value)
@@ -151,11 +154,12 @@ fn cast(value: Value, target: Affinity, encoding: Encoding) -> Option<Value> {
         (_, Value::Null) => Value::Null,
         (Affinity::Text, Value::Blob(bytes)) => encoding.decode(&bytes),
         (Affinity::Text, value) | (Affinity::Blob, value @ Value::Blob(_)) => value,
+        (Affinity::Blob, Value::InvalidText(bytes)) => Value::Blob(bytes),
         (Affinity::Blob, value) => Value::Blob(encoding.encode(Affinity::Text.apply(value)?.as_str()?)),
         (Affinity::Integer, Value::Real(real)) => Value::Integer(real as i64),
         (_, value @ (Value::Integer(_) | Value::Real(_))) => value,
         (_, Value::Text(text)) => cast(leading_number(&text, target)?, target, encoding)?,
-        (_, Value::Blob(bytes)) if encoding == Encoding::Utf8 => cast(
+        (_, Value::Blob(bytes) | Value::InvalidText(bytes)) if encoding == Encoding::Utf8 => cast(
             Value::Text(String::from_utf8_lossy(&bytes).into_owned()),
             target,
             encoding,

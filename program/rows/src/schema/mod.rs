@@ -13,6 +13,7 @@ pub(crate) use default::Affinity;
 pub use object::{Kind, Object, Trigger};
 pub use table::{Column, KeyPart, Table};
 
+/// All its names and statements are escaped as [`schema_text`](crate::schema_text) describes.
 #[derive(Debug, Default)]
 pub struct Schema {
     /// Everything that has a CREATE statement, in the order of sqlite_schema.

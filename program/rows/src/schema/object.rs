@@ -3,6 +3,7 @@
 use dqlitepy_common::sql::missing_end;
 
 use super::syntax::{Term, after, flat, grouped, list, mentions, name_after, span};
+use crate::schema_text;
 use crate::value::Value;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -53,10 +54,7 @@ impl Object {
         let [kind, name, table, root, sql] = row else {
             return None;
         };
-        let text = |value: &Value| match value {
-            Value::InvalidText(bytes) => Some(String::from_utf8_lossy(bytes).into_owned()),
-            _ => value.as_str().map(str::to_owned),
-        };
+        let text = schema_text::from_value;
         let root = match root {
             Value::Integer(root) => u32::try_from(*root).ok()?,
             _ => 0,

@@ -63,6 +63,24 @@ pub struct Column {
     has_type_integer: bool,
 }
 
+impl Column {
+    /// Converts values so that they are equal if a foreign key to this column treats them so. Returns None if that is unknown.
+    pub fn comparable(&self, value: Value) -> Option<Value> {
+        let mut bytes = match self.affinity.apply(value)? {
+            Value::Text(text) => text.into_bytes(),
+            Value::InvalidText(bytes) => bytes,
+            other => return Affinity::Numeric.apply(other),
+        };
+        match &*self.collation {
+            "BINARY" => {}
+            "NOCASE" => bytes.make_ascii_lowercase(),
+            "RTRIM" => bytes.truncate(bytes.iter().rposition(|byte| *byte != b' ').map_or(0, |last| last + 1)),
+            _ => return None,
+        }
+        Some(Encoding::Utf8.decode(&bytes))
+    }
+}
+
 #[derive(Clone, Debug)]
 pub struct KeyPart {
     /// An index into `Table::columns`.
@@ -226,6 +244,17 @@ impl Table {
     /// Whether SQLite or a virtual table maintains this table.
     pub fn is_inner(&self) -> bool {
         self.owner.is_some() || self.name.starts_with("sqlite_")
+    }
+
+    pub fn has_autoincrement(&self) -> bool {
+        after(&flat(&self.sql), "AUTOINCREMENT").is_some()
+    }
+
+    /// Whether a constraint says ON CONFLICT REPLACE, so that writing one row may delete another.
+    pub fn replaces_on_conflict(&self) -> bool {
+        flat(&self.sql)
+            .windows(2)
+            .any(|pair| pair[0].is("CONFLICT") && pair[1].is("REPLACE"))
     }
 
     /// Returns a name for the rowid that no column hides.

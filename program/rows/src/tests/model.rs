@@ -6,7 +6,7 @@ use std::env;
 use super::sqlite::{Content, Sqlite};
 use super::workload::Dice;
 use crate::fuzz::{changed_pages, in_memory};
-use crate::{Change, Comparison, Database, Encoding, Error, Keyless, SharedPages, TablePair, Tracker, Value};
+use crate::{Change, Comparison, Database, Encoding, Error, Matching, SharedPages, TablePair, Tracker, Value};
 
 const STEPS: usize = 40;
 
@@ -16,7 +16,7 @@ pub(super) fn changes(states: &Comparison<'_>, pair: &TablePair<'_>) -> Vec<Chan
         changes.push(change);
         Ok::<_, Error>(())
     };
-    states.changes(pair, Keyless::ByValues, take).unwrap();
+    states.changes(pair, Matching::KeyOrValues, take).unwrap();
     changes
 }
 

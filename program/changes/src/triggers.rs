@@ -1,17 +1,17 @@
-//! Decides which triggers are suspended during an undo, and refuses an undo that would leave a search index stale.
+//! Decides which triggers are suspended during an undo or a script, and whether that would leave a search index stale.
 //!
-//! What triggers wrote to ordinary tables is part of the difference. Virtual tables are not reverted, so the triggers
-//! that maintain them stay active.
+//! What triggers wrote to ordinary tables is part of the difference. The triggers that maintain a virtual table stay active,
+//! unless a script copies its inner tables.
 
 use std::collections::BTreeSet;
 
 use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_rows::{Kind, Object, Schema, Table, Trigger};
 
-/// A table that the undo changes, and the keywords of the statements that it needs.
+/// A table whose rows are changed, and the keywords of the statements that it needs.
 pub(super) type Edited<'a> = (&'a Table, BTreeSet<&'static str>);
 
-fn contains(names: &[String], name: &str) -> bool {
+pub(super) fn contains(names: &[String], name: &str) -> bool {
     names.iter().any(|other| other.eq_ignore_ascii_case(name))
 }
 
@@ -19,6 +19,8 @@ pub(super) struct Triggers<'a> {
     schema: &'a Schema,
     edited: &'a [Edited<'a>],
     all: Vec<(&'a Object, Trigger)>,
+    /// The virtual tables to which active triggers may write.
+    maintained: Vec<String>,
 }
 
 impl<'a> Triggers<'a> {
@@ -28,7 +30,19 @@ impl<'a> Triggers<'a> {
             .iter()
             .filter_map(|object| Some((object, object.trigger()?)))
             .collect();
-        Self { schema, edited, all }
+        let maintained = schema.all(Kind::VirtualTable).map(|index| index.name.clone()).collect();
+        Self {
+            schema,
+            edited,
+            all,
+            maintained,
+        }
+    }
+
+    /// Suspends the triggers of all other virtual tables.
+    pub(super) fn maintaining(self, indexes: &[&Object]) -> Self {
+        let maintained = indexes.iter().map(|index| index.name.clone()).collect();
+        Self { maintained, ..self }
     }
 
     fn is_edited(&self, name: &str) -> bool {
@@ -61,7 +75,7 @@ impl<'a> Triggers<'a> {
             && trigger
                 .written_tables
                 .iter()
-                .all(|name| self.schema.object(Kind::VirtualTable, name).is_some())
+                .all(|name| contains(&self.maintained, name))
             && !trigger
                 .read_names
                 .iter()
@@ -107,15 +121,23 @@ impl<'a> Triggers<'a> {
         Ok(())
     }
 
-    fn why_stale(&self, index: &Object, has_changed: bool) -> Option<String> {
-        let writers: Vec<_> = self
-            .all
+    pub(super) fn writers(&self, index: &Object) -> impl Iterator<Item = &(&'a Object, Trigger)> {
+        self.all
             .iter()
             .filter(|(_, trigger)| contains(&trigger.written_tables, &index.name))
-            .collect();
+    }
+
+    /// Returns the tables and views from which a virtual table gets its content.
+    pub(super) fn sources(&self, index: &Object) -> Vec<String> {
         let content = index.content().filter(|content| !content.is_empty());
-        let sources = content.iter().chain(writers.iter().map(|(object, _)| &object.table));
-        let sources: Vec<String> = sources.flat_map(|name| self.with_sources(name)).collect();
+        let sources = content
+            .iter()
+            .chain(self.writers(index).map(|(object, _)| &object.table));
+        sources.flat_map(|name| self.with_sources(name)).collect()
+    }
+
+    pub(super) fn why_stale(&self, index: &Object, has_changed: bool) -> Option<String> {
+        let (writers, sources): (Vec<_>, _) = (self.writers(index).collect(), self.sources(index));
         if sources.is_empty() && has_changed {
             return Some("it has changed in that period, and no trigger maintains it".to_owned());
         }
@@ -128,8 +150,16 @@ impl<'a> Triggers<'a> {
                 if fired.is_empty() {
                     return Some(format!("no trigger maintains it on {keyword} of {}", table.name));
                 }
-                if let Some((object, _)) = fired.iter().find(|(_, trigger)| !self.stays_active(trigger)) {
-                    return Some(format!("its trigger {} also uses ordinary tables", object.name));
+                if let Some((object, trigger)) = fired.iter().find(|(_, trigger)| !self.stays_active(trigger)) {
+                    let is_copied = |name: &&String| {
+                        !contains(&self.maintained, name) && self.schema.object(Kind::VirtualTable, name).is_some()
+                    };
+                    let others = trigger
+                        .written_tables
+                        .iter()
+                        .find(is_copied)
+                        .map_or("ordinary tables", |name| name);
+                    return Some(format!("its trigger {} also uses {others}", object.name));
                 }
             }
         }

@@ -1,0 +1,273 @@
+//! Writes the script that turns the old state into the new one, including rowids, counters and the order of triggers.
+//!
+//! The difference already contains the effects of triggers and cascades, so the script runs without both. `virtual_tables`
+//! decides the exceptions.
+
+mod output;
+mod virtual_tables;
+
+use std::io::{BufRead, BufReader, BufWriter, Seek, Write};
+
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::output::quoted_identifier;
+use dqlitepy_base::terminal::warn;
+use dqlitepy_rows::{Comparison, Database, Kind, Matching, Object, Schema, Table, TablePair, Value, schema_text};
+
+use crate::render::sql::{Edit, exact_literal};
+use crate::selection::Selection;
+use crate::states::file::scratch_failed;
+use crate::triggers::contains;
+use output::Output;
+pub(crate) use output::transaction;
+
+const COUNTERS: &str = "sqlite_sequence";
+/// The only table of ANALYZE that every build of SQLite has.
+const STATISTICS: &str = "sqlite_stat1";
+
+struct Script<'a, 'o> {
+    states: &'a Comparison<'a>,
+    selection: &'a Selection,
+    out: &'a mut Output<'o>,
+    running_triggers: Vec<String>,
+    dropped_triggers: Vec<String>,
+    /// The tables, views and indexes that were dropped or created. Such a table has no indexes and triggers.
+    rebuilt: Vec<String>,
+    /// The tables in which rows were changed.
+    edited: Vec<String>,
+}
+
+pub(crate) fn write(states: &Comparison<'_>, selection: &Selection, out: &mut Output<'_>) -> Result<()> {
+    let mut script = Script {
+        states,
+        selection,
+        out,
+        running_triggers: virtual_tables::running_triggers(states, selection)?,
+        dropped_triggers: Vec::new(),
+        rebuilt: Vec::new(),
+        edited: Vec::new(),
+    };
+    if states.old.schema.encoding != states.new.schema.encoding && !states.new.schema.tables.is_empty() {
+        warn("Warning: the script does not change the text encoding, which differs. Texts may sort differently.");
+    }
+    let objects = selection.objects(states);
+    let (inner, ordinary): (Vec<_>, Vec<_>) = selection
+        .pairs(states)
+        .into_iter()
+        .partition(|pair| pair.table.is_inner());
+    for old in objects.iter().filter_map(|(_, [old, _])| *old) {
+        script.drop(old.kind, &old.name)?;
+    }
+    for pair in ordinary.iter().filter(|pair| added_columns(pair).is_none()) {
+        pair.old
+            .iter()
+            .try_for_each(|old| script.drop(Kind::Table, &old.name))?;
+    }
+    for pair in ordinary.iter().filter(|pair| pair.new.is_some()) {
+        script.table(pair)?;
+    }
+    let created: Vec<&Object> = objects.iter().filter_map(|(_, [_, new])| *new).collect();
+    // A search index may need the table or view that it indexes.
+    for kind in [Kind::Index, Kind::View, Kind::VirtualTable] {
+        for object in states.new.schema.all(kind) {
+            let is_new = created.iter().any(|new| new.kind == kind && new.name == object.name);
+            if is_new || contains(&script.rebuilt, &object.table) {
+                script.create(object)?;
+            }
+        }
+    }
+    for pair in &inner {
+        match pair.new.and_then(|table| table.owner.as_ref()) {
+            Some(owner) if pair.is_redefined() || contains(&script.rebuilt, owner) => script.refill(pair.table)?,
+            Some(_) => script.rows(pair)?,
+            None => {}
+        }
+    }
+    script.triggers()?;
+    for pair in states.tables() {
+        match &*pair.table.name {
+            COUNTERS => script.counters(&pair)?,
+            name if name.starts_with("sqlite_stat") => script.statistics(&pair)?,
+            _ => {}
+        }
+    }
+    for (name, _, value) in selection.pragmas(states) {
+        script.out.statement(&format!("PRAGMA {name} = {value}"))?;
+    }
+    Ok(())
+}
+
+/// Returns None if the table has to be dropped, created, or both. Only a CREATE statement can keep CR LF.
+fn added_columns<'a>(pair: &TablePair<'a>) -> Option<&'a [String]> {
+    let added = pair.new?.columns_added_to(pair.old?)?;
+    (!added.iter().any(|sql| sql.contains("\r\n"))).then_some(added)
+}
+
+/// Whether a row or a rowid differs.
+fn differs(states: &Comparison<'_>, pair: &TablePair<'_>) -> Result<bool> {
+    let mut differs = false;
+    states.changes(pair, Matching::Rowid, |_| {
+        differs = true;
+        Ok::<_, Failure>(())
+    })?;
+    Ok(differs)
+}
+
+fn triggers_of<'a>(schema: &'a Schema, table: &str) -> Vec<&'a Object> {
+    schema
+        .all(Kind::Trigger)
+        .filter(|trigger| trigger.table.eq_ignore_ascii_case(table))
+        .collect()
+}
+
+/// Returns the counter of AUTOINCREMENT. A table has none before its first row.
+fn counter(state: &Database<'_>, table: &Value) -> Result<Option<Value>> {
+    for row in state
+        .schema
+        .table(COUNTERS)
+        .into_iter()
+        .flat_map(|counters| state.rows(counters))
+    {
+        if let [name, value] = &row?.values[..]
+            && name == table
+        {
+            return Ok(Some(value.clone()));
+        }
+    }
+    Ok(None)
+}
+
+impl Script<'_, '_> {
+    fn drop(&mut self, kind: Kind, name: &str) -> Result<()> {
+        match kind {
+            Kind::Trigger if contains(&self.dropped_triggers, name) => return Ok(()),
+            Kind::Trigger => self.dropped_triggers.push(name.to_owned()),
+            _ => self.rebuilt.push(name.to_owned()),
+        }
+        let keyword = kind.name().trim_start_matches("virtual ").to_ascii_uppercase();
+        self.out
+            .statement(&format!("DROP {keyword} IF EXISTS {}", quoted_identifier(name)))
+    }
+
+    fn create(&mut self, object: &Object) -> Result<()> {
+        self.out.create(&object.name, &object.table, &object.sql)
+    }
+
+    fn table(&mut self, pair: &TablePair<'_>) -> Result<()> {
+        let Table { name, sql, .. } = pair.table;
+        let Some(added) = added_columns(pair) else {
+            self.out.create(name, name, sql)?;
+            self.rebuilt.push(name.clone());
+            return self.rows(&TablePair::created(pair.table));
+        };
+        for definition in added {
+            self.out.statement(&format!(
+                "ALTER TABLE {} ADD COLUMN {definition}",
+                quoted_identifier(name)
+            ))?;
+        }
+        self.rows(pair)
+    }
+
+    /// Replaces all rows of an inner table, to which SQLite may have written during the script.
+    fn refill(&mut self, table: &Table) -> Result<()> {
+        self.out
+            .statement(&format!("DELETE FROM {}", quoted_identifier(&table.name)))?;
+        self.rows(&TablePair::created(table))
+    }
+
+    /// The order in which a table's triggers fire follows from that of their creation, so all or none are created again.
+    fn triggers(&mut self) -> Result<()> {
+        let (states, mut renewed) = (self.states, Vec::new());
+        for Object { table, .. } in states.new.schema.all(Kind::Trigger) {
+            let [old, new] = [&states.old.schema, &states.new.schema].map(|schema| triggers_of(schema, table));
+            let kept = old.iter().filter(|it| !contains(&self.dropped_triggers, &it.name));
+            let is_equal = kept.map(|it| &it.sql).eq(new.iter().map(|it| &it.sql));
+            let is_chosen = self.selection.covers(table) || contains(&self.edited, table);
+            if contains(&self.rebuilt, table) || (is_chosen && !is_equal) {
+                old.iter()
+                    .try_for_each(|trigger| self.drop(Kind::Trigger, &trigger.name))?;
+                renewed.push(table.clone());
+            }
+        }
+        let mut missing = states
+            .new
+            .schema
+            .all(Kind::Trigger)
+            .filter(|it| contains(&renewed, &it.table));
+        missing.try_for_each(|trigger| self.create(trigger))
+    }
+
+    /// Also sets counters that are equal in both states, if the script's own statements may have changed them.
+    fn counters(&mut self, pair: &TablePair<'_>) -> Result<()> {
+        let states = self.states;
+        let literal = |value: &Value| exact_literal(value, states.old.schema.encoding);
+        for table in states
+            .new
+            .schema
+            .tables
+            .iter()
+            .filter(|table| table.has_autoincrement())
+        {
+            let name = schema_text::to_value(&table.name);
+            let (old, new) = (counter(&states.old, &name)?, counter(&states.new, &name)?);
+            let is_chosen = self.selection.covers(&table.name) || self.selection.includes(pair);
+            if (is_chosen && old != new) || contains(&self.edited, &table.name) || contains(&self.rebuilt, &table.name)
+            {
+                let name = literal(&name);
+                self.out
+                    .statement(&format!("DELETE FROM {COUNTERS} WHERE name = {name}"))?;
+                if let Some(value) = new {
+                    self.out
+                        .statement(&format!("INSERT INTO {COUNTERS} VALUES ({name}, {})", literal(&value)))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Statistics choose a query's index, and so the order of its rows. Dropping a table or an index deletes theirs.
+    fn statistics(&mut self, pair: &TablePair<'_>) -> Result<()> {
+        let name = &pair.table.name;
+        let is_chosen = self.selection.includes(pair) || (name == STATISTICS && self.selection.covers(name));
+        if !is_chosen || (self.rebuilt.is_empty() && !pair.is_redefined() && !differs(self.states, pair)?) {
+            return Ok(());
+        }
+        if pair.new.is_none() {
+            return self.drop(Kind::Table, name);
+        }
+        if pair.old.is_none() {
+            self.out.statement("ANALYZE sqlite_schema")?;
+        }
+        self.refill(pair.table)
+    }
+
+    fn rows(&mut self, pair: &TablePair<'_>) -> Result<()> {
+        let (states, table, mut is_first) = (self.states, pair.table, true);
+        // A NUL ends each statement in this file, because names may contain line ends.
+        let mut second_pass = BufWriter::new((states.scratch)().map_err(scratch_failed)?);
+        let (running, suspended): (Vec<_>, Vec<_>) = triggers_of(&states.old.schema, &table.name)
+            .into_iter()
+            .partition(|trigger| contains(&self.running_triggers, &trigger.name));
+        let mut literal = |value: &Value| exact_literal(value, states.old.schema.encoding);
+        let mut sql = |edit: Edit<'_>| edit.sql(table, !running.is_empty(), &mut literal);
+        states.changes(pair, Matching::Rowid, |change| {
+            if std::mem::take(&mut is_first) {
+                self.edited.push(table.name.clone());
+                suspended
+                    .iter()
+                    .try_for_each(|trigger| self.drop(Kind::Trigger, &trigger.name))?;
+            }
+            let [first, second] = Edit::passes(table, &change);
+            first.into_iter().try_for_each(|edit| self.out.statement(&sql(edit)?))?;
+            second
+                .into_iter()
+                .try_for_each(|edit| write!(second_pass, "{}\0", sql(edit)?).map_err(scratch_failed))
+        })?;
+        second_pass.rewind().map_err(scratch_failed)?;
+        let mut statements = BufReader::new(second_pass.get_mut()).split(0);
+        statements.try_for_each(|sql| {
+            self.out
+                .statement(&String::from_utf8_lossy(&sql.map_err(scratch_failed)?))
+        })
+    }
+}
