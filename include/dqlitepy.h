@@ -448,7 +448,8 @@ typedef struct {
  * Reports the progress of a long operation.
  *
  * The callback runs on the thread that made the call, 50 times a second at most, and at the end with `done` equal
- * to `total`. It must not throw, and must not use the operation's session except for dqlitepy_session_interrupt.
+ * to `total`. It must not throw. It may interrupt or close the operation's session. Calls that would wait for that session, such as
+ * statements, return DQLITEPY_MISUSE.
  *
  * @param data the pointer that was given with the callback
  * @param done how much is done, in a unit that the operation names
@@ -501,8 +502,8 @@ typedef struct {
 } dqlitepy_page_run;
 
 /**
- * Receives pages from dqlitepy_session_read_pages, on the thread that made the call. The callback must not throw, and must not
- * use the session except for dqlitepy_session_interrupt.
+ * Receives pages from dqlitepy_session_read_pages, on the thread that made the call. The callback must not throw. It may
+ * interrupt or close the session. Calls that would wait for the session, such as statements, return DQLITEPY_MISUSE.
  *
  * @param data the pointer that was given with the callback
  * @param run a sequence of consecutive pages; valid until the callback returns
@@ -1696,7 +1697,7 @@ int dqlitepy_session_open_addresses(const char *addresses_csv,
  * caller still has to finalize the session's statements and close its rows; other calls on them fail.
  *
  * @param session the session
- * @note Blocks until the interrupted calls have returned.
+ * @note Blocks until the interrupted calls have returned, except in a callback of such a call.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID (not a session)
  * @since 0.2.0
  */
@@ -2420,6 +2421,19 @@ int dqlitepy_rows_fetch(dqlitepy_handle rows,
                         dqlitepy_value *values,
                         uint64_t max_rows,
                         uint64_t *rows_out);
+
+/**
+ * Receives all remaining rows into memory, so that the session can run other statements while they are read.
+ *
+ * The current row and all borrowed values stay valid. After a failure the rows that have arrived can still be read, and the step
+ * behind them returns the same error. dqlitepy_session_set_max_result limits the memory.
+ *
+ * @param rows the rows
+ * @note Blocks for the session's timeout at most, also with the rows of a queue.
+ * @return DQLITEPY_OK, or an error of dqlitepy_rows_step
+ * @since 0.5.0
+ */
+int dqlitepy_rows_buffer(dqlitepy_handle rows);
 
 /**
  * Closes a query's rows, even if some are unread. Borrowed values become invalid.

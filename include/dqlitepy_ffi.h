@@ -200,6 +200,7 @@ int dqlitepy_rows_column_text(dqlitepy_handle rows, int column, const char **tex
 int dqlitepy_rows_column_blob(dqlitepy_handle rows, int column, const void **data_out, uint64_t *size_out);
 int dqlitepy_rows_row(dqlitepy_handle rows, dqlitepy_value *values, uint64_t count);
 int dqlitepy_rows_fetch(dqlitepy_handle rows, dqlitepy_value *values, uint64_t max_rows, uint64_t *rows_out);
+int dqlitepy_rows_buffer(dqlitepy_handle rows);
 int dqlitepy_rows_close(dqlitepy_handle rows);
 int dqlitepy_session_dump(dqlitepy_handle session, const char *path, dqlitepy_progress_callback progress, void *data);
 int dqlitepy_session_restore(dqlitepy_handle session, const char *path, unsigned int flags, const char *safety_copy, dqlitepy_progress_callback progress, void *data);

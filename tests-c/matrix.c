@@ -2,7 +2,7 @@
  * Every function with odd arguments in every place: wrong, stale and foreign handles, NULL, empty, huge, invalid UTF-8,
  * numbers at and beyond their ends, and all of that in combination. Nothing may crash, take 30 seconds, give a code that
  * does not exist, fail without a message, or leave a node that does not serve. And every function in forked children of
- * a process whose threads are at work.
+ * a process whose threads are at work, and from every callback.
  *   MATRIX="SEED EACH" matrix     at most EACH combinations of each function; the figures are printed in the end
  */
 #include "check.h"
@@ -169,6 +169,7 @@ static const struct callee {
 	CALLEE(rows_column_blob, "irioo"),
 	CALLEE(rows_row, "irwC"),
 	CALLEE(rows_fetch, "irwCo"),
+	CALLEE(rows_buffer, "ir"),
 	CALLEE(rows_close, "ir"),
 	CALLEE(session_open, "inDH"),
 	CALLEE(session_open_addresses, "ilDH"),
@@ -245,11 +246,16 @@ static void make_all(void)
 	CHECK_OK(dqlitepy_node_create(1, free_address(), path_in_test_dir("unused"), &good.unused));
 }
 
+static void set_default_timeouts(unsigned ms)
+{
+	for (int what = DQLITEPY_FOR_CALLS; what <= DQLITEPY_FOR_STOP; what++)
+		CHECK_OK(dqlitepy_set_default_timeout(what, ms));
+}
+
 /* Odd numbers in earlier calls must not make later ones slow. */
 static void short_patience(void)
 {
-	for (int what = DQLITEPY_FOR_CALLS; what <= DQLITEPY_FOR_STOP; what++)
-		CHECK_OK(dqlitepy_set_default_timeout(what, 0));
+	set_default_timeouts(0);
 	dqlitepy_node_set_timeout(good.node, 0);
 	dqlitepy_node_set_stop_timeout(good.node, 0);
 	CHECK_OK(dqlitepy_client_set_timeout(good.client, TIMEOUT_MS));
@@ -630,6 +636,112 @@ static void rows(void) { family("rows_"); }
 static void queue(void) { family("queue_"); }
 static void others(void) { family(""); }
 
+/* ---- from callbacks ---- */
+
+enum { DUMP, RESTORE, LOAD_FILE, LOAD_SCRIPT, EXEC_SCRIPT, READ_PAGES, LOG, CALLBACKS };
+
+static struct {
+	const struct callee *callee;
+	uint64_t arguments[MOST_ARGUMENTS], result;
+	atomic_int has_returned;
+} nested;
+
+static void call_nested(void)
+{
+	if (!nested.has_returned) {
+		nested.result = make_call(nested.callee, nested.arguments);
+		nested.has_returned = 1;
+	}
+}
+
+static int nest_in_progress(void *data, uint64_t done, uint64_t total)
+{
+	(void)data, (void)done, (void)total;
+	call_nested();
+	return 0;
+}
+
+static int nest_in_pages(void *data, const dqlitepy_page_run *run)
+{
+	return nest_in_progress(data, 0, run->page_count);
+}
+
+static void nest_in_log(void *data, int level, const char *message)
+{
+	(void)data, (void)level, (void)message;
+	call_nested();
+}
+
+/* The library logs the start of a node. Removing the callback waits for its running call. */
+static int cause_message(void)
+{
+	static dqlitepy_handle talker;
+	if (talker == 0)
+		CHECK_OK(dqlitepy_node_create(1, free_address(), path_in_test_dir("talker"), &talker));
+	CHECK_OK(dqlitepy_set_log_callback(nest_in_log, NULL));
+	int rc = dqlitepy_node_start(talker);
+	while (!nested.has_returned) /* `watch` limits this */
+		usleep(200);
+	CHECK_OK(dqlitepy_set_log_callback(NULL, NULL));
+	set_default_timeouts(HANG_SECONDS * 2000);
+	dqlitepy_node_stop(talker);
+	return rc;
+}
+
+static int cause_callback(int callback, const char *file)
+{
+	switch (callback) {
+	case DUMP: return dqlitepy_session_dump(good.session, path_in_test_dir("copy"), nest_in_progress, NULL);
+	case RESTORE: return dqlitepy_session_restore(good.session, file, DQLITEPY_RESTORE_REPLACE, NULL, nest_in_progress, NULL);
+	case LOAD_FILE:
+		CHECK_OK(dqlitepy_session_exec(good.session, "DROP TABLE IF EXISTS t", -1, NULL, NULL));
+		return dqlitepy_session_load_file(good.session, file, nest_in_progress, NULL);
+	case LOAD_SCRIPT: return dqlitepy_session_load_script(good.session, "SELECT 1", -1, nest_in_progress, NULL);
+	case EXEC_SCRIPT: return dqlitepy_session_exec_script(good.session, "SELECT 1", -1, nest_in_progress, NULL);
+	case READ_PAGES: return dqlitepy_session_read_pages(good.session, 0, 0, nest_in_pages, NULL);
+	default: return cause_message();
+	}
+}
+
+static void call_from(int callback, const struct callee *callee, const char *file)
+{
+	int count;
+	/* A call that waits for its own caller must not be rescued by a deadline. */
+	set_default_timeouts(HANG_SECONDS * 2000);
+	CHECK_OK(dqlitepy_session_set_timeout(good.session, 0));
+	CHECK_OK(dqlitepy_session_set_busy_timeout(good.session, HANG_SECONDS * 2000));
+	memset(scratch, 0, sizeof scratch);
+	nested.callee = callee;
+	nested.has_returned = 0;
+	for (int p = 0; callee->signature[p + 1]; p++)
+		nested.arguments[p] = argument(callee->signature[p + 1], p, 0, &count);
+	snprintf(current, sizeof current, "dqlitepy_%s from callback %d", callee->name, callback);
+	atomic_store(&began, now());
+	int outer = cause_callback(callback, file), rc = (int)nested.result;
+	atomic_store(&began, 0);
+	if (!nested.has_returned || !is_code(outer) || (callee->signature[0] == 'i' && !is_code(rc)))
+		check_fail(__FILE__, __LINE__, "%s gave %d, and the outer call %d: %s", current, rc, outer, last_error_text());
+	if (callee->signature[0] == 't')
+		dqlitepy_free((void *)(uintptr_t)nested.result);
+	set_default_timeouts(0);
+	tidy_up(callee, nested.arguments, rc);
+}
+
+static void from_callbacks(void)
+{
+	pthread_t watcher;
+	char file[PATH_MAX];
+	snprintf(file, sizeof file, "%s", path_in_test_dir("original"));
+	watch_signals();
+	CHECK_INT(pthread_create(&watcher, NULL, watch, NULL), 0);
+	make_all();
+	CHECK_OK(dqlitepy_session_dump(good.session, file, NULL, NULL));
+	for (size_t i = 0; i < CALLEES; i++)
+		for (int callback = 0; callback < CALLBACKS; callback++)
+			call_from(callback, &callees[i], file);
+	close_all();
+}
+
 /* ---- in a forked child ---- */
 
 enum { BUSY = 8, LIVE_ON = 8, CHILD_ENDED_WELL = 7 };
@@ -879,6 +991,7 @@ int main(int argc, char **argv)
 		{ "rows", rows, 100 },
 		{ "queue", queue, 100 },
 		{ "others", others, 100 },
+		{ "from_callbacks", from_callbacks, 200 },
 		{ "forked_children", forked_children, 100 },
 		{ NULL, NULL, 0 },
 	};

@@ -63,8 +63,8 @@ pub(crate) struct Database {
     wake: Arc<WakeSlot>,
     session: Mutex<Session>,
     group: Group,
-    /// Whether the main session is in a transaction. Reads must then use the main session, because other connections cannot see
-    /// the uncommitted changes.
+    /// Whether reads must use the main session: other connections see neither its open transaction, nor wait for its write of
+    /// unknown outcome.
     private: AtomicBool,
     tainted: AtomicBool,
     /// Whether the log has said that `exec` discards rows.
@@ -134,7 +134,10 @@ impl Database {
     fn exec_with_others(&self, sql: &str, interrupts: u64, deadline: Instant) -> Result<Changes> {
         let ticket = self.group.join(sql);
         match self.group.wait(&ticket, deadline) {
-            Some(Assignment::Done(result)) => result,
+            Some(Assignment::Done(result)) => result.inspect_err(|error| {
+                // The thread that has run the statement may not have set this yet.
+                self.private.fetch_or(error.kind() == Kind::Unknown, Ordering::Release);
+            }),
             Some(Assignment::Lead) => {
                 let locked = self.lock(interrupts, deadline);
                 let mut session = locked.inspect_err(|_| self.group.resign(&ticket))?;
@@ -142,7 +145,7 @@ impl Database {
                 let changes = endable(&mut session, |session| {
                     group_commit::serve(session, &taken, &ticket, deadline)
                 });
-                self.private.store(session.in_transaction(), Ordering::Release);
+                self.private.store(is_private(&session), Ordering::Release);
                 changes
             }
             None => Err(self.too_busy()),
@@ -166,7 +169,7 @@ impl Database {
                 self.name
             ));
         }
-        self.private.store(session.in_transaction(), Ordering::Release);
+        self.private.store(is_private(session), Ordering::Release);
         changes
     }
 
@@ -250,7 +253,7 @@ impl Database {
     /// Copies the session's transaction and connection state into atomic flags after a statement, so that other threads can read
     /// them without the lock.
     fn note(&self, session: &Session, statement: &Statement<'_>) {
-        self.private.store(session.in_transaction(), Ordering::Release);
+        self.private.store(is_private(session), Ordering::Release);
         if statement.taints_session() {
             self.tainted.store(true, Ordering::Release);
         }
@@ -276,6 +279,10 @@ impl Database {
             ),
         )
     }
+}
+
+fn is_private(session: &Session) -> bool {
+    session.in_transaction() || session.has_undecided_write()
 }
 
 /// Fails if `sql` has a placeholder, which SQLite would take for NULL. The whole text is checked first, because the value that

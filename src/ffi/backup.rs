@@ -12,7 +12,8 @@ use crate::ffi::{args, dqlitepy_handle, object};
 /// Reports the progress of a long operation.
 ///
 /// The callback runs on the thread that made the call, 50 times a second at most, and at the end with `done` equal
-/// to `total`. It must not throw, and must not use the operation's session except for dqlitepy_session_interrupt.
+/// to `total`. It must not throw. It may interrupt or close the operation's session. Calls that would wait for that session, such as
+/// statements, return DQLITEPY_MISUSE.
 ///
 /// @param data the pointer that was given with the callback
 /// @param done how much is done, in a unit that the operation names

@@ -34,8 +34,8 @@ pub struct dqlitepy_page_run {
     pub bytes: *const u8,
 }
 
-/// Receives pages from dqlitepy_session_read_pages, on the thread that made the call. The callback must not throw, and must not
-/// use the session except for dqlitepy_session_interrupt.
+/// Receives pages from dqlitepy_session_read_pages, on the thread that made the call. The callback must not throw. It may
+/// interrupt or close the session. Calls that would wait for the session, such as statements, return DQLITEPY_MISUSE.
 ///
 /// @param data the pointer that was given with the callback
 /// @param run a sequence of consecutive pages; valid until the callback returns

@@ -4,7 +4,7 @@ use std::ffi::{c_char, c_double, c_int, c_void};
 
 use crate::db::{Next, ResultRows, Value};
 use crate::error::{Error, Result};
-use crate::ffi::guard::{guard_always, guard_code, with};
+use crate::ffi::guard::{guard, guard_always, guard_code, with};
 use crate::ffi::{args, dqlitepy_handle, dqlitepy_value, object, ret};
 use crate::handle;
 
@@ -306,6 +306,20 @@ pub unsafe extern "C" fn dqlitepy_rows_fetch(
         *out = count as u64;
         Ok(in_code(next))
     }))
+}
+
+/// Receives all remaining rows into memory, so that the session can run other statements while they are read.
+///
+/// The current row and all borrowed values stay valid. After a failure the rows that have arrived can still be read, and the step
+/// behind them returns the same error. dqlitepy_session_set_max_result limits the memory.
+///
+/// @param rows the rows
+/// @note Blocks for the session's timeout at most, also with the rows of a queue.
+/// @return DQLITEPY_OK, or an error of dqlitepy_rows_step
+/// @since 0.5.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_rows_buffer(rows: dqlitepy_handle) -> c_int {
+    guard(|| self::rows(rows, ResultRows::buffer))
 }
 
 /// Closes a query's rows, even if some are unread. Borrowed values become invalid.

@@ -101,7 +101,7 @@ pub unsafe extern "C" fn dqlitepy_session_open_addresses(
 /// caller still has to finalize the session's statements and close its rows; other calls on them fail.
 ///
 /// @param session the session
-/// @note Blocks until the interrupted calls have returned.
+/// @note Blocks until the interrupted calls have returned, except in a callback of such a call.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID (not a session)
 /// @since 0.2.0
 #[unsafe(no_mangle)]

@@ -319,6 +319,28 @@ def test_a_request_that_arrives_after_the_question_never_runs(db, proxy):
     assert value(db) == 1
 
 
+@pytest.mark.parametrize(
+    ("call", "marker", "sql"),
+    [
+        ("execute", "UPDATE", "UPDATE counter SET n = 1"),
+        ("execute", "UPDATE", "UPDATE counter SET n = 1 RETURNING n"),
+        ("executescript", "COMMIT", "BEGIN; UPDATE counter SET n = 1; COMMIT"),
+        ("load_script", "COMMIT", "UPDATE counter SET n = 1;"),
+    ],
+)
+def test_an_interrupted_write_never_arrives_after_the_next_call(db, proxy, call, marker, sql):
+    proxy.lose("request", marker, db.interrupt)
+    with pytest.raises(libdqlitepy.OutcomeUnknownError):
+        getattr(db, call)(sql)
+    db.rollback()
+    assert value(db) == 0
+    server, request = proxy.held[0]
+    with pytest.raises(wire.Closed):
+        server.send(request)
+        server.response()
+    assert value(db) == 0
+
+
 @lost
 @pytest.mark.parametrize("statement", ["SELECT 1234", "BEGIN IMMEDIATE"])
 def test_a_read_and_a_begin_are_repeated(db, proxy, what, statement):

@@ -218,6 +218,7 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_rows_column_count(rows: u64, count_out: *mut c_int) -> c_int;
     pub(crate) fn dqlitepy_rows_column_name(rows: u64, column: c_int, name_out: *mut *const c_char) -> c_int;
     pub(crate) fn dqlitepy_rows_row(rows: u64, values: *mut RawValue, count: u64) -> c_int;
+    pub(crate) fn dqlitepy_rows_buffer(rows: u64) -> c_int;
     pub(crate) fn dqlitepy_rows_close(rows: u64) -> c_int;
     pub(crate) fn dqlitepy_session_dump(session: u64, path: *const c_char, progress: ProgressCallback, data: *mut c_void) -> c_int;
     pub(crate) fn dqlitepy_session_restore(session: u64, path: *const c_char, flags: c_uint, safety_copy: *const c_char, progress: ProgressCallback, data: *mut c_void) -> c_int;

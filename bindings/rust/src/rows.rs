@@ -78,6 +78,12 @@ impl Rows<'_> {
         }
     }
 
+    /// Receives all remaining rows into memory, so that the connection can run other statements while they are read. Since 0.5.0.
+    pub fn buffer(&mut self) -> Result<()> {
+        // SAFETY: the call takes only a handle.
+        check(unsafe { ffi::dqlitepy_rows_buffer(self.handle) })
+    }
+
     /// Closes the rows, also before the last one. Unlike dropping them, it reports a write that failed.
     pub fn close(mut self) -> Result<()> {
         // SAFETY: no row is borrowed any more.

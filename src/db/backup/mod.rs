@@ -27,7 +27,7 @@ use crate::engine::sqlite::SqliteFile;
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::pages::Version;
-use crate::wire::Response;
+use crate::wire::{Response, Writer};
 
 pub(crate) use restore::Restore;
 pub(super) use restore::older_member;
@@ -71,7 +71,11 @@ impl SharedSession {
     pub(crate) fn restore(&self, restore: &Restore<'_>, report: Report<'_>) -> Result<()> {
         self.aside(report, |task| {
             task.check_alone()?;
-            restore.run(task)
+            restore.run(task).inspect_err(|error| {
+                if error.kind() == Kind::Unknown {
+                    task.own.note_undecided(task.taken);
+                }
+            })
         })
     }
 
@@ -98,6 +102,7 @@ impl SharedSession {
                 session: self,
                 inside: core.in_transaction(),
                 own: core.sibling(),
+                taken: None,
                 watch: Watch {
                     session: self,
                     report,
@@ -115,6 +120,8 @@ struct Task<'a> {
     /// Whether the caller's session is inside a transaction.
     inside: bool,
     own: Session,
+    /// The id of the connection that `take_connection` returned last.
+    taken: Option<Writer>,
     watch: Watch<'a>,
 }
 
@@ -171,6 +178,7 @@ impl Task<'_> {
     /// Takes the connection out of the task's session, for requests other than SQL. The next statement opens a new connection.
     fn take_connection(&mut self) -> Result<Conn> {
         let conn = self.own.conn.take().ok_or_else(|| Error::internal("not connected"))?;
+        self.taken = self.own.writer();
         self.own = self.own.sibling();
         // Interrupts reach one connection, and another one may have been opened after this one.
         self.session.wake().watch(Box::new(conn.waker()))?;

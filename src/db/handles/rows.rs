@@ -1,6 +1,7 @@
 //! Streams the rows of a query result. The server sends them in several messages, called parts. The result holds the session's
 //! connection until its last part has arrived.
 
+use std::collections::VecDeque;
 use std::ffi::CString;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,10 +19,12 @@ use crate::db::sql::value::TOO_BIG;
 use crate::db::sql::{OwnedStatement, statements};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
+use crate::memory;
 use crate::metrics::Count;
 use crate::wire::{Malformed, Params, Value};
 
 const SQLITE_ERROR: i32 = 1;
+const LATE: &str = "the rest of the rows did not come before the deadline";
 
 /// A callback that receives (row, column, value) for each fetched value. Rows count from 0 in each `fetch` call.
 pub(crate) type TakeValue<'a> = &'a mut dyn FnMut(usize, usize, Value<'_>);
@@ -53,6 +56,8 @@ pub(crate) struct ResultRows {
 struct Stream {
     sql: Option<Arc<OwnedStatement>>,
     part: Part,
+    /// The parts behind `part` that `buffer` has received.
+    ahead: VecDeque<Part>,
     /// The session's connection, borrowed until the last rows have arrived.
     conn: Option<Conn>,
     failed: Option<Error>,
@@ -88,6 +93,7 @@ pub(crate) fn start(
             sql: Some(sql),
             size: part.size() as u64,
             part,
+            ahead: VecDeque::new(),
             conn,
             failed: None,
             closing: false,
@@ -124,6 +130,7 @@ impl ResultRows {
             stream: Mutex::new(Stream {
                 sql: None,
                 part: Part::empty(),
+                ahead: VecDeque::new(),
                 conn: None,
                 failed: None,
                 size: 0,
@@ -161,6 +168,19 @@ impl ResultRows {
             stream.advance(&self.session, self.session.deadline())?;
         }
         Ok(())
+    }
+
+    /// Receives all remaining rows into memory, which frees the session. The position and borrowed values stay valid. A failure
+    /// is returned again by the step that reaches it.
+    pub(crate) fn buffer(&self) -> Result<()> {
+        let mut stream = self.lock()?;
+        if stream.conn.is_none() {
+            return Ok(());
+        }
+        let (current, mut ahead) = (std::mem::take(&mut stream.part), VecDeque::new());
+        let received = stream.receive_rest(&self.session, &mut ahead);
+        (stream.part, stream.ahead) = (current, ahead);
+        received
     }
 
     /// Moves to the next row. Returns `Next::Row` if there is one, `Next::Done` at the end of the result, and `Next::Later` if a
@@ -281,9 +301,33 @@ impl Drop for ResultRows {
 }
 
 impl Stream {
+    /// Receives all remaining parts. The session has its connection back afterwards, also after a failure.
+    fn receive_rest(&mut self, session: &SharedSession, parts: &mut VecDeque<Part>) -> Result<()> {
+        let (deadline, Some(sql)) = (session.deadline(), self.sql.clone()) else {
+            return Ok(());
+        };
+        while let Some(conn) = self.conn.take() {
+            if Instant::now() >= deadline {
+                return Err(self.fail(session, conn, failure::overdue(&sql.get(), LATE)));
+            }
+            if parts.try_reserve(1).is_err() {
+                let error = failure::unread(&sql.get(), memory::none_for(size_of::<Part>(), "rows"));
+                return Err(self.fail(session, conn, Failed::Ended(error)));
+            }
+            self.conn = Some(conn);
+            self.advance(session, deadline)?;
+            parts.push_back(std::mem::take(&mut self.part));
+        }
+        Ok(())
+    }
+
     /// Receives the next message of rows into `self.part`. Returns false if the result is complete.
     fn advance(&mut self, session: &SharedSession, deadline: Instant) -> Result<bool> {
         self.count(session);
+        if let Some(next) = self.ahead.pop_front() {
+            self.part.continue_with(next);
+            return Ok(true);
+        }
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
@@ -325,6 +369,7 @@ impl Stream {
                 error = failure::unread(&sql.get(), error);
             }
             self.part.end();
+            self.ahead.clear();
             match self.conn.take() {
                 Some(conn) => self.fail(session, conn, Failed::Ended(error)),
                 None => error,
@@ -372,7 +417,7 @@ impl Stream {
             read += self.part.size();
         }
         if keep && let Some(conn) = self.conn.take() {
-            let late = failure::overdue(&sql.get(), "the rest of the rows did not come before the deadline");
+            let late = failure::overdue(&sql.get(), LATE);
             return Err(self.fail(session, conn, late));
         }
         if let Some(conn) = self.conn.take() {

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard, ReentrantMutex};
 
 use crate::client::{Cancel, Change, Changed, Conn, Connector, ReadIndex, WakeSlot};
 use crate::db::session::failure::Failed;
@@ -53,6 +53,8 @@ impl Subscription {
 pub(crate) struct SharedSession {
     database: String,
     core: Mutex<Session>,
+    /// Locked together with `core` during a call. It knows its owner, so a callback of that call does not wait for itself.
+    caller: ReentrantMutex<()>,
     metrics: Arc<Metrics>,
     wake: Arc<WakeSlot>,
     timeout: Timeout,
@@ -97,6 +99,7 @@ impl SharedSession {
             database: name.to_owned(),
             metrics: Arc::clone(core.metrics()),
             core: Mutex::new(core),
+            caller: ReentrantMutex::new(()),
             wake,
             timeout,
             busy_ms: AtomicU64::new(millis(limits::SESSION_BUSY)),
@@ -119,7 +122,10 @@ impl SharedSession {
         self.wake
             .close(Error::new(Kind::Shutdown, "the session was closed during the call"));
         self.remote.iter().for_each(|remote| remote.close());
-        if let Some(mut core) = self.core.try_lock_for(limits::STOP.get()) {
+        // In a callback, the surrounding call closes the connection when it ends.
+        if !self.caller.is_owned_by_current_thread()
+            && let Some(mut core) = self.core.try_lock_for(limits::STOP.get())
+        {
             core.drop_connection("the session was closed");
         }
     }
@@ -302,8 +308,14 @@ impl SharedSession {
     /// Locks the session and runs `body` with the call's deadline. Another thread can interrupt the call.
     pub(crate) fn call<T>(&self, body: impl FnOnce(&mut Session, Instant) -> Result<T>) -> Result<T> {
         self.check_free()?;
+        if self.caller.is_owned_by_current_thread() {
+            return Err(Error::misuse(
+                "a callback cannot use the session whose call it belongs to; nothing was changed. Use another session",
+            ));
+        }
         let deadline = self.deadline();
         let mut core = self.turn(deadline)?;
+        let _caller = self.caller.lock();
         self.check_free()?;
         self.wake.enter()?;
         // Only once, because PRAGMA busy_timeout may replace it.

@@ -35,6 +35,7 @@ impl Session {
     }
 
     pub(super) fn connect(&mut self, deadline: Instant) -> Result<()> {
+        self.await_undecided(deadline)?;
         if self.conn.is_some() {
             return Ok(());
         }

@@ -35,6 +35,9 @@ impl Session {
             Failed::Ended(error) | Failed::Undecided { error, .. } => error,
             Failed::Woken { unknown } => self.woken(unknown && kept),
         };
+        if kept && error.kind() == Kind::Unknown {
+            self.note_undecided(self.writer());
+        }
         self.disconnect();
         if !self.transaction.is_open() || kept || error.kind() == Kind::Shutdown {
             let is_unknown = error.kind() == Kind::Unknown;

@@ -26,6 +26,8 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
+
 use crate::client::{Conn, Connector, WakeSlot};
 use crate::db::session::busy_wait::BusyWait;
 use crate::db::session::cache::Cache;
@@ -39,7 +41,7 @@ use crate::db::sql::{Kind as Sql, Statement, parameters, statements};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::metrics::{Call, Count, Metrics};
-use crate::wire::{Params, Rows, Value};
+use crate::wire::{Params, Rows, Value, Writer};
 use lost_leaders::LostLeaders;
 use outcome::Token;
 use state::ConnectionState;
@@ -80,6 +82,8 @@ pub(crate) struct Session {
     /// The id under which the leader stores the results of this connection's writes, so that they can be looked up after a lost
     /// response. None if the leader does not store them.
     token: Option<Token>,
+    /// An earlier connection whose last write has an unknown outcome, and may yet be committed. Siblings share it.
+    undecided: Arc<Mutex<Option<Writer>>>,
     pub(super) state: ConnectionState,
     transaction: Transaction,
     /// Whether a statement of the last batch failed and the leader still ran later ones. That can happen because a pipelined batch
@@ -132,6 +136,7 @@ impl Session {
             conditional: None,
             bulk: None,
             token: None,
+            undecided: Arc::default(),
             state: ConnectionState::default(),
             transaction: Transaction::None,
             outlived: false,
@@ -178,8 +183,12 @@ impl Session {
     }
 
     /// Moves the local replica's connection out of the session and returns it. Creates the connection if there is none. Applies
-    /// this session's limits on result size and cache size to it. Returns None if there is no local node.
+    /// this session's limits on result size and cache size to it. Returns None if there is no local node, or if only the leader can
+    /// tell what became of the previous write.
     pub(super) fn take_copy(&mut self) -> Option<Box<LocalCopy>> {
+        if self.has_undecided_write() {
+            return None;
+        }
         let mut copy = match self.copy.take() {
             Some(copy) => copy,
             None => Box::new(LocalCopy::of(self)?),
@@ -214,6 +223,7 @@ impl Session {
             Arc::clone(&self.wake),
         );
         sibling.busy = self.busy;
+        sibling.undecided = Arc::clone(&self.undecided);
         sibling
     }
 

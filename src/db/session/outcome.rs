@@ -1,6 +1,7 @@
 //! Finds out whether a write was committed after its response was lost (docs/internals/adr/0017). The leader stores each write's
 //! result, called a *receipt*, in the write's Raft log entry, and this module asks the cluster for it.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::{Attempt, Changes, Session};
@@ -138,8 +139,10 @@ impl Session {
         };
         // Only a restart can tell what a failed disk has kept, unless other voters continue.
         if is_disk_failure && token.writer.voters < 2 {
+            self.disconnect();
             return Err(Failed::Ended(error));
         }
+        let writer = token.writer;
         let mut question = Question {
             term: token.writer.term,
             writer: token.writer.id,
@@ -148,8 +151,8 @@ impl Session {
             fence: 0,
         };
         self.disconnect();
-        match self.sibling().ask_cluster(&mut question, deadline) {
-            Ok(Some(applied)) => {
+        match self.inquirer().ask_cluster(&mut question, deadline) {
+            Ok(Answer::Applied(applied)) => {
                 self.metrics().add(Count::ResolvedWrites, 1);
                 self.state.report_rowid(applied.last_rowid);
                 if applied.code == 0 {
@@ -158,7 +161,7 @@ impl Session {
                 let message = String::from_utf8_lossy(applied.payload.as_deref().unwrap_or_default());
                 Err(Failed::Refused(failure(applied.code.into(), &message)))
             }
-            Ok(None) => {
+            Ok(Answer::NotApplied) => {
                 let cause = match is_answer(&error) {
                     true => cause_of(&error),
                     false => "the connection to the leader was lost before the commit",
@@ -169,14 +172,76 @@ impl Session {
                     false => Failed::Ended(error.with("nothing was changed, a retry is safe")),
                 })
             }
-            Err(reason) => Err(Failed::Ended(
-                error.with(format!("asking the cluster did not help: {reason}")),
-            )),
+            Ok(Answer::None | Answer::NotYet) => {
+                Err(Failed::Ended(error.with(
+                    "asking the cluster did not help: no member that answers still has the receipts of that time",
+                )))
+            }
+            Err(reason) => {
+                self.note_undecided(Some(writer));
+                Err(Failed::Ended(
+                    error.with(format!("asking the cluster did not help: {reason}")),
+                ))
+            }
         }
     }
 
-    /// Polls the cluster for the request's outcome. Returns None if the request was not applied and never will be.
-    fn ask_cluster(&mut self, question: &mut Question, deadline: Instant) -> Result<Option<Applied>> {
+    /// Returns the id of the current connection, if its leader keeps receipts.
+    pub(in crate::db) fn writer(&self) -> Option<Writer> {
+        self.token.as_ref().map(|token| token.writer)
+    }
+
+    /// Records that a write of this connection may still be committed, although its call has returned.
+    pub(in crate::db) fn note_undecided(&self, writer: Option<Writer>) {
+        if writer.is_some() {
+            *self.undecided.lock() = writer;
+        }
+    }
+
+    pub(in crate::db) fn has_undecided_write(&self) -> bool {
+        self.undecided.lock().is_some()
+    }
+
+    /// Waits until an earlier write of unknown outcome is applied, or never will be. Otherwise a caller could look for that write,
+    /// miss it, and make it a second time.
+    pub(super) fn await_undecided(&self, deadline: Instant) -> Result<()> {
+        let Some(writer) = *self.undecided.lock() else {
+            return Ok(());
+        };
+        // No receipt has these numbers. So the answer comes when the connection can commit nothing more, and needs no old entries.
+        let mut question = Question {
+            term: writer.term,
+            writer: writer.id,
+            request: u64::MAX,
+            since: u64::MAX,
+            fence: 0,
+        };
+        self.inquirer()
+            .ask_cluster(&mut question, deadline)
+            .map_err(|error| error.at("asking the cluster for the outcome of the session's previous write"))?;
+        *self.undecided.lock() = None;
+        match &self.conn {
+            // Interrupts reach the connection that was opened last.
+            Some(conn) => self.wake.watch(Box::new(conn.waker())),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns a sibling that does not wait for this session's undecided write, and can therefore ask about it.
+    fn inquirer(&self) -> Self {
+        let mut inquirer = self.sibling();
+        inquirer.undecided = Arc::default();
+        inquirer
+    }
+
+    /// Returns true if a leader of a term before `term` still has a majority. Then a new cluster has replaced the one of `term`.
+    fn is_in_other_cluster(&mut self, term: u64, deadline: Instant) -> bool {
+        let is_earlier = |session: &Self| session.writer().is_some_and(|writer| writer.term < term);
+        is_earlier(self) && self.texts("PRAGMA user_version", deadline).is_ok() && is_earlier(self)
+    }
+
+    /// Polls the cluster for the request's outcome, until the answer is another one than `Answer::NotYet`.
+    fn ask_cluster(&mut self, question: &mut Question, deadline: Instant) -> Result<Answer> {
         let (mut silent, mut asked) = (Vec::new(), 0_u32);
         loop {
             asked = (asked + 1) % QUESTIONS;
@@ -189,12 +254,9 @@ impl Session {
                 Err(error) => return Err(error),
             };
             match answer {
-                Answer::Applied(applied) => return Ok(Some(applied)),
-                Answer::NotApplied => return Ok(None),
-                Answer::None => {
-                    return Err(Error::internal(
-                        "no member that answers still has the receipts of that time",
-                    ));
+                Answer::Applied(_) | Answer::NotApplied | Answer::None => return Ok(answer),
+                Answer::NotYet if asked == 0 && self.is_in_other_cluster(question.term, deadline) => {
+                    return Ok(Answer::None);
                 }
                 Answer::NotYet if Instant::now() + PAUSE < deadline => self.wake.pause(PAUSE)?,
                 Answer::NotYet => return Err(Error::new(Kind::Timeout, "it had not decided when the deadline passed")),

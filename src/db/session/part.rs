@@ -76,6 +76,15 @@ impl Part {
         Ok(())
     }
 
+    /// Moves on to a message that was received ahead. The column names keep their addresses, which the caller may hold.
+    pub(crate) fn continue_with(&mut self, next: Self) {
+        let names = std::mem::take(&mut self.names);
+        *self = next;
+        if names.len() == self.columns {
+            self.names = names;
+        }
+    }
+
     pub(super) fn body_mut(&mut self) -> &mut Body {
         &mut self.body
     }

@@ -42,6 +42,36 @@ fn rows_stream_and_keep_their_session_until_they_end() {
 }
 
 #[test]
+fn buffered_rows_free_the_session_and_keep_their_position() {
+    let fixture = Fixture::new("buffered");
+    let session = fixture.session();
+    let rows = session.query(MANY).unwrap();
+    assert_eq!(integer(&rows), 1);
+    for number in 2..=20_000 {
+        if number % 5000 == 2 {
+            rows.buffer().unwrap();
+            assert_eq!(one(&session, "SELECT 6"), 6);
+        }
+        assert_eq!(integer(&rows), number);
+    }
+    assert_eq!(rows.step().unwrap(), Next::Done);
+}
+
+#[test]
+fn a_failure_of_buffering_comes_again_behind_the_rows() {
+    let fixture = Fixture::new("overfull");
+    let session = fixture.session();
+    session.set_max_result(1 << 20).unwrap();
+    let endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT i, zeroblob(1000) FROM n";
+    let rows = session.query(endless).unwrap();
+    assert_eq!(rows.buffer().unwrap_err().sqlite_code(), TOO_BIG);
+    assert_eq!(one(&session, "SELECT 6"), 6);
+    (1..=500).for_each(|number| assert_eq!(integer(&rows), number));
+    let failure = (0..1000).find_map(|_| rows.step().err());
+    assert_eq!(failure.unwrap().sqlite_code(), TOO_BIG);
+}
+
+#[test]
 fn closing_rows_in_the_middle_frees_the_session() {
     let fixture = Fixture::new("middle");
     let session = fixture.session();
