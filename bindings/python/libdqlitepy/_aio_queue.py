@@ -6,10 +6,12 @@ import asyncio
 import os
 from collections.abc import Callable
 from ctypes import byref, c_int, c_uint64
+from functools import partial
+from operator import methodcaller
 from typing import NamedTuple
 
 from libdqlitepy import errors
-from libdqlitepy._library import Completion, Handle, check, finalizer, lib, taken
+from libdqlitepy._library import Closer, Completion, Handle, check, lib, taken
 
 OTHER_LOOP = "the connection is busy in another event loop; open a connection for each event loop that runs at the same time"
 
@@ -32,17 +34,22 @@ class Queue:
         check(lib.dqlitepy_queue_open(0, byref(handle)))
         check(lib.dqlitepy_queue_fd(handle, byref(descriptor)))
         self._handle, self._descriptor = handle.value, descriptor.value
-        self._close = finalizer(self, lib.dqlitepy_queue_close, self._handle)
+        self._close = Closer(lib.dqlitepy_queue_close, self._handle)
         self._waiting: dict[int, asyncio.Future[Result]] = {}
         self._token, self._process = 0, os.getpid()
         self._loop: asyncio.AbstractEventLoop | None = None
 
     async def request(
-        self, function: Callable[..., int], *arguments: object, unwanted: Callable[[int], object] | None = None
+        self,
+        function: Callable[..., int],
+        *arguments: object,
+        unwanted: Callable[[int], object] | None = None,
+        runs_on: bool = False,
     ) -> Result:
         """Submits a request and waits for its result.
 
-        If the task is cancelled, so is the request; `unwanted` closes what it gives all the same.
+        If the task is cancelled, so is the request; `unwanted` closes what it gives all the same. With `runs_on` only
+        the wait ends, and later requests on the session come after this one.
         """
         if not self._handle:
             raise errors.ProgrammingError("the connection is closed")
@@ -61,6 +68,11 @@ class Queue:
         try:
             await asyncio.wait([future])
         except asyncio.CancelledError:
+            if runs_on and token in self._waiting:
+                del self._waiting[token]
+                if not self._waiting:
+                    self._leave_loop()
+                raise
             lib.dqlitepy_queue_cancel(self._handle, token)
             while not future.done():  # soon, and the connection is free only then
                 try:
@@ -96,12 +108,14 @@ class Queue:
         for token in list(self._waiting):
             lib.dqlitepy_queue_cancel(self._handle, token)
 
+    def closer_of(self, rows: int) -> Closer:
+        """Returns what closes rows before the next request on their session. Nobody waits for the result."""
+        ways = [partial(lib.dqlitepy_queue_rows_close, self._handle, 0, rows), partial(lib.dqlitepy_rows_close, rows)]
+        # all() stops at the first code 0, so the second way is taken only if the queue is closed.
+        return Closer(all, map(methodcaller("__call__"), ways))
+
     def close_rows(self, rows: int) -> None:
-        """Closes rows before the next request on their session. Nobody waits for the result."""
-        if self._handle:
-            lib.dqlitepy_queue_rows_close(self._handle, 0, rows)
-        else:
-            lib.dqlitepy_rows_close(rows)
+        self.closer_of(rows)()
 
     def close(self) -> None:
         """Ends what is under way."""

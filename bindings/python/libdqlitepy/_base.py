@@ -12,13 +12,13 @@ from functools import partial
 from typing import Any, NoReturn, Protocol, TypeVar
 
 from libdqlitepy import errors
-from libdqlitepy._library import Handle, check, finalizer, lib, text
+from libdqlitepy._library import Closer, Handle, check, lib, text
 from libdqlitepy._row import Description, Row
 from libdqlitepy._statement import Cache, Statement
 from libdqlitepy._values import PARSE_COLNAMES, Page, Values, parse_time
 from libdqlitepy.node import Node, addresses_csv, pin
 
-MODES = {"DEFERRED": 0, "IMMEDIATE": 1, "EXCLUSIVE": 2, "READ ONLY": 3}
+MODES = ("DEFERRED", "IMMEDIATE", "EXCLUSIVE", "READ ONLY")
 READ_MODES = {"leader": 0, "linearizable": 1, "bounded": 2}
 FOREIGN_KEYS_OFF, FOREIGN_KEYS_ON = "PRAGMA foreign_keys = OFF", "PRAGMA foreign_keys = ON"
 COUNT_ORPHANS = "SELECT count(*) FROM pragma_foreign_key_check"
@@ -27,6 +27,7 @@ TYPE_CODE = "ANY"
 T = TypeVar("T")
 RowFactory = Callable[[Any, Values], Any]
 
+_DEFAULT_TIMEOUT_MS = 30_000
 _LEGACY_TRANSACTION_CONTROL = -1  # sqlite3's value of autocommit for "isolation_level decides"
 _TYPED_NAME = re.compile(r"(.*?) ?\[([^]]*)].*", re.DOTALL)
 
@@ -183,7 +184,8 @@ class BaseConnection:
 
     def __init__(self, session: int, options: Options) -> None:
         self._session, self._process = session, os.getpid()
-        self._close_session = finalizer(self, lib.dqlitepy_session_close, session)
+        self._close_session = Closer(lib.dqlitepy_session_close, session)
+        self._timeout = (options.timeout_ms or _DEFAULT_TIMEOUT_MS) / 1000
         self._node = options.node  # which would stop if nobody held it
         self._autocommit, self._level, self._detect_types = options.autocommit, options.level, options.detect_types
         self.row_factory: RowFactory | None = None
@@ -213,7 +215,7 @@ class BaseConnection:
     @property
     def in_transaction(self) -> bool:
         inside = c_int()
-        check(lib.dqlitepy_session_in_transaction(self._open(), byref(inside)))
+        check(lib.dqlitepy_session_in_transaction(self._open(), inside))
         return bool(inside.value)
 
     @property
@@ -224,7 +226,7 @@ class BaseConnection:
     @autocommit.setter
     def autocommit(self, value: bool) -> None:
         if _is_autocommit(value) and not self._autocommit:
-            self._commit_for_autocommit()
+            self._switch_to_autocommit()
         self._autocommit = _is_autocommit(value)
 
     @property
@@ -235,10 +237,28 @@ class BaseConnection:
     @isolation_level.setter
     def isolation_level(self, level: str | None) -> None:
         if level is None:
-            self._commit_for_autocommit()
+            self._switch_to_autocommit()
         else:
             self._level = parse_isolation_level(level)
         self._autocommit = level is None
+
+    def _switch_to_autocommit(self) -> None:
+        self._commit_for_autocommit()
+        self._autocommit = True
+        self._commit_for_autocommit()  # a nested call may have begun another transaction
+
+    def _close(self, end_requests: Callable[[], None]) -> None:
+        """Closes the connection. An exception from a signal handler leaves it either untouched or without its locks."""
+        try:
+            self._session = 0
+            end_requests()
+            self._close_session()
+        except BaseException:
+            self._session = 0
+            self._close_session()
+            end_requests()
+            raise
+        self._statements.clear()
 
     def _commit_for_autocommit(self) -> None:
         """Ends an open transaction, which later statements would otherwise join without ever being committed."""
@@ -269,6 +289,7 @@ class BaseCursor:
 
     def __init__(self, connection: BaseConnection) -> None:
         self._rows = Handle()  # the library writes into it, so no exception can come between opening and keeping them
+        self._closer: Closer | None = None  # of the rows
         self._owner = connection
         self.arraysize = 1
         self.row_factory = connection.row_factory
@@ -287,8 +308,8 @@ class BaseCursor:
         self._owner._open()
 
     def _readable(self) -> None:
-        self._open()
-        if self.description is None:
+        if self._closed or not self._owner._session or self.description is None:
+            self._open()
             raise errors.ProgrammingError("there are no rows to fetch: no statement was run, or the last one yields none")
 
     def _forget_result(self) -> None:
@@ -303,10 +324,10 @@ class BaseCursor:
     def _describe(self) -> None:
         """Sets the description of new rows; None for a statement that yields no rows."""
         count, name = c_int(), c_char_p()
-        check(lib.dqlitepy_rows_column_count(self._rows, byref(count)))
+        check(lib.dqlitepy_rows_column_count(self._rows, count))
         columns, self._time_columns = [], []
         for column in range(count.value):
-            check(lib.dqlitepy_rows_column_name(self._rows, column, byref(name)))
+            check(lib.dqlitepy_rows_column_name(self._rows, column, name))
             title = (name.value or b"").decode("utf-8", "surrogateescape")
             if self._owner._detect_types & PARSE_COLNAMES and (typed := _TYPED_NAME.fullmatch(title)):
                 title = typed[1]

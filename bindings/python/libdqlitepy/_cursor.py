@@ -5,81 +5,123 @@ from __future__ import annotations
 import itertools
 import weakref
 from collections.abc import Callable, Iterable, Iterator
-from ctypes import byref, c_int64
-from typing import TYPE_CHECKING, Any
+from ctypes import c_int64
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from libdqlitepy._base import BaseCursor
-from libdqlitepy._library import Handle, check, lib
-from libdqlitepy._statement import Parameters, Statement, numbers_of
+from libdqlitepy._blocking import Batch
+from libdqlitepy._library import Closer, check, lib
+from libdqlitepy._statement import Parameters, Statement
 from libdqlitepy._values import Values
-from libdqlitepy.errors import DONE, NOTFOUND, Error
+from libdqlitepy.errors import DONE, NOTFOUND, Error, ProgrammingError
 
 if TYPE_CHECKING:
     from libdqlitepy.dbapi import Connection
 
-
-def release_rows(rows: Handle, close: Callable[[Handle], int] = lib.dqlitepy_rows_close) -> int:
-    """Closes rows if they are open, and returns the library's code. It can be called again after any exception."""
-    code = close(rows) if rows.value else 0
-    rows.value = 0
-    return code
+T = TypeVar("T")
 
 
 class Cursor(BaseCursor):
     """Runs statements and reads their rows, which come from the node as they are needed."""
 
     def __init__(self, connection: Connection) -> None:
-        super().__init__(connection)
+        BaseCursor.__init__(self, connection)
         self.connection = connection
+        self._is_in_use = False
+
+    def _use(self, call: Callable[..., T], *arguments: object) -> T:
+        """Makes a call during which no nested one can change this cursor. The caller has the connection's lock."""
+        if self._is_in_use:
+            raise ProgrammingError("recursive use of a cursor is not allowed: use another one, such as connection.execute()")
+        try:
+            try:
+                self._is_in_use = True
+                return call(*arguments)
+            finally:
+                self._is_in_use = False
+        finally:
+            self._is_in_use = False
 
     def execute(self, sql: str, parameters: Parameters = ()) -> Cursor:
-        connection = self.connection
-        with connection._lock:
-            self._reset()
-            if statement := connection._prepare(sql):
-                statement.bind(statement.values(parameters))
-                connection._begin_for(statement)
-                if statement.kind.counts:
-                    self._note_changes(statement, *numbers_of(lib.dqlitepy_statement_exec, statement.handle))
-                else:
-                    self._query(statement)
+        self.connection._locked(self._use, self._execute, sql, parameters)
         return self
 
-    def executemany(self, sql: str, sets: Iterable[Parameters]) -> Cursor:
-        """Runs a statement for all sets of parameters in one call to the cluster: for all of them, or for none."""
+    def _execute(self, sql: str, parameters: Parameters) -> None:
         connection = self.connection
-        with connection._lock:
-            self._reset()
-            if statement := connection._prepare(sql):
-                # An iterator may reuse its row, and may use this connection and this statement.
-                batch = [statement.values(parameters) for parameters in sets]
-                self._reset()
-                statement.add_batch(batch)
-                affected = c_int64()
-                try:
-                    connection._begin_for(statement)
-                    check(lib.dqlitepy_statement_exec_batch(statement.handle, byref(affected)))
-                finally:
-                    lib.dqlitepy_statement_reset(statement.handle)
-                self.rowcount = affected.value
+        self._reset()
+        if statement := connection._statements.take(sql) or connection._prepare(sql):
+            try:
+                statement.bind(statement.values(parameters))
+                if statement.kind.counts:
+                    last_id, count = c_int64(), c_int64()
+                    connection._run_statement(statement, connection._calls.change, last_id, count)
+                    self._note_changes(statement, last_id.value, count.value)
+                else:
+                    self._query(statement)
+            except BaseException:
+                self._forget_result()
+                self._release_rows()  # those of a change hold the write lock
+                raise
+            finally:
+                connection._statements.keep(statement)
+
+    def executemany(self, sql: str, sets: Iterable[Parameters]) -> Cursor:
+        """Runs a statement for all sets of parameters in one call to the cluster: for all of them, or for none.
+
+        If the connection is used while an iterator is read, the sets so far are run first, and stay if a later one fails.
+        """
+        self.connection._locked(self._execute_many, sql, sets)
         return self
+
+    def _execute_many(self, sql: str, sets: Iterable[Parameters]) -> None:
+        connection = self.connection
+        self._use(self._reset)
+        if statement := connection._statements.take(sql) or connection._prepare(sql):
+            batch = Batch(statement)
+            if type(sets) in (list, tuple):
+                batch.unsent = [statement.values(parameters) for parameters in sets]
+            else:
+                self._collect(batch, sets)
+            self._use(self._reset)  # the iterator may have used this cursor
+            connection._send(batch)
+            connection._statements.keep(statement)
+            self.rowcount = batch.rowcount
+
+    def _collect(self, batch: Batch, sets: Iterable[Parameters]) -> None:
+        connection = self.connection
+        connection._send_early()
+        outer = connection._batch
+        try:
+            try:
+                for parameters in sets:
+                    if batch.failure:
+                        break
+                    connection._batch = batch
+                    batch.unsent.append(batch.statement.values(parameters))
+            finally:
+                connection._batch = outer
+        finally:
+            connection._batch = outer
 
     def executescript(self, script: str) -> Cursor:
         """As executescript() of the connection."""
-        with self.connection._lock:
-            self._reset()
-            self.connection._run(script)
+        self.connection._locked(self._use, self._reset)
+        self.connection._locked(self.connection._run, script)
         return self
 
     def _reset(self) -> None:
         self._open()
         self._forget_result()
-        self._close_rows()
-        self.connection._make_ready()
+        if self._closer:
+            self._close_rows()
 
     def _query(self, statement: Statement) -> None:
-        self.connection._reading = (weakref.ref(self), self._rows)
-        check(lib.dqlitepy_statement_query(statement.handle, byref(self._rows)))
+        connection, rows = self.connection, self._rows
+        self._closer = Closer(lib.dqlitepy_rows_close, rows)
+        connection._readers[id(rows)] = (weakref.ref(self), rows)
+        connection._run_statement(
+            statement, lib.dqlitepy_statement_query if statement.kind.reads else connection._calls.query, rows
+        )
         self._describe()
         if not self.description:
             self._close_rows()
@@ -100,27 +142,30 @@ class Cursor(BaseCursor):
         return list(itertools.islice(self, self._limit(size)))
 
     def fetchall(self) -> list[Any]:
-        return self._convert_all(self._all_rows())
+        return self._convert_all(self.connection._locked(self._use, self._all_rows))
 
     def _all_rows(self) -> list[Values]:
-        with self.connection._lock:
-            self._readable()
-            self._buffer_all()
-            return self._all_values()
+        self._readable()
+        self._buffer_all()
+        return self._all_values()
 
     def __iter__(self) -> Iterator[Any]:
         return self
 
     def __next__(self) -> Any:
-        with self.connection._lock:
-            self._readable()
-            if not self._fetched:
-                if self._rows.value:
-                    self._fetch()
-                if not self._has_row():
-                    raise StopIteration
-            row = self._fetched.popleft()
+        self._readable()
+        try:
+            row = self._fetched.popleft() if self._fetched and not self._is_in_use else None
+        except IndexError:  # a nested call or another thread was faster
+            row = None
+        if row is None and (row := self.connection._locked(self._use, self._next_row)) is None:
+            raise StopIteration
         return self._convert(row)
+
+    def _next_row(self) -> Values | None:
+        if self._rows.value and not self._fetched:
+            self._fetch()
+        return self._fetched.popleft() if self._has_row() else None
 
     def _fetch(self) -> None:
         """Takes the next rows. A failure is raised when those rows are fetched, and not by whoever else needs the session."""
@@ -129,21 +174,31 @@ class Cursor(BaseCursor):
                 self._close_rows()
         except Error as error:
             self._failure = error
-            release_rows(self._rows)
+            self._release_rows()
 
     def _buffer_all(self) -> None:
         while self._rows.value:
             self._fetch()
 
+    def _release_rows(self) -> int:
+        """Closes the rows if they are open, and returns the library's code. It can be called again after any exception."""
+        code = self._closer() if self._closer else 0
+        self._rows.value = 0
+        self.connection._readers.pop(id(self._rows), None)
+        self._closer = None
+        return code
+
     def _close_rows(self) -> None:
-        if (code := release_rows(self._rows)) != NOTFOUND:
+        if (code := self._release_rows()) and code != NOTFOUND:
             check(code)
 
     def close(self) -> None:
-        with self.connection._lock:
-            self._closed = True
-            self._fetched.clear()
-            self._close_rows()
+        self.connection._locked(self._use, self._close)
+
+    def _close(self) -> None:
+        self._closed = True
+        self._fetched.clear()
+        self._close_rows()
 
     def setinputsizes(self, sizes: object) -> None:
         """Does nothing: no sizes are needed."""
@@ -156,7 +211,3 @@ class Cursor(BaseCursor):
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self.close()
-
-    def __del__(self, _close: Callable[[Handle], int] = release_rows) -> None:
-        if rows := getattr(self, "_rows", None):
-            _close(rows)

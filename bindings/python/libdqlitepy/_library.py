@@ -7,6 +7,7 @@ import os
 import weakref
 from collections.abc import Callable
 from ctypes import POINTER, byref, c_char_p, c_double, c_int, c_int64, c_uint, c_uint64, c_ulonglong, c_void_p
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +15,7 @@ from libdqlitepy import errors
 
 # The name with the version first: the one without may be of an older installation.
 _NAMES = ("libdqlitepy.so.0", "libdqlitepy.so")
+_SUCCESSES = (errors.OK, errors.ROW, errors.DONE, errors.MORE)
 _VARIABLE = "DQLITEPY_LIBRARY"
 
 
@@ -143,7 +145,7 @@ _SIGNATURES: dict[str, list[Any]] = {
 
 
 # The package also works with a library of 0.2, which lacks these. Only their use fails then.
-_SIGNATURES_SINCE_0_3: dict[str, list[Any]] = {
+_NEWER_SIGNATURES: dict[str, list[Any]] = {
     "node_set_idle_transaction_timeout": [Handle, c_uint],
     "node_set_slow_statement_threshold": [Handle, c_uint],
     "node_set_leader_priority": [Handle, c_int],
@@ -151,6 +153,7 @@ _SIGNATURES_SINCE_0_3: dict[str, list[Any]] = {
     "client_end_session": [Handle, c_ulonglong],
     "client_cancel_statement": [Handle, c_ulonglong],
     "session_set_deferred_prepare": [Handle, c_int],
+    "rows_buffer": [Handle],
 }
 
 
@@ -182,7 +185,7 @@ def _find() -> ctypes.CDLL:
 
 def _load() -> ctypes.CDLL:
     library = _find()
-    newer = {name: arguments for name, arguments in _SIGNATURES_SINCE_0_3.items() if hasattr(library, f"dqlitepy_{name}")}
+    newer = {name: arguments for name, arguments in _NEWER_SIGNATURES.items() if hasattr(library, f"dqlitepy_{name}")}
     try:
         for name, arguments in (_SIGNATURES | newer).items():
             function = getattr(library, f"dqlitepy_{name}")
@@ -216,7 +219,7 @@ def taken(pointer: int | None) -> str | None:
 
 def check(code: int) -> int:
     """The code of a success; raises the exception for any other. To be called on the thread that made the call."""
-    if code in (errors.OK, errors.ROW, errors.DONE, errors.MORE):
+    if code in _SUCCESSES:
         return code
     if lib.dqlitepy_last_error_code() != code:  # a finalizer ran in between and failed
         raise errors.from_code(code, 0, None)
@@ -236,6 +239,27 @@ def text_from(function: Callable[..., int], handle: int) -> str:
     out = c_void_p()
     check(function(handle, byref(out)))
     return taken(out.value) or ""
+
+
+class Closer:
+    """Calls a C function that gives a handle back: when it is called, or else when it is collected.
+
+    The collection runs no Python code, in which Python would discard a KeyboardInterrupt. If an exception interrupts a call,
+    the function may run twice. That is harmless, because handles are never reused.
+    """
+
+    __slots__ = ("__del__",)
+
+    def __init__(self, function: Callable[..., int], argument: object) -> None:
+        self.__del__: Callable[[], int] = partial(function, argument)
+
+    def __call__(self) -> int:
+        code = self.__del__()
+        self.__del__ = int
+        return code
+
+    def disarm(self) -> None:
+        self.__del__ = int  # returns 0
 
 
 def finalizer(owner: object, function: Callable[[int], object], handle: int) -> Callable[[], Any]:

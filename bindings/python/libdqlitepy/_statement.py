@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import re
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from ctypes import byref, c_int, c_int64, c_void_p
 
 from libdqlitepy import errors
-from libdqlitepy._library import Value, check, finalizer, lib, taken, text
+from libdqlitepy._library import Closer, Value, check, lib, taken, text
 from libdqlitepy._values import Stored, encode, storable
 
 Parameters = Sequence[object] | Mapping[str, object]
@@ -21,7 +22,7 @@ _BEGINS = _CHANGES | {"CREATE", "DROP", "ALTER", "REINDEX", "SAVEPOINT"}
 class Kind:
     """What a statement does."""
 
-    __slots__ = ("begins", "changes", "counts", "inserts")
+    __slots__ = ("begins", "changes", "counts", "inserts", "reads")
 
     def __init__(self, sql: str) -> None:
         verb, returns = _verb_and_returning(sql)
@@ -32,6 +33,7 @@ class Kind:
         self.counts = self.changes and not returns
         """It gives the number of changed rows and no rows."""
         self.inserts = verb in ("INSERT", "REPLACE")
+        self.reads = verb in ("SELECT", "VALUES")
 
 
 def _verb_and_returning(sql: str) -> tuple[str, bool]:
@@ -58,17 +60,19 @@ class Statement:
     """A prepared statement; it is finalized when nobody uses it any more."""
 
     def __init__(self, handle: int, sql: str) -> None:
-        self.handle = handle
+        self.handle, self.sql = handle, sql
         self.kind = Kind(sql)
         self._names: list[str | None] | None = None
         count = c_int()
-        finalizer(self, lib.dqlitepy_statement_finalize, handle)
+        self._finalize = Closer(lib.dqlitepy_statement_finalize, handle)
         check(lib.dqlitepy_statement_parameter_count(handle, byref(count)))
         self._count = count.value
 
     def values(self, parameters: Parameters) -> list[Stored]:
         """Returns a copy of the parameters as they are now, in the order of the statement."""
-        if isinstance(parameters, Mapping):
+        if type(parameters) is tuple or type(parameters) is list:
+            pass  # the checks for abstract classes are slow
+        elif isinstance(parameters, Mapping):
             parameters = [self._named(index, parameters) for index in range(self._count)]
         elif isinstance(parameters, str | bytes) or not isinstance(parameters, Sequence):
             raise errors.ProgrammingError(f"the parameters must be a sequence or a mapping, not {type(parameters).__name__!r}")
@@ -111,32 +115,35 @@ class Statement:
         return name and name[1:]
 
 
+def prepared(sql: str, handle: int, tail: int, size: int) -> Statement | None:
+    """The statement that was prepared; None for a text without any."""
+    if not handle:
+        return None
+    statement = Statement(handle, sql)
+    if tail < size:
+        raise errors.ProgrammingError("execute takes one statement; use executescript for several")
+    return statement
+
+
 class Cache:
-    """The statements that a connection ran last, so that running one again prepares nothing."""
+    """The statements that a connection ran last, so that running one again prepares nothing.
+
+    A call takes its statement out, so that a nested call with the same SQL cannot replace its parameters.
+    """
 
     _MOST, _LONGEST = 100, 10_000
 
     def __init__(self) -> None:
-        self._statements: dict[str, Statement] = {}
+        self._statements: OrderedDict[str, Statement] = OrderedDict()
 
-    def get(self, sql: str) -> Statement | None:
-        statement = self._statements.pop(sql, None)
-        if statement:
-            self._statements[sql] = statement  # the last one again
-        return statement
+    def take(self, sql: str) -> Statement | None:
+        return self._statements.pop(sql, None)
 
-    def add(self, sql: str, handle: int, tail: int, size: int) -> Statement | None:
-        """The statement that was prepared; None for a text without any."""
-        if not handle:
-            return None
-        statement = Statement(handle, sql)
-        if tail < size:
-            raise errors.ProgrammingError("execute takes one statement; use executescript for several")
-        if len(sql) <= self._LONGEST:
-            if len(self._statements) >= self._MOST:
-                del self._statements[next(iter(self._statements))]
-            self._statements[sql] = statement
-        return statement
+    def keep(self, statement: Statement) -> None:
+        if len(statement.sql) <= self._LONGEST:
+            self._statements[statement.sql] = statement
+            if len(self._statements) > self._MOST:
+                self._statements.popitem(last=False)
 
     def clear(self) -> None:
         self._statements.clear()

@@ -7,7 +7,7 @@ import datetime
 import re
 import struct
 from collections.abc import Callable, Sequence
-from ctypes import byref, c_uint64
+from ctypes import c_uint64
 from typing import Any
 
 from libdqlitepy import errors
@@ -58,7 +58,8 @@ def storable(value: object) -> Stored:
 
 def encode(parameters: Sequence[Stored], values: ctypes.Array[Value]) -> None:
     """Writes the parameters into an array for C, which keeps their bytes alive."""
-    for place, value in zip(values, parameters, strict=True):
+    for index, value in enumerate(parameters):
+        place = values[index]
         if value is None:
             place.type = _NULL
         elif isinstance(value, int):
@@ -80,19 +81,24 @@ class Page:
 
     def __init__(self, detect_types: int) -> None:
         self._parse_times = bool(detect_types & PARSE_DECLTYPES)
-        self._buffer = ctypes.create_string_buffer(self._VALUES * self._VALUE.size)
+        self._unused: list[ctypes.Array[ctypes.c_char]] = []  # a nested call needs a buffer of its own
 
     def fetch(self, rows: int, columns: int) -> tuple[int, list[Values]]:
         """The library's code, ROW, DONE or MORE, and the rows that are there, at least one with ROW."""
-        if columns * self._VALUE.size > len(self._buffer):
-            self._buffer = ctypes.create_string_buffer(columns * self._VALUE.size)
-        count = c_uint64()
-        most = len(self._buffer) // self._VALUE.size // columns
-        code = check(lib.dqlitepy_rows_fetch(rows, self._buffer, most, byref(count)))
+        try:
+            buffer = self._unused.pop()
+        except IndexError:
+            buffer = ctypes.create_string_buffer(self._VALUES * self._VALUE.size)
+        count, row_size = c_uint64(), columns * self._VALUE.size
+        if row_size > len(buffer):
+            buffer = ctypes.create_string_buffer(row_size)
+        code = check(lib.dqlitepy_rows_fetch(rows, buffer, len(buffer) // row_size, count))
         if code != errors.ROW:
+            self._unused.append(buffer)
             return code, []
-        values = self._decode(memoryview(self._buffer)[: count.value * columns * self._VALUE.size])
-        return code, list(zip(*[iter(values)] * columns, strict=True))
+        values = self._decode(memoryview(buffer)[: count.value * row_size])
+        self._unused.append(buffer)
+        return code, [tuple(values)] if len(values) == columns else list(zip(*[iter(values)] * columns, strict=True))
 
     def _decode(self, view: memoryview) -> list[object]:
         values: list[object] = []

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import select
+import sys
 import threading
 import time
 from collections.abc import Callable
@@ -10,7 +11,7 @@ from ctypes import byref, c_int, c_uint64
 from typing import TypeVar
 
 from libdqlitepy import errors
-from libdqlitepy._library import Completion, Handle, check, finalizer, lib, taken
+from libdqlitepy._library import Closer, Completion, Handle, Progress, check, lib, taken
 
 T = TypeVar("T")
 
@@ -19,21 +20,30 @@ _LONGEST_WAIT_S = 0.2
 _STOP_AGAIN_S = 0.05
 
 
+def _is_readable(descriptor: int, seconds: float) -> bool:
+    if not hasattr(select, "poll"):  # eventlet removes it. Its select, unlike the original, takes descriptors above 1023
+        return bool(select.select([descriptor], [], [], seconds)[0])
+    poller = select.poll()
+    poller.register(descriptor, select.POLLIN)
+    return bool(poller.poll(1000 * seconds))
+
+
 class Request:
     """One request in a queue of its own. The end of `with` cancels it if it still runs."""
 
     def __init__(self, function: Callable[..., int], *arguments: object) -> None:
         self._queue = Handle()
         check(lib.dqlitepy_queue_open(1, byref(self._queue)))
-        self._close = finalizer(self, lib.dqlitepy_queue_close, self._queue.value)
-        check(function(self._queue, 0, *arguments))
+        self._close = Closer(lib.dqlitepy_queue_close, self._queue.value)
+        self.code = function(self._queue, 0, *arguments)
+        """Whether the library has accepted the request. If not, wait() and result() raise the error."""
 
     def wait(self, seconds: float) -> bool:
         """Returns whether the result has arrived in time."""
-        descriptor, poller, deadline = c_int(), select.poll(), time.monotonic() + seconds
+        check(self.code)
+        descriptor, deadline = c_int(), time.monotonic() + seconds
         check(lib.dqlitepy_queue_fd(self._queue, byref(descriptor)))
-        poller.register(descriptor.value, select.POLLIN)
-        while not poller.poll(1000 * min(max(deadline - time.monotonic(), 0), _LONGEST_WAIT_S)):
+        while not _is_readable(descriptor.value, min(max(deadline - time.monotonic(), 0), _LONGEST_WAIT_S)):
             if time.monotonic() >= deadline:
                 return False
         return True
@@ -58,6 +68,38 @@ class Request:
 
     def __exit__(self, *_: object) -> None:
         self._close()
+
+
+def with_progress(call: Callable[[object], int], progress: Callable[[int, int], object], stop: Callable[[], object]) -> None:
+    """Passes `progress` to `call` as a C function. If that or a signal handler raises, the call ends with the exception."""
+    raised: list[BaseException] = []
+    previous_hook = sys.unraisablehook
+
+    def report(_data: int | None, done: int, total: int) -> bool:
+        try:
+            return bool(progress(done, total))
+        except BaseException as error:  # C has no exceptions
+            raised.append(error)
+            return True
+
+    # The handler of a signal that arrived in C runs before `report` reaches its `try`. ctypes would only print its exception.
+    def catch(lost: sys.UnraisableHookArgs) -> None:
+        if lost.exc_value and lost.exc_traceback and lost.exc_traceback.tb_frame.f_code is report.__code__:
+            raised.append(lost.exc_value)
+            stop()
+        else:
+            previous_hook(lost)
+
+    try:
+        if threading.current_thread() is threading.main_thread():
+            sys.unraisablehook = catch
+        code = call(Progress(report))
+    finally:
+        if sys.unraisablehook is catch:
+            sys.unraisablehook = previous_hook
+    if raised:
+        raise raised[0]
+    check(code)
 
 
 def interruptible(call: Callable[[], T], stop: Callable[[], object]) -> T:

@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterable
+from contextlib import suppress
 from typing import Any, TypeVar
 
 from libdqlitepy import errors
@@ -34,7 +35,7 @@ from libdqlitepy._base import (
 from libdqlitepy._library import check, lib
 from libdqlitepy._repeat import Repeats
 from libdqlitepy._row import Row
-from libdqlitepy._statement import Parameters, Statement, sql_bytes
+from libdqlitepy._statement import Parameters, Statement, prepared, sql_bytes
 from libdqlitepy._values import Values, register_adapter
 from libdqlitepy.errors import (
     DatabaseError,
@@ -171,6 +172,37 @@ class Connection(BaseConnection):
             self._loop, self._lock = loop, asyncio.Lock()
         return self._lock
 
+    async def _in_turn(self, call: Callable[..., Awaitable[None]], *arguments: object) -> None:
+        """Makes a call while other tasks wait. If it is cancelled, a transaction that it has begun is rolled back."""
+        async with self._turn():
+            was_inside = self.in_transaction
+            try:
+                await call(*arguments)
+            except asyncio.CancelledError:
+                if not was_inside and self._session and self.in_transaction:
+                    with suppress(Error):  # then the transaction has ended with its connection
+                        await self._shielded(self._rollback)
+                raise
+
+    async def _shielded(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Runs `work` to its end, and raises a cancellation only then. anyio cancels a task again at each await."""
+        task = asyncio.ensure_future(work())
+        try:
+            await asyncio.wait([task])
+        except asyncio.CancelledError:
+            # Rows without an end would keep it waiting. An interrupt ends the transaction too.
+            limit = task.get_loop().call_later(self._timeout, lib.dqlitepy_session_interrupt, self._session)
+            while not task.done():
+                with suppress(asyncio.CancelledError):
+                    await asyncio.wait([task])
+            limit.cancel()
+            if task.cancelled():  # asyncio.run cancels all tasks at its end
+                await self._shielded(work)
+            else:
+                task.exception()  # marks it as seen
+            raise
+        task.result()
+
     def cursor(self) -> Cursor:
         """Returns a new cursor; `await` in front of the call is allowed."""
         self._open()
@@ -203,22 +235,23 @@ class Connection(BaseConnection):
 
     async def begin(self, mode: str = "DEFERRED", *, foreign_keys: bool = True) -> None:
         """As begin() of a connection that waits."""
-        sql = f"BEGIN {parse_mode(mode)}"
-        async with self._turn():
-            await self._make_ready()
-            if foreign_keys:
-                await self._run(sql)
-                return
-            if self.in_transaction:
-                raise ProgrammingError("foreign keys cannot be switched off inside a transaction")
-            self._orphans = 0
-            try:
-                await self._run(FOREIGN_KEYS_OFF)
-                await self._run(sql)
-                self._orphans = await self._count_orphans()
-            except BaseException:
-                await self._rollback()
-                raise
+        await self._in_turn(self._begin, f"BEGIN {parse_mode(mode)}", foreign_keys)
+
+    async def _begin(self, sql: str, foreign_keys: bool) -> None:
+        await self._make_ready()
+        if foreign_keys:
+            await self._run(sql)
+            return
+        if self.in_transaction:
+            raise ProgrammingError("foreign keys cannot be switched off inside a transaction")
+        self._orphans = 0
+        try:
+            await self._run(FOREIGN_KEYS_OFF)
+            await self._run(sql)
+            self._orphans = await self._count_orphans()
+        except Exception:
+            await self._rollback()
+            raise
 
     async def _count_orphans(self) -> int:
         cursor = self.cursor()
@@ -238,7 +271,11 @@ class Connection(BaseConnection):
             raise ProgrammingError("a transaction is open: await commit() or rollback() before you switch to autocommit")
 
     async def rollback(self) -> None:
-        """Rolls the transaction back, if one is open."""
+        """Rolls the transaction back, if one is open. A cancellation takes effect only afterwards."""
+        if self._turn().locked() or self.in_transaction:
+            await self._shielded(self._rollback_in_turn)
+
+    async def _rollback_in_turn(self) -> None:
         async with self._turn():
             await self._rollback()
 
@@ -256,8 +293,9 @@ class Connection(BaseConnection):
         self._was_interrupted = False
         while True:
             try:
+                # Before `with`: if this fails, an open transaction is that of another task.
+                await self.begin("IMMEDIATE")
                 async with self:
-                    await self.begin("IMMEDIATE")
                     return await function(self)
             except errors.TransactionLostError:
                 if self._was_interrupted or not repeats.allows_another():
@@ -285,10 +323,7 @@ class Connection(BaseConnection):
 
     def terminate(self) -> None:
         """Closes the connection at once, without waiting for the event loop; an open transaction is rolled back."""
-        self._session = 0
-        self._statements.clear()
-        self._queue.close()
-        self._close_session()
+        self._close(self._queue.close)
 
     async def close(self) -> None:
         """Closes the connection; an open transaction is rolled back."""
@@ -318,17 +353,19 @@ class Connection(BaseConnection):
 
     async def _buffer_rows(self) -> None:
         if cursor := self._reading and self._reading():
-            await cursor._buffer_all()
+            await cursor._buffer_all(for_other=True)
         self._reading = None
 
     async def _prepare(self, sql: str) -> Statement | None:
-        statement = self._statements.get(sql)
+        statement = self._statements.take(sql)
         if not statement:
             encoded, finalize = sql_bytes(sql), lib.dqlitepy_statement_finalize
             result = await self._queue.request(
                 lib.dqlitepy_queue_session_prepare, self._open(), encoded, len(encoded), unwanted=finalize
             )
-            statement = self._statements.add(sql, result.handle, result.tail, len(encoded))
+            statement = prepared(sql, result.handle, result.tail, len(encoded))
+        if statement:
+            self._statements.keep(statement)  # at once, because tasks take turns
         return statement
 
     async def _begin_for(self, statement: Statement) -> None:
@@ -342,13 +379,13 @@ class Cursor(BaseCursor):
     def __init__(self, connection: Connection) -> None:
         super().__init__(connection)
         self.connection = connection
+        self._is_loading = False  # whether a request for more rows may be running
 
     def __await__(self) -> Generator[Any, None, Cursor]:
         return self.__aenter__().__await__()
 
     async def execute(self, sql: str, parameters: Parameters | None = ()) -> Cursor:
-        async with self.connection._turn():
-            await self._execute(sql, () if parameters is None else parameters)
+        await self.connection._in_turn(self._execute, sql, () if parameters is None else parameters)
         return self
 
     async def _execute(self, sql: str, parameters: Parameters) -> None:
@@ -360,18 +397,22 @@ class Cursor(BaseCursor):
             if statement.kind.counts:
                 result = await self.connection._queue.request(lib.dqlitepy_queue_statement_exec, statement.handle)
                 self._note_changes(statement, result.last_insert_id, result.rows_affected)
-            else:
+                return
+            try:
                 await self._query(statement)
+            except BaseException:
+                self._forget_result()
+                self._drop_rows()  # those of a change hold the write lock
+                raise
 
     async def _query(self, statement: Statement) -> None:
         queue = self.connection._queue
         self.connection._reading = weakref.ref(self)
         result = await queue.request(lib.dqlitepy_queue_statement_query, statement.handle, unwanted=queue.close_rows)
-        self._rows.value = result.handle
+        self._rows.value, self._closer, self._is_loading = result.handle, queue.closer_of(result.handle), False
         self._describe()
         if not self.description:
-            self._rows.value = 0
-            await queue.request(lib.dqlitepy_queue_rows_close, result.handle)
+            await queue.request(lib.dqlitepy_queue_rows_close, self._detach_rows())
         elif statement.kind.changes:
             await self._buffer_all()
             if self._failure:
@@ -382,22 +423,26 @@ class Cursor(BaseCursor):
 
     async def executemany(self, sql: str, sets: Iterable[Parameters]) -> Cursor:
         """Runs a statement for all sets of parameters in one call to the cluster: for all of them, or for none."""
-        async with self.connection._turn():
-            await self._reset()
-            if statement := await self.connection._prepare(sql):
-                batch = [statement.values(parameters) for parameters in sets]  # an iterator may reuse its row
-                await self.connection._begin_for(statement)
-                statement.add_batch(batch)
-                result = await self.connection._queue.request(lib.dqlitepy_queue_statement_exec_batch, statement.handle)
-                self.rowcount = result.rows_affected
+        await self.connection._in_turn(self._execute_many, sql, sets)
         return self
+
+    async def _execute_many(self, sql: str, sets: Iterable[Parameters]) -> None:
+        await self._reset()
+        if statement := await self.connection._prepare(sql):
+            batch = [statement.values(parameters) for parameters in sets]  # an iterator may reuse its row
+            await self.connection._begin_for(statement)
+            statement.add_batch(batch)
+            result = await self.connection._queue.request(lib.dqlitepy_queue_statement_exec_batch, statement.handle)
+            self.rowcount = result.rows_affected
 
     async def executescript(self, script: str) -> Cursor:
         """As executescript() of the connection."""
-        async with self.connection._turn():
-            await self._reset()
-            await self.connection._run(script)
+        await self.connection._in_turn(self._execute_script, script)
         return self
+
+    async def _execute_script(self, script: str) -> None:
+        await self._reset()
+        await self.connection._run(script)
 
     async def _reset(self) -> None:
         self._open()
@@ -442,15 +487,19 @@ class Cursor(BaseCursor):
             await self._fetch()
         self._has_row()
 
-    async def _fetch(self) -> None:
-        """Takes the next rows. A failure is raised when those rows are fetched, and not by whoever else needs the session."""
+    async def _fetch(self, *, for_other: bool = False) -> None:
+        """Takes the next rows. A failure is raised when those rows are fetched, and not by whoever else needs the session.
+
+        `for_other` means that this task only needs the session, so its cancellation must not end the statement.
+        """
         try:
-            code = self._take_page()
+            code = errors.MORE if self._is_loading else self._take_page()
             if code == errors.MORE:
-                await self.connection._queue.request(lib.dqlitepy_queue_rows_more, self._rows)
+                self._is_loading = True
+                await self.connection._queue.request(lib.dqlitepy_queue_rows_more, self._rows, runs_on=for_other)
+                self._is_loading = False
             elif code == errors.DONE:
-                rows, self._rows.value = self._rows.value, 0
-                check(lib.dqlitepy_rows_close(rows))
+                check(lib.dqlitepy_rows_close(self._detach_rows()))
         except Error as error:
             self._failure = error
             self._drop_rows()
@@ -459,23 +508,26 @@ class Cursor(BaseCursor):
         await self._buffer_all()
         return self._all_values()
 
-    async def _buffer_all(self) -> None:
+    async def _buffer_all(self, *, for_other: bool = False) -> None:
         while self._rows.value:
-            await self._fetch()
+            await self._fetch(for_other=for_other)
+
+    def _detach_rows(self) -> int:
+        """Returns the handle of the rows, which the caller has to close."""
+        if self._closer:
+            self._closer.disarm()
+        rows, self._rows.value = self._rows.value, 0
+        return rows
 
     def _drop_rows(self) -> None:
-        rows, self._rows.value = self._rows.value, 0
-        if rows:
-            self.connection._queue.close_rows(rows)
+        self._rows.value = 0
+        if self._closer:
+            self._closer()
 
     async def close(self) -> None:
         self._closed = True
         self._fetched.clear()
         self._drop_rows()
-
-    def __del__(self) -> None:
-        if getattr(self, "_rows", None):
-            self._drop_rows()
 
     async def __aenter__(self) -> Cursor:
         return self

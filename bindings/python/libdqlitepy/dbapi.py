@@ -5,33 +5,28 @@ from __future__ import annotations
 import datetime
 import math
 import os
-import threading
 import time
-import weakref
 from collections.abc import Callable, Iterable
-from ctypes import byref, c_uint64
 from typing import TypeVar
 
 from libdqlitepy._base import (
     COUNT_ORPHANS,
     FOREIGN_KEYS_OFF,
-    FOREIGN_KEYS_ON,
-    MODES,
     TYPE_CODE,
     AnyNode,
-    BaseConnection,
     Options,
     check_wait,
     orphans_error,
     parse_mode,
 )
-from libdqlitepy._cursor import Cursor, release_rows
-from libdqlitepy._library import Handle, Progress, check, lib, text, text_from
+from libdqlitepy._blocking import BlockingConnection
+from libdqlitepy._cursor import Cursor
+from libdqlitepy._library import Progress, check, lib, text, text_from
 from libdqlitepy._repeat import Repeats
 from libdqlitepy._row import Row
-from libdqlitepy._statement import Parameters, Statement, sql_bytes
+from libdqlitepy._statement import Parameters, sql_bytes
 from libdqlitepy._values import PARSE_COLNAMES, PARSE_DECLTYPES, register_adapter
-from libdqlitepy._waiting import Request, interruptible
+from libdqlitepy._waiting import Request, interruptible, with_progress
 from libdqlitepy.errors import (
     DatabaseError,
     DataError,
@@ -171,35 +166,23 @@ def connect(
 
 T = TypeVar("T")
 
-_connections: weakref.WeakSet[Connection] = weakref.WeakSet()
 
-
-def _renew_locks() -> None:
-    """Lets a forked child get the library's error, instead of waiting for a lock that a thread of its parent holds."""
-    for connection in _connections:
-        connection._lock = threading.RLock()
-
-
-os.register_at_fork(after_in_child=_renew_locks)
-
-
-class Connection(BaseConnection):
+class Connection(BlockingConnection):
     """A session with a database. Threads that share it wait for each other."""
 
     def __init__(self, session: int, options: Options) -> None:
         super().__init__(session, options)
         self._was_interrupted = False
-        self._lock = threading.RLock()
-        self._reading: tuple[weakref.ref[Cursor], Handle] | None = None  # rows that keep the session from doing anything else
         self._waits: set[Request] = set()
-        _connections.add(self)
 
     @property
     def leader(self) -> str:
         """The address of the node that runs the statements."""
-        with self._lock:
-            self._buffer_rows()
-            return text_from(lib.dqlitepy_session_leader, self._open())
+        return self._locked(self._leader)
+
+    def _leader(self) -> str:
+        self._buffer_rows()
+        return text_from(lib.dqlitepy_session_leader, self._open())
 
     def cursor(self) -> Cursor:
         self._open()
@@ -215,54 +198,47 @@ class Connection(BaseConnection):
         """Runs all statements of a text. Each is committed by itself, unless a transaction is open or the text begins one."""
         return self.cursor().executescript(script)
 
-    def _run(self, sql: str) -> None:
-        encoded = sql_bytes(sql)
-        check(lib.dqlitepy_session_exec(self._open(), encoded, len(encoded), None, None))
-
     def begin(self, mode: str = "DEFERRED", *, foreign_keys: bool = True) -> None:
         """Begins a transaction: DEFERRED, IMMEDIATE, EXCLUSIVE or READ ONLY.
 
         Without `foreign_keys` tables can be rebuilt: dropping one leaves the rows that refer to it alone. What refers to
         nothing is looked for at commit(), which refuses (IntegrityError) if there is more of it than at the begin.
         """
-        number = MODES[parse_mode(mode)]
-        with self._lock:
-            self._make_ready()
-            if foreign_keys:
-                check(lib.dqlitepy_session_begin(self._open(), number))
-                return
+        self._locked(self._run if foreign_keys else self._begin_without_foreign_keys, f"BEGIN {parse_mode(mode)}")
+
+    def _begin_without_foreign_keys(self, begin: str) -> None:
+        while True:
+            guard = self._ready(self._open())
             if self.in_transaction:
                 raise ProgrammingError("foreign keys cannot be switched off inside a transaction")
             self._orphans = 0
             try:
-                self._run(FOREIGN_KEYS_OFF)
-                check(lib.dqlitepy_session_begin(self._open(), number))
-                self._orphans = self._count_orphans()
+                if self._try_sql(guard, FOREIGN_KEYS_OFF) and self._try_sql(guard, begin):
+                    self._orphans = self._count_orphans()
+                    return
             except BaseException:
                 self.rollback()
                 raise
 
     def _count_orphans(self) -> int:
-        return int(self.execute(COUNT_ORPHANS)._all_rows()[0][0])
+        cursor = self.execute(COUNT_ORPHANS)
+        return int(cursor._use(cursor._all_rows)[0][0])
 
     def commit(self) -> None:
         """Commits the transaction, if one is open."""
-        with self._lock:
-            if not self.in_transaction:
-                return
-            self._buffer_rows()
-            if self._orphans is not None and (orphans := self._count_orphans()) > self._orphans:
-                raise orphans_error(orphans - self._orphans)
-            check(lib.dqlitepy_session_commit(self._open()))
+        self._locked(self._commit)
+
+    def _commit(self) -> None:
+        before = self._orphans
+        if before is not None and self.in_transaction and (orphans := self._count_orphans()) > before:
+            raise orphans_error(orphans - before)
+        self._end_transaction(lib.dqlitepy_session_commit)
 
     _commit_for_autocommit = commit
 
     def rollback(self) -> None:
         """Rolls the transaction back, if one is open."""
-        with self._lock:
-            if self.in_transaction:
-                self._buffer_rows()
-                check(lib.dqlitepy_session_rollback(self._open()))
+        self._locked(self._end_transaction, lib.dqlitepy_session_rollback)
 
     def run_transaction(self, function: Callable[[Connection], T], *, timeout: float = 30) -> T:
         """Runs function(connection) in a transaction that begins IMMEDIATE, commits, and returns the function's result.
@@ -270,17 +246,24 @@ class Connection(BaseConnection):
         If the transaction is lost with its leader, the function runs again, for `timeout` seconds and ten times at most. So it
         must not commit, and must have no other effects that may not happen twice. Any other exception rolls back and is raised.
         """
-        with self._lock:
-            repeats = Repeats(timeout, in_transaction=self.in_transaction)
-            self._was_interrupted = False
-            while True:
-                try:
-                    with self:
-                        self.begin("IMMEDIATE")
-                        return function(self)
-                except TransactionLostError:
-                    if self._was_interrupted or not repeats.allows_another():
-                        raise
+        return self._locked(lambda: self._repeat_transaction(function, timeout))
+
+    def _repeat_transaction(self, function: Callable[[Connection], T], timeout: float) -> T:
+        self._send_early()
+        repeats = Repeats(timeout, in_transaction=self.in_transaction)
+        self._was_interrupted = False
+        while True:
+            try:
+                with self:
+                    self._ensure_transaction("IMMEDIATE")
+                    return function(self)
+            except TransactionLostError:
+                if self._was_interrupted or not repeats.allows_another():
+                    raise
+            except BaseException:
+                if self._session:
+                    self.rollback()  # a signal handler may have raised before __exit__ began
+                raise
 
     def database_version(self) -> int:
         """Returns a number that grows with every change of the database, for wait_for_change."""
@@ -346,28 +329,20 @@ class Connection(BaseConnection):
         self._copy(lib.dqlitepy_session_load_script, progress, sql, len(sql))
 
     def _copy(self, function: Callable[..., int], progress: Report | None, *arguments: object) -> None:
-        raised: list[BaseException] = []
+        def stop() -> None:
+            lib.dqlitepy_session_interrupt(self._session)
 
-        def report(_data: int | None, done: int, total: int) -> bool:
-            try:
-                return bool(progress and progress(done, total))
-            except BaseException as error:  # C has no exceptions
-                raised.append(error)
-                return True
+        def call(report: object) -> int:
+            return function(self._open(), *arguments, report, None)
 
-        def call() -> None:
-            code = function(session, *arguments, Progress(report) if progress else Progress(), None)
-            if raised:
-                raise raised[0]
-            check(code)
-
-        with self._lock:
-            self._make_ready()
-            session = self._open()
+        def copy() -> None:
+            self._ready(self._open())
             if progress:
-                call()  # the function expects the caller's thread, and lets signal handlers run
+                with_progress(call, progress, stop)  # the function expects the caller's thread, and lets signal handlers run
             else:
-                interruptible(call, lambda: lib.dqlitepy_session_interrupt(session))
+                interruptible(lambda: check(call(Progress())), stop)
+
+        self._locked(copy)
 
     def close(self) -> None:
         """Closes the connection; an open transaction is rolled back. Calls of other threads on it end.
@@ -375,50 +350,19 @@ class Connection(BaseConnection):
         A second call is an error, as PEP 249 has it for anything that is done with a closed connection.
         """
         self._open()
-        self._session = 0
-        self._end_waits()
-        self._statements.clear()
-        self._close_session()
+        self._close(self._end_waits)
 
     def __enter__(self) -> Connection:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         """Commits; rolls back after an exception, also one of the commit. The connection stays open, as in sqlite3."""
-        if kind is not None:
-            self.rollback()
-            return
         try:
-            self.commit()
+            if kind is None:
+                self.commit()
+            else:
+                self.rollback()
         except BaseException:
             if self._session:
                 self.rollback()
             raise
-
-    def _make_ready(self) -> None:
-        """Prepares the session for the next statement."""
-        self._buffer_rows()
-        if self._lacks_foreign_keys():
-            self._run(FOREIGN_KEYS_ON)
-            self._orphans = None
-
-    def _buffer_rows(self) -> None:
-        """Reads the rest of a cursor's rows, so that the session can do something else."""
-        if self._reading:
-            reference, rows = self._reading
-            if cursor := reference():
-                cursor._buffer_all()
-            release_rows(rows)
-            self._reading = None
-
-    def _prepare(self, sql: str) -> Statement | None:
-        statement = self._statements.get(sql)
-        if not statement:
-            encoded, handle, tail = sql_bytes(sql), Handle(), c_uint64()
-            check(lib.dqlitepy_session_prepare(self._open(), encoded, len(encoded), byref(handle), byref(tail)))
-            statement = self._statements.add(sql, handle.value, tail.value, len(encoded))
-        return statement
-
-    def _begin_for(self, statement: Statement) -> None:
-        if mode := self._mode_for(statement):
-            check(lib.dqlitepy_session_begin(self._open(), MODES[mode]))

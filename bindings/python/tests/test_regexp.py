@@ -64,7 +64,7 @@ def test_a_long_search_ends_with_its_call(node, database, connection, pattern):
     text = "é" + "".join(random.Random(1).choices("ab", k=100_000)) * 20  # takes minutes
     slow, insert = db.connect(node, database, autocommit=True), "INSERT INTO t SELECT ? REGEXP ?"
     # The short limit is for the search alone: on a busy machine it could also end connecting or preparing.
-    slow._prepare(insert)
+    slow._statements.keep(slow._prepare(insert))
     assert db._lib.dqlitepy_session_set_timeout(slow._session, 2000) == 0
     with pytest.raises(db.OutcomeUnknownError):
         slow.execute(insert, [text, pattern])

@@ -1,0 +1,184 @@
+"""Orders the calls on a blocking connection: those of several threads, and those that begin inside another one.
+
+Python can run a finalizer or a signal handler between any two bytecodes. It may use the connection, and it may raise.
+
+* A nested call cannot wait for the outer one. It runs at once, and may undo what that has arranged: it can end the transaction,
+  or leave rows open. So a call first copies its handle into a *guard*, then arranges the session, and passes the guard to the
+  library. A nested call sets the guard to 0. The library refuses that without doing anything, and the outer call starts again.
+* An exception can arrive inside `finally`. So what must be released is released in two `finally` blocks around each other.
+"""
+
+from __future__ import annotations
+
+import threading
+import weakref
+from collections.abc import Callable
+from ctypes import byref, c_int64, c_uint64
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from libdqlitepy._base import FOREIGN_KEYS_ON, BaseConnection, Options
+from libdqlitepy._calls import choose_calls
+from libdqlitepy._library import Handle, check, lib
+from libdqlitepy._statement import Statement, prepared, sql_bytes
+from libdqlitepy._values import Stored
+from libdqlitepy.errors import NOTFOUND, TIMEOUT, Error, OperationalError, from_code
+
+if TYPE_CHECKING:
+    from libdqlitepy._cursor import Cursor
+
+T = TypeVar("T")
+
+
+def has_run(guard: Handle, code: int) -> bool:
+    """Returns False if a nested call has kept a function of the library from running. Raises the function's own error."""
+    if code == NOTFOUND and not guard.value:
+        return False
+    check(code)
+    return True
+
+
+class Batch:
+    """The state of one executemany."""
+
+    def __init__(self, statement: Statement) -> None:
+        self.statement = statement
+        self.unsent: list[list[Stored]] = []
+        self.rowcount, self.has_run = 0, False
+        self.failure: Error | None = None  # of rows that a nested call has sent
+
+
+class BlockingConnection(BaseConnection):
+    """What the blocking connection and its cursors use to reach the session."""
+
+    def __init__(self, session: int, options: Options) -> None:
+        super().__init__(session, options)
+        self._calls = choose_calls()
+        self._lock: Any = threading.RLock()  # every kind has _is_owned, for threading.Condition
+        self._guard = Handle()
+        self._readers: dict[int, tuple[weakref.ref[Cursor], Handle]] = {}  # rows that may occupy the session, by their id()
+        self._batch: Batch | None = None  # of an executemany that is reading its iterator
+
+    def _locked(self, call: Callable[..., T], *arguments: object) -> T:
+        """Makes a call while other threads wait."""
+        lock = self._lock
+        if lock._is_owned():
+            self._guard.value = 0
+            self._calls.catch_up(self._session)
+            return call(*arguments)
+        try:
+            try:
+                if not lock.acquire(False):
+                    self._wait_for_lock()
+                return call(*arguments)
+            finally:
+                if lock._is_owned():
+                    lock.release()
+        finally:
+            if lock._is_owned():
+                lock.release()
+
+    def _wait_for_lock(self) -> None:
+        if self._is_inherited:
+            # Its owner is a thread of the parent. The library will refuse the call.
+            return
+        # The owner may be waiting for this thread, for example for the lock of a log handler.
+        if not self._lock.acquire(timeout=self._timeout):
+            raise from_code(
+                TIMEOUT,
+                0,
+                f"another thread kept the connection busy for {self._timeout:g} s; nothing was changed. "
+                "Give each thread and each log handler a connection of its own",
+            )
+
+    def _ready(self, handle: int) -> Handle:
+        """Prepares the session for the next statement. Returns the guard for `handle`."""
+        if self._batch:
+            self._send_early()
+        guard = self._guard = Handle(handle)
+        if self._readers:
+            self._buffer_rows()
+        if self._orphans is not None and self._lacks_foreign_keys() and self._try_sql(Handle(self._open()), FOREIGN_KEYS_ON):
+            self._orphans = None
+        return guard
+
+    def _buffer_rows(self) -> None:
+        """Reads the rest of the cursors' rows, so that the session can do something else."""
+        for reference, rows in self._readers.copy().values():
+            if not rows.value:
+                continue
+            if (cursor := reference()) is None:
+                lib.dqlitepy_rows_close(rows)  # the collector may not have reached them yet
+                self._readers.pop(id(rows), None)
+            elif not cursor._is_in_use:
+                cursor._use(cursor._buffer_all)
+            elif hasattr(lib, "dqlitepy_rows_buffer"):
+                # The outer call may hold pointers into the rows. It gets a failure when it reads on.
+                lib.dqlitepy_rows_buffer(rows)
+
+    def _try_sql(self, guard: Handle, sql: str) -> bool:
+        encoded = sql_bytes(sql)
+        return has_run(guard, self._calls.script(guard, encoded, len(encoded), None, None))
+
+    def _run(self, sql: str) -> None:
+        while not self._try_sql(self._ready(self._open()), sql):
+            pass
+
+    def _ensure_transaction(self, mode: str) -> None:
+        while True:
+            guard = self._ready(self._open())
+            if self.in_transaction or self._try_sql(guard, f"BEGIN {mode}"):
+                return
+
+    def _end_transaction(self, function: Callable[[Handle], int]) -> None:
+        if self._batch:
+            self._send_early()
+        while True:
+            guard = self._guard = Handle(self._open())
+            if not self.in_transaction:
+                return
+            if self._readers:
+                self._buffer_rows()
+            if has_run(guard, function(guard)):
+                return
+
+    def _prepare(self, sql: str) -> Statement | None:
+        encoded, handle, tail = sql_bytes(sql), Handle(), c_uint64()
+        while True:
+            guard = self._ready(self._open())
+            if has_run(guard, lib.dqlitepy_session_prepare(guard, encoded, len(encoded), byref(handle), byref(tail))):
+                return prepared(sql, handle.value, tail.value, len(encoded))
+
+    def _run_statement(self, statement: Statement, function: Callable[..., int], *outputs: object) -> None:
+        """Runs a bound statement, in a transaction if it needs one."""
+        while True:
+            guard = self._ready(statement.handle)
+            if statement.kind.begins and (mode := self._mode_for(statement)):
+                self._ensure_transaction(mode)
+            elif not (code := function(guard, *outputs)) or has_run(guard, code):
+                return
+
+    def _send(self, batch: Batch) -> None:
+        if batch.failure:
+            raise batch.failure
+        if batch.has_run and not batch.unsent:
+            return  # it would begin a transaction for nothing
+        count, batch.has_run = c_int64(), True
+        try:
+            batch.statement.add_batch(batch.unsent)
+            batch.unsent.clear()
+            self._run_statement(batch.statement, self._calls.batch, count)
+        finally:
+            lib.dqlitepy_statement_reset(batch.statement.handle)
+        batch.rowcount += count.value
+
+    def _send_early(self) -> None:
+        """Sends the rows that the iterator of an executemany has given so far, because a nested call must come after them."""
+        batch, self._batch = self._batch, None
+        if batch and batch.unsent:
+            try:
+                self._send(batch)
+            except BaseException as error:  # the iterator may catch it
+                batch.failure = error if isinstance(error, Error) else OperationalError("executemany was interrupted")
+                batch.unsent.clear()
+                raise
+        self._batch = batch
