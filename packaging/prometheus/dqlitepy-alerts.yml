@@ -182,3 +182,11 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot replicate a file"
           remedy: Its log and dqlitepy status name the file.
+
+      - alert: DqlitepyFilesUnsafe
+        expr: dqlitepy_files_unsafe > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "A successor of {{ $labels.instance }} may get damaged files"
+          remedy: dqlitepy status names them. Add --mount, or leave them out with --except.

@@ -24,7 +24,12 @@ NODE = 'job="d",instance="a:9090",id="1",address="a:9001"'
 PROCESS = 'job="d",instance="a:9090"'
 MEMBER = f'{NODE},member_id="2",member_address="b:9001"'
 # Only `run` has these. tests/run checks their names.
-OF_RUN = {"program_active": (PROCESS, 1), "program_restarts_total": (PROCESS, 5), "files_failing": (PROCESS, 0)}
+OF_RUN = {
+    "program_active": (PROCESS, 1),
+    "program_restarts_total": (PROCESS, 5),
+    "files_failing": (PROCESS, 0),
+    "files_unsafe": (PROCESS, 0),
+}
 # The metrics of a healthy leader. A value is a constant, or a series in promtool's notation with one sample a minute.
 HEALTHY: dict[str, tuple[str, Any]] = {
     "node_up": (NODE, 1),
@@ -90,6 +95,7 @@ CASES: list[tuple[dict[str, Any], str | None]] = [
     ({"program_active": "1x19 0"}, None),
     ({"program_restarts_total": "0+1x20"}, "ProgramRestarts"),
     ({"files_failing": 1}, "FilesFail"),
+    ({"files_unsafe": 2}, "FilesUnsafe"),
 ]
 
 

@@ -46,6 +46,9 @@ pub struct Program {
     /// Which file of `--files` cannot be stored, and why.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file_problem: Option<String>,
+    /// A sentence for each file that cannot be copied safely without `--mount`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unsafe_files: Vec<String>,
 }
 
 #[derive(Clone, Serialize)]
@@ -242,6 +245,7 @@ impl Leases {
             restarts: restarts.unwrap_or_else(|| hosts.iter().map(|host| host.restarts).sum()),
             hosts,
             file_problem: None,
+            unsafe_files: Vec::new(),
         }))
     }
 

@@ -24,7 +24,7 @@ pub struct Status {
     /// Show it anew every so many seconds
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "2")]
     watch: Option<u32>,
-    /// Exit with 1 if a member is unreachable, lags, is in doubt, belongs to another cluster, has damaged or differing data, or a full or failing disk; or if the program of `run` works on no host
+    /// Exit with 1 if a member is unreachable, lags, is in doubt, belongs to another cluster, has damaged or differing data, or a full or failing disk; or if the program of `run` works on no host, or has files that need --mount
     #[arg(long, conflicts_with = "watch")]
     check: bool,
 }
@@ -142,6 +142,10 @@ fn show(found: &Report, as_json: bool) -> Result<()> {
     lines.extend(program.iter().map(|program| format!("Program: {}", program.describe())));
     let file_problem = program.as_ref().and_then(|program| program.file_problem.as_ref());
     lines.extend(file_problem.map(|problem| format!("The program's commits fail: {problem}")));
+    if let Some(program) = program.as_ref().filter(|it| !it.unsafe_files.is_empty()) {
+        lines.extend(program.unsafe_files.clone());
+        lines.push(format!("What to do: {}", dqlitepy_files::UNSAFE_REMEDY));
+    }
     lines.extend(cluster_id.iter().map(|id| format!("Cluster id: {id}")));
     lines.extend(problem.iter().map(|problem| format!("No leader: {problem}")));
     lines.iter().for_each(|line| warn(line));

@@ -174,10 +174,13 @@ impl Survey {
                 .find(|it| it.name == dqlitepy_files::DATABASE)?;
             let session = open(&leader.address).ok()?;
             session.set_timeout(connect::milliseconds(PATIENCE_MS)).ok()?;
-            dqlitepy_files::problem(&session).ok()?
+            Some((
+                dqlitepy_files::problem(&session).ok()?,
+                dqlitepy_files::unsafe_files(&session).unwrap_or_default(),
+            ))
         };
         if let Some(program) = &mut self.program {
-            program.file_problem = read();
+            (program.file_problem, program.unsafe_files) = read().unwrap_or_default();
         }
     }
 

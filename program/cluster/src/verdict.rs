@@ -114,6 +114,7 @@ impl Verdict {
     pub fn of(Survey { members, program, .. }: &Survey) -> Self {
         let mut faults = faults(members);
         faults.extend(program.as_ref().and_then(Program::fault));
+        faults.extend(program.iter().flat_map(|it| it.unsafe_files.clone()));
         if program.as_ref().is_some_and(|it| it.one_instance) {
             faults.extend(members.iter().filter_map(ignored_lease));
         }

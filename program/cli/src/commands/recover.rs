@@ -447,7 +447,7 @@ fn copy_owner(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Copies a data directory. The copy gets its name when it is complete.
 fn copy(from: &Path, to: &Path) -> Result<()> {
-    let unfinished = to.with_extension("part");
+    let unfinished = dqlitepy_folder::with_suffix(to, ".part");
     let copied = copy_files(from, &unfinished).and_then(|()| fs::rename(&unfinished, to));
     copied.map_err(|error| {
         let _ = fs::remove_dir_all(&unfinished);
@@ -471,10 +471,13 @@ fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
         let target = to.join(file.file_name());
         fs::copy(file.path(), &target)?;
         fs::File::open(&target)?.sync_all()?;
+        // The target of a link may be a file that the directory's owner must not read.
+        copy_owner(&fs::canonicalize(file.path())?, &target)?;
         done += size(&file);
         if !bar.update(done, total) {
             return Err(io::ErrorKind::Interrupted.into());
         }
     }
+    copy_owner(from, to)?;
     fs::File::open(to)?.sync_all()
 }

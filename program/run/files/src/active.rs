@@ -12,6 +12,7 @@ use dqlitepy_base::failure::{Cause, Failure};
 use dqlitepy_folder::Event;
 
 use crate::entry::Known;
+use crate::hazards::Hazards;
 use crate::kinds::is_sqlite;
 use crate::replica::{Fault, Replica};
 use crate::round::Round;
@@ -46,6 +47,7 @@ pub(crate) struct Active<'a> {
     logged: Option<String>,
     recorded: Option<String>,
     audited: PathBuf,
+    hazards: Hazards,
     /// The rename that is on record.
     moving: Option<[String; 2]>,
 }
@@ -63,6 +65,7 @@ impl<'a> Active<'a> {
             logged: None,
             recorded: None,
             audited: PathBuf::new(),
+            hazards: Hazards::default(),
             moving: None,
         }
     }
@@ -95,6 +98,7 @@ impl<'a> Active<'a> {
             }
         }
         gate.set_open(false);
+        gate.unsafe_files.store(0, Ordering::SeqCst);
         self.hurry();
         self.retry_unreadable();
         self.replica.host.report(Event::MustStop);
@@ -117,6 +121,7 @@ impl<'a> Active<'a> {
         if self.refusal.is_none() {
             if is_awaited || is_tick {
                 self.retry_unreadable();
+                self.hazards.look(self.replica, is_awaited);
             }
             let paths = std::mem::take(&mut self.replica.watcher.changed);
             self.store(paths, None);
@@ -128,7 +133,7 @@ impl<'a> Active<'a> {
             }
         }
         let problem = self.problem();
-        if problem.is_none() && self.replica.watcher.changed.is_empty() {
+        if problem.is_none() && self.replica.watcher.changed.is_empty() && self.hazards.are_absent(self.replica) {
             gate.lower();
         }
         if self.replica.proceed().is_ok() && !gate.is_superseded.load(Ordering::SeqCst) {
@@ -233,6 +238,7 @@ impl<'a> Active<'a> {
         if self.refusal.is_some() {
             return;
         }
+        self.hazards.report(self.replica, &mut self.writer);
         self.audit(AUDITED[0]);
         self.resting.retain(|_, until| *until > Instant::now());
         let mut small = Paths::new();

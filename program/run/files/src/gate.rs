@@ -5,7 +5,7 @@
 
 use std::io::{self, PipeReader, PipeWriter, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -13,8 +13,13 @@ use dqlitepy_folder::{Barrier, lock};
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 use rustix::fs::inotify::{self, CreateFlags};
 
+use crate::volumes::Volumes;
+
 pub(crate) struct Gate {
     pub(crate) inotify: OwnedFd,
+    pub(crate) volumes: Volumes,
+    /// How many files the active host cannot copy safely.
+    pub(crate) unsafe_files: AtomicUsize,
     /// Holds one byte while it is raised. A pipe also tells the program's processes when `run` has died.
     flag: (PipeReader, PipeWriter),
     alarm: OwnedFd,
@@ -45,8 +50,11 @@ struct State {
 
 impl Gate {
     pub(crate) fn new() -> io::Result<Self> {
+        let inotify = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
         let gate = Self {
-            inotify: inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?,
+            volumes: Volumes::new(&inotify)?,
+            unsafe_files: AtomicUsize::new(0),
+            inotify,
             flag: io::pipe()?,
             alarm: eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?,
             state: Mutex::default(),
@@ -121,7 +129,7 @@ impl Gate {
 
     /// Waits for `wake`, and if `watches` also for an event.
     pub(crate) fn sleep(&self, longest: Duration, watches: bool) {
-        let mut sources = [&self.alarm, &self.inotify].map(|it| PollFd::new(it, PollFlags::IN));
+        let mut sources = [&self.alarm, &self.volumes.signals[1].0].map(|it| PollFd::new(it, PollFlags::IN));
         let _ = poll(
             &mut sources[..=usize::from(watches)],
             Timespec::try_from(longest).ok().as_ref(),
@@ -149,6 +157,10 @@ impl Gate {
 
 impl Barrier for Gate {
     fn wait(&self) -> Result<(), String> {
+        if *self.volumes.has_changed() {
+            self.raise();
+            return self.queue();
+        }
         let is_clear = rustix::io::ioctl_fionread(&self.inotify) == Ok(0) && !lock(&self.state).is_raised;
         if is_clear { Ok(()) } else { self.queue() }
     }
@@ -159,7 +171,7 @@ impl Barrier for Gate {
     }
 
     fn signals(&self) -> [BorrowedFd<'_>; 2] {
-        [self.inotify.as_fd(), self.flag.0.as_fd()]
+        [self.volumes.signals[0].0.as_fd(), self.flag.0.as_fd()]
     }
 
     fn is_awaited(&self) -> bool {

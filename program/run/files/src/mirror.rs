@@ -166,6 +166,7 @@ pub(crate) fn reconcile(replica: &mut Replica, writer: i64) -> Result<()> {
     let earlier = Patterns::new("--files", &replica.selection.root, &replica.index.files);
     let earlier = earlier.unwrap_or_else(|_| replica.selection.files.clone());
     let (was_last, boot) = (replica.index.writer == writer, boot_time());
+    replica.watcher.rescan();
     let paths = sift(replica);
     // They stay listed until the next look finds them in order, also after a failure.
     replica.watcher.changed.clone_from(&paths);

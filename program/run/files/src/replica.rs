@@ -21,6 +21,7 @@ use crate::kinds::{accompanies_database, is_placeholder, is_sqlite};
 use crate::selection::{Selection, is_wanted};
 use crate::store::{self, DATABASE, FORMAT, State};
 use crate::tree::{Directory, Place};
+use crate::volumes::mount_points;
 use crate::watcher::{Look, Paths, Watcher, mark};
 
 /// Why the work on one path has failed.
@@ -92,7 +93,7 @@ impl Replica {
             root: Directory(root),
             root_path: rule.root.clone(),
             gate,
-            selection,
+            selection: selection.reaching(rule),
             is_complete: false,
         })
     }
@@ -153,7 +154,32 @@ impl Replica {
 
     pub(crate) fn drain(&mut self) -> Vec<PathBuf> {
         let names_of = |inode| self.index.names_of(inode).map(|path| path.to_path_buf()).collect();
-        self.watcher.drain(&self.selection, &names_of)
+        let vacated = self.watcher.drain(&self.selection, &names_of);
+        if std::mem::take(&mut *self.gate.volumes.has_changed()) {
+            self.watch_volumes();
+        }
+        vacated
+    }
+
+    /// Examines what is at the present and the former mount points. The files that a volume hides or takes along stay stored.
+    fn watch_volumes(&mut self) {
+        let is_file = |path: &Path| matches!(self.root.find(path), Ok(Some((_, found))) if found.is_file());
+        let points = mount_points(&self.selection.root).into_iter();
+        let points = points
+            .filter(|path| !self.selection.excludes(path))
+            .map(|path| (is_file(&path), path));
+        let former = std::mem::replace(&mut self.watcher.mount_points, points.collect());
+        let all = former.iter().chain(&self.watcher.mount_points);
+        let mut paths: Paths = all.map(|(_, path)| (path.clone(), Look::Tree)).collect();
+        for (path, _) in self.expand(&mut paths) {
+            mark(&mut self.watcher.changed, path, Look::Tree);
+        }
+        for path in paths
+            .into_keys()
+            .filter(|path| !matches!(self.root.find(path), Ok(None)))
+        {
+            mark(&mut self.watcher.changed, path, Look::Times);
+        }
     }
 
     /// A stored path stays replicated if the patterns of `--files` change, so that no host gets an outdated copy.
@@ -207,7 +233,9 @@ impl Replica {
         let is_known = || self.index.get(path).is_some_and(|known| known.is_unchanged(found));
         found.is_dir()
             || (found.is_symlink() && !self.selection.leads_to_private(path))
-            || (found.is_file() && (is_known() || !self.belongs_to_database(path, place, found)))
+            || (found.is_file()
+                && !self.selection.belongs_to_node(path)
+                && (is_known() || !self.belongs_to_database(path, place, found)))
     }
 
     pub(crate) fn belongs_to_database(&self, path: &Path, place: &Place, found: &Metadata) -> bool {

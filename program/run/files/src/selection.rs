@@ -4,10 +4,11 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use dqlitepy_base::failure::{Failure, Result};
-use dqlitepy_folder::Patterns;
 use dqlitepy_folder::protocol::DEFAULT_DIRECTORY;
+use dqlitepy_folder::{Patterns, Rule};
 
 use crate::kinds::holds_process_id;
+use crate::node_files::{LOCK, is_in_named_copy, is_node_file};
 use crate::tree::Directory;
 
 pub struct Selection {
@@ -16,6 +17,8 @@ pub struct Selection {
     pub(crate) except: Patterns,
     /// The data directory, stores and secrets, as far as they are in the folder.
     private: Vec<PathBuf>,
+    /// Lead to the folder and to the data directory, beneath any mount over them.
+    beneath: Option<[PathBuf; 2]>,
 }
 
 impl Selection {
@@ -44,7 +47,25 @@ impl Selection {
             files,
             except: Patterns::new("--except", root, except)?,
             private,
+            beneath: None,
         })
+    }
+
+    /// From now on, it also recognizes data directories by their content.
+    pub(crate) fn reaching(mut self, rule: &Rule) -> Self {
+        self.beneath = Some([rule.root.clone(), rule.directory.clone()]);
+        self
+    }
+
+    fn is_node_file(&self, path: &Path) -> bool {
+        self.beneath
+            .as_ref()
+            .is_some_and(|[root, own]| is_node_file(&root.join(path), own))
+    }
+
+    /// Returns true for a file that is neither stored nor removed, even if it was stored before its directory was recognized.
+    pub(crate) fn belongs_to_node(&self, path: &Path) -> bool {
+        path.ends_with(LOCK) || self.is_node_file(path)
     }
 
     /// Returns true if the folder itself is a backup store.
@@ -62,6 +83,8 @@ impl Selection {
         path.as_os_str().as_bytes().split(|byte| *byte == b'/').any(is_reserved)
             || self.private.iter().any(|private| path.starts_with(private))
             || self.except.matches(path)
+            || is_in_named_copy(path)
+            || self.is_node_file(path)
     }
 
     pub(crate) fn leads_to_private(&self, path: &Path) -> bool {

@@ -16,6 +16,7 @@ use crate::first_start::FirstStart;
 use crate::gate::Gate;
 use crate::kinds::{accompanies_database, is_placeholder, is_sqlite};
 use crate::mirror::{catch_up, follow, reconcile};
+use crate::node_files;
 use crate::replica::{Replica, open_session};
 use crate::selection::{Selection, is_wanted};
 use crate::store;
@@ -78,6 +79,7 @@ impl Files {
         replica.state()?;
         let (mut writer, before) = Writer::claim(open_session(&replica.node)?, &self.gate, &replica.host, fence)?;
         complete_rename(replica, &mut writer)?;
+        forget_node_files(replica, &mut writer)?;
         catch_up(replica)?;
         reconcile(replica, before.writer)?;
         replica.index.writer = writer.state.writer;
@@ -111,6 +113,11 @@ impl Files {
     /// Returns which file this host cannot store or write, and why.
     pub fn problem(&self) -> Option<String> {
         self.gate.problem()
+    }
+
+    /// Returns how many files this host cannot copy safely.
+    pub fn count_unsafe(&self) -> usize {
+        self.gate.unsafe_files.load(Ordering::SeqCst)
     }
 
     fn work(&self, interrupt: InterruptHandle, body: impl FnOnce(&mut Replica) + Send + 'static) -> Result<()> {
@@ -170,6 +177,21 @@ fn complete_rename(replica: &Replica, writer: &mut Writer) -> Result<()> {
         }
         store::set_moving(session, None)
     })
+}
+
+/// Takes the copies of data directories out of the stored files. The hosts keep theirs.
+fn forget_node_files(replica: &mut Replica, writer: &mut Writer) -> Result<()> {
+    let paths = node_files::stored(&writer.session)?;
+    if let Some(first) = paths.first() {
+        writer.write(&|session| node_files::forget(session, &paths))?;
+        paths.iter().for_each(|path| replica.index.set(path, None));
+        log::warn!(
+            "{} belongs to a copy of a data directory, and is no longer replicated. Readers of the cluster and of its backups \
+             could get the keys in it. What to do: rotate the secret, and delete the copy on the hosts that do not need it",
+            replica.display(first)
+        );
+    }
+    Ok(())
 }
 
 /// Forgets the paths that are left out now, so that their files stay as they are.

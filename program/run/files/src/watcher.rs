@@ -12,8 +12,9 @@ use std::time::{Duration, Instant};
 use rustix::fs::inotify::{self, ReadFlags, WatchFlags};
 
 use crate::gate::Gate;
+use crate::node_files::LOCK;
 use crate::selection::Selection;
-use crate::tree::Directory;
+use crate::tree::{Directory, parent};
 
 /// So long after its creation, commits also wait for a file that is still open. Some programs close an upload after the commit.
 const YOUTH: Duration = Duration::from_secs(2);
@@ -43,6 +44,13 @@ pub(crate) struct Watcher {
     pub(crate) changed: Paths,
     /// Files that were written, and not closed since.
     pub(crate) open: BTreeSet<PathBuf>,
+    /// The same files, also after they were stored, each with whether it was written since `hazards` has looked at it.
+    pub(crate) written: BTreeMap<PathBuf, bool>,
+    /// Each with whether it is a file, whose events the kernel sends to the directory that it comes from.
+    pub(crate) mount_points: Vec<(bool, PathBuf)>,
+    /// The directories beyond the kernel's limit of watches.
+    unwatched: BTreeSet<PathBuf>,
+    has_warned: bool,
 }
 
 impl Watcher {
@@ -53,23 +61,45 @@ impl Watcher {
             young: BTreeMap::new(),
             changed: Paths::from([(PathBuf::new(), Look::Tree)]),
             open: BTreeSet::new(),
+            written: BTreeMap::new(),
+            mount_points: Vec::new(),
+            unwatched: BTreeSet::new(),
+            has_warned: false,
         }
     }
 
     pub(crate) fn watch(&mut self, path: &Path, directory: &Directory) -> io::Result<()> {
         let names = WatchFlags::CREATE | WatchFlags::DELETE | WatchFlags::MOVE;
         let contents = WatchFlags::MODIFY | WatchFlags::CLOSE_WRITE | WatchFlags::ATTRIB;
-        let watch =
-            inotify::add_watch(&self.gate.inotify, directory.path(), names | contents).map_err(
-                |error| match error {
-                    rustix::io::Errno::NOSPC => {
-                        io::Error::other("too many directories are watched; raise fs.inotify.max_user_watches")
-                    }
-                    error => error.into(),
-                },
-            )?;
-        self.directories.insert(watch, path.to_owned());
+        match inotify::add_watch(&self.gate.inotify, directory.path(), names | contents) {
+            Ok(watch) => drop(self.directories.insert(watch, path.to_owned())),
+            Err(rustix::io::Errno::NOSPC) => {
+                if !std::mem::replace(&mut self.has_warned, true) {
+                    log::warn!(
+                        "--files cannot watch all directories, so each commit waits for a scan of the others. What to do: \
+                         raise fs.inotify.max_user_watches, or add --mount"
+                    );
+                }
+                self.unwatched.insert(path.to_owned());
+            }
+            Err(error) => return Err(error.into()),
+        }
         Ok(())
+    }
+
+    /// Returns whether each change of the folder causes an event.
+    pub(crate) fn sees_all(&self) -> bool {
+        self.unwatched.is_empty() && !self.mount_points.iter().any(|(is_file, _)| *is_file)
+    }
+
+    /// Takes the paths without events for changed. Their examination tries to watch them again.
+    pub(crate) fn rescan(&mut self) {
+        for path in std::mem::take(&mut self.unwatched) {
+            mark(&mut self.changed, path, Look::Tree);
+        }
+        for (_, path) in self.mount_points.iter().filter(|(is_file, _)| *is_file) {
+            mark(&mut self.changed, path.clone(), Look::Times);
+        }
     }
 
     /// Reads at least the events that are queued now. Returns the names that were renamed or deleted. `names_of` returns the
@@ -144,6 +174,10 @@ impl Watcher {
             // If the directory is still in the folder, it is watched anew under its new name.
             self.unwatch(&path);
         }
+        if path.ends_with(LOCK) && flags.intersects(ReadFlags::CREATE | ReadFlags::MOVED_TO) {
+            // The files that were copied before it are a node's.
+            mark(&mut self.changed, parent(&path).to_owned(), Look::Tree);
+        }
         let look = if flags.contains(ReadFlags::ATTRIB) || flags.contains(ReadFlags::ISDIR | ReadFlags::MODIFY) {
             Look::Times
         } else if flags.contains(ReadFlags::ISDIR) {
@@ -156,7 +190,9 @@ impl Watcher {
         } else if flags == ReadFlags::CLOSE_WRITE {
             self.young.remove(&path);
             self.open.remove(&path);
+            self.written.remove(&path);
         } else if flags == ReadFlags::MODIFY && !self.young.contains_key(&path) {
+            self.written.insert(path.clone(), true);
             self.open.insert(path);
             return;
         }

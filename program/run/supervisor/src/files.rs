@@ -126,12 +126,22 @@ pub(super) fn start(
     folder.set_barrier(files.barrier());
     let measured = Arc::downgrade(&files);
     server.service.add_metrics(move || {
-        let (name, help) = (
-            "dqlitepy_files_failing",
-            "1 while the active host cannot store a file, or a waiting one cannot write one.",
-        );
-        let value = u8::from(measured.upgrade().is_some_and(|files| files.problem().is_some()));
-        format!("# HELP {name} {help}\n# TYPE {name} gauge\n{name} {value}\n")
+        let files = measured.upgrade();
+        let gauges = [
+            (
+                "dqlitepy_files_failing",
+                "1 while the active host cannot store a file, or a waiting one cannot write one.",
+                usize::from(files.as_ref().is_some_and(|files| files.problem().is_some())),
+            ),
+            (
+                "dqlitepy_files_unsafe",
+                "The files that this host cannot copy safely without --mount.",
+                files.map_or(0, |files| files.count_unsafe()),
+            ),
+        ];
+        gauges
+            .map(|(name, help, value)| format!("# HELP {name} {help}\n# TYPE {name} gauge\n{name} {value}\n"))
+            .concat()
     });
     Ok(Some(files))
 }

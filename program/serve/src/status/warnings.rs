@@ -111,6 +111,10 @@ pub(super) fn of_program(program: &Program) -> Option<Warning> {
         "stopped" => Some(critical("The program runs on no host.", REMEDY)),
         "failing" => Some(critical("The program fails its check.", REMEDY)),
         "starting" => Some(warning("The program has not passed its check yet.", REMEDY)),
+        _ if !program.unsafe_files.is_empty() => Some(warning(
+            &format!("{}.", program.unsafe_files.join(". ")),
+            dqlitepy_files::UNSAFE_REMEDY,
+        )),
         _ => {
             let failing = program.hosts.iter().find(|it| it.state == "failing")?;
             Some(warning(

@@ -1,0 +1,71 @@
+//! Notices file systems that are mounted in the folder. inotify reports neither that, nor the writes to them.
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard};
+
+use dqlitepy_folder::lock;
+use rustix::event::{PollFd, PollFlags, Timespec, epoll, poll};
+
+const TABLE: &str = "/proc/self/mountinfo";
+
+/// The kernel reports a change of the table once to each open file, so each kind of reader has its own.
+pub(crate) struct Volumes {
+    /// Are readable while inotify has events, and once after a change of the table: for the program, and for `run`.
+    pub(crate) signals: [(OwnedFd, File); 2],
+    table: File,
+    has_changed: Mutex<bool>,
+}
+
+impl Volumes {
+    pub(crate) fn new(inotify: &OwnedFd) -> io::Result<Self> {
+        let signal = || -> io::Result<_> {
+            let (both, table) = (epoll::create(epoll::CreateFlags::CLOEXEC)?, File::open(TABLE)?);
+            epoll::add(&both, inotify, epoll::EventData::new_u64(0), epoll::EventFlags::IN)?;
+            epoll::add(&both, &table, epoll::EventData::new_u64(0), epoll::EventFlags::PRI)?;
+            Ok((both, table))
+        };
+        Ok(Self {
+            signals: [signal()?, signal()?],
+            table: File::open(TABLE)?,
+            has_changed: Mutex::new(true),
+        })
+    }
+
+    /// Returns a flag that each change of the table sets.
+    pub(crate) fn has_changed(&self) -> MutexGuard<'_, bool> {
+        let mut flag = lock(&self.has_changed);
+        *flag |= poll(
+            &mut [PollFd::new(&self.table, PollFlags::PRI)],
+            Some(&Timespec::default()),
+        ) != Ok(0);
+        flag
+    }
+}
+
+/// Returns the mount points below a folder, relative to it.
+pub(crate) fn mount_points(root: &Path) -> BTreeSet<PathBuf> {
+    let table = fs::read(TABLE).unwrap_or_default();
+    let point = |line: &[u8]| {
+        let path = unescape(line.split(|byte| *byte == b' ').nth(4)?)?;
+        Some(path.strip_prefix(root).ok().filter(|_| path != root)?.to_owned())
+    };
+    table.split(|byte| *byte == b'\n').filter_map(point).collect()
+}
+
+/// The table has a backslash and three octal digits for white space and for the backslash.
+fn unescape(field: &[u8]) -> Option<PathBuf> {
+    let mut parts = field.split(|byte| *byte == b'\\');
+    let mut path = parts.next()?.to_vec();
+    for part in parts {
+        let (digits, rest) = part.split_at_checked(3)?;
+        path.push(u8::from_str_radix(str::from_utf8(digits).ok()?, 8).ok()?);
+        path.extend(rest);
+    }
+    Some(OsString::from_vec(path).into())
+}

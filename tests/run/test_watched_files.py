@@ -1,0 +1,136 @@
+"""`run --files` without the mount: changes that give no closing event, and the report of unsafe files."""
+
+import json
+import mmap
+import os
+from contextlib import contextmanager
+from pathlib import Path
+from urllib.request import urlopen
+
+import pytest
+from support import PROGRAM, free_address, wait_until
+
+from .file_hosts import ANNOUNCED, active, script, start, stored_paths
+from .hosts import execute
+
+as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+
+
+def committing(host, code):
+    """Runs code in which `check` commits, and requires that a file is stored with its present size and time."""
+    check = f"""
+import subprocess
+def check(name):
+    commit()
+    sql = f"SELECT size || ' ' || modified FROM entries, state WHERE path = CAST('{{name}}' AS BLOB) AND id <= head"
+    found = subprocess.check_output(["{PROGRAM}", "{host.address}", "dqlitepy-files", sql], text=True)
+    assert found.strip() == f"{{os.stat(name).st_size}} {{os.stat(name).st_mtime_ns}}", (name, found)
+commit()
+"""
+    return script(host, check + code)
+
+
+def test_a_commit_waits_for_a_file_that_a_child_still_holds(host):
+    code = """
+children = []
+for name, size in [("small", 100), ("large", 300_000)] * 2:
+    Path(name).touch()
+    with open(name, "wb", buffering=0) as file:
+        children.append(subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=file))
+        for _ in range(3):
+            file.write(os.urandom(size))
+            commit()
+    check(name)
+for size in (5, 3):
+    os.truncate("large", size)
+    check("large")
+"""
+    committing(active(start(host)), code)
+
+
+@pytest.mark.long
+def test_commits_do_not_read_an_open_log(host):
+    size, commits = 1 << 20, 100
+    (host.folder / "log").write_bytes(bytes(size))
+    counters = Path(f"/proc/{active(start(host)).worker.process.pid}/io")
+    before = int(counters.read_text().split()[1])
+    script(host, f"log = open('log', 'ab', buffering=0)\nfor _ in range({commits}): log.write(b'line'); commit()")
+    assert int(counters.read_text().split()[1]) - before < size * commits / 2
+
+
+@contextmanager
+def mounted(point, *source):
+    execute("mount", *source, point)
+    try:
+        yield
+    finally:
+        execute("umount", "--lazy", point)
+
+
+@as_root
+def test_volumes_that_are_mounted_later_are_replicated(host, tmp_path):
+    (host.folder / "my media").mkdir()
+    for path in (host.folder / "my media/hidden", host.folder / "settings", tmp_path / "outside"):
+        path.touch()
+    active(start(host))
+    with mounted(host.folder / "my media", "-t", "tmpfs", "none"):
+        committing(host, "for name in ('my media/a', 'my media/b'): Path(name).write_text('x'); check(name)")
+    with mounted(host.folder / "settings", "--bind", tmp_path / "outside"):
+        committing(host, "for text in ('a', 'bb', 'ccc'): Path('settings').write_text(text); check('settings')")
+    assert stored_paths(host) == ["my media", "my media/a", "my media/b", "my media/hidden", "settings"]
+
+
+@as_root
+def test_directories_beyond_the_limit_of_watches_are_scanned(host):
+    limited = ("unshare", "-r", "sh", "-ec", 'echo 8 > /proc/sys/user/max_inotify_watches; exec "$@"', "sh")
+    host.spawn_command(*limited, *host.run_words(("--one-instance", "--files", "*"), ANNOUNCED))
+    code = """
+for number in range(10):
+    os.makedirs(f"{number}/in")
+commit()
+for name, text in [("a", "1"), ("a", "22"), ("b", "3")]:
+    Path("9/in", name).write_text(text)
+    check(f"9/in/{name}")
+os.remove("9/in/a")
+commit()
+"""
+    committing(active(host), code)
+    assert stored_paths(host)[-2:] == ["9/in", "9/in/b"] and host.log().count("cannot watch all directories") == 1
+
+
+@pytest.mark.long
+def test_unsafe_files_are_reported_while_they_are_in_use(host):
+    names, http = ("mapped", "overwritten", "log", "cache"), free_address()
+    for name in names:
+        (host.folder / name).write_bytes(bytes(4096))
+    active(start(host, "--http", http, "--except", "cache"))
+    mapped, overwritten, log, cache = files = [os.open(host.folder / name, os.O_RDWR) for name in names]
+    os.lseek(log, 0, os.SEEK_END)
+
+    def fetch(path):
+        with urlopen(f"http://{http}/{path}", timeout=20) as answer:
+            return answer.read().decode()
+
+    def are_logged():
+        os.write(log, b"line")
+        for file in (overwritten, cache):
+            os.pwrite(file, os.urandom(8), 100)
+        return host.log().count("may get it damaged") == 2
+
+    def status(*options):
+        return execute(PROGRAM, "status", "--check", *options, host.dir, check=False)
+
+    with mmap.mmap(mapped, 0), mmap.mmap(cache, 0):
+        wait_until(are_logged, 70, host.log)
+        for text in (
+            host.log(),
+            status().stderr,
+            wait_until(lambda: "damaged." in (it := fetch("status.json")) and it, 10, "the page"),
+        ):
+            assert [name for name in names if f"{host.folder}/{name} is" in text] == ["mapped", "overwritten"]
+            assert "--mount" in text and "--except" in text
+        assert status().returncode == 1 and len(json.loads(status("--json").stdout)["program"]["unsafe_files"]) == 2
+        assert "\ndqlitepy_files_unsafe 2\n" in fetch("metrics")
+    for file in files:
+        os.close(file)
+    wait_until(lambda: "\ndqlitepy_files_unsafe 0\n" in fetch("metrics") and status().returncode == 0, 70, host.log)
