@@ -2620,6 +2620,42 @@ int dqlitepy_session_read_pages(dqlitepy_handle session,
                                 dqlitepy_pages_callback take,
                                 void *data);
 
+/**
+ * Makes the leader keep the present state of all databases, so that dqlitepy_session_read_pages_at can read one after the
+ * other as of one moment. That state has everything that was committed before the call.
+ *
+ * The hold lasts until the session is closed or holds again. Writers continue, and the leader keeps the pages that they
+ * replace. The hold is lost with the leader, or if those pages exceed its memory limit.
+ *
+ * @param session a session on any database
+ * @param index_out receives the index of the last Raft log entry that the state includes
+ * @note Blocks until the leader has answered, or the session's timeout ends.
+ * @return as dqlitepy_session_read_pages; DQLITEPY_SQL + 12 if the leader runs a version before 0.5
+ * @since 0.5.0
+ */
+int dqlitepy_session_hold_databases(dqlitepy_handle session,
+                                    uint64_t *index_out);
+
+/**
+ * Like dqlitepy_session_read_pages, but reads the state that any session holds. A database that did not exist then is empty.
+ *
+ * @param session the session, whose other calls wait until this one is done
+ * @param at the index from dqlitepy_session_hold_databases
+ * @param lineage the `lineage` member of a dqlitepy_page_run from an earlier call of either function; 0 for all pages
+ * @param index the `index` member of the same dqlitepy_page_run. If it is above `at`, all pages are delivered
+ * @param take the callback that receives the pages
+ * @param data passed to `take`
+ * @note Blocks as dqlitepy_session_read_pages does.
+ * @return as dqlitepy_session_read_pages; DQLITEPY_INVALID if `at` is 0; DQLITEPY_SQL + 4 if the leader has no such hold
+ * @since 0.5.0
+ */
+int dqlitepy_session_read_pages_at(dqlitepy_handle session,
+                                   uint64_t at,
+                                   uint64_t lineage,
+                                   uint64_t index,
+                                   dqlitepy_pages_callback take,
+                                   void *data);
+
 /* ======== Pagers: transactions of pages, for file systems ======== */
 
 /**

@@ -208,6 +208,8 @@ int dqlitepy_session_load_file(dqlitepy_handle session, const char *path, dqlite
 int dqlitepy_session_load_script(dqlitepy_handle session, const char *sql, int64_t sql_size, dqlitepy_progress_callback progress, void *data);
 int dqlitepy_session_exec_script(dqlitepy_handle session, const char *sql, int64_t sql_size, dqlitepy_progress_callback progress, void *data);
 int dqlitepy_session_read_pages(dqlitepy_handle session, uint64_t lineage, uint64_t index, dqlitepy_pages_callback take, void *data);
+int dqlitepy_session_hold_databases(dqlitepy_handle session, uint64_t *index_out);
+int dqlitepy_session_read_pages_at(dqlitepy_handle session, uint64_t at, uint64_t lineage, uint64_t index, dqlitepy_pages_callback take, void *data);
 int dqlitepy_pager_open(dqlitepy_handle node, const char *database, const char *fences, dqlitepy_handle *pager_out);
 int dqlitepy_pager_lock(dqlitepy_handle pager, int level, unsigned int wait_ms);
 int dqlitepy_pager_read(dqlitepy_handle pager, uint32_t first_page, void *bytes, uint64_t size);

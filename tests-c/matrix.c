@@ -46,6 +46,8 @@ static const struct callee {
 #define CALLEE(name, signature) { #name, signature, (function)dqlitepy_##name }
 	CALLEE(session_dump, "iefPx"),
 	CALLEE(session_read_pages, "ieUUGx"),
+	CALLEE(session_hold_databases, "ieo"),
+	CALLEE(session_read_pages_at, "ieUUUGx"),
 	CALLEE(pager_open, "inDEH"),
 	CALLEE(pager_lock, "ipiu"),
 	CALLEE(pager_read, "ipuwB"),

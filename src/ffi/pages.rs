@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use crate::db::{SharedSession, Snapshot};
 use crate::error::Error;
-use crate::ffi::guard::guard;
-use crate::ffi::{dqlitepy_handle, object};
+use crate::ffi::guard::{guard, with};
+use crate::ffi::{args, dqlitepy_handle, object};
 use crate::pages::{PAGE_SIZE, Version};
 
 /// A run of consecutive pages from one snapshot of a database. Pages have 4096 bytes and are numbered from 1.
@@ -74,9 +74,76 @@ pub unsafe extern "C" fn dqlitepy_session_read_pages(
     take: dqlitepy_pages_callback,
     data: *mut c_void,
 ) -> c_int {
+    // SAFETY: the caller's promise.
+    unsafe { read_pages(session, Version { lineage, index }, None, take, data) }
+}
+
+/// Makes the leader keep the present state of all databases, so that dqlitepy_session_read_pages_at can read one after the
+/// other as of one moment. That state has everything that was committed before the call.
+///
+/// The hold lasts until the session is closed or holds again. Writers continue, and the leader keeps the pages that they
+/// replace. The hold is lost with the leader, or if those pages exceed its memory limit.
+///
+/// @param session a session on any database
+/// @param index_out receives the index of the last Raft log entry that the state includes
+/// @note Blocks until the leader has answered, or the session's timeout ends.
+/// @return as dqlitepy_session_read_pages; DQLITEPY_SQL + 12 if the leader runs a version before 0.5
+/// @since 0.5.0
+///
+/// # Safety
+/// `index_out` is NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_session_hold_databases(session: dqlitepy_handle, index_out: *mut u64) -> c_int {
+    // SAFETY: the caller's promise.
+    guard(with(unsafe { args::out(index_out, "index_out") }, |out| {
+        let session: Arc<SharedSession> = object(session)?;
+        *out = session.hold_databases().inspect_err(|error| session.note(error))?;
+        Ok(())
+    }))
+}
+
+/// Like dqlitepy_session_read_pages, but reads the state that any session holds. A database that did not exist then is empty.
+///
+/// @param session the session, whose other calls wait until this one is done
+/// @param at the index from dqlitepy_session_hold_databases
+/// @param lineage the `lineage` member of a dqlitepy_page_run from an earlier call of either function; 0 for all pages
+/// @param index the `index` member of the same dqlitepy_page_run. If it is above `at`, all pages are delivered
+/// @param take the callback that receives the pages
+/// @param data passed to `take`
+/// @note Blocks as dqlitepy_session_read_pages does.
+/// @return as dqlitepy_session_read_pages; DQLITEPY_INVALID if `at` is 0; DQLITEPY_SQL + 4 if the leader has no such hold
+/// @since 0.5.0
+///
+/// # Safety
+/// `take` is NULL or safe to call with `data` until this returns.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_session_read_pages_at(
+    session: dqlitepy_handle,
+    at: u64,
+    lineage: u64,
+    index: u64,
+    take: dqlitepy_pages_callback,
+    data: *mut c_void,
+) -> c_int {
+    // SAFETY: the caller's promise.
+    unsafe { read_pages(session, Version { lineage, index }, Some(at), take, data) }
+}
+
+/// # Safety
+/// `take` is NULL or safe to call with `data` until this returns.
+unsafe fn read_pages(
+    session: dqlitepy_handle,
+    since: Version,
+    at: Option<u64>,
+    take: dqlitepy_pages_callback,
+    data: *mut c_void,
+) -> c_int {
     guard(|| {
         let session: Arc<SharedSession> = object(session)?;
         let take = take.ok_or_else(|| Error::invalid("take is NULL"))?;
+        if at == Some(0) {
+            return Err(Error::invalid("at is 0, which is the index of no hold"));
+        }
         let mut deliver = |snapshot: &Snapshot, first_page, bytes: &[u8]| {
             let run = dqlitepy_page_run {
                 size: size_of::<dqlitepy_page_run>() as u64,
@@ -91,7 +158,7 @@ pub unsafe extern "C" fn dqlitepy_session_read_pages(
             // SAFETY: the caller's promise; the run and its bytes live through the call.
             unsafe { take(data, &raw const run) == 0 }
         };
-        let read = session.read_pages(Version { lineage, index }, &mut deliver);
+        let read = session.read_pages(since, at, &mut deliver);
         read.inspect_err(|error| session.note(error))
     })
 }

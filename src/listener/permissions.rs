@@ -12,7 +12,7 @@ pub(super) const NOT_AUTHORISED: u64 = 23;
 fn needed(kind: u8) -> Rights {
     match kind {
         // LEADER, CLIENT, DUMP, CLUSTER, DESCRIBE, STATUS, STORE, INDEX, and reading pages.
-        0 | 1 | 15 | 16 | 18 | 200 | 224 | 202 | 204 | 205 | 210 | 211 => Rights::Reader,
+        0 | 1 | 15 | 16 | 18 | 200 | 224 | 202 | 204 | 205 | 210 | 211 | 215 => Rights::Reader,
         // OPEN and statements. SQLite refuses a reader's writes (vendor/glue/connections/read_only_clients.c).
         3..=10 => Rights::Reader,
         // WRITER and OUTCOME, which a session also sends around a write that is refused.

@@ -29,7 +29,7 @@ class Copy:
     def __init__(self, db):
         self.db, self.version, self.data = db, (0, 0), bytearray()
 
-    def update(self, meanwhile=lambda: None):
+    def update(self, meanwhile=lambda: None, at=None, code=0):
         """Returns how many pages have arrived, and whether the leader called them complete."""
         runs = []
 
@@ -40,8 +40,11 @@ class Copy:
             meanwhile()
             return 0
 
-        numbers = map(ctypes.c_uint64, (self.db._open(), *self.version))
-        assert libdqlitepy._library.lib.dqlitepy_session_read_pages(*numbers, take, None) == 0
+        numbers = map(ctypes.c_uint64, (self.db._open(), *([at] if at else []), *self.version))
+        lib = libdqlitepy._library.lib
+        assert (lib.dqlitepy_session_read_pages_at if at else lib.dqlitepy_session_read_pages)(*numbers, take, None) == code
+        if code:
+            return None
         run = runs[0][0]
         self.version = (run.lineage, run.index)
         self.data = self.data[: run.database_pages * PAGE].ljust(run.database_pages * PAGE, b"\0")
@@ -68,6 +71,28 @@ def db(three, request):
         db.execute("CREATE TABLE t(a)")
         db.executemany("INSERT INTO t VALUES (randomblob(?))", [[3000]] * 600)
         yield db
+
+
+def test_a_hold_keeps_all_databases_at_one_index(three, db):
+    chance, index = random.Random(1), ctypes.c_uint64()
+    with closing(three.connect("holder")) as holder, closing(three.connect("held")) as other:
+        copies = [Copy(db), Copy(other)]
+        for number in range(20):
+            expected = [Copy(it.db) for it in copies]
+            for copy in expected:
+                copy.update()
+            hold = libdqlitepy._library.lib.dqlitepy_session_hold_databases
+            assert hold(ctypes.c_uint64(holder._open()), ctypes.byref(index)) == 0
+            db.execute("UPDATE t SET a = randomblob(3000) WHERE rowid = ?", [chance.randint(1, 600)])
+            other.execute(f"CREATE TABLE t{number}(a)")
+            if number % 5 == 4:
+                for sql in ("BEGIN IMMEDIATE", "PRAGMA delete_database", "COMMIT"):
+                    other.execute(sql)
+            (count, _), _ = [copy.update(at=index.value) for copy in copies]
+            assert [it.data for it in copies] == [it.data for it in expected] and (count < 5 or number == 0)
+        copies[0].update()
+        assert copies[0].update(at=index.value)[1] and copies[0].data == expected[0].data
+        copies[0].update(at=index.value - 2, code=1004)
 
 
 def test_changed_pages_keep_a_copy_current(three, db, tmp_path):

@@ -26,7 +26,8 @@ CONTAINER_BUGS = {
     "replaced_database_kept": "retention never frees",
     "setback_deleted": "the history before a setback is gone",
 }
-BUGS |= CONTAINER_BUGS
+MOMENT_BUGS = {"cycle_ends_early": "a restore mixes moments"}
+BUGS |= CONTAINER_BUGS | MOMENT_BUGS
 
 
 @pytest.mark.parametrize("patch", sorted(FOLDER.glob("*.patch")), ids=lambda patch: patch.stem)
@@ -40,7 +41,7 @@ def test_each_bug_can_be_planted(patch):
 @pytest.mark.parametrize("bug", BUGS)
 def test_the_model_finds_a_planted_bug(bug):
     environment = {**os.environ, "DQLITEPY_BACKUP_SEED": "1", "DQLITEPY_BACKUP_SEEDS": "60"}
-    model = "containers" if bug in CONTAINER_BUGS else "model"
+    model = "containers" if bug in CONTAINER_BUGS else "moments" if bug in MOMENT_BUGS else "model"
     done = subprocess.run([FOLDER / "run", bug, model], env=environment, text=True, capture_output=True, check=False)
     output = done.stdout + done.stderr
     assert re.search(f"thread 'seed \\d+'.* panicked at .*\n.*{BUGS[bug]}", output), output[-4000:]

@@ -226,6 +226,8 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_session_load_script(session: u64, sql: *const c_char, sql_size: i64, progress: ProgressCallback, data: *mut c_void) -> c_int;
     pub(crate) fn dqlitepy_session_exec_script(session: u64, sql: *const c_char, sql_size: i64, progress: ProgressCallback, data: *mut c_void) -> c_int;
     pub(crate) fn dqlitepy_session_read_pages(session: u64, lineage: u64, index: u64, take: PagesCallback, data: *mut c_void) -> c_int;
+    pub(crate) fn dqlitepy_session_hold_databases(session: u64, index_out: *mut u64) -> c_int;
+    pub(crate) fn dqlitepy_session_read_pages_at(session: u64, at: u64, lineage: u64, index: u64, take: PagesCallback, data: *mut c_void) -> c_int;
     pub(crate) fn dqlitepy_pager_open(node: u64, database: *const c_char, fences: *const c_char, pager_out: *mut u64) -> c_int;
     pub(crate) fn dqlitepy_pager_lock(pager: u64, level: c_int, wait_ms: c_uint) -> c_int;
     pub(crate) fn dqlitepy_pager_read(pager: u64, first_page: u32, bytes: *mut c_void, size: u64) -> c_int;

@@ -3,6 +3,7 @@
 use std::ffi::{c_int, c_void};
 use std::slice;
 
+use crate::call::output;
 use crate::callback::Callback;
 use crate::connection::Connection;
 use crate::error::{Error, Result};
@@ -51,7 +52,34 @@ impl Connection {
     /// and must not use the connection.
     ///
     /// A leader of go-dqlite cannot send pages: the error then has SQLite's code 12.
-    pub fn read_pages(&self, since: Option<Version>, mut take: impl FnMut(PageRun<'_>) -> bool) -> Result<Snapshot> {
+    pub fn read_pages(&self, since: Option<Version>, take: impl FnMut(PageRun<'_>) -> bool) -> Result<Snapshot> {
+        self.pass_pages(None, since, take)
+    }
+
+    /// Makes the leader keep the present state of all databases, until this connection is dropped or holds again. Returns the
+    /// log index for [`Self::read_pages_at`]. With a leader before 0.5 the error has SQLite's code 12. Since 0.5.0.
+    pub fn hold_databases(&self) -> Result<u64> {
+        // SAFETY: the output is writable.
+        output(|index| unsafe { ffi::dqlitepy_session_hold_databases(self.session, index) })
+    }
+
+    /// Like [`Self::read_pages`], but reads the state that any connection holds. If the leader has no such hold, the error has
+    /// SQLite's code 4. Since 0.5.0.
+    pub fn read_pages_at(
+        &self,
+        index: u64,
+        since: Option<Version>,
+        take: impl FnMut(PageRun<'_>) -> bool,
+    ) -> Result<Snapshot> {
+        self.pass_pages(Some(index), since, take)
+    }
+
+    fn pass_pages(
+        &self,
+        at: Option<u64>,
+        since: Option<Version>,
+        mut take: impl FnMut(PageRun<'_>) -> bool,
+    ) -> Result<Snapshot> {
         let Version { lineage, index } = since.unwrap_or_default();
         let mut snapshot = None;
         let take: Take<'_> = &mut |run| {
@@ -60,7 +88,10 @@ impl Connection {
         };
         // SAFETY: the data is the `Callback<Take>` that `deliver` expects, and lives through the call.
         Callback::during(take, |data| unsafe {
-            ffi::dqlitepy_session_read_pages(self.session, lineage, index, Some(deliver), data)
+            match at {
+                Some(at) => ffi::dqlitepy_session_read_pages_at(self.session, at, lineage, index, Some(deliver), data),
+                None => ffi::dqlitepy_session_read_pages(self.session, lineage, index, Some(deliver), data),
+            }
         })?;
         snapshot.ok_or_else(|| Error::internal("the library has delivered no state of the database".to_owned()))
     }

@@ -47,7 +47,7 @@ fn begin(target: &Path) -> Result<(Scratch, File)> {
 }
 
 fn receive(task: &mut Task<'_>, path: &Path, mut file: File) -> Result<()> {
-    let Some(mut reader) = Reader::open(task, Version::default())? else {
+    let Some(mut reader) = Reader::open(task, Version::default(), None)? else {
         return whole_dump::receive(task, path, file);
     };
     let failed = |error| Error::internal(format!("writing {}: {error}", path.display()));

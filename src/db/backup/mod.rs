@@ -45,9 +45,15 @@ impl SharedSession {
     /// Passes the pages changed after version `since` to `take`, one range of consecutive pages per call. `take` gets a
     /// description of the snapshot, the range's first page number and its bytes, and returns false to cancel. If no page has
     /// changed, `take` is called once with no bytes.
-    pub(crate) fn read_pages(&self, since: Version, take: &mut dyn FnMut(&Snapshot, u32, &[u8]) -> bool) -> Result<()> {
+    /// `at` is the index of a hold, or None for the present state.
+    pub(crate) fn read_pages(
+        &self,
+        since: Version,
+        at: Option<u64>,
+        take: &mut dyn FnMut(&Snapshot, u32, &[u8]) -> bool,
+    ) -> Result<()> {
         self.aside(&mut |_, _| true, |task| {
-            let Some(mut reader) = snapshot::Reader::open(task, since)? else {
+            let Some(mut reader) = snapshot::Reader::open(task, since, at)? else {
                 let message =
                     "the leader runs go-dqlite or version 0.2, and cannot send pages: upgrade it to 0.3, or dump the database";
                 return Err(failure(code::NOT_OPEN, message));
@@ -64,6 +70,15 @@ impl SharedSession {
                 reader.next(task, &mut take)?;
             }
             Ok(())
+        })
+    }
+
+    /// Makes the leader keep all databases as they are, until the next call or the session's end. Returns the log index.
+    pub(crate) fn hold_databases(&self) -> Result<u64> {
+        let (conn, index) = self.aside(&mut |_, _| true, snapshot::hold)?;
+        self.call(|core, _| {
+            core.hold = Some(Box::new(conn));
+            Ok(index)
         })
     }
 

@@ -2,6 +2,7 @@
 
 use crate::client::Conn;
 use crate::db::backup::Task;
+use crate::db::session::failure::{code, failure};
 use crate::error::{Error, Result};
 use crate::pages::{PAGE_SIZE, Version};
 use crate::wire::{Request, Response};
@@ -28,14 +29,20 @@ pub(super) struct Reader {
 impl Reader {
     /// Asks the leader for the database pages that changed after the database version `since`, and returns a reader for them.
     /// Returns None if the leader does not support this request, as is the case for go-dqlite and some builds of libdqlitepy 0.2.
-    pub(super) fn open(task: &mut Task<'_>, since: Version) -> Result<Option<Self>> {
+    /// `at` is the index of a hold, or None for the present state.
+    pub(super) fn open(task: &mut Task<'_>, since: Version, at: Option<u64>) -> Result<Option<Self>> {
         task.catch_up()?;
         if !task.own.has_current_leader() {
             return Ok(None);
         }
         let mut conn = task.take_connection()?;
         let Version { lineage, index } = since;
-        let (version, size, left) = match conn.call(&Request::Snapshot { lineage, index }, task.deadline()) {
+        let request = match at {
+            Some(_) if !conn.holds => return Err(cannot_hold()),
+            Some(at) => Request::SnapshotAt { lineage, index, at },
+            None => Request::Snapshot { lineage, index },
+        };
+        let (version, size, left) = match conn.call(&request, task.deadline()) {
             Ok(Response::Snapshot { version, size, count }) => (version, size, count),
             other => return Err(task.failure("SNAPSHOT", other)),
         };
@@ -81,6 +88,33 @@ impl Reader {
         }
         Ok(())
     }
+}
+
+/// Makes the leader keep all databases as they are, until the returned connection closes. Also returns the log index.
+pub(super) fn hold(task: &mut Task<'_>) -> Result<(Conn, u64)> {
+    task.catch_up()?;
+    let mut conn = task.take_connection()?;
+    if !conn.holds {
+        return Err(cannot_hold());
+    }
+    match conn.call(
+        &Request::SnapshotAt {
+            lineage: 0,
+            index: 0,
+            at: 0,
+        },
+        task.deadline(),
+    ) {
+        Ok(Response::Snapshot { version, .. }) => Ok((conn, version.index)),
+        other => Err(task.failure("SNAPSHOT_AT", other)),
+    }
+}
+
+fn cannot_hold() -> Error {
+    failure(
+        code::NOT_OPEN,
+        "the leader cannot hold the databases of one log index: upgrade it to 0.5",
+    )
 }
 
 fn senseless() -> Error {

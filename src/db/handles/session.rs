@@ -127,6 +127,7 @@ impl SharedSession {
             && let Some(mut core) = self.core.try_lock_for(limits::STOP.get())
         {
             core.drop_connection("the session was closed");
+            core.hold = None;
         }
     }
 

@@ -70,6 +70,8 @@ pub(crate) struct Session {
     database: String,
     role: Role,
     pub(super) conn: Option<Conn>,
+    /// The connection for which the leader holds a state of all databases.
+    pub(super) hold: Option<Box<Conn>>,
     /// The address of the connected node.
     address: String,
     /// The prepared statements of the connection.
@@ -131,6 +133,7 @@ impl Session {
             connector,
             database,
             conn: None,
+            hold: None,
             address: String::new(),
             cache: Cache::default(),
             conditional: None,

@@ -139,6 +139,25 @@ extern "C" fn glue_store_pin(storage: &Storage, name: Text, lineage: u64, index:
     })
 }
 
+/// The same as of the hold with the index `at`. NULL: there is no such hold. With 0, the result is a new hold.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_pin_at(storage: &Storage, name: Text, lineage: u64, index: u64, at: u64) -> Option<Box<Pin>> {
+    or_default(|| match at {
+        0 => Some(Box::new(storage.store.pin_all())),
+        _ => storage
+            .store
+            .pin_at(name.bytes(), Version { lineage, index }, at)
+            .map(Box::new),
+    })
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_pin_is_hold(pin: Option<&Pin>) -> bool {
+    or_default(|| pin.is_some_and(Pin::is_hold))
+}
+
 /// The answer to SNAPSHOT if it `is_first`, otherwise that to PAGES.
 // SAFETY: as above.
 #[unsafe(no_mangle)]

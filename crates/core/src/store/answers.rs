@@ -1,7 +1,7 @@
 //! Answers the requests of clients that read pages: SNAPSHOT and PAGES for backups, VERSION and FETCH for the SQLite extension,
 //! and DUMP (docs/reference/protocol.md, 5.5 and 5.8).
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
@@ -10,12 +10,12 @@ use super::blocks::{Access, Blocks};
 use super::catalog::Catalog;
 use super::fault::{Fault, Result, Wait};
 use super::history::{MOST_LISTED, Record};
+use super::holds::{Held, Hold};
 use super::node::Entry;
 use super::read_ahead::{SHORTEST_SCAN, WINDOW_PER_PAGE};
 use super::tree::Tree;
 use super::words::Room;
 use crate::pages::{PAGE_SIZE, Position, StoreFigures, UNKNOWN, Version};
-use crate::variation::random;
 use crate::variation::tunable;
 
 /// If at most this many pages have changed, a VERSION response includes their content as well as their numbers, so that the
@@ -63,9 +63,28 @@ pub struct Pin {
     since: Option<u64>,
     /// The backup's progress: the page number at which the next response starts, and the number of pages left to send.
     progress: Arc<Mutex<(u32, usize)>>,
+    hold: Option<Arc<Hold>>,
 }
 
 impl Pin {
+    fn new(held: Held, index: u64, since: Version) -> Self {
+        Self {
+            since: held.stamp_at(since),
+            version: Version {
+                lineage: held.lineage,
+                index,
+            },
+            tree: held.tree,
+            progress: Arc::new(Mutex::new((1, usize::MAX))),
+            hold: None,
+        }
+    }
+
+    /// Returns true if the pin keeps all databases.
+    pub fn is_hold(&self) -> bool {
+        self.hold.is_some()
+    }
+
     pub fn is_done(&self) -> bool {
         self.progress.lock().1 == 0
     }
@@ -142,19 +161,40 @@ impl Store {
     /// the state that the previous backup read, so that unchanged pages can be skipped.
     pub fn pin(&self, name: &[u8], since: Version) -> Option<Pin> {
         let catalog = self.catalog.lock();
-        let mut inner = catalog.databases.get(name)?.inner.lock();
-        if inner.lineage == 0 {
-            inner.lineage = random().max(1);
+        let held = Held::of(&mut catalog.databases.get(name)?.inner.lock());
+        Some(Pin::new(held, catalog.applied.0, since))
+    }
+
+    /// Keeps the current state of all databases for `pin_at`, as long as the result lives.
+    pub fn pin_all(&self) -> Pin {
+        let mut catalog = self.catalog.lock();
+        let databases = catalog.databases.iter();
+        let hold = Arc::new(Hold {
+            index: catalog.applied.0,
+            databases: databases
+                .map(|(name, it)| (Arc::clone(name), Held::of(&mut it.inner.lock())))
+                .collect(),
+        });
+        catalog.holds.retain(|other| other.strong_count() > 0);
+        catalog.holds.push(Arc::downgrade(&hold));
+        Pin {
+            hold: Some(hold),
+            ..Pin::new(Held::unrelated(&self.blank), catalog.applied.0, Version::default())
         }
-        Some(Pin {
-            tree: inner.state.tree.clone(),
-            version: Version {
-                lineage: inner.lineage,
-                index: catalog.applied.0,
-            },
-            since: (since.lineage == inner.lineage).then(|| inner.stamp_at(since.index)),
-            progress: Arc::new(Mutex::new((1, usize::MAX))),
-        })
+    }
+
+    /// Like `pin`, but as of the index of a hold. Returns None if there is no such hold.
+    pub fn pin_at(&self, name: &[u8], since: Version, index: u64) -> Option<Pin> {
+        let holds = self.catalog.lock().holds.clone();
+        let hold = holds
+            .iter()
+            .filter_map(Weak::upgrade)
+            .find(|hold| hold.index == index)?;
+        let held = match hold.databases.get(name) {
+            Some(held) if since.index <= index => held.clone(),
+            held => Held::unrelated(held.map_or(&self.blank, |held| &held.tree)),
+        };
+        Some(Pin::new(held, index, since))
     }
 
     /// Returns the response to a STORE request. The response holds:

@@ -1,10 +1,11 @@
 //! Keeps the list of a node's databases, and updates their combined checksum at each change.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use super::database::{Database, Staged, State};
 use super::history::History;
+use super::holds::Hold;
 use super::image::{Image, Name, STAGED};
 use super::node;
 use super::tree::Tree;
@@ -29,6 +30,7 @@ pub(super) struct Catalog {
     /// Whether the node has paused applying log entries, because the databases are about to be replaced.
     pub(super) is_held: bool,
     pub(super) history: History,
+    pub(super) holds: Vec<Weak<Hold>>,
     /// The total page count of all existing databases.
     pub(super) pages: u64,
     /// The number of pages written since the last snapshot began.
@@ -128,6 +130,7 @@ impl Catalog {
             self.databases.entry(Arc::clone(&name)).or_insert_with(new);
         }
         (self.pages, self.checksum, self.history) = (0, 0, History::default());
+        self.holds.clear();
         for (name, database) in self.databases.clone() {
             let mut inner = database.inner.lock();
             inner.replace(state(image.remove(&name)));

@@ -52,7 +52,7 @@ pub(super) struct Inner {
     /// Incremental backups need these ranges. Each page of such a transaction is marked as changed at the index of the entry that
     /// carries the page. But the pages become visible only at the last entry. A backup taken in between therefore lacks them, and
     /// without the ranges the next backup would skip them too.
-    large_changes: Vec<Range<u64>>,
+    pub(super) large_changes: Vec<Range<u64>>,
 }
 
 /// A working copy of the database for a large transaction. Such a transaction arrives in several log entries (*parts*). Each part
@@ -188,16 +188,6 @@ impl Inner {
         } else {
             self.large_changes.push(indexes);
         }
-    }
-
-    /// Returns the log index from which an incremental backup starts. The backup must include all pages that changed later.
-    /// Normally this function returns `index`, the log index of the previous backup.
-    ///
-    /// The exception is a transaction that spans several log entries and was in progress at `index`. The previous backup has none
-    /// of its pages, so the result is then the index before the transaction's first entry.
-    pub(super) fn stamp_at(&self, index: u64) -> u64 {
-        let unfinished = self.large_changes.iter().find(|indexes| indexes.contains(&index));
-        unfinished.map_or(index, |indexes| indexes.start - 1)
     }
 
     /// Replaces the applied state, which invalidates all pending transactions. Returns the old state.

@@ -11,7 +11,7 @@
 //! | `written`, `database`, `conditions`, `connection` | transactions before they are committed |
 //! | `command`, `catalog`, `history`, `apply` | applying the log |
 //! | `image`, `snapshots`, `salvage` | snapshots |
-//! | `answers` | pages for clients |
+//! | `holds`, `answers` | pages for clients |
 //! | `offers`, `fetch`, `unapplied`, `repair`, `node_repair`, `members` | pages for and from other members |
 
 mod answers;
@@ -30,6 +30,7 @@ mod fault;
 mod fetch;
 mod hints;
 mod history;
+mod holds;
 mod image;
 mod lease_timers;
 mod members;

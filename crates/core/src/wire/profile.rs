@@ -19,6 +19,7 @@ const EMPTY: u64 = 2;
 const TLS: u64 = 4;
 const PLAIN: u64 = 8;
 const FENCES: u64 = 16;
+const HOLDS: u64 = 1 << 20;
 const LEASES: u64 = 32;
 const LOCK_BEHIND: u64 = 64;
 const PREFERRED: u64 = 256;
@@ -90,6 +91,7 @@ impl Profile {
             (self.certificate_expiry.is_some(), TLS),
             (self.accepts_plain, PLAIN),
             (true, FENCES),
+            (true, HOLDS),
             (self.serves_leases, LEASES),
             (true, LOCK_BEHIND),
         ];
@@ -101,6 +103,11 @@ impl Profile {
     /// Returns true if the node that has sent this NODE response serves COMMIT_FENCED.
     pub fn offers_fences(body: &[u8]) -> bool {
         Self::has_flag(body, FENCES)
+    }
+
+    /// The same for SNAPSHOT_AT.
+    pub fn offers_holds(body: &[u8]) -> bool {
+        Self::has_flag(body, HOLDS)
     }
 
     /// The same for LOCK_BEHIND.

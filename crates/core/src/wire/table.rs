@@ -212,6 +212,8 @@ requests! {
         => CommitFenced { flags: u64 as Word, fences: &'a [u8] as Text, numbers: &'a [u8] as Blob, pages: &'a [u8] as Blob };
     214 LOCK_BEHIND, schemas 0..=0 else 1005, served by leader, sent by client
         => LockBehind { lineage: u64 as Word, index: u64 as Word, term: u64 as Word, wait_ms: u64 as Word, waited_ms: u64 as Word };
+    215 SNAPSHOT_AT, schemas 0..=0 else 1005, served by leader, sent by client
+        => SnapshotAt { lineage: u64 as Word, index: u64 as Word, at: u64 as Word };
     220 SESSIONS, schemas 0..=0 else 1005, served by any, sent by client
         => Sessions { flags: u64 as Word };
     221 STOP, schemas 0..=0 else 1005, served by any, sent by client

@@ -3,14 +3,16 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use dqlitepy::{Connection as Session, ErrorKind, Version};
+use dqlitepy::{Connection as Session, ErrorKind, PageRun, Version};
 use dqlitepy_base::failure::{Cause, Failure, Result};
 
 use super::connection::{Connection, text_rows};
 use super::databases::{self, Listed};
 use crate::format::names::{ClusterId, PAGE};
+use crate::format::paths::CATALOG;
 use crate::moment::Moment;
 use crate::progress::Progress;
 use crate::temporary::TemporaryFile;
@@ -73,6 +75,45 @@ pub struct Reading {
     pub answered: Moment,
 }
 
+/// The state of all databases at one index of the log, which the leader keeps until this is dropped.
+pub struct Hold {
+    pub index: u64,
+    /// As in `Reading`.
+    pub asked: Moment,
+    pub answered: Moment,
+    is_abandoned: AtomicBool,
+    _session: Mutex<Option<Session>>,
+}
+
+impl Hold {
+    pub fn new(index: u64, asked: Moment, session: Option<Session>) -> Self {
+        Self {
+            index,
+            asked,
+            answered: Moment::now(),
+            is_abandoned: AtomicBool::new(false),
+            _session: Mutex::new(session),
+        }
+    }
+
+    /// Gives a read at this hold the times of the hold. After a failure the leader may no longer have it.
+    pub fn date(&self, read: Result<Reading>) -> Result<Reading> {
+        Ok(Reading {
+            asked: self.asked,
+            answered: self.answered,
+            ..read.inspect_err(|_| self.abandon())?
+        })
+    }
+
+    pub fn abandon(&self) {
+        self.is_abandoned.store(true, Ordering::SeqCst);
+    }
+
+    pub fn is_abandoned(&self) -> bool {
+        self.is_abandoned.load(Ordering::SeqCst)
+    }
+}
+
 /// Receives a page's number and content, in rising order.
 pub type Take<'a> = &'a mut dyn FnMut(u32, &[u8]) -> Result<()>;
 
@@ -89,13 +130,17 @@ pub trait Source: Send + Sync {
     /// Returns the ids of the clusters that this one was recovered from.
     fn recovered_from(&self) -> Result<Vec<ClusterId>>;
 
+    /// Makes the leader keep the present state of all databases. Returns None if its release cannot do that.
+    fn hold(&self, cluster: ClusterId) -> Result<Option<Hold>>;
+
     /// Reads one consistent state: the pages changed after `since`, or all pages. Fails if another cluster than
-    /// `cluster` answers, unless that is `UNKNOWN`.
+    /// `cluster` answers, unless that is `UNKNOWN`. `at` is the index of a hold, or None for the present state.
     fn read(
         &self,
         cluster: ClusterId,
         database: &str,
         since: Option<Version>,
+        at: Option<u64>,
         take: Take<'_>,
         progress: Progress<'_>,
     ) -> Result<Reading>;
@@ -125,6 +170,15 @@ impl Remote {
             named: named.first().cloned(),
             memory: Mutex::default(),
         }
+    }
+
+    fn open(&self, cluster: ClusterId, database: &str) -> Result<Session> {
+        let pin = cluster.known().map(|cluster| format!(",cluster_id={cluster}"));
+        let connection = Connection {
+            addresses: format!("{}{}", self.connection.addresses, pin.unwrap_or_default()),
+            ..self.connection
+        };
+        databases::open(&connection, database)
     }
 
     /// Whether to ask the leader for its status. Old versions of dqlite never answer that request, and databases that
@@ -218,19 +272,29 @@ impl Source for Remote {
         cluster: ClusterId,
         database: &str,
         since: Option<Version>,
+        at: Option<u64>,
         take: Take<'_>,
         progress: Progress<'_>,
     ) -> Result<Reading> {
-        let pin = cluster.known().map(|cluster| format!(",cluster_id={cluster}"));
-        let connection = Connection {
-            addresses: format!("{}{}", self.connection.addresses, pin.unwrap_or_default()),
-            ..self.connection
-        };
-        read_pages(&databases::open(&connection, database)?, since, take, progress)
+        read_pages(&self.open(cluster, database)?, since, at, take, progress)
+    }
+
+    fn hold(&self, cluster: ClusterId) -> Result<Option<Hold>> {
+        let (session, asked) = (self.open(cluster, CATALOG)?, Moment::now());
+        match session.hold_databases() {
+            Err(error) if error.kind() == NO_PAGES => Ok(None),
+            index => Ok(Some(Hold::new(index?, asked, Some(session)))),
+        }
     }
 }
 
-fn read_pages(session: &Session, since: Option<Version>, take: Take<'_>, progress: Progress<'_>) -> Result<Reading> {
+fn read_pages(
+    session: &Session,
+    since: Option<Version>,
+    at: Option<u64>,
+    take: Take<'_>,
+    progress: Progress<'_>,
+) -> Result<Reading> {
     let asked = Moment::now();
     let mut pages = Pages {
         take,
@@ -239,17 +303,21 @@ fn read_pages(session: &Session, since: Option<Version>, take: Take<'_>, progres
         has_empty_header: false,
     };
     let (mut answered, mut failure) = (None, None);
-    let snapshot = session.read_pages(since, |run| {
+    let pass = |run: PageRun<'_>| {
         answered.get_or_insert_with(Moment::now);
         failure = pages.pass(run.first_page, run.bytes).err();
         failure.is_none() && progress(bytes(pages.last), bytes(run.snapshot.pages))
-    });
+    };
+    let snapshot = match at {
+        Some(index) => session.read_pages_at(index, since, pass),
+        None => session.read_pages(since, pass),
+    };
     if let Some(failure) = failure {
         return Err(failure);
     }
     let (version, size, is_complete) = match snapshot {
         Ok(snapshot) => (Some(snapshot.version), snapshot.pages, snapshot.is_complete),
-        Err(error) if error.kind() == NO_PAGES => {
+        Err(error) if error.kind() == NO_PAGES && at.is_none() => {
             answered = Some(read_dump(session, &mut pages, progress)?);
             (None, pages.last, true)
         }

@@ -3,6 +3,8 @@
 //! One thread surveys the cluster twice a second, and gives the databases that have changed to a fixed number of other
 //! threads. An unchanged database costs the cluster no request.
 
+mod cycle;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::thread;
@@ -11,6 +13,7 @@ use std::time::Duration;
 use dqlitepy_base::failure::Result;
 use serde_json::Value;
 
+use self::cycle::Cycles;
 use super::follower::{Follower, Turn};
 use super::gate::Gate;
 use super::pool::{Pending, Pool};
@@ -29,10 +32,14 @@ use crate::writing::job::Job;
 use crate::writing::writer::Origin;
 
 const SURVEY_EVERY: Duration = Duration::from_millis(500);
+/// How often a running cycle looks for finished reads.
+const ADVANCE_EVERY: Duration = Duration::from_millis(20);
 /// After a stop, the last marks are written for at most this long. A missing one only makes a history seem shorter.
 const LAST_MARKS: Duration = Duration::from_secs(3);
 /// After a stop, the folder's catalog needs two surveys, and a failed upload another one.
 const LAST_ROUNDS: usize = 4;
+/// So many cycles are tried before those.
+const LAST_CYCLES: usize = 3;
 
 /// Separate threads for each kind of work, so that long copies do not delay the changes of other databases.
 pub struct Pools {
@@ -99,6 +106,7 @@ pub struct Supervisor {
     clock_set: Moment,
     /// The moment and the log index of a survey with which the store has not caught up yet.
     unconfirmed: Option<(Moment, Option<u64>)>,
+    cycles: Cycles,
     gate: Gate,
     gate_log: RetryLog,
     survey_log: RetryLog,
@@ -121,6 +129,7 @@ pub fn run(job: &Arc<Job>, stop: &Stop) {
     while !stop.is_requested() {
         let began = Moment::now();
         supervisor.tick();
+        while supervisor.advance_cycle() && began.elapsed() < SURVEY_EVERY && !stop.wait(ADVANCE_EVERY) {}
         stop.wait(SURVEY_EVERY.saturating_sub(began.elapsed()).max(SURVEY_EVERY / 5));
     }
     supervisor.finish(&|_| thread::sleep(Duration::from_millis(5)));
@@ -145,6 +154,7 @@ impl Supervisor {
             surveyed: None,
             clock_set: Moment::now(),
             unconfirmed: None,
+            cycles: Cycles::default(),
             gate: Gate::default(),
             gate_log: RetryLog::new(format!("the backup of {CATALOG}")),
             survey_log: RetryLog::new("listing the databases for the backup".to_owned()),
@@ -158,20 +168,33 @@ impl Supervisor {
         if let Some(origin) = &mut self.survey() {
             self.unconfirmed
                 .get_or_insert((origin.survey.asked, origin.survey.index));
-            let has_files = origin.survey.find(FILES).is_some_and(Listed::has_tables);
-            self.job
-                .files
-                .set_followed(has_files && self.followed.contains_key(FILES));
-            let mut allowance = Allowance::new(self.followed.len());
-            for (_, followed) in self.followed.iter_mut().filter(|(name, _)| *name != CATALOG) {
-                followed.start_due(origin, &self.pools, &mut allowance, &self.stop);
+            if !self.work_in_cycles(origin) {
+                self.work_separately(origin);
             }
-            if self.pass_gate(origin)
-                && let Some(followed) = self.followed.get_mut(CATALOG)
-            {
-                followed.start_due(origin, &self.pools, &mut allowance, &self.stop);
-            }
+        } else {
+            self.cycles.note_outage();
         }
+        self.note_confirmed();
+    }
+
+    /// Reads each changed database in its present state.
+    fn work_separately(&mut self, origin: &mut Origin) {
+        let has_files = origin.survey.find(FILES).is_some_and(Listed::has_tables);
+        self.job
+            .files
+            .set_followed(has_files && self.followed.contains_key(FILES));
+        let mut allowance = Allowance::new(self.followed.len());
+        for (_, followed) in self.followed.iter_mut().filter(|(name, _)| *name != CATALOG) {
+            followed.start_due(origin, &self.pools, &mut allowance, &self.stop);
+        }
+        if self.pass_gate(origin)
+            && let Some(followed) = self.followed.get_mut(CATALOG)
+        {
+            followed.start_due(origin, &self.pools, &mut allowance, &self.stop);
+        }
+    }
+
+    fn note_confirmed(&mut self) {
         if let Some(confirmed) = self.confirmed() {
             self.job.metrics.confirm(confirmed);
             if let Some((_, index)) = self.unconfirmed.take_if(|(asked, _)| !confirmed.is_before(*asked)) {
@@ -197,6 +220,7 @@ impl Supervisor {
         let Some(follower) = self.followed.get_mut(CATALOG).and_then(|it| it.follower.as_mut()) else {
             return false;
         };
+        follower.is_outdated |= follower.has_cycles();
         let may_pass = follower.confirm(survey) || {
             let confirmed = |name: &str| self.followed.get(name).map_or(Some(survey.asked), |it| it.confirmed);
             let advanced = self.gate.advance(&self.job, survey, &confirmed);
@@ -361,7 +385,7 @@ impl Supervisor {
         [changes, first_copies, upkeep].into_iter().for_each(Pool::clear);
         self.followed.clear();
         self.job.files.set_followed(false);
-        self.gate = Gate::default();
+        (self.gate, self.cycles) = Default::default();
         (self.has_searched, self.surveyed) = (false, None);
     }
 
@@ -373,26 +397,21 @@ impl Supervisor {
         self.gate.held = None;
         self.job.files.set_followed(false);
         let mut first = None;
-        for _ in 0..LAST_ROUNDS {
+        let mut cycles = 0..LAST_CYCLES;
+        let mut rounds = 0..LAST_ROUNDS;
+        while !rounds.is_empty() {
             self.collect();
             let Some(mut origin) = self.survey() else {
                 break;
             };
-            let others = self
-                .followed
-                .keys()
-                .filter(|name| *name != CATALOG && *name != FILES)
-                .cloned()
-                .collect();
-            self.read_once_more(others, &origin, idle);
-            // Only a later survey can tell whether the files have changed before those reads.
-            if self.followed.contains_key(FILES)
-                && let Some(later) = self.survey()
-            {
-                self.read_once_more(vec![FILES.to_owned()], &later, idle);
-            }
-            if self.pass_gate(&mut origin) {
-                self.read_once_more(vec![CATALOG.to_owned()], &origin, idle);
+            self.cycles.hurry();
+            if cycles.next().is_some() && self.work_in_cycles(&origin) {
+                while self.advance_cycle() || !self.collect() {
+                    idle(&self.pools);
+                }
+            } else {
+                rounds.next();
+                self.read_separately_once_more(&mut origin, idle);
             }
             let first = first.get_or_insert(origin);
             if self.confirmed().is_some_and(|at| !at.is_before(first.survey.asked)) {
@@ -414,6 +433,25 @@ impl Supervisor {
             let is_alone = || self.job.source.members().is_ok_and(|members| members.len() == 1);
             let is_final = is_complete && self.job.expects_successor && is_alone();
             note_stop(&*self.job.target.store, succession.cluster, &survey.leader, is_final);
+        }
+    }
+
+    fn read_separately_once_more(&mut self, origin: &mut Origin, idle: &dyn Fn(&Pools)) {
+        let others = self
+            .followed
+            .keys()
+            .filter(|name| *name != CATALOG && *name != FILES)
+            .cloned()
+            .collect();
+        self.read_once_more(others, origin, idle);
+        // Only a later survey can tell whether the files have changed before those reads.
+        if self.followed.contains_key(FILES)
+            && let Some(later) = self.survey()
+        {
+            self.read_once_more(vec![FILES.to_owned()], &later, idle);
+        }
+        if self.pass_gate(origin) {
+            self.read_once_more(vec![CATALOG.to_owned()], origin, idle);
         }
     }
 

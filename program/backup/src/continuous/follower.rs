@@ -19,7 +19,7 @@ use crate::writing::job::Job;
 use crate::writing::writer::{Begun, Origin, Outcome, Writer};
 
 /// A database is read at every second survey at most. The value is a little below the time for two of them.
-const READ_EVERY: Duration = Duration::from_millis(900);
+pub(super) const READ_EVERY: Duration = Duration::from_millis(900);
 const MARK_EVERY: Duration = Duration::from_secs(10);
 /// How often a database without tables is read if the leader cannot tell whether it has changed.
 const EMPTY_EVERY: Duration = Duration::from_secs(10);
@@ -62,6 +62,8 @@ pub struct Follower {
     marked: Option<Moment>,
     /// When a history last began because another backup had overtaken the previous one.
     caught_up: Option<Moment>,
+    /// No survey confirms the database until a read has succeeded.
+    pub(super) is_outdated: bool,
     upkeep: Upkeep,
     log: RetryLog,
 }
@@ -80,6 +82,7 @@ impl Follower {
             pause: None,
             marked: None,
             caught_up: None,
+            is_outdated: false,
             log: RetryLog::new(format!("the backup of {database}")),
         }
     }
@@ -97,14 +100,43 @@ impl Follower {
         self.writer.is_none()
     }
 
+    /// The last index of the log at which the database was seen.
+    pub(super) fn index(&self) -> u64 {
+        let empty = self.empty.and_then(|empty| empty.index);
+        // Directly after a deletion that is unknown.
+        self.writer.as_deref().map(Writer::index).or(empty).unwrap_or(u64::MAX)
+    }
+
+    pub(super) fn last_step_index(&self) -> u64 {
+        self.writer.as_ref().map_or(0, |writer| writer.last().index)
+    }
+
+    pub(super) fn has_cycles(&self) -> bool {
+        self.writer.as_ref().is_some_and(|writer| writer.has_cycles)
+    }
+
+    pub(super) fn may_continue_cycles(&self) -> bool {
+        self.has_cycles() && !self.upkeep.is_full_copy_due()
+    }
+
+    pub(super) fn is_paused(&self) -> bool {
+        self.pause.is_some_and(|(began, pause)| began.elapsed() < pause)
+    }
+
+    /// Whether a mark has to follow the next read.
+    pub(super) fn is_mark_due(&self) -> bool {
+        self.writer.is_none() || self.retired.is_some() || self.marked.is_none_or(|at| at.elapsed() >= MARK_EVERY)
+    }
+
     /// Whether the database is gone, and the store needs nothing more.
     pub fn is_done(&self, survey: &Survey) -> bool {
-        self.empty.is_some() && self.retired.is_none() && survey.lacks(&self.database)
+        self.empty.is_some() && !self.is_outdated && self.retired.is_none() && survey.lacks(&self.database)
     }
 
     /// Takes the survey as proof that the store is current, if it is one. Returns false if the database has to be read.
     pub fn confirm(&mut self, survey: &Survey) -> bool {
         let is_current = match (&mut self.writer, self.empty) {
+            _ if self.is_outdated => false,
             (Some(writer), _) => writer.confirm(survey),
             (None, Some(empty)) => match survey.find(&self.database) {
                 Some(listed) if listed.has_tables() => false,
@@ -129,10 +161,9 @@ impl Follower {
 
     /// Returns the turn that is due after a survey. The default turn means that nothing is due.
     pub fn next_turn(&mut self, survey: &Survey, allowance: &mut Allowance) -> Turn {
-        let is_paused = self.pause.is_some_and(|(began, pause)| began.elapsed() < pause);
         let is_current = self.confirm(survey);
         // A turn for a mark alone would delay the read that follows the pause.
-        if is_paused && !is_current {
+        if self.is_paused() && !is_current {
             return Turn::default();
         }
         let reads = !is_current;
@@ -151,6 +182,7 @@ impl Follower {
         let began = Moment::now();
         let stored = if turn.reads { self.store_changes(origin) } else { Ok(()) };
         if turn.reads {
+            self.is_outdated &= stored.is_err();
             let is_expensive = self.writer.as_deref().map_or(stored.is_err(), Writer::reads_dumps);
             let pause = began.elapsed() * if is_expensive { PAUSE_FACTOR + 1 } else { 0 };
             self.pause = Some((began, pause.max(READ_EVERY)));
@@ -186,7 +218,12 @@ impl Follower {
     }
 
     fn store_changes(&mut self, origin: &Origin) -> Result<()> {
-        let Some(writer) = &mut self.writer else {
+        // Either all steps of a history complete a cycle, or none.
+        let continues = match origin.completes_cycle(&self.job, &self.database) {
+            true => self.may_continue_cycles(),
+            false => !self.has_cycles(),
+        };
+        let Some(writer) = self.writer.as_mut().filter(|_| continues) else {
             return self.begin(origin);
         };
         let database = &self.database;
@@ -232,6 +269,7 @@ impl Follower {
                 if self.job.databases.contains(&self.database) {
                     return Err(Failure::new("the cluster has no database of this name or path"));
                 }
+                self.retired = self.writer.take().or(self.retired.take());
                 self.empty = Some(EmptyRead { at, index });
                 self.confirmed = Some(origin.asked(&self.database));
             }

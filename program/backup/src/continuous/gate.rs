@@ -1,4 +1,6 @@
 //! Holds each state of the catalog of `dqlitepy run` back until the store has the databases that it names.
+//!
+//! It serves while each database is read on its own, and not in cycles.
 
 use std::sync::Arc;
 
@@ -36,7 +38,7 @@ impl Gate {
         let (held, is_first) = match self.held.take().filter(is_new).filter(is_storable) {
             Some(held) => (held, false),
             None => (
-                Snapshot::take(job, survey, self.released.as_deref())?,
+                Snapshot::take(job, survey, None, self.released.as_deref())?,
                 // Without any catalog in the store, even the databases that have arrived would have no path.
                 self.released.is_none() && history_ids(&*job.target.store, CATALOG)?.is_empty(),
             ),

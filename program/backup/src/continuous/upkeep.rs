@@ -10,6 +10,7 @@ use super::task::Stop;
 use crate::archive::catalog::{LONGEST_UNMARKED, is_overtaken};
 use crate::archive::history::History;
 use crate::format::names::{ClusterId, HistoryId};
+use crate::format::paths::CATALOG;
 use crate::moment::Moment;
 use crate::writing::job::Job;
 use crate::writing::retention;
@@ -117,6 +118,10 @@ impl Upkeep {
         self.renew_after.1 = Duration::ZERO;
     }
 
+    pub fn is_full_copy_due(&self) -> bool {
+        self.renew_after.0.elapsed() >= self.renew_after.1
+    }
+
     pub fn has_found_damage(&self) -> bool {
         self.has_found_damage
     }
@@ -158,7 +163,9 @@ impl Upkeep {
             let (job, database) = (Arc::clone(&self.job), self.database.clone());
             self.retention = pool.start(move || retention::apply(&job.target, id.cluster, &database));
         }
-        if self.renewal.is_idle() && self.renew_after.0.elapsed() >= self.renew_after.1 {
+        // The catalog needs a state that may be stored. In cycles, the next one makes its full copy.
+        let has_state = self.database != CATALOG || origin.catalog.is_some();
+        if has_state && self.renewal.is_idle() && self.is_full_copy_due() {
             self.renew_after.0 = Moment::now();
             let (job, database) = (Arc::clone(&self.job), self.database.clone());
             let (origin, stop) = (origin.for_database(&database), stop.clone());

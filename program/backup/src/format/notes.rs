@@ -1,12 +1,16 @@
 //! Empty files beside a database's histories, whose names tell what the histories themselves cannot.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use dqlitepy_base::failure::Result;
 
 use super::names::{Format, HistoryId, database_folder};
 use crate::clock::Time;
 use crate::store::Store;
+
+/// For the sake of one moment, a backup delays a database, and a restore leaves its writes out, for at most this time.
+pub const LONGEST_CYCLE: Duration = Duration::from_secs(30);
 
 /// The last log index and time at which a finished history has confirmed a state.
 #[derive(Clone, Copy)]
@@ -21,6 +25,8 @@ pub enum Note {
     End(HistoryId, End),
     /// The history has writes that the cluster has lost, so retention must not delete it.
     Kept(HistoryId),
+    /// Each step of this history of the folder's catalog follows the states of all databases at its index.
+    Cycles(HistoryId),
     /// The database had no tables when it got its path, so it needs no history.
     Empty,
 }
@@ -34,6 +40,7 @@ impl Note {
         let name = match self {
             Self::End(id, end) => format!("{}_{}_{}.end", id.name(), end.index, end.confirmed.compact()),
             Self::Kept(id) => format!("{}.kept", id.name()),
+            Self::Cycles(id) => format!("{}.cycles", id.name()),
             Self::Empty => "empty".to_owned(),
         };
         format!("{}/{name}", folder(database))
@@ -45,6 +52,9 @@ impl Note {
         }
         if let Some(history) = name.strip_suffix(".kept") {
             return HistoryId::parse(Format::V2, history).map(Self::Kept);
+        }
+        if let Some(history) = name.strip_suffix(".cycles") {
+            return HistoryId::parse(Format::V2, history).map(Self::Cycles);
         }
         let (history, rest) = name.strip_suffix(".end")?.split_once('_')?;
         let (index, confirmed) = rest.split_once('_')?;
@@ -65,6 +75,7 @@ impl Note {
 pub struct Notes {
     pub ends: BTreeMap<HistoryId, End>,
     pub kept: Vec<HistoryId>,
+    pub cycles: Vec<HistoryId>,
     pub was_empty: bool,
 }
 
@@ -75,6 +86,7 @@ impl Notes {
             match Note::parse(&name) {
                 Some(Note::End(id, end)) => notes.ends.extend([(id, end)]),
                 Some(Note::Kept(id)) => notes.kept.push(id),
+                Some(Note::Cycles(id)) => notes.cycles.push(id),
                 Some(Note::Empty) => notes.was_empty = true,
                 None => {}
             }

@@ -1,4 +1,4 @@
-//! Matches the restored files of `run --files` with the restored databases, each of which was read at another moment.
+//! Matches the restored files of `run --files` with the restored databases, if each was read at another moment.
 //!
 //! A state of the files that is no older than the databases has all that those refer to, if its last deletions are undone.
 
@@ -8,7 +8,7 @@ use dqlitepy::Connection as Session;
 use dqlitepy_base::failure::Result;
 
 use super::plan::{Choice, Plan};
-use crate::archive::catalog::Catalog;
+use crate::archive::catalog::{Catalog, PRECISION};
 use crate::archive::history::{History, State};
 use crate::archive::scope::Scope;
 use crate::clock::Time;
@@ -20,6 +20,8 @@ use crate::writing::files_first::FILES;
 
 /// A state of the files that was read this much later than the databases belongs to another time.
 const LONGEST_LEAD: Duration = Duration::from_secs(60);
+/// A database whose last step is so much older than that of the files counts as idle.
+const LONGEST_LAG: Duration = Duration::from_secs(10);
 
 fn databases(plan: &Plan) -> impl Iterator<Item = &Choice> {
     plan.choices.iter().filter(|choice| choice.path.is_some())
@@ -67,10 +69,32 @@ pub(super) fn align(plan: &mut Plan, store: &dyn Store, time: Option<Time>, clus
     Ok(())
 }
 
+/// Returns the time until which a database has had its restored state. The last mark of an idle one may be 10 minutes old,
+/// but a backup that went on storing the files would have stored its changes too.
+fn unchanged_until(plan: &Plan, database: &Choice, time: Option<Time>) -> Time {
+    let state = database.state;
+    let Some(files) = plan.choices.iter().find(|choice| choice.database == FILES) else {
+        return state.confirmed;
+    };
+    let seen = time.unwrap_or(files.state.time).min(files.state.time);
+    let is_idle = database.is_open_ended && seen.since(state.time) > LONGEST_LAG;
+    if is_idle {
+        state.confirmed.max(seen.minus(PRECISION))
+    } else {
+        state.confirmed
+    }
+}
+
 /// Undoes the deletions that followed the restored databases or `time`. `session` is on the restored files. It may be repeated.
 pub fn complete(plan: &Plan, time: Option<Time>, session: &mut Session) -> Result<()> {
+    if plan.is_one_moment {
+        return Ok(dqlitepy_files::revive(session, 0, 0)?);
+    }
     let created_before = databases(plan).map(|choice| choice.state.time).chain(time).max();
-    let deleted_after = databases(plan).map(|choice| choice.state.confirmed).chain(time).min();
+    let deleted_after = databases(plan)
+        .map(|choice| unchanged_until(plan, choice, time))
+        .chain(time)
+        .min();
     let [created_before, deleted_after] = [created_before, deleted_after].map(|time| time.unwrap_or_default().0);
     Ok(dqlitepy_files::revive(session, created_before, deleted_after)?)
 }

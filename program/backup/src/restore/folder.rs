@@ -5,6 +5,7 @@ use std::{fs, slice};
 use dqlitepy_base::failure::{Cause, Failure, Result};
 
 use super::files;
+use super::one_index::Anchor;
 use super::plan::{Choice, Plan};
 use crate::archive::catalog::{Catalog, databases};
 use crate::archive::history::History;
@@ -143,7 +144,19 @@ pub fn plan(
     names.extend(wanted.iter().filter_map(|path| paths.live.get(path)).cloned());
     names.sort();
     names.dedup();
-    let mut plan = Plan::of(store, &names, &required, time, cluster)?;
+    // A single database is of one moment anyway, so it gets its newest state.
+    let completes_cycle = catalog.completes_cycle.filter(|_| named.len() != 1);
+    let anchor = (completes_cycle == Some(true)).then_some(Anchor {
+        cluster: catalog.history.cluster,
+        state: catalog.state,
+        paths: &paths,
+    });
+    let mut plan = Plan::anchored(store, &names, &required, time, cluster, anchor)?;
+    if completes_cycle == Some(false) {
+        let warning =
+            "the databases and files may be of different moments, because the backup has stored each on its own then";
+        plan.losses.push(warning.to_owned());
+    }
     for choice in &mut plan.choices {
         let name = &choice.database;
         if name == CATALOG {
@@ -196,7 +209,7 @@ pub fn plan(
             )));
         }
     }
-    if names.iter().any(|name| name == FILES) {
+    if !plan.is_one_moment && names.iter().any(|name| name == FILES) {
         files::align(&mut plan, store, time, cluster)?;
     }
     // Only a later catalog has the paths of later databases. It serves messages, so its damage does not matter.

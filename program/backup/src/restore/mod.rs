@@ -3,5 +3,6 @@
 pub mod files;
 pub mod folder;
 pub mod founding;
+mod one_index;
 pub mod plan;
 pub mod successor;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use dqlitepy_base::failure::{Failure, Result};
 use serde_json::{Value, json};
 
+use super::one_index::Anchor;
 use crate::archive::catalog::{Catalog, Found, PRECISION, databases};
 use crate::archive::history::{History, State};
 use crate::archive::rebuild::Chain;
@@ -42,6 +43,10 @@ pub struct Choice {
     has_wrong_clock: bool,
     /// This is the newest state of a backup that runs and keeps up.
     is_followed: bool,
+    /// Whether this state of the folder's catalog completes a cycle. None if no backup in the store has made cycles.
+    pub(super) completes_cycle: Option<bool>,
+    /// The history breaks off here, so the database may have had this state long after its last confirmation.
+    pub(super) is_open_ended: bool,
 }
 
 /// What a restore will bring back.
@@ -58,6 +63,8 @@ pub struct Plan {
     /// The folder of `dqlitepy run` at the restored time, if it was read.
     pub paths: Option<Paths>,
     pub(super) deletions: Vec<Deletion>,
+    /// All states are those of one index of the log.
+    pub is_one_moment: bool,
 }
 
 /// A database that is left out, with a sentence that names it and says why.
@@ -96,6 +103,18 @@ impl Plan {
         time: Option<Time>,
         cluster: Option<ClusterId>,
     ) -> Result<Self> {
+        Self::anchored(store, wanted, named, time, cluster, None)
+    }
+
+    /// Like `of`, but prefers the states at the index of `anchor`.
+    pub(super) fn anchored(
+        store: &dyn Store,
+        wanted: &[String],
+        named: &[String],
+        time: Option<Time>,
+        cluster: Option<ClusterId>,
+        anchor: Option<Anchor<'_>>,
+    ) -> Result<Self> {
         let owners = Owners::load(store)?;
         let succession = roster::choose(store, &owners, cluster)?;
         let unrelated = owners
@@ -107,22 +126,37 @@ impl Plan {
             losses: Vec::new(),
             paths: None,
             deletions: Vec::new(),
+            is_one_moment: false,
             cluster: succession.cluster,
             warning: unrelated.map(|previous| descent::warning(store, succession.cluster, previous)),
         };
         let is_recent = |heartbeat| Moment::now().wall.since(heartbeat) <= RENEW_EVERY + PRECISION;
         let is_running = time.is_none() && last_heartbeat(store, plan.cluster).is_some_and(is_recent);
-        let catalogs = Catalog::load_each(store, wanted, &succession, time.map_or(Scope::Newest, Scope::At))?;
+        let mut catalogs = Catalog::load_each(store, wanted, &succession, time.map_or(Scope::Newest, Scope::At))?;
+        for catalog in catalogs
+            .iter_mut()
+            .filter(|it| anchor.is_some_and(|anchor| anchor.needs_more(it)))
+        {
+            *catalog = Catalog::load(store, &catalog.database, &succession, Scope::All)?;
+        }
         Catalog::require(store, named, &catalogs)?;
-        for catalog in catalogs {
+        let mut states: Vec<_> = catalogs
+            .iter()
+            .map(|it| (it, time.map_or_else(|| it.newest(), |time| it.find(time))))
+            .collect();
+        if let Some((is_aligned, warning)) = anchor.map(|anchor| anchor.align(&succession, &mut states)) {
+            plan.is_one_moment = is_aligned;
+            plan.losses.extend(warning);
+        }
+        for (catalog, found) in states {
             if time.is_none() {
                 plan.losses.extend(catalog.setbacks(store)?);
             }
             let database = &catalog.database;
-            let reason = match time.map_or_else(|| catalog.newest(), |time| catalog.find(time)) {
-                Some(found) if !found.is_intact() => return Err(damaged(&catalog, found)),
+            let reason = match found {
+                Some(found) if !found.is_intact() => return Err(damaged(catalog, found)),
                 Some(found) if found.state().is_deletion() => {
-                    let before = time_before(&catalog, found);
+                    let before = time_before(catalog, found);
                     plan.deletions.push(Deletion {
                         database: database.clone(),
                         cluster: found.history.id.cluster,
@@ -137,7 +171,7 @@ impl Plan {
                     )
                 }
                 Some(found) => {
-                    plan.choices.push(Choice::new(&catalog, found, time, is_running));
+                    plan.choices.push(Choice::new(catalog, found, time, is_running));
                     continue;
                 }
                 None => match catalog.periods().first() {
@@ -192,6 +226,10 @@ impl Choice {
             state,
             gap: (time.unwrap_or(now).since(state.confirmed) > PRECISION).then(next),
             is_followed: is_running && now.since(state.confirmed) <= IDLE_LAG,
+            completes_cycle: (!catalog.notes.cycles.is_empty())
+                .then(|| catalog.notes.cycles.contains(&found.history.id)),
+            is_open_ended: found.number + 1 == found.history.states.len()
+                && !catalog.notes.ends.contains_key(&found.history.id),
             has_wrong_clock: state.time.since(now) > PRECISION
                 || catalog.is_out_of_order(&state)
                 || time.is_some_and(|time| catalog.has_disorder_at(time)),

@@ -1,6 +1,9 @@
 //! The model of lone nodes with the folder of `dqlitepy run`, whose backup is the only lasting copy: short jobs, lost
 //! hosts, deployments that overlap, databases that are replaced by a rename, and volumes that are set back.
 
+mod moments;
+
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Mutex};
@@ -41,6 +44,9 @@ struct Node {
 struct Model {
     seed: u64,
     draws: u64,
+    /// The databases after each entry of the log.
+    log: RefCell<BTreeMap<u64, moments::Values>>,
+    has_old_leader: bool,
     world: World,
     node: Node,
     supervisor: Option<Supervisor>,
@@ -79,6 +85,8 @@ impl Model {
         let mut model = Self {
             seed,
             draws: 1,
+            log: RefCell::default(),
+            has_old_leader: false,
             world,
             node,
             supervisor: None,
@@ -114,6 +122,11 @@ impl Model {
         cluster
             .databases
             .extend(value.map(|value| (name.to_owned(), Database { value, version })));
+        let others = cluster.databases.iter().filter(|(name, _)| *name != CATALOG);
+        self.log.borrow_mut().insert(
+            cluster.index,
+            others.map(|(name, it)| (name.clone(), it.value)).collect(),
+        );
     }
 
     fn commit_catalog(&mut self) {
@@ -176,6 +189,7 @@ impl Model {
     /// Lets half a second pass. With `lags`, only some uploads finish.
     fn tick(&mut self, lags: bool) {
         self.world.state().pass(500);
+        self.world.state().clusters.get_mut(&self.node.id).unwrap().cannot_hold = self.has_old_leader;
         if let Some(supervisor) = &mut self.supervisor {
             supervisor.tick();
             if lags {
@@ -353,7 +367,7 @@ impl Model {
         self.check_single_path(path);
     }
 
-    /// One path alone restores as it does with the whole folder. At the time of that state, a rename may still lie ahead.
+    /// One path alone restores as with the whole folder, or newer. At the time of that state, a rename may still lie ahead.
     fn check_single_path(&self, path: &str) {
         let (whole, named) = (self.restored(None), [path.to_owned()]);
         let choose = |time| {
@@ -361,7 +375,9 @@ impl Model {
             choices.into_iter().find(|choice| choice.label() == path).unwrap()
         };
         let newest = choose(None);
-        assert!(whole.contains(&self.fetch(&newest)), "{path} alone has other data");
+        let alone = self.fetch(&newest);
+        let is_later = self.had.contains(&(path.to_owned(), alone)) && alone > whole[usize::from(path == PATHS[1])];
+        assert!(whole.contains(&alone) || is_later, "{path} alone has other data");
         let value = self.fetch(&choose(Some(newest.state.time)));
         assert!(
             self.had.contains(&(path.to_owned(), value)),
@@ -401,6 +417,7 @@ impl Model {
 fn restores_bring_what_was_stored_in_containers() {
     for_each_seed(|seed| {
         let mut model = Model::new(seed);
+        model.has_old_leader = seed % 3 == 0;
         (0..50).for_each(|_| model.step());
         model.check_retention();
     });

@@ -10,7 +10,7 @@ use twox_hash::XxHash3_64;
 
 use crate::clock::Time;
 use crate::cluster::databases::Listed;
-use crate::cluster::source::{Reading, Source, Survey, Take};
+use crate::cluster::source::{Hold, Reading, Source, Survey, Take};
 use crate::continuous::follow::Pools;
 use crate::continuous::pool::Pool;
 use crate::format::names::{ClusterId, PAGE};
@@ -36,6 +36,9 @@ pub(super) struct Cluster {
     /// Its leader runs 0.2, and does not report the versions of databases.
     pub(super) is_old: bool,
     pub(super) index: u64,
+    /// Its leader runs 0.4.
+    pub(super) cannot_hold: bool,
+    pub(super) holds: BTreeMap<u64, BTreeMap<String, Database>>,
     pub(super) recovered_from: Vec<ClusterId>,
     pub(super) databases: BTreeMap<String, Database>,
 }
@@ -267,11 +270,21 @@ impl Source for Address {
         Ok(self.world.state().running(self.id())?.recovered_from.clone())
     }
 
+    fn hold(&self, pinned: ClusterId) -> Result<Option<Hold>> {
+        let mut state = self.world.state();
+        let asked = state.pass(1);
+        state.running(pinned)?;
+        let cluster = state.clusters.get_mut(&pinned).unwrap();
+        cluster.holds.insert(cluster.index, cluster.databases.clone());
+        Ok((!cluster.cannot_hold).then(|| Hold::new(cluster.index, asked, None)))
+    }
+
     fn read(
         &self,
         pinned: ClusterId,
         name: &str,
         since: Option<Version>,
+        at: Option<u64>,
         take: Take<'_>,
         _: Progress<'_>,
     ) -> Result<Reading> {
@@ -281,7 +294,9 @@ impl Source for Address {
         let mut state = self.world.state();
         let asked = state.pass(1);
         let cluster = state.running(pinned)?;
-        let (database, index) = (cluster.databases.get(name).copied(), cluster.index);
+        let databases = at.map_or(Some(&cluster.databases), |at| cluster.holds.get(&at));
+        let databases = databases.ok_or_else(|| Failure::new("the hold is lost"))?;
+        let (database, index) = (databases.get(name).copied(), at.unwrap_or(cluster.index));
         let answered = state.pass(1);
         state.last_read = Some(Stored {
             cluster: pinned,

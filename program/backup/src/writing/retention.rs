@@ -160,5 +160,8 @@ fn delete(store: &dyn Store, database: &str, id: HistoryId, notes: &Notes) -> Re
     if let Some(end) = notes.ends.get(&id) {
         store.delete(&Note::End(id, *end).path(database))?;
     }
+    if notes.cycles.contains(&id) {
+        store.delete(&Note::Cycles(id).path(database))?;
+    }
     store.delete(&flag)
 }

@@ -124,20 +124,36 @@ pub fn copy(job: &Job, origin: &Origin, database: &str, progress: Progress<'_>) 
     copied
 }
 
+/// Makes the leader hold the databases of `run`, and reads the catalog, which is stored last.
+fn fix_moment(job: &Job, origin: &mut Origin) -> Result<()> {
+    if origin.survey.find(CATALOG).is_none() {
+        return Ok(());
+    }
+    let cluster = origin.survey.cluster;
+    // A catalog that cannot be read must not prevent the other copies. Its own copy reports the error.
+    let hold = job.source.hold(cluster).ok().flatten().map(Arc::new);
+    if job.databases.is_empty() || job.databases.iter().any(|name| name == CATALOG) {
+        origin.catalog = Snapshot::take(job, &origin.survey, hold.as_deref(), None)
+            .ok()
+            .map(Arc::new);
+    }
+    // This survey has every database that the catalog names.
+    let before = std::mem::replace(
+        &mut origin.survey,
+        Survey {
+            cluster,
+            ..job.source.survey()?
+        },
+    );
+    hold.iter().for_each(|hold| origin.move_to(hold, &before));
+    Ok(())
+}
+
 /// Backs up all databases, and passes the result for each to `report`. One failure does not stop the others.
 pub fn run(job: &Job, progress: NewProgress<'_>, report: &mut dyn FnMut(&str, Copied)) -> Result<()> {
     let mut origin = claim(job)?;
     let asked = origin.survey.asked;
-    let wants_catalog = job.databases.is_empty() || job.databases.iter().any(|name| name == CATALOG);
-    if wants_catalog && origin.survey.find(CATALOG).is_some() {
-        // A catalog that cannot be read must not prevent the other copies. Its own copy reports the error.
-        origin.catalog = Snapshot::take(job, &origin.survey, None).ok().map(Arc::new);
-        // This survey has every database that the catalog names.
-        origin.survey = Survey {
-            cluster: origin.survey.cluster,
-            ..job.source.survey()?
-        };
-    }
+    fix_moment(job, &mut origin)?;
     let mut names = names(job, &origin)?;
     // The files follow the databases that refer to them.
     names.sort_by_key(|name| (name == CATALOG, name == FILES));
@@ -152,6 +168,8 @@ pub fn run(job: &Job, progress: NewProgress<'_>, report: &mut dyn FnMut(&str, Co
     let (mut has_stored, mut has_failed) = (false, false);
     let runs = names.chunk_by(|one, next| is_small(one) && is_small(next) && next != CATALOG && next != FILES);
     for batch in runs.flat_map(|run| run.chunks(8 * PARALLEL)) {
+        // There is no complete moment any more, and the leader may have lost the hold.
+        origin.hold.take_if(|_| has_failed);
         let results = if let [name] = batch {
             vec![copy(job, &origin, name, &mut progress(name))]
         } else {

@@ -8,7 +8,7 @@ use dqlitepy_base::failure::Result;
 
 use super::job::Job;
 use crate::cluster::databases::Listed;
-use crate::cluster::source::{Reading, Survey, Take};
+use crate::cluster::source::{Hold, Reading, Survey, Take};
 use crate::format::names::PAGE;
 use crate::format::notes::Note;
 use crate::format::paths::{CATALOG, Paths};
@@ -24,15 +24,24 @@ pub struct Snapshot {
 
 impl Snapshot {
     /// Reads the catalog, and notes in the store which of its new databases are empty.
-    pub fn take(job: &Job, survey: &Survey, previous: Option<&Self>) -> Result<Self> {
+    pub fn take(job: &Job, survey: &Survey, hold: Option<&Hold>, previous: Option<&Self>) -> Result<Self> {
         let mut file = Vec::new();
         let mut take = |_, page: &[u8]| {
             file.extend_from_slice(page);
             Ok(())
         };
-        let reading = job
-            .source
-            .read(survey.cluster, CATALOG, None, &mut take, &mut |_, _| true)?;
+        let read = job.source.read(
+            survey.cluster,
+            CATALOG,
+            None,
+            hold.map(|it| it.index),
+            &mut take,
+            &mut |_, _| true,
+        );
+        let reading = match hold {
+            Some(hold) => hold.date(read)?,
+            None => read?,
+        };
         let (paths, mut awaited) = (Paths::parse(file.clone()).unwrap_or_default(), Vec::new());
         for (path, name) in &paths.live {
             if previous.is_none_or(|previous| previous.paths.live.get(path) != Some(name)) {

@@ -12,7 +12,8 @@ use super::snapshot::Snapshot;
 use crate::archive::catalog::{Catalog, PRECISION, history_ids_in};
 use crate::archive::history::History;
 use crate::archive::scope::{self, Scope};
-use crate::cluster::source::{Reading, Survey, Take};
+use crate::cluster::databases::Listed;
+use crate::cluster::source::{Hold, Reading, Survey, Take};
 use crate::format::codec::Encoder;
 use crate::format::names::{ClusterId, Format, HistoryId, Kind, Mark, PageHashes, Step};
 use crate::format::notes::{End, Note, Notes};
@@ -31,6 +32,8 @@ pub struct Origin {
     pub succession: Succession,
     /// The state of the folder's catalog that is stored in place of the current one.
     pub catalog: Option<Arc<Snapshot>>,
+    /// The state of all databases that is read in place of the current one.
+    pub hold: Option<Arc<Hold>>,
 }
 
 impl Origin {
@@ -39,7 +42,29 @@ impl Origin {
             survey,
             succession,
             catalog: None,
+            hold: None,
         }
+    }
+
+    /// Makes this the origin of a hold that was taken after the survey `before`, and before its own.
+    pub fn move_to(&mut self, hold: &Arc<Hold>, before: &Survey) {
+        (self.survey.asked, self.survey.index) = (hold.asked, Some(hold.index));
+        if let Some(databases) = &mut self.survey.databases {
+            // These may have been deleted after the hold.
+            for (name, listed) in before.databases.iter().flatten().filter(|(_, it)| it.has_tables()) {
+                let changed = || Listed {
+                    version: Some(u64::MAX),
+                    ..listed.clone()
+                };
+                databases.entry(name.clone()).or_insert_with(changed);
+            }
+        }
+        self.hold = Some(Arc::clone(hold));
+    }
+
+    /// Whether storing this database tells a restore that all others are stored at the same index.
+    pub fn completes_cycle(&self, job: &Job, database: &str) -> bool {
+        self.hold.is_some() && database == CATALOG && job.databases.is_empty()
     }
 
     fn snapshot(&self, database: &str) -> Option<&Snapshot> {
@@ -60,11 +85,17 @@ impl Origin {
         take: Take<'_>,
         progress: Progress<'_>,
     ) -> Result<Reading> {
+        if let Some(hold) = &self.hold {
+            return hold.date(
+                job.source
+                    .read(self.survey.cluster, database, since, Some(hold.index), take, progress),
+            );
+        }
         match self.snapshot(database) {
             Some(snapshot) => snapshot.replay(since, take),
             None => job
                 .source
-                .read(self.survey.cluster, database, since, take, progress)
+                .read(self.survey.cluster, database, since, None, take, progress)
                 .inspect(|reading| job.files.wait(&*job.source, database, reading)),
         }
     }
@@ -83,6 +114,7 @@ impl Origin {
             },
             succession: self.succession.clone(),
             catalog: self.catalog.clone(),
+            hold: self.hold.clone(),
         }
     }
 }
@@ -131,6 +163,8 @@ pub struct Writer {
     mark: Option<Mark>,
     /// The clock was set during this history.
     has_jumped: bool,
+    /// The history has the note `Cycles`.
+    pub has_cycles: bool,
 }
 
 /// Numbers a new history. Returns its id in the epoch of the cluster's previous history, and that history.
@@ -158,7 +192,8 @@ fn next_id(target: &Target, origin: &Origin, database: &str) -> Result<(HistoryI
         sequence: ids.last().map_or(1, |last| last.sequence.saturating_add(1)),
         epoch: previous.as_ref().map_or(0, |history| history.id.epoch),
         cluster,
-        began: Moment::now().wall,
+        // No state of a history is older than its beginning.
+        began: origin.hold.as_ref().map_or_else(Moment::now, |hold| hold.answered).wall,
         random: u64::from_be_bytes(random),
     };
     Ok((id, previous))
@@ -256,6 +291,10 @@ impl Writer {
             }
             return Ok(Begun::Nothing { was_deleted, index });
         }
+        let has_cycles = origin.completes_cycle(job, database);
+        if has_cycles {
+            Note::Cycles(id).write(&*target.store, database)?;
+        }
         Ok(Begun::Copy(Box::new(Self {
             database: database.to_owned(),
             id,
@@ -268,6 +307,7 @@ impl Writer {
             failed_uploads: 0,
             mark: None,
             has_jumped: false,
+            has_cycles,
         })))
     }
 
@@ -338,11 +378,11 @@ impl Writer {
         self.has_jumped |= follows_jump;
         // A failed upload may have arrived, and only a later file with its number supersedes it.
         let follows_failure = self.failed_uploads > 0;
+        let needs_step = hides_gap || follows_jump || follows_failure || self.has_cycles;
         if reading.is_empty {
             self.store(target.encoder()?, Kind::Deleted, &reading, &[])?;
             outcome = Outcome::Deleted;
-        } else if encoder.is_some() || reading.pages != self.last.pages || hides_gap || follows_jump || follows_failure
-        {
+        } else if encoder.is_some() || reading.pages != self.last.pages || needs_step {
             let encoder = encoder.map_or_else(|| target.encoder(), Ok)?;
             self.store(encoder, Kind::Changes, &reading, &changes)?;
         }

@@ -88,6 +88,7 @@ impl Conn {
     pub(crate) fn read_profile(&mut self) -> Result<Option<Profile>, Broken> {
         let profile = Profile::decode(self.last_body()).map_err(|fault| garbled("LEADER", &fault))?;
         self.checks_fences = Profile::offers_fences(self.last_body());
+        self.holds = Profile::offers_holds(self.last_body());
         self.locks_behind = Profile::offers_lock_behind(self.last_body());
         let identity = profile.as_ref().and_then(|profile| Identity::parse(&profile.identity));
         self.cluster = Some(identity.map_or(0, |it| it.id.short()));

@@ -57,6 +57,8 @@ pub struct Conn {
     pub checks_fences: bool,
     /// The same for LOCK_BEHIND.
     pub locks_behind: bool,
+    /// The same for SNAPSHOT_AT.
+    pub holds: bool,
     /// Whether the leader can answer instead. A call then gives up early enough to ask it.
     pub(crate) has_fallback: bool,
     is_distant: OnceLock<bool>,
@@ -138,6 +140,7 @@ impl Conn {
             cluster: None,
             checks_fences: false,
             locks_behind: false,
+            holds: false,
             has_fallback: false,
             is_distant: OnceLock::new(),
             early: Vec::new(),

@@ -141,6 +141,7 @@ pub(super) fn restore(options: &Restore) -> Result<i32> {
             "omitted": run.plan.omission_reasons(),
             "warning": run.plan.warning,
             "losses": run.plan.losses,
+            "one_moment": run.plan.is_one_moment,
             "deleted_paths": later,
         }))?;
     }
@@ -304,6 +305,10 @@ impl Run<'_> {
             .map(|choice| Ok(self.fetch(choice, TemporaryFile::new()?)?.close()));
         let files = files.collect::<Result<Vec<_>>>()?;
         let replace = || {
+            // The hosts remove a later directory with the files, but only if its databases are gone by then.
+            if let Some(catalog) = &self.catalog {
+                later.iter().try_for_each(|path| catalog.delete(path).map(drop))?;
+            }
             let mut copies = Vec::new();
             for (index, (name, file)) in names.iter().zip(files).enumerate() {
                 let copy = destinations[index]
@@ -325,9 +330,6 @@ impl Run<'_> {
                     None => format!("{name} was restored."),
                 });
                 copies.push(copy);
-            }
-            if let Some(catalog) = &self.catalog {
-                later.iter().try_for_each(|path| catalog.delete(path).map(drop))?;
             }
             Ok(copies)
         };

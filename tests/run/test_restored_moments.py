@@ -1,0 +1,70 @@
+"""A restore of `run` gives all databases and files as they were at one moment."""
+
+import json
+import shutil
+from datetime import UTC, datetime
+
+import pytest
+from support import PROGRAM, wait_until
+
+from .file_hosts import active, script, start, stored_paths, tree
+from .hosts import execute
+
+# After each commit the folder has one file, which bears the number in app.db or the next. other.db has that number or the last.
+COUNTING = """
+other = sqlite3.connect("other.db", isolation_level=None, timeout=60)
+other.execute("CREATE TABLE t AS SELECT 0 AS a")
+Path("0").touch()
+commit(0)
+steps = lambda: len(list(Path(STORE).glob("v2/other.db_*/*/*.lz4")))
+for number in range(1, 100_000):
+    os.rename(str(number - 1), str(number))
+    for database in (db, other):
+        database.execute("UPDATE t SET a = ?", [number])
+    if steps() > 6:
+        break
+os.kill(PID, signal.SIGKILL)
+"""
+
+
+def restored(hosts, store, *options):
+    """Returns the numbers of the files, of app.db and of other.db."""
+    rebuilt = active(start(hosts(1)[1], "--restore-from", store, *options))
+    found = [sorted(map(int, tree(rebuilt.folder))), *(int(*rebuilt.rows(name)) for name in ("app.db", "other.db"))]
+    rebuilt.stop()
+    return found
+
+
+@pytest.mark.long
+def test_each_restore_of_a_killed_backup_is_one_moment(hosts, tmp_path):
+    host, store = hosts(1)[1], tmp_path / "store"
+    active(start(host, "--backup", store))
+    script(host, f"STORE, PID = '{store}', {host.worker.process.pid}{COUNTING}", check=False)
+    # The host was lost between the uploads of two databases.
+    for name in ("dqlitepy-run", "app.db_*"):
+        max(store.glob(f"v2/{name}/*/*.lz4")).unlink()
+    for mark in store.glob("v2/*/*/*.mark"):
+        mark.unlink()
+    steps = [path.name.split("-")[1] for path in sorted(store.glob("v2/other.db_*/*/*.lz4"))[-4:]]
+    times = [datetime.strptime(step, "%Y%m%dT%H%M%S.%f%z").isoformat() for step in steps]
+    for options in [(), *(("--restore-time", time) for time in times)]:
+        files, first, second = restored(hosts, store, *options)
+        assert len(files) == 1 and second + 1 >= files[0] >= first >= second > 0, (options, files, first, second)
+
+    # Without its notes the store is one of 0.4, in which each row has its file.
+    shutil.rmtree(store / "notes/v2/dqlitepy-run")
+    files, first, _ = restored(hosts, store)
+    assert first in files or first + 1 in files
+
+
+def test_a_restore_to_a_time_has_no_deleted_file_and_no_later_directory(host, tmp_path):
+    store = tmp_path / "store"
+    script(active(start(host)), "Path('kept').touch(); Path('gone').touch(); commit(); os.remove('gone'); commit()")
+    execute(PROGRAM, "backup", host.dir, store)
+    then = datetime.now(UTC).isoformat(timespec="milliseconds")
+    script(host, "os.makedirs('later/in'); sqlite3.connect('later/in/new.db').execute('CREATE TABLE t(a)'); commit()")
+    execute(PROGRAM, "backup", host.dir, store)
+    done = execute(PROGRAM, "restore", host.dir, store, "--time", then, "--yes", "--json", cwd=tmp_path)
+    wait_until(lambda: host.log().count("the instance runs") > 1, 20, host.log)
+    script(active(host), "commit()")
+    assert sorted(tree(host.folder)) == stored_paths(host) == ["kept"] and json.loads(done.stdout)["one_moment"]
