@@ -51,10 +51,11 @@ const MAY_USE: &[(&str, &[&str])] = &[
     (
         "db",
         &[
-            "sessions", "client", "render", "wire", "net", "engine", "pages", "receipts",
+            "sessions", "client", "render", "wire", "net", "engine", "pages", "receipts", "freshness",
         ],
     ),
-    ("client", &["wire", "net", "tls", "pages"]),
+    ("client", &["wire", "net", "tls", "pages", "freshness"]),
+    ("freshness", &["wire", "variation"]),
     ("listener", &["engine", "wire", "net", "tls"]),
     ("render", &["wire"]),
     (

@@ -70,6 +70,13 @@ def test_it_finds_the_removal_of_a_rule_for_leases(rule):
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("rule", re.findall(r'keeps\("(\w+)"\)', CONSENSUS.with_name("freshness.rs").read_text()))
+def test_it_finds_the_removal_of_a_rule_for_local_reads(rule):
+    output = simulate("--runs", 50_000, "--seconds", 400, "--safety-only", "--databases", rule=rule)
+    assert re.search("^VIOLATION: stale pages", output, re.MULTILINE), output[-2000:]
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("rule", ["sync_vote", "sync_new_file", "sync_prepared_name", "sync_finished_file"])
 def test_it_finds_a_missing_sync_of_the_log_store(rule):
     output = simulate("--runs", 50_000, "--seconds", 400, "--safety-only", "--files", rule=rule)

@@ -13,7 +13,7 @@
 
 struct settings settings;
 static bool checks_progress = true;
-static bool has_always_files, has_always_readers;
+static bool has_always_databases, has_always_files, has_always_readers;
 
 /* The trace of a failure shows every message of so many last steps. */
 enum { DETAILED_STEPS = 200 };
@@ -82,10 +82,11 @@ static void create_cluster(void)
 static void simulate(uint64_t seed)
 {
 	seed_random(seed);
-	settings.has_readers = has_always_readers || seed % 4 == 2;
+	settings.has_readers = has_always_readers || (seed % 4 == 2 && !has_always_databases);
 	draw_settings();
-	settings.has_instances = seed % 16 == 3 && !settings.has_readers;
-	settings.has_pages = (seed % 4 == 1 && !settings.has_readers) || settings.has_instances;
+	settings.has_instances = seed % 16 == 3 && !settings.has_readers && !has_always_databases;
+	settings.has_databases = has_always_databases || (seed % 16 == 11 && !settings.has_readers);
+	settings.has_pages = (seed % 4 == 1 && !settings.has_readers) || settings.has_instances || settings.has_databases;
 	settings.stalls = chance(300) ? (unsigned)between(2, 50) : 0;
 	settings.file_mode = 500 * (unsigned)below(3);
 	settings.has_files = (has_always_files || seed % 8 == 7) && !settings.has_pages;
@@ -93,7 +94,7 @@ static void simulate(uint64_t seed)
 	create_cluster();
 	start_clients();
 	/* Only in some runs, because the checks of leases need clusters that come to rest. */
-	if (seed % 4 == 0 && !settings.has_readers) {
+	if (seed % 4 == 0 && !settings.has_readers && !settings.has_pages) {
 		start_writers();
 	}
 	if (settings.has_pages) {
@@ -143,7 +144,7 @@ static bool passes(uint64_t seed)
 
 static void usage(void)
 {
-	puts("usage: simulate [--seed FIRST] [--seconds TIME] [--runs MOST] [--safety-only] [--readers] [--files] [--trace]");
+	puts("usage: simulate [--seed FIRST] [--seconds TIME] [--runs MOST] [--safety-only] [--readers] [--files] [--databases] [--trace]");
 	exit(2);
 }
 
@@ -177,6 +178,8 @@ int main(int argc, char **argv)
 			has_always_readers = true;
 		} else if (strcmp(argv[i], "--files") == 0) {
 			has_always_files = true;
+		} else if (strcmp(argv[i], "--databases") == 0) {
+			has_always_databases = true;
 		} else if (strcmp(argv[i], "--trace") == 0) {
 			trace_from = 0;
 			most_runs = 1;
@@ -199,8 +202,8 @@ int main(int argc, char **argv)
 			trace_from = last_step > DETAILED_STEPS ? last_step - DETAILED_STEPS : 0;
 			passes(seed);
 		}
-		printf("FAIL seed %" PRIu64 "; for every message: tests/simulation/run --seed %" PRIu64 "%s%s --trace\n", seed, seed,
-		       has_always_readers ? " --readers" : "", has_always_files ? " --files" : "");
+		printf("FAIL seed %" PRIu64 "; for every message: tests/simulation/run --seed %" PRIu64 "%s%s%s --trace\n", seed, seed,
+		       has_always_readers ? " --readers" : "", has_always_files ? " --files" : "", has_always_databases ? " --databases" : "");
 		return 1;
 	}
 	print_transitions();

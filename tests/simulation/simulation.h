@@ -92,6 +92,7 @@ struct settings {
 	bool has_instances; /* the programs are those of `run --one-instance` */
 	bool has_files;	   /* the nodes have the real log store */
 	unsigned refusals; /* per mille of its writes */
+	bool has_databases; /* the programs use several, in all read modes */
 	bool has_pages;
 	bool has_readers; /* on followers */
 	unsigned file_mode; /* per mille of the starts */
@@ -301,6 +302,9 @@ bool has_recovered(micros since);
 	X(COMMIT_REPEATED, "commit lost with its connection") \
 	X(SNAPSHOT_OUTRUN, "write lock refused for an old snapshot") \
 	X(SNAPSHOT_GONE, "pages of a snapshot gone") \
+	X(NODE_PROVEN, "read after a proof for the node") \
+	X(DATABASE_PROVEN, "read after a proof for its database") \
+	X(BOUNDED_VERSION, "version read in bounded mode") \
 	X(FOLLOWER_READ, "version read from a follower") \
 	X(STATEMENTS_DONE, "transaction of a session acknowledged") \
 	X(ENTRY_SHARED, "entry shared by several transactions") \

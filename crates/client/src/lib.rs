@@ -6,7 +6,7 @@ pub mod net;
 pub mod tls;
 
 use dqlitepy_common::secret;
-use dqlitepy_core::{error, pages, wire};
+use dqlitepy_core::{error, freshness, pages, wire};
 #[cfg(test)]
 use dqlitepy_os::testing;
 use dqlitepy_os::{fork, limits, log, memory, metrics, sys};

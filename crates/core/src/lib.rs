@@ -5,6 +5,7 @@
 pub mod consensus;
 pub mod error;
 pub mod frames;
+pub mod freshness;
 pub mod pages;
 pub mod raft_log;
 pub mod receipts;

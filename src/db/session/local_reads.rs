@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::client::{BootTime, Conn, LatestBootTime, ReadIndex};
+use crate::client::{BootClock, ReadIndex};
 use crate::db::session::failure::{self, Failed, code};
 use crate::db::session::{Attempt, Changes, Session};
 use crate::db::sql::{Statement, statements};
 use crate::error::{Error, Kind, Result};
+use crate::freshness::{self, BootTime, LatestBootTime, OwnCopy, Proof, SharedProofs};
 use crate::log;
 use crate::metrics::Count;
 use crate::wire::{Params, Request, Response};
@@ -19,9 +20,6 @@ const VARIABLE: &str = "DQLITEPY_READ_MODE";
 
 /// The maximum number of attempts at a local read. An attempt can fail because applying a transaction locks the WAL index.
 const TRIES: usize = 5;
-
-/// In place of a member's id, this makes INDEX wait until the node's own copy is fresh. [protocol 5.2]
-const OWN_COPY: u64 = u64::MAX;
 
 /// Selects whether reads are answered by the leader or by this node's replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -332,51 +330,12 @@ impl LocalCopy {
 
     /// Waits until the replica is fresh enough for the read mode `mode`. Fails if it does not catch up in time.
     fn reach(&mut self, mode: ReadMode, reads: &Reads, statement: &Statement<'_>, deadline: Instant) -> Result<()> {
-        let (since, age) = match mode {
-            ReadMode::Bounded(age) => (BootTime::now().before(age).max(reads.leader_at.get()), Some(age)),
-            ReadMode::Leader | ReadMode::Linearizable => (BootTime::now(), None),
+        let max_age = match mode {
+            ReadMode::Bounded(age) => Some(age),
+            ReadMode::Leader | ReadMode::Linearizable => None,
         };
-        // Bounded reads in the node's process need no request at all.
-        if self.index.is_none() || age.is_none() {
-            let is_current = |conn: &Conn| conn.is_current(age.map(|_| since.elapsed()));
-            if self.session.conn.as_ref().is_some_and(is_current) || self.node_confirms(since, age, statement, deadline)
-            {
-                self.index.iter().for_each(|index| index.note_current(since));
-                return Ok(());
-            }
-        }
-        match &self.index {
-            // This also works with a leader of 0.3, which grants no read lease.
-            Some(index) => index.reach(since, age, deadline),
-            None => Err(Error::new(Kind::Stale, "the copy of this host's node may be too old")),
-        }
-    }
-
-    /// Asks the node whether it has every write that was acknowledged before `since`. Under a read lease it knows that at once.
-    fn node_confirms(
-        &mut self,
-        since: BootTime,
-        age: Option<Duration>,
-        statement: &Statement<'_>,
-        deadline: Instant,
-    ) -> bool {
-        let [applied, listen_ms] = age.map_or([0; 2], |age| {
-            [since.elapsed().min(age), age].map(|it| it.as_millis() as u64)
-        });
-        let request = Request::Index {
-            member: OWN_COPY,
-            applied,
-            listen_ms,
-        };
-        let mut ask = |session: &mut Session| match session.conn()?.call(&request, deadline) {
-            Ok(Response::Index { index }) if index > 0 => {
-                session.conn()?.note_applied(index);
-                Ok(true)
-            }
-            Ok(_) => Ok(false),
-            Err(broken) => Err(failure::not_run(&broken)),
-        };
-        self.attempt(statement, deadline, &mut ask).unwrap_or(false)
+        let mut reader = Reader { copy: self, statement, deadline };
+        freshness::prove(&mut reader, max_age, &reads.leader_at).map(drop)
     }
 
     /// Runs a read on this node's replica. Returns `Err` if the replica cannot answer, so that the caller may try the leader.
@@ -420,6 +379,53 @@ impl LocalCopy {
                 Err(Failed::Ended(error) | Failed::Undecided { error, .. }) => Ok(Err(error)),
             };
         }
+    }
+}
+
+/// A statement that waits for a proof that the local copy is fresh.
+struct Reader<'a> {
+    copy: &'a mut LocalCopy,
+    statement: &'a Statement<'a>,
+    deadline: Instant,
+}
+
+impl OwnCopy for Reader<'_> {
+    fn now(&self) -> BootTime {
+        BootTime::now()
+    }
+
+    fn shared_proofs(&self) -> Option<&SharedProofs> {
+        self.copy.index.as_deref().map(ReadIndex::proofs)
+    }
+
+    fn is_current(&self, age: Option<Duration>) -> bool {
+        self.copy.session.conn.as_ref().is_some_and(|conn| conn.is_current(age))
+    }
+
+    fn confirms(&mut self, request: &Request<'_>) -> bool {
+        let deadline = self.deadline;
+        let mut ask = |session: &mut Session| match session.conn()?.call(request, deadline) {
+            Ok(Response::Index { index }) if index > 0 => {
+                session.conn()?.note_applied(index);
+                Ok(true)
+            }
+            Ok(_) => Ok(false),
+            Err(broken) => Err(failure::not_run(&broken)),
+        };
+        self.copy.attempt(self.statement, deadline, &mut ask).unwrap_or(false)
+    }
+
+    fn connect(&mut self) -> Result<()> {
+        self.copy.session.connect(self.deadline).map_err(|error| not_answered(&error))
+    }
+
+    fn keep_fresh(&self, max_age: Option<Duration>) {
+        self.copy.index.iter().for_each(|index| index.keep_fresh(max_age));
+    }
+
+    fn catch_up(&mut self, since: BootTime) -> Result<Proof> {
+        let index = self.copy.index.as_ref().ok_or_else(|| freshness::behind("another process runs it"))?;
+        index.catch_up(since, self.deadline)
     }
 }
 

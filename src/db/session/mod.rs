@@ -416,6 +416,14 @@ impl Session {
     pub(super) fn give_back(&mut self, mut conn: Conn) {
         conn.take_at_most(u64::MAX);
         self.answering().conn = Some(conn);
+        self.note_end_of_rows();
+    }
+
+    /// A write with RETURNING is committed only after its last row.
+    fn note_end_of_rows(&self) {
+        if !self.copy_answered {
+            self.reads.note_leader();
+        }
     }
 
     /// Handles a failure that occurs after some rows of a result were received. Returns the error to report to the caller.
@@ -426,6 +434,7 @@ impl Session {
             Err(failed) => failed,
         };
         let error = session.settle(statement, failed, deadline);
+        self.note_end_of_rows();
         self.metrics().error(&error);
         error
     }

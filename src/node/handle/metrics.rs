@@ -151,7 +151,7 @@ fn raft(instance: &Instance, labels: &Labels, into: &mut Families) {
     if let Some(age) = instance.callbacks().reads().age() {
         into.gauge(
             "dqlitepy_node_local_age_milliseconds",
-            "How old the node's own databases may be, as far as its last question to the leader shows; asked only while there are \
+            "The time since one of the node's own databases was last known to be current; checked only while there are \
              local reads.",
             labels.clone(),
             u64::try_from(age.as_millis()).unwrap_or(u64::MAX),

@@ -1,18 +1,26 @@
 //! Replaces the library's connections with simulated ones, which carry the same bytes.
 
-use std::time::Instant;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
 
+use crate::db::ReadIndex;
 use crate::model::{stamp_of, writer_of};
 use crate::net::Cause;
 use crate::wire::{Request, Response};
 use crate::world::{Link, trace, violation};
 
 /// How a program reaches the cluster.
+#[derive(Default)]
 pub(crate) struct Connector {
-    /// The node in the program's process; 0: it has none.
+    /// The node on the program's host; 0: there is none.
     pub(crate) home: u32,
-    /// The read mode is linearizable.
+    /// None if another process runs that node.
+    pub(crate) index: Option<Rc<ReadIndex>>,
+    /// The read mode is linearizable, or with `max_age` bounded.
     pub(crate) reads_own_copy: bool,
+    pub(crate) max_age: Option<Duration>,
+    /// Where no other cluster takes over, the later histories serve as further databases.
+    pub(crate) database: u32,
 }
 
 pub(crate) struct Broken {

@@ -6,6 +6,7 @@ mod paged;
 mod session;
 
 pub(crate) use paged::{PagedSession, Source, Wait};
+pub(crate) use session::local_reads::{ReadIndex, Reads};
 
 mod backup {
     use crate::client::Connector;

@@ -47,6 +47,12 @@ extern "C" fn glue_publisher_publish(state: &SharedState, applied: u64, valid_un
 }
 
 #[unsafe(no_mangle)]
+extern "C" fn shared_state_covers(state: &SharedState, has_ended: bool, since: u64) -> bool {
+    state.owner.store((!has_ended).into(), SeqCst);
+    state.applied_since(since).is_some()
+}
+
+#[unsafe(no_mangle)]
 extern "C" fn look_at_shared_state(state: &SharedState, has_ended: bool, now: u64) -> u64 {
     state.owner.store((!has_ended).into(), SeqCst);
     match state.look(now) {

@@ -111,7 +111,7 @@ int apply_pages(const struct raft_buffer *bytes)
 	int rv = glue_changed_by(bytes) != NULL ? apply_to_store(bytes->base) : 0;
 	if (rv == 0 && term > applied_term) {
 		applied_term = term;
-		wake_idle_threads();
+		wake_idle_threads(50 * MS);
 	}
 	return rv;
 }

@@ -17,14 +17,15 @@ mod database {
 
     use super::cache::Cache;
     use crate::client::Connector;
-    use crate::db::PagedSession;
+    use crate::db::{PagedSession, Reads};
     use crate::error::Result;
     use crate::world::Mutex;
 
     pub(super) type Session = PagedSession;
 
     pub(super) struct Database {
-        connector: Arc<Connector>,
+        pub(super) connector: Arc<Connector>,
+        reads: Arc<Reads>,
         idle: RefCell<Vec<Session>>,
         pub(super) cache: Mutex<Cache>,
         pub(super) fences: String,
@@ -35,6 +36,7 @@ mod database {
             let (connector, idle, cache) = (Arc::new(connector), RefCell::default(), Mutex::default());
             Self {
                 connector,
+                reads: Arc::default(),
                 idle,
                 cache,
                 fences: String::new(),
@@ -49,7 +51,7 @@ mod database {
         pub(super) fn take_session(&self, _: Instant) -> Result<Session> {
             let idle = self.idle.borrow_mut().pop();
             let mut session = idle.map_or_else(
-                || PagedSession::new(Arc::clone(&self.connector), "", &Arc::default()),
+                || PagedSession::new(Arc::clone(&self.connector), "", &self.reads),
                 Ok,
             )?;
             session.fences.clone_from(&self.fences);

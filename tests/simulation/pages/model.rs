@@ -2,14 +2,16 @@
 //!
 //! The model runs the transactions of each committed entry one after the other, which gives a list of versions. A transaction
 //! that writes must have read the version before its own. Any other must have read one version, and none older than what a
-//! transaction had seen or written that ended before it began.
+//! transaction had seen or written that ended before it began. A bounded read may miss recent versions, unless its own handle has
+//! seen them.
 
 use std::collections::BTreeMap;
 use std::slice;
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use crate::pages::{EmptyDatabase, Field, PAGE_SIZE, Page};
-use crate::world::{history_now, trace, violation};
+use crate::world::{history_now, trace, true_time, violation};
 
 /// As in simulation.h.
 pub(crate) const MOST_DATABASE_PAGES: u32 = 12;
@@ -47,6 +49,8 @@ struct Transaction {
     /// The history and the version that its commit has produced.
     place: Option<(usize, usize)>,
     has_failed: bool,
+    /// Identifies its handle, if that has bounded reads.
+    handle: usize,
 }
 
 impl Transaction {
@@ -63,6 +67,18 @@ struct History {
     by_index: BTreeMap<u64, usize>,
     /// The newest version that a client has been told of.
     seen: usize,
+    /// The time at which `seen` reached each version after the first.
+    seen_at: Vec<u64>,
+    seen_by_handle: BTreeMap<usize, usize>,
+}
+
+impl History {
+    fn show(&mut self, version: usize, handle: usize) {
+        self.seen = self.seen.max(version);
+        self.seen_at.resize(self.seen, true_time());
+        let own = self.seen_by_handle.entry(handle).or_default();
+        *own = version.max(*own);
+    }
 }
 
 pub(crate) struct Model {
@@ -78,6 +94,8 @@ pub(crate) fn model() -> MutexGuard<'static, Model> {
             }))],
             by_index: BTreeMap::new(),
             seen: 0,
+seen_at: Vec::new(),
+seen_by_handle: BTreeMap::new(),
         });
         // The stamps of transaction 0 are the few values that sessions write.
         let transactions = vec![Transaction::default()];
@@ -105,6 +123,7 @@ impl Model {
         self.transactions.push(Transaction {
             oldest,
             reads,
+handle: self.transactions[earlier as usize].handle,
             ..Transaction::default()
         });
         self.transactions.len() as u64 - 1
@@ -114,6 +133,17 @@ impl Model {
     pub(crate) fn demand_newest(&mut self, id: u64) {
         let oldest = |history: usize| (history >= history_now() as usize).then_some(self.histories[history].seen);
         self.transactions[id as usize].oldest = std::array::from_fn(oldest);
+    }
+
+    /// Lets a new transaction miss the versions that others have seen within `age`, by the slowest clock.
+    pub(crate) fn allow_age(&mut self, id: u64, age: Duration, handle: usize) {
+        let since = true_time().saturating_sub(age.as_micros() as u64 * 6 / 5);
+        let transaction = &mut self.transactions[id as usize];
+        transaction.handle = handle;
+        transaction.oldest = self.histories.each_ref().map(|history| {
+            let own = history.seen_by_handle.get(&handle).copied();
+            own.max(Some(history.seen_at.partition_point(|time| *time < since)))
+        });
     }
 
     pub(crate) fn read(&mut self, id: u64, number: u32, stamp: u64) {
@@ -130,7 +160,7 @@ impl Model {
         for (history, oldest) in self.histories.iter_mut().zip(transaction.oldest) {
             let allowed = oldest.unwrap_or(usize::MAX)..history.versions.len();
             if let Some(found) = { allowed }.find(|at| transaction.has_read(&history.versions[*at])) {
-                history.seen = history.seen.max(found);
+                history.show(found, transaction.handle);
                 return;
             }
         }
@@ -148,7 +178,7 @@ impl Model {
         trace(|| format!("transaction {id:x} succeeds"));
         let transaction = &self.transactions[id as usize];
         match transaction.place {
-            Some((history, version)) => self.histories[history].seen = self.histories[history].seen.max(version),
+            Some((history, version)) => self.histories[history].show(version, transaction.handle),
             None if transaction.writes.is_empty() => self.check_reads(id),
             None => violation(format!(
                 "lost commit: transaction {id:x} was acknowledged and is not in the log"

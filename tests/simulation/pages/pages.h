@@ -112,7 +112,7 @@ void close_link(struct link *link);
 
 /* ---- threads.c ---- */
 
-void wake_idle_threads(void);
+void wake_idle_threads(micros within);
 
 /* ---- storage.rs and engine.rs ---- */
 
@@ -126,6 +126,7 @@ bool continue_checkpoint(struct glue_store *store);
 
 /* Returns the index that a worker takes from the state, or 0. */
 uint64_t look_at_shared_state(const struct glue_publisher *publisher, bool has_ended, uint64_t now);
+bool shared_state_covers(const struct glue_publisher *publisher, bool has_ended, uint64_t since);
 
 /* ---- model.rs and programs.rs ---- */
 
@@ -139,6 +140,7 @@ void model_write(uint64_t transaction, uint32_t number, uint64_t stamp);
 /* A node has applied the entry `index` with these transactions, and has these stamps now. */
 void model_apply(unsigned history, uint64_t index, const uint64_t *transactions, size_t count, const uint64_t *stamps);
 void start_programs(unsigned node_count);
+void start_programs_of_databases(unsigned node_count);
 
 /* ---- instances.rs ---- */
 

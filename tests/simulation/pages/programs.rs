@@ -10,7 +10,7 @@ use super::snapshot::{BUSY_SNAPSHOT, RUN_AGAIN, Snapshot};
 use crate::client::{Conn, Connector};
 use crate::db::Wait;
 use crate::error::{Error, Kind, Result};
-use crate::model::{MOST_DATABASE_PAGES, model, page_of, size_in, stamp, stamp_of};
+use crate::model::{HISTORIES, MOST_DATABASE_PAGES, model, page_of, size_in, stamp, stamp_of};
 use crate::pages::{PAGE_SIZE, Page};
 use crate::wire::{Params, Request, Response};
 use crate::world::{
@@ -40,17 +40,11 @@ extern "C" fn start_programs(node_count: u32) {
         let database = Rc::new(Database::new(Connector {
             home,
             reads_own_copy: home != 0 && chance(700),
+index: chance(700).then(Rc::default),
+..Connector::default()
         }));
         for _ in 0..up_to(3) {
-            let database = Rc::clone(&database);
-            spawn(move || {
-                Connection {
-                    database,
-                    cached: None,
-                    pages: BTreeMap::new(),
-                }
-                .run(period)
-            });
+            Connection::spawn(&database, period, 1000);
         }
     }
     if chance(500) {
@@ -58,6 +52,7 @@ extern "C" fn start_programs(node_count: u32) {
         let database = Rc::new(Database::new(Connector {
             home,
             reads_own_copy: chance(500),
+..Connector::default()
         }));
         for _ in 0..=up_to(3) {
             let database = Rc::clone(&database);
@@ -70,11 +65,36 @@ extern "C" fn start_programs(node_count: u32) {
     }
 }
 
+/// Starts programs that read every database, with two handles in any read modes.
+#[unsafe(no_mangle)]
+extern "C" fn start_programs_of_databases(node_count: u32) {
+    let period = election_time() / between(2, 8);
+    for _ in 0..up_to(2) {
+        let (home, index) = (up_to(node_count), chance(750).then(Rc::default));
+        for database in (0..HISTORIES as u32).flat_map(|database| [database; 2]) {
+            let longest_age = election_time() * if chance(500) { 1 } else { 40 } / 4;
+            let reads_own_copy = chance(850);
+            let handle = Rc::new(Database::new(Connector {
+                home,
+                index: index.clone(),
+                reads_own_copy,
+                max_age: (reads_own_copy && chance(400)).then(|| Duration::from_millis(below(longest_age) / 1000)),
+                database,
+            }));
+            for _ in 0..1 + u32::from(chance(200)) {
+                Connection::spawn(&handle, period, if chance(400) { 1000 } else { 100 });
+            }
+        }
+    }
+}
+
 /// A connection of the host's SQLite, which keeps its own cache while `State::has_content_of` allows it.
 struct Connection {
     database: Rc<Database>,
     cached: Option<State>,
     pages: BTreeMap<u32, u64>,
+    /// Per mille of the usual share of writes.
+    writes: u32,
 }
 
 pub(super) fn any_wait() -> Wait {
@@ -83,10 +103,18 @@ pub(super) fn any_wait() -> Wait {
 }
 
 impl Connection {
+    fn spawn(database: &Rc<Database>, period: u64, writes: u32) {
+        let connection = Self { database: Rc::clone(database), cached: None, pages: BTreeMap::new(), writes };
+        spawn(move || connection.run(period));
+    }
+
     fn run(mut self, period: u64) {
         loop {
             thread_idle(between(period / 200, 4 * period));
-            let (mut id, locks) = (model().begin(), chance(250));
+            let (mut id, locks) = (model().begin(), chance(self.writes / 4));
+            if let Some(age) = self.database.connector.max_age {
+                model().allow_age(id, age, Rc::as_ptr(&self.database).addr());
+            }
             let Ok(mut snapshot) = Snapshot::take(&self.database, locks.then(any_wait)).inspect_err(expect_passing)
             else {
                 continue;
@@ -124,7 +152,7 @@ impl Connection {
         }
         self.read_some(snapshot, id, size)?;
         if !snapshot.has_lock() {
-            if chance(550) {
+            if !chance(self.writes * 45 / 100) {
                 reach(c"PAGES_READ");
                 return Ok(false);
             }

@@ -2,15 +2,13 @@
 
 #[path = "../../../src/db/session/failure.rs"]
 pub(super) mod failure;
-
-pub(super) mod local_reads {
-    /// The connector holds the read mode.
-    #[derive(Default)]
-    pub(crate) struct Reads;
-}
+#[path = "local_reads.rs"]
+pub(super) mod local_reads;
 
 use std::sync::Arc;
 use std::time::Instant;
+
+use dqlitepy_core::freshness::{OwnCopy, Proof, prove};
 
 use self::failure::Failed;
 use super::sql::{Kind as Sql, Statement};
@@ -31,8 +29,7 @@ pub(crate) struct Session {
     is_on_copy: bool,
     is_inside: bool,
     copy: Option<Box<Session>>,
-    /// Asks the leader how much is committed.
-    index_conn: Option<Conn>,
+    reads: Arc<local_reads::Reads>,
 }
 
 fn pause() {
@@ -47,11 +44,13 @@ impl Session {
             is_on_copy: false,
             is_inside: false,
             copy: None,
-            index_conn: None,
+            reads: Arc::default(),
         }
     }
 
-    pub(super) fn set_reads(&mut self, _: &Arc<local_reads::Reads>) {}
+    pub(super) fn set_reads(&mut self, reads: &Arc<local_reads::Reads>) {
+self.reads = Arc::clone(reads);
+}
 
     pub(super) fn note_applied(&mut self, _: u64) {}
 
@@ -73,7 +72,7 @@ impl Session {
 
     pub(super) fn conn(&mut self) -> Attempt<&mut Conn> {
         if self.conn.is_none() {
-            self.conn = Link::open(self.connector.home, self.is_on_copy, true).map(Conn::new);
+            self.conn = Link::open_database(self.connector.home, self.is_on_copy, self.connector.database).map(Conn::new);
         }
         self.conn
             .as_mut()
@@ -99,13 +98,20 @@ impl Session {
         mut attempt: impl FnMut(&mut Self) -> Attempt<()>,
     ) -> Result<()> {
         if statement.kind == Sql::Read
-            && self.catch_up(statement, deadline).is_some()
+            && let Some(proof) = self.prove_copy()
             && self.try_own_copy(statement, deadline, &mut attempt)
         {
             reach(c"FOLLOWER_READ");
+            reach(match (proof, self.connector.max_age) {
+                (_, Some(_)) => c"BOUNDED_VERSION",
+                (Proof::Node(_), None) => c"NODE_PROVEN",
+                (Proof::Database(_), None) => c"DATABASE_PROVEN",
+            });
             return Ok(());
         }
-        self.attempts(statement, deadline, attempt)
+        let done = self.attempts(statement, deadline, attempt);
+        self.reads.leader_at.advance(self.now());
+        done
     }
 
     pub(super) fn attempts<T>(
@@ -138,47 +144,15 @@ impl Session {
         self.connector.reads_own_copy && applied_by_follower(self.connector.home) != 0
     }
 
-    /// Waits until the own copy confirms that it is fresh, or has applied what a leader says is committed.
-    fn catch_up(&mut self, statement: &Statement<'_>, deadline: Instant) -> Option<()> {
-        let home = self.has_follower().then_some(self.connector.home)?;
-        let own = Request::Index {
-            member: u64::MAX,
-            applied: 0,
-            listen_ms: 0,
-        };
-        let mut confirm = |copy: &mut Self| {
-            let conn = copy.conn()?;
-            if conn.link.settled(true) != 0 {
-                return Ok(());
-            }
-            match conn.call(&own, deadline).map_err(|broken| failure::not_run(&broken))? {
-                Response::Index { index: 1.. } => Ok(()),
-                _ => Err(Failed::Refused(Error::new(Kind::Stale, "the copy may be too old"))),
-            }
-        };
-        if chance(800) && self.try_own_copy(statement, deadline, &mut confirm) {
-            return Some(());
-        }
-        let mut conn = self
-            .index_conn
-            .take()
-            .or_else(|| Link::open(0, false, false).map(Conn::new))?;
-        let request = Request::Index {
-            member: home.into(),
-            applied: applied_by_follower(home),
-            listen_ms: 0,
-        };
-        let Ok(Response::Index { index: index @ 1.. }) = conn.call(&request, deadline) else {
-            return None;
-        };
-        self.index_conn = Some(conn);
-        for _ in 0..TRIES {
-            if applied_by_follower(home) >= index {
-                return Some(());
-            }
-            thread_sleep(between(100, election_time() / 4));
-        }
-        None
+    fn copy(&mut self) -> &mut Self {
+        let copy = self.copy.get_or_insert_with(|| Box::new(Self::new(Arc::clone(&self.connector), String::new(), Arc::default())));
+        copy.is_on_copy = true;
+        copy
+    }
+
+    fn prove_copy(&mut self) -> Option<Proof> {
+        let (reads, max_age) = (Arc::clone(&self.reads), self.connector.max_age);
+        self.has_follower().then(|| prove(self.copy(), max_age, &reads.leader_at))?.ok()
     }
 
     pub(super) fn try_own_copy(
@@ -190,11 +164,7 @@ impl Session {
         if !self.has_follower() {
             return false;
         }
-        let connector = Arc::clone(&self.connector);
-        let copy = self
-            .copy
-            .get_or_insert_with(|| Box::new(Self::new(connector, String::new(), Arc::default())));
-        copy.is_on_copy = true;
+        let copy = self.copy();
         let done = attempt(copy);
         copy.conn.take_if(|_| !matches!(done, Ok(()) | Err(Failed::Refused(_))));
         done.is_ok()

@@ -73,11 +73,11 @@ void thread_idle_until_multiple(micros period)
 	thread_idle(period - now % period);
 }
 
-void wake_idle_threads(void)
+void wake_idle_threads(micros within)
 {
 	for (struct thread *thread = threads; thread != NULL; thread = thread->next) {
 		if (thread->is_idle && chance(700)) {
-			in_world(between(50, 50 * MS), wake, thread, thread->wait);
+			in_world(between(50, within), wake, thread, thread->wait);
 		}
 	}
 }
@@ -89,8 +89,12 @@ micros election_time(void)
 
 /* ---- connections ---- */
 
-static micros travel_time(void)
+static micros travel_time(const struct link *link)
 {
+	/* Several reads must fit between the arrival of an entry and that of its commit. */
+	if (settings.has_databases && link->is_local && chance(900)) {
+		return between(5, 50);
+	}
 	return chance(lateness) ? between(MS, 6 * election_time()) : latency();
 }
 
@@ -114,19 +118,19 @@ static void deliver_close(void *link, uint64_t number)
 static void break_link(struct link *link)
 {
 	close_link(link);
-	in_world(travel_time(), wake, link->waiter, link->call);
+	in_world(travel_time(link), wake, link->waiter, link->call);
 }
 
 static void send_answer(struct link *link)
 {
 	if (!chance(breakage)) {
-		in_world(travel_time(), deliver_answer, link, link->call);
+		in_world(travel_time(link), deliver_answer, link, link->call);
 		return;
 	}
 	/* The node ends the connection. Its last answer is lost, or has been held up like everything else on that path. */
 	on_loop(here, 0, deliver_close, link, 0);
 	if (chance(400)) {
-		in_world(travel_time(), wake, link->waiter, link->call);
+		in_world(travel_time(link), wake, link->waiter, link->call);
 	} else {
 		in_world(below(3 * election_time()), deliver_answer, link, link->call);
 	}
@@ -142,7 +146,7 @@ static bool wait_for_node(struct link *link, action act, uint64_t number)
 		thread_sleep(latency());
 		return false;
 	}
-	on_loop(link->node, travel_time(), act, link, number);
+	on_loop(link->node, travel_time(link), act, link, number);
 	thread_sleep(SECONDS + 4 * election_time());
 	return running->has_answer;
 }
@@ -157,7 +161,7 @@ static void deliver_open(void *data, uint64_t with_database)
 void link_close(struct link *link)
 {
 	if (is_alive(link)) {
-		on_loop(link->node, travel_time(), deliver_close, link, 0);
+		on_loop(link->node, travel_time(link), deliver_close, link, 0);
 	}
 }
 
@@ -227,20 +231,42 @@ unsigned link_history(const struct link *link)
 uint64_t link_settled(struct link *link, bool needs_lease)
 {
 	/* A worker keeps the memory of a node that has crashed. */
-	if (link->is_on_host && link->history == present_history) {
+	if (link->is_on_host && link->history >= present_history) {
 		uint64_t index = look_at_shared_state(link->process->glue.readers.publisher, !is_alive(link), clock_of(link->node));
 		if (index != 0) {
 			reach(SHARED_READ);
 		}
 		return index;
 	}
-	if (!link->is_in_process || !is_alive(link) || link->history != present_history) {
+	if (!link->is_in_process || !is_alive(link) || link->history < present_history) {
 		return 0;
 	}
 	here = link->node;
 	uint64_t applied = glue_node_settled(&link->process->glue, needs_lease);
 	here = NULL;
 	return applied;
+}
+
+/* Returns true if a worker sees in the shared state that the node lacks no write older than `age_ms`. */
+bool link_is_recent(struct link *link, uint64_t age_ms)
+{
+	uint64_t time = clock_of(link->node);
+	return link->is_on_host && shared_state_covers(link->process->glue.readers.publisher, !is_alive(link), time > age_ms ? time - age_ms : 0);
+}
+
+/* Returns the time of the node's host in ns. Like a real clock, it never shows the same time to two events. */
+uint64_t host_time(unsigned id)
+{
+	static uint64_t last[sizeof nodes / sizeof *nodes];
+	uint64_t time = nodes[id].clock_offset * 1000 * MS + now * nodes[id].clock_rate;
+	last[id] = time > last[id] ? time : last[id] + 1;
+	return last[id];
+}
+
+/* Returns another number after each start of the node. */
+uintptr_t process_of(unsigned id)
+{
+	return (uintptr_t)nodes[id].process;
 }
 
 /* Returns true if the last request of a closed connection cannot be applied any more. It stands in for receipts, which writers.c checks. */
@@ -279,6 +305,10 @@ void start_page_clients(void)
 	breakage = chance(600) ? (unsigned)between(4, 120) : 0;
 	if (settings.has_instances) {
 		start_instances(settings.nodes);
+		return;
+	}
+	if (settings.has_databases) {
+		start_programs_of_databases(settings.nodes);
 		return;
 	}
 	for (unsigned i = 1; i < HISTORIES; i++) {

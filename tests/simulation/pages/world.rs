@@ -1,6 +1,7 @@
 //! Wraps the simulator's C functions: random numbers, threads, connections and reports.
 
 use std::ffi::{CStr, CString, c_char, c_uint, c_void};
+use std::time::Duration;
 use std::{ptr, slice};
 
 use crate::wire::{HEADER_LEN, Header};
@@ -17,12 +18,16 @@ unsafe extern "C" {
     pub(crate) safe fn election_time() -> u64;
     pub(crate) safe fn history_now() -> c_uint;
     pub(crate) safe fn applied_by_follower(node: c_uint) -> u64;
+    pub(crate) safe fn process_of(node: c_uint) -> usize;
+    pub(crate) safe fn host_time(node: c_uint) -> u64;
+    pub(crate) safe fn wake_idle_threads(within: u64);
     fn thread_start(run: extern "C" fn(*mut c_void), data: *mut c_void);
     fn link_open(home: c_uint, is_local: bool, with_database: bool, history: c_uint) -> *mut c_void;
     fn link_close(link: *mut c_void);
     fn link_call(link: *mut c_void, request: *const u8, size: usize) -> *const u8;
     fn link_history(link: *mut c_void) -> c_uint;
     fn link_settled(link: *mut c_void, needs_lease: bool) -> u64;
+    fn link_is_recent(link: *mut c_void, age_ms: u64) -> bool;
     fn link_is_over(link: *mut c_void) -> bool;
     fn reach_by_name(name: *const c_char);
     #[link_name = "trace"]
@@ -84,10 +89,13 @@ impl Link {
         Some(Self(unsafe { link_open(home, is_local, with_database, history_now()) })).filter(|link| !link.0.is_null())
     }
 
-    /// Connects to a leader, and uses a later history as a second database.
-    pub(crate) fn open_history(history: u32) -> Option<Self> {
+    /// Uses a later history as another database.
+    pub(crate) fn open_database(home: u32, is_local: bool, database: u32) -> Option<Self> {
         // SAFETY: it takes only numbers.
-        Some(Self(unsafe { link_open(0, false, true, history) })).filter(|link| !link.0.is_null())
+        Some(Self(unsafe {
+            link_open(home, is_local, true, history_now() + database)
+        }))
+        .filter(|link| !link.0.is_null())
     }
 
     pub(crate) fn close(self) {
@@ -116,6 +124,11 @@ impl Link {
     pub(crate) fn settled(self, needs_lease: bool) -> u64 {
         // SAFETY: see `Link`.
         unsafe { link_settled(self.0, needs_lease) }
+    }
+
+    pub(crate) fn is_current(self, age: Option<Duration>) -> bool {
+        // SAFETY: see `Link`.
+        age.is_some_and(|age| unsafe { link_is_recent(self.0, age.as_millis() as u64) }) || self.settled(true) != 0
     }
 
     pub(crate) fn is_over(self) -> bool {

@@ -17,7 +17,7 @@ pub use connection::{Body, Broken, Conn, Incoming};
 pub use leader::connector::Connector;
 pub use leader::dialer::Local;
 pub use leader::inquirer::Opening;
-pub use leader::read_index::{BootTime, LatestBootTime, ReadIndex};
+pub use leader::read_index::{BootClock, ReadIndex};
 pub use leader::survey::{Report, Survey, introduce};
 pub use membership::change::assign;
 pub use membership::client::Client;

@@ -15,6 +15,7 @@ use crate::client::connection::Conn;
 use crate::client::connection::queries::unexpected;
 use crate::client::replica::Replica;
 use crate::error::{Error, Kind, Result};
+use crate::freshness::{BootTime, CommitIndex, LatestBootTime, Proof, SharedProofs, behind};
 use crate::limits;
 use crate::sys;
 use crate::wire::{Request, Response};
@@ -38,40 +39,19 @@ const LISTEN_MS: u64 = 5000;
 /// reads allow almost no staleness.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(1);
 
-/// A timestamp in ns since boot (`CLOCK_BOOTTIME`). This clock keeps running while the host is suspended; one that stopped would
-/// make stale data look fresh.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct BootTime(u64);
-
-impl BootTime {
-    pub fn now() -> Self {
-        Self(nanos(sys::since_boot()))
-    }
-
-    pub fn before(self, time: Duration) -> Self {
-        Self(self.0.saturating_sub(nanos(time)))
-    }
-
-    pub fn elapsed(self) -> Duration {
-        Duration::from_nanos(Self::now().0.saturating_sub(self.0))
-    }
+/// Reads the clock of `BootTime`, which the core crate cannot do.
+pub trait BootClock {
+    fn now() -> Self;
+    fn elapsed(self) -> Duration;
 }
 
-/// An atomic `BootTime` that only moves forward.
-#[derive(Default)]
-pub struct LatestBootTime(AtomicU64);
-
-impl LatestBootTime {
-    pub fn get(&self) -> BootTime {
-        BootTime(self.0.load(Ordering::Acquire))
+impl BootClock for BootTime {
+    fn now() -> Self {
+        Self::new(sys::since_boot())
     }
 
-    pub fn advance(&self, to: BootTime) {
-        self.0.fetch_max(to.0, Ordering::AcqRel);
-    }
-
-    fn forget(&self) {
-        self.0.store(0, Ordering::Release);
+    fn elapsed(self) -> Duration {
+        self.until(Self::now())
     }
 }
 
@@ -90,8 +70,7 @@ pub struct ReadIndex {
     replica: Replica,
     /// Finds the leader, asking this node first.
     connector: OnceLock<Box<dyn FindLeader>>,
-    /// The time up to which this replica is current: it has every write acknowledged before then. 0 means unknown.
-    current_at: LatestBootTime,
+    proofs: SharedProofs,
     /// Whether this node was the leader when last checked. If so, reads are sent to it as ordinary leader requests, and need no
     /// freshness check.
     leads: AtomicBool,
@@ -115,8 +94,8 @@ struct Questions {
     /// Whether a request for the leader's commit index is in progress.
     asking: bool,
     conn: Option<Conn>,
-    /// The result of the last successful INDEX request: the time at which it was sent, and the leader's commit index.
-    answer: Option<(BootTime, u64)>,
+    /// The result of the last successful INDEX request.
+    answer: Option<CommitIndex>,
     /// When the background thread last asked the leader for its commit index.
     refreshed_at: BootTime,
     /// The reason why this node's replica cannot serve reads, or None if it can. While it is set, a background thread keeps
@@ -131,7 +110,7 @@ impl ReadIndex {
             member,
             replica: Replica::default(),
             connector: OnceLock::new(),
-            current_at: LatestBootTime::default(),
+            proofs: SharedProofs::default(),
             leads: AtomicBool::new(false),
             wanted_at: LatestBootTime::default(),
             wanted_age: AtomicU64::new(u64::MAX),
@@ -164,8 +143,8 @@ impl ReadIndex {
     pub fn begin(&self) {
         let mut questions = self.questions.lock();
         (questions.answer, questions.conn) = (None, None);
-        self.current_at.forget();
         self.replica.begin();
+        self.proofs.forget(BootTime::now());
     }
 
     /// Ends all waits and closes the connections, because the node stops.
@@ -181,29 +160,28 @@ impl ReadIndex {
         self.end_polls();
     }
 
-    /// Returns an upper bound on the staleness of this node's replica, or None if it is unknown.
+    /// Returns the time since a database of this node was last proven fresh, or None if none was.
     pub fn age(&self) -> Option<Duration> {
-        let current_at = self.current_at.get();
-        (current_at != BootTime::default()).then(|| current_at.elapsed())
+        self.proofs.age(BootTime::now())
     }
 
-    /// Records that this node has applied every write that was acknowledged before `since`.
-    pub fn note_current(&self, since: BootTime) {
-        self.current_at.advance(since);
+    pub fn proofs(&self) -> &SharedProofs {
+        &self.proofs
     }
 
-    /// Waits until this node has applied every write that was acknowledged before `since`. If this fails, the caller must send
-    /// its read to the leader. `age` is the maximum staleness that the caller's reads allow. If it is given, a background thread
-    /// keeps asking the leader for its commit index, so that later reads need not wait.
-    pub fn reach(self: &Arc<Self>, since: BootTime, age: Option<Duration>, deadline: Instant) -> Result<()> {
+    /// Records that a read wants this node's replica. `age` is the maximum staleness that the caller's reads allow. If it is
+    /// given, a background thread keeps asking the leader for its commit index, so that later reads need not wait.
+    pub fn keep_fresh(self: &Arc<Self>, age: Option<Duration>) {
         self.wanted_at.advance(BootTime::now());
         if let Some(age) = age {
             self.wanted_age.fetch_min(nanos(age), Ordering::Relaxed);
             self.refresh();
         }
-        if self.current_at.get() >= since {
-            return Ok(());
-        }
+    }
+
+    /// Waits until this node has applied every write that was acknowledged before `since`. If this fails, the caller must send
+    /// its read to the leader.
+    pub fn catch_up(self: &Arc<Self>, since: BootTime, deadline: Instant) -> Result<Proof> {
         if let Some(reason) = &self.questions.lock().unusable {
             return Err(reason.clone());
         }
@@ -235,27 +213,21 @@ impl ReadIndex {
         self.listened_at.get().elapsed() < limits::READS_IDLE
     }
 
-    fn ask_and_apply(&self, since: BootTime, deadline: Instant) -> Result<()> {
-        let (asked_at, index) = self.answer(since, deadline)?;
-        self.set_feed(if index == 0 { Feed::Polling } else { Feed::Log });
-        if index == 0 {
-            return Err(behind("the leader sends it no data: it is a spare, or no member"));
-        }
-        if !self.replica.wait_applied(index, deadline) {
-            return Err(behind("it has not applied yet what the leader has committed"));
-        }
-        self.current_at.advance(asked_at);
-        Ok(())
+    fn ask_and_apply(&self, since: BootTime, deadline: Instant) -> Result<Proof> {
+        let answer = self.answer(since, deadline)?;
+        self.set_feed(if answer.index == 0 { Feed::Polling } else { Feed::Log });
+        let proof = answer.prove(|index| self.replica.wait_applied(index, deadline))?;
+        self.proofs.record(proof);
+        Ok(proof)
     }
 
-    /// Returns the leader's commit index as of `since` or later, paired with the time at which it was requested. Asks the leader
-    /// if the cached index is older.
-    fn answer(&self, since: BootTime, deadline: Instant) -> Result<(BootTime, u64)> {
+    /// Returns the leader's commit index as of `since` or later. Asks the leader if the cached index is older.
+    fn answer(&self, since: BootTime, deadline: Instant) -> Result<CommitIndex> {
         let mut questions = self.questions.lock();
         loop {
             let newest = questions.answer;
             match newest {
-                Some(answer) if answer.0 >= since => return Ok(answer),
+                Some(answer) if answer.covers(since) => return Ok(answer),
                 _ if questions.closed => return Err(Error::new(Kind::Stopped, "the node is stopped")),
                 _ if !questions.asking => questions = self.ask(questions, deadline)?,
                 _ if self.answered.wait_until(&mut questions, deadline).timed_out() => {
@@ -282,7 +254,7 @@ impl ReadIndex {
         self.answered.notify_all();
         let (conn, index) = asked?;
         questions.conn = (!questions.closed).then_some(conn);
-        questions.answer = Some((asked_at, index));
+        questions.answer = Some(CommitIndex { asked_at, index });
         Ok(questions)
     }
 
@@ -390,11 +362,6 @@ impl ReadIndex {
             }
         }
     }
-}
-
-/// Creates a `Kind::Stale` error, which tells the caller to send its read to the leader instead.
-fn behind(reason: &str) -> Error {
-    Error::new(Kind::Stale, format!("this node's own copy cannot be used: {reason}"))
 }
 
 #[cfg(test)]

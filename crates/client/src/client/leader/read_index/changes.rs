@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::{BootTime, FindLeader, ReadIndex, UNKNOWN_REQUEST};
+use super::{BootClock, BootTime, FindLeader, ReadIndex, UNKNOWN_REQUEST};
 use crate::client::connection::queries::members;
 use crate::client::connection::queries::unexpected;
 use crate::client::connection::{Broken, Conn};
@@ -90,7 +90,7 @@ impl ReadIndex {
     pub fn confirmed_version(&self, name: &str) -> Result<u64> {
         let deadline = Instant::now() + QUESTION;
         let applied = match self.has_node() {
-            true => self.ask_and_apply(BootTime::now(), deadline),
+            true => self.ask_and_apply(BootTime::now(), deadline).map(drop),
             false => Ok(()),
         };
         let confirmed = match self.feed() {
@@ -167,7 +167,7 @@ impl ReadIndex {
         databases.insert(name.to_owned(), poll);
         if let Some(version) = version {
             // Bounded reads must not miss the change in a copy that was current a moment ago.
-            self.current_at.forget();
+            self.proofs.forget(BootTime::now());
             self.replica.changed_at_leader(name, version);
         }
         Ok(())

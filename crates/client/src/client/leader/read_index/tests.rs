@@ -59,7 +59,7 @@ fn a_copy_is_as_new_as_the_last_question_whose_answer_is_applied() {
     index.replica().applied(9, None);
     let asked = fake.world().questions;
     // The answer of before is enough for a read from before.
-    index.reach(before, None, soon()).unwrap();
+    index.catch_up(before, soon()).unwrap();
     assert_eq!(fake.world().questions, asked);
     index.ask_and_apply(BootTime::now(), soon()).unwrap();
     assert_eq!(fake.world().questions, asked + 1);
@@ -94,7 +94,10 @@ fn the_background_asks_in_time() {
     let fake = Fake::new("VV");
     let index = member(&fake, 9, Some(9));
     let age = Duration::from_millis(400);
-    let read = || index.reach(BootTime::now().before(age), Some(age), soon());
+    let read = || {
+        index.keep_fresh(Some(age));
+        index.catch_up(BootTime::now().before(age), soon())
+    };
     let began = Instant::now();
     let mut reads = 0;
     wait_until("many reads and several questions", || {
