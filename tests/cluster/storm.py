@@ -1,12 +1,14 @@
 """A storm: random faults under writers on all nodes, and afterwards the proof that nothing was lost, doubled or torn.
 
     tests/cluster/storm.py [--seed N] [--seconds 60] [--nodes 3] [--load KIND=WRITERSxRATE,...] [--faults kill,pause,...]
-                           [--runs 1] [--keep DIR] [--tls] [--rtt MS] [--snapshots ENTRIES] [--earlier LIBRARY | --go-dqlite]
+                           [--pace 1] [--runs 1] [--keep DIR] [--tls] [--rtt MS] [--snapshots ENTRIES] [--earlier LIBRARY | --go-dqlite]
 
 The seed decides which faults come, when, upon whom and how long; what the machine makes of them is its own business. With
 `--nodes 3,5` clusters of both sizes live through it side by side; `--runs 5` is five storms one after another, with the
 seeds N to N + 4. `--load rows=6x0,bank=1x50` has six writers of rows on each node that never rest, one that makes 50
 transfers a second, and of registers, whose checker bears no more than some tens of operations a second, the usual one.
+`--pace 0.2` multiplies all rates by 0.2, so that a long storm needs little processor time.
+There are three databases with a bank and registers. Each process reads all of them, in every read mode.
 With an even number of nodes all of them vote; otherwise three do.
 `--snapshots 64` takes one every 64 entries and keeps as many, so that members that return get one. With `--earlier` the last node runs
 that libdqlitepy.so, and with `--go-dqlite` it is a dqlite-demo.
@@ -55,6 +57,11 @@ LOAD = {"rows": (1, 10.0), "bank": (1, 10.0), "register": (1, 10.0), "slow": (1,
         "sqlite_copy": (1, 10.0), "sqlite_bounded": (1, 20.0), "sqlite_flag": (1, 2.0), "sqlite_vacuum": (1, 0.05),
         "sqlite_shrink": (1, 1.0)}
 SQLITE = "sqlite_"
+DATABASES = ("test.db", "second.db", "third.db")
+# These readers run once for each database, and divide their rate among them.
+IN_EACH_DATABASE = ("local", "copy", "bounded")
+# These writers use another database on each node.
+IN_ONE_DATABASE = ("bank", "register")
 OF_NEIGHBOURS = ("sqlite_register", "sqlite_copy", "sqlite_bounded")
 # Besides an unknown outcome the extension may only report SQLITE_BUSY, SQLITE_INTERRUPT and SQLITE_IOERR.
 SQLITE_ERRORS = (5, 9, 10)
@@ -164,7 +171,9 @@ def is_ours(node):
 
 
 class Storm:
-    def __init__(self, cluster, seed, load, say):
+    def __init__(self, cluster, seed, load, say, databases=DATABASES[:1], pace=1.0):
+        self.databases, self.pace = databases, pace
+        self.database_of = {}  # by writer
         self.cluster, self.seed, self.load, self.say = cluster, seed, load, say
         self.net = cluster.net
         self.faults = Counter()
@@ -182,13 +191,14 @@ class Storm:
         if go_dqlite:
             self.cluster.nodes.append(GoMember(self.cluster).start())
             wait_until(lambda: self.cluster.members().get(self.cluster.nodes[-1].id), BACK, "go-dqlite joins")
-        first = self.cluster[1].open_db()
-        first.exec(
+        schema = (
             "CREATE TABLE rows(k TEXT, v TEXT); CREATE TABLE accounts(id INTEGER PRIMARY KEY, balance INTEGER); "
             "CREATE TABLE ledger(k TEXT, source INTEGER, target INTEGER, amount INTEGER); "
             "CREATE TABLE registers(id INTEGER PRIMARY KEY, v TEXT); CREATE TABLE counters(k TEXT PRIMARY KEY, n INTEGER); "
             + "".join(f"INSERT INTO accounts VALUES({number}, {BALANCE}); " for number in range(ACCOUNTS))
         )
+        for db in reversed(self.databases):
+            self.cluster[1].open_db(db).exec(schema)
         self.epoch = time.monotonic()
         for node in filter(is_ours, self.cluster.nodes):
             self.start_writers(node)
@@ -197,15 +207,25 @@ class Storm:
         return node.spawn().send("sqlite_start") if self.has_extension and not node.options else node.begin()
 
     def start_neighbour(self, node):
-        self.neighbours.append(types.SimpleNamespace(worker=neighbour(node), label=f"beside{node.number}"))
+        self.neighbours.append(types.SimpleNamespace(worker=neighbour(node), label=f"beside{node.number}", number=node.number))
         self.start_writers(self.neighbours[-1], OF_NEIGHBOURS)
 
     def start_writers(self, node, kinds=None):
         for kind in kinds or self.load:
             writers, rate = self.load[kind]
-            settings = {"rate": rate, "seed": self.seed, "options": {"timeout": int(CALL * 1000)}}
-            for _ in range(writers):
-                self.cluster.write(node, kind, accounts=ACCOUNTS, copies=COPIES, epoch=self.epoch, **settings)
+            databases = self.databases_of(node, kind)
+            settings = {"rate": rate * self.pace / len(databases), "seed": self.seed, "options": {"timeout": int(CALL * 1000)}}
+            # A register gets the same number of operations at any pace.
+            settings |= {"period": 4.0 / self.pace, "accounts": ACCOUNTS, "copies": COPIES, "epoch": self.epoch}
+            for db in databases * writers:
+                # The kind "shrink" has a database of its own.
+                place = {} if db == DATABASES[0] else {"db": db}
+                self.database_of[self.cluster.write(node, kind, **place, **settings)] = db
+
+    def databases_of(self, node, kind):
+        if kind.removeprefix(SQLITE) in IN_ONE_DATABASE:
+            return (self.databases[(node.number + kind.startswith(SQLITE)) % len(self.databases)],)
+        return self.databases if kind.removeprefix(SQLITE) in IN_EACH_DATABASE else self.databases[:1]
 
     def blow(self, faults):
         for fault in faults:
@@ -365,12 +385,13 @@ class Storm:
         """On a busy machine some writers may have had no success between the faults."""
         for kind in [kind for kind, (writers, _) in self.load.items() if writers]:
             wanted = {op for op, of in OPERATIONS.items() if of == kind}
+            used = {db for writer, db in self.database_of.items() if f"-{kind}-" in writer}
 
             def has_succeeded():
-                done = {one.op for one in self.cluster.all_records(kind) if one.outcome == checkers.DONE}
-                return done and done >= wanted
+                done = [one for one in self.cluster.all_records(kind) if one.outcome == checkers.DONE]
+                return {one.op for one in done} >= wanted and {self.database_of[one.writer] for one in done} == used
 
-            wait_until(has_succeeded, BACK, f"a success of each operation of {kind}")
+            wait_until(has_succeeded, BACK / min(self.pace, 1), f"a success of each operation of {kind}")
 
     def calm(self):
         """Everything heals; each node writes once more by itself, and then the writers stop."""
@@ -394,33 +415,42 @@ class Storm:
         outcome.wrong += check_extension(records, self.load)
         for kind in [kind for kind in records if kind.startswith(SQLITE)]:
             records.setdefault(kind.removeprefix(SQLITE), []).extend(records.pop(kind))
-        snapshots = []
+        by_database = {
+            db: {kind: [one for one in of_kind if self.database_of[one.writer] == db] for kind, of_kind in records.items()}
+            for db in self.databases
+        }
+        snapshots = {db: [] for db in self.databases}
         for node in self.cluster.nodes if self.has_extension else ():
-            snapshots.append((node.number, self.read(node, lambda sql, node=node: node.worker.ok("sqlite_query", sql=sql))))
-            outcome.wrong += [f"sqlite3 on node {node.number}: {fault}" for fault in self.judge(snapshots[-1][1], records)]
+            for db, found in snapshots.items():
+                held = self.read(node, lambda sql: node.worker.ok("sqlite_query", sql=sql, db=db))
+                found.append((f"sqlite3 on node {node.number}", held))
         # What each node's database holds shows only while that node leads.
         for node in self.cluster.nodes:
             self.make_leader(node)
-            snapshots.append((node.number, self.read(node if is_ours(node) else self.cluster[1])))
-            outcome.wrong += [f"node {node.number}: {fault}" for fault in self.judge(snapshots[-1][1], records)]
-        outcome.counts["databases looked at"] = len(snapshots)
-        if any(snapshot != snapshots[0][1] for _, snapshot in snapshots):
-            outcome.wrong.append("the nodes differ in what they hold")
+            for db, found in snapshots.items():
+                found.append((f"node {node.number}", self.read(node, (node if is_ours(node) else self.cluster[1]).open_db(db).query)))
+        for db, found in snapshots.items():
+            outcome.counts["databases looked at"] += len(found)
+            outcome.wrong += [f"{db}: {fault}" for fault in self.check_database(found, by_database[db])]
         operations = [operation for of_a_kind in records.values() for operation in of_a_kind]
         for operation in operations:
             outcome.counts[operation.outcome] += 1
             outcome.counts[f"{SQLITE * (SQLITE in operation.writer)}{operation.op} {operation.outcome}"] += 1
             if operation.code:
                 outcome.counts[f"code {operation.code}"] += 1
-        outcome.wrong += checkers.check_registers(records["register"] + records["local"] + records["flag"])
         outcome.wrong += [f"torn: {one}" for one in records["shrink"] if one.op == "torn" and one.value]
-        for kind in ("copy", "bounded"):
-            outcome.wrong += checkers.check_local_totals(records[kind], records["bank"], ACCOUNTS * BALANCE)
         self.count_unknown(records["counter"], outcome)
         outcome.wrong += self.too_slow(operations)
         outcome.longest = self.longest_silence(operations)
         outcome.wrong += too_little(outcome, self.load)
         return outcome
+
+    def check_database(self, snapshots, records):
+        wrong = [f"{place}: {fault}" for place, held in snapshots for fault in self.judge(held, records)]
+        if any(held != snapshots[0][1] for _, held in snapshots):
+            wrong.append("the nodes differ in what they hold")
+        wrong += checkers.check_registers(records["register"] + records["local"] + records["flag"])
+        return wrong + checkers.check_local_totals(records["copy"] + records["bounded"], records["bank"], ACCOUNTS * BALANCE)
 
     def count_unknown(self, increments, outcome):
         """Only a leader or a writer of another release leaves an outcome unknown without saying why."""
@@ -508,13 +538,13 @@ def too_little(outcome, load):
     return wrong + [f"too little: no {op} was done in {outcome.seconds:.0f} s" for op in missing]
 
 
-def storm(seed, seconds, nodes, work, load=LOAD, faults=None, say=print, members=Members()):
+def storm(seed, seconds, nodes, work, load=LOAD, faults=None, say=print, members=Members(), pace=1.0):
     """One run; the outcome."""
     if members.earlier or members.go_dqlite:  # the extension needs a leader of this release
         load = {kind: writers for kind, writers in load.items() if not kind.startswith(SQLITE)}
     network = SlowLinks if members.rtt else Namespaces
     with harness.Cluster(work, nodes - members.go_dqlite, options={"voters": nodes} if nodes % 2 == 0 else None, network=network) as cluster:
-        run = Storm(cluster, seed, load, say)
+        run = Storm(cluster, seed, load, say, DATABASES, pace)
         if members.earlier:
             cluster.nodes[-1].library = members.earlier
         if members.snapshots:
@@ -554,6 +584,7 @@ def main():
     parser.add_argument("--seconds", type=float, default=60)
     parser.add_argument("--nodes", default="3", help="how many, or several such numbers for several clusters")
     parser.add_argument("--load", type=parse_load, default=LOAD, help="e.g. rows=6x0,bank=1x50; see above")
+    parser.add_argument("--pace", type=float, default=1.0, help="multiply all rates by this")
     parser.add_argument("--runs", type=int, default=1, help="so many, with the seeds that follow")
     parser.add_argument("--faults", help="only these, e.g. kill,pause or 'kill leader,cut'")
     parser.add_argument("--keep", help="a directory for records and logs that stays")
@@ -566,6 +597,8 @@ def main():
     options = parser.parse_args()
     if options.go_dqlite and options.tls:
         parser.error("--go-dqlite does not go with --tls")
+    if not 0 < options.pace < 1000 or (options.pace != 1 and any(writers and not rate for writers, rate in options.load.values())):
+        parser.error("--pace takes a positive factor, and needs a rate for each kind of writer")
     reason = why_not_even_unshared() or (options.rtt and why_no_slow_links())
     if reason:
         print(f"storm: skipped: {reason}")
@@ -595,7 +628,7 @@ def side_by_side(options, sizes):
     load = ",".join(f"{kind}={writers}x{rate}" for kind, (writers, rate) in options.load.items())
     common = [sys.executable, __file__, f"--seed={options.seed}", f"--seconds={options.seconds}", f"--load={load}"]
     common += [f"--runs={options.runs}"] + ([f"--faults={options.faults}"] if options.faults else [])
-    common += [f"--{name}={value}" for name in ("snapshots", "earlier", "rtt") if (value := getattr(options, name))]
+    common += [f"--{name}={value}" for name in ("snapshots", "earlier", "rtt", "pace") if (value := getattr(options, name))]
     common += ["--go-dqlite"] if options.go_dqlite else []
     runs = []
     for size in sizes:
@@ -625,7 +658,7 @@ def run(options, nodes, seed):
     try:
         say = lambda text: print(text, flush=True)  # noqa: E731
         members = Members(options.snapshots, options.earlier, options.go_dqlite, options.rtt)
-        outcome = storm(seed, options.seconds, nodes, work, options.load, faults, say, members)
+        outcome = storm(seed, options.seconds, nodes, work, options.load, faults, say, members, options.pace)
     except Exception as fault:
         print(f"storm: FAILED: seed {seed}: {fault!r}; see {work}")
         return None

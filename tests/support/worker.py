@@ -146,7 +146,7 @@ class Process:
         self.life = threading.Lock()
         self.running = threading.Event()
         self.config = None
-        self.sqlite = None
+        self.sqlite = {}
         self.marker = None  # the settings by which the extension reaches the cluster
 
     # Each command's name is the name of its method.
@@ -178,15 +178,16 @@ class Process:
         """Makes this process a client of the extension, without a node."""
         self.config, self.marker = {"dir": dir}, settings
 
-    def sqlite_query(self, sql):
+    def sqlite_query(self, sql, db="test.db"):
         import sqlite_host
 
-        self.sqlite = self.sqlite or sqlite_host.Connection(Path(self.config["dir"] + ".marker"), self.marker)
-        return self.sqlite.insist(sql)
+        if db not in self.sqlite:
+            self.sqlite[db] = sqlite_host.Connection(Path(f"{self.config['dir']}.{db}.marker"), self.marker, database=db)
+        return self.sqlite[db].insist(sql)
 
     def sqlite_exec(self, sql):
         self.sqlite_query("SELECT 1")
-        return self.sqlite.exec(sql)
+        return self.sqlite["test.db"].exec(sql)
 
     def recover(self, name="node"):
         check(node_recover(self.nodes[name]))
@@ -531,7 +532,7 @@ class Flag(Writer):
     """Sets registers of its own kind to one of two values, in transactions, and reads them. So most of its writes change no page."""
 
     def operate(self):
-        register = -1 - int((time.monotonic() - self.settings["epoch"]) / 4.0)
+        register = -1 - int((time.monotonic() - self.settings["epoch"]) / self.settings.get("period", 4.0))
         if self.random.randrange(2):
             sql = f"SELECT v FROM registers WHERE id = {register}"
             self.do("read", lambda: [row["v"] for row in self.query(sql)], register=register)
