@@ -443,13 +443,36 @@ unsafe extern "C" fn glue_is_pragma(stmt: Statement, name: *const c_char) -> boo
     })
 }
 
-/// sqlite3_stmt_readonly, but false for PRAGMA optimize.
+/// Makes the next step of an EXPLAIN compile it under the present schema. Other statements check the schema when they run.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_statement_renew_plan(stmt: Statement) {
+    or_fail_node(|| {
+        let conn = Sqlite {
+            // SAFETY: the glue passes a statement.
+            raw: unsafe { ffi::sqlite3_db_handle(stmt) },
+            version_query: Cell::new(ptr::null_mut()),
+        };
+        // SQLite checks its schema before it reports a missing table. A query that runs would also fix the snapshot of a
+        // transaction that has not read yet.
+        conn.first_number(c"SELECT 1 FROM main.sqlite_missing");
+        // Each change of this option, which is off, expires the connection's statements.
+        for is_on in [1, 0] {
+            // SAFETY: the connection is open, and this option takes a number and an optional place for one.
+            unsafe { ffi::sqlite3_db_config(conn.raw, ffi::SQLITE_DBCONFIG_TRIGGER_EQP, is_on, ptr::null_mut::<c_int>()) };
+        }
+    });
+}
+
+/// sqlite3_stmt_readonly, but false for PRAGMA optimize and true for every EXPLAIN.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_stmt_readonly(stmt: Statement) -> bool {
     or_fail_node(|| {
         // SAFETY: the glue passes a statement.
-        unsafe { ffi::sqlite3_stmt_readonly(stmt) != 0 && !authorizer::writes_unannounced(text_of(stmt).to_bytes()) }
+        unsafe { match ffi::sqlite3_stmt_readonly(stmt) {
+0 => ffi::sqlite3_stmt_isexplain(stmt) != 0,
+_ => !authorizer::writes_unannounced(text_of(stmt).to_bytes()), } }
     })
 }
 

@@ -137,6 +137,11 @@ int sqlite3_stmt_readonly(sqlite3_stmt *stmt)
 	return stmt->verb != SET && stmt->verb != BEGIN_IMMEDIATE;
 }
 
+int sqlite3_stmt_isexplain(sqlite3_stmt *stmt)
+{
+	return 0;
+}
+
 bool glue_stmt_readonly(sqlite3_stmt *stmt)
 {
 	return sqlite3_stmt_readonly(stmt);
