@@ -37,7 +37,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     (
         "extension",
         &[
-            "sessions", "node", "client", "db", "engine", "net", "pages", "tls", "wire",
+            "sessions", "node", "client", "db", "engine", "net", "pages", "page_cache", "tls", "wire",
         ],
     ),
     ("handle", &["queue", "node", "client", "db", "extension"]),
@@ -51,7 +51,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     (
         "db",
         &[
-            "sessions", "client", "render", "wire", "net", "engine", "pages", "receipts", "freshness",
+            "sessions", "client", "render", "wire", "net", "engine", "pages", "receipts", "freshness", "page_cache",
         ],
     ),
     ("client", &["wire", "net", "tls", "pages", "freshness"]),
@@ -75,6 +75,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("statements", &[]),
     ("raft_log", &["consensus", "store", "variation"]),
     ("store", &["pages", "frames", "variation"]),
+    ("page_cache", &["pages", "wire", "variation"]),
     ("pages", &[]),
     ("consensus", &["variation"]),
     ("net", &["tls"]),

@@ -38,7 +38,7 @@ pub(crate) use crate::db::handles::prepared_statement::PreparedStatement;
 pub(crate) use crate::db::handles::rows::{Next, ResultRows};
 pub(crate) use crate::db::handles::session::{Mode, SharedSession, Subscription};
 pub(crate) use crate::db::like_indexes::LikeIndexes;
-pub(crate) use crate::db::paged::{PagedSession, Source, Wait};
+pub(crate) use crate::db::paged::{PagedSession, Wait};
 pub(crate) use crate::db::session::Changes;
 pub(crate) use crate::db::session::failure::without_rows;
 pub(crate) use crate::db::session::local_reads::{ReadMode, Reads};

@@ -13,6 +13,7 @@ use crate::db::shared_state;
 use crate::db::sql::{Statement, statements};
 use crate::error::{Error, Kind, Result};
 use crate::memory;
+use crate::page_cache::Source;
 use crate::pages::{FENCED_OFF, Fence, PAGE_SIZE, Page, PageSource, Position};
 use crate::wire::{Request, Response, SESSION_ENDED, Update};
 
@@ -24,13 +25,6 @@ const PREPARES: u64 = 3;
 const PAGES_OF_REQUEST: usize = 256;
 /// The error code of a FETCH request for a database version whose pages the node no longer has.
 const FORGOTTEN: i32 = 4;
-
-/// The node that has answered a request for database pages: the leader, or the follower on this host.
-#[derive(Clone, Copy)]
-pub(crate) enum Source {
-    Leader,
-    OwnCopy,
-}
 
 /// The time that a writer has already waited for the write lock, and the timeout of its next attempt.
 #[derive(Clone, Copy, Default)]

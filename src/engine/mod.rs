@@ -3,11 +3,9 @@
 //! The C code in vendor/glue (the *glue*) enforces the engine's call order and catches its failed assertions. This module wraps
 //! the glue in safe, owning types.
 
-mod boundary;
 mod callbacks;
 pub(crate) mod checksum;
 pub(crate) mod cipher;
-mod consensus;
 pub(crate) mod doubt_files;
 mod file_owner;
 mod fork;
@@ -18,7 +16,6 @@ pub(crate) mod lz4;
 mod memory_limit;
 mod options;
 mod owner;
-mod receipts;
 mod regexp;
 pub(crate) mod reserve;
 mod sessions;
@@ -51,6 +48,7 @@ use parking_lot::{Mutex, RwLock};
 use crate::error::{Error, Kind, Result};
 use crate::sessions::Monitor;
 use callbacks::{Callbacks, forget_if_lost};
+use dqlitepy_bridge::boundary;
 pub(crate) use options::{Options, Snapshots, Trailing};
 pub(crate) use owner::{Dialled, Owner, Piece, Progress, Reach, Stage, Start};
 pub(crate) use status::Status;

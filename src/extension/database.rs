@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use parking_lot::{FairMutex, Mutex};
 
-use super::cache::Cache;
+use crate::page_cache::Cache;
 use super::handover::Handover;
 use super::keeper::Keeper;
 use super::rehearsal::Rehearsal;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::cache::State;
+use crate::page_cache::State;
 use super::database::Database;
 use super::host::{Host, Intent, Place};
 use super::locking::Locking;

@@ -1,7 +1,6 @@
 //! Presents a replicated database as a file of pages to the host, which is the application's own SQLite
 //! (docs/using/extension.md). `ffi::extension` builds the VFS on this module.
 
-mod cache;
 mod database;
 mod file;
 mod handover;

@@ -4,7 +4,7 @@
 //! after the database is deleted or the cluster is recovered or recreated. In that case this module adds an offset to the cookie
 //! that SQLite reads, so that SQLite sees a change.
 
-use super::cache::State;
+use crate::page_cache::State;
 use crate::engine::checksum::checksum;
 use crate::error::Result;
 use crate::pages::{HEADER_SIZE, PAGE_SIZE, Page};

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::cache::State;
+use crate::page_cache::State;
 use super::database::{Database, Session};
 use crate::client::Connector;
 use crate::db::Wait;

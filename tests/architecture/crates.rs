@@ -10,6 +10,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     (
         ".",
         &[
+            "bridge",
             "client",
             "os",
             "core",
@@ -24,6 +25,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
         "program/backup",
         &["rust", "base", "common", "connect", "files", "folder", "rows"],
     ),
+    ("crates/bridge", &["core"]),
     ("crates/client", &["os", "core", "common"]),
     ("crates/os", &["core", "common"]),
     ("crates/common", &[]),
@@ -79,7 +81,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "supervisor",
         ],
     ),
-    ("tests/simulation", &["core", "instance"]),
+    ("tests/simulation", &["bridge", "core", "instance"]),
 ];
 
 fn code_in(folder: &str) -> impl Iterator<Item = (String, String)> {

@@ -1,6 +1,6 @@
-//! Checks that the Rust functions which the engine, its glue and its SQLite call stop panics (src/engine/boundary.rs).
+//! Checks that the Rust functions which the engine, its glue and its SQLite call stop panics (crates/bridge/src/boundary.rs).
 
-use crate::{is_test, sources, without_tests};
+use crate::{is_test, sources, sources_in, without_tests};
 
 const GUARDS: [&str; 5] = ["catch_unwind", "caught", "or_default", "or_fail_node", "reported"];
 
@@ -49,7 +49,7 @@ fn unguarded(code: &str) -> Vec<&str> {
 #[test]
 fn every_function_that_the_glue_calls_stops_panics() {
     let mut found = Vec::new();
-    for (file, text) in sources() {
+    for (file, text) in [sources(), sources_in("crates/bridge/src")].concat() {
         // The exports in `ffi` have their own guard and their own test.
         if !file.starts_with("ffi/") && !is_test(&file) && !EXEMPT.contains(&file.as_str()) {
             let code = without_tests(&text);
@@ -58,7 +58,7 @@ fn every_function_that_the_glue_calls_stops_panics() {
     }
     assert!(
         found.is_empty(),
-        "wrap these in a function of src/engine/boundary.rs: {found:#?}"
+        "wrap these in a function of crates/bridge/src/boundary.rs: {found:#?}"
     );
 }
 

@@ -1,10 +1,6 @@
 //! Compiles the library's rules and their C functions alone, for the simulator.
 #![allow(dead_code, unused_imports)]
 
-#[path = "../../src/engine/consensus.rs"]
-mod c_functions;
-#[path = "../../src/engine/receipts.rs"]
-mod c_functions_of_receipts;
 mod leases;
 mod log_files;
 
@@ -23,7 +19,7 @@ mod model;
 #[path = "pages/world.rs"]
 mod world;
 
-use dqlitepy_core::{consensus, error, pages, receipts, store, wire};
+use dqlitepy_core::{consensus, error, page_cache, pages, receipts, store, wire};
 
 mod limits {
     pub(crate) const REPEATS: u32 = 5;

@@ -6,6 +6,7 @@ pub mod consensus;
 pub mod error;
 pub mod frames;
 pub mod freshness;
+pub mod page_cache;
 pub mod pages;
 pub mod raft_log;
 pub mod receipts;

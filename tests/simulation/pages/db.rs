@@ -5,7 +5,7 @@ mod paged;
 #[path = "session.rs"]
 mod session;
 
-pub(crate) use paged::{PagedSession, Source, Wait};
+pub(crate) use paged::{PagedSession, Wait};
 pub(crate) use session::local_reads::{ReadIndex, Reads};
 
 mod backup {

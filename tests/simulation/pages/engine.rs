@@ -1,15 +1,17 @@
 //! Holds the page store's VFS and C functions as they are, around a `Storage` with a simulated disk and without a memory limit.
 
-#[path = "../../../src/engine/boundary.rs"]
-pub(crate) mod boundary;
 #[path = "storage.rs"]
 mod storage;
-#[path = "../../../src/engine/sys.rs"]
-mod sys;
+#[allow(non_camel_case_types, non_upper_case_globals)]
+mod sys {
+    include!(concat!(env!("OUT_DIR"), "/bindings.rs"));
+}
 
 use std::ffi::c_char;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
+
+pub(crate) use dqlitepy_bridge::boundary;
 
 use crate::pages::{Seen, SharedState};
 

@@ -1,7 +1,5 @@
-//! Holds the extension's cache and snapshots as they are, under simulated programs.
+//! Holds the extension's snapshots as they are, under simulated programs.
 
-#[path = "../../../src/extension/cache.rs"]
-mod cache;
 #[path = "instances.rs"]
 pub(crate) mod instances;
 #[path = "programs.rs"]
@@ -15,7 +13,7 @@ mod database {
     use std::sync::Arc;
     use std::time::Instant;
 
-    use super::cache::Cache;
+    use crate::page_cache::Cache;
     use crate::client::Connector;
     use crate::db::{PagedSession, Reads};
     use crate::error::Result;

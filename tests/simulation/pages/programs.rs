@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use super::cache::State;
+use crate::page_cache::State;
 use super::database::Database;
 use super::snapshot::{BUSY_SNAPSHOT, RUN_AGAIN, Snapshot};
 use crate::client::{Conn, Connector};

@@ -7,21 +7,21 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// Runs `body`, and returns None if it panics.
 #[inline(always)]
-pub(crate) fn caught<T>(body: impl FnOnce() -> T) -> Option<T> {
+pub fn caught<T>(body: impl FnOnce() -> T) -> Option<T> {
     catch_unwind(AssertUnwindSafe(body)).ok()
 }
 
 /// Runs `body`, and returns the default value if it panics. Use it for C callbacks that return nothing, or whose default value
 /// signals failure.
 #[inline(always)]
-pub(crate) fn or_default<T: Default>(body: impl FnOnce() -> T) -> T {
+pub fn or_default<T: Default>(body: impl FnOnce() -> T) -> T {
     caught(body).unwrap_or_default()
 }
 
 /// Runs `body`. If it panics, marks the calling thread's node as failed, which stops the node. Use this for C callbacks that cannot
 /// report errors. If the thread does not belong to a node, a panic only makes this return `T::default()`.
 #[inline(always)]
-pub(crate) fn or_fail_node<T: Default>(body: impl FnOnce() -> T) -> T {
+pub fn or_fail_node<T: Default>(body: impl FnOnce() -> T) -> T {
     caught(body).unwrap_or_else(|| {
         fail_node();
         T::default()

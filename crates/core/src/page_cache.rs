@@ -1,17 +1,23 @@
 //! Caches the pages of one database for all connections of a process. A commit drops only the pages that it has changed.
 
-use crate::db::Source;
 use crate::pages::{Field, PAGE_SIZE, Page, PageSource, Position, new_page};
 use crate::wire::Update;
-use dqlitepy_core::variation::tunable;
+use crate::variation::tunable;
 
 /// The cache's capacity: 64 MiB.
 const MOST_PAGES: usize = (64 << 20) / PAGE_SIZE;
 
+/// The node that has answered a request for database pages: the leader, or the follower on this host.
+#[derive(Clone, Copy)]
+pub enum Source {
+    Leader,
+    OwnCopy,
+}
+
 /// Identifies one version of the database, to decide which cached pages are valid for it.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct State {
-    pub(super) position: Position,
+pub struct State {
+    pub position: Position,
     /// A Raft log index. The database has not changed between this index and `position`.
     last_change: u64,
     /// Counts the resets of the cache. The cache is reset when the cluster's id or a node's `Position::lineage` changes. Log
@@ -21,13 +27,14 @@ pub(super) struct State {
 
 impl State {
     /// Returns true if both states are known to be versions of the same database, with no deletion or replacement in between.
-    pub(super) fn has_history_of(&self, other: &Self) -> bool {
+    #[inline]
+    pub fn has_history_of(&self, other: &Self) -> bool {
         self.epoch == other.epoch
     }
 
     /// Returns the database state that `update` describes, with the `epoch` of `self`. Call it on the result of `Cache::learn`,
     /// which may be a newer state than the one in `update`.
-    pub(super) fn back_at(self, update: &Update<'_>) -> Self {
+    pub fn back_at(self, update: &Update<'_>) -> Self {
         Self {
             position: update.position,
             last_change: update.last_change,
@@ -36,7 +43,8 @@ impl State {
     }
 
     /// Returns true if the database is known to have the same pages in both states.
-    pub(super) fn has_content_of(&self, other: &Self) -> bool {
+    #[inline]
+    pub fn has_content_of(&self, other: &Self) -> bool {
         self.epoch == other.epoch
             && self.last_change <= other.position.index
             && other.last_change <= self.position.index
@@ -50,7 +58,7 @@ struct Entry {
 }
 
 #[derive(Default)]
-pub(super) struct Cache {
+pub struct Cache {
     state: State,
     /// The last `Position::lineage` received from the leader and from the local replica, indexed by `Source`. Each node keeps a
     /// record of page changes, and the lineage is that record's random id. A new id resets the cache, because the node may now have
@@ -65,14 +73,15 @@ pub(super) struct Cache {
 }
 
 impl Cache {
-    pub(super) fn state(&self) -> State {
+    #[inline]
+    pub fn state(&self) -> State {
         self.state
     }
 
     /// Applies `update` to the page cache. `update` lists the pages that have changed since the database state `asked`. Returns the
     /// newest database state that the cache knows. If another thread has updated the cache meanwhile, that state can be newer than
     /// the one in `update`.
-    pub(super) fn learn(&mut self, asked: &State, source: Source, update: &Update<'_>) -> State {
+    pub fn learn(&mut self, asked: &State, source: Source, update: &Update<'_>) -> State {
         let (now, known) = (update.position, self.state);
         let lineage = std::mem::replace(&mut self.lineages[source as usize], now.lineage);
         if lineage != now.lineage || known.position.cluster != now.cluster {
@@ -110,7 +119,7 @@ impl Cache {
 
     /// Updates the cache after this process has committed `pages` on top of the database state `base`. `size` is the database's
     /// new page count. Returns the database state right after the commit.
-    pub(super) fn learn_own(
+    pub fn learn_own(
         &mut self,
         base: &State,
         update: &Update<'_>,
@@ -134,7 +143,8 @@ impl Cache {
     }
 
     /// Returns the content that page `number` has in the database version `state`, or None if that content is not cached.
-    pub(super) fn get(&self, number: u32, state: &State) -> Option<&Page> {
+    #[inline]
+    pub fn get(&self, number: u32, state: &State) -> Option<&Page> {
         let entry = self.pages.get(number as usize)?.as_ref()?;
         let is_valid = state.epoch == self.state.epoch
             && (entry.since..=self.state.position.index).contains(&state.position.index);
@@ -143,7 +153,7 @@ impl Cache {
 
     /// Caches `pages`, numbered from `first`, which were read from the database version `state`. Returns false, and caches
     /// nothing, if the database has changed since that version.
-    pub(super) fn put(&mut self, first: u32, pages: &[Page], state: &State) -> bool {
+    pub fn put(&mut self, first: u32, pages: &[Page], state: &State) -> bool {
         let is_current = state.has_content_of(&self.state);
         for (number, page) in (first..=u32::MAX).zip(pages).filter(|_| is_current) {
             if self.get(number, state).is_none() {

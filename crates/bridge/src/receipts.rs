@@ -10,8 +10,8 @@ use std::ffi::{c_int, c_void};
 use std::ptr::{self, NonNull};
 use std::slice;
 
-use crate::engine::boundary::{or_default, or_fail_node};
-use crate::receipts::{Outcome, Question, Receipt, Standing, Table, trailer_size, write_trailer};
+use crate::boundary::{or_default, or_fail_node};
+use dqlitepy_core::receipts::{Outcome, Question, Receipt, Standing, Table, trailer_size, write_trailer};
 
 /// A nullable byte slice, with the layout of C's `struct glue_bytes`.
 #[repr(C)]
