@@ -1,6 +1,4 @@
-//! Logs failed snapshots, because dqlite's C code does not log them. The submodule `schedule` decides when snapshots are taken.
-
-mod schedule;
+//! Logs failed snapshots, because dqlite's C code does not log them.
 
 use std::ffi::{CStr, c_char, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -12,6 +12,7 @@ use std::ffi::{CStr, c_char, c_int};
 use std::ptr::{self, NonNull};
 use std::slice;
 
+use dqlitepy_core::upkeep::old_readers::{self, AfterEnd};
 use libsqlite3_sys as ffi;
 
 use super::{regexp, sql_functions};
@@ -425,6 +426,17 @@ unsafe extern "C" fn glue_statement_is_one_step(stmt: Statement) -> bool {
     })
 }
 
+/// Judges a statement in a transaction that the node has ended.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_statement_after_end(stmt: Statement) -> AfterEnd {
+    or_fail_node(|| {
+        // SAFETY: the glue passes a statement.
+        let sql = unsafe { text_of(stmt) }.to_bytes();
+        old_readers::after_end(|word| text::begins_with(sql, word.as_bytes()))
+    })
+}
+
 // SAFETY: the C code defines none of the following names.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_begins_with(stmt: Statement, word: *const c_char) -> bool {
@@ -459,7 +471,14 @@ unsafe extern "C" fn glue_statement_renew_plan(stmt: Statement) {
         // Each change of this option, which is off, expires the connection's statements.
         for is_on in [1, 0] {
             // SAFETY: the connection is open, and this option takes a number and an optional place for one.
-            unsafe { ffi::sqlite3_db_config(conn.raw, ffi::SQLITE_DBCONFIG_TRIGGER_EQP, is_on, ptr::null_mut::<c_int>()) };
+            unsafe {
+                ffi::sqlite3_db_config(
+                    conn.raw,
+                    ffi::SQLITE_DBCONFIG_TRIGGER_EQP,
+                    is_on,
+                    ptr::null_mut::<c_int>(),
+                )
+            };
         }
     });
 }
@@ -470,9 +489,12 @@ unsafe extern "C" fn glue_statement_renew_plan(stmt: Statement) {
 unsafe extern "C" fn glue_stmt_readonly(stmt: Statement) -> bool {
     or_fail_node(|| {
         // SAFETY: the glue passes a statement.
-        unsafe { match ffi::sqlite3_stmt_readonly(stmt) {
-0 => ffi::sqlite3_stmt_isexplain(stmt) != 0,
-_ => !authorizer::writes_unannounced(text_of(stmt).to_bytes()), } }
+        unsafe {
+            match ffi::sqlite3_stmt_readonly(stmt) {
+                0 => ffi::sqlite3_stmt_isexplain(stmt) != 0,
+                _ => !authorizer::writes_unannounced(text_of(stmt).to_bytes()),
+            }
+        }
     })
 }
 

@@ -8,7 +8,6 @@ use std::time::Instant;
 
 use parking_lot::{FairMutex, Mutex};
 
-use crate::page_cache::Cache;
 use super::handover::Handover;
 use super::keeper::Keeper;
 use super::rehearsal::Rehearsal;
@@ -17,6 +16,7 @@ use crate::db::{PagedSession, Reads, Wait};
 use crate::error::{Error, Result};
 use crate::fork::PerProcess;
 use crate::limits::{self, Timeout};
+use crate::page_cache::Cache;
 
 /// The maximum number of databases that stay open after their last connection has closed. This keeps the cache warm for web
 /// frameworks that connect once per request.

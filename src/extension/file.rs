@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use crate::page_cache::State;
 use super::database::Database;
 use super::host::{Host, Intent, Place};
 use super::locking::Locking;
@@ -14,6 +13,7 @@ use super::snapshot::{BUSY_SNAPSHOT, Snapshot};
 use crate::client;
 use crate::error::{Error, Kind, Result};
 use crate::limits;
+use crate::page_cache::State;
 use crate::pages::{self, Field, HEADER_SIZE, LARGEST_COMMIT, LOCK_PAGE, PAGE_SIZE, Page, PageSource};
 
 const FULL: i32 = 13;

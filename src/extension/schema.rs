@@ -4,9 +4,9 @@
 //! after the database is deleted or the cluster is recovered or recreated. In that case this module adds an offset to the cookie
 //! that SQLite reads, so that SQLite sees a change.
 
-use crate::page_cache::State;
 use crate::engine::checksum::checksum;
 use crate::error::Result;
+use crate::page_cache::State;
 use crate::pages::{HEADER_SIZE, PAGE_SIZE, Page};
 
 /// A callback that reads the page with the given number into a buffer.

@@ -3,13 +3,13 @@
 
 use std::time::{Duration, Instant};
 
-use crate::page_cache::State;
 use super::database::{Database, Session};
 use crate::client::Connector;
 use crate::db::Wait;
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::memory;
+use crate::page_cache::State;
 use crate::pages::{Field, MOST_BEHIND, MOST_FETCHED, PAGE_SIZE, Page, PageSource};
 use crate::wire::Update;
 

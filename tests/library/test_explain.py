@@ -35,7 +35,7 @@ def test_plans_follow_the_schema(node, sessions):
             assert uses_index(sessions[0], sql) == has_index, sql
             assert uses_index(sessions[0], sql.replace("1", "?"), 1) == has_index, sql
             assert ("by_a" in str(node.query(f"EXPLAIN QUERY PLAN {STATEMENTS[0]}"))) == has_index
-        chance.choice(sessions).execute("DROP INDEX by_a" if has_index else "CREATE INDEX by_a ON t(a)")
+        chance.choice(sessions).execute("DROP INDEX by_a" if has_index else "CREATE INDEX IF NOT EXISTS by_a ON t(a)")
         has_index = not has_index
 
 

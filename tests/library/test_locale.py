@@ -44,7 +44,9 @@ def test_results_are_the_same_in_turkish(tmp_path, address):
     subprocess.run(["localedef", "-i", "tr_TR", "-f", "ISO-8859-9", tmp_path / "tr_TR"], check=True)
     environment = os.environ | {"LOCPATH": str(tmp_path), "PYTHONPATH": os.pathsep.join(sys.path)}
     usual, turkish = (
-        subprocess.check_output([sys.executable, "-c", PROGRAM, name, address, tmp_path / f"data-{name}"], env=environment, timeout=120)
+        subprocess.check_output(
+            [sys.executable, "-c", PROGRAM, name, address, tmp_path / f"data-{name}"], env=environment, timeout=120
+        )
         for name in ("C", "tr_TR")
     )
     assert b"1970-01-01T00:00:01Z" in usual

@@ -10,10 +10,10 @@ use std::ptr::NonNull;
 use std::slice;
 use std::sync::{Mutex, MutexGuard};
 
+use crate::boundary::{or_default, or_fail_node};
 use dqlitepy_core::consensus::{Beat, Doubt, Greeting, LogEnd, Question, Role, Rules, STORED_SIZE, Standing};
 use dqlitepy_core::consensus::{Candidacy, CatchUp, Freshness, LogState, Message, Read, Sighting, Step, VoteRequest};
 use dqlitepy_core::consensus::{first_term, has_lost, is_lease_request, is_question, kept_log_bytes};
-use crate::boundary::{or_default, or_fail_node};
 
 /// The consensus rules, shared by the event loop and the heartbeat thread.
 type Shared = Mutex<Rules>;

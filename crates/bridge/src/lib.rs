@@ -5,3 +5,4 @@
 pub mod boundary;
 mod consensus;
 mod receipts;
+mod upkeep;

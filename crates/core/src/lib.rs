@@ -11,5 +11,6 @@ pub mod pages;
 pub mod raft_log;
 pub mod receipts;
 pub mod store;
+pub mod upkeep;
 pub mod variation;
 pub mod wire;

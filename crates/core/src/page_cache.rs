@@ -1,8 +1,8 @@
 //! Caches the pages of one database for all connections of a process. A commit drops only the pages that it has changed.
 
 use crate::pages::{Field, PAGE_SIZE, Page, PageSource, Position, new_page};
-use crate::wire::Update;
 use crate::variation::tunable;
+use crate::wire::Update;
 
 /// The cache's capacity: 64 MiB.
 const MOST_PAGES: usize = (64 << 20) / PAGE_SIZE;

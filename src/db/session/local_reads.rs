@@ -334,7 +334,11 @@ impl LocalCopy {
             ReadMode::Bounded(age) => Some(age),
             ReadMode::Leader | ReadMode::Linearizable => None,
         };
-        let mut reader = Reader { copy: self, statement, deadline };
+        let mut reader = Reader {
+            copy: self,
+            statement,
+            deadline,
+        };
         freshness::prove(&mut reader, max_age, &reads.leader_at).map(drop)
     }
 
@@ -416,7 +420,10 @@ impl OwnCopy for Reader<'_> {
     }
 
     fn connect(&mut self) -> Result<()> {
-        self.copy.session.connect(self.deadline).map_err(|error| not_answered(&error))
+        self.copy
+            .session
+            .connect(self.deadline)
+            .map_err(|error| not_answered(&error))
     }
 
     fn keep_fresh(&self, max_age: Option<Duration>) {
@@ -424,7 +431,11 @@ impl OwnCopy for Reader<'_> {
     }
 
     fn catch_up(&mut self, since: BootTime) -> Result<Proof> {
-        let index = self.copy.index.as_ref().ok_or_else(|| freshness::behind("another process runs it"))?;
+        let index = self
+            .copy
+            .index
+            .as_ref()
+            .ok_or_else(|| freshness::behind("another process runs it"))?;
         index.catch_up(since, self.deadline)
     }
 }

@@ -13,10 +13,10 @@ mod database {
     use std::sync::Arc;
     use std::time::Instant;
 
-    use crate::page_cache::Cache;
     use crate::client::Connector;
     use crate::db::{PagedSession, Reads};
     use crate::error::Result;
+    use crate::page_cache::Cache;
     use crate::world::Mutex;
 
     pub(super) type Session = PagedSession;
@@ -48,10 +48,8 @@ mod database {
 
         pub(super) fn take_session(&self, _: Instant) -> Result<Session> {
             let idle = self.idle.borrow_mut().pop();
-            let mut session = idle.map_or_else(
-                || PagedSession::new(Arc::clone(&self.connector), "", &self.reads),
-                Ok,
-            )?;
+            let mut session =
+                idle.map_or_else(|| PagedSession::new(Arc::clone(&self.connector), "", &self.reads), Ok)?;
             session.fences.clone_from(&self.fences);
             Ok(session)
         }

@@ -210,7 +210,11 @@ impl Runner {
     /// Runs a statement on the lease. Returns the stamp that it writes, if it does, and its answer.
     fn ask(&mut self, purpose: Purpose) -> Option<(u64, Answer)> {
         self.freeze_sometimes();
-        let Some(mut conn) = self.conn.take().or_else(|| Link::open_database(0, false, LEASES).map(Conn::new)) else {
+        let Some(mut conn) = self
+            .conn
+            .take()
+            .or_else(|| Link::open_database(0, false, LEASES).map(Conn::new))
+        else {
             thread_idle(election_time() / 8);
             return None;
         };
@@ -300,7 +304,7 @@ fn run_program(host: usize, home: u32, length: Duration) {
         let mut database = Database::new(Connector {
             home,
             reads_own_copy: chance(500),
-..Connector::default()
+            ..Connector::default()
         });
         database.fences = fence_of(token);
         while present() == Some(token) || chance(800) {

@@ -94,8 +94,8 @@ pub(crate) fn model() -> MutexGuard<'static, Model> {
             }))],
             by_index: BTreeMap::new(),
             seen: 0,
-seen_at: Vec::new(),
-seen_by_handle: BTreeMap::new(),
+            seen_at: Vec::new(),
+            seen_by_handle: BTreeMap::new(),
         });
         // The stamps of transaction 0 are the few values that sessions write.
         let transactions = vec![Transaction::default()];
@@ -123,7 +123,7 @@ impl Model {
         self.transactions.push(Transaction {
             oldest,
             reads,
-handle: self.transactions[earlier as usize].handle,
+            handle: self.transactions[earlier as usize].handle,
             ..Transaction::default()
         });
         self.transactions.len() as u64 - 1

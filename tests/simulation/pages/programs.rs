@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use crate::page_cache::State;
 use super::database::Database;
 use super::snapshot::{BUSY_SNAPSHOT, RUN_AGAIN, Snapshot};
 use crate::client::{Conn, Connector};
 use crate::db::Wait;
 use crate::error::{Error, Kind, Result};
 use crate::model::{HISTORIES, MOST_DATABASE_PAGES, model, page_of, size_in, stamp, stamp_of};
+use crate::page_cache::State;
 use crate::pages::{PAGE_SIZE, Page};
 use crate::wire::{Params, Request, Response};
 use crate::world::{
     Link, below, between, chance, election_time, reach, spawn, thread_idle, thread_idle_until_multiple, trace,
-    violation,
+    violation, wake_idle_threads,
 };
 
 /// Returns a number from 1 to `most`.
@@ -40,8 +40,8 @@ extern "C" fn start_programs(node_count: u32) {
         let database = Rc::new(Database::new(Connector {
             home,
             reads_own_copy: home != 0 && chance(700),
-index: chance(700).then(Rc::default),
-..Connector::default()
+            index: chance(700).then(Rc::default),
+            ..Connector::default()
         }));
         for _ in 0..up_to(3) {
             Connection::spawn(&database, period, 1000);
@@ -52,7 +52,7 @@ index: chance(700).then(Rc::default),
         let database = Rc::new(Database::new(Connector {
             home,
             reads_own_copy: chance(500),
-..Connector::default()
+            ..Connector::default()
         }));
         for _ in 0..=up_to(3) {
             let database = Rc::clone(&database);
@@ -68,7 +68,7 @@ index: chance(700).then(Rc::default),
 /// Starts programs that read every database, with two handles in any read modes.
 #[unsafe(no_mangle)]
 extern "C" fn start_programs_of_databases(node_count: u32) {
-    let period = election_time() / between(2, 8);
+    let period = election_time() / between(1, 3);
     for _ in 0..up_to(2) {
         let (home, index) = (up_to(node_count), chance(750).then(Rc::default));
         for database in (0..HISTORIES as u32).flat_map(|database| [database; 2]) {
@@ -104,7 +104,12 @@ pub(super) fn any_wait() -> Wait {
 
 impl Connection {
     fn spawn(database: &Rc<Database>, period: u64, writes: u32) {
-        let connection = Self { database: Rc::clone(database), cached: None, pages: BTreeMap::new(), writes };
+        let connection = Self {
+            database: Rc::clone(database),
+            cached: None,
+            pages: BTreeMap::new(),
+            writes,
+        };
         spawn(move || connection.run(period));
     }
 
@@ -175,6 +180,10 @@ impl Connection {
         model().demand_newest(id);
         let is_placed = snapshot.commit(&self.database, &pages, new_size)?;
         model().succeed(id);
+        // Others read while the followers may not know of the commit.
+        if self.database.connector.database != 0 && chance(400) {
+            wake_idle_threads(300);
+        }
         reach(if writes.is_empty() {
             c"NOTHING_COMMITTED"
         } else {

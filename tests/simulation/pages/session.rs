@@ -49,8 +49,8 @@ impl Session {
     }
 
     pub(super) fn set_reads(&mut self, reads: &Arc<local_reads::Reads>) {
-self.reads = Arc::clone(reads);
-}
+        self.reads = Arc::clone(reads);
+    }
 
     pub(super) fn note_applied(&mut self, _: u64) {}
 
@@ -72,7 +72,8 @@ self.reads = Arc::clone(reads);
 
     pub(super) fn conn(&mut self) -> Attempt<&mut Conn> {
         if self.conn.is_none() {
-            self.conn = Link::open_database(self.connector.home, self.is_on_copy, self.connector.database).map(Conn::new);
+            self.conn =
+                Link::open_database(self.connector.home, self.is_on_copy, self.connector.database).map(Conn::new);
         }
         self.conn
             .as_mut()
@@ -145,14 +146,18 @@ self.reads = Arc::clone(reads);
     }
 
     fn copy(&mut self) -> &mut Self {
-        let copy = self.copy.get_or_insert_with(|| Box::new(Self::new(Arc::clone(&self.connector), String::new(), Arc::default())));
+        let copy = self
+            .copy
+            .get_or_insert_with(|| Box::new(Self::new(Arc::clone(&self.connector), String::new(), Arc::default())));
         copy.is_on_copy = true;
         copy
     }
 
     fn prove_copy(&mut self) -> Option<Proof> {
         let (reads, max_age) = (Arc::clone(&self.reads), self.connector.max_age);
-        self.has_follower().then(|| prove(self.copy(), max_age, &reads.leader_at))?.ok()
+        self.has_follower()
+            .then(|| prove(self.copy(), max_age, &reads.leader_at))?
+            .ok()
     }
 
     pub(super) fn try_own_copy(

@@ -4,9 +4,7 @@
 //! when their total size exceeds 120% of the database size plus some *slack*. Larger databases thus get rarer snapshots, so the
 //! average snapshot cost per write does not grow with the database.
 
-use crate::engine::boundary::or_fail_node;
-
-const MB: u64 = 1 << 20;
+pub(super) const MB: u64 = 1 << 20;
 
 /// The size of a log segment. A snapshot closes the open segment, which wastes its remaining preallocated space.
 const SEGMENT: u64 = 8 * MB;
@@ -29,17 +27,20 @@ const FEW_ENTRIES: u64 = 1024;
 /// snapshot and log together never exceed 120% of the databases' size, which is the usual trigger for a snapshot.
 const LEAST_GROWTH: u64 = 64 * MB;
 
-/// The sizes that decide whether a snapshot is due, in uncompressed bytes (`entries` is a count). `struct glue_sizes` in
-/// snapshot_rules.h has the same layout and documents the fields.
+/// The sizes that decide whether a snapshot is due, in uncompressed bytes (`entries` is a count).
 #[repr(C)]
 #[derive(Clone, Copy, Default)]
-struct Sizes {
-    data: u64,
-    snapshot: u64,
-    log: u64,
-    entries: u64,
-    older: u64,
-    allowance: u64,
+pub(super) struct Sizes {
+    /// All databases now, and at the newest snapshot on the disk.
+    pub(super) data: u64,
+    pub(super) snapshot: u64,
+    /// What was applied behind that snapshot.
+    pub(super) log: u64,
+    pub(super) entries: u64,
+    /// The snapshot before it and the log between the two, as far as this process knows them.
+    pub(super) older: u64,
+    /// What a start may hold in memory beside the data.
+    pub(super) allowance: u64,
 }
 
 impl Sizes {
@@ -55,7 +56,7 @@ impl Sizes {
         (self.data / 5 + base).min(self.allowance)
     }
 
-    fn is_due(&self) -> bool {
+    pub(super) fn is_due(&self) -> bool {
         let segment_is_full = self.log % SEGMENT >= SEGMENT - LAST_ROOM;
         let patience = if segment_is_full { 0 } else { SEGMENT };
         self.excess() >= self.allowed_excess().saturating_add(patience) || self.log >= self.snapshot.max(LEAST_GROWTH)
@@ -64,24 +65,11 @@ impl Sizes {
     /// Returns true if a snapshot is worth taking to free disk space. That is the case if the last snapshot plus the log is much
     /// larger than the current databases. The directory keeps two snapshots, so it is also the case if the older one is much larger
     /// than the databases.
-    fn frees_disk(&self) -> bool {
+    pub(super) fn frees_disk(&self) -> bool {
         let has_halved = self.snapshot + self.log >= 2 * self.data + 2 * SEGMENT;
         let usual_older = self.data + self.data / 4 + self.data.min(MOST_BASE) + 2 * SEGMENT;
         has_halved || self.older > usual_older
     }
-}
-
-// SAFETY: no other symbol begins with glue_schedule_.
-#[unsafe(no_mangle)]
-extern "C" fn glue_schedule_is_due(sizes: &Sizes) -> bool {
-    or_fail_node(|| sizes.is_due())
-}
-
-/// True: a snapshot would remove much from the disk. Asked every few seconds, not after each entry.
-// SAFETY: see above.
-#[unsafe(no_mangle)]
-extern "C" fn glue_schedule_frees_disk(sizes: &Sizes) -> bool {
-    or_fail_node(|| sizes.frees_disk())
 }
 
 #[cfg(test)]

@@ -1,0 +1,9 @@
+//! Decides what a node frees, and when: log, snapshots and memory (`growth`, `schedule`), the pages that old readers keep, and the
+//! write locks of vanished clients.
+//!
+//! The glue measures, runs the timers and acts. vendor/glue/node/upkeep.h repeats the layouts of the structs, which begin zeroed.
+
+pub mod growth;
+pub mod old_readers;
+mod schedule;
+pub mod silent_clients;
