@@ -48,7 +48,8 @@ def embedded(stack, work, way):
     for node in cluster.nodes:
         node.id = cluster.observer.ok("generate_id", address=node.address)
     cluster.start().make_leader(cluster[1])
-    cluster[1].open_db("b.db").exec("CREATE TABLE t(a); INSERT INTO t VALUES (0)")
+    for name in ("a.db", "b.db"):
+        cluster[1].open_db(name).exec("CREATE TABLE t(a); INSERT INTO t VALUES (0)")
     cluster.settle()
     cluster[3].kill()
     host = SimpleNamespace(folder=work, command=lambda *words: [*cluster.net.enter(3), *words])
@@ -106,15 +107,15 @@ def test_nor_does_it_under_run(hosts, stack, options):
     read_behind_lost_commits(cluster.net, follower.number, far, near.sql)
 
 
+@long
 def test_a_bounded_read_sees_a_write_of_its_session_whose_rows_were_fetched_slowly(stack, tmp_path):
     """The leader commits only when the client has taken most rows. Another reader proves the copy fresh before that."""
     cluster, program = embedded(stack, tmp_path, "session")
     program("db = open_db('b.db', 'bounded:600000')")
-    cluster.net.shape(3, rtt=20)
+    cluster.net.shape(3, rtt=20, mbit=40)
     program("open_db('b.db', 'bounded:0').execute('SELECT a FROM t').fetchall()")
-    for total in (100, 200):
-        found = program(
-            "db.execute('INSERT INTO t SELECT value FROM json_each(?) RETURNING zeroblob(100000)', [str([1] * 100)]).fetchall()\n"
-            "result = db.execute('SELECT sum(a) FROM t').fetchall()"
-        )
-        assert found == [[total]]
+    found = program(
+        "db.execute('INSERT INTO t SELECT randomblob(100000) FROM json_each(?) RETURNING a', [str([1] * 100)]).fetchall()\n"
+        "result = db.execute('SELECT max(rowid) FROM t').fetchall()"
+    )
+    assert found == [[101]]

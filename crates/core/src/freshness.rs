@@ -74,18 +74,7 @@ pub struct CommitIndex {
 impl CommitIndex {
     /// Returns true if the index includes every write that was acknowledged before `since`.
     pub fn covers(&self, since: BootTime) -> bool {
-        self.asked_at >= since || !keeps("later_question")
-    }
-
-    /// Turns the answer into a proof. `wait_applied` returns true once the node has applied the given index.
-    pub fn prove(self, wait_applied: impl FnOnce(u64) -> bool) -> Result<Proof> {
-        if self.index == 0 {
-            return Err(behind("the leader sends it no data: it is a spare, or no member"));
-        }
-        if !wait_applied(self.index) {
-            return Err(behind("it has not applied yet what the leader has committed"));
-        }
-        Ok(Proof::Node(NodeProof(self.asked_at)))
+        self.asked_at >= since
     }
 }
 
@@ -99,7 +88,19 @@ pub struct SharedProofs {
 }
 
 impl SharedProofs {
-    pub fn record(&self, proof: Proof) {
+    /// Turns the leader's answer into a proof. `wait_applied` returns true once the node has applied the given index.
+    pub fn await_index(&self, answer: CommitIndex, wait_applied: impl FnOnce(u64) -> bool) -> Result<()> {
+        if answer.index == 0 {
+            return Err(behind("the leader sends it no data: it is a spare, or no member"));
+        }
+        if !wait_applied(answer.index) {
+            return Err(behind("it has not applied yet what the leader has committed"));
+        }
+        self.record(Proof::Node(NodeProof(answer.asked_at)));
+        Ok(())
+    }
+
+    fn record(&self, proof: Proof) {
         let (Proof::Node(NodeProof(time)) | Proof::Database(time)) = proof;
         if matches!(proof, Proof::Node(_)) || !keeps("scope_of_proof") {
             self.of_node.advance(time);
@@ -139,8 +140,8 @@ pub trait OwnCopy {
     fn connect(&mut self) -> Result<()>;
     /// Has the shared proofs renewed in the background, so that later reads with this limit need not wait.
     fn keep_fresh(&self, max_age: Option<Duration>);
-    /// Gets a `CommitIndex` that covers `since`, and waits for its proof.
-    fn catch_up(&mut self, since: BootTime) -> Result<Proof>;
+    /// Gets a `CommitIndex` that covers `since`, and passes it to `SharedProofs::await_index`.
+    fn catch_up(&mut self, since: BootTime) -> Result<()>;
 }
 
 /// Waits until the copy may answer a read that begins now. The proof holds for the connection that is open afterwards.
@@ -156,24 +157,25 @@ pub fn prove(copy: &mut impl OwnCopy, max_age: Option<Duration>, leader_at: &Lat
     let has_node = copy.shared_proofs().is_some();
     // Bounded reads in the node's process need no request at all.
     let asks_node = !has_node || max_age.is_none();
-    let proof = match asks_node.then(|| ask_node(copy, since, max_age)).flatten() {
-        Some(proof) => proof,
-        None if !has_node => return Err(Error::new(Kind::Stale, "the copy of this host's node may be too old")),
-        None => {
-            copy.keep_fresh(max_age);
-            // A connection that is opened after the proof could reach a restarted engine, which has applied less.
-            copy.connect()?;
-            if let Some(proof) = copy.shared_proofs().and_then(|shared| shared.covering(since)) {
-                return Ok(Proof::Node(proof));
-            }
-            // This also works with a leader of 0.3, which grants no read lease.
-            copy.catch_up(since)?
-        }
-    };
-    if let Some(shared) = copy.shared_proofs() {
-        shared.record(proof);
+    if asks_node && let Some(proof) = ask_node(copy, since, max_age) {
+        copy.shared_proofs().iter().for_each(|shared| shared.record(proof));
+        return Ok(proof);
     }
-    Ok(proof)
+    if !has_node {
+        return Err(Error::new(Kind::Stale, "the copy of this host's node may be too old"));
+    }
+    copy.keep_fresh(max_age);
+    if shared_proof(copy, since).is_none() {
+        // This also works with a leader of 0.3, which grants no read lease.
+        copy.catch_up(since)?;
+    }
+    // A follower opens only databases that it has, so this comes last. It may reach a restarted engine, which has applied less.
+    copy.connect()?;
+    shared_proof(copy, since).ok_or_else(|| behind("it is starting"))
+}
+
+fn shared_proof(copy: &impl OwnCopy, since: BootTime) -> Option<Proof> {
+    copy.shared_proofs()?.covering(since).map(Proof::Node)
 }
 
 /// Under a read lease the node answers without a message to the leader.

@@ -11,7 +11,7 @@ use crate::db::session::failure::{self, Failed, code};
 use crate::db::session::{Attempt, Changes, Session};
 use crate::db::sql::{Statement, statements};
 use crate::error::{Error, Kind, Result};
-use crate::freshness::{self, BootTime, LatestBootTime, OwnCopy, Proof, SharedProofs};
+use crate::freshness::{self, BootTime, LatestBootTime, OwnCopy, SharedProofs};
 use crate::log;
 use crate::metrics::Count;
 use crate::wire::{Params, Request, Response};
@@ -430,7 +430,7 @@ impl OwnCopy for Reader<'_> {
         self.copy.index.iter().for_each(|index| index.keep_fresh(max_age));
     }
 
-    fn catch_up(&mut self, since: BootTime) -> Result<Proof> {
+    fn catch_up(&mut self, since: BootTime) -> Result<()> {
         let index = self
             .copy
             .index

@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 
-use dqlitepy_core::freshness::{BootTime, CommitIndex, LatestBootTime, OwnCopy, Proof, SharedProofs, behind};
+use dqlitepy_core::freshness::{BootTime, CommitIndex, LatestBootTime, OwnCopy, SharedProofs, behind};
 
 use super::{Session, TRIES};
 use crate::client::Conn;
@@ -93,11 +93,12 @@ impl OwnCopy for Session {
     /// The questions of other readers have the effect of the background thread.
     fn keep_fresh(&self, _: Option<Duration>) {}
 
-    fn catch_up(&mut self, since: BootTime) -> Result<Proof> {
+    fn catch_up(&mut self, since: BootTime) -> Result<()> {
         let (home, index) = (self.connector.home, self.connector.index.as_ref().unwrap());
         let known = index.answer.get().filter(|answer| answer.covers(since));
         let answer = known.or_else(|| index.ask_leader(home));
-        answer.ok_or_else(|| behind("there is no leader"))?.prove(|index| {
+        let answer = answer.ok_or_else(|| behind("there is no leader"))?;
+        index.proofs.await_index(answer, |index| {
             for _ in (0..TRIES).take_while(|_| applied_by_follower(home) < index) {
                 thread_sleep(between(100, election_time() / 4));
             }

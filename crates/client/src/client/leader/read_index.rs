@@ -15,7 +15,7 @@ use crate::client::connection::Conn;
 use crate::client::connection::queries::unexpected;
 use crate::client::replica::Replica;
 use crate::error::{Error, Kind, Result};
-use crate::freshness::{BootTime, CommitIndex, LatestBootTime, Proof, SharedProofs, behind};
+use crate::freshness::{BootTime, CommitIndex, LatestBootTime, SharedProofs, behind};
 use crate::limits;
 use crate::sys;
 use crate::wire::{Request, Response};
@@ -181,7 +181,7 @@ impl ReadIndex {
 
     /// Waits until this node has applied every write that was acknowledged before `since`. If this fails, the caller must send
     /// its read to the leader.
-    pub fn catch_up(self: &Arc<Self>, since: BootTime, deadline: Instant) -> Result<Proof> {
+    pub fn catch_up(self: &Arc<Self>, since: BootTime, deadline: Instant) -> Result<()> {
         if let Some(reason) = &self.questions.lock().unusable {
             return Err(reason.clone());
         }
@@ -213,12 +213,11 @@ impl ReadIndex {
         self.listened_at.get().elapsed() < limits::READS_IDLE
     }
 
-    fn ask_and_apply(&self, since: BootTime, deadline: Instant) -> Result<Proof> {
+    fn ask_and_apply(&self, since: BootTime, deadline: Instant) -> Result<()> {
         let answer = self.answer(since, deadline)?;
         self.set_feed(if answer.index == 0 { Feed::Polling } else { Feed::Log });
-        let proof = answer.prove(|index| self.replica.wait_applied(index, deadline))?;
-        self.proofs.record(proof);
-        Ok(proof)
+        self.proofs
+            .await_index(answer, |index| self.replica.wait_applied(index, deadline))
     }
 
     /// Returns the leader's commit index as of `since` or later. Asks the leader if the cached index is older.

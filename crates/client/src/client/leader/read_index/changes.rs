@@ -90,7 +90,7 @@ impl ReadIndex {
     pub fn confirmed_version(&self, name: &str) -> Result<u64> {
         let deadline = Instant::now() + QUESTION;
         let applied = match self.has_node() {
-            true => self.ask_and_apply(BootTime::now(), deadline).map(drop),
+            true => self.ask_and_apply(BootTime::now(), deadline),
             false => Ok(()),
         };
         let confirmed = match self.feed() {
