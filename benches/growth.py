@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 import cold_scan
+import file_changes
 import file_mode
 import large_data
 import ordinary_files
@@ -159,6 +160,7 @@ def main():
         in_files = file_mode.table(given, place.base)
         scan = cold_scan.sentence(given, place.base)
         ordinary = ordinary_files.table(given, place.base)
+        changes = file_changes.table(given.library, place.base)
     except (run.Failed, RuntimeError, subprocess.SubprocessError) as error:
         sys.exit(f"growth: {error}")
     finally:
@@ -171,6 +173,7 @@ def main():
         "Against the targets, each node in a process of its own:", "", targets, "",
         "File mode, each node in a cgroup of 256 MiB:", "", in_files, "", scan, "",
         "`run --files`:", "", ordinary, "",
+        "Changes of files under `run --mount --files`:", "", changes, "",
         "With the size of the database, on one node, filled by statements of 1 MB; then another node joins, under writes:", "", markdown(SIZE, sizes), "",
         "With the number of connections from outside, one of them in use at a time:", "", markdown(CONNECTIONS, connections),
         "", "With the number of nodes, all in this one process and on its processors, the fourth and further ones stand-bys and",

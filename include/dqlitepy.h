@@ -1555,6 +1555,7 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
  * - `damaged_pages`, `repaired_pages` and `mismatches`: counts since the node's start.
  *
  * Since 0.4, `leases` is true if the node can serve `dqlitepy run --one-instance`.
+ * Since 0.5.0, `ordered_files` is true if the node's release knows format 2 of `dqlitepy run --files`.
  *
  * @param handle the client
  * @param address NUL-terminated UTF-8 "host:port" of the node

@@ -46,6 +46,7 @@ use crate::render::Tree;
 /// - `damaged_pages`, `repaired_pages` and `mismatches`: counts since the node's start.
 ///
 /// Since 0.4, `leases` is true if the node can serve `dqlitepy run --one-instance`.
+/// Since 0.5.0, `ordered_files` is true if the node's release knows format 2 of `dqlitepy run --files`.
 ///
 /// @param handle the client
 /// @param address NUL-terminated UTF-8 "host:port" of the node
@@ -134,6 +135,10 @@ pub unsafe extern "C" fn dqlitepy_client_status(
                 (
                     "leases",
                     Tree::Flag(profile.is_some_and(|profile| profile.serves_leases)),
+                ),
+                (
+                    "ordered_files",
+                    Tree::Flag(profile.is_some_and(|profile| profile.orders_files)),
                 ),
                 ("leader_priority", priority.map_or(Tree::Null, Tree::text)),
                 ("doubt", doubt.unwrap_or(Tree::Null)),

@@ -4,6 +4,8 @@ import hashlib
 import os
 import stat
 import sys
+import time
+import uuid
 
 from support import PROGRAM, wait_until
 
@@ -23,6 +25,15 @@ def commit(value="x"):
 
 def start(host, *options, files="*", lease="30s"):
     return host.start("--one-instance", "--lease", lease, "--files", files, *options, program=ANNOUNCED)
+
+
+def after_boot(host):
+    """Makes the stopped host seem to boot now. Returns the words that have to precede its command."""
+    index, now = host.dir / "run.files", time.time()
+    with open("/proc/sys/kernel/random/boot_id", "rb") as boot:
+        index.write_bytes(index.read_bytes().replace(boot.read().strip(), str(uuid.uuid4()).encode()))
+    wait_until(lambda: time.time() > now + 2, 5, "the boot's time, which has whole seconds, follows all changes")
+    return "unshare", "--time", f"--boottime=-{int(time.clock_gettime(time.CLOCK_BOOTTIME))}"
 
 
 def is_active(host):

@@ -249,7 +249,7 @@ def test_a_file_that_does_not_fit_fails_the_commit(host):
     host.dir.mkdir(exist_ok=True)
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=80m,mode=700", "none", host.dir], check=True)
     try:
-        check_failure(active(start(host)), "open('culprit', 'w').truncate(100 << 20)")
+        check_failure(active(start(host)), "Path('culprit').write_bytes(b'x' * (100 << 20))")
     finally:
         host.kill()
         subprocess.run(["umount", "-l", host.dir], check=True)

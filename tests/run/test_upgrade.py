@@ -9,6 +9,7 @@ import pytest
 from support import PROGRAM
 from support.program import all_vote, status
 
+from .file_hosts import active, stored, switch
 from .hosts import IDLE, execute, plain_database, plain_rows
 from .recipes import wait_slowly
 
@@ -134,3 +135,61 @@ def test_an_upgrade_under_load_loses_no_commit(hosts, storage, leader_first):
         assert not expected - set(rows) and not {row for row, _ in failures} & set(rows)
         assert int(counter) == len(rows) == len(set(rows))
         assert host.sql("app.db", "PRAGMA integrity_check") == ["ok"]
+
+
+# Checks the files of all rows, and then adds more. `log` and `table` begin in format 1, and are patched in format 2.
+UPLOADER = """
+import os, sqlite3, sys, time
+from pathlib import Path
+os.chdir(sys.argv[1])
+db = sqlite3.connect("app.db", isolation_level=None, timeout=60)
+count, = db.execute("PRAGMA user_version").fetchone()
+for n in range(count):
+    found = [Path(name).read_bytes()[at:][:8] for name, at in [(str(n), 0), ("log", n * 999), ("table", n * 8)]]
+    assert found == [b"%8d" % n] * 3
+print("the instance runs")
+for n in range(count, 5000):
+    for name, at in [(str(n), 0), ("log", n * 999), ("table", n * 8), ("table", 50000)]:
+        os.pwrite(file := os.open(name, os.O_WRONLY | os.O_CREAT), b"%8d" % n, at)
+        os.close(file)
+    db.execute(f"PRAGMA user_version = {n + 1}")
+    print("committed")
+    time.sleep(0.1)
+"""
+
+
+def test_files_change_their_format_when_all_members_are_upgraded(hosts):
+    has_files, cluster = "--files" in execute(EARLIER, "run", "--help").stdout, hosts(3)
+    if not has_files:
+        pytest.skip("the earlier release has no --files")
+
+    def start(host, program):
+        options = ("--one-instance", "--lease", "6s", "--mount", "--files", "*")
+        host.spawn_command(program, *host.run_words(options, (sys.executable, "-uc", UPLOADER, host.folder))[1:])
+        return host
+
+    def format_under_load(host):
+        goal = host.log().count("committed") + 12
+        wait_slowly(lambda: host.log().count("committed") > goal and all_vote(cluster), 60, host.log)
+        return int(*stored(host, "SELECT format FROM state"))
+
+    last = active(*[host.ready() for host in [start(host, EARLIER) for host in cluster.nodes]])
+    one, two = (host for host in cluster.nodes if host is not last)
+    for host in (one, two):
+        assert format_under_load(last) == 1
+        host.stop()
+        start(host, PROGRAM).ready()
+    assert [format_under_load(switch(host)) for host in (one, last, one)] == [1, 1, 1]
+    assert "Files: not ordered" in execute(PROGRAM, "status", cluster.list).stderr
+    last.stop()
+    start(last, PROGRAM).ready()
+
+    # The migration gets as far as its last statement, and its host is killed.
+    stored(one, "CREATE TRIGGER halt BEFORE UPDATE OF format ON state BEGIN SELECT RAISE(ABORT, 'halted'); END")
+    halted = switch(two)
+    assert format_under_load(halted) == 1 and "halted" in halted.log()
+    halted.kill()
+    stored(start(halted, PROGRAM).ready(), "DROP TRIGGER halt")
+    current = active(*cluster.nodes)
+    assert [format_under_load(switch(host)) for host in cluster.nodes if host is not current] == [2, 2]
+    assert not any(re.search("AssertionError|FileNotFoundError", log.read_text()) for log in cluster.work.glob("node*.log"))

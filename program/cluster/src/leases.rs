@@ -49,6 +49,9 @@ pub struct Program {
     /// A sentence for each file that cannot be copied safely without `--mount`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unsafe_files: Vec<String>,
+    /// The files keep the format of 0.4 until the program starts while all members are upgraded.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub files_await_upgrade: bool,
 }
 
 #[derive(Clone, Serialize)]
@@ -246,6 +249,7 @@ impl Leases {
             hosts,
             file_problem: None,
             unsafe_files: Vec::new(),
+            files_await_upgrade: false,
         }))
     }
 

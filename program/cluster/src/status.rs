@@ -146,6 +146,9 @@ fn show(found: &Report, as_json: bool) -> Result<()> {
         lines.extend(program.unsafe_files.clone());
         lines.push(format!("What to do: {}", dqlitepy_files::UNSAFE_REMEDY));
     }
+    if program.as_ref().is_some_and(|program| program.files_await_upgrade) {
+        lines.push("Files: not ordered until the program starts while all members run 0.5 or later".to_owned());
+    }
     lines.extend(cluster_id.iter().map(|id| format!("Cluster id: {id}")));
     lines.extend(problem.iter().map(|problem| format!("No leader: {problem}")));
     lines.iter().for_each(|line| warn(line));

@@ -174,13 +174,14 @@ impl Survey {
                 .find(|it| it.name == dqlitepy_files::DATABASE)?;
             let session = open(&leader.address).ok()?;
             session.set_timeout(connect::milliseconds(PATIENCE_MS)).ok()?;
-            Some((
-                dqlitepy_files::problem(&session).ok()?,
-                dqlitepy_files::unsafe_files(&session).unwrap_or_default(),
-            ))
+            Some(session)
         };
-        if let Some(program) = &mut self.program {
-            (program.file_problem, program.unsafe_files) = read().unwrap_or_default();
+        if let Some(program) = &mut self.program
+            && let Some(session) = read()
+        {
+            program.file_problem = dqlitepy_files::problem(&session).unwrap_or_default();
+            program.files_await_upgrade = dqlitepy_files::awaits_upgrade(&session).unwrap_or_default();
+            program.unsafe_files = dqlitepy_files::unsafe_files(&session).unwrap_or_default();
         }
     }
 

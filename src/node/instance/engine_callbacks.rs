@@ -547,6 +547,7 @@ impl engine::Owner for EngineCallbacks {
             certificate_expiry: tls.map(|tls| u64::try_from(tls.not_after()).unwrap_or_default()),
             accepts_plain: tls.is_none_or(Tls::accepts_plain),
             serves_leases: true,
+            orders_files: true,
             identity: self.identity.get().map(|it| it.to_string()).unwrap_or_default(),
         };
         let mut bytes = Vec::new();

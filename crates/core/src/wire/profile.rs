@@ -24,6 +24,7 @@ const LEASES: u64 = 32;
 const LOCK_BEHIND: u64 = 64;
 const PREFERRED: u64 = 256;
 const URGENT: u64 = 512;
+const ORDERED_FILES: u64 = 4096;
 
 /// A voter takes the leadership from a leader with a lower priority.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,6 +48,8 @@ pub struct Profile {
     pub accepts_plain: bool,
     /// The node has the SQL functions for leases. [protocol 5.14]
     pub serves_leases: bool,
+    /// The node's release knows format 2 of `run --files`.
+    pub orders_files: bool,
     /// The identity of the node's cluster as text. Empty if the node does not know it.
     pub identity: String,
     pub leader_priority: LeaderPriority,
@@ -93,6 +96,7 @@ impl Profile {
             (true, FENCES),
             (true, HOLDS),
             (self.serves_leases, LEASES),
+            (self.orders_files, ORDERED_FILES),
             (true, LOCK_BEHIND),
         ];
         put_u64(flags.iter().filter(|(set, _)| *set).map(|(_, bit)| bit).sum(), out);
@@ -135,6 +139,7 @@ impl Profile {
             certificate_expiry: (flags & TLS != 0).then_some(expiry),
             accepts_plain: flags & PLAIN != 0,
             serves_leases: flags & LEASES != 0,
+            orders_files: flags & ORDERED_FILES != 0,
             leader_priority: match flags & (PREFERRED | URGENT) {
                 0 => LeaderPriority::Normal,
                 PREFERRED => LeaderPriority::Preferred,

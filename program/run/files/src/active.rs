@@ -11,18 +11,22 @@ use dqlitepy::{ErrorKind, params};
 use dqlitepy_base::failure::{Cause, Failure};
 use dqlitepy_folder::Event;
 
+use crate::cut::Cut;
 use crate::entry::Known;
 use crate::hazards::Hazards;
 use crate::kinds::is_sqlite;
+use crate::order::Pause;
 use crate::replica::{Fault, Replica};
 use crate::round::Round;
 use crate::store::{KEEP_DELETED, set_moving};
-use crate::upload::Upload;
+use crate::turns::{Flow, Turns};
+use crate::upload::{Base, Upload};
 use crate::watcher::{Look, Paths, mark};
 use crate::writer::Writer;
 
 /// The pause in which events gather, unless a commit waits.
 const PAUSE: Duration = Duration::from_millis(20);
+const PAUSE_BETWEEN_CUTS: Duration = Duration::from_millis(100);
 /// How often open files are stored, and unreadable ones tried again.
 const TICK: Duration = Duration::from_millis(700);
 const TIDY_EVERY: Duration = Duration::from_secs(5);
@@ -37,6 +41,8 @@ const FULL: Cause = Cause::Library(ErrorKind::Sqlite(13));
 pub(crate) struct Active<'a> {
     replica: &'a mut Replica,
     writer: Writer,
+    /// Is set if the files are ordered.
+    cut: Option<Cut>,
     background: Option<(PathBuf, Upload)>,
     /// The large open files that wait for their turn, and when each of those that had it may have the next.
     large: Vec<PathBuf>,
@@ -55,6 +61,9 @@ pub(crate) struct Active<'a> {
 impl<'a> Active<'a> {
     pub(crate) fn new(replica: &'a mut Replica, writer: Writer) -> Self {
         Self {
+            cut: replica
+                .is_ordered()
+                .then(|| Cut::new(&replica.index, &replica.watcher.changed)),
             replica,
             writer,
             background: None,
@@ -83,6 +92,7 @@ impl<'a> Active<'a> {
             if tidied.elapsed() >= TIDY_EVERY {
                 (tidied, has_garbage) = (Instant::now(), self.writer.prune(KEEP_DELETED).is_ok());
             }
+            self.writer.keep_pace(self.background.as_ref().map(|it| it.1.id));
             if has_garbage {
                 has_garbage = self
                     .writer
@@ -90,8 +100,11 @@ impl<'a> Active<'a> {
                     .unwrap_or(false);
             }
             if !self.continue_background() {
-                gate.sleep(PAUSE, false);
-                let has_work = self.refusal.is_none() && !self.replica.watcher.changed.is_empty();
+                gate.sleep(if self.cut.is_some() { PAUSE_BETWEEN_CUTS } else { PAUSE }, false);
+                let has_changes = !self.replica.watcher.changed.is_empty()
+                    || gate.order.has_edits()
+                    || gate.order.update(|turns| turns.is_due());
+                let has_work = self.refusal.is_none() && has_changes;
                 if !(has_garbage || has_work || gate.ticket().1) && self.replica.proceed().is_ok() {
                     gate.sleep(TICK.saturating_sub(ticked.elapsed()), true);
                 }
@@ -121,10 +134,11 @@ impl<'a> Active<'a> {
         if self.refusal.is_none() {
             if is_awaited || is_tick {
                 self.retry_unreadable();
-                self.hazards.look(self.replica, is_awaited);
+                if self.cut.is_none() {
+                    self.hazards.look(self.replica, is_awaited);
+                }
             }
-            let paths = std::mem::take(&mut self.replica.watcher.changed);
-            self.store(paths, None);
+            self.store_changes();
         }
         if self.refusal.is_none() && moving != self.moving {
             match self.writer.write(&|session| set_moving(session, moving.as_ref())) {
@@ -159,14 +173,38 @@ impl<'a> Active<'a> {
         }
     }
 
-    fn store(&mut self, paths: Paths, uploaded: Option<(&Path, Known)>) {
+    /// With ordered files, this makes a cut: a round of all changes, during which the folder rests.
+    fn store_changes(&mut self) {
+        let (gate, mut pause) = (Arc::clone(&self.replica.gate), None);
+        if let Some(cut) = &mut self.cut {
+            match gate.order.pause(|| self.replica.proceed()) {
+                Ok(paused) => pause = Some(paused),
+                Err(error) => return self.refuse(PathBuf::new(), &error, Duration::ZERO),
+            }
+            gate.order.set_flow(Flow::Storing);
+            self.replica.drain();
+            self.replica.watcher.rescan();
+            cut.begin(&gate.order, &self.replica.index, &mut self.replica.watcher.changed);
+            self.hurry();
+        }
+        let paths = std::mem::take(&mut self.replica.watcher.changed);
+        self.store(paths, None, pause);
+        if let Some(cut) = &mut self.cut {
+            // A cut includes the open files, so none is a hazard.
+            self.replica.watcher.written.clear();
+            cut.end(&self.replica.index, self.refusal.is_none());
+        }
+    }
+
+    fn store(&mut self, paths: Paths, uploaded: Option<(&Path, Known)>, pause: Option<Pause<'_>>) {
         let began = Instant::now();
         let mut round = Round::new(self.replica, &mut self.writer, &mut self.background);
+        round.cut = self.cut.as_mut();
         if let Some((path, known)) = uploaded {
             round.stage(path, Some(known));
             round.report.taken.insert(path.to_owned(), Look::Content);
         }
-        let stored = round.pursue(paths).and_then(|()| round.publish());
+        let stored = round.pursue(paths).and_then(|()| round.publish(pause));
         let mut report = round.report;
         self.unreadable.append(&mut report.failed);
         if let Err(error) = stored {
@@ -184,6 +222,7 @@ impl<'a> Active<'a> {
 
     fn refuse(&mut self, path: PathBuf, error: &Failure, spent: Duration) {
         self.writer.discard();
+        self.replica.gate.order.update(Turns::refuse);
         self.replica.watcher.open.extend(self.background.take().map(|it| it.0));
         if error.cause == FULL && self.writer.prune(Duration::ZERO).is_ok() {
             while self.writer.collect(None).unwrap_or(false) {}
@@ -238,8 +277,11 @@ impl<'a> Active<'a> {
         if self.refusal.is_some() {
             return;
         }
-        self.hazards.report(self.replica, &mut self.writer);
         self.audit(AUDITED[0]);
+        if self.cut.is_some() {
+            return self.replica.advance_checkpoints();
+        }
+        self.hazards.report(self.replica, &mut self.writer);
         self.resting.retain(|_, until| *until > Instant::now());
         let mut small = Paths::new();
         for path in std::mem::take(&mut self.replica.watcher.open) {
@@ -251,7 +293,7 @@ impl<'a> Active<'a> {
                 self.large.insert(0, path);
             }
         }
-        self.store(small, None);
+        self.store(small, None, None);
     }
 
     /// Finds writes through a mapping, or through a hard link outside the folder.
@@ -289,7 +331,8 @@ impl<'a> Active<'a> {
             match (self.replica.index.get(&path), opened) {
                 // A file that has replaced the known one belongs into one round with that one's new name.
                 (Some(known), Some((source, found))) if Known::before_reading(&found).inode == known.inode => {
-                    self.background = Some((path, Upload::new(source, &found, Some(known.entry.content))));
+                    let base = Base::new(self.replica, known.entry.content, &found);
+                    self.background = Some((path, Upload::new(source, &found, Some(base), &self.writer)));
                 }
                 _ => mark(&mut self.replica.watcher.changed, path, Look::Content),
             }
@@ -298,7 +341,7 @@ impl<'a> Active<'a> {
         match upload.step(&mut self.writer) {
             Ok(true) => self.background = Some((path, upload)),
             Ok(false) => {
-                self.store(Paths::new(), Some((&path, upload.result())));
+                self.store(Paths::new(), Some((&path, upload.result())), None);
                 self.resting.insert(path, Instant::now() + upload.time_comparing * REST);
             }
             Err(Fault::Local(error)) => drop(self.unreadable.insert(path, error.to_string())),

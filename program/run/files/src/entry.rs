@@ -4,8 +4,6 @@ use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use ring::digest::Context;
-
 pub(crate) const SECOND: i64 = 1_000_000_000;
 
 /// The first `size` bytes of the chunks with this id. A link's content is its target.
@@ -113,9 +111,4 @@ pub(crate) fn now() -> i64 {
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default()
         .as_nanos() as i64
-}
-
-/// Returns the SHA-256 of the bytes so far.
-pub(crate) fn digest(hash: &Context) -> [u8; 32] {
-    hash.clone().finish().as_ref().try_into().unwrap_or_default()
 }

@@ -64,7 +64,7 @@ impl FirstStart<'_> {
         if let Some((path, reason)) = round.report.failed.pop_first() {
             return Err(unreadable(&path, &reason));
         }
-        round.publish()?;
+        round.publish(None)?;
         writer.write(&|session| {
             session.execute("INSERT OR IGNORE INTO hosts VALUES (?)", params![self.address])?;
             session

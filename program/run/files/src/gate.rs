@@ -13,9 +13,11 @@ use dqlitepy_folder::{Barrier, lock};
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 use rustix::fs::inotify::{self, CreateFlags};
 
+use crate::order::Order;
 use crate::volumes::Volumes;
 
 pub(crate) struct Gate {
+    pub(crate) order: Order,
     pub(crate) inotify: OwnedFd,
     pub(crate) volumes: Volumes,
     /// How many files the active host cannot copy safely.
@@ -52,6 +54,7 @@ impl Gate {
     pub(crate) fn new() -> io::Result<Self> {
         let inotify = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
         let gate = Self {
+            order: Order::default(),
             volumes: Volumes::new(&inotify)?,
             unsafe_files: AtomicUsize::new(0),
             inotify,
@@ -161,13 +164,16 @@ impl Barrier for Gate {
             self.raise();
             return self.queue();
         }
-        let is_clear = rustix::io::ioctl_fionread(&self.inotify) == Ok(0) && !lock(&self.state).is_raised;
+        // Like the queue, the edits are taken only while the flag is raised.
+        let is_clear = !self.order.has_edits()
+            && rustix::io::ioctl_fionread(&self.inotify) == Ok(0)
+            && !lock(&self.state).is_raised;
         if is_clear { Ok(()) } else { self.queue() }
     }
 
     fn announce_rename(&self, paths: Option<[&str; 2]>) -> Result<(), String> {
         lock(&self.state).moving = paths.map(|paths| paths.map(str::to_owned));
-        self.queue()
+        self.order.suspend(|| self.queue())
     }
 
     fn signals(&self) -> [BorrowedFd<'_>; 2] {

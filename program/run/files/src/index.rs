@@ -1,6 +1,6 @@
 //! Remembers which stored entries this host has, in memory and in the file `run.files` of the data directory.
 //!
-//! The file is a log, and is never flushed. Whatever it loses only makes the host compare more files, and set outdated ones
+//! The file is a log, and is rarely flushed. Whatever it loses only makes the host compare more files, and set outdated ones
 //! aside where it would have deleted them.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use dqlitepy_folder::protocol::{TEMPORARY_PREFIX, is_same_file};
 
-use crate::entry::{Content, Entry, Known};
+use crate::entry::{Content, Entry, Known, now};
 use crate::store::Position;
 
 pub const INDEX_FILE: &str = "run.files";
@@ -23,18 +23,24 @@ const SETTINGS: u8 = b'S';
 const POSITION: u8 = b'P';
 const ENTRY: u8 = b'E';
 const REMOVAL: u8 = b'R';
-/// A smaller file is cheap to fetch again.
-const WORTH_COPYING: i64 = 8192;
 
 #[derive(Default)]
 pub(crate) struct Index {
     entries: BTreeMap<Arc<Path>, Known>,
     inodes: BTreeSet<(u64, Arc<Path>)>,
-    /// The paths of each large content and of each set of hard links, by their ids. Callers compare the entries.
+    /// The paths of each content and of each set of hard links, by their ids. Callers compare the entries.
     relatives: BTreeSet<(i64, Arc<Path>)>,
     pub(crate) position: Position,
     /// The claim under which this host was last active.
     pub(crate) writer: i64,
+    /// The host has not booted since then, so its folder has lost nothing.
+    pub(crate) is_intact: bool,
+    /// How many file systems were mounted in the folder then.
+    pub(crate) volumes: u8,
+    /// The files with an earlier ctime are on the disk (`checkpoint.rs`).
+    pub(crate) flushed: i64,
+    /// The latest ctime of an entry.
+    pub(crate) newest: i64,
     /// The patterns of `--files` at that time or at the first start, and those of `--except`.
     pub(crate) files: Vec<String>,
     pub(crate) except: Vec<String>,
@@ -58,7 +64,12 @@ impl Index {
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
         // A power failure may have kept a file's times and lost its content.
         if boot.is_empty() || boot != index.circumstances[0] {
-            index.entries.values_mut().for_each(|known| known.changed = 0);
+            let unflushed = index
+                .entries
+                .values_mut()
+                .filter(|known| known.changed >= index.flushed);
+            unflushed.for_each(|known| known.changed = 0);
+            index.is_intact = false;
         }
         // A new folder may have the defaults of a container's image, which must not pass for the program's changes.
         if !is_same_file(&folder, &index.circumstances[1]) {
@@ -98,6 +109,11 @@ impl Index {
         paths.filter_map(|(_, path)| Some((&**path, self.get(path)?)))
     }
 
+    /// Returns whether a change of this content would concern no other file.
+    pub(crate) fn is_sole_user(&self, content: Content, inode: u64) -> bool {
+        self.with_id(content.id).all(|(_, known)| known.inode == inode)
+    }
+
     pub(crate) fn set(&mut self, path: &Path, known: Option<Known>) {
         if let Some((path, former)) = self.entries.remove_entry(path) {
             for id in shared_ids(former.entry) {
@@ -107,6 +123,7 @@ impl Index {
         }
         if let Some(known) = known {
             let path: Arc<Path> = path.into();
+            self.newest = self.newest.max(known.changed);
             self.inodes.insert((known.inode, Arc::clone(&path)));
             self.relatives
                 .extend(shared_ids(known.entry).map(|id| (id, Arc::clone(&path))));
@@ -126,8 +143,28 @@ impl Index {
         let Position { origin, head, stamp } = self.position;
         self.log = log.or_else(|| self.rewrite().ok());
         let numbers = [origin, head, stamp, self.writer];
-        self.log
-            .take_if(|log| write(log, POSITION, &numbers, &[]).and_then(|()| log.flush()).is_err());
+        // The clock may have been set back.
+        self.flushed = self.flushed.min(now());
+        // 0.4 ignores these bytes.
+        let bytes = [&self.flushed.to_le_bytes()[..], &[self.is_intact.into(), self.volumes]].concat();
+        self.log.take_if(|log| {
+            write(log, POSITION, &numbers, &bytes)
+                .and_then(|()| log.flush())
+                .is_err()
+        });
+    }
+
+    /// Makes sure that all files are read after the next boot.
+    pub(crate) fn forget_checkpoint(&mut self) -> io::Result<()> {
+        if std::mem::take(&mut self.flushed) == 0 {
+            return Ok(());
+        }
+        self.save();
+        match &self.log {
+            Some(log) => log.get_ref().sync_data()?,
+            None => fs::remove_file(self.directory.join(INDEX_FILE))?,
+        }
+        File::open(&self.directory)?.sync_all()
     }
 
     pub(crate) fn set_patterns(&mut self, files: &[String]) {
@@ -178,6 +215,8 @@ impl Index {
             }
             (POSITION, &[origin, head, stamp, writer]) => {
                 (self.position, self.writer) = (Position { origin, head, stamp }, writer);
+                let [flushed @ .., is_intact, volumes]: [u8; 10] = bytes.try_into().unwrap_or_default();
+                (self.flushed, self.is_intact, self.volumes) = (i64::from_le_bytes(flushed), is_intact == 1, volumes);
             }
             (ENTRY, &[mode, user, group, modified, id, size, link, inode, changed]) => {
                 let (hash, path) = bytes.split_first_chunk::<32>()?;
@@ -212,8 +251,7 @@ pub fn is_indexed(directory: &Path, path: &str) -> bool {
 }
 
 fn shared_ids(Entry { content, link, .. }: Entry) -> impl Iterator<Item = i64> {
-    let large = (content.size > WORTH_COPYING).then_some(content.id);
-    large.into_iter().chain((link != 0).then_some(link))
+    [content.id, link].into_iter().filter(|id| *id != 0)
 }
 
 fn write_entry(log: &mut impl Write, path: &Path, known: Option<&Known>) -> io::Result<()> {

@@ -7,36 +7,50 @@
 //! | `service` | changes between waiting and being active; exports the files |
 //! | `first_start`, `active` | unite the hosts' files; decide when the active host stores what |
 //! | `round`, `mirror` | store the changes of some paths; make the folder equal to the stored files |
-//! | `placing`, `upload` | write, remove or set aside one file; send one file's content |
+//! | `placing` | writes, removes or sets aside one file |
+//! | `upload`, `cut`, `download` | send one file's content; send only its marked blocks; fetch it |
+//! | `recorder` | takes the mount's changes |
 //! | `hazards` | follows the files that change without a closing event |
 //! | `replica` | this host's state |
+//! | `checkpoint` | flushes the folder |
 //! | `writer`, `watcher`, `index` | write the database; turn inotify's events into paths; remember what this host has |
 //! | `store`, `gate` | the database; where commits wait |
+//! | `chunks`, `order` | the rows of a content; where the mount waits |
+//! | `patch`, `turns` | decide what a cut sends, and when it is made, without I/O |
 //! | `selection` | chooses paths |
 //! | `kinds`, `node_files` | recognize databases' files and process ids; the files of data directories |
 //! | `holders`, `volumes` | find a file's writers; file systems in the folder |
 //! | `tree` | reaches paths without following links |
-//! | `entry` | describes a file |
+//! | `entry`, `hash` | describe a file; hash its content |
 
 #![forbid(unsafe_code)]
 
 mod active;
+mod checkpoint;
+mod chunks;
+mod cut;
+mod download;
 mod entry;
 mod first_start;
 mod gate;
+mod hash;
 mod hazards;
 mod holders;
 mod index;
 mod kinds;
 mod mirror;
 mod node_files;
+mod order;
+mod patch;
 mod placing;
+mod recorder;
 mod replica;
 mod round;
 mod selection;
 mod service;
 mod store;
 mod tree;
+mod turns;
 mod upload;
 mod volumes;
 mod watcher;
@@ -45,6 +59,8 @@ mod writer;
 pub use first_start::FirstStart;
 pub use hazards::{UNSAFE_REMEDY, unsafe_files};
 pub use index::{INDEX_FILE, is_indexed};
+pub use patch::Edit;
+pub use recorder::{Recorder, Turn};
 pub use selection::Selection;
-pub use service::{Files, export, local_files};
-pub use store::{DATABASE, is_in_use, problem, revive};
+pub use service::{Files, OlderMember, export, local_files};
+pub use store::{DATABASE, awaits_upgrade, is_in_use, problem, revive};

@@ -9,7 +9,8 @@ use std::time::Duration;
 use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_folder::Patterns;
 
-use crate::entry::{SECOND, changed};
+use crate::entry::{Known, SECOND, changed};
+use crate::order::shape;
 use crate::placing::Placing;
 use crate::replica::{Attempt, Fault, Replica};
 use crate::selection::is_wanted;
@@ -35,6 +36,7 @@ pub(crate) fn follow(replica: &mut Replica) {
                 }
                 Ok(state.writer)
             });
+            replica.end_snapshot();
             failures = if followed.is_ok() { 0 } else { failures + 1 };
             match followed {
                 Ok(current) => {
@@ -52,6 +54,7 @@ pub(crate) fn follow(replica: &mut Replica) {
         sift(replica)
             .into_iter()
             .for_each(|(path, look)| mark(&mut suspects, path, look));
+        replica.advance_checkpoints();
         gate.sleep(PAUSE + RETRY * failures.min(10), false);
         if replica.proceed().is_ok() && failures == 0 && !gate.has_news.load(Ordering::SeqCst) {
             gate.sleep(10 * RETRY, true);
@@ -103,12 +106,47 @@ pub(crate) fn accepts(replica: &Replica, change: &Change) -> bool {
         })
 }
 
-/// Applies the stored changes.
-pub(crate) fn catch_up(replica: &mut Replica) -> Result<State> {
+/// Applies the stored changes, and undoes the local ones.
+pub(crate) fn update(replica: &mut Replica) -> Result<State> {
+    let updated = catch_up(replica).and_then(|state| reconcile(replica, state.writer).map(|()| state));
+    replica.end_snapshot();
+    updated
+}
+
+/// Returns true if the folder is as the last instance of the program has left it, and so no older than the stored files. A folder
+/// without any of its files was rather emptied by an operator, who expects them back. A missing volume is no deletion either.
+fn is_ahead(replica: &Replica, writer: i64) -> bool {
+    let is_file = |path: &Path| !replica.selection.excludes(path) && matches!(replica.find(path), Ok(Some(_)));
+    replica.index.writer == writer
+        && replica.index.is_intact
+        && replica.count_volumes() >= replica.index.volumes
+        && replica
+            .root
+            .list()
+            .is_ok_and(|names| names.iter().any(|(name, _)| is_file(name.as_ref())))
+}
+
+/// Notes a change that this host has stored without learning the outcome. Its file may have changed again since.
+fn adopt(replica: &mut Replica, change: Change) {
+    let known = change.entry.map(|entry| {
+        let former = replica.index.with_id(entry.content.id).next();
+        Known {
+            inode: former.map_or(0, |(_, known)| known.inode),
+            ..Known::unplaced(entry)
+        }
+    });
+    replica.index.set(&change.path, known);
+    mark(&mut replica.watcher.changed, change.path, Look::Content);
+}
+
+/// Applies the stored changes. Leaves the session in their snapshot.
+fn catch_up(replica: &mut Replica) -> Result<State> {
     if replica.has_lost_root() {
         replica.renew_root()?;
     }
+    replica.renew_snapshot()?;
     let (state, from) = (replica.state()?, replica.index.position);
+    replica.is_mutable = state.is_mutable;
     // A database may have left a path to a file, or moved with its directory.
     replica.databases.iter().for_each(|databases| databases.refresh());
     if replica.is_complete && from == state.position {
@@ -124,6 +162,10 @@ pub(crate) fn catch_up(replica: &mut Replica) -> Result<State> {
         true => (from.head, BTreeSet::new()),
         false => (0, replica.index.below(Path::new("")).into_iter().collect()),
     };
+    let is_own = is_ahead(replica, state.writer);
+    if !is_own && std::mem::take(&mut replica.index.is_intact) {
+        replica.index.save();
+    }
     let (mut placing, mut failure) = (Placing::new(replica, continues), None);
     loop {
         let changes = store::changes(&placing.replica.session, last, state.position.head, last >= from.head)?;
@@ -132,6 +174,11 @@ pub(crate) fn catch_up(replica: &mut Replica) -> Result<State> {
         for change in changes {
             let (path, known) = (change.path.as_path(), placing.replica.index.get(&change.path));
             if !accepts(placing.replica, &change) {
+                continue;
+            }
+            if is_own && change.id > from.head {
+                unseen.remove(path);
+                adopt(placing.replica, change);
                 continue;
             }
             let Some(entry) = change.entry else {
@@ -162,7 +209,7 @@ pub(crate) fn catch_up(replica: &mut Replica) -> Result<State> {
 
 /// Undoes local changes. Those that this host may store when it is active stay in the watcher's list. `writer` is the claim
 /// of the last active host.
-pub(crate) fn reconcile(replica: &mut Replica, writer: i64) -> Result<()> {
+fn reconcile(replica: &mut Replica, writer: i64) -> Result<()> {
     let earlier = Patterns::new("--files", &replica.selection.root, &replica.index.files);
     let earlier = earlier.unwrap_or_else(|_| replica.selection.files.clone());
     let (was_last, boot) = (replica.index.writer == writer, boot_time());
@@ -170,13 +217,28 @@ pub(crate) fn reconcile(replica: &mut Replica, writer: i64) -> Result<()> {
     let paths = sift(replica);
     // They stay listed until the next look finds them in order, also after a failure.
     replica.watcher.changed.clone_from(&paths);
+    replica.index.is_intact = is_ahead(replica, writer);
+    if replica.index.is_intact {
+        return Ok(());
+    }
+    // A restart in the middle of the following must not take the folder for the program's.
+    replica.index.save();
+    // Ordered files return to the stored moment, which lacks the later files.
+    let keeps_new = was_last && !replica.is_ordered();
+    // A difference from before the boot may be the damage of a power failure. Placing a file changes the times of its directory, and
+    // the ctime of its other names.
+    let is_edited = |path: &Path| {
+        replica.find(path).ok().flatten().is_some_and(|(_, found)| {
+            changed(&found) > boot && (changed(&found) < replica.started || shape(&found).1 > boot)
+        })
+    };
+    let edited: BTreeSet<_> = paths.keys().filter(|path| was_last && is_edited(path)).collect();
     let (mut placing, mut failure) = (Placing::new(replica, true), None);
     for path in paths.keys().rev() {
         let done = match (placing.replica.index.get(path), placing.replica.find(path)) {
-            // A difference from before the boot may be the damage of a power failure.
-            (Some(_), Ok(Some((_, found)))) if was_last && changed(&found) > boot => Ok(()),
+            _ if edited.contains(path) => Ok(()),
             (Some(known), _) => placing.place(path, known.entry, &[]),
-            (None, _) if was_last || !is_wanted(&earlier, &placing.replica.root, path) => Ok(()),
+            (None, _) if keeps_new || !is_wanted(&earlier, &placing.replica.root, path) => Ok(()),
             (None, _) => placing.remove(path),
         };
         note(&mut failure, placing.replica, path, done)?;

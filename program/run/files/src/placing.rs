@@ -5,23 +5,24 @@ use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, Metadata, Permissions};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use dqlitepy_base::failure::Failure;
 use dqlitepy_folder::protocol::TEMPORARY_PREFIX;
-use ring::digest::{Context, SHA256};
 use tempfile::TempPath;
 
-use crate::entry::{Content, Entry, Known, digest, now};
+use crate::download::{self, fetch};
+use crate::entry::{Entry, Known, now};
+use crate::hash::{Hasher, as_sum, is_zero};
+use crate::patch::CHUNK;
 use crate::replica::{Attempt, Replica};
-use crate::store;
 use crate::tree::{Directory, Place, parent, set_attributes};
-use crate::writer::CHUNK;
 
 const ASIDE: &str = ".dqlitepy-aside";
 const MOST_LOGGED: usize = 20;
+/// A smaller file is cheap to fetch again.
+const WORTH_COPYING: i64 = 8192;
 
 pub(crate) struct Placing<'a> {
     pub(crate) replica: &'a mut Replica,
@@ -65,7 +66,7 @@ impl<'a> Placing<'a> {
                 return Ok(());
             }
             _ if entry.is_directory() => drop(self.directory(path)?),
-            Some(found) if sibling.is_none() && self.append(path, &place, found, &entry)? => {}
+            Some(found) if sibling.is_none() && self.patch(path, &place, found, &entry)? => {}
             _ => {
                 let draft = self.link_or_draft(&place.directory, &entry, beginning, sibling)?;
                 // Somebody may have written to the path during a long download.
@@ -213,25 +214,53 @@ impl<'a> Placing<'a> {
         Ok(())
     }
 
-    /// Returns false if the entry does not continue the local file.
-    fn append(&mut self, path: &Path, place: &Place, found: &Metadata, entry: &Entry) -> Attempt<bool> {
-        let (size, content) = (found.len() as i64, entry.content);
-        let continues =
-            |known: &Known| known.entry.content.id == content.id && size < content.size && known.is_unchanged(found);
-        let is_plain = self.trusts_index && found.is_file() && found.nlink() == 1 && entry.has_kind_of(found);
-        let known = self
-            .replica
-            .index
+    /// Changes the local file in place. Returns false if the entry does not continue it.
+    fn patch(&mut self, path: &Path, place: &Place, found: &Metadata, entry: &Entry) -> Attempt<bool> {
+        let (index, content) = (&self.replica.index, entry.content);
+        let is_plain = found.is_file() && entry.has_kind_of(found) && content.size > WORTH_COPYING;
+        let Some(known) = index
             .get(path)
-            .filter(|known| is_plain && continues(known));
-        let Some(mut file) = known.and_then(|_| place.open(true).ok()) else {
+            .filter(|it| is_plain && it.entry.content.id == content.id)
+        else {
             return Ok(false);
         };
-        let fetched = self.fetch(content, size, &mut |bytes| file.write_all(bytes));
-        if fetched.is_err() {
-            file.set_len(found.len())?;
+        let is_linked =
+            |other: Known| entry.link != 0 && (other.entry.link, other.entry.content.id) == (entry.link, content.id);
+        let others = index
+            .names_of(found.ino())
+            .filter(|name| ***name != *path && index.get(name).is_some_and(is_linked));
+        let names: Vec<_> = others.cloned().chain([path.into()]).collect();
+        let is_ours = names.len() as u64 == found.nlink() && self.is_outdated(path, place, found)?;
+        let Some(file) = is_ours.then(|| place.open(true).ok()).flatten() else {
+            return Ok(false);
+        };
+        let mut local = known.entry.content;
+        // A content of format 1 can only grow.
+        if as_sum(&content.hash).is_none() {
+            let fetched = fetch(self.replica, content.id, local.size..content.size, &mut |chunk| {
+                file.write_all_at(&chunk.data, chunk.range.start as u64)
+            });
+            if fetched.is_err() {
+                file.set_len(found.len())?;
+            }
+            return fetched.map(|()| local.size < content.size);
         }
-        fetched.map(|()| true)
+        let patched = download::patch(self.replica, &file, &mut local, content.size);
+        let found = file.metadata()?;
+        let reached = Entry {
+            link: known.entry.link,
+            ..Entry::of(&found, local)
+        };
+        for name in names {
+            self.replica.index.set(&name, Some(Known::placed(reached, &found)));
+        }
+        if patched.is_ok() && local != content {
+            log::info!(
+                "{} is fetched anew, because its changes did not give the stored hash",
+                self.replica.display(path)
+            );
+        }
+        patched.map(|()| local == content)
     }
 
     /// Makes a file for the entry under a temporary name, and fetches only what this host lacks.
@@ -253,9 +282,7 @@ impl<'a> Placing<'a> {
         let local = self.replica.index.with_id(entry.content.id).find_map(|(other, known)| {
             let (place, found) = self.replica.root.find(other).ok()??;
             let size = known.entry.content.size.min(entry.content.size);
-            found
-                .is_file()
-                .then(|| Some(place.open(false).ok()?.take(size as u64)))?
+            (found.is_file() && size > WORTH_COPYING).then(|| Some(place.open(false).ok()?.take(size as u64)))?
         });
         // The hash reveals a local file that has changed.
         let copied = local.and_then(|local| {
@@ -266,22 +293,23 @@ impl<'a> Placing<'a> {
     }
 
     fn draft(&self, directory: &Directory, entry: &Entry, mut beginning: impl BufRead) -> Attempt<TempPath> {
-        let mut copy = |to: &mut dyn Write| -> Attempt<()> {
-            let mut hash = Context::new(&SHA256);
-            let mut take = |bytes: &[u8]| {
-                hash.update(bytes);
-                to.write_all(bytes)
-            };
-            let mut start = 0;
+        let content = entry.content;
+        let mut copy = |write: &mut dyn FnMut(&[u8], i64) -> io::Result<()>| -> Attempt<()> {
+            let (mut hash, mut start) = (Hasher::like(&content.hash), 0);
             while let bytes @ [_, ..] = beginning.fill_buf()? {
                 self.replica.proceed()?;
-                take(bytes)?;
+                hash.update(bytes);
+                write(bytes, start)?;
                 let length = bytes.len();
                 beginning.consume(length);
                 start += length as i64;
             }
-            self.fetch(entry.content, start, &mut take)?;
-            match digest(&hash) == entry.content.hash {
+            fetch(self.replica, content.id, start..content.size, &mut |chunk| {
+                hash.update(&chunk.data);
+                hash.add_zeros(chunk.range.end - chunk.range.start - chunk.data.len() as i64);
+                write(&chunk.data, chunk.range.start)
+            })?;
+            match hash.result() == content.hash {
                 true => Ok(()),
                 false => Err(io::Error::other("its stored content does not match its hash").into()),
             }
@@ -290,26 +318,22 @@ impl<'a> Placing<'a> {
         builder.prefix(TEMPORARY_PREFIX);
         if entry.kind() == libc::S_IFLNK {
             let mut target = vec![0; entry.content.size.clamp(0, libc::PATH_MAX.into()) as usize];
-            copy(&mut &mut target[..])?;
+            let mut rest = &mut target[..];
+            copy(&mut |bytes, _| rest.write_all(bytes))?;
             return Ok(builder
                 .make_in(directory.path(), |path| symlink(OsStr::from_bytes(&target), path))?
                 .into_temp_path());
         }
-        let (mut file, draft) = builder.tempfile_in(directory.path())?.into_parts();
-        copy(&mut file).map(|()| draft)
-    }
-
-    fn fetch(&self, content: Content, mut start: i64, take: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> Attempt<()> {
-        while start < content.size {
-            self.replica.proceed()?;
-            let bytes = store::read(&self.replica.session, content, start).map_err(Failure::from)?;
-            if bytes.is_empty() {
-                return Err(io::Error::other("its content is no longer stored").into());
+        let (file, draft) = builder.tempfile_in(directory.path())?.into_parts();
+        file.set_len(content.size as u64)?;
+        copy(&mut |bytes, at| {
+            if is_zero(bytes) {
+                Ok(())
+            } else {
+                file.write_all_at(bytes, at as u64)
             }
-            take(&bytes)?;
-            start += bytes.len() as i64;
-        }
-        Ok(())
+        })
+        .map(|()| draft)
     }
 }
 

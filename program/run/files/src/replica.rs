@@ -12,10 +12,11 @@ use dqlitepy::{Connection as Session, Node, ReadMode};
 use dqlitepy_base::failure::{Cause, Failure, Result};
 use dqlitepy_folder::protocol::stamp;
 use dqlitepy_folder::{Databases, Host, Rule};
-use ring::digest::{Context, SHA256};
 
-use crate::entry::{Entry, Known, digest};
+use crate::checkpoint::Checkpoints;
+use crate::entry::{Entry, Known, SECOND, now};
 use crate::gate::Gate;
+use crate::hash::{Blocks, Hasher, as_sum, blocks};
 use crate::index::Index;
 use crate::kinds::{accompanies_database, is_placeholder, is_sqlite};
 use crate::selection::{Selection, is_wanted};
@@ -62,6 +63,12 @@ pub(crate) struct Replica {
     pub(crate) rejected: BTreeSet<PathBuf>,
     /// All stored entries were compared with the index since the start, at which the options may have changed.
     pub(crate) is_complete: bool,
+    /// The database had format 2 when its changes were last applied.
+    pub(crate) is_mutable: bool,
+    pub(crate) is_mounted: bool,
+    /// When this process began to change the folder, in nanoseconds since 1970.
+    pub(crate) started: i64,
+    pub(crate) checkpoints: Checkpoints,
 }
 
 pub(crate) fn open_session(node: &Node) -> Result<Session> {
@@ -95,18 +102,49 @@ impl Replica {
             gate,
             selection: selection.reaching(rule),
             is_complete: false,
+            is_mutable: false,
+            // The clock of file times may lag by a tick.
+            started: now() - SECOND / 100,
+            is_mounted: rule.root != rule.shown,
+            checkpoints: Checkpoints::default(),
         })
     }
 
     pub(crate) fn state(&self) -> Result<State> {
         match store::format(&self.session)? {
-            Some(FORMAT) => Ok(store::state(&self.session)?),
+            Some(1..=FORMAT) => Ok(store::state(&self.session)?),
             Some(_) => Err(Failure::new(
                 "a later release has stored the files. What to do: upgrade this host",
             )),
             None => Err(Failure::new(format!(
                 "{DATABASE} was deleted. What to do: restart `dqlitepy run` on all hosts"
             ))),
+        }
+    }
+
+    pub(crate) fn advance_checkpoints(&mut self) {
+        self.checkpoints
+            .advance(&self.root.0, &self.selection.root, &mut self.index);
+    }
+
+    pub(crate) fn count_volumes(&self) -> u8 {
+        mount_points(&self.selection.root).len().try_into().unwrap_or(u8::MAX)
+    }
+
+    pub(crate) fn is_ordered(&self) -> bool {
+        self.is_mounted && self.is_mutable
+    }
+
+    /// Lets the session's next reads see one state, so that the rows of a busy file match its entry.
+    pub(crate) fn renew_snapshot(&self) -> dqlitepy::Result<()> {
+        self.end_snapshot();
+        self.session.execute("BEGIN READ ONLY", &[]).map(drop)
+    }
+
+    pub(crate) fn end_snapshot(&self) {
+        if self.session.in_transaction() {
+            // It fails only if the transaction has ended with its connection.
+            let _ = self.session.execute("ROLLBACK", &[]);
         }
     }
 
@@ -267,18 +305,28 @@ impl Replica {
         if !entry.has_kind_of(found) || found.is_dir() || entry.content.size != found.len() as i64 {
             return Ok(found.is_dir() && entry.is_directory());
         }
-        if let Some(known) = self.index.get(path).filter(|known| known.is_unchanged(found)) {
-            return Ok(known.entry.content.hash == entry.content.hash);
+        let (hash, sum) = (entry.content.hash, as_sum(&entry.content.hash));
+        if let Some(known) = self.index.get(path).filter(|known| known.is_unchanged(found))
+            && as_sum(&known.entry.content.hash).is_some() == sum.is_some()
+        {
+            return Ok(known.entry.content.hash == hash);
+        }
+        // This way skips holes.
+        if sum.is_some()
+            && found.is_file()
+            && let Ok(file) = place.open(false)
+        {
+            return Ok(Some(file.sum(blocks(0..entry.content.size), |_| true)?) == sum);
         }
         let Ok(Some((source, _))) = place.read(found) else {
             return Ok(false);
         };
-        let (mut source, mut hash) = (BufReader::with_capacity(64 << 10, source), Context::new(&SHA256));
+        let (mut source, mut hash) = (BufReader::with_capacity(64 << 10, source), Hasher::like(&hash));
         while let bytes @ [_, ..] = source.fill_buf()? {
             hash.update(bytes);
             let length = bytes.len();
             source.consume(length);
         }
-        Ok(digest(&hash) == entry.content.hash)
+        Ok(hash.result() == entry.content.hash)
     }
 }

@@ -8,13 +8,16 @@ use std::path::{Path, PathBuf};
 use dqlitepy_base::failure::Result;
 use dqlitepy_folder::Barrier;
 
+use crate::cut::Cut;
 use crate::entry::{Content, Entry, Known, SECOND, changed, now};
 use crate::kinds::{companions, is_sqlite};
+use crate::order::{Pause, file_id};
+use crate::patch::CHUNK;
 use crate::replica::{Attempt, Fault, Replica};
-use crate::tree::{parent, parents};
-use crate::upload::Upload;
+use crate::tree::{Place, parent, parents};
+use crate::upload::{Base, Upload};
 use crate::watcher::{Look, Paths, mark};
-use crate::writer::{CHUNK, Writer};
+use crate::writer::Writer;
 
 /// How often a round follows files that are renamed while it looks for them.
 const MOST_PURSUITS: usize = 32;
@@ -26,6 +29,8 @@ pub(crate) struct Round<'a> {
     writer: &'a mut Writer,
     /// The upload of a large open file. The round ends it if it meets that file.
     background: &'a mut Option<(PathBuf, Upload)>,
+    /// Is set if the mount is paused during the round.
+    pub(crate) cut: Option<&'a mut Cut>,
     staged: BTreeMap<PathBuf, Option<Known>>,
     /// What has been sent of the files that may turn up under another name, by their inodes.
     sent: BTreeMap<u64, Content>,
@@ -59,6 +64,7 @@ impl<'a> Round<'a> {
             replica,
             writer,
             background,
+            cut: None,
             staged: BTreeMap::new(),
             sent: BTreeMap::new(),
             missed: BTreeSet::new(),
@@ -184,14 +190,7 @@ impl<'a> Round<'a> {
                 .filter(|twin| look == Look::Times && twin.is_unchanged(&found))
             {
                 Some(twin) => Some(Known::placed(Entry::of(&found, twin.entry.content), &found)),
-                None => match place.read(&found)? {
-                    Some((source, found)) => {
-                        let stored = self.twin(&found).or(before).map(|known| known.entry.content);
-                        let base = self.sent.get(&found.ino()).copied().or(stored);
-                        Some(self.send(path, Upload::new(source, &found, base), &found)?)
-                    }
-                    None => None,
-                },
+                None => self.read(path, &place, &found, before)?,
             },
         };
         now.iter_mut().for_each(|known| known.entry.link = link);
@@ -257,10 +256,36 @@ impl<'a> Round<'a> {
         index.names_of(found.ino()).next().and_then(|name| index.get(name))
     }
 
-    fn send(&mut self, path: &Path, mut upload: Upload, found: &Metadata) -> Attempt<Known> {
+    /// Sends what the cluster lacks of a file or a link. Returns None if it has gone.
+    fn read(&mut self, path: &Path, place: &Place, found: &Metadata, before: Option<Known>) -> Attempt<Option<Known>> {
         if self.report.largest.as_ref().is_none_or(|(size, _)| *size < found.len()) {
             self.report.largest = Some((found.len(), path.to_owned()));
         }
+        let mut known = Known::before_reading(found);
+        if let Some(cut) = self.cut.as_ref().filter(|_| found.is_file())
+            && let Some(content) = cut.content(&self.replica.index, self.writer, place, found)?
+        {
+            known.entry.content = content;
+        } else if let Some((source, found)) = place.read(found)? {
+            // In format 2, a content belongs to one file. The path's former one may live on under another name.
+            let is_free = |it: &Known| !self.writer.state.is_mutable || it.inode == found.ino();
+            let stored = self
+                .twin(&found)
+                .or(before.filter(is_free))
+                .map(|known| known.entry.content);
+            let base = self.sent.get(&found.ino()).copied().or(stored);
+            let base = base.map(|content| Base::new(self.replica, content, &found));
+            known = self.send(Upload::new(source, &found, base, self.writer), &found)?;
+        } else {
+            return Ok(None);
+        }
+        if let Some(cut) = &mut self.cut {
+            cut.read.insert(file_id(found), known.entry.content);
+        }
+        Ok(Some(known))
+    }
+
+    fn send(&mut self, mut upload: Upload, found: &Metadata) -> Attempt<Known> {
         while upload.step(self.writer)? {
             self.replica.proceed()?;
         }
@@ -319,8 +344,30 @@ impl<'a> Round<'a> {
         }
     }
 
-    pub(crate) fn publish(&mut self) -> Result<()> {
+    /// Gives all names of a patched content its last size and hash. The round may have seen them at different times.
+    fn complete_patches(&mut self) {
+        for (path, known) in self
+            .writer
+            .patches
+            .keys()
+            .flat_map(|id| self.replica.index.with_id(*id))
+        {
+            self.staged.entry(path.to_owned()).or_insert(Some(known));
+        }
+        for known in self.staged.values_mut().flatten() {
+            if let Some(patch) = self.writer.patches.get(&known.entry.content.id)
+                && patch.result != known.entry.content
+            {
+                (known.entry.content, known.changed) = (patch.result, 0);
+            }
+        }
+    }
+
+    /// Ends the mount's pause as soon as the folder has been read.
+    pub(crate) fn publish(&mut self, pause: Option<Pause<'_>>) -> Result<()> {
         self.complete_tree();
+        drop(pause);
+        self.complete_patches();
         let (index, mut has_changes) = (&mut self.replica.index, false);
         let deletions = self.staged.iter().rev().filter(|(_, known)| known.is_none());
         for (path, known) in deletions.chain(self.staged.iter().filter(|(_, known)| known.is_some())) {
@@ -330,7 +377,7 @@ impl<'a> Round<'a> {
                 has_changes = true;
             }
         }
-        if has_changes {
+        if has_changes || !self.writer.patches.is_empty() {
             index.position = self.writer.publish()?;
         }
         if !self.staged.is_empty() {

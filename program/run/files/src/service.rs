@@ -12,22 +12,31 @@ use dqlitepy_base::failure::{Cause, Failure, Result};
 use dqlitepy_folder::{Barrier, Databases, Event, Host, Patterns, Rule, Waiting, lock};
 
 use crate::active::Active;
+use crate::checkpoint::Checkpoints;
 use crate::first_start::FirstStart;
 use crate::gate::Gate;
 use crate::kinds::{accompanies_database, is_placeholder, is_sqlite};
-use crate::mirror::{catch_up, follow, reconcile};
+use crate::mirror::{follow, update};
 use crate::node_files;
+use crate::order::Edited;
+use crate::recorder::Recorder;
 use crate::replica::{Replica, open_session};
 use crate::selection::{Selection, is_wanted};
 use crate::store;
 use crate::tree::Directory;
+use crate::turns::{Flow, Turns};
 use crate::writer::Writer;
 
 /// How long a halted thread may wait for the cluster before its call is interrupted.
 const GRACE: Duration = Duration::from_millis(200);
 
+/// Returns the address of a member that may not know format 2, if there is one.
+pub type OlderMember = Box<dyn Fn() -> Result<Option<String>> + Send + Sync>;
+
 /// The replicated files of one host.
 pub struct Files {
+    pub recorder: Recorder,
+    older_member: OlderMember,
     gate: Arc<Gate>,
     replica: Arc<Mutex<Replica>>,
     worker: Mutex<Option<(JoinHandle<()>, InterruptHandle)>>,
@@ -41,6 +50,7 @@ impl Files {
         selection: Selection,
         databases: Databases,
         first_start: &FirstStart<'_>,
+        older_member: OlderMember,
     ) -> Result<Self> {
         host.report(Event::Examining);
         let mut waiting = Waiting::new(&**host);
@@ -53,7 +63,7 @@ impl Files {
                 "for {other} to start with --files and add its files; --import-from names a single host"
             ))?;
         }
-        match waiting.until_done(|| catch_up(&mut replica).and_then(|state| reconcile(&mut replica, state.writer))) {
+        match waiting.until_done(|| update(&mut replica).map(drop)) {
             // The cluster needs the node, also if this host cannot run the program.
             Err(error) if error.cause == Cause::Internal => log::warn!("{error}"),
             done => done?,
@@ -61,6 +71,12 @@ impl Files {
         let (gate, node) = (Arc::downgrade(&replica.gate), Arc::clone(node));
         spawn("run-files-news", move || listen(&node, &gate))?;
         let files = Self {
+            recorder: Recorder {
+                gate: Arc::clone(&replica.gate),
+                files: replica.selection.files.clone(),
+                except: replica.selection.except.clone(),
+            },
+            older_member,
             gate: Arc::clone(&replica.gate),
             replica: Arc::new(Mutex::new(replica)),
             worker: Mutex::default(),
@@ -75,21 +91,81 @@ impl Files {
     /// Completes the folder, and from then on stores its changes under this fence. After a failure, `wait` has to follow.
     pub fn activate(&self, fence: &str) -> Result<()> {
         self.halt();
-        let replica = &mut *lock(&self.replica);
-        replica.state()?;
-        let (mut writer, before) = Writer::claim(open_session(&replica.node)?, &self.gate, &replica.host, fence)?;
-        complete_rename(replica, &mut writer)?;
-        forget_node_files(replica, &mut writer)?;
-        catch_up(replica)?;
-        reconcile(replica, before.writer)?;
-        replica.index.writer = writer.state.writer;
-        replica.index.set_patterns(&replica.selection.files.texts);
-        replica.index.save();
+        let writer = self.take_over(&mut lock(&self.replica), fence)?;
         self.gate.is_finishing.store(false, Ordering::SeqCst);
         self.gate.set_open(true);
         self.work(writer.session.get_interrupt_handle(), move |replica| {
             Active::new(replica, writer).run();
-        })
+        })?;
+        if self.gate.order.is_on() {
+            // The program may take what it finds for durable. After a failure it starts anyway, since it may make room.
+            let _ = self.gate.queue();
+        }
+        Ok(())
+    }
+
+    fn take_over(&self, replica: &mut Replica, fence: &str) -> Result<Writer> {
+        replica.state()?;
+        let (mut writer, before) = Writer::claim(open_session(&replica.node)?, &self.gate, &replica.host, fence)?;
+        // This host stays the last active one, also if one of the next steps fails.
+        if replica.index.writer == before.writer {
+            replica.index.writer = writer.state.writer;
+            replica.index.save();
+        }
+        if !writer.state.is_mutable {
+            self.migrate(&mut writer)?;
+        }
+        complete_rename(replica, &mut writer)?;
+        forget_node_files(replica, &mut writer)?;
+        update(replica)?;
+        if replica.is_ordered() {
+            self.gate.order.set_flow(Flow::Storing);
+        } else {
+            replica.checkpoints = Checkpoints::default();
+            replica
+                .index
+                .forget_checkpoint()
+                .map_err(|error| replica.failed(Path::new(""), &error))?;
+        }
+        (replica.index.writer, replica.index.is_intact) = (writer.state.writer, true);
+        replica.index.volumes = replica.count_volumes();
+        replica.index.set_patterns(&replica.selection.files.texts);
+        replica.index.save();
+        Ok(writer)
+    }
+
+    /// Changes to format 2 if all members know it. A host of 0.4 would end, with its node.
+    fn migrate(&self, writer: &mut Writer) -> Result<()> {
+        let obstacle = match (self.older_member)() {
+            // The program must start on a full disk too.
+            Ok(None) => match writer.write(&|session| session.execute_batch(store::MIGRATION)) {
+                Err(error) if matches!(error.cause, Cause::Library(_)) => error.message,
+                done => return done,
+            },
+            Ok(Some(address)) => format!("{address} runs an earlier release or does not answer"),
+            Err(error) => error.message,
+        };
+        log::warn!(
+            "the files keep the format of 0.4, so they are not ordered, and a changed one is sent whole: {obstacle}. What to do: \
+             upgrade and start all members, and then move the program with `dqlitepy activate`"
+        );
+        Ok(())
+    }
+
+    /// Stops storing without waiting for the cluster. Fails if the ended program has left changes.
+    pub fn abandon(&self) -> std::result::Result<(), String> {
+        self.halt();
+        let replica = &mut *lock(&self.replica);
+        replica.drain();
+        let mut paths = replica.watcher.changed.keys().chain(&replica.watcher.open);
+        let is_file = |path: &Path| replica.index.get(path).is_some() || matches!(replica.find(path), Ok(Some(_)));
+        match paths.find(|path| replica.index.is_intact && replica.covers(path) && is_file(path)) {
+            Some(path) => Err(format!(
+                "the lease has ended before the last change of {} was stored",
+                replica.display(path)
+            )),
+            None => Ok(()),
+        }
     }
 
     /// Stores all that the ended program has left. Does nothing unless the host is active.
@@ -101,6 +177,8 @@ impl Files {
     /// Stores nothing more, and follows the active host.
     pub fn wait(&self) -> Result<()> {
         self.halt();
+        self.gate.order.set_flow(Flow::Off);
+        *lock(&self.gate.order.edited) = Edited::default();
         let interrupt = lock(&self.replica).session.get_interrupt_handle();
         self.work(interrupt, follow)
     }
@@ -126,6 +204,7 @@ impl Files {
         impl Drop for Closing {
             fn drop(&mut self) {
                 self.0.set_open(false);
+                self.0.order.update(Turns::refuse);
             }
         }
         let (replica, closing) = (Arc::clone(&self.replica), Closing(Arc::clone(&self.gate)));
@@ -166,11 +245,15 @@ fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<JoinHandle<
 }
 
 /// Lets the files of a directory follow its databases, if the last active host was lost in between.
-fn complete_rename(replica: &Replica, writer: &mut Writer) -> Result<()> {
+fn complete_rename(replica: &mut Replica, writer: &mut Writer) -> Result<()> {
     let (Some(paths), Some(databases)) = (store::moving(&writer.session)?, &replica.databases) else {
         return Ok(());
     };
     let has_moved = !databases.are_below(&paths[0])? && databases.are_below(&paths[1])?;
+    // The folder may lack the rename.
+    if has_moved && replica.root.open(paths[0].as_ref()).is_ok_and(|it| it.is_some()) {
+        replica.index.is_intact = false;
+    }
     writer.write(&|session| {
         if has_moved {
             store::rename(session, &paths)?;
@@ -238,8 +321,7 @@ pub fn export(host: Arc<dyn Host>, node: &Arc<Node>, rule: &Rule, selection: Sel
     let mut replica = Replica::new(host, node, session, rule, selection)?;
     replica.selection.except = Patterns::new("--except", &replica.selection.root, &replica.index.except)?;
     adopt_options(&mut replica);
-    let state = catch_up(&mut replica)?;
-    reconcile(&mut replica, state.writer)?;
+    let state = update(&mut replica)?;
     if replica.state()?.position != state.position {
         return Err(Failure::new(
             "the files have changed meanwhile. What to do: stop the program on all hosts, and repeat this",

@@ -13,7 +13,8 @@ use crate::tree::parents;
 pub const DATABASE: &str = "dqlitepy-files";
 /// How long a deleted file stays in the database, so that a restore can match it with an earlier state of another database.
 pub(crate) const KEEP_DELETED: Duration = Duration::from_secs(600);
-pub(crate) const FORMAT: i64 = 1;
+pub(crate) const FORMAT: i64 = 2;
+/// Format 1, which hosts of 0.4 can read.
 const SCHEMA: &str = "
     CREATE TABLE state(
         format INTEGER, origin INTEGER, stamp INTEGER, writer INTEGER, claims INTEGER, head INTEGER, pruned INTEGER,
@@ -37,6 +38,15 @@ const SCHEMA: &str = "
     CREATE TRIGGER used AFTER INSERT ON entries BEGIN DELETE FROM unused WHERE content = new.content; END;
     CREATE TRIGGER released AFTER DELETE ON entries WHEN NOT EXISTS (SELECT 1 FROM entries WHERE content = old.content)
     BEGIN INSERT OR IGNORE INTO unused VALUES (old.content); END;";
+/// Leads to format 2, in which contents can change.
+pub(crate) const MIGRATION: &str = "
+    ALTER TABLE chunks ADD COLUMN zeros INTEGER DEFAULT 0;
+    ALTER TABLE chunks ADD COLUMN version INTEGER DEFAULT 0;
+    CREATE INDEX versions ON chunks(content, version) WHERE version > 0;
+    DROP TRIGGER begun;
+    CREATE TRIGGER begun AFTER INSERT ON chunks WHEN new.start = 0 AND NOT EXISTS (SELECT 1 FROM entries WHERE content = new.content)
+    BEGIN INSERT OR IGNORE INTO unused VALUES (new.content); END;
+    UPDATE state SET format = 2;";
 pub(crate) const COLUMNS: &str = "path, mode, uid, gid, modified, content, size, hash, link";
 pub(crate) const DISCARD_UNPUBLISHED: &str = "DELETE FROM entries WHERE id > (SELECT head FROM state)";
 
@@ -59,6 +69,8 @@ pub(crate) struct State {
     /// Deletions up to this id are forgotten.
     pub(crate) pruned: i64,
     pub(crate) is_settled: bool,
+    /// The database has format 2.
+    pub(crate) is_mutable: bool,
 }
 
 pub(crate) struct Change {
@@ -89,7 +101,8 @@ pub(crate) fn create(session: &mut Session) -> Result<()> {
 }
 
 pub(crate) fn state(session: &Session) -> Result<State> {
-    let sql = "SELECT origin, head, rounds.stamp, state.stamp, writer, claims, pruned, is_settled FROM state CROSS JOIN rounds USING (head)";
+    let sql = "SELECT origin, head, rounds.stamp, state.stamp, writer, claims, pruned, is_settled, format > 1 \
+               FROM state CROSS JOIN rounds USING (head)";
     session.query_row(sql, &[], |row| {
         Ok(State {
             position: Position {
@@ -102,6 +115,7 @@ pub(crate) fn state(session: &Session) -> Result<State> {
             claims: row.get(5)?,
             pruned: row.get(6)?,
             is_settled: row.get(7)?,
+            is_mutable: row.get(8)?,
         })
     })
 }
@@ -109,7 +123,7 @@ pub(crate) fn state(session: &Session) -> Result<State> {
 /// Returns whether the cluster replicates files, from a session on `DATABASE`.
 pub fn is_in_use(session: &Session) -> Result<bool> {
     Ok(match format(session)? {
-        Some(FORMAT) => state(session)?.is_settled,
+        Some(1..=FORMAT) => state(session)?.is_settled,
         other => other.is_some(),
     })
 }
@@ -117,6 +131,11 @@ pub fn is_in_use(session: &Session) -> Result<bool> {
 /// Returns which file the active host cannot store, and why, from a session on `DATABASE`.
 pub fn problem(session: &Session) -> Result<Option<String>> {
     session.query_row("SELECT problem FROM state", &[], |row| row.get(0))
+}
+
+/// Returns whether the files still have the format of 0.4, from a session on `DATABASE`.
+pub fn awaits_upgrade(session: &Session) -> Result<bool> {
+    session.query_row("SELECT format = 1 AND is_settled FROM state", &[], |row| row.get(0))
 }
 
 pub(crate) fn has_passed(session: &Session, position: Position) -> Result<bool> {
@@ -165,19 +184,6 @@ pub(crate) fn mode(session: &Session, path: &Path) -> Result<Option<u32>> {
     session
         .query_row(sql, params![path.as_os_str().as_bytes()], |row| row.get(0))
         .optional()
-}
-
-/// Returns about a megabyte of a content from `start` on, where a chunk begins. Returns nothing if it has been freed.
-pub(crate) fn read(session: &Session, content: Content, start: i64) -> Result<Vec<u8>> {
-    let sql = "SELECT start, data FROM chunks WHERE content = ? AND start >= ? AND start < ? ORDER BY start";
-    let end = content.size.min(start + (1 << 20));
-    let (mut rows, mut bytes) = (session.query(sql, params![content.id, start, end])?, Vec::new());
-    while let Some(row) = rows.next_row()? {
-        if row.get::<_, i64>(0)? == start + bytes.len() as i64 {
-            bytes.append(&mut row.get::<_, Vec<u8>>(1)?);
-        }
-    }
-    rows.close().map(|()| bytes)
 }
 
 /// Makes the entries after the head visible, in place of the earlier ones of their paths.
@@ -229,7 +235,7 @@ pub(crate) fn rename(session: &Session, [from, to]: &[String; 2]) -> Result<()> 
 /// Completes a restore of `DATABASE`: brings back the files that were created before one time and deleted after another, both
 /// in milliseconds since 1970. The hosts then keep what the restore takes from them.
 pub fn revive(session: &mut Session, created_before: u64, deleted_after: u64) -> Result<()> {
-    if format(session)? != Some(FORMAT) {
+    if !matches!(format(session)?, Some(1..=FORMAT)) {
         return Ok(());
     }
     let [created, deleted] = [created_before, deleted_after].map(|time| (time as i64).saturating_mul(1_000_000));
@@ -239,7 +245,8 @@ pub fn revive(session: &mut Session, created_before: u64, deleted_after: u64) ->
             "UPDATE state SET origin = random(), stamp = random(), writer = random(), problem = NULL",
             &[],
         )?;
-        let mut query = session.prepare("SELECT id, path FROM entries WHERE created <= ? AND deleted >= ?")?;
+        let mut query =
+            session.prepare("SELECT id, path FROM entries WHERE created <= ? AND deleted >= ? AND size >= 0")?;
         let found: Result<Vec<(i64, Vec<u8>)>> = query
             .query_map(params![created, deleted], |row| Ok((row.get(0)?, row.get(1)?)))?
             .collect();

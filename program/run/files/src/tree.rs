@@ -96,13 +96,23 @@ impl Place {
         })
     }
 
-    pub(crate) fn open(&self, appends: bool) -> io::Result<File> {
-        File::options()
-            .read(!appends)
-            .append(appends)
-            .custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK)
-            .open(&self.path)
+    pub(crate) fn open(&self, writes: bool) -> io::Result<File> {
+        let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
+        match writes {
+            true => File::options()
+                .read(true)
+                .write(true)
+                .custom_flags(flags)
+                .open(&self.path),
+            false => open_quietly(&self.path, flags),
+        }
     }
+}
+
+/// Opens a file for reading, and keeps its access time if this user may.
+pub(crate) fn open_quietly(path: &Path, flags: i32) -> io::Result<File> {
+    let open = |flags| File::options().read(true).custom_flags(flags).open(path);
+    open(flags | libc::O_NOATIME).or_else(|_| open(flags))
 }
 
 /// Sets the permissions and the time, and the owner if this user may.
@@ -144,7 +154,7 @@ pub(crate) fn set_attributes(path: &Path, entry: &Entry) -> io::Result<()> {
     })
 }
 
-fn path_of(file: &File) -> PathBuf {
+pub(crate) fn path_of(file: &File) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 

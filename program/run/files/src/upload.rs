@@ -2,68 +2,167 @@
 
 use std::fs::Metadata;
 use std::io::{Read, Seek};
+use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
-use ring::digest::{Context, SHA256};
-
-use crate::entry::{Content, Known, digest};
-use crate::replica::Attempt;
+use crate::entry::{Content, Known};
+use crate::hash::{BLOCK, Hasher, as_sum};
+use crate::order::file_id;
+use crate::patch::{CHUNK, Patch};
+use crate::replica::{Attempt, Replica};
 use crate::tree::Source;
-use crate::writer::{CHUNK, Writer};
+use crate::writer::Writer;
+
+/// How many bytes are compared with the stored ones in a step.
+const COMPARED: usize = 16 * CHUNK;
+
+/// A stored content that a file may resemble, and what an upload may do to it.
+#[derive(Clone, Copy)]
+pub(crate) struct Base {
+    content: Content,
+    may_append: bool,
+    may_patch: bool,
+}
+
+impl Base {
+    pub(crate) fn new(replica: &Replica, content: Content, found: &Metadata) -> Self {
+        // The inode in the index may be that of a deleted file, whose entry must keep its bytes until a round has seen that.
+        let is_name = |path| matches!(replica.root.find(path), Ok(Some((_, it))) if file_id(&it) == file_id(found));
+        let mut names = replica.index.with_id(content.id).peekable();
+        Self {
+            content,
+            may_append: !replica.is_mutable || replica.index.is_sole_user(content, found.ino()),
+            may_patch: replica.is_mutable && found.is_file() && names.peek().is_some() && names.all(|it| is_name(it.0)),
+        }
+    }
+}
+
+/// The ways to store a file, in the order in which they are tried.
+enum Phase {
+    /// Learns from the hash whether the file begins with the base. That needs a second hasher if the base is of format 1.
+    Hashing(Base, Option<Hasher>),
+    /// Collects the blocks that differ from the stored ones.
+    Comparing(Patch),
+    Sending,
+}
 
 pub(crate) struct Upload {
     source: Box<dyn Source>,
     file: Known,
     /// Later bytes cause another event.
     size: i64,
-    /// A stored content with which the file may begin, until that is decided.
-    base: Option<Content>,
+    phase: Phase,
     /// The id of the content, or 0 before the first chunk.
     pub(crate) id: i64,
     done: i64,
-    hash: Context,
+    hash: Hasher,
     pub(crate) time_comparing: Duration,
 }
 
 impl Upload {
-    pub(crate) fn new(source: Box<dyn Source>, found: &Metadata, base: Option<Content>) -> Self {
+    pub(crate) fn new(source: Box<dyn Source>, found: &Metadata, base: Option<Base>, writer: &Writer) -> Self {
         // A link may have been replaced by a longer one since `found`.
         let size = if found.is_symlink() {
             CHUNK as i64
         } else {
             found.len() as i64
         };
+        let is_mutable = writer.state.is_mutable;
+        let phase = base.map_or(Phase::Sending, |base| match writer.patches.get(&base.content.id) {
+            // The round has read the file before, and this patch replaces that one.
+            Some(pending) => Self::comparing(
+                Base {
+                    content: pending.base,
+                    ..base
+                },
+                size,
+            ),
+            None if (1..=size).contains(&base.content.size) => {
+                let is_older = is_mutable && as_sum(&base.content.hash).is_none();
+                Phase::Hashing(base, is_older.then(|| Hasher::new(false)))
+            }
+            None => Self::comparing(base, size),
+        });
         Self {
             source,
             file: Known::before_reading(found),
             size,
-            base: base.filter(|base| (1..=size).contains(&base.size)),
+            phase,
             id: 0,
             done: 0,
-            hash: Context::new(&SHA256),
+            hash: Hasher::new(is_mutable),
             time_comparing: Duration::ZERO,
         }
     }
 
-    /// Compares or sends about one chunk. Returns false when the upload is complete.
+    fn comparing(base: Base, size: i64) -> Phase {
+        match size.min(base.content.size) {
+            floor if base.may_patch && floor > 2 * BLOCK => Phase::Comparing(Patch::new(base.content, floor)),
+            _ => Phase::Sending,
+        }
+    }
+
+    /// Compares or sends a part. Returns false when the upload is complete; the writer's next publication has to include it then.
     pub(crate) fn step(&mut self, writer: &mut Writer) -> Attempt<bool> {
-        if let Some(base) = self.base {
-            let began = Instant::now();
-            let has_more = !self.read(base.size)?.is_empty() && self.done < base.size;
-            self.time_comparing += began.elapsed();
-            if has_more {
-                return Ok(true);
-            }
-            self.base = None;
-            // The next chunk follows in this step, before another upload can continue the same content.
-            if digest(&self.hash) == base.hash && (self.size == base.size || writer.ends_at(base.id, base.size)?) {
-                self.id = base.id;
-            } else {
-                self.source.rewind()?;
-                (self.done, self.hash) = (0, Context::new(&SHA256));
+        let began = Instant::now();
+        let has_more = match std::mem::replace(&mut self.phase, Phase::Sending) {
+            Phase::Hashing(base, older) => self.hash_beginning(writer, base, older),
+            Phase::Comparing(patch) => self.compare(writer, patch),
+            Phase::Sending => return self.send(writer),
+        };
+        self.time_comparing += began.elapsed();
+        has_more
+    }
+
+    fn hash_beginning(&mut self, writer: &mut Writer, base: Base, mut older: Option<Hasher>) -> Attempt<bool> {
+        let (stored, data) = (base.content, self.read(base.content.size, CHUNK)?);
+        older.iter_mut().for_each(|hash| hash.update(&data));
+        let has_more = !data.is_empty() && self.done < stored.size;
+        let is_equal = self.done == stored.size && older.as_ref().unwrap_or(&self.hash).result() == stored.hash;
+        if has_more || (is_equal && self.size == stored.size) {
+            self.phase = Phase::Hashing(base, older);
+            return Ok(has_more);
+        }
+        if is_equal && base.may_append && writer.ends_at(stored.id, stored.size)? {
+            self.id = stored.id;
+            // In this step, before another upload can continue the same content.
+            return self.send(writer);
+        }
+        self.restart(Self::comparing(base, self.size), writer)
+    }
+
+    fn compare(&mut self, writer: &mut Writer, mut patch: Patch) -> Attempt<bool> {
+        let (start, data) = (self.done, self.read(self.size, COMPARED)?);
+        let stored = writer.read(patch.base.id, start..self.done.min(patch.floor))?;
+        let is_complete = start + stored.len() as i64 >= self.done.min(patch.floor);
+        let mut stored = stored.chunks(BLOCK as usize);
+        for (block, number) in data.chunks(BLOCK as usize).zip(0..) {
+            if stored.next() != Some(block) {
+                patch.add(start + number * BLOCK, block);
             }
         }
-        let (start, data) = (self.done, self.read(self.size)?);
+        // A new content needs no memory and no large transaction.
+        if data.is_empty() || !is_complete || patch.bytes > writer.room_for_patch().min(self.size as usize / 2) {
+            return self.restart(Phase::Sending, writer);
+        }
+        if self.done < self.size {
+            self.phase = Phase::Comparing(patch);
+            return Ok(true);
+        }
+        self.id = patch.base.id;
+        patch.result = self.result().entry.content;
+        writer.add_patch(patch);
+        Ok(false)
+    }
+
+    fn restart(&mut self, phase: Phase, writer: &Writer) -> Attempt<bool> {
+        self.source.rewind()?;
+        (self.phase, self.done, self.hash) = (phase, 0, Hasher::new(writer.state.is_mutable));
+        Ok(true)
+    }
+
+    fn send(&mut self, writer: &mut Writer) -> Attempt<bool> {
+        let (start, data) = (self.done, self.read(self.size, CHUNK)?);
         if data.is_empty() {
             return Ok(false);
         }
@@ -74,8 +173,8 @@ impl Upload {
         Ok(self.done < self.size)
     }
 
-    fn read(&mut self, end: i64) -> Attempt<Vec<u8>> {
-        let length = CHUNK.min((end - self.done) as usize);
+    fn read(&mut self, end: i64, most: usize) -> Attempt<Vec<u8>> {
+        let length = most.min((end - self.done) as usize);
         let mut data = Vec::with_capacity(length);
         (&mut self.source).take(length as u64).read_to_end(&mut data)?;
         self.hash.update(&data);
@@ -86,11 +185,15 @@ impl Upload {
     /// Describes the file as far as it has been sent.
     pub(crate) fn result(&self) -> Known {
         let mut known = self.file;
-        known.entry.content = self.base.unwrap_or_else(|| Content {
-            id: self.id,
-            size: self.done,
-            hash: digest(&self.hash),
-        });
+        known.entry.content = match &self.phase {
+            Phase::Hashing(base, _) => base.content,
+            Phase::Comparing(patch) => patch.base,
+            Phase::Sending => Content {
+                id: self.id,
+                size: self.done,
+                hash: self.hash.result(),
+            },
+        };
         known
     }
 }

@@ -77,7 +77,7 @@ impl Watcher {
                 if !std::mem::replace(&mut self.has_warned, true) {
                     log::warn!(
                         "--files cannot watch all directories, so each commit waits for a scan of the others. What to do: \
-                         raise fs.inotify.max_user_watches, or add --mount"
+                         raise fs.inotify.max_user_watches"
                     );
                 }
                 self.unwatched.insert(path.to_owned());

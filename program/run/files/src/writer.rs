@@ -1,5 +1,7 @@
 //! Writes the database in small transactions, each of which succeeds only directly after the previous one.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -10,11 +12,17 @@ use dqlitepy::{Connection as Session, OptionalExtension, Value, params};
 use dqlitepy_base::failure::{Cause, Failure, Result};
 use dqlitepy_folder::{Host, fence};
 
+use crate::chunks;
 use crate::entry::{Entry, now};
 use crate::gate::Gate;
+use crate::hash::is_zero;
+use crate::patch::{CHUNK, Patch};
 use crate::store::{self, COLUMNS, DISCARD_UNPUBLISHED, Position, State};
 
-pub(crate) const CHUNK: usize = 64 << 10;
+/// The patches of a round are in memory, and in one transaction.
+const MOST_PATCHED: usize = 8 << 20;
+/// How many rows a call of `collect` frees.
+const COLLECTED: usize = 64;
 const LARGEST_BATCH: usize = 1 << 20;
 /// Other commits queue behind a batch, so its size follows the speed of the network.
 const BATCH_TIME: Duration = Duration::from_millis(300);
@@ -31,7 +39,11 @@ pub(crate) struct Writer {
     /// The state after the last transaction.
     pub(crate) state: State,
     last_content: i64,
-    chunks: Vec<[Value; 3]>,
+    chunks: Vec<Vec<Value>>,
+    /// By their contents. Readers would see them at once, so they wait for the transaction that publishes.
+    pub(crate) patches: BTreeMap<i64, Patch>,
+    /// The rows that were added since `keep_pace` last freed as many.
+    debt: usize,
     entries: Vec<Vec<Value>>,
     bytes: usize,
     batch: usize,
@@ -68,6 +80,8 @@ impl Writer {
             state,
             last_content: state.claims << 36,
             chunks: Vec::new(),
+            patches: BTreeMap::new(),
+            debt: 0,
             entries: Vec::new(),
             bytes: 0,
             batch: CHUNK,
@@ -83,10 +97,10 @@ impl Writer {
 
     /// Returns whether a content has exactly this size. Another path, or an abandoned upload, may have continued it.
     pub(crate) fn ends_at(&mut self, content: i64, size: i64) -> Result<bool> {
-        if self.chunks.iter().any(|[id, ..]| *id == Value::Integer(content)) {
-            self.flush(false)?;
-        }
-        let sql = "SELECT start + length(data) FROM chunks WHERE content = ? ORDER BY start DESC LIMIT 1";
+        self.flush_content(content)?;
+        let zeros = chunks::zeros(self.state.is_mutable);
+        let sql =
+            &format!("SELECT start + length(data) + {zeros} FROM chunks WHERE content = ? ORDER BY start DESC LIMIT 1");
         Ok(self
             .session
             .query_row(sql, params![content], |row| row.get::<_, i64>(0))
@@ -94,11 +108,48 @@ impl Writer {
             == Some(size))
     }
 
-    pub(crate) fn add_chunk(&mut self, content: i64, start: i64, data: Vec<u8>) -> Result<()> {
+    /// Returns up to a megabyte of a content, without its pending patch.
+    pub(crate) fn read(&mut self, content: i64, part: Range<i64>) -> Result<Vec<u8>> {
+        self.flush_content(content)?;
+        let mut bytes = Vec::new();
+        for mut chunk in chunks::read(&self.session, self.state.is_mutable, content, part.clone())? {
+            bytes.append(&mut chunk.data);
+            bytes.resize((chunk.range.end - part.start) as usize, 0);
+        }
+        Ok(bytes)
+    }
+
+    fn flush_content(&mut self, content: i64) -> Result<()> {
+        let is_pending = self.chunks.iter().any(|row| row[0] == Value::Integer(content));
+        if is_pending { self.flush(false) } else { Ok(()) }
+    }
+
+    /// The rows that are written now have a version above the head of each reader.
+    fn version(&self) -> i64 {
+        self.state.position.head + 1
+    }
+
+    /// Adds a row beyond the published size of a content.
+    pub(crate) fn add_chunk(&mut self, content: i64, start: i64, mut data: Vec<u8>) -> Result<()> {
+        let is_hole = self.state.is_mutable && is_zero(&data);
+        let zeros = if is_hole { std::mem::take(&mut data).len() } else { 0 };
         self.make_room(data.len())?;
-        self.chunks
-            .push([Value::Integer(content), Value::Integer(start), Value::Blob(data)]);
+        let mut row = vec![Value::Integer(content), Value::Integer(start), Value::Blob(data)];
+        if self.state.is_mutable {
+            row.extend([zeros as i64, self.version()].map(Value::Integer));
+        }
+        self.chunks.push(row);
+        self.debt += 1;
         Ok(())
+    }
+
+    pub(crate) fn add_patch(&mut self, patch: Patch) {
+        self.debt += patch.runs.len();
+        self.patches.insert(patch.result.id, patch);
+    }
+
+    pub(crate) fn room_for_patch(&self) -> usize {
+        MOST_PATCHED.saturating_sub(self.patches.values().map(|patch| patch.bytes).sum())
     }
 
     pub(crate) fn add_entry(&mut self, path: &Path, entry: &Entry, is_deleted: bool) -> Result<()> {
@@ -133,23 +184,36 @@ impl Writer {
 
     /// Forgets what was added since the last publication.
     pub(crate) fn discard(&mut self) {
+        self.patches.clear();
         (self.chunks, self.entries, self.bytes, self.has_leftovers) = (Vec::new(), Vec::new(), 0, true);
     }
 
     fn flush(&mut self, publishes: bool) -> Result<()> {
         let (chunks, entries) = (std::mem::take(&mut self.chunks), std::mem::take(&mut self.entries));
         self.bytes = 0;
+        let patches = if publishes {
+            std::mem::take(&mut self.patches)
+        } else {
+            BTreeMap::new()
+        };
+        let version = self.version();
+        let add = if self.state.is_mutable {
+            chunks::INSERT
+        } else {
+            "INSERT INTO chunks VALUES (?, ?, ?)"
+        };
         let insert = format!(
             "INSERT INTO entries({COLUMNS}, created, deleted) VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, \
              coalesce((SELECT created FROM entries WHERE path = ?1 AND deleted IS NULL), ?10), CASE WHEN ?11 THEN ?10 END)"
         );
         self.write(&|session| {
             if !chunks.is_empty() {
-                session.execute_many("INSERT INTO chunks VALUES (?, ?, ?)", &chunks)?;
+                session.execute_many(add, &chunks)?;
             }
             if !entries.is_empty() {
                 session.execute_many(&insert, &entries)?;
             }
+            chunks::apply(session, patches.values(), version)?;
             if publishes { store::publish(session) } else { Ok(()) }
         })
     }
@@ -176,6 +240,14 @@ impl Writer {
         })
     }
 
+    /// Frees up to twice as many rows as were added, so that a busy program cannot outrun `collect`.
+    pub(crate) fn keep_pace(&mut self, except: Option<i64>) {
+        if self.debt >= COLLECTED {
+            let mut calls = 0..2 * std::mem::take(&mut self.debt) / COLLECTED;
+            while calls.next().is_some() && self.collect(except).unwrap_or(false) {}
+        }
+    }
+
     /// Frees some chunks that no entry needs, except those of a running upload. Returns false if there were none.
     pub(crate) fn collect(&mut self, except: Option<i64>) -> Result<bool> {
         let some = "SELECT content FROM unused WHERE content IS NOT ? ORDER BY content LIMIT 64";
@@ -188,7 +260,9 @@ impl Writer {
             return Ok(false);
         }
         let statements = [
-            format!("DELETE FROM chunks WHERE rowid IN (SELECT rowid FROM chunks WHERE content IN ({some}) LIMIT 64)"),
+            format!(
+                "DELETE FROM chunks WHERE rowid IN (SELECT rowid FROM chunks WHERE content IN ({some}) LIMIT {COLLECTED})"
+            ),
             format!(
                 "DELETE FROM unused WHERE content IN ({some}) AND NOT EXISTS (SELECT 1 FROM chunks WHERE content = unused.content)"
             ),
@@ -226,6 +300,7 @@ impl Writer {
             match written.map_err(Failure::from) {
                 Ok(state) if state.stamp == next => {
                     (self.state, self.has_leftovers) = (state, false);
+                    self.gate.order.update(|turns| turns.set_stuck(false));
                     return Ok(());
                 }
                 Ok(_) => {
@@ -234,6 +309,7 @@ impl Writer {
                 }
                 Err(error) if !error.is_transient() => return Err(error),
                 Err(error) if began.elapsed() > PATIENCE => {
+                    self.gate.order.update(|turns| turns.set_stuck(true));
                     self.gate
                         .answer(self.gate.ticket().0, Some(format!("files cannot be stored: {error}")));
                 }

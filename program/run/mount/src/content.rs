@@ -4,6 +4,7 @@ use std::fs::{File, Permissions};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 
+use dqlitepy_files::Edit;
 use dqlitepy_folder::protocol::{Message, SQLITE_HEADER, journal_database};
 use rustix::fs::FallocateFlags;
 
@@ -67,13 +68,27 @@ impl Tree {
                         .context
                         .refuse(&self.covered_node(open.node).unwrap_or_default(), text);
                 }
-                self.modify(open, thread, |file| match flags & libc::O_APPEND {
+                // The file may be imported as soon as it is complete.
+                if at == 0
+                    && bytes.starts_with(SQLITE_HEADER)
+                    && self.connection(open.node).is_none()
+                    && self.covered_node(open.node).is_some()
+                {
+                    self.await_cut()?;
+                }
+                let length = bytes.len() as u64;
+                let edit = if flags & libc::O_APPEND == 0 {
+                    Edit::Write { at, length }
+                } else {
+                    Edit::Append(length)
+                };
+                self.modify(open, thread, edit, |file| match flags & libc::O_APPEND {
                     0 => file.write_all_at(bytes, at),
                     _ => beneath::append(file, bytes),
                 })?;
                 // The kernel asks for this sync only after a write through its cache.
                 if open.twin.is_some() && flags & libc::O_DSYNC != 0 {
-                    open.file.sync_all()?;
+                    self.make_durable(open.node, &open.file, false)?;
                 }
                 Ok(())
             }
@@ -83,7 +98,13 @@ impl Tree {
         }
     }
 
-    fn modify(&self, open: &OpenFile, thread: u32, change: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
+    fn modify(
+        &self,
+        open: &OpenFile,
+        thread: u32,
+        edit: Edit,
+        change: impl FnOnce(&File) -> io::Result<()>,
+    ) -> io::Result<()> {
         if let Some(connection) = self.connection(open.node) {
             return connection.access(|view| view.write());
         }
@@ -101,7 +122,8 @@ impl Tree {
             );
         }
         self.drop_twins_cache(open);
-        let changed = change(target(open, &writing)?);
+        let file = target(open, &writing)?;
+        let changed = self.edit(open.node, file, edit, || change(file));
         self.drop_twins_cache(open);
         changed
     }
@@ -114,7 +136,8 @@ impl Tree {
         let handle = handle.map(|handle| self.handle(handle)).transpose()?;
         let Some(open) = handle.as_deref().and_then(Handle::file) else {
             self.refuse_alias(id)?;
-            return beneath::reopen(&*self.changeable(id)?, libc::O_WRONLY)?.set_len(size);
+            let file = beneath::reopen(&*self.changeable(id)?, libc::O_WRONLY)?;
+            return self.edit(id, &file, Edit::Resize(size), || file.set_len(size));
         };
         // .NET copies over a file in this way.
         if size == 0
@@ -125,13 +148,20 @@ impl Tree {
             open.writing.lock().replacement = Some(replacement);
             self.nodes.lock().get(id)?.connection = None;
         }
-        self.modify(open, thread, |file| file.set_len(size))
+        self.modify(open, thread, Edit::Resize(size), |file| file.set_len(size))
     }
 
     pub(crate) fn allocate(&self, handle: u64, at: u64, length: u64, mode: i32, thread: u32) -> io::Result<()> {
         let mode = FallocateFlags::from_bits_retain(mode.cast_unsigned());
+        let edit = if FallocateFlags::KEEP_SIZE.contains(mode) {
+            Edit::Attributes
+        } else {
+            Edit::Write { at, length }
+        };
         match self.handle(handle)?.file() {
-            Some(open) => self.modify(open, thread, |file| Ok(rustix::fs::fallocate(file, mode, at, length)?)),
+            Some(open) => self.modify(open, thread, edit, |file| {
+                Ok(rustix::fs::fallocate(file, mode, at, length)?)
+            }),
             None => Ok(()),
         }
     }
@@ -139,11 +169,10 @@ impl Tree {
     pub(crate) fn sync(&self, id: u64, handle: u64, only_data: bool) -> io::Result<()> {
         match &*self.handle(handle)? {
             Handle::File(open) if self.connection(id).is_some() || open.writing.lock().replacement.is_some() => Ok(()),
-            Handle::File(open) if only_data => open.file.sync_data(),
-            Handle::File(open) => open.file.sync_all(),
+            Handle::File(open) => self.make_durable(id, &open.file, only_data),
             Handle::Wal(connection) => connection.access(|view| view.sync_wal()),
             Handle::Index(_) => Ok(()),
-            Handle::Directory(_) => beneath::reopen(&*self.locate(id)?, libc::O_RDONLY)?.sync_all(),
+            Handle::Directory(_) => self.make_durable(id, &beneath::reopen(&*self.locate(id)?, libc::O_RDONLY)?, false),
         }
     }
 
@@ -193,6 +222,7 @@ impl Tree {
         // The watchers beneath learn of the close now, before the program's next commit.
         let path = self.path(open.node).unwrap_or_default();
         if beneath::reopen(&open.file, libc::O_WRONLY).is_err()
+            && let Ok(_turn) = self.turn(false)
             && open
                 .file
                 .set_permissions(Permissions::from_mode(found.mode() | libc::S_IWUSR))

@@ -8,6 +8,9 @@ pub trait Host: Send + Sync {
     /// Waits until the ordinary files that were closed are replicated. An error fails the commit.
     fn before_commit(&self) -> Result<(), String>;
 
+    /// Returns who takes the changes of ordinary files, if those are replicated.
+    fn recorder(&self) -> Option<&dqlitepy_files::Recorder>;
+
     /// The file system has ended, for example because somebody has unmounted it.
     fn unmounted(&self);
 }

@@ -10,6 +10,7 @@
 //! | `content`, `locking` | read, write and close files; lock them |
 //! | `opening`, `names` | open files; create, rename and remove them |
 //! | `attributes`, `lookup` | change attributes; choose the inode for a name, and describe it |
+//! | `ordering` | tells `run --files` of each change |
 //! | `tree` | the state of the file system |
 //! | `locks`, `handle`, `nodes` | the locks of programs; open files; inodes |
 //! | `connection` | one view, with its process and the kernel's caches |
@@ -33,6 +34,7 @@ mod mounting;
 mod names;
 mod nodes;
 mod opening;
+mod ordering;
 mod processes;
 mod replica;
 mod requests;

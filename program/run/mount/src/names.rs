@@ -29,6 +29,7 @@ fn may_hold_data(found: &Metadata) -> bool {
 
 impl Tree {
     pub(crate) fn make(&self, place: &Place, birth: Birth, kind: &Kind<'_>) -> io::Result<Description> {
+        let _turn = self.turn(true)?;
         let (directory, name) = (self.changeable(place.parent)?, &place.name);
         let file = birth.create(&directory, |mode| {
             let mode = Mode::from_raw_mode(mode);
@@ -71,11 +72,13 @@ impl Tree {
     pub(crate) fn link(&self, id: u64, place: &Place) -> io::Result<Description> {
         self.refuse_alias(id)?;
         let (file, directory) = (self.changeable(id)?, self.changeable(place.parent)?);
+        let _turn = self.turn(true)?;
         rustix::fs::linkat(CWD, path_of(&file), &*directory, &place.name, AtFlags::SYMLINK_FOLLOW)?;
         self.enter(place, &file.metadata()?)
     }
 
     pub(crate) fn remove_directory(&self, place: &Place) -> io::Result<()> {
+        let _turn = self.turn(false)?;
         rustix::fs::unlinkat(&*self.changeable(place.parent)?, &place.name, AtFlags::REMOVEDIR)?;
         self.announce_directory(place, false);
         Ok(())
@@ -87,6 +90,11 @@ impl Tree {
             return fail(libc::ENOENT);
         }
         let (directory, (file, found)) = (self.changeable(place.parent)?, self.examine(place)?);
+        if self.is_database(&self.path_at(place)?) {
+            // A removal must work on a full disk too.
+            let _ = self.await_cut();
+        }
+        let _turn = self.turn(false)?;
         let call = || {
             let _moving = self.moving.write();
             rustix::fs::unlinkat(&*directory, &place.name, AtFlags::empty())?;
@@ -129,6 +137,11 @@ impl Tree {
         let ends: Vec<&Metadata> = std::iter::once(&found)
             .chain(replaced.as_ref().map(|it| &it.1))
             .collect();
+        if paths.iter().any(|path| self.is_database(path)) {
+            self.await_cut()?;
+        }
+        let _alone = found.is_dir().then(|| self.one_directory_at_a_time());
+        let _turn = self.turn(true)?;
         let call = |flags: RenameFlags| {
             let _moving = self.moving.write();
             renameat_with(&*source, &from.name, &*target, &to.name, flags)?;

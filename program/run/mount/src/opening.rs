@@ -9,6 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dqlitepy_files::Edit;
 use dqlitepy_folder::protocol::{self, Message, PLACEHOLDER_SIZE, Purpose, REPLACEMENT_PREFIX};
 use fuser::FopenFlags;
 use libc::{O_ACCMODE, O_EXCL, O_RDONLY, O_RDWR, O_TRUNC, O_WRONLY};
@@ -135,7 +136,9 @@ impl Tree {
                     return fail(libc::ESTALE);
                 }
             }
-            let file = if is_plain {
+            let file = if is_plain && flags & O_TRUNC != 0 {
+                self.edit(id, &file, Edit::Resize(0), || beneath::reopen(&file, flags))
+            } else if is_plain {
                 beneath::reopen(&file, flags)
             } else {
                 file.try_clone()
@@ -215,6 +218,9 @@ impl Tree {
         thread: u32,
         is_sqlite: bool,
     ) -> io::Result<Option<Arc<Connection>>> {
+        if is_sqlite && !self.context.folder.knows(path) {
+            self.await_cut()?;
+        }
         let database = match is_sqlite {
             true => self.socket.open(path)?.map(|[name, fences]| (name, Some(fences))),
             false => self.context.folder.database(path)?.map(|name| (name, None)),
@@ -316,6 +322,7 @@ impl Tree {
             return self.context.refuse(&database, text);
         }
         let directory = self.locate(place.parent)?;
+        let _turn = self.turn(true)?;
         let made = birth.create(&directory, |mode| {
             let flags = beneath::passed_flags(flags) | OFlags::CREATE | OFlags::EXCL;
             Ok(rustix::fs::openat(&*directory, &place.name, flags, Mode::from_raw_mode(mode))?.into())

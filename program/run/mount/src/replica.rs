@@ -23,7 +23,7 @@ const RELOCK_WAIT: Duration = Duration::from_secs(5);
 
 pub(crate) struct Cluster {
     node: Arc<Node>,
-    host: Arc<dyn Host>,
+    pub(crate) host: Arc<dyn Host>,
     pub(crate) directory: PathBuf,
     databases: Mutex<HashMap<String, Arc<Shared>>>,
 }

@@ -207,7 +207,8 @@ impl Filesystem for Requests {
         self.answer("setattr", reply, move |tree| {
             unprivilege(tree, node, drops)?;
             size.map_or(Ok(()), |size| tree.truncate(node.0, handle.map(|it| it.0), size, thread))?;
-            tree.change(node.0, Changes { mode, user, group, times: [accessed, modified.filter(|_| size.is_none())] })?;
+            let changes = Changes { mode, user, group, times: [accessed, modified.filter(|_| size.is_none())] };
+            tree.edit_attributes(node.0, || tree.change(node.0, changes))?;
             tree.describe(node.0)
         });
     }
@@ -345,7 +346,7 @@ impl Filesystem for Requests {
 
     fn setxattr(&self, _: &Request, node: INodeNo, name: &OsStr, value: &[u8], flags: i32, _: u32, reply: ReplyEmpty) {
         let (name, value) = (name.to_owned(), value.to_vec());
-        self.answer("xattr", reply, move |tree| tree.set_extended(node.0, &name, Some((&value, flags))));
+        self.answer("xattr", reply, move |tree| tree.edit_attributes(node.0, || tree.set_extended(node.0, &name, Some((&value, flags)))));
     }
 
     fn removexattr(&self, _: &Request, node: INodeNo, name: &OsStr, reply: ReplyEmpty) {

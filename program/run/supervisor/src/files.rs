@@ -11,6 +11,7 @@ use dqlitepy_folder::{Databases, Host, Rule, Served, Waiting};
 use dqlitepy_serve::{Server, ServerOptions, StorageMode};
 
 use super::companion::Companion;
+use super::member::Member;
 use super::options::Run;
 
 /// The variables that may name a file with a secret of the node.
@@ -84,6 +85,7 @@ pub(super) fn start(
     folder: &Served,
     selection: Selection,
     listed: &[String],
+    member: Member,
 ) -> Result<Option<Arc<Files>>> {
     if options.files.is_empty() {
         // Opening a database adds it to the cluster's list, so a plain `run` avoids that.
@@ -122,6 +124,7 @@ pub(super) fn start(
         selection,
         folder.databases(),
         &first_start,
+        Box::new(move || member.member_without_ordered_files()),
     )?);
     folder.set_barrier(files.barrier());
     let measured = Arc::downgrade(&files);
@@ -177,7 +180,7 @@ impl Companion for Files {
     }
 
     fn after_end(&self, has_lease: bool) -> Result<()> {
-        let finished = if has_lease { self.finish() } else { Ok(()) };
+        let finished = if has_lease { self.finish() } else { self.abandon() };
         self.wait()?;
         finished.map_err(Failure::new)
     }

@@ -160,14 +160,14 @@ fn host(
         return Ok(None);
     }
     let reporter = Reporter::new(&server.service, supervisor.waker());
-    let files = files::start(reporter, server, options, &folder, selection, &listed);
+    let files = files::start(reporter, server, options, &folder, selection, &listed, member.clone());
     if server.service.is_stopping() {
         return Ok(None);
     }
     let files = files?;
     let mounted = options
         .mount
-        .then(|| Mounted::start(server, options, &folder, supervisor.waker()))
+        .then(|| Mounted::start(server, options, &folder, files.as_deref(), supervisor.waker()))
         .transpose()?;
     let mut companions: Vec<&dyn Companion> = Vec::new();
     companions.extend(files.as_deref().map(|files| files as &dyn Companion));

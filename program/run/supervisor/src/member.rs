@@ -75,6 +75,17 @@ impl Member {
         Ok(addresses.find(|address| client.status(address).is_ok_and(|status| status["leases"] != true)))
     }
 
+    /// Returns the address of a member that does not answer, or does not know the files' format 2.
+    pub(super) fn member_without_ordered_files(&self) -> Result<Option<String>> {
+        let client = self.client(PATIENCE)?;
+        let mut addresses = client.members()?.into_iter().map(|member| member.address);
+        Ok(addresses.find(|address| {
+            !client
+                .status(address)
+                .is_ok_and(|status| status["ordered_files"] == true)
+        }))
+    }
+
     /// Frees the write locks that a frozen former instance has kept since before the grant. Returns whether there were any.
     pub(super) fn end_former_writers(&self, granted: Instant) -> Result<bool> {
         let (client, age) = (self.client(2 * PATIENCE)?, granted.elapsed());

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use dqlitepy_base::failure::{Failure, Result, file_failed};
 use dqlitepy_base::terminal::rename_in_log;
 use dqlitepy_cluster::leases::fence_of;
+use dqlitepy_files::{Files, Recorder};
 use dqlitepy_folder::{Barrier, Rule, Served};
 use dqlitepy_mount::{Host, Mount};
 use dqlitepy_serve::Server;
@@ -89,6 +90,7 @@ struct Owner {
     one_instance: bool,
     directory: PathBuf,
     barrier: Option<Arc<dyn Barrier>>,
+    recorder: Option<Recorder>,
     is_waiting: AtomicBool,
     has_ended: AtomicBool,
     wake: Box<dyn Fn() + Send + Sync>,
@@ -121,6 +123,10 @@ impl Host for Owner {
         self.barrier.as_ref().map_or(Ok(()), |barrier| barrier.wait())
     }
 
+    fn recorder(&self) -> Option<&Recorder> {
+        self.recorder.as_ref()
+    }
+
     fn unmounted(&self) {
         self.has_ended.store(true, Ordering::Release);
         (self.wake)();
@@ -132,12 +138,14 @@ impl Mounted {
         server: &Server<'_>,
         options: &Run,
         folder: &Served,
+        files: Option<&Files>,
         wake: impl Fn() + Send + Sync + 'static,
     ) -> Result<Self> {
         let owner = Arc::new(Owner {
             one_instance: options.instance.one_instance,
             directory: folder.record.directory.clone(),
             barrier: folder.barrier(),
+            recorder: files.map(|files| files.recorder.clone()),
             is_waiting: AtomicBool::new(options.instance.one_instance),
             has_ended: AtomicBool::new(false),
             wake: Box::new(wake),

@@ -1,0 +1,78 @@
+//! Tells `run --files` of each change, so that it stores only moments that existed (docs/internals/files.md).
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use dqlitepy_files::{Edit, Recorder, Turn};
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::beneath::{announced_size, fail};
+use crate::tree::Tree;
+
+impl Tree {
+    fn recorder(&self) -> Option<&Recorder> {
+        self.context.cluster.host.recorder()
+    }
+
+    /// Keeps cuts away while names change. It has to precede the folder's lock, which a cut needs too.
+    pub(crate) fn turn(&self, adds: bool) -> io::Result<Option<Turn<'_>>> {
+        self.recorder().map(|recorder| recorder.turn(adds)).transpose()
+    }
+
+    /// Precedes the turn of a directory's rename. That may wait for a cut, so no other one may wait for it with a turn.
+    pub(crate) fn one_directory_at_a_time(&self) -> Option<MutexGuard<'static, ()>> {
+        static RENAMING: Mutex<()> = Mutex::new(());
+        self.recorder().map(|_| RENAMING.lock())
+    }
+
+    /// Makes `call`, which edits the file of an inode.
+    pub(crate) fn edit<T>(
+        &self,
+        id: u64,
+        file: &File,
+        edit: Edit,
+        call: impl FnOnce() -> io::Result<T>,
+    ) -> io::Result<T> {
+        match self.recorder() {
+            Some(recorder) => recorder.edit(file, self.path(id).ok().as_deref(), edit, call),
+            None => call(),
+        }
+    }
+
+    pub(crate) fn edit_attributes(&self, id: u64, call: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        match self.recorder().and_then(|_| self.locate(id).ok()) {
+            Some(file) => self.edit(id, &file, Edit::Attributes, call),
+            None => call(),
+        }
+    }
+
+    /// Waits until a majority has all earlier changes, if the files are ordered. The log already says why they cannot be stored.
+    pub(crate) fn await_cut(&self) -> io::Result<()> {
+        match self.recorder().is_some_and(Recorder::is_on) {
+            true => self.context.cluster.host.before_commit().or_else(|_| fail(libc::EIO)),
+            false => Ok(()),
+        }
+    }
+
+    pub(crate) fn is_database(&self, path: &Path) -> bool {
+        path.to_str().is_some_and(|path| self.context.folder.knows(path))
+    }
+
+    /// Syncs an ordinary file or a directory: to a majority if it is ordered, and to the disk if something of it may stay local.
+    pub(crate) fn make_durable(&self, id: u64, file: &File, only_data: bool) -> io::Result<()> {
+        let (path, found) = (self.path(id).unwrap_or_default(), file.metadata()?);
+        let has_other_names = found.is_file() && found.nlink() > 1;
+        if let Some(recorder) = self
+            .recorder()
+            .filter(|it| it.is_on() && (has_other_names || !it.excludes(&path)))
+        {
+            self.await_cut()?;
+            if recorder.selects(&path) && found.is_file() && announced_size(file).is_none() {
+                return Ok(());
+            }
+        }
+        if only_data { file.sync_data() } else { file.sync_all() }
+    }
+}

@@ -1,0 +1,154 @@
+"""`run --files`: what changes cost, what a sync does, and with which folder a host continues."""
+
+import ctypes
+import os
+import shutil
+import subprocess
+import sys
+
+import pytest
+from support import PROGRAM, ROOT, wait_until
+
+from .file_hosts import ANNOUNCED, active, after_boot, script, set_aside, start, stored, stored_paths, switch, tree, wait_for_tree
+from .hosts import execute, need
+
+both_ways = pytest.mark.parametrize("way", [(), ("--mount",)], ids=["watched", "mounted"])
+IN_ACCESS = 1
+MOUNTED = ("--one-instance", "--mount", "--lease", "6s", "--files", "*")
+
+
+def kill(host):
+    host.kill()
+    execute("fusermount3", "-uzq", host.folder, check=False)
+
+
+def start_pair(hosts, *options):
+    cluster = hosts(2)
+    first = active(*[host.ready() for host in [start(host, *options) for host in cluster.nodes]])
+    return first, cluster[3 - first.number]
+
+
+@both_ways
+def test_a_changed_file_is_patched_in_the_database_and_on_a_waiting_host(hosts, way):
+    first, other = start_pair(hosts, *way)
+    script(first, "Path('a').write_bytes(os.urandom(2_000_000)); os.link('a', 'b'); commit()")
+    wait_for_tree(other, tree(first.folder))
+    with open(other.folder / "a") as copy:
+        for change in [
+            "os.pwrite(a, b'12345678', 65532)",
+            "os.ftruncate(a, 1_900_001); os.ftruncate(a, 1_950_000)",
+            "os.pwrite(a, b'head', 0); os.pwrite(a, b'tail', 2_000_000)",
+            "os.pwrite(a, b'in a hole', 1_970_000)",
+        ]:
+            (head,) = stored(first, "SELECT head FROM state")
+            script(first, f"a = os.open('a', os.O_WRONLY); {change}; os.close(a); commit()")
+            assert float(*stored(first, f"SELECT total(length(data)) FROM chunks WHERE version > {head}")) < 140_000
+            wait_for_tree(other, tree(first.folder))
+            assert os.path.samestat(os.fstat(copy.fileno()), (other.folder / "a").stat()), change
+    assert not set_aside(other)
+
+
+@pytest.mark.long
+@both_ways
+def test_freeing_keeps_up_with_writing(host, way):
+    code = "for n in range(40): Path('a').write_bytes(os.urandom(1 << 20)); commit()"
+    script(active(start(host, *way)), code)
+    assert int(*stored(host, "PRAGMA page_count")) * 4096 < 10 << 20
+
+
+@pytest.mark.long
+def test_a_restore_brings_back_no_name_whose_bytes_were_overwritten(hosts, tmp_path):
+    host, store = hosts(1)[1], tmp_path / "store"
+    script(active(start(host, "--mount")), "for name in 'ab': Path(name).write_text('old')\ncommit()")
+    execute(PROGRAM, "backup", host.dir, store)
+    host.attach("sh", "-ec", "mv a c; mv b d; printf n 1<> c; printf er >> d; sync .")
+    execute(PROGRAM, "backup", host.dir, store, "--database", "dqlitepy-files")
+    rebuilt = active(start(hosts(1)[1], "--mount", "--restore-from", store))
+    assert {name: (rebuilt.folder / name).read_text() for name in tree(rebuilt.folder)} == {"b": "old", "c": "nld", "d": "older"}
+
+
+@pytest.mark.long
+def test_the_costs_meet_their_targets():
+    need("ss")
+    subprocess.run([sys.executable, ROOT / "benches/file_changes.py", "--program", PROGRAM], check=True, timeout=600)
+
+
+@pytest.mark.long
+@both_ways
+def test_the_last_active_host_continues_with_its_own_folder(host, way):
+    active(start(host, *way, lease="6s"))
+    script(host, "os.mkdir('todo'); os.mkdir('done'); Path('todo/job').write_text('1'); commit()")
+    index = (host.dir / "run.files").read_bytes()
+    script(host, "Path('todo/job').write_text('2'); commit()")
+    kill(host)
+    # It has not learned that its last round was stored, and the program has gone on.
+    (host.dir / "run.files").write_bytes(index)
+    (host.folder / "todo/job").rename(host.folder / "done/job")
+    expected = tree(host.folder)
+    script(active(start(host, *way)), "commit()")
+    assert tree(host.folder) == expected and stored_paths(host) == sorted(expected) and not set_aside(host)
+
+    host.stop()
+    for name in ("todo", "done"):
+        shutil.rmtree(host.folder / name)
+    assert tree(active(start(host, *way)).folder) == expected
+
+
+@pytest.mark.long
+def test_a_missing_volume_is_no_deletion(host, namespaces):
+    (volume := host.folder / "volume").mkdir()
+    execute("mount", "-t", "tmpfs", "none", volume)
+    try:
+        script(active(start(host)), "Path('volume/a').write_text('kept'); commit()")
+        host.stop()
+    finally:
+        execute("umount", "-l", volume)
+    script(active(start(host)), "commit()")
+    assert (volume / "a").read_text() == "kept"
+
+
+@pytest.mark.long
+def test_a_sync_fails_while_its_file_is_refused_and_nothing_is_lost(hosts):
+    first, other = start_pair(hosts, "--mount", "--except", "local")
+    first.attach("sh", "-ec", "seq 50000 > a; sync a")
+    stored(first, "CREATE TRIGGER refuse BEFORE INSERT ON entries BEGIN SELECT RAISE(ABORT, 'refused'); END")
+    done = first.attach("sh", "-c", "echo changed 1<> a; seq 500000 > b; sync a", check=False)
+    assert "Input/output error" in done.stderr
+    first.attach("sh", "-ec", "echo more >> a; echo 1 > local; sync local; rm local")
+    stored(first, "DROP TRIGGER refuse")
+    wait_until(lambda: first.attach("sync", "a", check=False).returncode == 0, 90, first.log)
+    wait_for_tree(other, tree(first.folder))
+
+
+@pytest.mark.long
+def test_databases_are_copied_moved_and_removed_beside_a_busy_writer(hosts):
+    first, other = start_pair(hosts, "--mount")
+    work = """
+    mkdir -p $1/old; cd $1; sqlite3 old/a.db 'CREATE TABLE t AS SELECT 7'; echo 1 > old/file; cp old/a.db old/b.db
+    mv old new; mv new/b.db new/c.db; rm new/a.db; truncate -s 1G sparse; sync sparse; rm sparse; sync ."""
+    busy = "for n in $(seq 100); do echo $n >> log; sync log; done"
+    first.attach("sh", "-ec", f"work() {{ {work}; }}; work 1 & a=$!; work 2 & b=$!; {busy}; wait $a; wait $b")
+    expected = tree(first.folder, False)
+    assert tree(switch(other).folder, False) == expected and not set_aside(other)
+    assert other.sql("1/new/c.db", "SELECT * FROM t") == ["7"] and sorted(os.listdir(other.folder / "2/new")) == ["c.db", "file"]
+
+
+@pytest.mark.long
+def test_a_boot_reads_no_resting_file(host, namespaces):
+    active(host.start(*MOUNTED, program=ANNOUNCED)).attach("sh", "-ec", "seq 30000 > resting; echo 1 > busy; sync .")
+    written = (host.folder / "busy").stat().st_ctime_ns
+
+    def flushed():
+        return int.from_bytes((host.dir / "run.files").read_bytes()[-11:-3], "little")
+
+    wait_until(lambda: flushed() > written, 120, "a checkpoint")
+    kill(host)
+    (host.folder / "busy").write_text("2\n")
+    libc = ctypes.CDLL(None)
+    with open(libc.inotify_init1(os.O_NONBLOCK), "rb", buffering=0) as events:
+        assert libc.inotify_add_watch(events.fileno(), bytes(host.folder), IN_ACCESS) > 0
+        host.spawn_command(*after_boot(host), *host.run_words(MOUNTED, ANNOUNCED))
+        active(host)
+        read = events.read(1 << 20)
+    assert b"busy" in read and b"resting" not in read
+    assert (host.folder / "busy").read_text() == "1\n" and set_aside(host) == {"busy": b"2\n"}

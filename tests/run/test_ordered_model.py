@@ -1,0 +1,269 @@
+"""Checks that `run --mount --files` stores, hands over and restores only folders that existed.
+
+Each operation runs in a plain folder, which gives the moments, and then in the mount. DQLITEPY_TEST_ORDERED="SEED ROUNDS PAUSE"
+chooses the long run; PAUSE is the seconds of rest after each round.
+"""
+
+import itertools
+import json
+import os
+import random
+import re
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+from support import PROGRAM, wait_until
+
+from .file_hosts import active, after_boot, switch
+from .hosts import execute
+from .ordered_steps import PUNCH_HOLE, Steps
+from .stored_states import StoredStates, connect, read_folder, summarize
+
+OPTIONS = ("--one-instance", "--mount", "--lease", "6s", "--files", "*", "--except", "local")
+NAMED = ("sh", "-c", "echo process $$: the instance runs; exec sleep 7200")
+FAULTS = ["switch", "host", "program", "run", "power", "waiting", "restore", "none"]
+FILES = ["a", "b", "c", "a", "b", "d/a", "e/a", "local"]
+CREATE = os.O_RDWR | os.O_CREAT
+SLOTS = range(3)
+
+
+def random_steps(chance, count):
+    yield from (("open", slot, name, CREATE) for slot, name in enumerate("abc"))
+    for _ in range(count):
+        slot, seed, (path, other) = chance.choice(SLOTS), chance.randrange(1, 1 << 30), chance.sample(FILES, 2)
+        at, length = (
+            chance.choice([chance.randrange(1, 300), 4096 * chance.randrange(1, 5), chance.randrange(1, 70_000)]) for _ in "12"
+        )
+        yield from chance.choice(
+            [
+                *[[("write", slot, at, length, seed)]] * 5,
+                *[[("sync", slot)]] * 4,
+                *[[("open", slot, path, CREATE | flag)] for flag in (0, os.O_APPEND, os.O_TRUNC)],
+                [("write", slot, 0, length, chance.choice([0, seed]))],
+                [("store", slot, at, seed)],
+                [("resize", slot, at), ("resize", slot, at + length)],
+                [("truncate", path, at)],
+                [("allocate", slot, chance.choice([0, PUNCH_HOLE]), at, length)],
+                [("open", slot, ".", os.O_RDWR | os.O_TMPFILE), ("write", slot, 0, length, seed), ("name", slot, path)],
+                [("rename", path, other)],
+                [("link", path, other)],
+                [("remove", path)],
+                [chance.choice([("chmod", path, 0o600 | seed & 0o177), ("touch", path)])],
+                [("mkdir", "d"), chance.choice([("rmdir", "e"), ("rename", "d", "e"), ("rename", "e", "d")])],
+                [("remove", "s"), ("symlink", "s", seed)],
+                [("commit", seed)],
+            ]
+        )
+
+
+def torn(before, after):
+    """The kernel may split a write at each page."""
+    changed = [path for path in after if path in before and before[path] != after[path]]
+    for end in range(4096, len(after[changed[0]][2]) if changed else 0, 4096):
+        yield after | {path: (*after[path][:2], after[path][2][:end] + before[path][2][end:]) for path in changed}
+
+
+class Model:
+    def __init__(self, cluster, seed, bug=""):
+        print("seed", seed)
+        self.cluster, self.chance, self.bug, self.count = cluster, random.Random(seed), bug, 0
+        self.plain = cluster.work / "plain"
+        for host in cluster.nodes:
+            host.start(*OPTIONS, program=NAMED)
+        self.active = active(*[host.ready() for host in cluster.nodes])
+        if len(cluster.nodes) > 1:
+            cluster.wait_for_voters()
+        self.active.sql("app.db", "CREATE TABLE t(a)")
+        # An empty folder would be filled again after a kill.
+        self.active.attach("sh", "-c", "touch anchor; sync anchor")
+
+    def shown(self):
+        version = execute("sqlite3", self.active.folder / "app.db", "PRAGMA user_version").stdout
+        return summarize(read_folder(self.active.folder)), int(version)
+
+    def plan(self, steps):
+        """Sets the moments. Returns each step's result, and the number of the moment after it."""
+        (self.active.folder / "local").unlink(missing_ok=True)
+        execute(
+            "sh", "-ec", 'rm -rf "$1"; mkdir "$1"; cp -a $(ls | grep -v app.db) "$1"', "sh", self.plain, cwd=self.active.folder
+        )
+        self.moments, plain, files, planned = [self.shown()], Steps(self.plain), read_folder(self.plain), []
+        for step in steps:
+            result, version = (0, step[1]) if step[0] == "commit" else (plain.perform(*step), self.moments[-1][1])
+            before, files = files, read_folder(self.plain)
+            self.moments += [(summarize(it), version) for it in [*(torn(before, files) if step[0] == "write" else ()), files]]
+            # The sync of an excluded file is local.
+            is_sync = step[0] == "sync" and not result and os.fstat(plain.file(step[1])).st_ino != files.get("local", (0, 0))[1]
+            planned.append((result, len(self.moments) - 1, is_sync or step[0] == "commit"))
+        for slot in SLOTS:
+            plain.close(slot)
+        return planned
+
+    def round(self, fault, steps=None):
+        """The fault strikes while the last steps run."""
+        awaited = len(steps) if steps else 50
+        steps = steps or list(random_steps(self.chance, 55))
+        print(fault, "on", self.active.label, flush=True)
+        planned, stored, promises = self.plan(steps), StoredStates(self.cluster), [(0, 0)]
+        words = [sys.executable, "-SE", Path(__file__).with_name("ordered_steps.py"), self.active.folder, self.bug]
+        with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1) as program:
+            with connect(self.cluster) as db:
+                for step, (result, moment, is_durable) in zip(steps[:awaited], planned, strict=False):
+                    print(json.dumps(step), file=program.stdin)
+                    assert program.stdout.readline() == f"{result}\n", step
+                    if is_durable:
+                        promises.append((db.execute("SELECT head FROM state").fetchone()[0], moment))
+            program.stdin.write("".join(f"{json.dumps(step)}\n" for step in steps[awaited:]))
+            if fault == "restore":
+                execute(PROGRAM, "backup", self.active.dir, self.cluster.work / "store")
+            answers = [program.stdout.readline() for _ in range(self.chance.randint(0, len(steps) - awaited))]
+            if fault in ("host", "run", "power"):
+                self.active.kill()
+            program.kill()
+            answers += program.stdout.readlines()
+        late = [it[1] for it, answer in zip(planned[awaited:], answers, strict=False) if it[2] and answer == "0\n"]
+        self.recover(fault)
+        execute("sync", self.active.folder / "anchor")
+        least = self.check_stored(stored.take(), promises, steps)
+        self.check_shown(max([least, promises[-1][1], *late]), "the successor")
+        if fault == "restore":
+            restore = (PROGRAM, "restore", self.active.dir, self.cluster.work / "store", "--yes")
+            self.restart(lambda: execute(*restore, cwd=self.cluster.work))
+            self.check_shown(promises[-1][1], "the restored folder")
+
+    def check_stored(self, states, promises, steps):
+        least = 0
+        for head, files in states:
+            possible = [number for number in range(least, len(self.moments)) if self.moments[number][0] == files]
+            assert possible, f"a stored state never existed: {files} after {self.moments[least]}, in {steps}"
+            promised = max(moment for since, moment in promises if since <= head)
+            assert possible[-1] >= promised, f"a sync has returned before its changes were stored, in {steps}"
+            least = possible[0]
+        self.count += len(states)
+        return least
+
+    def check_shown(self, least, who):
+        shown = self.shown()
+        has_existed = shown in self.moments[least:]
+        assert has_existed, f"{who} has {shown}, and not {self.moments[least]} or a later moment"
+
+        def is_equal(host):
+            try:
+                return summarize(read_folder(host.folder)) == shown[0]
+            except OSError:
+                return False
+
+        wait_until(lambda: all(map(is_equal, self.cluster.nodes)), 30, "the waiting hosts have that folder")
+
+    def restart(self, cause):
+        def starts():
+            return sum(host.log().count("the instance runs") for host in self.cluster.nodes)
+
+        before = starts()
+        cause()
+        wait_until(lambda: starts() > before, 90, "the program starts again")
+        self.active = active(*self.cluster.nodes)
+
+    def recover(self, fault):
+        former, others = self.active, [host for host in self.cluster.nodes if host is not self.active]
+        if fault == "switch":
+            self.active = switch(self.chance.choice(others))
+        elif fault == "program":
+            self.restart(lambda: os.kill(int(re.findall(r"process (\d+): the", former.log())[-1]), signal.SIGKILL))
+        elif fault == "waiting":
+            self.lose_power([self.chance.choice(others)])
+        elif fault == "power":
+            self.lose_power(self.cluster.nodes)
+        elif fault in ("host", "run"):
+            if fault == "host":
+                active(*others)
+            former.start(*OPTIONS, program=NAMED).ready()
+        self.active = active(*self.cluster.nodes)
+
+    def lose_power(self, hosts):
+        """The nodes' logs are synced, but any of the files may be damaged, and the index may lack its end."""
+        for host in hosts:
+            host.kill()
+        for host in hosts:
+            execute("fusermount3", "-uzq", host.folder, check=False)
+            for path in filter(Path.is_file, (host.folder / name for name in self.chance.sample(FILES, 3))):
+                path.write_bytes(self.chance.randbytes(path.stat().st_size))
+                if self.chance.random() < 0.4:
+                    path.rename(host.folder / "stray")
+            os.truncate(host.dir / "run.files", max(200, (host.dir / "run.files").stat().st_size - self.chance.randrange(2000)))
+        for host in hosts:
+            host.spawn_command(*after_boot(host), *host.run_words(OPTIONS, NAMED))
+        for host in hosts:
+            host.ready()
+
+
+def test_each_stored_state_has_existed(hosts):
+    model = Model(hosts(3), 1)
+    for fault in FAULTS[:2]:
+        model.round(fault)
+
+
+@pytest.mark.long
+def test_each_stored_state_has_existed_through_all_faults(hosts, namespaces):
+    seed, rounds, pause = map(int, os.environ.get("DQLITEPY_TEST_ORDERED", "2 8 0").split())
+    model = Model(hosts(3), seed)
+    for _ in range(0, rounds, len(FAULTS)):
+        for fault in model.chance.sample(FAULTS, len(FAULTS)):
+            model.round(fault)
+            time.sleep(pause)
+    print(model.count, "stored states")
+
+
+@pytest.mark.long
+def test_all_traces_of_three_operations_on_two_files(hosts):
+    operations = [
+        ("write", 0, 4000, 200, 3),
+        ("write", 1, 9000, 9, 4),
+        ("resize", 0, 100),
+        ("rename", "a", "b"),
+        ("remove", "b"),
+        ("link", "a", "b"),
+        ("sync", 0),
+    ]
+    fresh = [
+        step
+        for slot, name in enumerate("ab")
+        for step in [("remove", name), ("open", slot, name, CREATE), ("write", slot, 0, 9000, 1 + slot)]
+    ]
+    model = Model(hosts(1), 1)
+    for first in operations:
+        traces = itertools.product([first], operations, operations)
+        model.round("none", [step for trace in traces for step in [*fresh, ("sync", 0), *trace, ("sync", 0)]])
+
+
+BUGS = {
+    "early-sync": ("a sync has returned before", "SELECT 1"),
+    "names-before-data": (
+        "lacks data",
+        """CREATE TABLE late AS SELECT * FROM chunks LIMIT 0;
+        CREATE TRIGGER delay BEFORE INSERT ON chunks WHEN (new.content, new.start) NOT IN (SELECT content, start FROM late)
+        BEGIN INSERT INTO late VALUES (new.content, new.start, new.data, new.zeros, new.version); SELECT RAISE(IGNORE); END;
+        CREATE TRIGGER deliver AFTER UPDATE OF stamp ON state
+        BEGIN INSERT OR REPLACE INTO chunks SELECT * FROM late; DELETE FROM late; END""",
+    ),
+    "hole-without-version": (
+        "would keep old bytes",
+        "CREATE TRIGGER bug AFTER INSERT ON chunks WHEN new.zeros "
+        "BEGIN UPDATE chunks SET version = 0 WHERE rowid = new.rowid; END",
+    ),
+}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("bug", BUGS)
+def test_the_model_finds(hosts, bug):
+    model, (symptom, sql) = Model(hosts(1), 1, bug), BUGS[bug]
+    with connect(model.cluster) as db:
+        db.executescript(sql)
+    with pytest.raises(AssertionError, match=symptom):
+        for _ in range(30):
+            model.round("none")
