@@ -2,8 +2,10 @@
 
 import asyncio
 import contextlib
+import ctypes
 import importlib
 import itertools
+import json
 import os
 import re
 import socket
@@ -22,7 +24,7 @@ from support.harness import voters
 aio = importlib.import_module("libdqlitepy.aio")
 names = (f"receipts{number}.db" for number in itertools.count())
 PULSE, OUTCOME = 203, 209
-LEADERSHIP_LOST = 10506
+UNKNOWN, LEADERSHIP_LOST = 101, 10506
 KILLS = int(os.environ.get("RECEIPT_KILLS", "6"))
 
 
@@ -309,13 +311,17 @@ def test_a_node_that_cannot_tell_is_not_asked_for_ever(db, proxy):
     assert (value(db), proxy.is_deposed) == (1, False)
 
 
-def test_a_request_that_arrives_after_the_question_never_runs(db, proxy):
-    proxy.lose("request", "UPDATE")
-    db.execute("UPDATE counter SET n = n + 1")
+def assert_held_request_is_refused(proxy):
     server, request = proxy.held[0]
     with pytest.raises(wire.Closed):
         server.send(request)
         server.response()
+
+
+def test_a_request_that_arrives_after_the_question_never_runs(db, proxy):
+    proxy.lose("request", "UPDATE")
+    db.execute("UPDATE counter SET n = n + 1")
+    assert_held_request_is_refused(proxy)
     assert value(db) == 1
 
 
@@ -334,11 +340,57 @@ def test_an_interrupted_write_never_arrives_after_the_next_call(db, proxy, call,
         getattr(db, call)(sql)
     db.rollback()
     assert value(db) == 0
-    server, request = proxy.held[0]
-    with pytest.raises(wire.Closed):
-        server.send(request)
-        server.response()
+    assert_held_request_is_refused(proxy)
     assert value(db) == 0
+
+
+@pytest.mark.parametrize(("call", "marker", "parameters"), [("execute", "INSERT", [1]), ("executemany", "COMMIT", [[1], [2]])])
+def test_a_write_of_a_queue_never_arrives_after_the_next_call(leader, proxy, call, marker, parameters):
+    async def run():
+        async with aio.connect(addresses=[leader.address], database=next(names), autocommit=True) as db:
+            await db.executescript("CREATE TABLE t(a)")
+            task = asyncio.create_task(getattr(db, call)("INSERT INTO t VALUES (?)", parameters))
+
+            def cancel():
+                task.get_loop().call_soon_threadsafe(task.cancel)
+                support.wait_until(task.done)
+
+            proxy.lose("request", marker, cancel)
+            with pytest.raises(asyncio.CancelledError):
+                await task
+            assert await db.execute_fetchall("SELECT a FROM t") == []
+            assert_held_request_is_refused(proxy)
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize(("threads", "marker"), [(1, "INSERT"), (4, "COMMIT")], ids=["alone", "group"])
+def test_a_write_of_a_node_never_arrives_after_the_next_call(tmp_path, threads, marker):
+    address, bind = support.free_address(), support.free_address()
+    proxy, library = Proxy(address, bind), libdqlitepy._library.lib
+    with (
+        proxy.listener,
+        libdqlitepy.Node(address, tmp_path / "leader", bind_address=bind),
+        libdqlitepy.Node(support.free_address(), tmp_path / "follower", cluster=[address]) as node,
+        ThreadPoolExecutor(threads) as pool,
+    ):
+        handle, codes, rows = libdqlitepy._library.Handle(node.handle), [], ctypes.c_void_p()
+
+        def execute(sql):
+            return library.dqlitepy_node_exec(handle, sql, None, None)
+
+        def has_lost_a_request():
+            codes.extend(pool.map(execute, [b"INSERT INTO t VALUES (1)"] * threads))
+            return proxy.held
+
+        assert library.dqlitepy_node_open_db(handle, b"app.db") == execute(b"CREATE TABLE t(a)") == 0
+        proxy.lose("request", marker, lambda: library.dqlitepy_node_interrupt(handle))
+        support.wait_until(has_lost_a_request)
+        with closing(proxy.held[0][0]):
+            assert codes.count(UNKNOWN) >= min(threads, 2)
+            assert library.dqlitepy_node_query(handle, b"SELECT a FROM t", ctypes.byref(rows)) == 0
+            assert len(json.loads(libdqlitepy._library.taken(rows.value))) == codes.count(0)
+            assert_held_request_is_refused(proxy)
 
 
 @lost
