@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from libdqlitepy._base import FOREIGN_KEYS_ON, BaseConnection, Options
 from libdqlitepy._calls import choose_calls
-from libdqlitepy._library import Handle, check, lib
+from libdqlitepy._library import Handle, check, lib, taken
 from libdqlitepy._statement import Statement, prepared, sql_bytes
 from libdqlitepy._values import Stored
 from libdqlitepy.errors import NOTFOUND, TIMEOUT, Error, OperationalError, from_code
@@ -33,8 +33,21 @@ def has_run(guard: Handle, code: int) -> bool:
     """Returns False if a nested call has kept a function of the library from running. Raises the function's own error."""
     if code == NOTFOUND and not guard.value:
         return False
-    check(code)
+    try:
+        check(code)
+    except Error:
+        if (saved := vars(guard).get("last_error")) and saved[0] == code:
+            raise from_code(*saved) from None
+        raise
     return True
+
+
+def _revoke(guard: Handle) -> None:
+    """Stops an outer call that has not reached the library. One that has just failed there keeps its error in the guard."""
+    if guard.value and (code := lib.dqlitepy_last_error_code()):
+        # The library has one error per thread. A call that is nested in this line saves it first.
+        vars(guard).setdefault("last_error", (code, lib.dqlitepy_last_sqlite_code(), taken(lib.dqlitepy_last_error())))
+    guard.value = 0
 
 
 class Batch:
@@ -62,7 +75,7 @@ class BlockingConnection(BaseConnection):
         """Makes a call while other threads wait."""
         lock = self._lock
         if lock._is_owned():
-            self._guard.value = 0
+            _revoke(self._guard)
             self._calls.catch_up(self._session)
             return call(*arguments)
         try:

@@ -242,6 +242,23 @@ def test_an_insert_is_entered_at_every_bytecode(connection, observer, inner):
     assert select(observer, None) == []
 
 
+@pytest.mark.parametrize("inner", ["INSERT INTO u VALUES (1)", "SELECT missing"])
+def test_a_call_keeps_its_error_if_a_nested_one_fails_too(connection, inner):
+    """Otherwise a program that ignores duplicates would drop a row that has another fault."""
+    connection.executescript("CREATE TABLE u (a UNIQUE NOT NULL); BEGIN; INSERT INTO u VALUES (1)")
+
+    def fail():
+        with pytest.raises(db.Error):
+            connection.execute(inner)
+
+    for number in itertools.count(1):
+        with pytest.raises(db.IntegrityError, match="NOT NULL") as error, at_bytecode(number, fail) as counted:
+            connection.execute("INSERT INTO u VALUES (NULL)")
+        assert error.value.sqlite_errorcode == 1299
+        if len(counted) < number:
+            break
+
+
 def test_close_is_interrupted_at_every_bytecode(node, database, observer):
     for number in itertools.count(1):
         connection = db.connect(node, database)
