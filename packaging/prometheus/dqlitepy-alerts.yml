@@ -93,7 +93,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.address }} cannot store its pages: {{ $labels.state }}"
+          summary: "{{ $labels.address }} cannot store its data: {{ $labels.state }}"
           remedy: Run dqlitepy status --check, which says what to do.
 
       - alert: DqlitepySnapshotsFail

@@ -15,6 +15,7 @@ use std::panic::catch_unwind;
 use std::path::Path;
 use std::slice;
 
+use super::store::failures;
 use crate::error::{Error, Result};
 use crate::fork;
 use crate::log;
@@ -110,7 +111,7 @@ fn report_loss(dir: &Path, last_index: u64) {
 
 /// Replaces a file atomically and durably. The caller holds the directory's lock, so the temporary file needs no unique name.
 fn replace(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
-    // The engine removes files with this prefix at every start.
+    // The engine removes the drafts that `names::kind_of` knows at every start.
     let draft = dir.join(format!("tmp-{name}"));
     let write = || {
         let mut options = OpenOptions::new();
@@ -125,7 +126,10 @@ fn replace(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
         fs::rename(&draft, dir.join(name))?;
         File::open(dir)?.sync_all()
     };
-    write().inspect_err(|_| drop(fs::remove_file(&draft)))
+    write().inspect_err(|error| {
+        failures::report(dir, "writing", name, error);
+        drop(fs::remove_file(&draft));
+    })
 }
 
 /// Borrows a C string as a path.
@@ -190,7 +194,7 @@ unsafe extern "C" fn glue_doubt_report_loss(dir: *const c_char, last_index: u64)
     let _ = catch_unwind(|| report_loss(dir, last_index));
 }
 
-/// Deletes the `in-doubt` file durably. Errors are ignored, because a leftover file is safe: it only delays the member's voting
+/// Deletes the `in-doubt` file durably. Errors are only reported, because a leftover file is safe: it only delays the member's voting
 /// after the next restart.
 /// A mark that cannot be removed only makes the next start wait again.
 ///
@@ -201,7 +205,11 @@ unsafe extern "C" fn glue_doubt_report_loss(dir: *const c_char, last_index: u64)
 unsafe extern "C" fn glue_doubt_unmark(dir: *const c_char) {
     // SAFETY: the caller's promise.
     let dir = unsafe { path_of(dir) };
-    let _ = catch_unwind(|| fs::remove_file(dir.join(MARK)).and_then(|()| File::open(dir)?.sync_all()));
+    let _ = catch_unwind(|| {
+        let removed =
+            crate::raft_log::if_found(fs::remove_file(dir.join(MARK))).and_then(|_| File::open(dir)?.sync_all());
+        removed.inspect_err(|error| failures::report(dir, "removing", MARK, error))
+    });
 }
 
 /// Logs that the node may have lost acknowledged writes because of `reason`. If `reason` is NULL, logs that the node has recovered.

@@ -41,7 +41,7 @@ use crate::render::Tree;
 /// - `checksum`: the checksum of all databases after that entry. It is the same on all healthy members.
 /// - `differs`: true if the node has found a member with another checksum.
 /// - `repairing`: true while the node does not serve because its databases are being replaced.
-/// - `disk`: "ok", "full", "failing" (the file `pages` cannot be written) or "missing" (that file was deleted). Since 0.4.
+/// - `disk`: "ok", "full", "failing" (a file cannot be written) or "missing" (the file `pages` was deleted). Since 0.4.
 /// - `unrepaired_pages`: the number of pages that are damaged now.
 /// - `damaged_pages`, `repaired_pages` and `mismatches`: counts since the node's start.
 ///

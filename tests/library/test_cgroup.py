@@ -2,6 +2,7 @@
 
 import os
 import signal
+import sqlite3
 import subprocess
 import textwrap
 from contextlib import closing, contextmanager
@@ -9,14 +10,21 @@ from pathlib import Path
 
 import libdqlitepy
 import pytest
-from support import free_address, python, run_python, start_node, wait_until
+from support import PROGRAM, free_address, program, python, run_python, start_node, wait_until
+from support.harness import Cluster
 
 MIB = 1 << 20
 
-# The node calls this function after each 8 MB of a snapshot.
+# The node calls the first function after each 8 MB of a snapshot, and the second one for each log segment.
 SLOW_SNAPSHOTS = """
+    #include <stdlib.h>
+    #include <sys/syscall.h>
     #include <unistd.h>
     int sync_file_range(void) { return usleep(100000); }
+    int fallocate(int fd, int mode, off_t at, off_t size) {
+        usleep(getenv("SLOW_LOG") ? 400000 : 0);
+        return syscall(SYS_fallocate, fd, mode, at, size);
+    }
 """
 
 # Runs a member with the id and the list in its arguments, and prints its log.
@@ -224,3 +232,60 @@ def test_large_queries_and_an_open_reader_kill_nothing(tmp_path, address, cgroup
     assert "out of memory: the cgroup's memory limit of 256 MiB leaves" in query
     assert rows == "120"
     assert "the read was ended" in read
+
+
+@pytest.fixture(scope="module")
+def large_file(tmp_path_factory):
+    """A database that just fits into 256 MiB."""
+    path = tmp_path_factory.mktemp("large") / "a.db"
+    with closing(sqlite3.connect(path)) as db:
+        db.execute("CREATE TABLE t(a)")
+        db.executemany("INSERT INTO t VALUES (randomblob(1000000))", [()] * 165)
+        db.commit()
+    yield path
+    path.unlink()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("limited", ["leader", "follower", "slow follower", "slow leader", "slow follower in file mode"])
+def test_a_restore_kills_no_member(tmp_path, cgroup, slow_snapshots, large_file, limited):
+    with Cluster(tmp_path, 3, node=program.Server) as cluster:
+        member = cluster[2]
+        slow = {**slow_snapshots, **({"SLOW_LOG": "1"} if "slow" in limited else {})}
+        slow["DQLITEPY_STORAGE"] = "file" if "file" in limited else "memory"
+        cgroup.limit(128 if "file" in limited else 256)
+        for node in cluster.nodes:
+            serve_in(cgroup, node, **slow) if node is member else node.serve(None, "--id", str(node.id))
+        cluster.make_leader(member if "leader" in limited else cluster[1])
+        with closing(cluster.connect("a.db", timeout=120)) as db:
+            db.restore(large_file)
+            cluster.settle(seconds=60)
+            assert member.alive, member.log()
+            with pytest.raises(libdqlitepy.Error, match="nothing was changed"):
+                db.restore(large_file, replace=True)
+            db.restore(large_file, replace=True, empty_first=True, safety_copy=tmp_path / "former.db")
+            cluster.settle(seconds=60)
+            assert member.alive, member.log()
+            cluster.make_leader(member)
+            assert db.execute("SELECT count(*) FROM t").fetchone() == (165,)
+
+
+def serve_in(cgroup, node, *options, **variables):
+    enter = ("sh", "-c", 'echo $$ > "$0" && exec "$@"', cgroup.inner / "cgroup.procs")
+    where = (node.dir, "--address", node.address, "--cluster", node.cluster.list, "--id", node.id)
+    node.spawn_command(*enter, PROGRAM, "serve", *where, *options, **variables)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("count", "temporary"), [(1, ""), (3, "/dev/shm")])
+def test_restore_from_fits_where_the_data_fits(tmp_path, cgroup, slow_snapshots, large_file, count, temporary):
+    with program.servers(tmp_path / "old", 1) as old, closing(old.connect("a.db")) as db:
+        db.restore(large_file)
+        assert program.run("backup", old.list, tmp_path / "store", timeout=120).returncode == 0
+    with Cluster(tmp_path / "new", count, node=program.Server) as cluster:
+        serve_in(cgroup, cluster[1], "--restore-from", tmp_path / "store", TMPDIR=temporary, **slow_snapshots)
+        for node in cluster.nodes[1:]:
+            node.serve(None, "--restore-from", tmp_path / "store")
+        cluster[1].wait_for_log(" serves ")
+        assert program.run(cluster.list, "a.db", "SELECT count(*) FROM t").stdout == "165\n"
+        assert cluster[1].alive

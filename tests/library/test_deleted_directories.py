@@ -142,9 +142,13 @@ def test_a_copy_in_the_same_directory_stays_whole(start, address, tmp_path, monk
     assert tmp_path.stat().st_mtime_ns == renamed
 
 
-def test_a_node_outlives_its_lock_file(start, address, tmp_path):
+@pytest.mark.parametrize("command", ["chown -R $(id -u) .", "chmod -R g+r .", "ln info.yaml linked"])
+def test_a_node_outlives_its_lock_file(start, address, tmp_path, command):
     node = start(address, tmp_path)
+    node.exec("PRAGMA user_version = 1")
     (tmp_path / "dqlite-lock").unlink()
+    # The node may rename a file meanwhile.
+    support.wait_until(lambda: subprocess.run(command, shell=True, cwd=tmp_path, check=False).returncode == 0)
     node.exec("CREATE TABLE kept (a);" + "INSERT INTO kept VALUES (randomblob(3000000));" * 12)
     node.stop()
     assert start(address, tmp_path).query("SELECT count(*) AS n FROM kept") == [{"n": 12}]

@@ -148,6 +148,42 @@ def test_a_lone_node_neither_serves_nor_backs_up_a_damaged_page(tmp_path, mode):
             assert content(one) == (2048, 1)
 
 
+@pytest.mark.parametrize(
+    ("is_wanted", "bits"),
+    [
+        pytest.param(lambda block: ROW in block, 1, id="page"),
+        pytest.param(is_full_node, 1, id="correctable", marks=pytest.mark.long),
+        pytest.param(is_full_node, 255, id="nodes", marks=pytest.mark.long),
+        pytest.param(is_root, 255, id="root", marks=pytest.mark.long),
+    ],
+)
+def test_a_member_with_a_damaged_page_file_switches_to_memory_mode(tmp_path, is_wanted, bits):
+    with stored(tmp_path, ["file"] * 3, snapshot_params=OFTEN) as cluster:
+        fill_and_save(cluster)
+        follower = cluster.followers()[0]
+        follower.kill()
+        assert flip_in_file(follower.dir / "pages", is_wanted, bits, offset=500)
+        follower.restart(DQLITEPY_STORAGE="memory")
+        wait_until(lambda: not (follower.dir / "pages").exists(), 30, follower.log)
+        follower.restart()
+        cluster.make_leader(follower)
+        assert content(cluster) == (2048, 0)
+
+
+def test_a_lone_node_keeps_its_damaged_page_file_in_memory_mode(tmp_path):
+    with stored(tmp_path, ["file"], snapshot_params=OFTEN) as one:
+        fill_and_save(one)
+        one[1].kill()
+        assert flip_in_file(one[1].dir / "pages", lambda block: ROW in block)
+        one[1].restart(DQLITEPY_STORAGE="memory")
+        one[1].wait_for_log("could not take a snapshot (failure 2)")
+        with closing(one.connect()) as connection, pytest.raises(libdqlitepy.Error, match="does not match its checksum"):
+            connection.execute("SELECT filling FROM t WHERE id = 700").fetchall()
+        assert flip_in_file(one[1].dir / "pages", lambda block: ROW in block)
+        one[1].restart(DQLITEPY_STORAGE="file")
+        assert content(one) == (2048, 0)
+
+
 def falsify(node):
     """Changes a row in the snapshots of a member, which then lack checksums like those of 0.2."""
     node.kill()

@@ -31,12 +31,20 @@ pub fn remove_leftovers(directory: &str) {
 
 /// Returns the folder for temporary files: TMPDIR if it is set, or else the data directory of this process's node, or else
 /// /tmp. In a container with a read-only root, the current folder replaces /tmp.
+///
+/// A node prefers its disk to a tmpfs, whose files count towards the memory limit at which the kernel kills it.
 pub fn folder() -> PathBuf {
     let named = env::var_os("TMPDIR").filter(|name| !name.is_empty()).map(PathBuf::from);
+    let named = named.filter(|it| !is_in_memory(it) || DATA_DIRECTORY.get().is_none_or(|own| is_in_memory(own)));
     named.or_else(|| DATA_DIRECTORY.get().cloned()).unwrap_or_else(|| {
         let is_writable = rustix::fs::access("/tmp", rustix::fs::Access::WRITE_OK).is_ok();
         PathBuf::from(if is_writable { "/tmp" } else { "." })
     })
+}
+
+fn is_in_memory(folder: &Path) -> bool {
+    const TMPFS: i128 = 0x0102_1994;
+    rustix::fs::statfs(folder).is_ok_and(|found| i128::from(found.f_type) == TMPFS)
 }
 
 pub struct TemporaryFile {

@@ -38,7 +38,7 @@ impl fmt::Display for Fault {
         match self {
             Self::Unreachable(_) => f.write_str("is unreachable"),
             Self::DiskFull => f.write_str("has a full disk"),
-            Self::DiskFailing => f.write_str("cannot write its file `pages`"),
+            Self::DiskFailing => f.write_str("cannot write to its data directory"),
             Self::PagesMissing => f.write_str("has lost its file `pages`"),
             Self::InDoubt(text) => f.write_str(text),
             Self::OtherCluster(id) => write!(f, "belongs to another cluster, {id}"),

@@ -8,13 +8,14 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd, FromRawFd};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::Path;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::raft_log::{Access, Disk, File, Files};
+use crate::engine::store::failures::{self, is_unsupported};
+use crate::raft_log::{Access, Disk, File, Files, if_found};
 
 // SAFETY: vendor/glue/node/descriptors.h declares both so.
 unsafe extern "C" {
@@ -23,6 +24,8 @@ unsafe extern "C" {
 }
 
 const LOCK: &str = "dqlite-lock";
+const INFO: &str = "info.yaml";
+const ALLOCATING: &str = "allocating";
 /// If a segment lasts less than this, the disk's throughput matters more than the latency of one write.
 const HEAVY_LOAD: Duration = Duration::from_millis(100);
 
@@ -34,8 +37,8 @@ pub(super) struct Directory {
     pub(super) is_abandoned: AtomicBool,
     /// The device and inode of the lock file. The node keeps it open, so no later file gets the same numbers.
     lock: OnceLock<(u64, u64)>,
-    /// When the inode of `info.yaml` last changed. A running node does not write that file, and no copy can keep this time.
-    info: OnceLock<Option<(i128, i128)>>,
+    /// `info.yaml`, which is open for the same reason, and its `info_stamp`.
+    info: OnceLock<(OpenFile, [i128; 3])>,
     last_allocation: Mutex<Option<Instant>>,
 }
 
@@ -61,6 +64,7 @@ impl Directory {
             handle: OpenFile {
                 file,
                 name: "the data directory".to_owned(),
+                dir: path.into(),
             },
             segment_size,
             has_direct_io: AtomicBool::new(false),
@@ -74,7 +78,9 @@ impl Directory {
     /// Remembers the lock file, which the node holds now. Fails if the path has led to another directory meanwhile.
     pub(super) fn note_lock(&self, path: &Path) -> io::Result<()> {
         let (own, locked) = (self.lock_file()?, fs::metadata(path.join(LOCK))?);
-        self.info.get_or_init(|| self.info_time());
+        if let Some(stamp) = self.info_stamp()? {
+            let _ = self.info.set((self.open_with(INFO, libc::O_RDONLY)?, stamp));
+        }
         match *self.lock.get_or_init(|| own) == (locked.dev(), locked.ino()) {
             true => Ok(()),
             false => Err(io::Error::other("the data directory was replaced during the start")),
@@ -85,15 +91,26 @@ impl Directory {
         self.stat(LOCK).map(|found| (found.st_dev, found.st_ino))
     }
 
-    fn info_time(&self) -> Option<(i128, i128)> {
-        let found = self.stat("info.yaml").ok()?;
-        Some((found.st_ctime.into(), found.st_ctime_nsec.into()))
+    /// Returns the inode of `info.yaml` and the time of its last write. Neither a running node nor `chown` changes them.
+    fn info_stamp(&self) -> io::Result<Option<[i128; 3]>> {
+        Ok(if_found(self.stat(INFO))?.map(|it| [it.st_ino.into(), it.st_mtime.into(), it.st_mtime_nsec.into()]))
     }
 
     /// Calls `function` with the directory's open descriptor and a string.
-    fn at(&self, verb: &str, name: &str, mut function: impl FnMut(c_int, *const c_char) -> c_int) -> io::Result<c_int> {
+    fn at(
+        &self,
+        verb: &'static str,
+        name: &str,
+        mut function: impl FnMut(c_int, *const c_char) -> c_int,
+    ) -> io::Result<c_int> {
         let (directory, text) = (self.handle.with(verb, |it| Ok(it.as_raw_fd()))?, CString::new(name)?);
-        call(|| function(directory, text.as_ptr())).map_err(|error| named(verb, name, &error))
+        call(|| function(directory, text.as_ptr())).map_err(|error| {
+            // The caller knows whether the file has to exist.
+            if error.kind() != ErrorKind::NotFound {
+                failures::report(&self.handle.dir, verb, name, &error);
+            }
+            named(error.kind(), verb, name, &error)
+        })
     }
 
     fn stat(&self, name: &str) -> io::Result<libc::stat> {
@@ -127,12 +144,13 @@ impl Directory {
         Ok(OpenFile {
             file,
             name: name.to_owned(),
+            dir: Arc::clone(&self.handle.dir),
         })
     }
 
     fn create_segment(&self, name: &str, with_zeros: bool) -> io::Result<Box<dyn File>> {
         let segment = self.open_with(name, libc::O_WRONLY | libc::O_CREAT | libc::O_EXCL | libc::O_DSYNC)?;
-        let allocated = segment.with("allocating", |file| {
+        let allocated = segment.with(ALLOCATING, |file| {
             if self.has_direct_io.load(SeqCst) {
                 // SAFETY: the call takes only numbers. It cannot change O_DSYNC.
                 call(|| unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETFL, libc::O_DIRECT | libc::O_DSYNC) })?;
@@ -140,9 +158,7 @@ impl Directory {
             // SAFETY: the call takes only numbers.
             match call(|| unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, self.segment_size as libc::off_t) }) {
                 Ok(_) if !with_zeros => Ok(()),
-                Err(error) if matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT | libc::EFBIG)) => {
-                    Err(error)
-                }
+                Err(error) if !is_unsupported(&error) => Err(error),
                 _ => write_zeros(file, self.segment_size),
             }
         });
@@ -252,35 +268,47 @@ impl Disk for Directory {
     /// A copy that is restored into the same directory brings its own lock file. Until that arrives, `info.yaml` tells an emptied
     /// directory from one that has lost only its lock file.
     fn may_change(&self) -> io::Result<()> {
-        let is_replaced = |own: &(u64, u64)| match self.lock_file() {
-            Ok(now) => now != *own,
-            Err(error) => error.kind() == ErrorKind::NotFound && self.info.get() != Some(&self.info_time()),
+        let is_replaced = |own: &(u64, u64)| match if_found(self.lock_file())? {
+            Some(now) => Ok(now != *own),
+            None => self
+                .info_stamp()
+                .map(|now| now != self.info.get().map(|(_, stamp)| *stamp)),
         };
-        match self.is_abandoned.load(SeqCst) || self.lock.get().is_some_and(is_replaced) {
+        match self.is_abandoned.load(SeqCst) || self.lock.get().map_or(Ok(false), is_replaced)? {
             true => Err(io::Error::other("the data directory was deleted, moved or replaced")),
             false => Ok(()),
         }
     }
 }
 
-fn named(verb: &str, name: &str, error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("{verb} {name}: {error}"))
+fn named(kind: ErrorKind, verb: &str, name: &str, error: &io::Error) -> io::Error {
+    io::Error::new(kind, format!("{verb} {name}: {error}"))
 }
 
 struct OpenFile {
     file: fs::File,
     name: String,
+    dir: Arc<Path>,
 }
 
 impl OpenFile {
     /// If the host has closed the descriptor, its number may belong to one of the host's files by now.
-    fn with<T>(&self, verb: &str, operation: impl FnOnce(&fs::File) -> io::Result<T>) -> io::Result<T> {
+    fn with<T>(&self, verb: &'static str, operation: impl FnOnce(&fs::File) -> io::Result<T>) -> io::Result<T> {
         // SAFETY: the function accepts any number.
         match unsafe { glue_descriptor_is_ours(self.file.as_raw_fd()) } {
             true => operation(&self.file),
             false => Err(io::Error::from_raw_os_error(libc::EBADF)),
         }
-        .map_err(|error| named(verb, &self.name, &error))
+        .map_err(|error| {
+            match verb {
+                _ if error.raw_os_error().is_none() && error.kind() != ErrorKind::WriteZero => {}
+                ALLOCATING => failures::report_growth(&self.dir, verb, &self.name, &error),
+                _ => failures::report(&self.dir, verb, &self.name, &error),
+            }
+            // Network file systems and FUSE can return any errno, but an open file is not missing.
+            let kind = Some(error.kind()).filter(|kind| *kind != ErrorKind::NotFound);
+            named(kind.unwrap_or(ErrorKind::Other), verb, &self.name, &error)
+        })
     }
 }
 
@@ -302,14 +330,16 @@ impl File for OpenFile {
     }
 
     fn write_back(&self) -> io::Result<()> {
-        let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE;
-        // SAFETY: the call takes only numbers.
-        let sent = call(|| unsafe { libc::sync_file_range(self.file.as_raw_fd(), 0, 0, flags) });
-        // The kernel reports a failed write only once, so the final sync would succeed. Other errors mean a lack of support.
-        let failure = sent
-            .err()
-            .filter(|it| matches!(it.raw_os_error(), Some(libc::EIO | libc::ENOSPC | libc::EDQUOT)));
-        failure.map_or(Ok(()), |error| Err(named("writing", &self.name, &error)))
+        self.with("writing", |file| {
+            // SAFETY: the call takes only numbers.
+            let send = |flags| call(|| unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) });
+            // The kernel reports a failed write only once, so the final sync would succeed. A device can cause any errno, but not
+            // in a call without flags, which does nothing.
+            match send(libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE) {
+                Err(error) if is_unsupported(&error) && send(0).is_err() => Ok(()),
+                sent => sent.map(drop),
+            }
+        })
     }
 
     fn descriptor(&self) -> Option<i32> {

@@ -5,8 +5,9 @@ use std::io::{self, ErrorKind};
 use std::{ptr, slice};
 
 use super::{Entry, Log, Outcome, Piece, Reason, Request, reported};
-use crate::engine::boundary::or_fail_node;
+use crate::engine::boundary::{or_default, or_fail_node};
 use crate::engine::lz4;
+use crate::engine::store::failures;
 use crate::raft_log::trailer::Content;
 use crate::raft_log::{Job, NewSnapshot, Queue, Step};
 
@@ -205,4 +206,18 @@ extern "C" fn glue_files_store_snapshot(log: &Log, snapshot: &Snapshot, reason: 
             false => draft.write(pieces),
         })
     })
+}
+
+/// Reports the errno of a failed write to a segment.
+// SAFETY: see mod.rs.
+#[unsafe(no_mangle)]
+extern "C" fn glue_files_write_failed(log: &Log, code: c_int) {
+    or_default(|| {
+        failures::report(
+            &log.path,
+            "appending to",
+            "the log",
+            &io::Error::from_raw_os_error(code),
+        );
+    });
 }

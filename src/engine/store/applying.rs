@@ -84,6 +84,9 @@ extern "C" fn glue_store_apply(storage: &Storage, entry: &Entry, effect: &mut Ef
             wait: if entry.may_block { Wait::Disk } else { Wait::No },
         };
         let applied = storage.store.apply(&committed, entry.term, storage)?;
+        if applied.is_some() {
+            storage.heap.count_entry(entry.size, &storage.budget);
+        }
         let done = applied.unwrap_or_default();
         // Only page 1 changes the size.
         if done.schema_version.is_some() || done.is_part {

@@ -10,12 +10,15 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 
-use super::reserve;
+use super::{failures, reserve};
 use crate::engine::lz4::Decompressor;
 use crate::fork;
 use crate::pages::{PAGE_SIZE, Page};
 pub(crate) use crate::raft_log::names::PAGES;
-use crate::store::{CHECKPOINT_FORMAT, Disk, Space};
+use crate::store::{CHECKPOINT_FORMAT, Disk, Fault, Space};
+
+/// Exists while a snapshot may hold databases that the other members have contradicted. It lists their ids.
+pub(crate) const OUTVOTED: &str = "outvoted";
 
 /// The LZ4 magic number, with which a compressed snapshot begins.
 const LZ4: [u8; 4] = 0x184d_2204_u32.to_le_bytes();
@@ -85,7 +88,7 @@ impl PageFile {
             .open(path)?;
         if is_written && file.metadata()?.len() == 0 {
             // Nothing reads it, so a full disk need not stop the start.
-            let _ = file.write_all_at(HEADER, 0);
+            let _ = self.reported("writing", file.write_all_at(HEADER, 0));
         }
         if is_new {
             File::open(&self.dir)?.sync_all()?;
@@ -167,9 +170,18 @@ impl PageFile {
         let _ = self.with(|file| Ok(unsafe { libc::posix_fadvise(file.as_raw_fd(), start, length, advice) }));
     }
 
+    fn reported<T>(&self, verb: &'static str, result: io::Result<T>) -> io::Result<T> {
+        result.inspect_err(|error| failures::report_growth(&self.dir, verb, PAGES, error))
+    }
+
     fn with<T>(&self, operation: impl FnOnce(&File) -> io::Result<T>) -> io::Result<T> {
         operation(self.file.read_recursive().as_ref().ok_or(ErrorKind::NotConnected)?)
     }
+}
+
+/// Returns false if the disk only lacks the room or the feature for something that the node can do without.
+fn is_unexpected(error: &io::Error) -> bool {
+    !failures::is_unsupported(error) && Fault::of_write(error) != Fault::DiskFull
 }
 
 /// Reads a block only if the kernel has cached it.
@@ -201,7 +213,7 @@ impl Disk for PageFile {
 
     fn write(&self, slot: u32, blocks: &[u8]) -> io::Result<()> {
         let _changing = self.changing.read();
-        self.with(|file| file.write_all_at(blocks, offset(slot)))
+        self.with(|file| self.reported("writing", file.write_all_at(blocks, offset(slot))))
     }
 
     fn read_direct(&self, slot: u32, into: &mut Page) -> io::Result<()> {
@@ -241,7 +253,7 @@ impl Disk for PageFile {
 
     fn write_header(&self, offset: usize, bytes: &[u8]) {
         let _changing = self.changing.read();
-        let _ = self.with(|file| file.write_all_at(bytes, offset as u64));
+        let _ = self.with(|file| self.reported("writing", file.write_all_at(bytes, offset as u64)));
     }
 
     fn space(&self) -> Option<Space> {
@@ -250,7 +262,9 @@ impl Disk for PageFile {
 
     fn set_reserve(&self, blocks: usize) {
         // The next measurement shows what has succeeded.
-        let _ = reserve::resize(&self.dir, blocks);
+        if let Some(error) = reserve::resize(&self.dir, blocks).err().filter(is_unexpected) {
+            failures::report(&self.dir, "resizing", reserve::RESERVE, &error);
+        }
     }
 
     fn is_missing(&self) -> bool {
@@ -262,7 +276,7 @@ impl Disk for PageFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.with(File::sync_data)
+        self.with(|file| self.reported("syncing", file.sync_data()))
     }
 
     fn discard(&self, slot: u32, count: u32) {
@@ -271,7 +285,10 @@ impl Disk for PageFile {
         let _ = self.with(|file| {
             let mode = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
             // SAFETY: the call takes only numbers.
-            Ok(unsafe { libc::fallocate(file.as_raw_fd(), mode, start as libc::off_t, length as libc::off_t) })
+            let result =
+                unsafe { libc::fallocate(file.as_raw_fd(), mode, start as libc::off_t, length as libc::off_t) };
+            let failure = (result != 0).then(io::Error::last_os_error).filter(is_unexpected);
+            self.reported("freeing a part of", failure.map_or(Ok(()), Err))
         });
         let is_last = |file: &File| {
             file.metadata()
@@ -281,7 +298,7 @@ impl Disk for PageFile {
             && let Some(file) = self.file.write().as_ref()
             && is_last(file).unwrap_or(false)
         {
-            let _ = file.set_len(start);
+            let _ = self.reported("truncating", file.set_len(start));
         }
     }
 
@@ -295,7 +312,7 @@ impl Disk for PageFile {
     }
 
     fn scratch(&self) -> io::Result<Arc<dyn Disk>> {
-        let (path, file) = self.create_temporary("transaction")?;
+        let (path, file) = self.reported("creating a file for", self.create_temporary("transaction"))?;
         fs::remove_file(path)?;
         Ok(Arc::new(Self {
             file: RwLock::new(Some(file)),

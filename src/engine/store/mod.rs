@@ -5,7 +5,9 @@
 
 mod applying;
 mod catch_up;
+pub(crate) mod failures;
 pub(crate) mod files;
+mod heap;
 pub(super) mod lease_functions;
 mod locks;
 mod outcome;
@@ -51,6 +53,8 @@ impl StorageMode {
 pub(crate) struct Storage {
     pub(crate) store: Arc<Store>,
     pub(crate) budget: Budget,
+    pub(crate) failures: Arc<failures::Failures>,
+    heap: heap::Heap,
     dir: PathBuf,
     /// The file that holds the databases' pages. None if the node keeps them in memory.
     file: Option<Arc<PageFile>>,
@@ -86,6 +90,8 @@ impl Storage {
         });
         let store = Store::new(files).map_err(|_| crate::memory::none_for(4 << 20, "the first pages"))?;
         Ok(Arc::new(Self {
+            failures: failures::Failures::new(dir, &store),
+            heap: heap::Heap::default(),
             store,
             budget,
             dir: dir.to_owned(),
@@ -100,6 +106,9 @@ impl Storage {
     /// If the databases are stored on disk, opens the file that holds their pages, and protects the blocks that existing
     /// snapshots use from being overwritten. The caller must hold the data directory's lock.
     pub(super) fn open_files(&self) -> Result<()> {
+        if self.dir.join(files::OUTVOTED).exists() {
+            self.store.mark_unsound();
+        }
         // A switch of the mode may have been interrupted after its first snapshot.
         let is_of_other_mode = |snapshot: &files::SnapshotFile| {
             let format = snapshot.format();
@@ -111,10 +120,16 @@ impl Storage {
         let Some(file) = &self.file else { return Ok(()) };
         let failed = |error| Error::internal(format!("opening {}: {error}", self.dir.join(files::PAGES).display()));
         file.open(true).map_err(failed)?;
-        for snapshot in files::snapshots_in(&self.dir).map_err(failed)? {
-            // A snapshot that cannot be read now cannot be loaded either.
-            if let Ok(mut content) = snapshot.open_if_regular() {
-                self.store.retain(snapshot.id, &mut content);
+        let snapshots = files::snapshots_in(&self.dir).map_err(failed)?;
+        let newest = snapshots.iter().map(|it| (it.term, it.index, it.id)).max();
+        for it in snapshots {
+            match it.open_if_regular() {
+                Ok(mut content) => self.store.retain(it.id, &mut content),
+                // If the error passed, the start would load a snapshot whose blocks nothing protects.
+                Err(error) if error.raw_os_error().is_some() && newest == Some((it.term, it.index, it.id)) => {
+                    return Err(Error::internal(format!("reading {}: {error}", it.path.display())));
+                }
+                Err(_) => {}
             }
         }
         Ok(())
@@ -128,6 +143,7 @@ impl Storage {
     /// Measures the disk, and returns its state. May block.
     pub(crate) fn check_disk(&self) -> DiskState {
         const SEGMENT: usize = (8 << 20) / PAGE_SIZE;
+        self.failures.check_recovery();
         // raft tries to allocate a segment again only when it needs one.
         if self.store.disk_state() == DiskState::Full
             && reserve::space_of(&self.dir).is_none_or(|space| space.free > SEGMENT)

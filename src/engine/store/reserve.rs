@@ -10,6 +10,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use crate::pages::PAGE_SIZE;
+use crate::raft_log::names::{Kind, kind_of};
 use crate::store::Space;
 
 pub(super) const RESERVE: &str = "reserve";
@@ -32,7 +33,7 @@ pub(super) fn space_of(dir: &Path) -> Option<Space> {
 
 fn prepared(dir: &Path) -> Option<usize> {
     let files = fs::read_dir(dir).ok()?.flatten();
-    let open = files.filter(|file| file.file_name().as_bytes().starts_with(b"open-"));
+    let open = files.filter(|file| matches!(file.file_name().to_str().and_then(kind_of), Some(Kind::OpenSegment(_))));
     let bytes: u64 = open.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
     Some(bytes as usize / PAGE_SIZE)
 }

@@ -144,10 +144,8 @@ impl Storage {
         }
         self.store.release_space();
         // Large entries come and go on several threads, and each thread's heap would keep their memory.
-        #[cfg(target_env = "gnu")]
         if self.file.is_some() && self.budget.log_allowance().is_some() {
-            // SAFETY: the call has no preconditions.
-            unsafe { libc::malloc_trim(0) };
+            super::heap::trim();
         }
         let needs_pages = |snapshot: &SnapshotFile| !snapshot.format().is_ok_and(|format| format != CHECKPOINT_FORMAT);
         let path = self.dir.join(files::PAGES);
@@ -212,8 +210,13 @@ extern "C" fn glue_store_begin_snapshot(storage: &Storage) -> bool {
 
 // SAFETY: as above.
 #[unsafe(no_mangle)]
-extern "C" fn glue_store_end_snapshot(storage: &Storage) {
-    or_fail_node(|| storage.store.end_snapshot());
+extern "C" fn glue_store_end_snapshot(storage: &Storage, has_failed: bool) {
+    or_fail_node(|| {
+        if has_failed {
+            storage.store.note_refused_snapshot();
+        }
+        storage.store.end_snapshot();
+    });
 }
 
 /// A request to write a snapshot file. Mirrors `struct glue_snapshot_job` in store_glue.h.

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 
 use super::reading::Reading;
 use crate::engine::checksum::checksum;
+use crate::engine::store::failures;
 use crate::raft_log::manifest;
 
 fn path(dir: &Path, name: &str) -> PathBuf {
@@ -40,7 +41,7 @@ pub(super) fn remove(dir: &Path, name: &str) -> io::Result<()> {
     }
 }
 
-/// Writes a checksummed copy of the file `name`. Errors are ignored, because the original is still usable without a copy. It just
+/// Writes a checksummed copy of the file `name`. Errors are only reported, because the original is still usable without a copy. It just
 /// cannot be verified.
 pub(super) fn write(dir: &Path, name: &str) {
     let original = || fs::read(dir.join(name)).ok();
@@ -55,6 +56,7 @@ pub(super) fn write(dir: &Path, name: &str) {
         .mode(0o600)
         .open(path(dir, name));
     let written = file.and_then(|mut file| file.write_all(&encode(name, &content, token)));
+    let written = written.inspect_err(|error| failures::report(dir, "copying", name, error));
     // Another thread may have replaced the original meanwhile.
     if written.is_err() || original() != Some(content) {
         let _ = remove(dir, name);

@@ -12,8 +12,11 @@ use super::copies;
 use super::yaml::mapping;
 pub(crate) use super::yaml::{Entry, parse, sequence};
 use crate::client::Member;
+use crate::engine::store::failures;
+use crate::engine::store::files::{OUTVOTED, PAGES};
 use crate::error::{Error, Result};
-use crate::raft_log::manifest::{MANIFEST, VOTE_FILES};
+use crate::raft_log::manifest::MANIFEST;
+use crate::raft_log::names::{Kind, kind_of};
 
 const INFO: &str = "info.yaml";
 const CLUSTER: &str = "cluster.yaml";
@@ -131,9 +134,7 @@ pub(crate) fn remove(dir: &Path, name: &str) -> Result<()> {
     let path = dir.join(name);
     let removed = copies::remove(dir, name).and_then(|()| fs::remove_file(&path));
     match removed.and_then(|()| File::open(dir)?.sync_all()) {
-        Err(error) if error.kind() != ErrorKind::NotFound => {
-            Err(Error::internal(format!("removing {}: {error}", path.display())))
-        }
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(failed(dir, "removing", name, &error)),
         _ => Ok(()),
     }
 }
@@ -142,12 +143,20 @@ pub(crate) fn remove(dir: &Path, name: &str) -> Result<()> {
 pub(crate) fn remove_raft_state(dir: &Path) -> Result<()> {
     remove(dir, MANIFEST)?;
     for name in list(dir)?.iter().filter(|name| is_raft_file(name)) {
-        let path = dir.join(name);
-        fs::remove_file(&path).map_err(|error| Error::internal(format!("removing {}: {error}", path.display())))?;
+        fs::remove_file(dir.join(name)).map_err(|error| failed(dir, "removing", name, &error))?;
     }
-    File::open(dir)
-        .and_then(|dir| dir.sync_all())
-        .map_err(|error| Error::internal(format!("writing to {}: {error}", dir.display())))
+    sync(dir)?;
+    remove(dir, OUTVOTED)
+}
+
+pub(crate) fn sync(dir: &Path) -> Result<()> {
+    let synced = File::open(dir).and_then(|dir| dir.sync_all());
+    synced.map_err(|error| failed(dir, "syncing", ".", &error))
+}
+
+pub(crate) fn failed(dir: &Path, verb: &'static str, name: &str, error: &std::io::Error) -> Error {
+    failures::report(dir, verb, name, error);
+    Error::internal(format!("{verb} {}: {error}", dir.join(name).display()))
 }
 
 /// Returns true if the directory has a Raft log, snapshot or metadata file. The node must then not create a new cluster, because
@@ -178,7 +187,7 @@ pub(crate) fn remove_lone_metadata(dir: &Path) -> Result<()> {
 pub(crate) fn remove_lone_segments(dir: &Path) -> Result<()> {
     // The start reports a directory that cannot be read.
     let mut names = list(dir).unwrap_or_default();
-    names.retain(|name| is_raft_file(name) || name.starts_with(INFO) || name.starts_with("pages"));
+    names.retain(|name| is_raft_file(name) || is_info_or_pages(name));
     // The names come first, so that an ordinary start reads no segment.
     if names.iter().all(|name| is_open_segment(name)) && names.iter().all(|name| is_unused_segment(dir, name)) {
         names.iter().try_for_each(|name| remove(dir, name))?;
@@ -191,27 +200,30 @@ pub(crate) fn is_unused_segment(dir: &Path, name: &str) -> bool {
     is_open_segment(name) && fs::read(dir.join(name)).is_ok_and(|bytes| bytes.iter().all(|&byte| byte == 0))
 }
 
-fn is_metadata(name: &str) -> bool {
-    VOTE_FILES.contains(&name)
+pub(crate) fn is_info_or_pages(name: &str) -> bool {
+    [INFO, "info.yaml.copy", PAGES].contains(&name)
 }
 
-fn is_raft_file(name: &str) -> bool {
-    is_metadata(name) || name.starts_with("snapshot-") || is_segment(name)
+fn is_metadata(name: &str) -> bool {
+    kind_of(name) == Some(Kind::Vote)
+}
+
+pub(super) fn is_raft_file(name: &str) -> bool {
+    kind_of(name).is_some_and(|kind| kind != Kind::Draft)
+}
+
+pub(crate) fn is_snapshot(name: &str) -> bool {
+    matches!(kind_of(name), Some(Kind::Snapshot(_)))
 }
 
 /// Returns true for the name of a log segment that can still be written to.
 pub(crate) fn is_open_segment(name: &str) -> bool {
-    name.starts_with("open-")
+    matches!(kind_of(name), Some(Kind::OpenSegment(_)))
 }
 
 /// Returns true for the name of a log segment.
 pub(crate) fn is_segment(name: &str) -> bool {
-    let indexes = name.split_once('-');
-    is_open_segment(name) || indexes.is_some_and(|(first, last)| is_index(first) && is_index(last))
-}
-
-fn is_index(text: &str) -> bool {
-    text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_digit())
+    matches!(kind_of(name), Some(Kind::OpenSegment(_) | Kind::ClosedSegment { .. }))
 }
 
 /// Returns the names of all entries in a directory.
@@ -259,8 +271,10 @@ pub(crate) fn make_dir(dir: &Path) -> Result<Created> {
         return Err(error);
     }
     // The path to acknowledged data has to be durable too. A parent that is not readable cannot be synced.
-    for parent in created.0.iter().filter_map(|dir| dir.parent()) {
-        let _ = File::open(parent).and_then(|parent| parent.sync_all());
+    let mut parents = created.0.iter().filter_map(|dir| File::open(dir.parent()?).ok());
+    if let Err(error) = parents.try_for_each(|parent| parent.sync_all()) {
+        created.undo();
+        return Err(describe(dir, &error));
     }
     Ok(created)
 }
@@ -462,7 +476,7 @@ fn is_draft(name: &str) -> bool {
     let number = name.strip_suffix(".new").and_then(|name| name.rsplit_once('.'));
     number.is_some_and(|(_, number)| {
         let number = number.parse().unwrap_or_default();
-        [INFO, CLUSTER, JOIN, HANDED_OVER, CLUSTER_ID, REPLACED]
+        [INFO, CLUSTER, JOIN, HANDED_OVER, CLUSTER_ID, REPLACED, OUTVOTED]
             .iter()
             .any(|file| draft(file, number) == name)
     })
@@ -471,9 +485,7 @@ fn is_draft(name: &str) -> bool {
 /// Replaces a file atomically and durably.
 pub(crate) fn replace(dir: &Path, name: &str, text: &str) -> Result<()> {
     put(dir, name, text)?;
-    File::open(dir)
-        .and_then(|dir| dir.sync_all())
-        .map_err(|error| Error::internal(format!("writing {} in {}: {error}", name, dir.display())))
+    sync(dir)
 }
 
 /// Replaces a file atomically. The change is durable once the directory is synced.
@@ -503,7 +515,7 @@ fn put(dir: &Path, name: &str, text: &str) -> Result<()> {
     };
     write().map_err(|error: std::io::Error| {
         let _ = fs::remove_file(&temporary);
-        Error::internal(format!("writing {}: {error}", path.display()))
+        failed(dir, "writing", name, &error)
     })
 }
 

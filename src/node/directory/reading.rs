@@ -22,9 +22,17 @@ pub(super) enum Reading {
 }
 
 impl Reading {
-    /// File systems report their own damage with the last two codes.
+    /// Devices and file systems report damage with many codes, so only those that concern the process or the name are excluded.
     pub(super) fn tolerates(self, error: &io::Error) -> bool {
-        self == Self::Salvaging && matches!(error.raw_os_error(), Some(libc::EIO | libc::EBADMSG | libc::EUCLEAN))
+        const OTHERS: [i32; 6] = [
+            libc::ENOENT,
+            libc::EACCES,
+            libc::EPERM,
+            libc::ENOMEM,
+            libc::EMFILE,
+            libc::ENFILE,
+        ];
+        self == Self::Salvaging && error.raw_os_error().is_some_and(|code| !OTHERS.contains(&code))
     }
 
     pub(super) fn of(self, dir: &Path) -> Reader<'_> {
@@ -49,7 +57,11 @@ pub(super) struct Reader<'a> {
 
 impl Files for Reader<'_> {
     fn size(&self, name: &str) -> io::Result<u64> {
-        Ok(fs::metadata(self.dir.join(name)).map_or(0, |found| found.len()))
+        let path = self.dir.join(name);
+        match fs::metadata(&path) {
+            Err(error) if self.reading.tolerates(&error) => Ok(0),
+            found => found.map(|found| found.len()).map_err(|error| failed(&path, &error)),
+        }
     }
 
     fn read(&self, name: &str) -> io::Result<Vec<u8>> {

@@ -113,11 +113,8 @@ fn check_caught_up(node: &Instance, leader: &mut Conn, slot: &WakeSlot, deadline
     if let Some(next) = awaited_role(role, &members, node.config().options.targets) {
         return Err(behind(format!("the cluster lacks a {next}, and this node is none yet")));
     }
-    if role == Role::Spare {
-        return Ok(());
-    }
     let status = node.status()?;
-    if status.store.is_unsound {
+    if status.store.is_unsound && role != Role::Spare {
         return Err(behind(
             "the node's databases are being replaced by another member's".to_owned(),
         ));
@@ -126,6 +123,9 @@ fn check_caught_up(node: &Instance, leader: &mut Conn, slot: &WakeSlot, deadline
     let serves_anyway = status.leads && status.store.disk == DiskState::Full;
     if let Some(problem) = status.store.disk.problem().filter(|_| !serves_anyway) {
         return Err(behind(problem.to_owned()));
+    }
+    if role == Role::Spare {
+        return Ok(());
     }
     let wanted = match client::committed_index(leader, me, status.applied_index, deadline)? {
         Some(committed) => committed,

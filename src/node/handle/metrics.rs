@@ -115,8 +115,14 @@ fn tls(used: &Tls, labels: &Labels, into: &mut Families) {
     );
 }
 
-/// Adds the node's raft, memory and database metrics to `into`. Adds nothing if the engine does not answer.
+/// Adds the node's raft, memory and database metrics to `into`. Most are absent if the engine does not answer.
 fn raft(instance: &Instance, labels: &Labels, into: &mut Families) {
+    into.counter(
+        "dqlitepy_node_disk_failures_total",
+        "Operations on the data directory that have failed. The log names their errors.",
+        labels.clone(),
+        instance.storage().map_or(0, |storage| storage.failures.count()),
+    );
     let Ok(status) = instance.status() else { return };
     for (role, name) in ROLES.iter().enumerate() {
         let labels = with(labels, "role", name);
@@ -351,7 +357,7 @@ fn sizes(dir: &Path) -> Option<Sizes> {
     let mut sizes = [("segments", 0, 0), ("snapshots", 0, 0), ("other", 0, 0)];
     for name in files::list(dir).ok()? {
         let kind = match name.as_str() {
-            name if name.starts_with("snapshot-") || name == PAGES => 1,
+            name if files::is_snapshot(name) || name == PAGES => 1,
             name if files::is_segment(name) => 0,
             _ => 2,
         };

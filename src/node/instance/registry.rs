@@ -34,9 +34,8 @@ fn remove_leftovers(dir: &Path) -> Result<()> {
     }
     let names = files::list(dir)?;
     let has_content = |name: &String| {
-        ["info.yaml", "snapshot-", "pages"]
-            .iter()
-            .any(|start| name.starts_with(start))
+        files::is_info_or_pages(name)
+            || files::is_snapshot(name)
             || (files::is_segment(name) && !files::is_unused_segment(dir, name))
     };
     if names.is_empty() || names.iter().any(has_content) {

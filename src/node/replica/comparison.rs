@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
+use super::outvoted::Outvoted;
 use super::peers::{Peers, QUICK};
-use super::repair;
 use crate::client::{Member, Role};
 use crate::engine::store::Storage;
 use crate::store::{Report, report_of};
@@ -24,9 +24,7 @@ pub(super) struct Comparison {
     /// index.
     confirmed: (u64, u64),
     allows_large_transactions: bool,
-    /// The members that have outvoted this node, until it has their databases. A later comparison may not find them again,
-    /// because a member that installs a snapshot forgets its earlier checksums.
-    majority: Vec<Member>,
+    outvoted: Outvoted,
 }
 
 impl Comparison {
@@ -36,7 +34,7 @@ impl Comparison {
         let store = &storage.store;
         if !store.has_peers() {
             store.note_comparison(false);
-            return None;
+            return self.outvoted.run(peers, storage).then(|| Instant::now() + EVERY);
         }
         let is_switching = store.is_in_files() && store.check_large_transactions().is_err();
         let interval = if is_switching { WHILE_SWITCHING } else { EVERY };
@@ -45,11 +43,7 @@ impl Comparison {
             if store.is_in_files() || store.checksum() != self.confirmed {
                 self.compare(peers, storage);
             }
-            if !self.majority.is_empty()
-                && (store.is_sound() || repair::replace_databases(peers, storage, &self.majority))
-            {
-                self.majority.clear();
-            }
+            self.outvoted.run(peers, storage);
             self.last = Some(Instant::now());
             let allows = store.check_large_transactions().is_ok();
             if !std::mem::replace(&mut self.allows_large_transactions, allows) && allows {
@@ -104,8 +98,8 @@ impl Comparison {
             .iter()
             .find(|(theirs, _)| 2 * agreeing(*theirs).count() > holders)
         {
-            store.mark_unsound();
-            self.majority = agreeing(*right).map(|(_, member)| member.clone()).collect();
+            self.outvoted
+                .begin(store, agreeing(*right).map(|(_, member)| member.id).collect());
         }
     }
 }

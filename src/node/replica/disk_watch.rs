@@ -33,7 +33,8 @@ impl DiskWatch {
             return None;
         }
         // This call also makes the engine look whether a checkpoint is due.
-        let leads = storage.store.is_in_files() && peers.node.status().is_ok_and(|status| status.leads);
+        let leads = (storage.store.is_in_files() || state == DiskState::Failing)
+            && peers.node.status().is_ok_and(|status| status.leads);
         if state != DiskState::Ok && self.last_attempt.is_none_or(|last| last.elapsed() >= AGAIN) {
             if leads {
                 hand_over(peers, state);

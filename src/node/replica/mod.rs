@@ -4,6 +4,7 @@
 mod catch_up;
 mod comparison;
 mod disk_watch;
+mod outvoted;
 mod peers;
 mod repair;
 mod scrub;
@@ -86,9 +87,13 @@ impl Tasks {
                 self.comparison.run(&peers, storage),
                 self.scrub.run(&storage.store),
             ];
-            wake_at = next.into_iter().flatten().fold(wake_at, Instant::min);
             storage.store.withdraw_expired();
             storage.release_space();
+            wake_at = next
+                .into_iter()
+                .flatten()
+                .chain(storage.store.next_release())
+                .fold(wake_at, Instant::min);
             node.callbacks().reads().replica().prune(storage.store.count(), || {
                 let databases = storage.store.list().into_iter();
                 databases

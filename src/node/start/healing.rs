@@ -48,6 +48,7 @@ pub(crate) fn before_start(config: &Config) -> Result<Vec<String>> {
     if !config.dir.is_dir() || resets {
         return Ok(Vec::new());
     }
+    super::short_names::migrate(&config.dir)?;
     // A repair may set the manifest aside, which is the evidence.
     let lacks_votes = inspect::lacks_votes(&config.dir);
     let mut warnings = Vec::new();
@@ -136,9 +137,10 @@ fn repair(damage: &Damage, aside: &mut Aside<'_>) -> io::Result<()> {
         keep_prefix(prefix, aside)?;
     }
     let is_prefix = |name: &&String| salvage.prefixes.iter().any(|prefix| prefix.to == **name);
-    // From the end of the log, so that a crash leaves no gap.
+    // From the end of the log, so that a crash leaves no gap. A power loss must keep that order too.
     for name in salvage.aside.iter().rev().filter(|name| !is_prefix(name)) {
         aside.rename(name)?;
+        File::open(dir)?.sync_all()?;
     }
     // The node would overwrite the pages of the snapshots that were set aside. The empty file keeps the storage mode.
     if salvage.drops_all_snapshots && has_pages(dir) {
@@ -161,7 +163,7 @@ fn repair(damage: &Damage, aside: &mut Aside<'_>) -> io::Result<()> {
 
 fn keep_prefix(prefix: &Prefix, aside: &mut Aside<'_>) -> io::Result<()> {
     let dir = aside.dir;
-    // The engine removes files with this prefix at every start.
+    // The engine removes this file at every start.
     let draft = dir.join("tmp-salvage");
     fs::copy(dir.join(&prefix.from), &draft)?;
     let file = File::options().write(true).open(&draft)?;
@@ -192,7 +194,7 @@ impl<'a> Aside<'a> {
     /// Renames the file `name` by prepending `prefix`. Does nothing if the file does not exist.
     fn rename(&mut self, name: &str) -> io::Result<()> {
         let to = format!("{}{name}", self.prefix);
-        if self.dir.join(&to).exists() {
+        if self.dir.join(&to).try_exists()? {
             return Err(ErrorKind::AlreadyExists.into());
         }
         match fs::rename(self.dir.join(name), self.dir.join(&to)) {

@@ -8,6 +8,7 @@ pub(super) mod occupied;
 pub(super) mod plan;
 pub(super) mod reachability;
 mod recovery;
+mod short_names;
 
 /// The way in which a node starts. `Plan::make` chooses it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

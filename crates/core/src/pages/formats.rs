@@ -39,7 +39,7 @@ pub enum DiskState {
     #[default]
     Ok,
     Full,
-    /// Writing the page file has failed for another reason than a full disk.
+    /// An operation on the data directory has failed for another reason than a full disk.
     Failing,
     /// The page file was deleted or replaced while the node has it open.
     Missing,
@@ -58,7 +58,7 @@ impl DiskState {
         match self {
             Self::Ok => None,
             Self::Full => Some("the disk of the data directory is full"),
-            Self::Failing => Some("the file `pages` cannot be written"),
+            Self::Failing => Some("the data directory cannot be written"),
             Self::Missing => Some("the file `pages` was deleted or replaced"),
         }
     }

@@ -7,7 +7,7 @@ use super::crc::checksum;
 use super::disk::File;
 
 /// The number at the beginning of segments, vote files and .meta files.
-pub(super) const FORMAT: u64 = 1;
+pub const FORMAT: u64 = 1;
 /// The offset of a segment's first batch.
 pub(super) const FIRST_BATCH: usize = 8;
 /// The bytes of a batch before the headers of its entries.

@@ -69,6 +69,7 @@ impl LogStore {
         let manifest = Manifest::read(disk);
         let snapshots = snapshots::read(disk, &names, |_, _| Ok(State::Whole))?;
         let snapshot = snapshots.iter().rfind(|snapshot| snapshot.is_listed());
+        let enclosing = enclosing_last(&names::closed_segments(&names));
         if let Some(snapshot) = snapshot {
             let skipped = self.unnecessary(&names::closed_segments(&names), snapshot, trailing(snapshot.bytes));
             names = names::segments(&names)[skipped..]
@@ -110,6 +111,9 @@ impl LogStore {
                 "{} contradicts the log; the directory mixes files of different times",
                 snapshot.name
             )));
+        }
+        if let Some((_, what)) = enclosing.filter(|(last, _)| *last >= start.next_index && !manifest.is_current()) {
+            return Err(damaged(what));
         }
         (start.vote, start.votes, start.manifest, start.random) = (votes.newest, votes.whole, manifest, random);
         // Both files are missing after a repair, and in a copy that follows go-dqlite's guide.
@@ -180,7 +184,10 @@ impl LogStore {
         // A killed process may have left changes that are only in the kernel's cache, and that the node relies on from now on.
         self.sync_names("sync_found_names")?;
         if start.vote.version > 0 {
-            sync_file(&*self.disk.open(start.vote.file(), Access::Read)?, "sync_found_vote")?;
+            // After a failed sync the kernel keeps the vote in its cache, and no longer knows that the disk lacks it.
+            let file = self.disk.open(start.vote.file(), Access::Write)?;
+            file.write_at(&[&start.vote.encode()], 0)?;
+            sync_file(&*file, "sync_found_vote")?;
         }
         let (filled, empty): (Vec<_>, Vec<_>) = start.open.iter().partition(|segment| segment.entries > 0);
         for name in start.leftovers.iter().chain(empty.iter().map(|segment| &segment.name)) {
@@ -210,6 +217,19 @@ impl LogStore {
             Ok(())
         }
     }
+}
+
+/// Returns the last index of a segment that reaches beyond the one that sorts last, and a message. No crash leaves such a pair, and
+/// the log would seem to end with the inner one.
+fn enclosing_last(segments: &[Closed<'_>]) -> Option<(u64, String)> {
+    let (inner, outer) = (segments.last()?, segments.iter().max_by_key(|it| it.last)?);
+    let advice = "the directory mixes files of different times, so move the outdated one away";
+    (outer.last > inner.last).then(|| {
+        (
+            outer.last,
+            format!("{} lies within {}; {advice}", inner.name, outer.name),
+        )
+    })
 }
 
 /// Joins the segments that continue the snapshot.

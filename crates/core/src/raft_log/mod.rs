@@ -59,7 +59,12 @@ impl LogStore {
 
     /// Removes what a crash has left of new files. Call it before anything is written, because a full disk may need the room.
     pub fn remove_drafts(&self) -> io::Result<()> {
-        for name in self.disk.list()?.iter().filter(|name| name.starts_with(names::DRAFT)) {
+        for name in self
+            .disk
+            .list()?
+            .iter()
+            .filter(|name| names::kind_of(name) == Some(names::Kind::Draft))
+        {
             // Nothing reads such a file.
             let _ = self.disk.remove(name);
         }

@@ -1,4 +1,6 @@
-//! Makes and parses the names of raft's files.
+//! Makes and parses the names of raft's files. `kind_of` alone decides which names are the node's.
+
+use super::manifest::VOTE_FILES;
 
 /// The file that holds the pages of all databases in file mode.
 pub const PAGES: &str = "pages";
@@ -18,7 +20,7 @@ pub(super) struct Closed<'a> {
     pub(super) last: u64,
 }
 
-pub(super) fn closed(first: u64, last: u64) -> String {
+pub fn closed(first: u64, last: u64) -> String {
     format!("{first:016}-{last:016}")
 }
 
@@ -30,16 +32,64 @@ pub(super) fn meta(snapshot: &str) -> String {
     format!("{snapshot}.meta")
 }
 
-/// Accepts indexes without leading zeros too, as dqlite does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    Vote,
+    OpenSegment(u64),
+    ClosedSegment {
+        first: u64,
+        last: u64,
+    },
+    /// Either file of the snapshot with this term, index and id.
+    Snapshot((u64, u64, u64)),
+    Draft,
+}
+
+/// Returns None unless a node writes exactly this name. Any other file is the operator's, and is never read or removed.
+pub fn kind_of(name: &str) -> Option<Kind> {
+    let number = |text: &str| text.parse().ok().filter(|number: &u64| number.to_string() == text);
+    if let Some(rest) = name.strip_prefix(DRAFT) {
+        return is_draft(rest).then_some(Kind::Draft);
+    }
+    match name.split_once('-') {
+        None => VOTE_FILES.contains(&name).then_some(Kind::Vote),
+        Some(("open", counter)) => number(counter).map(Kind::OpenSegment),
+        Some(("snapshot", rest)) => {
+            let mut numbers = rest.strip_suffix(".meta").unwrap_or(rest).splitn(3, '-').map(number);
+            Some(Kind::Snapshot((numbers.next()??, numbers.next()??, numbers.next()??)))
+        }
+        Some((first, last)) => {
+            let (first, last) = (first.parse().ok()?, last.parse().ok()?);
+            let is_exact = (1..=last).contains(&first) && name.len() == 33 && closed(first, last) == name;
+            is_exact.then_some(Kind::ClosedSegment { first, last })
+        }
+    }
+}
+
+/// `name` is what follows `DRAFT`.
+fn is_draft(name: &str) -> bool {
+    let consists_of =
+        |text: &str, size, class: fn(&u8) -> bool| text.len() == size && text.as_bytes().iter().all(class);
+    match name.split_once('-') {
+        _ if ["in-doubt", "starts", "salvage", "probe"].contains(&name) => true,
+        Some(("pages" | "transaction" | "sqlite", random)) => consists_of(random, 16, u8::is_ascii_hexdigit),
+        // dqlite takes six characters from mkstemp. A capital among the last five tells most of those from a word or a date.
+        None if consists_of(name, 6, u8::is_ascii_alphanumeric) => {
+            name.bytes().skip(1).any(|it| it.is_ascii_uppercase())
+        }
+        _ => matches!(
+            kind_of(name),
+            Some(Kind::Vote | Kind::ClosedSegment { .. } | Kind::Snapshot(_))
+        ),
+    }
+}
+
 fn place(name: &str) -> Option<Place> {
-    let number = |text: &str| text.parse().ok().filter(|_| text.len() <= 16);
-    Some(match name.split_once('-')? {
-        ("open", counter) => Place::Open(counter.parse().ok()?),
-        (first, last) => Place::Closed {
-            first: number(first)?,
-            last: number(last)?,
-        },
-    })
+    match kind_of(name)? {
+        Kind::OpenSegment(counter) => Some(Place::Open(counter)),
+        Kind::ClosedSegment { first, last } => Some(Place::Closed { first, last }),
+        _ => None,
+    }
 }
 
 /// Returns the segments among `names`, in the order of the log.
@@ -62,9 +112,10 @@ pub(super) fn closed_segments(names: &[String]) -> Vec<Closed<'_>> {
 
 /// Parses the name "snapshot-TERM-INDEX-ID".
 pub fn parse_snapshot(name: &str) -> Option<(u64, u64, u64)> {
-    let mut numbers = name.strip_prefix("snapshot-")?.split('-').map(str::parse::<u64>);
-    let (term, index, id) = (numbers.next()?.ok()?, numbers.next()?.ok()?, numbers.next()?.ok()?);
-    numbers.next().is_none().then_some((term, index, id))
+    match kind_of(name)? {
+        Kind::Snapshot(numbers) if !name.ends_with(".meta") => Some(numbers),
+        _ => None,
+    }
 }
 
 /// Returns the snapshots of which at least one file is among `names`, oldest first.

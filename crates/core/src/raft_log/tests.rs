@@ -431,8 +431,6 @@ fn a_recovery_appends_its_members_in_a_new_term() {
     let disk = World::new(0).disk;
     let store = LogStore::new(Arc::new(disk.clone()));
     assert_eq!(store.found(&MEMBERS).unwrap_err().kind(), ErrorKind::AlreadyExists);
-    // Early versions of dqlite wrote no leading zeros.
-    disk.rename("0000000000000001-0000000000000001", "1-1").unwrap();
     let load = || store.load(|_| Trailing::Entries(0), 0).unwrap();
     let start = load().start;
     store.take_over(&start).unwrap();
@@ -458,4 +456,37 @@ fn on_a_full_disk_an_append_waits_for_the_running_snapshot() {
     assert!(!is_refused(&mut queue));
     queue.job_ended(Job::Snapshot, 0).unwrap();
     assert!(is_refused(&mut queue));
+}
+
+#[test]
+fn a_stray_segment_within_the_log_deletes_nothing() {
+    let disk = World::new(0).disk;
+    let (mut process, _) = Process::start(&disk, Trailing::Entries(0), Random(0)).unwrap();
+    let entry = Entry {
+        term: 1,
+        ..Entry::default()
+    };
+    process.queue.append(Request(vec![(0, entry); 9])).unwrap();
+    process.put(Snapshot {
+        term: 1,
+        index: 7,
+        trailing: 7,
+        configuration: MEMBERS.to_vec(),
+        data: vec![1],
+        ..Snapshot::default()
+    });
+    while process.begin_work().unwrap() {
+        process.advance().unwrap();
+    }
+    disk.remove("manifest").unwrap();
+    for index in 3..10 {
+        process.store.create_segment(index, 1, &MEMBERS).unwrap();
+        let loaded = process.store.load(|_| Trailing::Entries(0), 0);
+        assert_eq!(
+            loaded.err().map(|it| it.kind()),
+            Some(ErrorKind::InvalidData),
+            "{index}"
+        );
+        disk.remove(&super::names::closed(index, index)).unwrap();
+    }
 }

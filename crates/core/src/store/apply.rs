@@ -211,6 +211,9 @@ impl Store {
         self.finish(inner, if is_own { entry.own } else { 0 }, applied.has_deleted);
         catalog.unsaved += applied.pages;
         catalog.account(&database.name, entry.index, before, inner.state.share());
+        if size < old_size && catalog.history.note_sizes(&database.name, entry.index, old_size, size) {
+            self.wake();
+        }
         match step {
             Some(step) => catalog.history.add(&database.name, step, limit.history_allowance()),
             None if applied.has_deleted => catalog.history.forget(&database.name),

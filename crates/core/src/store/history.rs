@@ -24,6 +24,9 @@ pub(super) const MOST_LISTED: usize = 4096;
 /// A database that uses less than one of so many parts of the history keeps its versions while another one uses more.
 const PARTS: usize = 8;
 
+/// A database that loses so many pages (16 MiB) has *shrunk*. Its larger versions expire early, because its user wants the space.
+const SHRUNK_BY: u32 = 4096;
+
 /// The change that one log entry made to a database.
 pub(super) struct Step {
     pub(super) index: u64,
@@ -47,9 +50,22 @@ pub(super) struct Record {
     steps: VecDeque<Step>,
     /// The sums of `cost` and of `slots` over the steps.
     used: (usize, usize),
+    /// The log index and the time at which the database last shrank, and its largest size since.
+    shrunk_at: Option<(u64, Instant)>,
+    peak: u32,
 }
 
 impl Record {
+    /// If the oldest step keeps the space from before the database shrank, returns since when it has done so unread. Until the
+    /// next checkpoint, later versions claim those blocks too.
+    fn oversized(&self) -> Option<Instant> {
+        let (step, (index, time)) = (self.steps.front()?, self.shrunk_at?);
+        let size = step.before.size as usize;
+        let mut claimed = step.before.claims.iter().map(|claim| claim.0.lock().count());
+        (step.index <= index || claimed.any(|slots| slots > size + size / 32 + SHRUNK_BY as usize))
+            .then_some(step.time.max(time))
+    }
+
     fn steps_after(&self, index: u64) -> impl Iterator<Item = &Step> {
         self.steps
             .range(self.steps.partition_point(|step| step.index <= index)..)
@@ -104,6 +120,8 @@ impl History {
             oldest: applied,
             steps: VecDeque::new(),
             used: (0, 0),
+            shrunk_at: None,
+            peak: 0,
         })
     }
 
@@ -179,12 +197,57 @@ impl History {
         }
     }
 
+    /// Records a database's sizes before and after the entry `index`. Returns true if it has shrunk.
+    pub(super) fn note_sizes(&mut self, database: &[u8], index: u64, before: u32, after: u32) -> bool {
+        let Some(record) = self.records.get_mut(database) else {
+            return false;
+        };
+        record.peak = record.peak.max(before);
+        let has_shrunk = record.peak.saturating_sub(after) >= SHRUNK_BY;
+        if has_shrunk {
+            (record.shrunk_at, record.peak) = (Some((index, Instant::now())), after);
+        }
+        has_shrunk
+    }
+
+    /// Like `expire`, for the oversized versions only.
+    pub(super) fn expire_oversized(&mut self, age: Duration, now: Instant) {
+        let is_due = |record: &Record| record.oversized().is_some_and(|since| since + age <= now);
+        while let Some(name) = self
+            .records
+            .iter()
+            .find_map(|(name, it)| is_due(it).then(|| Arc::clone(name)))
+        {
+            let mut evicted = 0_usize;
+            while self.records.get(&name).is_some_and(is_due) {
+                self.evict_from(&name);
+                evicted += 1;
+            }
+            self.order.retain(|other| {
+                let is_evicted = evicted > 0 && *other == name;
+                evicted -= usize::from(is_evicted);
+                !is_evicted
+            });
+        }
+    }
+
+    pub(super) fn oversized_since(&self) -> Option<Instant> {
+        self.records.values().filter_map(Record::oversized).min()
+    }
+
     fn oldest(&self) -> Option<&Step> {
         self.records.get(self.order.front()?)?.steps.front()
     }
 
     fn evict_oldest(&mut self) {
-        if let Some(record) = self.order.pop_front().and_then(|name| self.records.get_mut(&name))
+        if let Some(name) = self.order.pop_front() {
+            self.evict_from(&name);
+        }
+    }
+
+    /// The caller updates `order`.
+    fn evict_from(&mut self, database: &[u8]) {
+        if let Some(record) = self.records.get_mut(database)
             && let Some(step) = record.steps.pop_front()
         {
             record.oldest = step.index;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::blocks::{Access, Blocks};
 use super::fault::{Fault, Result, Wait};
 use super::node::{self, Entry, Place};
-use super::tree::Tree;
+use super::tree::{Tree, span};
 use super::writer::Writer;
 use crate::frames::Frame;
 use crate::pages::{Field, LOCK_PAGE, PAGE_SIZE, Page};
@@ -196,16 +196,34 @@ fn import_wal(builder: &mut Builder<'_>, tree: &mut Tree, from: &mut dyn Read, b
 }
 
 /// Copies all pages of `image` from the storage `from` to the storage `to`, and marks them as changed at log index `index`.
+///
+/// A damaged page or tree node keeps only its hash, and is reported to `to`, so that the usual repair fetches it.
 pub(super) fn copy(image: &Image, from: &Blocks, to: &Blocks, index: u64) -> Result<Image> {
     let (mut copies, mut builder, mut page) = (Image::new(), Builder::new(to, index), [0; PAGE_SIZE]);
     let access = Access::once(Wait::Disk);
     for (name, tree) in image {
         let mut copy = Tree::default();
         builder.resize(&mut copy, tree.size)?;
-        tree.walk((from, access), 1, &|_| true, &mut |number, entry| {
-            from.read(entry, number, &mut page, access)?;
-            builder.put(&mut copy, number, entry.sum, &page).map(|()| true)
-        })?;
+        let (mut position, path) = (0, Access::cached(Wait::Disk));
+        while position < u64::from(tree.size) {
+            let reachable = |height| Some((height, tree.find(from, position, height, path).ok()?));
+            let (height, entry) = (0..=tree.height()).find_map(reachable).ok_or(Fault::DamagedNode)?;
+            let (number, start) = (position as u32 + 1, position - position % span(height));
+            if height == 0 && from.read_original(&entry, number, &mut page, access)? {
+                builder.put(&mut copy, number, entry.sum, &page)?;
+            } else {
+                let lost = Entry {
+                    sum: entry.sum,
+                    ..Entry::lost(index)
+                };
+                match height {
+                    0 => drop(to.read(&lost, number, &mut page, access)),
+                    _ => drop(to.children(&lost, access)),
+                }
+                copy.put(to, start, height, lost, path)?;
+            }
+            position = start + span(height);
+        }
         copies.insert(Arc::clone(name), copy);
     }
     Ok(copies)

@@ -161,6 +161,11 @@ impl Store {
         self.is_unsound.store(true, Relaxed);
     }
 
+    /// Undoes `mark_unsound`.
+    pub fn mark_sound(&self) {
+        self.is_unsound.store(false, Relaxed);
+    }
+
     /// Pauses the applying of log entries if `is_held` is true, and otherwise resumes it. Returns the log index of the last
     /// change to any database.
     pub fn hold(&self, is_held: bool) -> u64 {

@@ -31,6 +31,8 @@ pub(super) const RETRY_AFTER_MS: usize = 250;
 /// How long the page file keeps an earlier version of a database that no client reads: usually, and on a nearly full disk.
 const HISTORY_AGE: Duration = Duration::from_secs(15 * 60);
 const HISTORY_AGE_WHEN_TIGHT: Duration = Duration::from_secs(2);
+/// The same for the versions from before a database shrank, in both modes.
+const OVERSIZED_AGE: Duration = Duration::from_secs(30);
 
 /// The number of snapshots that a directory keeps.
 const KEPT: u32 = 2;
@@ -59,6 +61,8 @@ struct Work {
     /// Whether the databases were repaired after the snapshot in progress began. If so, that snapshot may still refer to the
     /// damaged blocks.
     is_outdated: bool,
+    /// Whether the file of the snapshot in progress could not be stored.
+    is_refused: bool,
     /// The databases of a snapshot that was loaded from disk or received from the leader. `restore` makes them the current ones.
     prepared: Option<Image>,
     last: Option<Checkpoint>,
@@ -130,7 +134,7 @@ impl Store {
             return false;
         }
         (work.saving, work.nodes) = (Some((catalog.image(), std::mem::take(&mut catalog.unsaved))), None);
-        work.is_outdated = false;
+        (work.is_outdated, work.is_refused) = (false, false);
         self.snapshots.is_behind.store(true, Relaxed);
         true
     }
@@ -188,6 +192,11 @@ impl Store {
         work.last = Some(checkpoint);
     }
 
+    /// Records that the snapshot in progress has no file, so that it is still owed.
+    pub fn note_refused_snapshot(&self) {
+        self.snapshots.work.lock().is_refused = true;
+    }
+
     /// Ends the snapshot in progress, whether it succeeded or not. If the databases are stored on disk, this frees the memory of
     /// the saved pages.
     pub fn end_snapshot(&self) {
@@ -200,7 +209,8 @@ impl Store {
             return;
         };
         let owed = &self.snapshots.owed;
-        if owed.fetch_update(Relaxed, Relaxed, |owed| owed.checked_sub(1)).is_ok() || self.is_in_files() {
+        let is_paid = !work.is_refused && owed.fetch_update(Relaxed, Relaxed, |owed| owed.checked_sub(1)).is_ok();
+        if is_paid || self.is_in_files() {
             self.blocks.damage.wake();
         }
         let Some(last) = &work.last else { return };
@@ -287,6 +297,10 @@ impl Store {
         self.snapshots.owed.store(KEPT, Relaxed);
     }
 
+    pub fn owes_snapshots(&self) -> bool {
+        self.snapshots.owed.load(Relaxed) > 0
+    }
+
     /// Replaces all databases by those that `load` or `install` has prepared. Returns false if there are none.
     pub fn restore(&self, index: u64, term: u64) -> bool {
         let Some(image) = self.snapshots.work.lock().prepared.take() else {
@@ -311,8 +325,8 @@ impl Store {
     /// Releases the disk space of unreferenced blocks to the file system. May wait for disk I/O.
     pub fn release_space(&self) {
         self.release_deleted_snapshots();
+        self.expire_history(Instant::now());
         if let Some(file) = &self.blocks.file {
-            self.expire_history(Instant::now());
             self.blocks.damage.drop_unused_nodes();
             file.slots.reclaim();
             let discard = |run: std::ops::Range<u32>| file.disk.discard(run.start, run.end - run.start);
@@ -328,7 +342,16 @@ impl Store {
         } else {
             HISTORY_AGE
         };
-        self.catalog.lock().history.expire(age, now);
+        let history = &mut self.catalog.lock().history;
+        history.expire_oversized(OVERSIZED_AGE, now);
+        if self.is_in_files() {
+            history.expire(age, now);
+        }
+    }
+
+    /// Returns when `release_space` can free what a database had before it shrank.
+    pub fn next_release(&self) -> Option<Instant> {
+        Some(self.catalog.lock().history.oversized_since()? + OVERSIZED_AGE)
     }
 }
 

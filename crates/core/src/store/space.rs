@@ -79,6 +79,7 @@ pub(super) struct Watch {
     is_full: AtomicBool,
     is_missing: AtomicBool,
     is_log_full: AtomicBool,
+    directory: Mutex<DiskState>,
     is_majority_full: AtomicBool,
     /// The pages that `admits_small` has let pass since the disk became full.
     small_writes: AtomicUsize,
@@ -188,9 +189,11 @@ impl Store {
     /// Measures the disk, and returns its state.
     pub fn disk_state(&self) -> DiskState {
         self.measure_disk();
+        let directory = *self.watch.directory.lock();
         match self.checkpoint_failure() {
             _ if self.watch.is_missing.load(Relaxed) => DiskState::Missing,
             Some(Fault::Write(_) | Fault::Sync(_)) => DiskState::Failing,
+            _ if directory != DiskState::Ok => directory,
             Some(Fault::DiskFull) => DiskState::Full,
             _ if self.is_full() || self.watch.is_log_full.load(Relaxed) => DiskState::Full,
             _ => DiskState::Ok,
@@ -205,6 +208,13 @@ impl Store {
     /// Returns true if the databases could hardly grow when the disk was last measured.
     pub fn is_full(&self) -> bool {
         self.watch.is_full.load(Relaxed)
+    }
+
+    /// Records what the recent operations on any file of the data directory say about the disk.
+    pub fn note_directory(&self, state: DiskState) {
+        if std::mem::replace(&mut *self.watch.directory.lock(), state) != state {
+            self.wake();
+        }
     }
 
     /// Records whether the disk lacks room for the next log segment.

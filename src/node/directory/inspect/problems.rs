@@ -66,7 +66,7 @@ pub(super) fn find(dir: &Path, directory: &mut Directory, findings: Findings<'_>
         members: members.clone(),
     };
 
-    let mut repair = Repair::new(dir, me, members);
+    let mut repair = Repair::new(dir, me, members, findings.names);
     let mut problems = Vec::new();
     let mut add = |mut found: Vec<Problem>, plan: &mut dyn FnMut() -> String| {
         let mut advice = None;

@@ -7,15 +7,14 @@ use super::salvage::Salvage;
 use crate::node::directory::files::{self, Entry};
 use crate::raft_log::manifest::{MANIFEST, VOTE_FILES};
 
-/// Shell glob patterns that match all of raft's files.
-const RAFT_FILES: [&str; 5] = ["[0-9]*-[0-9]*", "open-*", "snapshot-*", "metadata[12]", MANIFEST];
-
 /// Collects shell commands that repair a directory. Each repair method adds commands and returns advice for the operator.
 pub(super) struct Repair<'a> {
     dir: &'a Path,
     /// The node that the directory belongs to, if known.
     me: Option<&'a Entry>,
     members: &'a [Entry],
+    /// The names of all of raft's files. A pattern would also match the operator's.
+    raft_files: Vec<&'a str>,
     /// The repair commands add this prefix to the names of damaged files. Its format is `corrupt-<time>-`. A node uses the same
     /// format when it repairs its directory at startup.
     prefix: String,
@@ -23,11 +22,16 @@ pub(super) struct Repair<'a> {
 }
 
 impl<'a> Repair<'a> {
-    pub(crate) fn new(dir: &'a Path, me: Option<&'a Entry>, members: &'a [Entry]) -> Self {
+    pub(crate) fn new(dir: &'a Path, me: Option<&'a Entry>, members: &'a [Entry], names: &'a [String]) -> Self {
+        let raft_files = names
+            .iter()
+            .map(String::as_str)
+            .filter(|name| files::is_raft_file(name));
         Self {
             dir,
             me,
             members,
+            raft_files: raft_files.chain([MANIFEST]).collect(),
             prefix: files::aside_prefix(),
             steps: Vec::new(),
         }
@@ -39,8 +43,7 @@ impl<'a> Repair<'a> {
         self.steps.iter().map(in_dir).collect()
     }
 
-    /// Adds a command that prepends `self.prefix` to the names of files. `names` are file names or glob patterns that need no
-    /// quoting.
+    /// Adds a command that prepends `self.prefix` to the names of files. `names` are file names that need no quoting.
     fn set_aside(&mut self, names: &[impl AsRef<str>]) {
         if !names.is_empty() {
             let names: Vec<&str> = names.iter().map(AsRef::as_ref).collect();
@@ -107,7 +110,7 @@ impl<'a> Repair<'a> {
         if has_other_voters {
             // A member that continued with a part of its log, and without the mark of doubt, could vote for a leader that lacks
             // acknowledged writes.
-            self.set_aside(&RAFT_FILES);
+            self.set_aside(&self.raft_files.clone());
             return format!(
                 "Start the node with auto-recovery, which is the default: it sets the files aside and gets the data from the \
                  other members. While the other members have a leader, you can instead run the commands below, and start the \
@@ -141,7 +144,14 @@ impl<'a> Repair<'a> {
                 .to_owned();
         }
         if salvage.reach == 0 {
-            self.set_aside(&[&RAFT_FILES[..], &["info.yaml*", "cluster.yaml*", "pages"]].concat());
+            let others = [
+                "info.yaml",
+                "info.yaml.copy",
+                "cluster.yaml",
+                "cluster.yaml.copy",
+                "pages",
+            ];
+            self.set_aside(&[&self.raft_files[..], &others].concat());
             return format!(
                 "No other member has the data, and the node can load none of it. First save what is intact with dqlitepy \
                  extract. Then restore the directory from a copy. Or run the \

@@ -8,7 +8,7 @@ use crate::raft_log::survey::snapshots::{Snapshot, State};
 /// A repair plan: the file changes that let dqlite load the snapshots and the log again.
 #[derive(Debug, Default)]
 pub(crate) struct Salvage {
-    /// The files to rename so that dqlite ignores them. Some may not exist.
+    /// The files to rename so that dqlite ignores them. Some may not exist. A start begins with the last.
     pub(crate) aside: Vec<String>,
     pub(crate) prefixes: Vec<Prefix>,
     /// The index of the last entry that is kept.
@@ -59,9 +59,11 @@ pub(super) fn plan(snapshots: &[Snapshot], segments: &[Segment], manifest: &Mani
     salvage.drops_all_snapshots = base.is_none() && !snapshots.is_empty();
     salvage.reach = base.map_or(0, |base| snapshots[base].index);
     if has_two_histories(salvage.reach, &segments) || is_contradicted {
+        // The log and the newest snapshot are the evidence against all snapshots, so a crash must not leave one without them.
+        salvage.aside.reverse();
         salvage
             .aside
-            .extend(segments.iter().map(|segment| segment.name.clone()));
+            .splice(..0, segments.iter().map(|segment| segment.name.clone()));
         (salvage.is_lossy, salvage.has_two_histories) = (true, true);
         return salvage;
     }

@@ -9,8 +9,8 @@ use crate::limits;
 use crate::pages::Room;
 use crate::wire::{Request, Response, Role};
 
-/// Returns how much more data the cluster can store. `Room::growth` is the smallest value among the members that have a copy of
-/// the data. The other fields come from the leader.
+/// Returns how much more data the cluster can store. The sizes are the smallest among the members that have a copy of
+/// the data. `Room::takes_large` comes from the leader.
 ///
 /// A member counts as having unlimited room if it does not answer. So does a member that runs go-dqlite or libdqlitepy 0.2,
 /// because it cannot report its room.
@@ -25,8 +25,9 @@ pub fn room(connector: &Connector, deadline: Instant) -> Result<Room> {
             && let Ok(Response::Store(report)) = conn.call(&Request::Store, deadline)
         {
             least.growth = least.growth.min(report.room.growth);
+            least.transaction = least.transaction.min(report.room.transaction);
             if member.address == leader {
-                (least.transaction, least.takes_large) = (report.room.transaction, report.room.takes_large);
+                least.takes_large = report.room.takes_large;
             }
         }
     }

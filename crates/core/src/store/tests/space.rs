@@ -220,6 +220,34 @@ fn a_reader_keeps_only_the_blocks_of_its_database() {
 }
 
 #[test]
+fn a_database_that_shrinks_returns_its_space_unless_it_is_read() {
+    for sizes in [&[10][..], &[3000, 1500, 10]] {
+        let mut host = Host::new(None);
+        let store = Arc::clone(&host.member.store);
+        let oldest = |database: usize| store.open_history(NAMES[database]).unwrap().1;
+        host.commit(1, &pages(5, 2..5));
+        (1..=10).for_each(|part| host.commit(0, &pages(450 * part, 450 * (part - 1)..450 * part)));
+        host.checkpoint();
+        let before = [oldest(0), oldest(1)];
+        host.commit(1, &pages(5, 2..5));
+        sizes.iter().for_each(|size| host.commit(0, &pages(*size, 2..5)));
+        // This version is small, but claims the blocks of the last checkpoint.
+        host.commit(0, &pages(10, 2..5));
+        host.checkpoint();
+        let due = store.next_release().unwrap();
+        store.fetch(NAMES[0], before[0], 1, 1).unwrap();
+        store.expire_history(due);
+        assert_eq!(oldest(0), before[0]);
+
+        store.expire_history(Instant::now() + Duration::from_secs(30));
+        assert_eq!((oldest(1), store.next_release()), (before[1], None));
+        LOWERED.set(vec![(16 << 10, 1)]);
+        host.checkpoint();
+        assert!(host.member.directory.0.lock().used_blocks() < 100);
+    }
+}
+
+#[test]
 fn the_history_keeps_at_most_256_mib_of_the_disk() {
     let mut host = Host::new(None);
     host.commit(0, &pages(100_000, 0..0));
