@@ -55,7 +55,6 @@ def trio(program: Path, work: Path, *options: str) -> Iterator[Trio]:
     hosts = [Host(program, work / str(number)) for number in range(3)]
     with ExitStack() as stack:
         for host in hosts:
-            stack.callback(subprocess.run, ["fusermount3", "-uzq", str(host.folder)], check=False)
             stack.enter_context(host.running(*FILES, *options, "--cluster", ",".join(it.address for it in hosts)))
         wait(hosts, lambda: any(map(Host.starts, hosts)) and all(" serves " in host.log.read_text() for host in hosts))
         check = [str(program), "status", "--check", hosts[0].address]

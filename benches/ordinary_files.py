@@ -53,6 +53,8 @@ class Host:
             self.process.kill()
             self.process.wait()
             wait([], lambda: not group or not Path(group, "cgroup.procs").read_text())
+            if "--mount" in options:
+                subprocess.run(["fusermount3", "-uzq", self.folder], check=False)
 
     def starts(self) -> int:
         return self.log.read_text().count("STARTED")
@@ -106,12 +108,12 @@ def fill(folder: Path, count: int, megabytes: int) -> list[str]:
     return [*names, "large"]
 
 
-def many(program: Path, work: Path, count: int, megabytes: int) -> Rows:
+def many(program: Path, work: Path, count: int, megabytes: int, options: list[str]) -> Rows:
     hosts = [Host(program, work / str(number)) for number in range(3)]
     with ExitStack() as stack:
         for host in hosts:
             group = stack.enter_context(cgroup())
-            stack.enter_context(host.running(*FILES, "--cluster", ",".join(it.address for it in hosts), group=group))
+            stack.enter_context(host.running(*FILES, *options, "--cluster", ",".join(it.address for it in hosts), group=group))
         wait(hosts, lambda: any(map(Host.starts, hosts)) and all(" serves " in host.log.read_text() for host in hosts))
         hosts.sort(key=Host.starts, reverse=True)
         empty, began, folder = takeover(hosts), time.monotonic(), hosts[0].folder
@@ -135,6 +137,7 @@ def many(program: Path, work: Path, count: int, megabytes: int) -> Rows:
 def add_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--files", default=100_000, type=int, help="the number of small files under run --files")
     parser.add_argument("--file-megabytes", default=1000, type=int, help="the size of the large one")
+    parser.add_argument("--files-mounted", action="store_true", help="write those files through --mount")
 
 
 def table(given: argparse.Namespace, base: Path | None) -> str:
@@ -142,7 +145,7 @@ def table(given: argparse.Namespace, base: Path | None) -> str:
     with tempfile.TemporaryDirectory(dir=base) as work:
         rows = commits(program, Path(work))
         try:
-            rows += many(program, Path(work), given.files, given.file_megabytes)
+            rows += many(program, Path(work), given.files, given.file_megabytes, ["--mount"] * given.files_mounted)
         except PermissionError as error:
             rows.append(("many files", f"skipped: this process may not create a cgroup ({error})", ""))
     return "\n".join("| " + " | ".join(row) + " |" for row in [("", "measured", "target"), ("---", "---", "---"), *rows])

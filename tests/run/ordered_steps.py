@@ -72,7 +72,9 @@ class Steps:
 
 
 if __name__ == "__main__":
-    steps = Steps(sys.argv[1])
+    # A full path would lead beneath the mount of a killed `run`.
+    os.chdir(sys.argv[1])
+    steps = Steps(".")
     if "early-sync" in sys.argv:
         os.fsync = os.fstat
     for line in sys.stdin:

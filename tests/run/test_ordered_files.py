@@ -1,7 +1,7 @@
 """`run --files`: what changes cost, what a sync does, and with which folder a host continues."""
 
-import ctypes
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -13,7 +13,6 @@ from .file_hosts import ANNOUNCED, active, after_boot, script, set_aside, start,
 from .hosts import execute, need
 
 both_ways = pytest.mark.parametrize("way", [(), ("--mount",)], ids=["watched", "mounted"])
-IN_ACCESS = 1
 MOUNTED = ("--one-instance", "--mount", "--lease", "6s", "--files", "*")
 
 
@@ -134,8 +133,11 @@ def test_databases_are_copied_moved_and_removed_beside_a_busy_writer(hosts):
 
 
 @pytest.mark.long
-def test_a_boot_reads_no_resting_file(host, namespaces):
-    active(host.start(*MOUNTED, program=ANNOUNCED)).attach("sh", "-ec", "seq 30000 > resting; echo 1 > busy; sync .")
+def test_a_boot_reads_no_resting_file(host, namespaces, tmp_path):
+    need("strace")
+    active(host.start(*MOUNTED, program=ANNOUNCED)).attach(
+        "sh", "-ec", "yes | head -c 1M > resting; yes | head -c 1M > busy; sync ."
+    )
     written = (host.folder / "busy").stat().st_ctime_ns
 
     def flushed():
@@ -143,12 +145,13 @@ def test_a_boot_reads_no_resting_file(host, namespaces):
 
     wait_until(lambda: flushed() > written, 120, "a checkpoint")
     kill(host)
-    (host.folder / "busy").write_text("2\n")
-    libc = ctypes.CDLL(None)
-    with open(libc.inotify_init1(os.O_NONBLOCK), "rb", buffering=0) as events:
-        assert libc.inotify_add_watch(events.fileno(), bytes(host.folder), IN_ACCESS) > 0
-        host.spawn_command(*after_boot(host), *host.run_words(MOUNTED, ANNOUNCED))
-        active(host)
-        read = events.read(1 << 20)
-    assert b"busy" in read and b"resting" not in read
-    assert (host.folder / "busy").read_text() == "1\n" and set_aside(host) == {"busy": b"2\n"}
+    expected, damage = tree(host.folder), b"x" * (1 << 20)
+    (host.folder / "busy").write_bytes(damage)
+    tracing = ("strace", "-Dffy", "--seccomp-bpf", "-e", "read,pread64", "-o", tmp_path / "calls")
+    host.spawn_command(*after_boot(host), *tracing, *host.run_words(MOUNTED, ANNOUNCED))
+    active(host)
+    calls = "".join(path.read_text() for path in tmp_path.glob("calls.*"))
+    busy, resting = (sum(map(int, re.findall(rf"/{name}>.* = (\d+)", calls))) for name in ("busy", "resting"))
+    # The search for databases reads the first bytes of each file.
+    assert busy >= 1 << 20 and resting < 4096
+    assert tree(host.folder) == expected and set_aside(host) == {"busy": damage}

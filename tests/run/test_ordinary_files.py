@@ -245,11 +245,12 @@ def test_an_unreadable_file_fails_the_commit(host):
 
 @as_root
 @pytest.mark.long
-def test_a_file_that_does_not_fit_fails_the_commit(host):
+@pytest.mark.parametrize("way", [(), ("--mount",)], ids=["watched", "mounted"])
+def test_a_file_that_does_not_fit_fails_the_commit(host, way):
     host.dir.mkdir(exist_ok=True)
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=80m,mode=700", "none", host.dir], check=True)
     try:
-        check_failure(active(start(host)), "Path('culprit').write_bytes(b'x' * (100 << 20))")
+        check_failure(active(start(host, *way)), "Path('culprit').write_bytes(b'x' * (100 << 20))")
     finally:
         host.kill()
         subprocess.run(["umount", "-l", host.dir], check=True)
