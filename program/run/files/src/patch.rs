@@ -38,7 +38,7 @@ impl Patch {
         self.bytes += bytes.len();
         match self.runs.last_mut() {
             Some((at, run)) if *at + run.len() as i64 == start && run.len() + bytes.len() <= CHUNK => {
-                run.extend_from_slice(bytes)
+                run.extend_from_slice(bytes);
             }
             _ => self.runs.push((start, bytes.to_vec())),
         }
@@ -162,9 +162,9 @@ mod tests {
         let mut hash = Hasher::new(true);
         for part in bytes.chunks(5000) {
             if is_zero(part) {
-                hash.add_zeros(part.len() as i64)
+                hash.add_zeros(part.len() as i64);
             } else {
-                hash.update(part)
+                hash.update(part);
             }
         }
         Content {
