@@ -1554,6 +1554,9 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
  * - `unrepaired_pages`: the number of pages that are damaged now.
  * - `damaged_pages`, `repaired_pages` and `mismatches`: counts since the node's start.
  *
+ * Since 0.5.0, `secret_ids` lists the id of the TLS secret that the node uses, and then that of another one that it accepts.
+ * `client_certificate` is null, or has the `name` and the `expiry` of the first to expire among its clients' certificates.
+ *
  * Since 0.4, `leases` is true if the node can serve `dqlitepy run --one-instance`.
  * Since 0.5.0, `ordered_files` is true if the node's release knows format 2 of `dqlitepy run --files`.
  *

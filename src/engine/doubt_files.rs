@@ -233,7 +233,7 @@ unsafe extern "C" fn glue_doubt_log(id: u64, address: *const c_char, reason: *co
             Some(reason) => log::warn(format_args!(
                 "node {id} at {address} is in doubt, because it may have lost acknowledged writes: {reason}. It does not vote \
                  until it has caught up with a leader or has heard all other voters. If one of them is lost for good, see \
-                 `dqlitepy recover` or dqlitepy_node_recover"
+                 `dqlitepy recover` (API: dqlitepy_node_recover)"
             )),
             None => log::info(format_args!("node {id} at {address} is no longer in doubt")),
         }

@@ -222,7 +222,7 @@ fn node(get: Get, beside: &dyn Fn(&str) -> PathBuf) -> Result<Option<NodeSetting
 
 fn certificates(get: Get, beside: &dyn Fn(&str) -> PathBuf) -> Result<Option<tls::Settings>> {
     let file = |key| match get(key)? {
-        pem if pem.contains("-----BEGIN ") => Some(pem.to_owned()),
+        pem if pem.contains("-----BEGIN ") || pem.starts_with("@dqlitepy-certificate:") => Some(pem.to_owned()),
         name => Some(beside(name).to_string_lossy().into_owned()),
     };
     match (file("tls_cert"), file("tls_key"), file("tls_ca")) {

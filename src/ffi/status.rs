@@ -45,6 +45,9 @@ use crate::render::Tree;
 /// - `unrepaired_pages`: the number of pages that are damaged now.
 /// - `damaged_pages`, `repaired_pages` and `mismatches`: counts since the node's start.
 ///
+/// Since 0.5.0, `secret_ids` lists the id of the TLS secret that the node uses, and then that of another one that it accepts.
+/// `client_certificate` is null, or has the `name` and the `expiry` of the first to expire among its clients' certificates.
+///
 /// Since 0.4, `leases` is true if the node can serve `dqlitepy run --one-instance`.
 /// Since 0.5.0, `ordered_files` is true if the node's release knows format 2 of `dqlitepy run --files`.
 ///
@@ -112,6 +115,11 @@ pub unsafe extern "C" fn dqlitepy_client_status(
                     ("members", Tree::list(&doubt.addresses, |address| Tree::text(address))),
                 ])
             });
+            let secret_ids = profile.map_or(&[][..], |profile| &profile.secret_ids);
+            let client = profile.and_then(|profile| profile.client_expiry.as_ref());
+            let client = client.map(|(name, expiry)| {
+                Tree::Object(vec![("name", Tree::text(name)), ("expiry", Tree::Number(*expiry))])
+            });
             let tree = Tree::Object(vec![
                 ("failure_domain", Tree::Number(status.metadata.failure_domain)),
                 ("weight", Tree::Number(status.metadata.weight)),
@@ -132,6 +140,8 @@ pub unsafe extern "C" fn dqlitepy_client_status(
                 ),
                 ("tls", tls.map_or(Tree::Null, Tree::text)),
                 ("certificate_expiry", expiry.map_or(Tree::Null, Tree::Number)),
+                ("secret_ids", Tree::list(secret_ids, |id| Tree::text(id))),
+                ("client_certificate", client.unwrap_or(Tree::Null)),
                 (
                     "leases",
                     Tree::Flag(profile.is_some_and(|profile| profile.serves_leases)),

@@ -160,8 +160,9 @@ impl Connection {
                 && matches!(step, Step::Request | Step::Link { .. } | Step::Join { .. })
             {
                 cx.count_handshake(Some(Reason::Plain));
-                let message =
-                    format!("{NEEDS_TLS}: give the client a certificate (DQLITEPY_TLS_CERT and DQLITEPY_TLS_KEY)");
+                let message = format!(
+                    "{NEEDS_TLS}: give the command --tls-secret, or the client a certificate (DQLITEPY_TLS_CERT and DQLITEPY_TLS_KEY)"
+                );
                 return self.refuse(NOT_AUTHORISED, &message, cx);
             }
             if matches!(step, Step::Request | Step::Link { .. } | Step::Join { .. }) {
@@ -253,7 +254,8 @@ impl Connection {
             return Next::Close;
         };
         let session = self.client.session().cloned();
-        if session.is_some() {
+        if let (Some(session), Some(tls)) = (&session, &cx.tls) {
+            tls.note_client(&session.lock());
             cx.count_handshake(None);
         }
         let copy = match self.client.copy() {

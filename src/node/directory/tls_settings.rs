@@ -190,7 +190,7 @@ fn is_undecided(dir: &Path) -> Result<bool> {
     }
     log::warn(format_args!(
         "{} holds {CERTIFICATE}, so the node uses TLS. It may have served without TLS before, so it accepts connections \
-         without it, too. Decide with dqlitepy_node_set_tls_plain or DQLITEPY_TLS_PLAIN: 0 refuses them",
+         without it, too. Decide with DQLITEPY_TLS_PLAIN (API: dqlitepy_node_set_tls_plain): 0 refuses them",
         dir.display()
     ));
     Ok(true)
@@ -219,7 +219,7 @@ pub(crate) fn note(config: &Config, me: &Entry) {
     if config.tls.is_none() && !bound.is_local() {
         log::warn(format_args!(
             "node {} at {} does not use TLS: everyone who reaches {bound} can read and change every database and the members \
-             (docs/operating/security.md)",
+             (see --tls-secret in docs/operating/security.md)",
             me.id, me.address
         ));
     }

@@ -113,6 +113,14 @@ fn tls(used: &Tls, labels: &Labels, into: &mut Families) {
         labels.clone(),
         u64::try_from(used.not_after()).unwrap_or_default(),
     );
+    if let Some((name, expiry)) = used.first_client_expiry() {
+        into.gauge(
+            "dqlitepy_node_tls_client_certificate_expiry_timestamp_seconds",
+            "When the first of the certificates that clients have presented expires, in seconds since 1970.",
+            with(labels, "client", &name),
+            expiry,
+        );
+    }
 }
 
 /// Adds the node's raft, memory and database metrics to `into`. Most are absent if the engine does not answer.

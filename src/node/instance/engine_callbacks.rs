@@ -548,6 +548,8 @@ impl engine::Owner for EngineCallbacks {
             accepts_plain: tls.is_none_or(Tls::accepts_plain),
             serves_leases: true,
             orders_files: true,
+            secret_ids: tls.map(Tls::secret_ids).unwrap_or_default(),
+            client_expiry: tls.and_then(Tls::first_client_expiry),
             identity: self.identity.get().map(|it| it.to_string()).unwrap_or_default(),
         };
         let mut bytes = Vec::new();

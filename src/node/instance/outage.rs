@@ -72,7 +72,7 @@ pub(super) fn tell_missing(me: Entry, members: Vec<Entry>, tls: Option<Arc<Tls>>
         let advice = if all - missing.len() < needed {
             format!(
                 "{} of {all} voters answer, and {needed} have to. Missing: {}. Statements fail until enough of them are back; \
-                 if they are lost for good, see `dqlitepy recover` or dqlitepy_node_recover",
+                 if they are lost for good, see `dqlitepy recover` (API: dqlitepy_node_recover)",
                 all - missing.len(),
                 names.join(", ")
             )

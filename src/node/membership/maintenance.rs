@@ -125,8 +125,8 @@ impl Maintenance {
                 let address = &node.me().address;
                 log::warn(format_args!(
                     "node {} at {address} is alone in its cluster, and a listed node in one of its own: add that one to this \
-                     cluster (dqlitepy_client_add, by a client of {address} only), or start one of them with an empty data \
-                     directory",
+                     cluster with `dqlitepy add {address} OTHER` (API: dqlitepy_client_add), or start one of them with an \
+                     empty data directory",
                     node.me().id
                 ));
             }
@@ -224,7 +224,7 @@ impl Maintenance {
             self.told_of_voters = voters;
             log::warn(format_args!(
                 "the cluster has {voters} voters and needs {} of them. {} would tolerate as many failures, and {} one \
-                 more. An odd number from 3 on is recommended (dqlitepy_node_set_voters)",
+                 more. An odd number from 3 on is recommended: add a member, or see --voters (API: dqlitepy_node_set_voters)",
                 voters / 2 + 1,
                 voters - 1,
                 voters + 1

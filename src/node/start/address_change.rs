@@ -60,7 +60,8 @@ pub(crate) fn plan(config: &Config, me: &Entry, former: &Entry) -> Result<Option
     }
     Err(Error::invalid(format!(
         "data_dir {} belongs to node {} at {}, a member of a cluster, which knows it by that address. If the address has \
-         changed to {}, call dqlitepy_node_change_address once instead of dqlitepy_node_start; else start the node at {}",
+         changed to {}, run `dqlitepy move` once (API: dqlitepy_node_change_address in place of the start); \
+         else start the node at {}",
         dir.display(),
         me.id,
         former.address,
@@ -106,7 +107,7 @@ fn replace_in_cluster(config: &Config, me: &Entry) -> Result<Plan> {
         match error.kind() {
             Kind::NoLeader => error.with(
                 "without a leader nothing was changed. If a majority of the members is lost for good, or has other addresses \
-                 too, one of them has to go on alone: see `dqlitepy recover` or dqlitepy_node_recover",
+                 too, one of them has to go on alone: see `dqlitepy recover` (API: dqlitepy_node_recover)",
             ),
             _ => error,
         }

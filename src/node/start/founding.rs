@@ -29,7 +29,7 @@ pub(crate) fn decide(config: &Config, address: &str) -> Result<Plan> {
     let may_found = match mode {
         Bootstrap::Never if others.is_empty() => {
             return Err(Error::invalid(format!(
-                "the node at {address} never founds a cluster (dqlitepy_node_set_bootstrap, or a pinned cluster id) and \
+                "the node at {address} never founds a cluster, because of its bootstrap mode or a pinned cluster id, and \
                  knows no member of one; start it with a cluster list, or let it found one"
             )));
         }

@@ -26,7 +26,7 @@ pub(crate) fn check(config: &Config, has_started: bool) -> Result<()> {
     let error = Error::invalid(format!(
         "{other} could not reach this node: on this host {host} is an address of the loopback device only. Correct the entry \
          of {host} in /etc/hosts or the address {address}, or set a bind address such as 0.0.0.0:{port} \
-         (dqlitepy_node_set_bind_address, in Python the argument bind_address= of Node)"
+         with --bind (API: dqlitepy_node_set_bind_address, in Python the argument bind_address= of Node)"
     ));
     if has_started {
         log::warn(format_args!("node at {address}: {error}"));

@@ -15,6 +15,7 @@ const VERSION: Tag = context_tag(0, true);
 const EXTENSIONS: Tag = context_tag(3, true);
 const DNS_NAME: Tag = context_tag(2, false);
 const IP_ADDRESS: Tag = context_tag(7, false);
+const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 const SUBJECT_ALT_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.17");
 
 const fn context_tag(number: u32, constructed: bool) -> Tag {
@@ -88,6 +89,32 @@ impl Facts {
     pub(super) fn first_dns_name(&self) -> Option<&str> {
         self.names[..self.dns_names].first().map(String::as_str)
     }
+}
+
+/// Returns the common name in a subject or an issuer, with `?` for every byte that is not printable ASCII.
+pub(super) fn common_name(name: &[u8]) -> Option<String> {
+    elements(name)
+        .flat_map(|set| elements(set.value()))
+        .find_map(|attribute| {
+            let mut parts = elements(attribute.value());
+            let (kind, text) = (parts.next()?.decode_as().ok(), parts.next()?.value());
+            let shown = |byte: &u8| {
+                if (b' '..=b'~').contains(byte) {
+                    char::from(*byte)
+                } else {
+                    '?'
+                }
+            };
+            (kind == Some(COMMON_NAME)).then(|| text.iter().take(64).map(shown).collect())
+        })
+}
+
+/// Returns the id of the secret from which the program dqlitepy has derived the authority with this name.
+pub(super) fn secret_id(authority: &[u8]) -> Option<String> {
+    let name = common_name(authority)?;
+    name.strip_prefix("dqlitepy ca of the secret ")
+        .filter(|id| id.len() == 8)
+        .map(str::to_owned)
 }
 
 fn ip_address(bytes: &[u8]) -> Option<String> {

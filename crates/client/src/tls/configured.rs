@@ -8,6 +8,8 @@ use parking_lot::{Mutex, RwLock};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, ServerConnection};
 
+use super::certificate::common_name;
+use super::expiring::{Clients, SOON, WARN_AGAIN};
 use super::fault::{Reason, Rights};
 use super::loaded::{Identity, Loaded, internal};
 use super::session::Session;
@@ -23,10 +25,8 @@ const RESTRICTED: &[u8] = b"dqlitepy restricted client";
 /// The minimum interval between two checks for changed certificate files.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// The time before the certificate's expiry at which warnings begin, in seconds.
-const SOON: i64 = 30 * 24 * 3600;
-/// The interval between two expiry warnings, in seconds.
-const WARN_AGAIN: i64 = 24 * 3600;
+/// How long the second of two files that are being replaced may take to follow the first.
+const SETTLE: Duration = Duration::from_millis(200);
 
 /// The TLS configuration of a node or client: its certificate, its key and the certificates that it trusts.
 pub struct Tls {
@@ -36,6 +36,7 @@ pub struct Tls {
     generation: AtomicU64,
     looked: Mutex<Look>,
     warned_at: AtomicI64,
+    clients: Mutex<Clients>,
     accepts_plain: AtomicBool,
     handshakes: AtomicU64,
     failures: [AtomicU64; Reason::ALL.len()],
@@ -60,7 +61,15 @@ impl Sources {
     }
 
     fn identity(&self) -> Result<Arc<Identity>> {
-        Identity::read(&self.certificate, &self.key, self.pool.as_ref())
+        let read = || Identity::read(&self.certificate, &self.key, self.pool.as_ref());
+        read().or_else(|error| match self.key.stamp() {
+            // A key and its certificate cannot be replaced in one step.
+            Some((_, _, changed, _)) if now().0.abs_diff(changed) <= 1 => {
+                std::thread::sleep(SETTLE);
+                read()
+            }
+            _ => Err(error),
+        })
     }
 }
 
@@ -124,6 +133,7 @@ impl Tls {
                 stamps,
             }),
             warned_at: AtomicI64::new(warned_at),
+            clients: Mutex::default(),
             accepts_plain: AtomicBool::new(false),
             handshakes: AtomicU64::new(0),
             failures: Default::default(),
@@ -141,6 +151,12 @@ impl Tls {
         if look.at.elapsed() >= LOOK {
             self.read_changed(&mut look);
             self.warn_of_expiry();
+            let due = self.clients.lock().take_due(now());
+            for (name, expiry) in due {
+                log::warn(format_args!(
+                    "TLS: the certificate of the client {name} is valid only until {expiry}; renew it with `dqlitepy certs`"
+                ));
+            }
         }
     }
 
@@ -181,6 +197,14 @@ impl Tls {
                 Loaded::new(Arc::clone(&current.identity), others)
             });
             if self.replace(loaded) {
+                // Some of them may be locked out now. The others are noted again when they connect.
+                if current.others[index]
+                    .1
+                    .iter()
+                    .any(|it| !self.current().others[index].1.contains(it))
+                {
+                    *self.clients.lock() = Clients::default();
+                }
                 log::info(format_args!(
                     "TLS: the pool of the {}, {pem}, has changed; certificates in it: {}",
                     rights.owners(),
@@ -283,6 +307,24 @@ impl Tls {
     /// Returns the expiry time of our own certificate, in seconds since 1970.
     pub fn not_after(&self) -> i64 {
         self.current().identity.facts.not_after.0
+    }
+
+    /// Returns the ids of the secrets behind the certificates, beginning with the one in use.
+    pub fn secret_ids(&self) -> Vec<String> {
+        self.current().identity.secret_ids.clone()
+    }
+
+    /// Remembers when the certificate of an admitted client expires.
+    pub fn note_client(&self, session: &Session) {
+        if let Some(facts) = session.client_certificate() {
+            let name = common_name(&facts.subject).or_else(|| facts.names.last().cloned());
+            self.clients.lock().note(name.unwrap_or_default(), facts.not_after);
+        }
+    }
+
+    /// Returns the name of the client whose certificate expires first, and that time in seconds since 1970.
+    pub fn first_client_expiry(&self) -> Option<(String, u64)> {
+        self.clients.lock().first()
     }
 
     /// Counts a handshake in the metrics. `failure` is None if it succeeded.

@@ -9,7 +9,7 @@ use rustls::pki_types::ServerName;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ServerConfig};
 
-use super::certificate::Facts;
+use super::certificate::{Facts, secret_id};
 use super::fault::Rights;
 use super::pools::{Certificates, Pools};
 use super::source::{self, Pem};
@@ -23,6 +23,8 @@ pub(super) struct Identity {
     pair: Arc<CertifiedKey>,
     pub(super) facts: Facts,
     members: Certificates,
+    /// The id of the secret that our certificate comes from, and of another one that is accepted.
+    pub(super) secret_ids: Vec<String>,
     /// The phrase "is signed using ..." if our own certificate chain uses an algorithm that peers cannot verify, otherwise None.
     /// It is added to the error message when a peer refuses our connection.
     pub(super) flaw: Option<String>,
@@ -53,7 +55,11 @@ impl Identity {
             (key.is_some() || !is_known)
                 .then(|| explain::unsupported(&signed.signature, key.map(|it| algorithm::key_name(&it.key))))
         });
+        let own = secret_id(&facts.issuer);
+        let mut accepted = members.iter().filter_map(|it| secret_id(&Facts::read(it)?.subject));
+        let other = accepted.find(|id| own.as_ref().is_some_and(|own| own != id));
         Ok(Arc::new(Self {
+            secret_ids: own.into_iter().chain(other).collect(),
             pair: Arc::new(pair),
             facts,
             members,

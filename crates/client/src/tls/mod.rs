@@ -5,6 +5,7 @@
 //! | file | holds |
 //! | --- | --- |
 //! | `source` | reading and validating certificates and keys from files or text |
+//! | `published` | reading a certificate from a socket of the program |
 //! | `encoding` | their formats: PEM, DER and base64 |
 //! | `process` | the process-wide default settings |
 //! | `certificate` | parsing a certificate's names and validity dates |
@@ -12,6 +13,7 @@
 //! | `pool`, `trust` | whose certificates are accepted |
 //! | `pools` | which rights an accepted certificate grants |
 //! | `loaded`, `configured` | the configurations of rustls, and their renewal when files change |
+//! | `expiring` | when the clients' certificates expire |
 //! | `session` | one connection |
 //! | `fault`, `explain` | why a handshake failed |
 
@@ -25,12 +27,14 @@ mod algorithm;
 mod certificate;
 mod configured;
 mod encoding;
+mod expiring;
 mod explain;
 mod fault;
 mod loaded;
 mod pool;
 mod pools;
 mod process;
+mod published;
 mod session;
 mod source;
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rustls::pki_types::UnixTime;
 use rustls::{Connection, HandshakeKind};
 
+use super::certificate::Facts;
 use super::explain::explain;
 use super::fault::{Fault, Reason, Rights};
 use super::loaded::Identity;
@@ -183,6 +184,12 @@ impl Session {
             }
             _ => true,
         }
+    }
+
+    /// Returns the peer's certificate if it has fewer rights than a member.
+    pub(super) fn client_certificate(&self) -> Option<Facts> {
+        self.rights.filter(|(rights, _)| *rights != Rights::Member)?;
+        Facts::read(self.connection.peer_certificates()?.first()?)
     }
 
     fn verify(&self, pools: &Pools, now: UnixTime) -> Result<Rights, rustls::Error> {

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::fs;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -13,6 +14,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
 use super::certificate::{Facts, Moment};
+use super::published::Published;
 use super::{algorithm, encoding};
 use crate::error::{Error, Result};
 use crate::secret::{self, Secret};
@@ -25,13 +27,16 @@ const LONGEST: u64 = 4 << 20;
 pub(crate) enum Pem {
     Text(Secret),
     File(PathBuf),
+    Socket(Published),
 }
 
 impl Pem {
     /// Interprets `given` as inline content or as a path. It is inline content if it looks like a certificate or key and no file
     /// exists at that path.
     pub(crate) fn new(given: &str) -> Self {
-        if encoding::is_content(given) && !Path::new(given).exists() {
+        if let Some(published) = Published::parse(given) {
+            Self::Socket(published)
+        } else if encoding::is_content(given) && !Path::new(given).exists() {
             Self::Text(given.to_owned().into())
         } else {
             Self::File(given.into())
@@ -42,6 +47,7 @@ impl Pem {
         let path = match self {
             Self::Text(text) => return Ok(text.expose().into()),
             Self::File(path) => path,
+            Self::Socket(published) => return published.read().map_err(|error| self.failed(what, error)),
         };
         let found = fs::metadata(path).map_err(|error| self.failed(what, error))?;
         if !found.is_file() || found.len() > LONGEST {
@@ -55,8 +61,16 @@ impl Pem {
     }
 
     /// Returns the file's (inode, size, ctime seconds, ctime nanoseconds) for detecting changes. None for inline text, or if
-    /// `stat` fails.
+    /// `stat` fails. For a socket, a hash of the content stands for the inode.
     pub(super) fn stamp(&self) -> Option<Stamp> {
+        if let Self::Socket(published) = self {
+            return Some((
+                BuildHasherDefault::<DefaultHasher>::new().hash_one(published.read().ok()?),
+                0,
+                0,
+                0,
+            ));
+        }
         let Self::File(path) = self else { return None };
         let found = fs::metadata(path).ok()?;
         // Unlike mtime, ctime also changes when a file becomes readable.
@@ -71,6 +85,7 @@ impl fmt::Display for Pem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Text(_) => f.write_str("(given as text)"),
+            Self::Socket(_) => f.write_str("(derived from the secret)"),
             Self::File(path) => f.write_str(&secret::file_name(path)),
         }
     }

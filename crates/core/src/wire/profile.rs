@@ -25,6 +25,10 @@ const LOCK_BEHIND: u64 = 64;
 const PREFERRED: u64 = 256;
 const URGENT: u64 = 512;
 const ORDERED_FILES: u64 = 4096;
+const CREDENTIALS: u64 = 1 << 16;
+
+/// With this many bytes of a client's name, the longest profile fits into GLUE_PROFILE_SIZE.
+const LONGEST_NAME: usize = 39;
 
 /// A voter takes the leadership from a leader with a lower priority.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,6 +57,10 @@ pub struct Profile {
     /// The identity of the node's cluster as text. Empty if the node does not know it.
     pub identity: String,
     pub leader_priority: LeaderPriority,
+    /// The id of the TLS secret in use, and of another one that is accepted.
+    pub secret_ids: Vec<String>,
+    /// The client whose certificate expires first, and that time.
+    pub client_expiry: Option<(String, u64)>,
 }
 
 impl Profile {
@@ -86,7 +94,9 @@ impl Profile {
 
     /// Appends the encoded profile (the node's description of itself) to `out`, after the standard fields of a NODE response.
     pub fn encode(&self, out: &mut Vec<u8>) {
+        let has_credentials = !self.secret_ids.is_empty() || self.client_expiry.is_some();
         let flags = [
+            (has_credentials, CREDENTIALS),
             (self.leader_priority == LeaderPriority::Preferred, PREFERRED),
             (self.leader_priority == LeaderPriority::Urgent, URGENT),
             (self.is_new, NEW),
@@ -102,6 +112,12 @@ impl Profile {
         put_u64(flags.iter().filter(|(set, _)| *set).map(|(_, bit)| bit).sum(), out);
         put_u64(self.certificate_expiry.unwrap_or(0), out);
         put_text(self.identity.as_bytes(), out);
+        if has_credentials {
+            let (name, expiry) = self.client_expiry.clone().unwrap_or_default();
+            put_text(self.secret_ids.join(",").as_bytes(), out);
+            put_text(&name.as_bytes()[..name.len().min(LONGEST_NAME)], out);
+            put_u64(expiry, out);
+        }
     }
 
     /// Returns true if the node that has sent this NODE response serves COMMIT_FENCED.
@@ -133,6 +149,12 @@ impl Profile {
             return Ok(None);
         };
         let (flags, expiry) = (from.u64("profile flags")?, from.u64("certificate expiry")?);
+        let mut text = |what| from.text(what).map(|it| String::from_utf8_lossy(it).into_owned());
+        let identity = text("cluster identity")?;
+        let (secrets, client, client_expiry) = match flags & CREDENTIALS {
+            0 => Default::default(),
+            _ => (text("secret ids")?, text("client name")?, from.u64("client expiry")?),
+        };
         Ok(Some(Self {
             is_new: flags & NEW != 0,
             is_empty: flags & EMPTY != 0,
@@ -145,7 +167,9 @@ impl Profile {
                 PREFERRED => LeaderPriority::Preferred,
                 _ => LeaderPriority::Urgent,
             },
-            identity: String::from_utf8_lossy(from.text("cluster identity")?).into_owned(),
+            identity,
+            secret_ids: secrets.split_terminator(',').map(str::to_owned).collect(),
+            client_expiry: (client_expiry != 0).then_some((client, client_expiry)),
         }))
     }
 }
@@ -176,6 +200,8 @@ mod tests {
         assert_eq!(Profile::decode(&body).unwrap(), None);
         let profile = Profile {
             is_empty: true,
+            secret_ids: vec!["0123ABCD".to_owned(), "4567ABCD".to_owned()],
+            client_expiry: Some(("app".to_owned(), 7)),
             leader_priority: LeaderPriority::Preferred,
             certificate_expiry: Some(1_800_000_000),
             identity: "text\n".to_owned(),

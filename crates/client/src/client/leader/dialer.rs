@@ -62,6 +62,7 @@ impl Dialer {
         let deadline = deadline.min(Instant::now() + limits::PROBE);
         let found =
             self.tls.is_none() && error.kind() == Kind::Retry && !is_local && net::expects_tls(&place, deadline);
-        found.then(|| Error::invalid("it expects TLS, and this connection was made without it: see dqlitepy_set_tls"))
+        let text = "it expects TLS, and this connection was made without it: add --tls-secret (API: dqlitepy_set_tls)";
+        found.then(|| Error::invalid(text))
     }
 }

@@ -297,7 +297,7 @@ impl<'a> Search<'a> {
         if kind == Kind::Invalid {
             return Error::invalid(format!(
                 "no connection is possible with these settings; tried {}. Check the certificate, the key and the trusted \
-                 pool of this side (on the command line: --cert, --key and --ca)",
+                 pool of this side (on the command line: --tls-secret; without a secret, --cert, --key and --ca)",
                 tried.join("; ")
             ));
         }

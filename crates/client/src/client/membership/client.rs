@@ -221,7 +221,7 @@ impl Client {
         Err(Error::misuse(format!(
             "cannot add node {id} at {address}: it belongs to a cluster of its own ({}) and does not leave it: {reason}. \
              Start it with an empty data directory and the addresses of this cluster as its cluster list \
-             (dqlitepy_node_create_with_cluster, in Python the argument cluster= of Node)",
+             (API: dqlitepy_node_create_with_cluster, in Python the argument cluster= of Node)",
             list(&its_members)
         )))
     }
