@@ -117,6 +117,13 @@ groups:
           summary: "The certificate of {{ $labels.address }} expires within 3 days, or has expired"
           remedy: Renew it with dqlitepy certs. The node reads the new files without a restart.
 
+      - alert: DqlitepyClientCertificateExpires
+        expr: dqlitepy_node_tls_client_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of the client {{ $labels.client }} expires within 30 days, or has expired"
+          remedy: Renew it with dqlitepy certs. The alert ends when the client connects to this node with the new one.
+
       # The time stamp also ages in a --metrics-file whose process has ended. It is 0 before the first backup.
       - alert: DqlitepyBackupOld
         expr: >-

@@ -183,10 +183,10 @@ def ok(*arguments: object) -> str:
     return done.stdout
 
 
-def fails(*arguments: object) -> str:
-    """Runs the program, which must fail with exit code 1, and returns its messages."""
+def fails(*arguments: object, code: int = 1) -> str:
+    """Runs the program, which must fail with this exit code, and returns its messages."""
     done = run(*arguments)
-    assert done.returncode == 1, (done.returncode, done.stdout, done.stderr)
+    assert done.returncode == code, (done.returncode, done.stdout, done.stderr)
     return done.stderr
 
 

@@ -50,6 +50,7 @@ HEALTHY: dict[str, tuple[str, Any]] = {
     "node_disk_size_bytes": (NODE, 10000),
     "node_snapshot_failures_total": (NODE, 3),
     "node_tls_certificate_expiry_timestamp_seconds": (NODE, 31 * DAY),
+    "node_tls_client_certificate_expiry_timestamp_seconds": (NODE, 31 * DAY),
     "backup_age_seconds": (PROCESS, 10),
     "backup_last_success_timestamp_seconds": (PROCESS, 0),
     "backup_failures_total": (PROCESS, 3),
@@ -85,6 +86,7 @@ CASES: list[tuple[dict[str, Any], str | None]] = [
     ({"node_tls_certificate_expiry_timestamp_seconds": 29 * DAY}, "CertificateExpiresSoon"),
     ({"node_tls_certificate_expiry_timestamp_seconds": 2 * DAY}, "CertificateExpires"),
     ({"node_tls_certificate_expiry_timestamp_seconds": 1}, "CertificateExpires"),
+    ({"node_tls_client_certificate_expiry_timestamp_seconds": 29 * DAY}, "ClientCertificateExpires"),
     ({"backup_age_seconds": 3601}, "BackupOld"),
     ({"backup_failures_total": "0+1x20"}, "BackupFails"),
     ({"backup_failures_total": "0x17 1x2"}, None),
@@ -137,12 +139,16 @@ def test_each_alert_is_tested_and_documented() -> None:
 def test_a_real_leader_has_the_metrics_of_the_rules(tmp_path: Path) -> None:
     with Cluster(tmp_path, 2, node=Server) as cluster:
         certs, pages = tmp_path / "certs", [free_address() for _ in cluster.nodes]
-        assert run("certs", certs, *dict.fromkeys(it.address.partition(":")[0] for it in cluster.nodes)).returncode == 0
+        assert (
+            run("certs", certs, "--reader=r", *dict.fromkeys(it.address.partition(":")[0] for it in cluster.nodes)).returncode
+            == 0
+        )
         for server, page in zip(cluster.nodes, pages, strict=True):
             shutil.copytree(certs / server.address.partition(":")[0], server.dir, dirs_exist_ok=True)
             server.serve(None, "--http", page, "--memory-limit-mb", "512", "--backup", str(tmp_path / "store"))
         for server in cluster.nodes:
             server.wait_for_log(" serves ")
+        run("status", cluster.list, f"--cert={certs}/r/cluster.crt", f"--key={certs}/r/cluster.key")
         used = set(re.findall(r"\bdqlitepy_\w+", RULES.read_text()))
         assert used == {f"dqlitepy_{name}" for name in HEALTHY}
         used -= {f"dqlitepy_{name}" for name in OF_RUN}

@@ -166,6 +166,7 @@ def test_a_browser_shows_the_cluster_while_its_leaders_are_killed(tmp_path):
         browser.wait_for("#offline", "This node does not answer")
         browser.call("Page.navigate", url=page_of(survivor))
         browser.wait_for("#warnings .notice", f"{watched.address} is unreachable", "dqlitepy remove")
+        browser.wait_for("#members tr", watched.address, "at least since 2")
         browser.wait_for("#summary .tile", "2 of 3", "no further one may fail")
         browser.wait_for("#members tr", cluster.leader().address, "leader")
         other.kill()

@@ -44,7 +44,7 @@ def test_the_program_gets_a_certificate_and_no_secret(tmp_path):
 
 
 def test_the_unit_restarts_until_the_backups_disk_is_there(host, tmp_path):
-    for unit in ("docs/using/run.md", "program/cli/dqlitepy.service"):
+    for unit in ("program/cli/src/setup/unit.rs", "program/cli/dqlitepy.service"):
         assert re.search(r"StartLimitIntervalSec=0\n.*RestartSec=", (ROOT / unit).read_text(), re.S)
     (tmp_path / "mount").symlink_to(tmp_path / "disk")
     for option in ("--backup", "--restore-from"):

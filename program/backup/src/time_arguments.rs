@@ -31,14 +31,40 @@ pub fn parse_time(text: &str) -> Result<Time, String> {
     }
 }
 
-/// Reads a date with its time and zone: RFC 3339, or the output of `date -u` or `date -R` in English.
+/// Reads a date with its time and zone: RFC 3339, the forms of logs, or the output of `date -u` or `date -R` in English.
 pub fn parse_date(text: &str) -> Result<Time, String> {
     let date = match OffsetDateTime::parse(text.trim(), &Rfc3339) {
         Ok(date) => date,
-        Err(_) => Fields::read(&text.to_ascii_uppercase())?.date().ok_or(FORMS)?,
+        Err(_) => Fields::read(&spelled_out(&text.trim().to_ascii_uppercase()))?
+            .date()
+            .ok_or(FORMS)?,
     };
     let milliseconds = u64::try_from(date.unix_timestamp_nanos() / 1_000_000);
     milliseconds.map(Time).map_err(|_| "the time is before 1970".to_owned())
+}
+
+/// Splits the compact words of logs, such as "2026-01-31T12:00:00,5+0100" and "[31/JAN/2026:12:00:00", into those of `date`.
+fn spelled_out(text: &str) -> String {
+    let date = |word: &str| {
+        let (date, rest) = word.split_at_checked(if word.get(2..3)? == "/" { 11 } else { 10 })?;
+        let words = match date.split(['-', '/']).collect::<Vec<_>>()[..] {
+            [day, month, year] if MONTHS.contains(&month) => [year, month, day],
+            [year, month, day] if year.len() == 4 => {
+                [year, *MONTHS.get(month.parse::<usize>().ok()?.checked_sub(1)?)?, day]
+            }
+            _ => return None,
+        };
+        Some((words.join(" "), rest.trim_start_matches(['T', ':']).to_owned()))
+    };
+    let split = |word: &str| {
+        let (date, rest) = date(word).unwrap_or_else(|| (String::new(), word.to_owned()));
+        if !rest.contains(':') {
+            return format!("{date} {rest} ");
+        }
+        let (clock, zone) = rest.split_at(rest.find(['+', '-', 'Z']).unwrap_or(rest.len()));
+        format!("{date} {} {zone} ", clock.trim_end_matches(',').replace(',', "."))
+    };
+    text.trim_matches(['[', ']']).split(' ').map(split).collect()
 }
 
 /// The words of a date. Their order differs between locales, so each one is recognised by its form.
@@ -116,6 +142,12 @@ mod tests {
             "2026-01-31 12:00:00+00:00",
             "Sat, 31 Jan 2026 06:30:00 -0530",
             "Sat Jan 31 12:00:00 UTC 2026",
+            "2026-01-31 12:00:00 UTC",
+            "Sat 2026-01-31 12:00:00 UTC",
+            "2026-01-31T13:00:00+0100",
+            "2026-01-31 11:00:00,000 -01:00",
+            "2026/01/31 13:00:00+01",
+            "[31/Jan/2026:13:00:00 +0100]",
             "Sat Jan 31 12:00:00 PM UTC 2026",
             "Sat 31 Jan 2026 12:00:00 AM -12",
             "Sun Feb  1 01:00:00 +13 2026",
@@ -132,6 +164,9 @@ mod tests {
             "Sat, 31 Jan 2026 12:00:00 CST",
             "10 minutes",
             "ago",
+            "2026-01-31 12:00:00",
+            "01/02/2026 12:00:00 UTC",
+            "2026-13-01 12:00:00 UTC",
             "-1 s ago",
             "1969-01-01T00:00:00Z",
             "+é",

@@ -151,7 +151,7 @@ impl From<dqlitepy::Error> for Failure {
     fn from(error: dqlitepy::Error) -> Self {
         Self {
             cause: Cause::of(&error),
-            message: error.to_string(),
+            message: without_api_hints(&error.to_string()),
         }
     }
 }
@@ -175,6 +175,15 @@ impl fmt::Display for Failure {
 }
 
 impl std::error::Error for Failure {}
+
+/// Removes the remarks "(API: ...)" from a message of the library, because an operator cannot call its functions.
+pub fn without_api_hints(message: &str) -> String {
+    let mut parts = message.split(" (API: dqlitepy_");
+    let first = parts.next().into_iter();
+    first
+        .chain(parts.map(|part| part.split_once(')').map_or(part, |(_, rest)| rest)))
+        .collect()
+}
 
 /// Converts an error of writing the output. A closed pipe is no error: the user has left the pager, or `head` has read
 /// enough.

@@ -10,12 +10,15 @@
 //! | `run`, `folder` | program/run/supervisor |
 //! | `diff`, `undo`, `changes` | program/changes |
 //! | `backup`, `restore`, `databases`, `delete` | `commands::backup`, on top of program/backup |
+//! | `init`, `join`, `invite` | `setup` |
 //! | all others | `commands` |
 
 #![deny(unsafe_code)]
 
 mod cli;
 mod commands;
+mod config;
+mod setup;
 
 use dqlitepy_base::failure::{Failure, Result, output_failed};
 use dqlitepy_base::output::Mode;
@@ -25,14 +28,15 @@ use dqlitepy_repl::script::{self, Flow};
 use dqlitepy_repl::shell::Shell;
 use dqlitepy_repl::{Source, database, prompt};
 
-use cli::options::{Command, Options, Sql};
+use cli::options::{Command, Sql};
 use cli::{invocation, manual};
 use commands::{certs, doctor, marker, recover};
 
 fn main() {
     terminal::start_log();
-    let (options, has_timeout) = invocation::parse();
-    let code = dispatch(options).unwrap_or_else(|failure| {
+    let invocation = invocation::parse();
+    let has_timeout = invocation.has_timeout;
+    let code = dispatch(invocation).unwrap_or_else(|failure| {
         if !failure.is_closed() {
             let advice = if has_timeout { failure.timeout_advice() } else { "" };
             terminal::warn(&format!("Error: {failure}{advice}"));
@@ -42,7 +46,8 @@ fn main() {
     terminal::exit(code);
 }
 
-fn dispatch(options: Options) -> Result<i32> {
+fn dispatch(invocation: invocation::Invocation) -> Result<i32> {
+    let (options, config) = (invocation.options, &invocation.config);
     // A node is stopped in order; everything else can be interrupted.
     let handles_signals = match &options.command {
         Some(Command::Serve(_) | Command::Run(_) | Command::RunProgram(_)) => true,
@@ -92,7 +97,14 @@ fn dispatch(options: Options) -> Result<i32> {
         Some(Command::Activate(options)) => cluster::activate(&options),
         Some(Command::RunProgram(options)) => Ok(dqlitepy_supervisor::launch(&options)),
         Some(Command::Folder(command)) => command.run(),
-        Some(Command::Secret(options)) => commands::secret::secret(&options),
+        Some(Command::Secret(options)) => commands::secret::secret(&options, config),
+        Some(Command::Move(options)) => {
+            commands::relocate::relocate(&options, invocation.is_configured.then_some(config))
+        }
+        Some(Command::Init(options)) => setup::init(options, config),
+        Some(Command::Join(options)) => setup::join(&options, config),
+        Some(Command::Invite) => setup::invite(config),
+        Some(Command::Completions { shell }) => manual::completions(shell),
         Some(Command::Certs(options)) => certs::certs(&options),
         Some(Command::Marker(options)) => marker::create(&options),
         Some(Command::Convert(options)) => marker::convert(&options),

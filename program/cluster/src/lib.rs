@@ -4,6 +4,7 @@
 
 mod activate;
 mod change;
+mod expiry;
 pub mod leases;
 pub mod sessions;
 mod status;
@@ -13,6 +14,7 @@ mod verdict;
 
 pub use activate::{Activate, activate};
 pub use change::{add, assign, remove, transfer};
+pub use expiry::{EXPIRY_REMEDY, expiring};
 pub use status::{Status, status};
 pub use survey::{Database, Member, Survey, leader_of};
 pub use suspension::without_program;

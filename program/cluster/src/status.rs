@@ -149,6 +149,14 @@ fn show(found: &Report, as_json: bool) -> Result<()> {
     if program.as_ref().is_some_and(|program| program.files_await_upgrade) {
         lines.push("Files: not ordered until the program starts while all members run 0.5 or later".to_owned());
     }
+    lines.extend(members.iter().filter_map(|member| {
+        let (used, others) = member.secret_ids().split_first()?;
+        let other = others
+            .first()
+            .map(|id| format!(", and accepts {id}"))
+            .unwrap_or_default();
+        Some(format!("{} uses the secret {used}{other}", member.address))
+    }));
     lines.extend(cluster_id.iter().map(|id| format!("Cluster id: {id}")));
     lines.extend(problem.iter().map(|problem| format!("No leader: {problem}")));
     lines.iter().for_each(|line| warn(line));

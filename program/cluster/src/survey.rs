@@ -58,6 +58,9 @@ pub struct Answer {
     cluster_id: Option<String>,
     pub tls: Option<String>,
     pub certificate_expiry: Option<u64>,
+    #[serde(default)]
+    secret_ids: Vec<String>,
+    pub client_certificate: Option<ClientCertificate>,
     leader_priority: Option<String>,
     doubt: Option<Doubt>,
     storage: Option<Storage>,
@@ -73,6 +76,13 @@ pub struct Database {
     /// Its path in the folder of `run`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
+}
+
+/// The first to expire among the certificates of a member's clients.
+#[derive(Clone, Deserialize, Serialize)]
+pub struct ClientCertificate {
+    pub name: String,
+    pub expiry: u64,
 }
 
 #[derive(Clone, Deserialize, Serialize)]
@@ -249,6 +259,11 @@ impl Member {
 
     pub fn databases(&self) -> Option<&[Database]> {
         self.answer.as_ref()?.databases.as_deref()
+    }
+
+    /// Returns the ids of its secrets, beginning with the one in use. Members before 0.5 report none.
+    pub fn secret_ids(&self) -> &[String] {
+        self.answer.as_ref().map_or(&[], |it| &it.secret_ids)
     }
 
     pub fn doubt(&self) -> Option<&Doubt> {

@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::Serialize;
 
+use super::expiry::{EXPIRY_REMEDY, expiring};
 use super::leases::Program;
 use super::survey::{Disk, Member, Survey, leader_of};
 
@@ -121,16 +122,19 @@ impl Verdict {
         let one_copy = only_copy(members).map(|address| {
             format!(
                 "of {} members, only {address} holds the databases. What to do: start the other members, and let them be voters \
-                 or stand-bys (serve --voters, --standbys)",
+                 or stand-bys (--voters, --standbys)",
                 members.len()
             )
         });
         let modes = mixed_modes(members)
             .map(|modes| format!("the members' storage modes differ: {modes}. What to do: {MIXED_MODES_REMEDY}"));
+        let certificates = expiring(members)
+            .into_iter()
+            .map(|(_, text)| format!("the certificate of {text}. What to do: {EXPIRY_REMEDY}"));
         Self {
             healthy: faults.is_empty(),
             faults,
-            warnings: one_copy.into_iter().chain(modes).collect(),
+            warnings: one_copy.into_iter().chain(modes).chain(certificates).collect(),
         }
     }
 }

@@ -8,8 +8,8 @@ use dqlitepy_base::failure::{Failure, Result};
 
 use super::arguments::Connect;
 use super::authority::{CERTIFICATE, KEY, MEMBER};
+use super::publisher::following_identity;
 use super::session::client;
-use super::tls_secret::TlsSecrets;
 
 /// How long to wait for the members to say whether they need TLS.
 const PROBE_MS: u32 = 2000;
@@ -20,7 +20,7 @@ pub(super) fn choose_certificate(options: &Connect, dir: Option<&Path>, addresse
         return set_tls(certificate, key.expose(), options.ca.as_deref());
     }
     if let Some(secret) = &options.tls_secret {
-        let (certificate, key) = TlsSecrets::read(secret)?.identity(&MEMBER)?;
+        let (certificate, key) = following_identity(secret, &MEMBER)?;
         return set_tls(&certificate, &key, None);
     }
     let Some(dir) = dir.filter(|_| env::var_os("DQLITEPY_TLS_CERT").is_none_or(|value| value.is_empty())) else {
@@ -39,7 +39,7 @@ pub(super) fn choose_certificate(options: &Connect, dir: Option<&Path>, addresse
     }
     set_tls(&certificate.to_string_lossy(), &key.to_string_lossy(), None).map_err(|failure| {
         Failure::new(format!(
-            "{failure}. What to do: run this as the node's user, or name another certificate with --cert and --key"
+            "{failure}. What to do: run this as the node's user, or give it --tls-secret, or else --cert and --key"
         ))
     })
 }

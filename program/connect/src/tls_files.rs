@@ -6,10 +6,9 @@
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, fchown};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use dqlitepy_base::failure::{Cause, Failure, Result, file_failed};
-use dqlitepy_common::secret::Secret;
 use tempfile::NamedTempFile;
 
 use super::authority::{ADMINISTRATOR, CERTIFICATE, CLIENT, KEY, MEMBER, READER};
@@ -20,9 +19,8 @@ const DERIVED: &str = "Derived from the TLS secret. A start with --tls-secret re
 /// The client's certificate and key for the program of `run`.
 const PROGRAM: &str = "program.pem";
 
-/// Writes the certificates of a secret into a data directory. It replaces none of another origin.
-pub fn install_secret(given: &Secret, dir: &Path) -> Result<()> {
-    let secrets = TlsSecrets::read(given)?;
+/// Returns the files of a data directory that differ from those of a secret, with their new content.
+fn outdated(secrets: &TlsSecrets, dir: &Path) -> Result<Vec<(PathBuf, String)>> {
     let ((certificate, key), (program, program_key)) = (secrets.identity(&MEMBER)?, secrets.identity(&CLIENT)?);
     let mut files = vec![
         (PROGRAM, program + &program_key),
@@ -48,6 +46,12 @@ pub fn install_secret(given: &Secret, dir: &Path) -> Result<()> {
             _ => changed.push((path, text)),
         }
     }
+    Ok(changed)
+}
+
+/// Writes the certificates of a secret into a data directory. It replaces none of another origin.
+pub fn install_secret(secrets: &TlsSecrets, dir: &Path) -> Result<()> {
+    let changed = outdated(secrets, dir)?;
     // A running node would read the new files, and might lose its cluster.
     if !changed.is_empty() && dqlitepy::inspect_directory(dir).is_ok_and(|report| report["running"] == true) {
         return Err(Failure {
@@ -63,7 +67,35 @@ pub fn install_secret(given: &Secret, dir: &Path) -> Result<()> {
     if !changed.is_empty() {
         write(&dir.join("tls-only"), DERIVED, 0o600)?;
     }
-    changed.iter().try_for_each(|(path, text)| write(path, text, 0o600))?;
+    renew(secrets, dir)
+}
+
+/// Makes a derived key private again. Kubernetes' `fsGroup` opens all files of a volume to the group.
+pub fn protect_keys(dir: &Path) {
+    for path in [KEY, PROGRAM].map(|name| dir.join(name)) {
+        if fs::metadata(&path).is_ok_and(|found| found.is_file() && found.mode() & 0o077 != 0 && found.uid() != 0)
+            && fs::read(&path).is_ok_and(|pem| pem.starts_with(DERIVED.as_bytes()))
+        {
+            // If this fails, the library refuses the key and says why.
+            let _ = fs::set_permissions(&path, Permissions::from_mode(0o600));
+        }
+    }
+}
+
+/// Replaces the certificates in the directory of this process's node, which then reads them.
+pub fn renew(secrets: &TlsSecrets, dir: &Path) -> Result<()> {
+    let changed = outdated(secrets, dir)?;
+    let replace = || {
+        // All are written first, so that a full or slow disk does not part the key from its certificate.
+        let drafts = changed
+            .iter()
+            .map(|(path, text)| Ok((draft(dir, path, text, 0o600)?, path)));
+        for (draft, path) in drafts.collect::<io::Result<Vec<_>>>()? {
+            draft.persist(path)?;
+        }
+        File::open(dir)?.sync_all()
+    };
+    replace().map_err(file_failed(dir))?;
     log::info!("TLS: {}", secrets.describe()?);
     Ok(())
 }
@@ -90,16 +122,20 @@ pub fn write(path: &Path, text: &str, mode: u32) -> Result<()> {
         .filter(|it| *it != Path::new(""))
         .unwrap_or(Path::new("."));
     let replace = || -> io::Result<()> {
-        let mut draft = NamedTempFile::new_in(folder)?;
-        if let Ok(former) = fs::metadata(path) {
-            // After sudo the service still has to read it. Other users cannot give a file away.
-            let _ = fchown(&draft, Some(former.uid()), Some(former.gid()));
-        }
-        draft.as_file().set_permissions(Permissions::from_mode(mode))?;
-        draft.write_all(text.as_bytes())?;
-        draft.as_file().sync_all()?;
-        draft.persist(path)?;
+        draft(folder, path, text, mode)?.persist(path)?;
         File::open(folder)?.sync_all()
     };
     replace().map_err(file_failed(path))
+}
+
+fn draft(folder: &Path, path: &Path, text: &str, mode: u32) -> io::Result<NamedTempFile> {
+    let mut draft = NamedTempFile::new_in(folder)?;
+    if let Ok(former) = fs::metadata(path) {
+        // After sudo the service still has to read it. Other users cannot give a file away.
+        let _ = fchown(&draft, Some(former.uid()), Some(former.gid()));
+    }
+    draft.as_file().set_permissions(Permissions::from_mode(mode))?;
+    draft.write_all(text.as_bytes())?;
+    draft.as_file().sync_all()?;
+    Ok(draft)
 }

@@ -75,6 +75,7 @@ impl TlsSecret {
 }
 
 /// The content of a secret's file.
+#[derive(PartialEq)]
 pub struct TlsSecrets {
     pub signing: TlsSecret,
     /// During a rotation, the secret whose certificates are accepted too.
@@ -120,6 +121,11 @@ impl TlsSecrets {
         self.all().map(|secret| secret.0.clone() + "\n").collect()
     }
 
+    /// Returns the ids, beginning with the one in use.
+    pub fn ids(&self) -> Result<Vec<String>> {
+        self.all().map(TlsSecret::id).collect()
+    }
+
     /// Names the secrets without revealing them.
     pub fn describe(&self) -> Result<String> {
         let other = self.other.as_ref().map(TlsSecret::id).transpose()?;
@@ -138,12 +144,18 @@ impl TlsSecrets {
 
     /// Returns a certificate followed by the members' authorities, and its key. It lasts as long as the secret.
     pub fn identity(&self, kind: &Kind) -> Result<(String, String)> {
-        let (key, names) = (self.signing.key(kind.owner)?, [SHARED_NAME.to_owned()]);
+        let key = self.signing.key(kind.owner)?;
+        Ok((self.certify(kind, &key)?, key.serialize_pem()))
+    }
+
+    /// Returns such a certificate for another key.
+    pub(super) fn certify(&self, kind: &Kind, key: &KeyPair) -> Result<String> {
+        let names = [SHARED_NAME.to_owned()];
         let certificate = self
             .signing
             .authority(kind)?
-            .sign(kind, kind.owner, &names, &key, None)?;
-        Ok((certificate + &self.pool(&MEMBER)?, key.serialize_pem()))
+            .sign(kind, kind.owner, &names, key, None)?;
+        Ok(certificate + &self.pool(&MEMBER)?)
     }
 }
 

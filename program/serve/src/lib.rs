@@ -5,7 +5,9 @@
 mod backup;
 mod events;
 mod http;
+mod manager;
 mod options;
+mod secret;
 mod server;
 mod service;
 mod status;
@@ -14,11 +16,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dqlitepy_base::failure::Result;
+use dqlitepy_base::terminal::warn;
 
 pub use events::forward_log;
-pub use options::{Serve, ServerOptions, StorageMode};
+pub use options::{Serve, ServerOptions, StorageMode, listening_address};
 pub use server::Server;
 pub use service::{Service, lock};
+
+/// The exit code after which a restart does not help.
+pub const NEEDS_OPERATOR: i32 = 78;
 
 /// How often the node's state is checked, in case the log has dropped the message about its failure.
 const CHECK: Duration = Duration::from_secs(10);
@@ -27,7 +33,14 @@ const CHECK: Duration = Duration::from_secs(10);
 pub fn serve(options: &Serve) -> Result<i32> {
     let mut server = Server::new(&options.directory, &options.node)?;
     let events = events::listen(Arc::clone(&server.service))?;
-    if server.start()? {
+    let is_started = match server.start() {
+        Err(failure) if server.forbids_restart(&failure) => {
+            warn(&format!("Error: {failure}"));
+            return Ok(NEEDS_OPERATOR);
+        }
+        started => started?,
+    };
+    if is_started {
         server.announce()?;
         while !server.service.is_stopping() {
             let _ = events.recv_timeout(CHECK);

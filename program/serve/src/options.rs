@@ -73,12 +73,15 @@ pub struct ServerOptions {
     /// Serve a status page, /metrics, /livez, /healthz, /readyz and /active by HTTP: a port, which listens on loopback only, or an address
     #[arg(long, value_name = "PORT", env = "DQLITEPY_HTTP", value_parser = listening_address)]
     pub http: Option<String>,
+    /// For service managers: wait until the host has its IP address, and exit with 78 if the address was changed or the cluster replaced
+    #[arg(long, env = "DQLITEPY_SERVICE", value_parser = clap::builder::BoolishValueParser::new())]
+    pub service: bool,
     #[command(flatten)]
     pub backup: crate::backup::NodeOptions,
 }
 
 /// Completes ":PORT" to the address of every interface, which includes IPv6 if the kernel has it.
-fn listening_address(text: &str) -> Result<String, Infallible> {
+pub fn listening_address(text: &str) -> Result<String, Infallible> {
     Ok(match text.strip_prefix(':').and_then(|port| port.parse::<u16>().ok()) {
         Some(port) if UdpSocket::bind("[::]:0").is_ok() => format!("[::]:{port}"),
         Some(port) => format!("0.0.0.0:{port}"),

@@ -9,17 +9,20 @@ use std::time::{Duration, Instant};
 use dqlitepy::{LeaderPriority, Node, NodeState, Probe, generate_node_id};
 use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_base::terminal::notify;
+use dqlitepy_connect::{TlsSecrets, tls_files};
 
-use super::http;
 use super::options::ServerOptions;
 use super::service::{Hold, Service, failure_of, is_in};
 use super::status::StatusPage;
+use super::{http, manager, secret};
 use crate::backup::NodeBackup;
 
 /// The time after which a start logs what it waits for.
 const START: Duration = Duration::from_secs(2);
 /// The interval at which that message is repeated.
 const REPEAT: Duration = Duration::from_secs(30);
+/// So long it is normal that a new node waits, because an operator sets the hosts up one after the other.
+const SETUP: Duration = Duration::from_secs(600);
 /// How much more time systemd is asked for while a log is loaded.
 const EXTEND_US: u32 = 60_000_000;
 /// How often a thread that waits for a call checks whether to interrupt it.
@@ -43,14 +46,19 @@ impl<'a> Server<'a> {
     /// Checks the options and creates the node, without starting it.
     pub fn new(directory: &'a str, options: &'a ServerOptions) -> Result<Self> {
         let address = address(directory, options)?;
-        if let Some(secret) = &options.tls_secret {
-            dqlitepy_connect::tls_files::install_secret(secret, directory.as_ref())?;
+        tls_files::protect_keys(directory.as_ref());
+        let secrets = options.tls_secret.as_ref().map(TlsSecrets::read).transpose()?;
+        if let Some(secrets) = &secrets {
+            tls_files::install_secret(secrets, directory.as_ref())?;
         }
         let backup = NodeBackup::prepare(&options.backup, directory, &address, &options.cluster)?;
         let node = Arc::new(create(directory, options, &address)?);
         backup.hold_clients(&node)?;
         let service = Service::new(&node);
         service.add_metrics(backup.metrics());
+        if let Some((file, secrets)) = options.tls_secret.clone().zip(secrets) {
+            secret::follow(&service, file, secrets, directory.into())?;
+        }
         Ok(Self {
             patience: Duration::MAX,
             has_balancer: false,
@@ -66,6 +74,13 @@ impl<'a> Server<'a> {
 
     /// Starts the HTTP pages, the node and the backup. Returns false if a signal or a failure of the node came first.
     pub fn start(&mut self) -> Result<bool> {
+        manager::report(&self.service)?;
+        if self.options.service {
+            manager::await_address(self.options.bind.as_ref().unwrap_or(&self.address), &self.service);
+            if self.service.is_stopping() {
+                return Ok(false);
+            }
+        }
         // Before the start, which may wait for other members for a long time: the probes say so meanwhile.
         if let Some(place) = &self.options.http {
             let status = StatusPage::start(
@@ -99,10 +114,14 @@ impl<'a> Server<'a> {
             waited => waited?,
         }
         held.take();
-        Ok(
-            start(&self.node, &self.service)?
-                && self.backup.start(&self.node, &is_stopping, self.patience, &waiting)?,
-        )
+        let is_new = !std::path::Path::new(self.directory).join("info.yaml").exists();
+        Ok(start(&self.node, &self.service, is_new)?
+            && self.backup.start(&self.node, &is_stopping, self.patience, &waiting)?)
+    }
+
+    /// Returns whether `--service` turns this failure of `start` into the exit code 78.
+    pub fn forbids_restart(&self, failure: &Failure) -> bool {
+        self.options.service && manager::is_permanent(failure, self.directory.as_ref(), &self.address)
     }
 
     /// Serves /active at the node's address too. The other pages stay on loopback, because they have no authentication.
@@ -205,7 +224,7 @@ fn create(directory: &str, options: &ServerOptions, address: &str) -> Result<Nod
 }
 
 /// Waits until the node serves, however long the other members take; false if a signal or a failure came first.
-fn start(node: &Node, service: &Service) -> Result<bool> {
+fn start(node: &Node, service: &Service, is_new: bool) -> Result<bool> {
     let (began, mut logged) = (Instant::now(), None::<(Instant, bool)>);
     loop {
         // The start goes on in the background; starting again waits for it.
@@ -218,14 +237,19 @@ fn start(node: &Node, service: &Service) -> Result<bool> {
         if logged.is_none_or(|(at, was_loading)| at.elapsed() >= REPEAT || was_loading != is_loading) {
             logged = Some((Instant::now(), is_loading));
             let seconds = began.elapsed().as_secs();
+            let level = if is_new && began.elapsed() < SETUP {
+                log::Level::Info
+            } else {
+                log::Level::Warn
+            };
             // The library's message speaks of a deadline, which is only this loop's interval.
             match is_loading {
                 true => log::info!("the node is still loading its data after {seconds} s"),
                 false if is_in(node, NodeState::Joining) => {
                     let advice = "check that the members of --cluster run, and that this host reaches their ports";
-                    log::warn!("{}. What to do: {advice}", waiting.message);
+                    log::log!(level, "{}. What to do: {advice}", waiting.message);
                 }
-                false => log::warn!("{waiting}"),
+                false => log::log!(level, "{waiting}"),
             }
         }
         match is_loading {

@@ -2,6 +2,8 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::thread;
+use std::time::Duration;
 
 use dqlitepy::{MetricsFormat, Node, NodeState, Probe};
 use dqlitepy_base::failure::{Failure, Result};
@@ -39,6 +41,32 @@ impl Service {
     /// Returns the node, unless it was dropped.
     pub(super) fn node(&self) -> Option<Arc<Node>> {
         self.node.upgrade()
+    }
+
+    /// Calls `step` on a thread after each pause, until the node is dropped.
+    pub(super) fn repeat(
+        self: &Arc<Self>,
+        name: &str,
+        pause: Duration,
+        mut step: impl FnMut(&Self) + Send + 'static,
+    ) -> Result<()> {
+        let service = Arc::clone(self);
+        let thread = thread::Builder::new().name(name.to_owned()).spawn(move || {
+            loop {
+                thread::sleep(pause);
+                if service.node.strong_count() == 0 {
+                    return;
+                }
+                step(&service);
+            }
+        });
+        thread
+            .map(drop)
+            .map_err(|error| Failure::new(format!("starting a thread: {error}")))
+    }
+
+    pub(super) fn has_program(&self) -> bool {
+        self.program.get().is_some()
     }
 
     /// Returns true while a `Hold` exists.

@@ -18,7 +18,7 @@ pub use log::{rename_in_log, renamed, start_log};
 pub use progress::{Bar, Unit};
 pub use sink::Sink;
 pub use stderr::{log_metrics, never_block};
-pub use systemd::notify;
+pub use systemd::{notify, notify_status};
 
 /// Whether a person types and reads here.
 pub fn is_interactive() -> bool {

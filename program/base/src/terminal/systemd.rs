@@ -6,6 +6,7 @@ use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use super::stderr;
@@ -13,8 +14,20 @@ use super::stderr;
 /// How long a message waits for room in the socket of a service manager that does not read.
 const PATIENCE: Duration = Duration::from_secs(2);
 
+static STATUS: Mutex<String> = Mutex::new(String::new());
+
+/// Sets the line that `systemctl status` shows, unless it shows that already.
+pub fn notify_status(status: &str) {
+    if STATUS.lock().is_ok_and(|shown| *shown != status) {
+        notify(&format!("STATUS={}", status.replace('\n', " ")));
+    }
+}
+
 /// Sends assignments such as `READY=1`, one in each line. Does nothing unless systemd has asked for them.
 pub fn notify(state: &str) {
+    if let (Some((_, status)), Ok(mut shown)) = (state.split_once("STATUS="), STATUS.lock()) {
+        status.clone_into(&mut shown);
+    }
     if let Some(socket) = env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) {
         // The variable may be inherited from a service that has ended. Otherwise systemd reports the missing message.
         if send(&socket, state).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {

@@ -15,7 +15,8 @@ use super::values::{Kind, SECONDS};
 const PREFIX: &str = "DQLITEPY_";
 
 /// The variables that no option stands for.
-pub(super) const WITHOUT_OPTION: [(&str, Kind); 13] = [
+pub(super) const WITHOUT_OPTION: [(&str, Kind); 14] = [
+    (crate::config::VARIABLE, Kind::File),
     ("DQLITEPY_ASSERT", Kind::Word),
     ("DQLITEPY_METADATA_SERVICE", Kind::Word),
     ("DQLITEPY_READ_MODE", Kind::Word),
@@ -50,7 +51,12 @@ pub(super) fn set(name: &OsStr, value: &str) {
 
 /// Removes the variables that the program of `run` must not inherit.
 pub(super) fn remove_keys() {
-    let keys = [SECRET_VARIABLE, "DQLITEPY_RESTORE_IDENTITY"];
+    let keys = [
+        SECRET_VARIABLE,
+        "DQLITEPY_RESTORE_IDENTITY",
+        "WATCHDOG_USEC",
+        "WATCHDOG_PID",
+    ];
     let stores = ["AWS", "GOOGLE", "AZURE"].map(|store| format!("DQLITEPY_BACKUP_{store}"));
     for (name, _) in env::vars_os() {
         let text = name.to_string_lossy();

@@ -15,6 +15,11 @@ Replicate a program:
   marker     Name a replicated database for the SQLite extension
   convert    Turn a SQLite file into such a database
 
+Set up hosts:
+  init       Set up the first host as a service with TLS
+  join       Set up a further host from the invitation
+  invite     Write the invitation anew
+
 Watch a cluster:
   status     Show the members, the leader and the program
   sessions   List clients with their statements and locks
@@ -31,6 +36,7 @@ Back up, and undo mistakes:
 Change a cluster:
   add        Add a member
   remove     Remove a member
+  move       Give a member a new address
   assign     Give a member another role
   transfer   Let another voter lead
   delete     Delete a database
@@ -40,10 +46,11 @@ Change a cluster:
 Repair:
   doctor     Examine a data directory without changing it
   extract    Write a stopped data directory into plain SQLite files
-  recover    Continue after a majority is lost, or change a member's address
+  recover    Continue after a majority is lost
 
 Learn more:
   help       Show the options of a command, as in `dqlitepy help run`
+  completions  Write the completions for bash, zsh or fish
 
 Without a command, the program is an SQL shell:
 {positionals}

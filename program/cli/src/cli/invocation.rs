@@ -12,9 +12,11 @@ use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_base::terminal::warn;
 use dqlitepy_common::secret;
 use dqlitepy_connect::SECRET_VARIABLE;
+use dqlitepy_serve::NEEDS_OPERATOR;
 
 use crate::cli::options::Options;
-use crate::cli::{environment, settings};
+use crate::cli::{configured, environment, settings};
+use crate::config::Place;
 
 /// These names are commands even where a data directory has the same name. Any other command yields to such a directory, so that a
 /// new command does not change what an existing script does.
@@ -22,12 +24,21 @@ const RESERVED: [&str; 11] = [
     "add", "assign", "certs", "doctor", "help", "manual", "recover", "remove", "serve", "status", "transfer",
 ];
 
+pub(crate) struct Invocation {
+    pub(crate) options: Options,
+    /// The command has the option `--timeout`.
+    pub(crate) has_timeout: bool,
+    pub(crate) config: Place,
+    /// The configuration file has completed the command line.
+    pub(crate) is_configured: bool,
+}
+
 /// Parses the command line, in which options may precede the command. Wrong arguments end the program with 2.
-/// Also returns whether the command has the option `--timeout`.
 ///
 /// It changes the environment, so no other thread may exist yet.
-pub(crate) fn parse() -> (Options, bool) {
+pub(crate) fn parse() -> Invocation {
     let mut arguments: Vec<OsString> = env::args_os().collect();
+    let named = configured::take_option(&mut arguments);
     let mut command = Options::command();
     command.build();
     if let Some(at) = first_operand(&command, &arguments)
@@ -38,26 +49,49 @@ pub(crate) fn parse() -> (Options, bool) {
             arguments[at] = format!("./{word}").into();
         } else if is_command {
             arguments[1..=at].rotate_right(1);
-        } else if is_bare_word(word) {
+        } else if is_bare_word(word) && !word.contains('.') {
             exit_if_mistyped(&command, word);
         }
     }
     let name = arguments.get(1).cloned().unwrap_or_default();
-    if name == "run-program" {
+    let given = if name == "run-program" {
         environment::remove_keys();
+        None
     } else {
         environment::warn_of_unknown(&command);
-        settings::normalize(&command, &mut arguments).unwrap_or_else(|refusal| refuse(&refusal, &name));
-    }
+        Some(settings::normalize(&command, &mut arguments).unwrap_or_else(|refusal| refuse(&refusal, &name)))
+    };
+    let (config, is_service) = (Place::new(named), name == "run" || name == "serve");
+    let completed = given.map_or(Ok(false), |given| configured::complete(&config, &given, &mut arguments));
+    let is_configured = completed.unwrap_or_else(|failure| {
+        warn(&format!("Error: {failure}"));
+        process::exit(if is_service { NEEDS_OPERATOR } else { 1 })
+    });
     let matches = hide_variables(Options::command()).try_get_matches_from(arguments);
     // The library refuses the variable, because it cannot use it. Markers cannot either.
     if name != "marker" && name != "convert" {
         environment::set(SECRET_VARIABLE.as_ref(), "");
     }
     let options = matches.and_then(|matches| Options::from_arg_matches(&matches));
-    let options = options.unwrap_or_else(|error| exit_with(&with_advice(error, &name)));
+    let options = options.unwrap_or_else(|error| {
+        let error = with_advice(error, &name);
+        if is_configured && is_service && error.use_stderr() {
+            eprint!(
+                "With the settings of {}:\n{}",
+                config.path.display(),
+                secret::redact(&error.to_string())
+            );
+            process::exit(NEEDS_OPERATOR);
+        }
+        exit_with(&error)
+    });
     let mut known = command.find_subcommand(&name).unwrap_or(&command).get_arguments();
-    (options, known.any(|option| option.get_long() == Some("timeout")))
+    Invocation {
+        options,
+        has_timeout: known.any(|option| option.get_long() == Some("timeout")),
+        config,
+        is_configured,
+    }
 }
 
 /// Replaces clap's tip for two likely mistakes with `run` and `serve`. It would suggest passing `--join` to the program.
@@ -91,7 +125,7 @@ pub(super) fn hide_variables(command: Command) -> Command {
 fn refuse(refusal: &settings::Refusal, command: &OsStr) -> ! {
     warn(&format!("Error: {}", secret::redact(&refusal.message)));
     process::exit(match refusal.kind.is_path() {
-        true if command == "run" => 78,
+        true if command == "run" => NEEDS_OPERATOR,
         true => 1,
         false => 2,
     })

@@ -1,4 +1,4 @@
-//! The manual page, made from the definitions of the command line, so that it lists every option.
+//! The manual page and the completions, made from the definitions of the command line, so that they list every option.
 
 use clap::CommandFactory;
 use clap_mangen::Man;
@@ -16,6 +16,17 @@ pub(crate) fn write() -> Result<i32> {
     render(&mut page).map_err(|error| Failure::new(format!("writing the manual page: {error}")))?;
     report::text(&String::from_utf8_lossy(&page))?;
     Ok(0)
+}
+
+pub(crate) fn completions(shell: clap_complete::Shell) -> Result<i32> {
+    // The generator would list hidden commands, and in zsh take the first word for the shell's CLUSTER.
+    let all = Options::command();
+    let mut command = clap::Command::new("dqlitepy")
+        .args(all.get_arguments().filter(|it| !it.is_positional()))
+        .subcommands(all.get_subcommands().filter(|it| !it.is_hide_set()));
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut command, "dqlitepy", &mut script);
+    report::text(&String::from_utf8_lossy(&script)).map(|()| 0)
 }
 
 fn render(page: &mut Vec<u8>) -> std::io::Result<()> {
@@ -75,7 +86,8 @@ const SECTIONS: [(&str, &str); 4] = [
     ),
     (
         "FILES",
-        "~/.local/state/dqlitepy/history: what was typed at the prompt.",
+        "/etc/dqlitepy/dqlitepy.toml: the configuration, with the long options of run as its keys.\n\n\
+         ~/.local/state/dqlitepy/history: what was typed at the prompt.",
     ),
     ("SEE ALSO", "sqlite3(1), systemd.service(5)"),
 ];

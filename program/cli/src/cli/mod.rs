@@ -1,5 +1,6 @@
 //! The command line: its definition, its parsing and the manual page.
 
+mod configured;
 mod environment;
 mod help;
 pub(crate) mod invocation;

@@ -18,6 +18,9 @@ use crate::commands::secret::SecretOptions;
 #[command(
     name = "dqlitepy",
     version,
+    arg = clap::Arg::new("config").long("config").value_name("FILE").global(true).help(
+        "The configuration file. It supplies a CLUSTER, DIR or secret that is left out [default: /etc/dqlitepy/dqlitepy.toml]"
+    ),
     help_template = super::help::TEMPLATE,
     args_conflicts_with_subcommands = true,
     subcommand_negates_reqs = true
@@ -117,8 +120,18 @@ pub(crate) enum Command {
     },
     /// Write the databases of a stopped data directory into plain SQLite files
     Extract(crate::commands::extract::Extract),
-    /// Continue with one member after a majority is lost for good, or move a member to a new address
+    /// Continue with one member after a majority is lost for good
     Recover(Recover),
+    /// Give a stopped member a new address. It needs a majority of the members, and loses no data
+    Move(crate::commands::relocate::Move),
+    /// Set up the first host as a service with TLS. It takes the options of `run`, or without a program those of `serve`
+    Init(crate::setup::Init),
+    /// Set up a further host, or a replaced one, from an invitation
+    Join(crate::setup::Join),
+    /// Write the invitation anew, with the present members, settings and secret
+    Invite,
+    /// Write the completions for a shell
+    Completions { shell: clap_complete::Shell },
     /// Run a node, with its log on stderr
     Serve(Serve),
     /// Run a node and an unmodified program, and replicate the program's SQLite databases

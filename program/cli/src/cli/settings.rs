@@ -13,17 +13,37 @@ pub(super) struct Refusal {
     pub(super) message: String,
 }
 
+/// The command that the arguments select, and what they give it.
+pub(super) struct Given<'a> {
+    pub(super) command: &'a Command,
+    /// The number of words that name the command.
+    pub(super) depth: usize,
+    pub(super) options: Vec<&'a Arg>,
+    pub(super) operands: Vec<String>,
+}
+
+impl Given<'_> {
+    /// Returns whether an argument or a variable sets the option.
+    pub(super) fn has(&self, key: &str) -> bool {
+        let mut named = self
+            .command
+            .get_arguments()
+            .filter(|option| crate::config::key_of(option) == key);
+        named.any(|option| self.options.contains(&option) || option.get_env().and_then(env::var_os).is_some())
+    }
+}
+
 /// Rewrites the arguments and the environment. `root` has been built.
-pub(super) fn normalize(root: &Command, arguments: &mut [OsString]) -> Result<(), Refusal> {
-    let (command, given) = normalize_arguments(root, arguments)?;
-    if given
-        .iter()
-        .any(|option| ["help", "version"].contains(&option.get_id().as_str()))
-    {
-        return Ok(());
+pub(super) fn normalize<'a>(root: &'a Command, arguments: &mut [OsString]) -> Result<Given<'a>, Refusal> {
+    let given = normalize_arguments(root, arguments)?;
+    if given.has("help") || given.has("version") {
+        return Ok(given);
     }
     // A variable that an argument overrides may have any value.
-    let options = command.get_arguments().filter(|option| !given.contains(option));
+    let options = given
+        .command
+        .get_arguments()
+        .filter(|option| !given.options.contains(option));
     let of_options = options.filter_map(|option| Some((option.get_env()?, Kind::of(option))));
     let others = environment::WITHOUT_OPTION.map(|(name, kind)| (OsStr::new(name), kind));
     for (name, kind) in of_options.chain(others) {
@@ -31,15 +51,12 @@ pub(super) fn normalize(root: &Command, arguments: &mut [OsString]) -> Result<()
             environment::set(name, &read(&name.to_string_lossy(), kind, Origin::Variable, &written)?);
         }
     }
-    Ok(())
+    Ok(given)
 }
 
-/// Returns the command that the arguments select, and the options that they give. Wrong arguments are left to clap.
-fn normalize_arguments<'a>(
-    mut command: &'a Command,
-    arguments: &mut [OsString],
-) -> Result<(&'a Command, Vec<&'a Arg>), Refusal> {
-    let (mut given, mut operands, mut awaited) = (Vec::new(), 0, None);
+/// Wrong arguments are left to clap.
+fn normalize_arguments<'a>(mut command: &'a Command, arguments: &mut [OsString]) -> Result<Given<'a>, Refusal> {
+    let (mut given, mut operands, mut awaited, mut depth) = (Vec::new(), Vec::new(), None, 0);
     for argument in arguments.iter_mut().skip(1).take_while(|word| *word != "--") {
         let word = argument.to_string_lossy().into_owned();
         let (option, value) = if word.starts_with('-') && word != "-" {
@@ -58,10 +75,11 @@ fn normalize_arguments<'a>(
             (Some(option), Some(&*word))
         } else if let Some(subcommand) = command.find_subcommand(&word).filter(|_| given.is_empty()) {
             command = subcommand;
+            depth += 1;
             continue;
         } else {
-            operands += 1;
-            (command.get_positionals().take(operands).last(), Some(&*word))
+            operands.push(dqlitepy_common::setting::unwrapped(&word).to_owned());
+            (command.get_positionals().take(operands.len()).last(), Some(&*word))
         };
         given.extend(option);
         if let (Some(option), Some(value), Some(_)) = (option, value, argument.to_str()) {
@@ -77,7 +95,12 @@ fn normalize_arguments<'a>(
             *argument = format!("{}{meant}", &word[..word.len() - value.len()]).into();
         }
     }
-    Ok((command, given))
+    Ok(Given {
+        command,
+        depth,
+        options: given,
+        operands,
+    })
 }
 
 fn read(name: &str, kind: Kind, origin: Origin, written: &str) -> Result<String, Refusal> {

@@ -7,4 +7,5 @@ pub(crate) mod doctor;
 pub(crate) mod extract;
 pub(crate) mod marker;
 pub(crate) mod recover;
+pub(crate) mod relocate;
 pub(crate) mod secret;

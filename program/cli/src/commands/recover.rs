@@ -23,7 +23,7 @@ pub(crate) struct Recover {
     /// The data directories of the remaining members; their nodes must be stopped
     #[arg(required = true, value_name = "DIR")]
     pub(crate) directories: Vec<String>,
-    /// The address of the recovered node from now on [default: the one that it had]
+    /// The address of the recovered node from now on. To change only an address, use `dqlitepy move` [default: the one that it had]
     #[arg(long)]
     pub(crate) address: Option<String>,
     /// Show what would be done, and change nothing
@@ -323,7 +323,7 @@ impl Plan {
         }
         if self.before != self.address {
             lines.push(format!(
-                "The node's address changes from {} to {}.",
+                "The node's address changes from {} to {}. If you want only that, use `dqlitepy move`, which keeps the other members.",
                 self.before, self.address
             ));
         }
@@ -368,6 +368,16 @@ impl Plan {
     }
 
     fn next_steps(&self) -> String {
+        if dqlitepy_folder::Record::read(&self.base).is_ok() {
+            return format!(
+                "Node {} is the only member of its cluster now. The former content is in {}.\n\
+                 Start `dqlitepy run` or its service as before, with the address {}.\n\
+                 Every other host starts with an empty data directory and that address in --cluster; see `dqlitepy invite`.\n",
+                self.id,
+                self.copies[0].display(),
+                self.address
+            );
+        }
         let mut text = format!(
             "Node {} is the only member of its cluster now. The former content is in {}.\n\
              Start it as before, for example:\n  dqlitepy serve {} --address {}\n",

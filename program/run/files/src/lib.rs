@@ -63,4 +63,4 @@ pub use patch::Edit;
 pub use recorder::{Recorder, Turn};
 pub use selection::Selection;
 pub use service::{Files, OlderMember, export, local_files};
-pub use store::{DATABASE, awaits_upgrade, is_in_use, problem, revive};
+pub use store::{DATABASE, awaits_upgrade, is_in_use, problem, revive, totals};

@@ -138,6 +138,13 @@ pub fn awaits_upgrade(session: &Session) -> Result<bool> {
     session.query_row("SELECT format = 1 AND is_settled FROM state", &[], |row| row.get(0))
 }
 
+/// Returns the number of regular files and their bytes.
+pub fn totals(session: &Session) -> Result<(u64, u64)> {
+    let sql = "SELECT count(*), coalesce(sum(size), 0) FROM entries \
+               WHERE deleted IS NULL AND mode & 0xf000 = 0x8000 AND id <= (SELECT head FROM state)";
+    session.query_row(sql, &[], |row| Ok((row.get(0)?, row.get(1)?)))
+}
+
 pub(crate) fn has_passed(session: &Session, position: Position) -> Result<bool> {
     let sql = "SELECT count(*) FROM rounds WHERE head = ? AND stamp = ?";
     session.query_row(sql, params![position.head, position.stamp], |row| row.get(0))

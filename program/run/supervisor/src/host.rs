@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use dqlitepy::NodeState;
 use dqlitepy_base::failure::{Failure, Result};
-use dqlitepy_connect::{CERTIFICATE, KEY, tls_files};
+use dqlitepy_connect::{CERTIFICATE, KEY, authority, following_identity, tls_files};
 use dqlitepy_files::Selection;
 use dqlitepy_folder::protocol::DEFAULT_DIRECTORY;
 use dqlitepy_folder::{Options, Rule, Served, Waiting, fence, utf8};
@@ -67,7 +67,7 @@ pub(super) fn run(mut options: Run) -> std::result::Result<i32, Exit> {
         log::info!("{text}");
     }
     if options.mount {
-        mount::go_beneath(&options, &mut rule)?;
+        mount::go_beneath(&mut options, &mut rule)?;
     }
     let directory = utf8(&rule.directory)?.to_owned();
     let mut server = Server::new(&directory, &options.node)?;
@@ -135,7 +135,13 @@ fn host(
         )
     };
     let activity = Activity::shown_by(&server.service);
-    if !server.start().map_err(failed)? {
+    let is_started = server
+        .start()
+        .map_err(|failure| match server.forbids_restart(&failure) {
+            true => Exit(dqlitepy_serve::NEEDS_OPERATOR, failure.message),
+            false => failed(failure),
+        });
+    if !is_started? {
         return Ok(None);
     }
     let mark = mark.or_else(|| starting::mark(&rule.directory));
@@ -214,7 +220,7 @@ fn prepare(
         },
         keep_deleted: options.keep_deleted,
         extension: [
-            extension_settings(&rule.directory, listed)?,
+            extension_settings(options, &rule.directory, listed)?,
             privacy::extension_setting(&rule.directory, &server.address),
         ]
         .concat(),
@@ -308,7 +314,7 @@ fn listed(options: &Run, address: &str) -> Result<Vec<String>> {
 }
 
 /// Returns the settings with which the program's processes reach the cluster.
-fn extension_settings(directory: &Path, listed: &[String]) -> Result<Vec<String>> {
+fn extension_settings(options: &Run, directory: &Path, listed: &[String]) -> Result<Vec<String>> {
     let mut settings = vec![
         "vfs".to_owned(),
         "dqlitepy".to_owned(),
@@ -319,11 +325,18 @@ fn extension_settings(directory: &Path, listed: &[String]) -> Result<Vec<String>
     ];
     // The program inherits a certificate that the environment names.
     if std::env::var_os("DQLITEPY_TLS_CERT").is_none_or(|it| it.is_empty()) && directory.join(CERTIFICATE).exists() {
-        let derived = tls_files::program_identity(directory)?;
-        for (key, file) in [("tls_cert", CERTIFICATE), ("tls_key", KEY)] {
-            let path = utf8(&directory.join(file))?.to_owned();
-            settings.extend([key.to_owned(), derived.clone().unwrap_or(path)]);
-        }
+        let path = |file| utf8(&directory.join(file)).map(str::to_owned);
+        let file = options
+            .node
+            .tls_secret
+            .as_ref()
+            .filter(|it| Path::new(it.expose()).is_file());
+        let (certificate, key) = match (file, tls_files::program_identity(directory)?) {
+            (Some(secret), _) => following_identity(secret, &authority::CLIENT)?,
+            (None, Some(derived)) => (derived.clone(), derived),
+            (None, None) => (path(CERTIFICATE)?, path(KEY)?),
+        };
+        settings.extend(["tls_cert".to_owned(), certificate, "tls_key".to_owned(), key]);
     }
     Ok(settings)
 }

@@ -59,7 +59,7 @@ pub(super) fn prepare(options: &Run) -> std::result::Result<(), Exit> {
 }
 
 /// Makes the rule's paths lead beneath the future mount. This process could not be killed while it waits for its own answer.
-pub(super) fn go_beneath(options: &Run, rule: &mut Rule) -> Result<()> {
+pub(super) fn go_beneath(options: &mut Run, rule: &mut Rule) -> Result<()> {
     let resolve = |path: &PathBuf| absolute(path).ok()?.ancestors().find_map(|it| it.canonicalize().ok());
     let is_inside = |path: &PathBuf| resolve(path).is_some_and(|it| it.starts_with(&rule.root));
     if let Some(path) = options.node.backup.local_paths().into_iter().find(is_inside) {
@@ -76,6 +76,12 @@ pub(super) fn go_beneath(options: &Run, rule: &mut Rule) -> Result<()> {
     rename_in_log(&beneath, &rule.root.to_string_lossy());
     if let Ok(inner) = rule.directory.strip_prefix(&rule.root) {
         rule.directory = Path::new(&beneath).join(inner);
+    }
+    if let Some(secret) = &mut options.node.tls_secret
+        && let Ok(path) = Path::new(secret.expose()).canonicalize()
+        && let Ok(inner) = path.strip_prefix(&rule.root)
+    {
+        *secret = format!("{beneath}/{}", inner.display()).into();
     }
     rule.root = beneath.into();
     Ok(())

@@ -1,6 +1,7 @@
 //! Passes the folder's events to the log and to systemd.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use dqlitepy_base::failure::Failure;
 use dqlitepy_base::report;
@@ -10,9 +11,12 @@ use dqlitepy_serve::Service;
 
 /// How much more time systemd is asked for while files are hashed and imported.
 const EXTEND_US: u32 = 3_600_000_000;
+/// Hosts that start together may wait so long for each other.
+const NORMAL_WAIT: Duration = Duration::from_secs(30);
 
 pub(super) struct Reporter {
     service: Arc<Service>,
+    began: Instant,
     wake: Box<dyn Fn() + Send + Sync>,
 }
 
@@ -21,6 +25,7 @@ impl Reporter {
     pub(super) fn new(service: &Arc<Service>, wake: impl Fn() + Send + Sync + 'static) -> Arc<Self> {
         Arc::new(Self {
             service: Arc::clone(service),
+            began: Instant::now(),
             wake: Box::new(wake),
         })
     }
@@ -31,7 +36,12 @@ impl Host for Reporter {
         match event {
             Event::Examining => notify(&format!("EXTEND_TIMEOUT_USEC={EXTEND_US}\nSTATUS=examining the folder")),
             Event::Waiting(reason) => {
-                log::warn!("waiting {reason}");
+                let level = if self.began.elapsed() < NORMAL_WAIT {
+                    log::Level::Info
+                } else {
+                    log::Level::Warn
+                };
+                log::log!(level, "waiting {reason}");
                 // Otherwise `systemctl start`, and the boot of this host, would wait for the other hosts.
                 notify("READY=1\nSTATUS=waiting for the other members");
             }

@@ -1,18 +1,24 @@
 //! Asks the members for the part of the status page that is about the whole cluster.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use dqlitepy::{Node, Session};
 use dqlitepy_cluster::leases::Leases;
-use dqlitepy_cluster::{Survey, Verdict, member_fault};
+use dqlitepy_cluster::{Survey, Verdict, leader_of, member_fault};
 use dqlitepy_connect::{self as connect, Connect, Paths};
 use dqlitepy_folder::CATALOG;
 use dqlitepy_folder::fence::LEASES;
 use serde::Serialize;
 
+use super::figures::Figures;
+
 /// How long the members get to name a leader.
 const LEADER_MS: u32 = 2000;
+/// Counting the files reads a row for each, so the result is kept this long.
+const FILES_MS: u64 = 10_000;
+/// After a longer pause between two surveys, a member may have been back in between.
+const WATCHED_MS: u64 = 60_000;
 
 #[derive(Clone, Serialize)]
 pub(super) struct Cluster {
@@ -22,6 +28,11 @@ pub(super) struct Cluster {
     verdict: Verdict,
     /// The short name of each faulty member's fault, by its address.
     member_faults: BTreeMap<String, &'static str>,
+    /// Since when each unreachable member has been so at least, in milliseconds since 1970.
+    unreachable_since: BTreeMap<String, u64>,
+    files: Option<Files>,
+    #[serde(skip)]
+    asked_at: u64,
     #[serde(rename = "oldest_write_lock_seconds")]
     pub(super) oldest_write_lock: Option<Oldest>,
     #[serde(rename = "oldest_transaction_seconds")]
@@ -31,6 +42,16 @@ pub(super) struct Cluster {
     /// The version of the catalog that `paths` was read from.
     #[serde(skip)]
     catalog_version: Option<u64>,
+}
+
+/// The ordinary files of `run --files`.
+#[derive(Clone, Copy, Serialize)]
+struct Files {
+    count: u64,
+    bytes: u64,
+    /// The version of their database, and when it was read.
+    #[serde(skip)]
+    read: (Option<u64>, u64),
 }
 
 /// The session with the oldest lock or transaction. Its SQL stays off the page.
@@ -84,7 +105,11 @@ pub(super) fn ask(node: &Node, directory: &str, last: Option<&Cluster>) -> Optio
     let faults = members
         .iter()
         .filter_map(|it| Some((it.address.clone(), member_fault(it, members)?.name())));
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
     Some(Cluster {
+        unreachable_since: unreachable_since(node, &survey, last, now),
+        files: count_files(node, &survey, last.and_then(|it| it.files), now),
+        asked_at: now,
         member_faults: faults.collect(),
         oldest_write_lock: oldest(|session| session.write_lock),
         oldest_transaction: oldest(|session| session.transaction),
@@ -93,6 +118,43 @@ pub(super) fn ask(node: &Node, directory: &str, last: Option<&Cluster>) -> Optio
         paths,
         catalog_version,
     })
+}
+
+/// A leader knows how long a member has been silent. Other nodes know only when their page first missed it.
+fn unreachable_since(node: &Node, survey: &Survey, last: Option<&Cluster>, now: u64) -> BTreeMap<String, u64> {
+    let last = last.filter(|last| now.abs_diff(last.asked_at) < WATCHED_MS);
+    let silence = |address| {
+        let figures = Figures::of(node);
+        let mut samples = figures.samples("member_silence_seconds").iter();
+        Some(
+            (samples
+                .find(|it| it.labels.get("member_address") == Some(address))?
+                .value?
+                * 1000.0) as u64,
+        )
+    };
+    let missing = survey.members.iter().filter(|it| !it.reachable).map(|member| {
+        let known = last.and_then(|last| last.unreachable_since.get(&member.address).copied());
+        let since = known.unwrap_or_else(|| now.saturating_sub(silence(&member.address).unwrap_or(0)));
+        (member.address.clone(), since)
+    });
+    missing.collect()
+}
+
+fn count_files(node: &Node, survey: &Survey, last: Option<Files>, now: u64) -> Option<Files> {
+    let mut databases = leader_of(&survey.members)?.databases()?.iter();
+    let version = databases.find(|it| it.name == dqlitepy_files::DATABASE)?.version;
+    last.filter(|last| last.read.0 == version || now.abs_diff(last.read.1) < FILES_MS)
+        .or_else(|| {
+            let session = node.open(dqlitepy_files::DATABASE).ok()?;
+            session.set_timeout(connect::milliseconds(LEADER_MS)).ok()?;
+            let (count, bytes) = dqlitepy_files::totals(&session).ok()?;
+            Some(Files {
+                count,
+                bytes,
+                read: (version, now),
+            })
+        })
 }
 
 fn read_paths(node: &Node) -> Option<Paths> {

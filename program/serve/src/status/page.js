@@ -54,6 +54,7 @@ function summary({ node, cluster, databases, backup }) {
       : leaderTile(node, cluster?.leader),
     votersTile(cluster?.members ?? []),
     tile("Data", size(databases.bytes), count(databases.count, "database") + limit),
+    cluster?.files && tile("Replicated files", size(cluster.files.bytes), count(cluster.files.count, "file")),
     backup
       ? tile("Backup", backup.has_succeeded ? `${duration(Math.max(1, Math.round(age)))} old` : "none yet", "continuous")
       : tile("Backup", "–", "not set on this member"),
@@ -62,9 +63,9 @@ function summary({ node, cluster, databases, backup }) {
   ];
 }
 
-function state(member, faults) {
-  const fault = faults[member.address];
-  if (!member.reachable) return badge("critical", "unreachable");
+function state(member, { member_faults, unreachable_since }) {
+  const [fault, since] = [member_faults[member.address], unreachable_since[member.address]];
+  if (!member.reachable) return [badge("critical", "unreachable"), make("small", {}, ` at least since ${time(since)}`)];
   if (fault) return badge("warning", member.leader ? `leader, ${fault}` : fault);
   return member.leader ? badge("series-0", "leader") : badge("good", "reachable");
 }
@@ -84,7 +85,7 @@ function members({ node, cluster, program }) {
   if (!cluster) return note("Asking the members…");
   const columns = {
     Address: (it) => [name(it.address), it.address === node.address && make("small", {}, " this node")],
-    State: (it) => state(it, cluster.member_faults),
+    State: (it) => state(it, cluster),
     ...(program && { Program: (it) => programState(program, it.address) }),
     Role: (it) => it.role,
     Lag: (it) => (it.behind == null || it.role === "spare" ? null : count(it.behind, "entry", "entries")),

@@ -2,12 +2,12 @@
 //!
 //! A remedy has commands between backticks. People copy them into a shell, so they get only addresses and ids from the cluster.
 
-use std::time::UNIX_EPOCH;
-
 use dqlitepy::NodeState;
 use dqlitepy_base::report::size;
 use dqlitepy_cluster::leases::Program;
-use dqlitepy_cluster::{MIXED_MODES_REMEDY, Member, leader_of, member_fault, mixed_modes, only_copy};
+use dqlitepy_cluster::{
+    EXPIRY_REMEDY, MIXED_MODES_REMEDY, Member, expiring, leader_of, member_fault, mixed_modes, only_copy,
+};
 use serde::Serialize;
 
 use super::content::Backup;
@@ -17,7 +17,6 @@ use super::members::{Cluster, Oldest};
 use crate::service::Service;
 
 const DAY: f64 = 86_400.0;
-const CERTIFICATE_DAYS: f64 = 30.0;
 const MEMORY_SHARE: f64 = 0.85;
 const FREE_BYTES: f64 = 512.0 * 1024.0 * 1024.0;
 const LOCK_SECONDS: f64 = 10.0;
@@ -71,10 +70,6 @@ fn rounded(seconds: f64) -> String {
     let unit = units.into_iter().find(|(length, _)| seconds >= 2.0 * length);
     let (length, name) = unit.unwrap_or((1.0, "s"));
     format!("{:.0} {name}", seconds / length)
-}
-
-fn now() -> f64 {
-    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64()
 }
 
 /// Returns the warning about this node's state, if it does not serve.
@@ -141,30 +136,20 @@ pub(super) fn of_members(members: &[Member]) -> Vec<Warning> {
             member_fault(member, members)
                 .map(|it| warning(&format!("{address} {it}."), it.remedy()).with("MEMBER", address)),
         );
-        found.extend(of_certificate(
-            address,
-            member.answer.as_ref().and_then(|it| it.certificate_expiry),
-        ));
+    }
+    for (has_expired, text) in expiring(members) {
+        let level = if has_expired { critical } else { warning };
+        found.push(level(&format!("The certificate of {text}."), EXPIRY_REMEDY));
     }
     let modes = mixed_modes(members).map(|modes| format!("The members' storage modes differ: {modes}."));
     found.extend(modes.map(|text| warning(&text, MIXED_MODES_REMEDY)));
     found.extend(only_copy(members).map(|address| {
         critical(
             &format!("Only {address} holds the databases."),
-            "Start the other members, and let them be voters or stand-bys: `serve --voters`, `--standbys`.",
+            "Start the other members, and let them be voters or stand-bys: `--voters`, `--standbys`.",
         )
     }));
     found
-}
-
-fn of_certificate(address: &str, expiry: Option<u64>) -> Option<Warning> {
-    const REMEDY: &str = "Replace its certificate; `dqlitepy certs` issues one. The node needs no restart.";
-    let left = expiry? as f64 - now();
-    if left <= 0.0 {
-        return Some(critical(&format!("The certificate of {address} has expired."), REMEDY));
-    }
-    let text = format!("The certificate of {address} expires in {}.", rounded(left));
-    (left < CERTIFICATE_DAYS * DAY).then(|| warning(&text, REMEDY))
 }
 
 /// Returns the warning about the oldest transaction. This node's metrics stand in if the members have not listed their sessions.

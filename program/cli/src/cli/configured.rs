@@ -1,0 +1,182 @@
+//! Adds to a command line what it leaves to the configuration file.
+
+use std::env;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use clap::Arg;
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::terminal::warn;
+use dqlitepy_connect::Marker;
+
+use super::settings::Given;
+use super::values::{self, Kind, Origin};
+use crate::config::{Place, Settings, key_of};
+
+/// Removes `--config FILE`, which may stand anywhere before the program, and returns the file.
+pub(super) fn take_option(arguments: &mut Vec<OsString>) -> Option<PathBuf> {
+    let mut words = arguments.iter().take_while(|word| *word != "--");
+    let at = words.position(|word| word.to_string_lossy().split('=').next() == Some("--config"))?;
+    let (path, last) = match arguments[at].to_str()?.split_once('=') {
+        Some((_, path)) => (dqlitepy_common::setting::with_home(path).into(), at),
+        None => (arguments.get(at + 1)?.into(), at + 1),
+    };
+    arguments.drain(at..=last);
+    take_option(arguments).or(Some(path))
+}
+
+/// Returns whether the file was used.
+pub(super) fn complete(place: &Place, given: &Given<'_>, arguments: &mut Vec<OsString>) -> Result<bool> {
+    let name = given.command.get_name();
+    // These read or write the file themselves.
+    if ["init", "join", "invite", "secret"].contains(&name) || given.has("help") || given.has("version") {
+        return Ok(false);
+    }
+    let has_no_use = ["marker", "convert"].contains(&name) || given.has("attach");
+    if has_no_use && place.is_named {
+        return Err(Failure::new("this command takes no --config"));
+    }
+    let missing = missing_operands(given);
+    let is_needed = match name {
+        "run" | "serve" => !["databases", "dir", "directory", "cluster"]
+            .iter()
+            .any(|key| given.has(key)),
+        // Without members and an authority, only a secret can sign.
+        "certs" => matches!(&given.operands[..], [dir] if !Path::new(dir).join("ca.crt").exists()),
+        _ => !missing.is_empty(),
+    };
+    if has_no_use || !(is_needed || place.is_named) {
+        return Ok(false);
+    }
+    let Some(settings) = place.read()? else {
+        return Ok(false);
+    };
+    let mut added = Vec::new();
+    for key in missing {
+        let value = match key {
+            "cluster" => settings.cluster(),
+            "dir" => settings.directory(),
+            _ => settings.get(key),
+        };
+        let value = value.ok_or_else(|| {
+            Failure::new(format!(
+                "neither the command nor {} names the {key}",
+                place.path.display()
+            ))
+        })?;
+        let kind = if key == "cluster" { Kind::Cluster } else { Kind::Store };
+        added.push(checked(place, key, kind, &value)?);
+    }
+    added.extend(options(place, &settings, given)?);
+    if name == "run" && !arguments.iter().any(|word| word == "--") {
+        arguments.push("--".into());
+        arguments.extend(settings.all("program").into_iter().map(Into::into));
+    }
+    let at = given.depth + 1;
+    arguments.splice(at..at, added.into_iter().map(Into::into));
+    Ok(true)
+}
+
+/// Returns the keys for the leading operands that are left out.
+fn missing_operands(given: &Given<'_>) -> Vec<&'static str> {
+    let (command, count) = (given.command, given.operands.len());
+    let required = command.get_positionals().filter(|it| it.is_required_set()).count();
+    let names_cluster = || given.operands.first().is_some_and(|first| is_cluster(first));
+    let reads_only_store = ["list", "verify", "output"].iter().any(|key| given.has(key));
+    let (is_missing, keys): (bool, &[&str]) = match command.get_name() {
+        "dqlitepy" => (
+            given.operands.first().is_some_and(|first| is_database(first)),
+            &["cluster"],
+        ),
+        "certs" | "run" => (false, &[]),
+        "serve" => (!given.has("directory"), &["dir"]),
+        "diff" => (count == 0, &["backup"]),
+        "backup" | "restore" if reads_only_store => (count == 0, &["backup"]),
+        "undo" if given.has("saved") => (count == 0, &["cluster"]),
+        "restore" | "undo" if count == 0 => (true, &["cluster", "backup"]),
+        "backup" | "restore" | "undo" => (count == 1 && !names_cluster(), &["cluster"]),
+        "add" | "remove" | "assign" | "activate" => (count < required, &["cluster"]),
+        _ => match command.get_positionals().next().map(Kind::of) {
+            Some(Kind::Cluster) => (count < required && !names_cluster(), &["cluster"]),
+            Some(Kind::Folder) => (count < required && !names_cluster(), &["dir"]),
+            _ => (false, &[]),
+        },
+    };
+    if is_missing { keys.to_vec() } else { Vec::new() }
+}
+
+/// Whatever may be a mistyped cluster stays one, so that its error says so.
+fn is_database(word: &str) -> bool {
+    let is_file_of_members = || Path::new(word).is_file() && dqlitepy::directory_addresses(word).is_ok();
+    !(word.contains(':')
+        || word.starts_with(['/', '.'])
+        || Path::new(word).is_dir()
+        || is_cluster(word)
+        || is_file_of_members())
+}
+
+fn is_cluster(word: &str) -> bool {
+    let has_port = |part: &str| {
+        part.trim()
+            .rsplit_once(':')
+            .is_some_and(|(_, port)| port.parse::<u16>().is_ok())
+    };
+    let directory = dqlitepy_folder::data_directory(Path::new(word));
+    word.split(',').any(has_port)
+        || word.ends_with(".yaml")
+        || Marker::read(word).is_some()
+        || directory.is_dir()
+            && ["info.yaml", "cluster.yaml"]
+                .iter()
+                .any(|it| directory.join(it).try_exists().unwrap_or(true))
+}
+
+/// Returns the options of the file that neither an argument nor a variable overrides.
+fn options(place: &Place, settings: &Settings, given: &Given<'_>) -> Result<Vec<String>> {
+    let (command, name) = (given.command, given.command.get_name());
+    let applies = |key: &str| match (name, key) {
+        (_, "program") | ("serve" | "export", "dir") => false,
+        ("run" | "serve" | "export", _) => true,
+        (_, "tls-secret") => !given.has("cert") && env::var_os("DQLITEPY_TLS_CERT").is_none(),
+        _ => false,
+    };
+    let excludes = |one: &Arg, other: &Arg| command.get_arg_conflicts_with(one).contains(&other);
+    let mut added = Vec::new();
+    for key in settings.0.keys().filter(|key| applies(key) && !given.has(key)) {
+        let Some(option) = command.get_arguments().find(|option| key_of(option) == key) else {
+            if name == "serve" && !settings.has("program") {
+                return Err(Failure::new(format!(
+                    "{}: the key {key} needs a program and `dqlitepy run`",
+                    place.path.display()
+                )));
+            }
+            continue;
+        };
+        if given
+            .options
+            .iter()
+            .any(|other| excludes(option, other) || excludes(other, option))
+        {
+            continue;
+        }
+        for value in settings.all(key) {
+            added.push(match option.get_action().takes_values() {
+                true => format!("--{key}={}", checked(place, key, Kind::of(option), &value)?),
+                false => format!("--{key}"),
+            });
+        }
+    }
+    if name == "serve" && settings.has("program") {
+        warn("Note: `serve` runs only the node of the configuration. `dqlitepy run` also starts its program.");
+        // The default of `run`.
+        added.extend(
+            (!settings.has("bootstrap") && !given.has("bootstrap")).then(|| "--bootstrap=unanimous".to_owned()),
+        );
+    }
+    Ok(added)
+}
+
+fn checked(place: &Place, key: &str, kind: Kind, value: &str) -> Result<String> {
+    values::read(kind, Origin::Argument, value)
+        .map_err(|reason| Failure::new(format!("{}: {key}: {reason}", place.path.display())))
+}

@@ -1,0 +1,240 @@
+//! Finds, reads and writes the configuration file. Its keys are the long options of `run`, and `program`.
+
+use std::env;
+use std::fs;
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf, absolute};
+
+use clap::{Arg, ArgAction, Args, Command};
+use dqlitepy_base::failure::{Failure, Result, file_failed};
+use dqlitepy_common::setting::with_home;
+use dqlitepy_folder::protocol::DEFAULT_DIRECTORY;
+use dqlitepy_supervisor::Run;
+use toml::{Table, Value};
+
+pub(crate) const VARIABLE: &str = "DQLITEPY_CONFIG";
+const DEFAULT: &str = "/etc/dqlitepy/dqlitepy.toml";
+const LONGEST: u64 = 1 << 20;
+pub(crate) const PATHS: [&str; 6] = [
+    "databases",
+    "dir",
+    "tls-secret",
+    "backup",
+    "restore-from",
+    "restore-identity",
+];
+
+/// Where the file is, or would be.
+pub(crate) struct Place {
+    pub(crate) path: PathBuf,
+    /// `--config` has named it, so it applies to every command and has to exist.
+    pub(crate) is_named: bool,
+}
+
+impl Place {
+    pub(crate) fn new(named: Option<PathBuf>) -> Self {
+        let is_named = named.is_some();
+        let path = named.unwrap_or_else(|| env::var_os(VARIABLE).map_or(DEFAULT.into(), PathBuf::from));
+        Self {
+            path: absolute(&path).unwrap_or(path),
+            is_named,
+        }
+    }
+
+    /// Returns None if the host has no file.
+    pub(crate) fn read(&self) -> Result<Option<Settings>> {
+        let path = &self.path;
+        let found = match fs::metadata(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound && !self.is_named && path == Path::new(DEFAULT) => {
+                return Ok(None);
+            }
+            found => found.map_err(file_failed(path))?,
+        };
+        if found.mode() & 0o022 != 0 || ![0, rustix::process::geteuid().as_raw()].contains(&found.uid()) {
+            return Err(Failure::new(format!(
+                "other users can write {}, and so choose the program. What to do: give it to root or to this user, and \
+                 chmod go-w it",
+                path.display()
+            )));
+        }
+        let settings = Settings::new(read_table(path)?, path)?;
+        Ok(Some(settings.relative_to(path.parent().unwrap_or(path))))
+    }
+}
+
+/// Reads a TOML file. Errors do not quote it, because it may hold a secret.
+pub(crate) fn read_table(path: &Path) -> Result<Table> {
+    let found = fs::metadata(path).map_err(file_failed(path))?;
+    if !found.is_file() || found.len() > LONGEST {
+        return Err(Failure::new(format!("{} is not a small, regular file", path.display())));
+    }
+    let text = fs::read_to_string(path).map_err(file_failed(path))?;
+    let text = text.trim_start_matches('\u{feff}');
+    text.parse().map_err(|error: toml::de::Error| {
+        let before = text.bytes().take(error.span().map_or(0, |span| span.start));
+        let line = before.filter(|byte| *byte == b'\n').count() + 1;
+        Failure::new(format!("{}, line {line}: {}", path.display(), error.message().trim()))
+    })
+}
+
+/// Returns the options that the file may set.
+pub(crate) fn options() -> Vec<Arg> {
+    let run = Run::augment_args(Command::new("run"));
+    run.get_arguments()
+        .filter(|it| it.get_id() != "attach")
+        .cloned()
+        .collect()
+}
+
+pub(crate) fn key_of(option: &Arg) -> &str {
+    option.get_long().unwrap_or(option.get_id().as_str())
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Settings(pub(crate) Table);
+
+impl Settings {
+    /// Checks the keys and the types of their values. The command line's parser checks the rest.
+    pub(crate) fn new(table: Table, origin: &Path) -> Result<Self> {
+        let options = options();
+        for (key, value) in &table {
+            let problem = match options.iter().find(|option| key_of(option) == key) {
+                Some(option) => wrong_type(option, value).map(|wanted| format!("has to be {wanted}")),
+                None => {
+                    let plain = key.to_ascii_lowercase().replace("dqlitepy_", "");
+                    let distance = |known: &&str| (!known.ends_with(&plain), strsim::osa_distance(&plain, known));
+                    let nearest = options.iter().map(key_of).min_by_key(distance);
+                    nearest.map(|nearest| format!("is unknown. The nearest one is {nearest}"))
+                }
+            };
+            if let Some(problem) = problem {
+                return Err(Failure::new(format!("{}: the key {key:?} {problem}", origin.display())));
+            }
+        }
+        Ok(Self(table))
+    }
+
+    /// Lets relative paths begin at `folder`. URLs stay, and so does `nas:/data`, which the rules for values refuse.
+    pub(crate) fn relative_to(mut self, folder: &Path) -> Self {
+        let is_plain = |path: &String| {
+            let has_host = path
+                .split_once(':')
+                .is_some_and(|(_, rest)| !rest.starts_with(|c: char| c.is_ascii_digit()));
+            path.starts_with('.') || !has_host
+        };
+        for key in PATHS {
+            if let Some(path) = self.get(key).filter(is_plain) {
+                let path: PathBuf = folder.join(with_home(&path)).components().collect();
+                self.set(key, &*path.to_string_lossy());
+            }
+        }
+        self
+    }
+
+    /// Returns the values of a key as the command line takes them.
+    pub(crate) fn all(&self, key: &str) -> Vec<String> {
+        let text = |value: &Value| match value {
+            Value::String(text) => text.clone(),
+            Value::Datetime(time) => time.to_string(),
+            other => other.to_string(),
+        };
+        match self.0.get(key) {
+            Some(Value::Array(values)) if key == "cluster" => {
+                vec![values.iter().map(text).collect::<Vec<_>>().join(",")]
+            }
+            Some(Value::Array(values)) => values.iter().map(text).collect(),
+            Some(Value::Boolean(false)) | None => Vec::new(),
+            Some(value) => vec![text(value)],
+        }
+    }
+
+    pub(crate) fn get(&self, key: &str) -> Option<String> {
+        self.all(key).into_iter().next()
+    }
+
+    pub(crate) fn has(&self, key: &str) -> bool {
+        self.get(key).is_some()
+    }
+
+    pub(crate) fn set(&mut self, key: &str, value: impl Into<Value>) {
+        self.0.insert(key.to_owned(), value.into());
+    }
+
+    pub(crate) fn members(&self) -> Vec<String> {
+        let list = self.get("cluster").unwrap_or_default();
+        list.split(',')
+            .map(|it| it.trim().to_owned())
+            .filter(|it| !it.is_empty())
+            .collect()
+    }
+
+    pub(crate) fn directory(&self) -> Option<String> {
+        self.get("dir")
+            .or_else(|| Some(format!("{}/{DEFAULT_DIRECTORY}", self.get("databases")?)))
+    }
+
+    /// Returns the CLUSTER argument. It prefers the data directory, which knows the present members.
+    pub(crate) fn cluster(&self) -> Option<String> {
+        let known = self
+            .directory()
+            .filter(|dir| dqlitepy::directory_addresses(dir).is_ok());
+        known
+            .or_else(|| self.get("cluster"))
+            .or_else(|| self.get("address"))
+            .or_else(|| self.directory())
+    }
+
+    /// Sets the address, and replaces the former one's host in the other settings that name this host.
+    pub(crate) fn move_to(&mut self, address: &str) {
+        let former = self.get("address").unwrap_or_default();
+        self.set("address", address);
+        let (Some((old, old_port)), Some((new, port))) = (former.rsplit_once(':'), address.rsplit_once(':')) else {
+            return;
+        };
+        for key in ["bind", "http", "check"] {
+            let Some(value) = self.get(key) else { continue };
+            let (scheme, rest) = value.split_at(value.find("://").map_or(0, |at| at + 3));
+            if let Some(rest) = rest.strip_prefix(old).filter(|rest| rest.starts_with([':', '/'])) {
+                self.set(key, format!("{scheme}{new}{rest}"));
+            }
+        }
+        if let Some(host) = self
+            .get("bind")
+            .unwrap_or_default()
+            .strip_suffix(&format!(":{old_port}"))
+        {
+            self.set("bind", format!("{host}:{port}"));
+        }
+    }
+
+    /// Returns the file's text with the values that differ from `former`. Comments and all other lines stay.
+    pub(crate) fn update(&self, former: &Self, text: &str) -> Result<String> {
+        let (mark, text) = text.split_at(text.len() - text.trim_start_matches('\u{feff}').len());
+        let mut text = text.to_owned();
+        for (key, value) in self.0.iter().filter(|(key, value)| former.0.get(*key) != Some(*value)) {
+            let table = toml::de::DeTable::parse(&text).map_err(|error| Failure::new(error.message()))?;
+            let found = table.into_inner().into_iter().find(|(known, _)| known.get_ref() == key);
+            match found.map(|(_, value)| value.span()) {
+                Some(span) => text.replace_range(span, &value.to_string()),
+                None => text += &format!("\n{key} = {value}\n"),
+            }
+        }
+        Ok(format!("{mark}{text}"))
+    }
+}
+
+/// Says what the value should be, unless it is that.
+fn wrong_type(option: &Arg, value: &Value) -> Option<&'static str> {
+    let is_single = |value: &Value| value.is_str() || value.is_integer() || value.is_datetime();
+    let is_list = value.as_array().is_some_and(|values| values.iter().all(is_single));
+    let is_path = |text: &str| !text.is_empty() && dqlitepy_common::secret::redact(text) == text;
+    let (fits, wanted) = match (key_of(option), option.get_action()) {
+        ("program", _) => (is_list, r#"a list such as ["python3", "/srv/app.py"]"#),
+        (key, _) if PATHS.contains(&key) => (value.as_str().is_some_and(is_path), "a path"),
+        (_, ArgAction::SetTrue) => (value.is_bool(), "true or false"),
+        ("cluster", _) | (_, ArgAction::Append) => (is_list || is_single(value), "a string or a list of strings"),
+        _ => (is_single(value), "a string or a whole number"),
+    };
+    (!fits).then_some(wanted)
+}

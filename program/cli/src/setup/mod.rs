@@ -1,0 +1,127 @@
+//! Implements `init`, `join` and `invite`, which set hosts up as a service (docs/operating/hosts.md).
+//!
+//! This file decides the settings. `host` checks them with `checks` and `user`, and turns them into a `plan`.
+
+mod checks;
+mod host;
+mod invitation;
+mod options;
+mod plan;
+mod unit;
+mod user;
+
+use std::os::unix::fs::MetadataExt;
+use std::{env, fs};
+
+use dqlitepy_base::failure::{Failure, Result, file_failed};
+use dqlitepy_base::report;
+use dqlitepy_connect::{TlsSecret, TlsSecrets, tls_files};
+
+use crate::config::{Place, Settings};
+use host::Host;
+pub(crate) use options::{Init, Join};
+use user::User;
+
+const RETENTION: &str = "30d";
+
+pub(crate) fn init(Init { given, setup }: Init, config: &Place) -> Result<i32> {
+    let mut settings = from_command_line(given.settings)?;
+    let host = Host::new(config, &setup, &settings, None)?;
+    if !settings.has("address") {
+        settings.set("address", checks::own_address(&settings.members())?);
+    }
+    if settings.has("program") {
+        settings.set("program", checks::locate_program(settings.all("program"))?);
+    }
+    if settings.has("backup") && !settings.has("backup-keep") {
+        settings.set("backup-keep", RETENTION);
+    }
+    if setup.no_mount && settings.has("mount") {
+        return Err(Failure::new("--mount contradicts --no-mount"));
+    }
+    if settings.has("files") && !settings.has("mount") && !setup.no_mount {
+        match host.user.lack_of_fuse() {
+            None => settings.set("mount", true),
+            Some(lack) => report::line(&format!("The folder cannot be mounted without {lack}."))?,
+        }
+    }
+    explain_preloading(&settings)?;
+    let earlier = Some(config.path.with_extension("secret")).filter(|path| path.exists());
+    let secrets = match given
+        .secret
+        .or(earlier.map(|path| path.to_string_lossy().into_owned().into()))
+    {
+        Some(secret) => TlsSecrets::read(&secret)?,
+        None => TlsSecrets {
+            signing: TlsSecret::generate()?,
+            other: None,
+        },
+    };
+    host.install(settings, &secrets, true)
+}
+
+pub(crate) fn join(options: &Join, config: &Place) -> Result<i32> {
+    let invitation = invitation::read(&options.invitation)?;
+    let (mut settings, own) = (invitation.settings, from_command_line(options.given.settings.clone())?);
+    if !settings.has("program") && (own.has("databases") || own.has("check")) {
+        return Err(Failure::new(
+            "--databases and --check need a program, and the invitation has none",
+        ));
+    }
+    let address = own
+        .get("address")
+        .map_or_else(|| checks::own_address(&settings.members()), Ok)?;
+    settings.move_to(&address);
+    settings.0.extend(own.0);
+    if options.setup.no_mount {
+        settings.0.remove("mount");
+    }
+    checks::outside_folder(&settings, &options.invitation)?;
+    let host = Host::new(config, &options.setup, &settings, Some(invitation.user))?;
+    checks::secret(&settings, &invitation.secrets)?;
+    explain_preloading(&settings)?;
+    host.install(settings, &invitation.secrets, false)
+}
+
+pub(crate) fn invite(config: &Place) -> Result<i32> {
+    let mut settings = config.read()?.unwrap_or_default();
+    let secret = settings.get("tls-secret").ok_or_else(|| {
+        Failure::new(format!(
+            "{} names no tls-secret. What to do: run this on a host of `init` or `join`",
+            config.path.display()
+        ))
+    })?;
+    // Until a new cluster is complete, only the file lists all of its hosts.
+    let mut members = settings.members();
+    let dir = settings.directory().unwrap_or_default();
+    let present = dqlitepy::directory_addresses(&dir).unwrap_or_default();
+    members.extend(present.into_iter().filter(|it| !settings.members().contains(it)));
+    settings.set("cluster", members);
+    let owner = fs::metadata(&dir)
+        .or_else(|_| fs::metadata(&secret))
+        .map_err(file_failed(secret.as_ref()))?;
+    let user = User::find(&owner.uid().to_string())?;
+    let path = config.path.with_extension("invitation");
+    checks::outside_folder(&settings, &path)?;
+    if path.exists() {
+        invitation::read(&path)?;
+    }
+    let text = invitation::text(&settings, &config.path, &user.name, &TlsSecrets::read(&secret.into())?);
+    tls_files::write(&path, &text, 0o600)?;
+    report::line(&invitation::advice(&path)).map(|()| 0)
+}
+
+fn from_command_line(given: Settings) -> Result<Settings> {
+    let here = env::current_dir().map_err(file_failed(".".as_ref()))?;
+    Ok(Settings::new(given.0, "the command line".as_ref())?.relative_to(&here))
+}
+
+fn explain_preloading(settings: &Settings) -> Result<()> {
+    if !settings.has("files") || settings.has("mount") {
+        return Ok(());
+    }
+    report::line(
+        "Without the mount, a takeover can lose the changes to files since the last commit, and damage files that the program \
+         changes in place. Programs with a SQLite of their own are refused.",
+    )
+}
