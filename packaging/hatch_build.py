@@ -22,6 +22,11 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 MACHINES = {"X86-64": ("x86_64", "linux-amd64"), "AArch64": ("aarch64", "linux-arm64")}
 # What `dqlitepy run` loads into its program.
 RUN_PARTS = ("libdqlitepy_preload.so", "node.cjs", "ruby.rb", "sitecustomize.py")
+COMPLETIONS = {
+    "bash": "bash-completion/completions/dqlitepy",
+    "zsh": "zsh/site-functions/_dqlitepy",
+    "fish": "fish/vendor_completions.d/dqlitepy.fish",
+}
 
 
 class NativeParts(BuildHookInterface):
@@ -64,6 +69,11 @@ class NativeParts(BuildHookInterface):
         build_data["pure_python"] = False
         build_data["tag"] = f"py3-none-manylinux_{glibc[0]}_{glibc[1]}_{machine}"
         build_data["shared_scripts"][str(program)] = "dqlitepy"
+        # The program writes its completions, unless it is for another processor.
+        for shell, target in COMPLETIONS.items() if machine == os.uname().machine else ():
+            script = root / "build/stub" / f"completions.{shell}"
+            script.write_text(output(program, "completions", shell) + "\n", encoding="utf-8")
+            build_data["shared_data"][str(script)] = f"share/{target}"
         build_data["force_include"] |= {
             str(library): "libdqlitepy/" + found(r"soname: \[(.+?)\]", header),
             str(stub): f"dqlitepy/_lib/{dqlitepy_folder}/libdqlitepy.so",

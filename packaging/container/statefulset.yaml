@@ -40,6 +40,7 @@ metadata:
   name: dqlitepy
 spec:
   serviceName: dqlitepy-members
+  # Scale here, because `kubectl apply` undoes a `kubectl scale`.
   replicas: 3
   # The first pod waits for the others, so they must not wait for it.
   podManagementPolicy: Parallel
@@ -96,6 +97,13 @@ spec:
               value: dqlitepy-0.$(DOMAIN):9001,dqlitepy-1.$(DOMAIN):9001,dqlitepy-2.$(DOMAIN):9001
             - name: DQLITEPY_BOOTSTRAP
               value: unanimous
+            # A program's own image lacks these. Without the first, its data would not be on the volume.
+            - name: DQLITEPY_DIR
+              value: /var/lib/dqlitepy/node
+            - name: DQLITEPY_BIND
+              value: ":9001"
+            - name: DQLITEPY_HTTP
+              value: ":9090"
           ports:
             - name: dqlite
               containerPort: 9001
