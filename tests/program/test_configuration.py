@@ -98,6 +98,7 @@ def test_init_checks_the_host_and_overwrites_nothing(node):
     assert "write " not in ok(*init, *options)
     assert "another content" in fails(*init, "--voters=5", *options)
     assert written == {path: path.read_bytes() for path in written}
+    assert "second cluster" in fails("join", *QUIET, "--config=etc/b.toml", "etc/a.invitation")
     os.truncate("etc/a.invitation", 60)
     assert "no complete invitation" in fails("join", *QUIET, "--config=etc/b.toml", "etc/a.invitation")
 

@@ -33,7 +33,7 @@ def test_attach_before_the_first_start_may_be_repeated(host):
 def test_attach_waits_while_run_starts(hosts, ending):
     cluster = hosts(2)
     first, second = cluster[1], cluster[2]
-    first.start().wait_for_log("warning")
+    first.start().wait_for_log("goes on trying")
     words = first.command(PROGRAM, "run", "--attach", first.dir, "--", "sqlite3", first.folder / "app.db", CREATE)
     with subprocess.Popen(words, stderr=subprocess.PIPE, text=True) as job:
         assert "is still starting; waiting" in job.stderr.readline()

@@ -100,7 +100,7 @@ def test_new_directories_use_file_mode_and_others_keep_theirs(hosts, monkeypatch
     monkeypatch.delenv("DQLITEPY_STORAGE", raising=False)
     cluster = hosts(2)
     # A first start that ends before the cluster has formed.
-    cluster[2].start().wait_for_log("warning")
+    cluster[2].start().wait_for_log("goes on trying")
     cluster[2].stop()
     for options in (["--storage", "memory"], []):
         for host in [cluster[1].start(*options), cluster[2].start()]:

@@ -68,7 +68,7 @@ def test_signals_reach_the_program_and_the_node_outlasts_it(host):
 
 def test_a_signal_ends_the_wait_for_other_hosts(hosts):
     host = hosts(3)[1].start(program=["echo", "program ran"])
-    host.wait_for_log("warning")
+    host.wait_for_log("goes on trying")
     assert host.stop() == 143 and "program ran" not in host.log()
 
 

@@ -153,7 +153,9 @@ impl Background {
                 let reason = state.unjoined.as_ref().map_or("", |reason| reason.message());
                 return Err(Error::new(
                     Kind::NoLeader,
-                    format!("not joined yet: {reason}. The node goes on trying in the background; start waits again"),
+                    format!(
+                        "not joined yet: {reason}. The node goes on trying in the background (API: dqlitepy_node_start waits again)"
+                    ),
                 ));
             }
         }

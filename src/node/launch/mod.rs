@@ -140,7 +140,7 @@ impl Launch {
             if state.rung == rung && self.changed.wait_until(&mut state, deadline).timed_out() {
                 if let Some(obstacle) = state.obstacle.clone() {
                     return Err(
-                        obstacle.with("the node goes on trying in the background; start waits again, stop ends it")
+                        obstacle.with("the node goes on trying in the background (API: dqlitepy_node_start waits again, stop ends it)")
                     );
                 }
                 return Err(Error::new(

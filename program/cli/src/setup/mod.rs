@@ -71,6 +71,12 @@ pub(crate) fn join(options: &Join, config: &Place) -> Result<i32> {
     let address = own
         .get("address")
         .map_or_else(|| checks::own_address(&settings.members()), Ok)?;
+    if settings.members() == [address.as_str()] {
+        return Err(Failure::new(
+            "the invitation names no other member, so this host would found a second cluster. What to do: say another \
+             --address, or run `dqlitepy invite` on a present member",
+        ));
+    }
     settings.move_to(&address);
     settings.0.extend(own.0);
     if options.setup.no_mount {
