@@ -114,8 +114,15 @@ impl Connection {
     }
 
     fn run(mut self, period: u64) {
+        let mut has_committed = false;
         loop {
-            thread_idle(between(period / 200, 4 * period));
+            // Where there are several databases, all threads read while the followers may not know of a commit.
+            if std::mem::take(&mut has_committed) && self.database.connector.database != 0 && chance(500) {
+                wake_idle_threads(300);
+                thread_idle(between(100, 500));
+            } else {
+                thread_idle(between(period / 200, 4 * period));
+            }
             let (mut id, locks) = (model().begin(), chance(self.writes / 4));
             if let Some(age) = self.database.connector.max_age {
                 model().allow_age(id, age, Rc::as_ptr(&self.database).addr());
@@ -132,6 +139,7 @@ impl Connection {
                 self.pages.clear();
             }
             let mut ended = self.transact(&mut snapshot, id);
+            has_committed = ended == Ok(true);
             while ended == Ok(true) && chance(300) {
                 id = model().begin_after(id);
                 ended = self.transact(&mut snapshot, id);
@@ -180,10 +188,6 @@ impl Connection {
         model().demand_newest(id);
         let is_placed = snapshot.commit(&self.database, &pages, new_size)?;
         model().succeed(id);
-        // Others read while the followers may not know of the commit.
-        if self.database.connector.database != 0 && chance(400) {
-            wake_idle_threads(300);
-        }
         reach(if writes.is_empty() {
             c"NOTHING_COMMITTED"
         } else {

@@ -91,8 +91,8 @@ micros election_time(void)
 
 static micros travel_time(const struct link *link)
 {
-	/* Several reads must fit between the arrival of an entry and that of its commit. */
-	if (settings.has_databases && link->is_local && chance(900)) {
+	/* Several reads must fit between the acknowledgment of a commit and its arrival at a follower. */
+	if (settings.has_databases && chance(link->is_local ? 900 : 600)) {
 		return between(5, 50);
 	}
 	return chance(lateness) ? between(MS, 6 * election_time()) : latency();
