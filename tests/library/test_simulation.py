@@ -25,6 +25,12 @@ def test_a_minute_of_faults():
     assert "passed: " in output, output[-6000:]
 
 
+@pytest.mark.long
+def test_programs_with_several_databases():
+    output = simulate("--databases", "--seconds", 400, "--runs", 210)
+    assert "passed: 210 runs" in output, output[-6000:]
+
+
 def test_the_first_seeds_pass_and_reach_every_transition():
     output = simulate("--seconds", 800, "--runs", 1000)
     assert "passed: 1000 runs" in output, output[-6000:]
