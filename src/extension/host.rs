@@ -10,6 +10,10 @@ use crate::engine::checksum::checksum;
 pub(crate) trait Host {
     /// Returns a running statement, preferably one that can write.
     fn running(&self) -> Option<Running<'_>>;
+    /// Returns the intent of a caller that has no statements.
+    fn declared_intent(&self) -> Option<Intent> {
+        None
+    }
     fn is_in_transaction(&self) -> bool;
     /// Returns true only if the connection is known to have neither a temporary nor an attached database.
     fn has_one_database(&self) -> bool;
@@ -48,7 +52,7 @@ impl Running<'_> {
 
 /// The running statement's expected use of the database file, such as reading or writing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Intent {
+pub(crate) enum Intent {
     Read,
     /// The statement is certain to ask for the write lock.
     Write,
@@ -64,7 +68,7 @@ pub(super) enum Intent {
 impl Intent {
     pub(super) fn of(running: Option<Running<'_>>, host: &dyn Host) -> Self {
         let Some(writer) = running.filter(|running| running.can_write) else {
-            return Self::Read;
+            return host.declared_intent().unwrap_or(Self::Read);
         };
         let mut words = words(str::from_utf8(writer.sql).unwrap_or_default());
         let verb = words.next().unwrap_or_default();

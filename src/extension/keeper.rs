@@ -80,7 +80,9 @@ impl Keeper {
             handover: OnceLock::new(),
             obstacle: OnceLock::new(),
         });
-        keeper.begin()?;
+        if cluster.adopted.is_none() {
+            keeper.begin()?;
+        }
         all.push(Arc::clone(&keeper));
         Ok(keeper)
     }

@@ -1,14 +1,13 @@
 //! Drives a `File` for a caller that has pages but no SQLite connection, such as a file system.
 
 use std::cell::Cell;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
 use super::file::{File, Level};
-use super::host::{Host, Place, Running};
+use super::host::{Host, Intent, Place, Running};
 use super::keeper::Keeper;
 use super::settings::Settings;
 use crate::client::Connector;
@@ -33,14 +32,7 @@ struct State {
 impl Pager {
     /// The pagers with the same `node` share their caches and sessions.
     pub(crate) fn open(node: u64, connector: Arc<Connector>, database: &str, fences: &str) -> Result<Self> {
-        // The address only names the keeper, and is never dialled.
-        let cluster = format!("node-{node}.invalid:1");
-        let pairs = [("database", database), ("cluster", &cluster)];
-        let pairs = pairs
-            .into_iter()
-            .chain((!fences.is_empty()).then_some(("fence", fences)));
-        let pairs: Vec<_> = pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
-        let settings = Settings::of_uri(Path::new(""), &pairs)?;
+        let settings = Settings::of_node(node, database, fences)?;
         Keeper::of(&settings.cluster)?.adopt(connector);
         Ok(Self(Mutex::new(State {
             file: File::open(settings, false)?,
@@ -161,10 +153,11 @@ struct Caller {
 
 impl Host for Caller {
     fn running(&self) -> Option<Running<'_>> {
-        self.writes.then_some(Running {
-            sql: b"BEGIN IMMEDIATE",
-            can_write: true,
-        })
+        None
+    }
+
+    fn declared_intent(&self) -> Option<Intent> {
+        Some(if self.writes { Intent::Write } else { Intent::Read })
     }
 
     fn is_in_transaction(&self) -> bool {

@@ -59,8 +59,10 @@ pub(super) struct NodeSettings {
 }
 
 /// The settings for reaching a cluster: this host's node, the members' addresses and the TLS settings.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct Cluster {
+    /// The handle of a node that the caller runs. It takes the place of the other fields.
+    pub(super) adopted: Option<u64>,
     pub(super) node: Option<NodeSettings>,
     pub(super) members: Vec<Address>,
     /// The address of a node that another program runs on this host.
@@ -87,6 +89,21 @@ impl Settings {
         let pairs = pairs.iter().map(|(key, value)| (key.as_str(), value.as_str()));
         let ours = pairs.filter(|(key, _)| !SQLITE_KEYS.contains(key) && !key.starts_with('_'));
         Self::new(path, &ours.collect::<Vec<_>>()).map_err(|error| error.at("the URI"))
+    }
+
+    pub(super) fn of_node(node: u64, database: &str, fences: &str) -> Result<Self> {
+        db::check_name(database)?;
+        Ok(Self {
+            database: database.to_owned(),
+            cluster: Cluster {
+                adopted: Some(node),
+                ..Cluster::default()
+            },
+            read_mode: ReadMode::of_environment().unwrap_or(Ok(ReadMode::Linearizable))?,
+            timeout_ms: 0,
+            doubt: None,
+            fences: checked_fences(fences)?,
+        })
     }
 
     pub(super) fn of_marker(path: &Path, content: &Content) -> Result<Self> {
@@ -126,6 +143,7 @@ impl Settings {
             .unwrap_or_default();
         db::check_name(database)?;
         let cluster = Cluster {
+            adopted: None,
             node: node(&get, &beside)?,
             members: get("cluster").map(net::parse_csv).transpose()?.unwrap_or_default(),
             local_node: get("local_node")
@@ -149,8 +167,6 @@ impl Settings {
         }
         let read_mode = get("read_mode").map(|mode| ReadMode::parse(mode, "read_mode"));
         let timeout_ms = get("timeout_ms").map(|text| text.parse().ok().filter(|ms| *ms > 0));
-        let fences = get("fence").unwrap_or_default();
-        Fence::parse_list(fences).ok_or_else(|| Error::invalid("fence is DATABASE/ROOTPAGE/ROWID/COLUMN=TEXT"))?;
         Ok(Self {
             database: database.to_owned(),
             cluster,
@@ -161,9 +177,15 @@ impl Settings {
                 .unwrap_or(Some(0))
                 .ok_or_else(|| Error::invalid("timeout_ms is a number of milliseconds above 0"))?,
             doubt: None,
-            fences: fences.to_owned(),
+            fences: checked_fences(get("fence").unwrap_or_default())?,
         })
     }
+}
+
+fn checked_fences(text: &str) -> Result<String> {
+    Fence::parse_list(text)
+        .map(|_| text.to_owned())
+        .ok_or_else(|| Error::invalid("fence is DATABASE/ROOTPAGE/ROWID/COLUMN=TEXT"))
 }
 
 type Get<'a, 'b> = &'b dyn Fn(&str) -> Option<&'a str>;

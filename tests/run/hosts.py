@@ -48,11 +48,11 @@ def is_placeholder(path):
 
 
 def unmount_below(folder):
-    """A killed `run --mount` leaves its mount."""
+    """The warden of a killed `run --mount` may have died too, or may come first."""
     with open("/proc/self/mounts") as mounts:
         for _, path, kind, *_ in reversed([line.split() for line in mounts]):
             if kind.startswith("fuse") and path.startswith(f"{folder}/"):
-                execute("fusermount3", "-uz", path)
+                execute("fusermount3", "-uz", path, check=False)
 
 
 class Host(Server):

@@ -102,6 +102,15 @@ def is_locked(path, function):
     os._exit(0)
 
 
+def rights(user, *paths):
+    """Returns the modes and owners, and whether this user may read and write the last path."""
+    found = [(oct(it.st_mode), it.st_uid, it.st_gid) for it in map(os.stat, paths)]
+    if child := os.fork():
+        return found, os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+    os.setgroups([]), os.setgid(user), os.setuid(user)
+    os._exit(sum(bit for bit in (os.R_OK, os.W_OK) if os.access(paths[-1], bit)))
+
+
 def archive(directory):
     """Moves a directory out of the folder, and returns the rows that have arrived."""
     try:
@@ -122,7 +131,7 @@ def names():
     return sorted(str(path) for path in found if path.suffix not in (".local", ".original") and path.name[0] != ".")
 
 
-FUNCTIONS = (insert, rows, keep, copy, make_pair, hold, is_locked, archive, contents, names)
+FUNCTIONS = (insert, rows, keep, copy, make_pair, hold, is_locked, rights, archive, contents, names)
 OPERATIONS = {function.__name__: function for function in FUNCTIONS} | {
     "commit": lambda slot, value: write(kept[slot], value),
     "read": lambda slot: select(kept[slot]),
@@ -132,6 +141,8 @@ OPERATIONS = {function.__name__: function for function in FUNCTIONS} | {
     "close_held": lambda: kept.pop("file").close(),
     "exists": os.path.exists,
     "remove": os.remove,
+    "chmod": os.chmod,
+    "chown": os.chown,
     "rename": os.rename,
     "move": lambda source, target: copy(source, target, "shutil") or os.remove(source),
     "mkdir": lambda path: os.makedirs(path, exist_ok=True),

@@ -25,10 +25,11 @@ LEAST_STEPS = 100
 PAUSE = float(os.environ.get("DQLITEPY_TEST_PAUSE", 0))
 # The methods of `Steps` with their weights. `basics` always runs.
 OPERATIONS = {"basics": 40, "connections": 25, "backups": 8, "restores": 8, "bad_names": 4, "names": 15, "directories": 8}
-OPERATIONS |= {"journals": 3, "locks": 3, "descriptors": 3, "sessions": 2, "purges": 1}
+OPERATIONS |= {"journals": 3, "locks": 3, "descriptors": 3, "sessions": 2, "purges": 1, "permissions": 5 * (os.geteuid() == 0)}
 FAULTS = {"crashes": 3, "outages": 0.7, "partitions": 1, "read_only": 3}
 FEATURES = OPERATIONS | FAULTS
 CHOSEN = ["basics", *filter(None, os.environ.get("RUN_ONLY", ",".join(list(FEATURES)[1:])).split(","))]
+USERS = [500, 600]
 TOOLS = ["shutil", "cp", "bytes", "shell"]
 
 
@@ -204,6 +205,27 @@ class Steps:
             self.model.twin.do("insert", path, value)
             self.model.step(host, "copy", path, OUTSIDE[1], self.chance.choice(TOOLS))
         self.model.step(host, "rows", OUTSIDE[1])
+
+    def permissions(self, host):
+        """Two users get the same rights on all hosts, also after the database is renamed or overwritten."""
+        model, choice = self.model, self.chance.choice
+        directory = choice(DIRECTORIES)
+        path = f"{directory}/a"
+        model.make_directory(host, directory)
+        model.step(host, "insert", path, next(self.values))
+        steps = [("chown", it, choice(USERS), choice(USERS)) for it in (path, directory)]
+        steps += [("chmod", path, choice([0o600, 0o640, 0o666])), ("chmod", directory, choice([0o700, 0o750, 0o777]))]
+        for step in self.chance.sample(steps, 4):
+            model.step(self.anyone(), *step)
+        if self.chance.random() < 0.4:
+            self.copy_in(self.anyone(), path)
+        if self.chance.random() < 0.4:
+            model.step(self.anyone(), "rename", path, path := choice(["a", f"{directory}/b"]))
+        for other, user in itertools.product(model.healthy, USERS):
+            model.step(other, "rights", user, directory, path)
+        # A directory without databases may stay on some hosts only, with its own rights.
+        model.step(host, "chown", directory, 0, 0)
+        model.step(host, "chmod", directory, 0o755)
 
     def purges(self, host):
         self.note("the deleted databases are purged")

@@ -14,6 +14,7 @@ from support.program import all_vote, run
 
 from .hosts import plain_database, plain_rows
 from .test_one_instance import ENDLESS, SHORT, active, add, events, frozen, get, is_gone, parent, start, switch, three
+from .test_stops import kill_together, warden
 
 
 def upload(host, name, value):
@@ -160,7 +161,7 @@ def test_killing_a_stubborn_program_spares_the_mount(host):
     switch(host, "sick").unlink()
     wait_until(lambda: not host.alive or len(events(host.cluster)) == 2, 30, "a restart")
     assert host.alive and add(active([host])) == 1
-    host.stop(signal.SIGKILL)
+    kill_together(warden(host), host.worker.process.pid)
     wait_until(lambda: "fusermount3 -uz" in run("status", host.folder).stderr, 10, "advice about the dead mount")
 
 

@@ -2,13 +2,14 @@
 //!
 //! Each change is one statement, so a host that freezes never holds the write lock.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dqlitepy::{Connection as Session, OptionalExtension, ReadMode, params};
 use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_connect as connect;
 use dqlitepy_folder::fence::LEASES;
-use dqlitepy_instance::{Claim, Lease};
+use dqlitepy_instance::{Claim, Lease, Stage};
 use serde::Serialize;
 
 /// Fences rely on `leases` being the first table, and on `token` being its first column.
@@ -21,6 +22,10 @@ const SCHEMA: &str = "
 /// Is created last, so it tells that the database is complete.
 const HOSTS: &str =
     "CREATE TABLE IF NOT EXISTS hosts(address TEXT PRIMARY KEY, state TEXT NOT NULL, restarts INTEGER NOT NULL)";
+
+/// The hosts that are stopping or have stopped. 0.4 lacks this table, so a start adds it.
+const STOPS: &str =
+    "CREATE TABLE IF NOT EXISTS stops(address TEXT PRIMARY KEY, stage INTEGER NOT NULL, time INTEGER NOT NULL)";
 
 /// Stands in place of a host's address while a restore holds the lease, or waits for it.
 pub const RESTORER: &str = "dqlitepy restore";
@@ -108,6 +113,7 @@ impl Leases {
     pub fn create(&self, right: Right) -> Result<()> {
         self.0.execute_batch(SCHEMA)?;
         self.change("INSERT OR IGNORE INTO leases(id) VALUES (?)", params![right as i64])?;
+        self.0.execute_batch(STOPS)?;
         Ok(self.0.execute_batch(HOSTS)?)
     }
 
@@ -203,6 +209,45 @@ impl Leases {
         let sql = "UPDATE leases SET token = '', holder = '', successor = iif(is_accepted, successor, ?2), \
                    is_accepted = is_accepted OR ?2 <> '' WHERE token = ?1";
         self.change(sql, params![token, successor])
+    }
+
+    pub fn record_stop(&self, address: &str, stage: Stage) -> Result<()> {
+        let sql = "INSERT INTO stops VALUES (?1, ?2, strftime('%s')) \
+                   ON CONFLICT (address) DO UPDATE SET stage = max(stage, ?2), time = excluded.time";
+        self.change(sql, params![address, stage as i64]).map(drop)
+    }
+
+    /// Leaves old rows out, because their members may have come back without `run`.
+    pub fn stops(&self) -> Result<BTreeMap<String, Stage>> {
+        let sql = "SELECT address, stage FROM stops WHERE time > strftime('%s') - 300";
+        let (mut rows, mut stages) = (self.0.query(sql, &[])?, BTreeMap::new());
+        while let Some(row) = rows.next_row()? {
+            let number: i64 = row.get(1)?;
+            let stage = [Stage::Ending, Stage::Ended]
+                .into_iter()
+                .find(|it| *it as i64 == number);
+            stages.insert(row.get(0)?, stage.unwrap_or(Stage::Done));
+        }
+        Ok(stages)
+    }
+
+    /// Has the holder stop its program, and keeps the others from starting it, for a host that is stopping itself.
+    pub fn reserve(&self, address: &str) -> Result<()> {
+        let sql = "UPDATE leases SET successor = ?, is_accepted = 1 WHERE id = ? AND NOT is_accepted";
+        self.change(sql, params![address, Right::Run as i64]).map(drop)
+    }
+
+    pub fn cancel_reservation(&self) -> Result<()> {
+        let sql = "UPDATE leases SET successor = '', is_accepted = 0 WHERE successor IN (SELECT address FROM stops)";
+        self.change(sql, &[]).map(drop)
+    }
+
+    /// Undoes what the last stops have recorded, because this host adds to the majority again.
+    pub fn record_start(&self, address: &str) -> Result<()> {
+        self.0.execute_batch(STOPS)?;
+        self.cancel_reservation()?;
+        self.change("DELETE FROM stops WHERE address = ?", params![address])
+            .map(drop)
     }
 
     pub fn report(&self, address: &str, state: &str, restarts: u32) -> Result<()> {

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-use dqlitepy_folder::{Barrier, lock};
+use dqlitepy_folder::{Barrier, Waits, lock};
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 use rustix::fs::inotify::{self, CreateFlags};
 
@@ -27,6 +27,7 @@ pub(crate) struct Gate {
     alarm: OwnedFd,
     state: Mutex<State>,
     answered: Condvar,
+    pub(crate) waits: Waits,
     /// The thread that stores or mirrors the files has to end.
     pub(crate) is_halted: AtomicBool,
     /// The database may have changed.
@@ -62,6 +63,7 @@ impl Gate {
             alarm: eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?,
             state: Mutex::default(),
             answered: Condvar::new(),
+            waits: Waits::default(),
             is_halted: AtomicBool::new(false),
             has_news: AtomicBool::new(false),
             is_finishing: AtomicBool::new(false),
@@ -102,6 +104,10 @@ impl Gate {
     pub(crate) fn ticket(&self) -> (u64, bool) {
         let state = lock(&self.state);
         (state.asked, state.asked > state.answered)
+    }
+
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.ticket().1
     }
 
     /// Lets the commits up to `ticket` pass, or fail with a problem.
@@ -146,9 +152,10 @@ impl Gate {
         state.asked += 1;
         let ticket = state.asked;
         self.wake();
-        let state = self
-            .answered
-            .wait_while(state, |state| state.is_open && state.answered < ticket);
+        let state = self.waits.during(|| {
+            self.answered
+                .wait_while(state, |state| state.is_open && state.answered < ticket)
+        });
         let state = state.unwrap_or_else(PoisonError::into_inner);
         match &state.problem {
             _ if state.passed >= ticket => Ok(()),
@@ -180,7 +187,7 @@ impl Barrier for Gate {
         [self.volumes.signals[0].0.as_fd(), self.flag.0.as_fd()]
     }
 
-    fn is_awaited(&self) -> bool {
-        self.ticket().1
+    fn longest_wait(&self) -> Duration {
+        self.waits.longest()
     }
 }

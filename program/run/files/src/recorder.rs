@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
+use dqlitepy_folder::untouched;
 use dqlitepy_folder::{Patterns, lock};
 
 use crate::checkpoint::RECENT;
@@ -15,7 +16,7 @@ use crate::gate::Gate;
 use crate::hash::Blocks;
 use crate::order::{Trail, file_id, shape};
 use crate::patch::{Edit, Marks};
-use crate::tree::{open_quietly, path_of};
+use crate::tree::path_of;
 use crate::turns::{BACKLOG, Flow};
 
 /// About what a changed name adds to a cut.
@@ -75,7 +76,7 @@ impl Recorder {
 
     /// Waits until the folder may be changed. A change that `adds` to the cluster also waits while too much is not stored yet.
     pub fn turn(&self, adds: bool) -> io::Result<Turn<'_>> {
-        match self.gate.order.begin(adds) {
+        match self.gate.waits.during(|| self.gate.order.begin(adds)) {
             true => Ok(Turn {
                 gate: &self.gate,
                 bytes: if adds { NAME } else { 0 },
@@ -119,7 +120,10 @@ impl Recorder {
             drop(edited);
             return call();
         };
-        let (weight, reader) = (trail.marks.weight(), LazyCell::new(|| open_quietly(&path_of(file), 0)));
+        let (weight, reader) = (
+            trail.marks.weight(),
+            LazyCell::new(|| untouched::open(&path_of(file), 0)),
+        );
         let noted = trail.marks.note(&reader, size, edit);
         turn.bytes = trail.marks.weight().saturating_sub(weight);
         let result = call()?;

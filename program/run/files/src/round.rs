@@ -6,7 +6,6 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use dqlitepy_base::failure::Result;
-use dqlitepy_folder::Barrier;
 
 use crate::cut::Cut;
 use crate::entry::{Content, Entry, Known, SECOND, changed, now};

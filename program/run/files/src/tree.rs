@@ -8,7 +8,8 @@ use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, CWD, Mode, OFlags, Timespec, Timestamps, openat, utimensat};
+use dqlitepy_folder::untouched;
+use rustix::fs::{AtFlags, CWD, Dir, DirEntry, FileType, Mode, OFlags, Timespec, Timestamps, openat, utimensat};
 
 use crate::entry::{Entry, SECOND};
 
@@ -56,8 +57,20 @@ impl Directory {
 
     /// Returns each name, and whether it is a directory.
     pub(crate) fn list(&self) -> io::Result<Vec<(OsString, bool)>> {
-        let describe = |entry: fs::DirEntry| (entry.file_name(), entry.file_type().is_ok_and(|it| it.is_dir()));
-        let names = fs::read_dir(self.path()).and_then(|entries| entries.map(|entry| entry.map(describe)).collect());
+        let describe = |entry: DirEntry| {
+            let name = OsString::from_vec(entry.file_name().to_bytes().to_vec());
+            let is_directory = match entry.file_type() {
+                FileType::Unknown => self.path().join(&name).symlink_metadata().is_ok_and(|it| it.is_dir()),
+                kind => kind == FileType::Directory,
+            };
+            (name != "." && name != "..").then_some((name, is_directory))
+        };
+        let list = |file: File| {
+            Dir::new(file)?
+                .filter_map(|entry| entry.map(describe).transpose())
+                .collect::<rustix::io::Result<Vec<_>>>()
+        };
+        let names = untouched::open(&self.path(), libc::O_DIRECTORY).and_then(|file| Ok(list(file)?));
         Ok(present(names)?.unwrap_or_default())
     }
 }
@@ -104,15 +117,9 @@ impl Place {
                 .write(true)
                 .custom_flags(flags)
                 .open(&self.path),
-            false => open_quietly(&self.path, flags),
+            false => untouched::open(&self.path, flags),
         }
     }
-}
-
-/// Opens a file for reading, and keeps its access time if this user may.
-pub(crate) fn open_quietly(path: &Path, flags: i32) -> io::Result<File> {
-    let open = |flags| File::options().read(true).custom_flags(flags).open(path);
-    open(flags | libc::O_NOATIME).or_else(|_| open(flags))
 }
 
 /// Sets the permissions and the time, and the owner if this user may.

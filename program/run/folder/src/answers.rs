@@ -1,8 +1,7 @@
 //! Turns the messages of the preloaded library into requests, and their results into replies.
 
 use std::fs::{self, File};
-use std::os::unix::fs::lchown;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, OnceLock};
 
 use crate::client::Client;
 use crate::folder::Folder;
@@ -10,11 +9,13 @@ use crate::guard::Guard;
 use crate::host::lock;
 use crate::lent::RecordLocks;
 use crate::machine::Request;
-use crate::plain::{is_sqlite, keep};
+use crate::ordinary::{Barrier, around_rename};
+use crate::plain::{self, is_sqlite, keep};
 use crate::protocol::{self, Content, Message, Purpose};
+use crate::pruned::Pruned;
 use crate::refusal::{Answer, Refusal};
 use crate::replacements::Replacements;
-use crate::requests::{self, Local, Reply, perform, perform_at};
+use crate::requests::{self, Caller, Local, Reply, perform, perform_at};
 use crate::rule::is_relative;
 use crate::snapshots::Snapshots;
 use crate::steps::Task;
@@ -28,6 +29,9 @@ pub(crate) struct Answers {
     pub(crate) snapshots: Snapshots,
     pub(crate) replacements: Replacements,
     pub(crate) record_locks: RecordLocks,
+    pub(crate) barrier: OnceLock<Arc<dyn Barrier>>,
+    /// The stamp of each SQLite file when it was last closed.
+    pub(crate) closed: Mutex<Pruned<String>>,
 }
 
 impl Answers {
@@ -36,10 +40,18 @@ impl Answers {
         let folder = &*self.folder;
         let send = |file: File| Ok(client.send_descriptor(file).map(|()| Message::Descriptor)?);
         let (what, path, answer) = match request {
-            Message::Open { path, creates } => ("opening", path.as_str(), self.open(path, *creates, client)),
+            Message::Open { path, creates } => (
+                "opening",
+                path.as_str(),
+                self.open(path, *creates, Some(client)).map(|it| self.message(it)),
+            ),
             Message::Look(path, purpose) => ("opening", path.as_str(), self.look(path, *purpose, client)),
-            Message::Remove(path) => ("deleting", path.as_str(), self.remove(path, client)),
-            Message::Alias(path) => ("changing", path.as_str(), self.alias(path)),
+            Message::Remove(path) => (
+                "deleting",
+                path.as_str(),
+                self.remove(path, client).map(|it| self.message(it)),
+            ),
+            Message::Alias(path) => ("changing", path.as_str(), self.alias(path).map(|()| Message::Pass)),
             Message::Rename {
                 from,
                 to,
@@ -50,10 +62,17 @@ impl Answers {
                 (
                     "renaming",
                     paths[0].map_or("a file", |path| if path.is_empty() { "the folder" } else { path }),
-                    self.rename(paths, *replaces, *content, client),
+                    self.rename(paths, *replaces, *content, client)
+                        .map(|it| self.message(it)),
                 )
             }
-            Message::Written { path, inode } => ("writing", path.as_str(), self.written(path, *inode)),
+            Message::Written { path, inode } => (
+                "writing",
+                path.as_str(),
+                self.written(path, *inode).map(|()| Message::Pass),
+            ),
+            Message::Access(path) => ("changing", path.as_str(), self.access(path).map(|()| Message::Pass)),
+            Message::Verify(name) => ("reading", name.as_str(), self.verify(name).map(|()| Message::Pass)),
             Message::Directory { path, exists } => (
                 "replicating",
                 path.as_str(),
@@ -81,13 +100,9 @@ impl Answers {
             Message::List => ("listing", "the folder", listing::send(&folder.catalog, client.0)),
             _ => ("answering", "a program", Err(protocol::unexpected().into())),
         };
-        answer.unwrap_or_else(|Refusal { errno, error }| {
-            let mut message = error.message;
-            if !message.is_empty() {
-                message = format!("{what} {path}: {message}");
-                log::warn!("{message}");
-            }
-            Message::Refused { errno, message }
+        answer.unwrap_or_else(|refusal| Message::Refused {
+            errno: refusal.errno,
+            message: refusal.log(what, path),
         })
     }
 
@@ -119,36 +134,25 @@ impl Answers {
         }
     }
 
-    fn open(&self, path: &str, creates: bool, client: &Client<'_>) -> Answer<Message> {
+    pub(crate) fn open(&self, path: &str, creates: bool, client: Option<&Client<'_>>) -> Answer<Reply> {
         let (folder, file) = (&*self.folder, self.folder.rule.path(path));
         self.replacements.await_closing(folder, path)?;
         let mut task = Task {
             paths: [self.covered(path), None],
             ..Task::new(Request::Open { creates }, path)
         };
-        let is_missing = !file.exists();
         if !folder.knows(path) {
-            task.mode = if is_missing {
-                client.private_mode()
-            } else {
-                crate::placeholder::mode(&file)
-            };
+            task.mode = crate::placeholder::mode(&file).or_else(|| client?.private_mode());
+            task.owner = task.mode.and(client).and_then(Client::owner);
         }
-        let reply = perform(folder, &mut task, &mut Local(&file))?;
-        if task.has_created
-            && is_missing
-            && task.mode.is_some()
-            && let Some((user, group)) = client.owner()
-        {
-            let _ = lchown(&file, Some(user), Some(group));
-        }
-        Ok(self.message(reply))
+        perform(folder, &mut task, &mut Local(&file))
     }
 
-    fn look(&self, path: &str, purpose: Purpose, client: &Client<'_>) -> Answer<Message> {
+    /// Returns the database that a program gets in place of the file.
+    pub(crate) fn find(&self, path: &str, purpose: Purpose) -> Answer<Option<String>> {
         let folder = &*self.folder;
         if self.covered(path).is_none() && is_relative(path) {
-            return Ok(Message::Pass);
+            return Ok(None);
         }
         folder.refresh();
         folder.retry(path);
@@ -164,13 +168,20 @@ impl Answers {
             .map(|request| perform_at(folder, request, path));
         let Some(Reply::Database(database)) = reply.transpose()? else {
             self.guard.expect(path, purpose);
+            return Ok(None);
+        };
+        Ok(Some(database.name))
+    }
+
+    fn look(&self, path: &str, purpose: Purpose, client: &Client<'_>) -> Answer<Message> {
+        let (folder, Some(name)) = (&*self.folder, self.find(path, purpose)?) else {
             return Ok(Message::Pass);
         };
         let send = |file| client.send_descriptor(file);
         match purpose {
-            Purpose::Size => return self.snapshots.size(folder, path, &database.name),
-            Purpose::Read | Purpose::Update => self.snapshots.serve(folder, path, &database.name, &send)?,
-            _ => self.replacements.serve(folder, path, &database.name, &send)?,
+            Purpose::Size => return self.snapshots.size(folder, path, &name),
+            Purpose::Read | Purpose::Update => self.snapshots.serve(folder, path, &name, &send)?,
+            _ => self.replacements.serve(folder, path, &name, &send)?,
         }
         Ok(Message::Descriptor)
     }
@@ -180,23 +191,42 @@ impl Answers {
         !self.folder.knows(path) && self.folder.is_cut_off()
     }
 
-    fn remove(&self, path: &str, client: &mut Client<'_>) -> Answer<Message> {
+    pub(crate) fn remove(&self, path: &str, caller: &mut dyn Caller) -> Answer<Reply> {
         let paths = [self.covered(path).filter(|path| !self.is_ordinary(path)), None];
-        Ok(self.message(perform(
+        perform(
             &self.folder,
             &mut Task {
                 paths,
                 ..Task::new(Request::Remove, path)
             },
-            client,
-        )?))
+            caller,
+        )
+    }
+
+    /// Replicates a new mode or owner. Without a leader, the guard does that later.
+    pub(crate) fn access(&self, path: &str) -> Answer<()> {
+        if !self.folder.is_cut_off() {
+            self.folder.publish_access(path)?;
+        }
+        Ok(())
+    }
+
+    /// Fails if a copy has overwritten the database. With a plain file, its connections would not see the former rows any more.
+    pub(crate) fn verify(&self, name: &str) -> Answer<()> {
+        match self.folder.catalog.is_overwritten(name)? {
+            true => Err(Refusal::new(
+                libc::ESTALE,
+                "a copy has replaced this connection's database. What to do: open it again",
+            )),
+            false => Ok(()),
+        }
     }
 
     /// Refuses a second name for a database, an exchange of names, and a truncation.
-    fn alias(&self, path: &str) -> Answer<Message> {
+    pub(crate) fn alias(&self, path: &str) -> Answer<()> {
         let catalog = &self.folder.catalog;
         if catalog.find(path)?.is_none() && catalog.below(path)?.is_empty() {
-            return Ok(Message::Pass);
+            return Ok(());
         }
         let path = self.folder.display(path);
         Err(Refusal::new(
@@ -205,13 +235,13 @@ impl Answers {
         ))
     }
 
-    fn rename(
+    pub(crate) fn rename(
         &self,
         paths: [Option<&str>; 2],
         replaces: bool,
         content: Content,
-        client: &mut Client<'_>,
-    ) -> Answer<Message> {
+        caller: &mut dyn Caller,
+    ) -> Answer<Reply> {
         let folder = &*self.folder;
         if paths[0].is_some_and(|from| !is_relative(from) || folder.rule.directory.starts_with(folder.rule.path(from)))
         {
@@ -222,20 +252,30 @@ impl Answers {
         }
         if content == Content::Directory {
             self.replacements.settle(folder, None);
-            return Ok(self.message(directories::rename(folder, paths, replaces, client)?));
+            return around_rename(self.barrier.get(), folder, paths, || {
+                directories::rename(folder, paths, replaces, caller)
+            });
         }
         let paths = paths.map(|path| self.covered(path?));
         if content == Content::Other && paths.iter().flatten().all(|path| self.is_ordinary(path)) {
-            return Ok(Message::Pass);
+            return Ok(Reply::Pass);
         }
         let mut task = Task {
             paths,
             ..Task::new(Request::Rename { replaces, content }, "")
         };
-        Ok(self.message(perform(folder, &mut task, client)?))
+        perform(folder, &mut task, caller)
     }
 
-    fn written(&self, path: &str, inode: u64) -> Answer<Message> {
+    /// Returns whether a file is closed once more, and has gaps. It is then restored in pieces, and the guard imports it when it rests.
+    fn comes_in_pieces(&self, path: &str) -> bool {
+        let rule = &self.folder.rule;
+        let stamp = plain::stamp(&rule.path(path));
+        let earlier = lock(&self.closed).insert(path, stamp.clone(), |other| rule.path(other).exists());
+        earlier.is_some_and(|it| protocol::is_same_file(&it, &stamp)) && plain::has_gaps(&rule.path(path))
+    }
+
+    pub(crate) fn written(&self, path: &str, inode: u64) -> Answer<()> {
         let folder = &*self.folder;
         let file = folder.rule.path(path);
         if let Some(database) = protocol::journal_database(path).and_then(|it| self.covered(it))
@@ -253,7 +293,7 @@ impl Answers {
                 return Err(Refusal::new(libc::EPERM, protocol::JOURNAL_REFUSAL));
             }
         }
-        if folder.covers(path) && (folder.knows(path) || is_sqlite(&file)) {
+        if folder.covers(path) && (folder.knows(path) || is_sqlite(&file)) && !self.comes_in_pieces(path) {
             self.guard.catch_up();
             // The other hosts do not see the file, and may give its path to another database. The guard tries again.
             requests::import(folder, path)?;
@@ -263,7 +303,7 @@ impl Answers {
                 libc::EIO,
                 "another host has used that path meanwhile, so the file was not imported",
             )),
-            false => Ok(Message::Pass),
+            false => Ok(()),
         }
     }
 }

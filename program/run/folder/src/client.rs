@@ -41,10 +41,10 @@ impl Client<'_> {
     }
 
     /// Returns the user and the group of the process.
-    pub(crate) fn owner(&self) -> Option<(u32, u32)> {
+    pub(crate) fn owner(&self) -> Option<[u32; 2]> {
         sockopt::socket_peercred(self.0)
             .ok()
-            .map(|peer| (peer.uid.as_raw(), peer.gid.as_raw()))
+            .map(|peer| [peer.uid.as_raw(), peer.gid.as_raw()])
     }
 
     /// Returns the permissions of the process's new files, if its umask hides them from other users.

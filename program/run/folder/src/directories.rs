@@ -23,6 +23,9 @@ pub(crate) fn announce(folder: &Folder, path: &str, exists: bool) -> Answer<()> 
         for _ in 0..ROUNDS {
             folder.catch_up()?;
             let mut right = folder.change();
+            if exists {
+                right.share_directories(&format!("{path}/"))?;
+            }
             if let Some(id) = folder
                 .catalog
                 .change_directory(path, &change, right.notes.directories_seen)?
@@ -79,6 +82,7 @@ fn rename_inside(folder: &Folder, from: &str, to: Option<&str>, replaces: bool, 
         if !machine::rename_directory(&state).map_err(|reason| Refusal::of(reason, from))? {
             return caller.call();
         }
+        right.share_directories(to.unwrap_or_default())?;
         let (change, reverse) = match to {
             Some(to) => (
                 DirectoryChange::Moved(to.to_owned()),

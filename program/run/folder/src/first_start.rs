@@ -103,6 +103,7 @@ pub(crate) fn prepare(folder: &Folder, options: &Options) -> Result<()> {
             .map(|name| folder.change().remember(relative, name, &path));
     }
     waiting.until_done(|| folder.change().repair_all(placeholders.clone()))?;
+    waiting.until_done(|| folder.change().compare_access())?;
     folder.is_starting.store(false, Ordering::Release);
     Ok(())
 }

@@ -9,9 +9,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use dqlitepy_base::failure::{Result, file_failed};
+use tempfile::NamedTempFile;
 
 use crate::alarms::Alarms;
-use crate::catalog::{Catalog, Database, Position};
+use crate::catalog::{Access, Catalog, Database, Position};
 use crate::flocks::{Flocks, open_regular};
 use crate::host::{Host, lock};
 use crate::machine::File;
@@ -49,6 +50,8 @@ pub(crate) struct Folder {
     pub(crate) postponed: Mutex<BTreeSet<String>>,
     /// The paths whose repair has failed.
     pub(crate) troubled: Mutex<BTreeSet<String>>,
+    /// The inode and the access with which each replicated path was last seen.
+    pub(crate) access: Mutex<Pruned<(u64, Access)>>,
     placed: Mutex<BTreeMap<String, Placed>>,
     notes: Mutex<Notes>,
 }
@@ -64,6 +67,8 @@ struct Placed {
 pub(crate) struct Notes {
     /// The id in the log up to which the changes of directories have been applied.
     pub(crate) directories_seen: i64,
+    /// The same for modes and owners, unless this host has never applied any.
+    pub(crate) access_seen: Option<i64>,
     /// The version at which each unused database was last found unchanged.
     pub(crate) verified: Pruned<u64>,
     has_warned_of_watches: bool,
@@ -99,6 +104,7 @@ impl Folder {
             importing: Mutex::default(),
             unplaced: Mutex::default(),
             displaced: Mutex::default(),
+            access: Mutex::default(),
             placed: Mutex::default(),
             postponed: Mutex::default(),
             troubled: Mutex::default(),
@@ -178,29 +184,19 @@ impl Folder {
 }
 
 impl Change<'_> {
-    /// Puts a placeholder in place of `file`, and gives it that file's owner and permissions.
+    /// Puts a placeholder in place of `file`.
     pub(crate) fn place(&mut self, relative: &str, database: &Database, file: &File) -> Result<()> {
         let (folder, path) = (self.folder, self.folder.rule.path(relative));
         let before = folder.placed(relative);
         if *file == File::Outdated && before.is_none() {
             return self.remember(relative, &database.name, &path);
         }
+        self.prepare_directories(relative)?;
         let draft = placeholder::draft(&folder.rule.root, relative, &folder.catalog.id, database.mode)
             .map_err(file_failed(&path))?;
         // The permissions of an outdated placeholder are those of another database.
-        if let Some(mode) = database.mode.filter(|_| *file == File::Outdated) {
-            draft
-                .as_file()
-                .set_permissions(Permissions::from_mode(mode & 0o777))
-                .map_err(file_failed(&path))?;
-        }
-        // Hosts may number their users differently, so another owner of the directory comes first.
-        if folder.is_mounted()
-            && matches!(file, File::Missing | File::Outdated)
-            && draft.as_file().metadata().is_ok_and(|it| it.uid() == 0)
-            && let Some((user, group)) = folder.catalog.owner(&database.name)?
-        {
-            let _ = fchown(draft.as_file(), Some(user), Some(group));
+        if !matches!(file, File::Source | File::Sqlite) {
+            self.protect(relative, database, &draft, file)?;
         }
         self.remember(relative, &database.name, draft.path())?;
         // The sticky bit tells the library that descriptors of this file no longer reach the path.
@@ -219,6 +215,7 @@ impl Change<'_> {
             self.forget(relative);
             file_failed(&path)(error.error)
         })?;
+        folder.note_access(relative);
         // Its writer may have finished since the file was examined.
         if let Some(found) = superseded.and_then(|it| it.metadata().ok()).filter(|it| it.len() > 0) {
             lock(&folder.displaced).insert(relative.to_owned(), found.ino());
@@ -236,6 +233,31 @@ impl Change<'_> {
                 "{} is replicated despite --except, because another host lacks it",
                 path.display()
             ));
+        }
+        Ok(())
+    }
+
+    /// Gives a new placeholder the mode and the owner of its database.
+    fn protect(&self, relative: &str, database: &Database, draft: &NamedTempFile, former: &File) -> Result<()> {
+        let folder = self.folder;
+        if let Some(row) = folder.catalog.access(&database.name)? {
+            let path = Path::new(relative).with_file_name(draft.path().file_name().unwrap_or_default());
+            self.impose(&path.to_string_lossy(), &row);
+            return Ok(());
+        }
+        // A host of an earlier release has created it.
+        if let Some(mode) = database.mode.filter(|_| *former == File::Outdated) {
+            draft
+                .as_file()
+                .set_permissions(Permissions::from_mode(mode & 0o777))
+                .map_err(file_failed(draft.path()))?;
+        }
+        if folder.is_mounted()
+            && matches!(former, File::Missing | File::Outdated)
+            && draft.as_file().metadata().is_ok_and(|it| it.uid() == 0)
+            && let Some((user, group)) = folder.catalog.owner(&database.name)?
+        {
+            let _ = fchown(draft.as_file(), Some(user), Some(group));
         }
         Ok(())
     }

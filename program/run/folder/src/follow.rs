@@ -73,13 +73,19 @@ impl Change<'_> {
         } else {
             self.repair_all(paths)
         }?;
-        *lock(&folder.position) = changes.last().map_or(position, |last| last.position);
+        let last = changes.last().map_or(position, |last| last.position);
+        if !is_complete {
+            self.notes.access_seen = None;
+        }
+        self.follow_access(last.id)?;
+        *lock(&folder.position) = last;
         Ok(())
     }
 
     /// Applies the changes of directories that this host has missed while it was stopped. `repair_all` has to follow.
     pub(crate) fn resume(&mut self) -> Result<()> {
         let folder = self.folder;
+        self.resume_access();
         let text = fs::read_to_string(folder.rule.directory.join(POSITION)).unwrap_or_default();
         // The directories of a new host have nothing to do with earlier changes.
         self.notes.directories_seen = text.trim().parse().unwrap_or(i64::MAX);
@@ -122,7 +128,7 @@ impl Change<'_> {
             match change.directory.as_ref().filter(|_| is_new && is_safe(directory)) {
                 Some(DirectoryChange::Created) => {
                     self.clear(directory, &paths)?;
-                    let _ = placeholder::create_directories(&rule.root, Path::new(directory));
+                    self.prepare_directories(&change.path)?;
                 }
                 Some(DirectoryChange::Removed) => {
                     self.clear(directory, &paths)?;
@@ -131,12 +137,9 @@ impl Change<'_> {
                 Some(DirectoryChange::Moved(target)) if is_safe(target) => {
                     self.clear(target, &paths)?;
                     let placeholders = self.placeholders_below(directory);
-                    let _ = placeholder::create_directories(
-                        &rule.root,
-                        Path::new(target).parent().unwrap_or(Path::new("")),
-                    );
+                    self.prepare_directories(target)?;
                     merge(&rule.path(directory), &rule.path(target));
-                    let _ = placeholder::create_directories(&rule.root, Path::new(target));
+                    self.prepare_directories(&format!("{target}/"))?;
                     paths.extend(self.rewrite(&placeholders, directory, target));
                     remove_empty(&rule.path(directory));
                 }
@@ -190,6 +193,7 @@ impl Change<'_> {
             } else if self.is(&new, &File::Stray) {
                 let _ =
                     placeholder::draft(&rule.root, &new, &catalog.id, None).map(|draft| draft.persist(rule.path(&new)));
+                self.folder.note_access(&new);
             }
             [old, new]
         };

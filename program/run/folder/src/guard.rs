@@ -183,6 +183,11 @@ impl Guard {
                 state.rescan = Some(Instant::now());
             }
             match path {
+                Some(path) if flags.contains(ReadFlags::ATTRIB) => {
+                    if self.folder.unpublished(&path).is_some() {
+                        let _ = self.jobs.send(Job::Access(path));
+                    }
+                }
                 Some(path) if flags.contains(ReadFlags::ISDIR) => {
                     directories.extend(
                         flags
@@ -240,7 +245,7 @@ impl Guard {
         match inotify::add_watch(
             &self.inotify,
             self.folder.rule.path(directory),
-            events | WatchFlags::CLOSE_WRITE | WatchFlags::EXCL_UNLINK | WatchFlags::DONT_FOLLOW,
+            events | WatchFlags::ATTRIB | WatchFlags::CLOSE_WRITE | WatchFlags::EXCL_UNLINK | WatchFlags::DONT_FOLLOW,
         ) {
             Ok(watch) => drop(state.directories.insert(watch, directory.to_owned())),
             Err(rustix::io::Errno::NOENT | rustix::io::Errno::ACCESS) if !directory.is_empty() => {}

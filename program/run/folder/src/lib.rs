@@ -7,17 +7,17 @@
 //! | `served`, `export`, `undelete` | serve a folder; turn it back into files; bring a database back |
 //! | `socket`, `first_start` | listen for the preloaded library; import the files that exist at a start |
 //! | `ordinary` | connects the replication of ordinary files |
-//! | `answers`, `direct`, `agreement` | answer the library's messages; and the mount's questions; choose whose files are imported |
+//! | `answers`, `direct`, `agreement` | answer the library's messages; and the mount's calls; choose whose files are imported |
 //! | `guard`, `client`, `listing` | watch for local databases; talk to one process; list the databases |
 //! | `snapshots`, `replacements`, `directories`, `upkeep` | read and write databases as files; rename directories; background work |
 //! | `requests` | takes a request to its end, with its import or export |
 //! | `follow` | applies the other hosts' changes |
 //! | `steps`, `observe` | carry out the machine's plans; describe a path for it |
-//! | `folder` | this host's state and placeholders |
+//! | `folder`, `permissions` | this host's state and placeholders; their modes and owners |
 //! | `flocks` | keeps programs' locks when a file is replaced |
 //! | `plain`, `journal`, `placeholder`, `lent`, `catalog`, `refusal` | SQLite files; their stand-ins; the list of databases; programs' errors |
 //! | `machine`, `writers` | all decisions about paths; who writes a file. Neither has I/O |
-//! | `rule`, `readers`, `record`, `users`, `alarms`, `fence`, `host`, `pruned` | which paths are replicated, and other basics |
+//! | `rule`, `readers`, `record`, `users`, `alarms`, `fence`, `host`, `pruned`, `untouched`, `waits` | which paths are replicated, and other basics |
 
 #![forbid(unsafe_code)]
 
@@ -42,6 +42,7 @@ mod listing;
 mod machine;
 mod observe;
 mod ordinary;
+mod permissions;
 mod placeholder;
 mod plain;
 mod pruned;
@@ -56,12 +57,14 @@ mod snapshots;
 mod socket;
 mod steps;
 mod undelete;
+pub mod untouched;
 mod upkeep;
 mod users;
+mod waits;
 mod writers;
 
 pub use catalog::{CATALOG, Catalog, Deleted, LIVE_PATHS, Opener, all_databases, live_paths};
-pub use direct::Direct;
+pub use direct::{Direct, Mover, Overwrite};
 pub use dqlitepy_run_protocol as protocol;
 pub use export::export;
 pub use first_start::Waiting;
@@ -74,3 +77,4 @@ pub use rule::{Patterns, Rule, with_suffix};
 pub use served::Served;
 pub use undelete::undelete;
 pub use users::refuse_others;
+pub use waits::Waits;

@@ -5,6 +5,7 @@ use std::io;
 use std::os::fd::BorrowedFd;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use dqlitepy_base::failure;
 
@@ -13,7 +14,8 @@ use crate::folder::Folder;
 use crate::guard::Guard;
 use crate::host::lock;
 use crate::machine::Request;
-use crate::protocol::{self, Content, Message};
+use crate::protocol::{self, Message};
+use crate::refusal::{Answer, Refusal};
 use crate::requests::perform_at;
 use crate::rule::Rule;
 use crate::{fence, plain};
@@ -26,8 +28,8 @@ pub trait Barrier: Send + Sync {
     /// Waits likewise, and stores the old and the new path of a directory that is about to move, or that none is.
     fn announce_rename(&self, paths: Option<[&str; 2]>) -> Result<(), String>;
 
-    /// Returns whether a commit waits now.
-    fn is_awaited(&self) -> bool;
+    /// Returns for how long the oldest call that still waits has done so.
+    fn longest_wait(&self) -> Duration;
 
     /// Returns two descriptors. If neither is readable, tested in this order, `wait` is not needed.
     fn signals(&self) -> [BorrowedFd<'_>; 2];
@@ -91,23 +93,14 @@ impl Databases {
 }
 
 /// Calls `answer`. The databases and the files of a directory move in two commits, so such a rename is on record meanwhile.
-pub(crate) fn around_rename(
+pub(crate) fn around_rename<T>(
     barrier: Option<&Arc<dyn Barrier>>,
     folder: &Folder,
-    request: &Message,
-    answer: impl FnOnce() -> Message,
-) -> Message {
+    paths: [Option<&str>; 2],
+    answer: impl FnOnce() -> Answer<T>,
+) -> Answer<T> {
     static RENAMING: Mutex<()> = Mutex::new(());
-    let (
-        Some(barrier),
-        Message::Rename {
-            from: Some(from),
-            to: Some(to),
-            content: Content::Directory,
-            ..
-        },
-    ) = (barrier, request)
-    else {
+    let (Some(barrier), [Some(from), Some(to)]) = (barrier, paths) else {
         return answer();
     };
     if !folder
@@ -119,8 +112,8 @@ pub(crate) fn around_rename(
     }
     let _turn = lock(&RENAMING);
     let reply = barrier
-        .announce_rename(Some([from.as_str(), to.as_str()]))
-        .map_or_else(refused, |()| answer());
+        .announce_rename(Some([from, to]))
+        .map_or_else(|text| Err(Refusal::new(libc::EIO, text)), |()| answer());
     // After a failure the record stays until the files have followed.
     let _ = barrier.announce_rename(None);
     reply

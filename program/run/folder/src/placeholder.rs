@@ -4,7 +4,7 @@
 
 use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, chown, fchown};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, fchown};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -13,6 +13,7 @@ use tempfile::NamedTempFile;
 use crate::machine::File as Found;
 use crate::protocol::{PLACEHOLDER_SIZE, SQLITE_HEADER, TEMPORARY_PREFIX};
 use crate::record::hex;
+use crate::untouched;
 
 /// Some programs look for SQLite's first bytes before they open a file. SQLite itself refuses the bytes that follow.
 const FIRST_LINES: &str = "SQLite format 3\0\ndqlitepy placeholder 1\n";
@@ -33,7 +34,7 @@ pub(crate) fn examine(path: &Path, relative: &str, catalog: &str) -> io::Result<
         _ if found.is_dir() => Found::Directory,
         _ if !found.is_file() => Found::Obstacle,
         0 => Found::Empty,
-        PLACEHOLDER_SIZE => match fs::read(path)? {
+        PLACEHOLDER_SIZE => match read(path)? {
             bytes if !bytes.starts_with(FIRST_LINES.as_bytes()) => Found::Other { has_pages: false },
             bytes if !bytes.starts_with(beginning(relative).as_bytes()) => Found::Stray,
             bytes if bytes == text(relative, catalog).as_bytes() => Found::Outdated,
@@ -46,12 +47,16 @@ pub(crate) fn examine(path: &Path, relative: &str, catalog: &str) -> io::Result<
     })
 }
 
+fn read(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    untouched::open(path, 0)?.read_to_end(&mut bytes).map(|_| bytes)
+}
+
 /// Returns the header of a plain SQLite file. Never reads a placeholder.
 pub(crate) fn sqlite_header(path: &Path, found: &Metadata) -> Option<[u8; 100]> {
     let mut header = [0; 100];
     if found.is_file() && found.len() != PLACEHOLDER_SIZE {
-        let mut options = File::options();
-        let mut file = options.read(true).custom_flags(libc::O_NONBLOCK).open(path).ok()?;
+        let mut file = untouched::open(path, libc::O_NONBLOCK).ok()?;
         file.read_exact(&mut header).ok()?;
     }
     header.starts_with(SQLITE_HEADER).then_some(header)
@@ -109,9 +114,9 @@ pub(crate) fn draft(root: &Path, relative: &str, catalog: &str, mode: Option<u32
 
 /// Removes the temporary files that a killed process has left in a directory. None of them is the only copy of its data.
 pub(crate) fn remove_drafts(directory: &Path) {
-    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-        if entry.file_name().to_string_lossy().starts_with(TEMPORARY_PREFIX) {
-            let _ = fs::remove_file(entry.path());
+    for name in untouched::names(directory).into_iter().flatten() {
+        if name.to_string_lossy().starts_with(TEMPORARY_PREFIX) {
+            let _ = fs::remove_file(directory.join(name));
         }
     }
 }

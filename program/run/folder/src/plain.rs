@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, Metadata};
 use std::io::{self, BufRead, BufReader};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -12,10 +12,10 @@ use ring::digest::{Context, SHA256};
 use tempfile::TempDir;
 
 use crate::placeholder::{sqlite_header, sync_parent};
-use crate::protocol;
 use crate::record::hex;
 use crate::rule::{ORIGINAL, with_suffix};
 use crate::users::refuse_others;
+use crate::{protocol, untouched};
 
 /// The suffixes of the files that hold a database's content.
 const PARTS: [&str; 3] = ["", "-wal", "-journal"];
@@ -67,6 +67,19 @@ pub(crate) fn is_sqlite(path: &Path) -> bool {
     header(path).is_some()
 }
 
+/// Returns whether a SQLite file is shorter than its header says, or has parts that were never written.
+pub(crate) fn has_gaps(path: &Path) -> bool {
+    let first_hole = || {
+        let file = untouched::open(path, libc::O_NONBLOCK).ok()?;
+        // Allocated blocks count as data while the kernel has their zeros in its cache.
+        file.sync_data().ok()?;
+        rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).ok()?;
+        rustix::fs::seek(file, rustix::fs::SeekFrom::Hole(0)).ok()
+    };
+    let size = header(path).map(|header| page_size(&header) * u64::from(crate::journal::word(&header, 28)));
+    size.zip(first_hole()).is_some_and(|(size, hole)| hole < size)
+}
+
 /// Returns a text that changes with every write.
 pub(crate) fn stamp(path: &Path) -> String {
     parts(path)
@@ -106,10 +119,7 @@ pub(crate) fn copy_parts(path: &Path, copy: &Path) -> Result<()> {
     for (suffix, _) in parts(path) {
         let to = with_suffix(copy, suffix);
         let copied = || {
-            let mut part = File::options()
-                .read(true)
-                .custom_flags(libc::O_NOFOLLOW)
-                .open(with_suffix(path, suffix))?;
+            let mut part = untouched::open(&with_suffix(path, suffix), libc::O_NOFOLLOW)?;
             // A power failure must not make a source differ from its database.
             part.sync_all()?;
             io::copy(&mut part, &mut File::create_new(&to)?)
@@ -185,7 +195,7 @@ pub(crate) fn remove_scratch(directory: &Path) {
 }
 
 fn add_file(hash: &mut Context, path: &Path) -> io::Result<()> {
-    let mut file = BufReader::with_capacity(1 << 20, File::open(path)?);
+    let mut file = BufReader::with_capacity(1 << 20, untouched::open(path, 0)?);
     while let bytes @ [_, ..] = file.fill_buf()? {
         hash.update(bytes);
         let length = bytes.len();

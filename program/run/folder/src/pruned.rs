@@ -17,6 +17,14 @@ impl<V> Pruned<V> {
         self.entries.get(key)
     }
 
+    pub(crate) fn get_mut(&mut self, key: &str) -> Option<&mut V> {
+        self.entries.get_mut(key)
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &String> {
+        self.entries.keys()
+    }
+
     pub(crate) fn remove(&mut self, key: &str) {
         self.entries.remove(key);
     }

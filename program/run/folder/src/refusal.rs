@@ -23,6 +23,16 @@ impl Refusal {
         }
     }
 
+    /// Logs and returns the cause, unless a plain folder gives this error too.
+    pub(crate) fn log(&self, what: &str, path: &str) -> String {
+        if self.error.message.is_empty() {
+            return String::new();
+        }
+        let message = format!("{what} {path}: {}", self.error.message);
+        log::warn!("{message}");
+        message
+    }
+
     pub(crate) fn restless() -> Self {
         Self::new(libc::EBUSY, "other processes keep changing the path")
     }

@@ -58,6 +58,15 @@ impl Replacements {
         name: &str,
         send: &dyn Fn(File) -> io::Result<()>,
     ) -> Answer<()> {
+        let (id, lent) = self.begin(folder, path, name)?;
+        let sent = send(lent);
+        // The program asks for the result when it closes the file.
+        let _ = self.end(folder, id);
+        Ok(sent?)
+    }
+
+    /// Returns an id for `end`, and the file that collects the content.
+    pub(crate) fn begin(&self, folder: &Folder, path: &str, name: &str) -> Answer<(u64, File)> {
         let id = new_id()?;
         let file = Lent::create(&folder.rule.directory.join(format!("{REPLACEMENT_PREFIX}{id}")))?;
         file.0.set_len(1)?;
@@ -70,15 +79,22 @@ impl Replacements {
             fence: fence::current(),
             result: OnceLock::new(),
         });
-        lock(&self.open).insert(id, Arc::clone(&replacement));
-        let sent = send(lent);
+        lock(&self.open).insert(id, replacement);
+        Ok((id, lent))
+    }
+
+    /// Waits until the file is closed or unlocked, and replaces the database. The error is an `errno`, whose cause is logged.
+    pub(crate) fn end(&self, folder: &Folder, id: u64) -> Result<(), i32> {
+        let Some(replacement) = lock(&self.open).get(&id).cloned() else {
+            return Ok(());
+        };
         replacement.file.await_return();
         let result = replacement.finish(folder);
         let mut results = lock(&self.results);
         results.push_front((id, result));
         results.truncate(MOST_RESULTS);
         lock(&self.open).remove(&id);
-        Ok(sent?)
+        result
     }
 
     /// Returns the result for a program that has closed a descriptor.

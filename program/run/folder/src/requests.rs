@@ -188,6 +188,8 @@ fn move_out(folder: &Folder, place: &Place, name: &str, caller: &mut dyn Caller)
         uploaded: None,
         mode: None,
         owner: None,
+        access: None,
+        is_copy: false,
     };
     let receipt = folder
         .catalog

@@ -8,6 +8,7 @@ use dqlitepy_base::failure::{Failure, Result, file_failed};
 use glob::{MatchOptions, Pattern};
 
 use crate::protocol::SQLITE_HEADER;
+use crate::untouched;
 
 /// The end of the name of a file that was imported or set aside.
 pub(crate) const ORIGINAL: &str = ".original";
@@ -124,19 +125,20 @@ impl Rule {
     pub(crate) fn walk(&self, start: &str, visit: &mut dyn FnMut(&str, &Metadata)) -> Vec<String> {
         let (mut folders, mut faults) = (vec![start.to_owned()], Vec::new());
         while let Some(folder) = folders.pop() {
-            let entries = fs::read_dir(self.path(&folder)).inspect_err(|error| {
+            let entries = untouched::names(&self.path(&folder)).inspect_err(|error| {
                 if error.kind() != std::io::ErrorKind::NotFound && !folder.ends_with("lost+found") {
                     faults.push(format!("{}: {error}", self.path(&folder).display()));
                 }
             });
-            for entry in entries.into_iter().flatten().flatten() {
-                let Some(relative) = entry.file_name().to_str().map(|name| join(&folder, name)) else {
-                    if may_hold_database(&entry.path()) {
-                        faults.push(format!("{}: the name is not UTF-8", entry.path().display()));
+            for name in entries.into_iter().flatten() {
+                let path = self.path(&folder).join(&name);
+                let Some(relative) = name.to_str().map(|name| join(&folder, name)) else {
+                    if may_hold_database(&path) {
+                        faults.push(format!("{}: the name is not UTF-8", path.display()));
                     }
                     continue;
                 };
-                if let Some(found) = self.covers(&relative).then(|| entry.metadata().ok()).flatten() {
+                if let Some(found) = self.covers(&relative).then(|| path.symlink_metadata().ok()).flatten() {
                     visit(&relative, &found);
                     folders.extend(found.is_dir().then_some(relative));
                 }
@@ -149,7 +151,7 @@ impl Rule {
 fn may_hold_database(path: &Path) -> bool {
     let mut header = [0; 16];
     let read = |file: fs::File| file.read_at(&mut header, 0);
-    !path.is_file() || fs::File::open(path).and_then(read).is_err() || header.starts_with(SQLITE_HEADER)
+    !path.is_file() || untouched::open(path, 0).and_then(read).is_err() || header.starts_with(SQLITE_HEADER)
 }
 
 /// Returns the name of a file that SQLite keeps beside a database.

@@ -22,7 +22,6 @@ use crate::{fence, first_start, upkeep};
 pub struct Served {
     folder: Arc<Folder>,
     answers: Arc<Answers>,
-    barrier: Arc<OnceLock<Arc<dyn Barrier>>>,
     pub record: Record,
 }
 
@@ -45,13 +44,13 @@ impl Served {
             folder: Arc::clone(&folder),
             guard,
             settings: options.extension,
+            barrier: OnceLock::new(),
+            closed: Mutex::default(),
             snapshots: Default::default(),
             record_locks: RecordLocks::default(),
             replacements: Default::default(),
         });
-        let barrier = Arc::default();
         let socket = Socket {
-            barrier: Arc::clone(&barrier),
             folder: Arc::clone(&folder),
             answers: Arc::clone(&answers),
             record: record.clone(),
@@ -61,7 +60,6 @@ impl Served {
         Ok(Self {
             folder,
             answers,
-            barrier,
             record,
         })
     }
@@ -73,7 +71,7 @@ impl Served {
     }
 
     pub fn direct(&self) -> Direct {
-        Direct(Arc::clone(&self.folder), Arc::clone(&self.answers.guard))
+        Direct::new(&self.answers)
     }
 
     pub fn databases(&self) -> Databases {
@@ -82,16 +80,16 @@ impl Served {
 
     /// Makes the commits of all later connections wait for their files.
     pub fn set_barrier(&self, barrier: Arc<dyn Barrier>) {
-        let _ = self.barrier.set(barrier);
+        let _ = self.answers.barrier.set(barrier);
     }
 
     pub fn barrier(&self) -> Option<Arc<dyn Barrier>> {
-        self.barrier.get().cloned()
+        self.answers.barrier.get().cloned()
     }
 
     /// Waits at that barrier, if there is one.
     pub fn await_files(&self) -> std::result::Result<(), String> {
-        self.barrier.get().map_or(Ok(()), |barrier| barrier.wait())
+        self.answers.barrier.get().map_or(Ok(()), |barrier| barrier.wait())
     }
 
     /// Returns why the program has to be killed, if it has.

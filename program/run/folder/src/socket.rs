@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::answers::Answers;
 use crate::client::Client;
 use crate::folder::Folder;
 use crate::host::lock;
-use crate::ordinary::{self, Barrier};
+use crate::ordinary;
 use crate::plain::COPY_STEP;
 use crate::protocol::{self, Message};
 use crate::record::Record;
@@ -31,7 +31,6 @@ const MOST_IDLE: usize = 4;
 pub(crate) struct Socket {
     pub(crate) folder: Arc<Folder>,
     pub(crate) answers: Arc<Answers>,
-    pub(crate) barrier: Arc<OnceLock<Arc<dyn Barrier>>>,
     pub(crate) record: Record,
     /// The databases outside the folder that have been logged.
     pub(crate) outside: Mutex<BTreeSet<String>>,
@@ -92,7 +91,7 @@ impl Socket {
     }
 
     fn answer(&self, stream: &Arc<UnixStream>) -> io::Result<()> {
-        let (folder, mut link) = (&*self.folder, &**stream);
+        let mut link = &**stream;
         stream.set_read_timeout(Some(PATIENCE))?;
         stream.set_write_timeout(Some(COPY_STEP))?;
         // Hashes are compared, so that the time taken tells nothing about the token.
@@ -112,12 +111,12 @@ impl Socket {
             Message::Warning(text) => log::warn!("{text}"),
             Message::Outside(path) => self.log_outside(path),
             Message::AwaitFiles | Message::FileSignal { .. } => {
-                ordinary::answer(self.barrier.get(), &request, Client(link))?;
+                ordinary::answer(self.answers.barrier.get(), &request, Client(link))?;
             }
             Message::Attach => self.attend(stream)?,
-            _ => match ordinary::around_rename(self.barrier.get(), folder, &request, answer) {
+            _ => match answer() {
                 Message::Descriptor => {}
-                Message::Database(mut parameters) if self.barrier.get().is_some() => {
+                Message::Database(mut parameters) if self.answers.barrier.get().is_some() => {
                     parameters.push(protocol::AWAITS_FILES.to_owned());
                     Message::Database(parameters).send(&mut link)?;
                 }

@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 
 use dqlitepy_base::failure::{Failure, file_failed};
 
-use crate::catalog::{Commit, Database, Receipt, Uploaded};
+use crate::catalog::{Access, Commit, Database, Occasion, Receipt, Uploaded};
 use crate::fence;
 use crate::folder::{Change, Folder};
 use crate::host::lock;
@@ -21,11 +21,11 @@ pub(crate) struct Task<'a> {
     pub(crate) request: Request,
     /// The request's path and a rename's target, if they are replicated.
     pub(crate) paths: [Option<&'a str>; 2],
-    /// The permissions of a new database, unless its directory decides them.
+    /// The permissions and the owner of a new database, unless its file or its directory decides them.
     pub(crate) mode: Option<u32>,
+    pub(crate) owner: Option<[u32; 2]>,
     /// The result of the upload, until it is published.
     pub(crate) uploaded: Option<Result<Uploaded, Failure>>,
-    pub(crate) has_created: bool,
     /// The rename finishes a copy, so the target keeps its locks.
     pub(crate) is_copy: bool,
 }
@@ -37,9 +37,25 @@ impl<'a> Task<'a> {
             paths: [Some(path), None],
             mode: None,
             uploaded: None,
-            has_created: false,
+            owner: None,
             is_copy: false,
         }
+    }
+
+    /// Returns the access of the database that this request brings to `path`.
+    fn access(&self, folder: &Folder, path: &str) -> Answer<Access> {
+        let inherited = folder.inherited_access(path)?;
+        let file = self.paths[usize::from(self.is_copy)].and_then(|it| folder.local_access(it));
+        let uploaded = self.uploaded.as_ref().and_then(|it| Some(it.as_ref().ok()?.mode));
+        Ok(Access {
+            mode: file
+                .map(|it| it.mode)
+                .or(uploaded)
+                .or(self.mode)
+                .unwrap_or(inherited.mode),
+            owner: file.map(|it| it.owner).or(self.owner).unwrap_or(inherited.owner),
+            ..inherited
+        })
     }
 }
 
@@ -143,7 +159,14 @@ impl Change<'_> {
             self.notes.directories_seen
         };
         let uploaded = task.uploaded.as_ref().and_then(|it| it.as_ref().ok());
+        let is_arrival = |edit: &Edit| !matches!(edit, Edit::Delete(_) | Edit::Use(_));
+        let arrival = places
+            .last()
+            .filter(|_| edits.iter().any(is_arrival))
+            .map(|place| place.path.as_str());
         let commit = Commit {
+            access: arrival.map(|path| task.access(folder, path)).transpose()?,
+            is_copy: task.is_copy,
             edits,
             places: places.clone(),
             seen,
@@ -156,6 +179,7 @@ impl Change<'_> {
             own if own.is_empty() && !matches!(edits[..], [Edit::Use(_)]) => lock(&folder.fence).clone(),
             own => own,
         };
+        fence::scope(&fence, || self.share_directories(arrival.unwrap_or_default()))?;
         let Some(receipt) = fence::scope(&fence, || folder.catalog.commit(&commit, || true))? else {
             return Ok(false);
         };
@@ -164,6 +188,16 @@ impl Change<'_> {
         if matches!(rest, [Step::Call]) && !task.is_copy {
             folder.flocks.rename(task.paths[0], task.paths[1]);
         }
+        // Only now is the owner of a file from outside known. If this fails, the other hosts take that of the directory.
+        if let (None, Some(uploaded), Some(found)) =
+            (task.paths[0], uploaded, arrival.and_then(|it| folder.local_access(it)))
+            && commit.access != Some(found)
+        {
+            let _ = folder
+                .catalog
+                .record_access(&[(uploaded.name.clone(), found, Occasion::Created)]);
+        }
+        arrival.inspect(|path| folder.note_access(path));
         // The WAL of a replaced source must not be applied to the new file. The deleted database has its content.
         if let (Some(target), [Step::Call]) = (&state.target, rest)
             && target.file == File::Source
@@ -174,7 +208,6 @@ impl Change<'_> {
         for edit in edits {
             match edit {
                 Edit::Publish { .. } => task.uploaded = None,
-                Edit::Create(_) => task.has_created = true,
                 _ => places
                     .iter()
                     .filter(|it| it.deletion().contains(edit))

@@ -27,6 +27,8 @@ pub(crate) enum Job {
     CheckAll,
     /// A SQLite file was copied to this path.
     Import(String),
+    /// This path has got another mode or owner.
+    Access(String),
 }
 
 /// Starts the threads, which end when the service stops.
@@ -85,13 +87,14 @@ fn work(folder: &Folder, queue: &Receiver<Job>) {
 }
 
 fn run(folder: &Folder, job: &Job) -> Result<()> {
-    // A catalog that was restored from a backup of 0.3 has no log.
+    // A catalog that was restored from a backup of an earlier release lacks tables.
     folder.catch_up().or_else(|error| match error.is_transient() {
         true => Err(error),
         false => folder.catalog.extend().and_then(|()| folder.catch_up()),
     })?;
     match job {
         Job::Sync => Ok(()),
+        Job::Access(path) => folder.publish_access(path),
         Job::Check(path) => folder.change().repair(path),
         Job::CheckAll => folder.change().repair_all(BTreeSet::new()),
         Job::Import(path) => import(folder, path),

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+/// A shorter wait for the cluster is ordinary work, and explains no failed check.
+const LONG_WAIT: Duration = Duration::from_secs(2);
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// No check has passed yet. The program may be migrating its databases.
@@ -16,6 +19,8 @@ pub struct Health {
     passed: Option<(Duration, Duration)>,
     /// The times of the first and the last check that have failed since then.
     failed: Option<(Duration, Duration)>,
+    /// How much of that time the cluster has held the program up, and until when.
+    excused: (Duration, Duration),
 }
 
 impl Health {
@@ -24,13 +29,19 @@ impl Health {
         if has_passed {
             (self.passed, self.failed) = (extended(self.passed), None);
         } else if self.passed.is_some() {
+            if self.failed.is_none() {
+                self.excused = (Duration::ZERO, now);
+            }
             self.failed = extended(self.failed);
         }
     }
 
-    /// Counts the failures from now on, because the program has had to wait for the cluster.
-    pub fn excuse(&mut self, now: Duration) {
-        self.failed = self.failed.map(|_| (now, now));
+    /// Subtracts a wait for the cluster that has lasted for `held` until `now`. No moment counts twice.
+    pub fn excuse(&mut self, held: Duration, now: Duration) {
+        let (sum, until) = self.excused;
+        if held >= LONG_WAIT {
+            self.excused = (sum + held.min(now.saturating_sub(until)), now);
+        }
     }
 
     pub fn condition(&self) -> Condition {
@@ -43,7 +54,7 @@ impl Health {
 
     pub fn has_failed_for(&self, limit: Duration) -> bool {
         self.failed
-            .is_some_and(|(first, last)| last.saturating_sub(first) >= limit)
+            .is_some_and(|(first, last)| last.saturating_sub(first + self.excused.0) >= limit)
     }
 
     pub fn worked_for(&self, now: Duration) -> Duration {
@@ -56,6 +67,25 @@ impl Health {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_time_of_long_waits_is_subtracted() {
+        let restart = |held_ms: fn(u64) -> u64| {
+            let mut health = Health::default();
+            health.record(true, Duration::ZERO);
+            (0..99).find(|&at| {
+                health.record(false, Duration::from_secs(at));
+                health.excuse(Duration::from_millis(held_ms(at)), Duration::from_secs(at));
+                health.has_failed_for(Duration::from_secs(5))
+            })
+        };
+        assert_eq!(restart(|_| 900), Some(5));
+        assert_eq!(
+            restart(|at| if (2..=22).contains(&at) { (at - 2) * 1000 } else { 0 }),
+            Some(25)
+        );
+        assert_eq!(restart(|at| at * 1000), None);
+    }
 
     #[test]
     fn only_unbroken_failures_after_a_success_count() {
@@ -74,7 +104,7 @@ mod tests {
         }
         health.record(false, seconds(99));
         assert!(health.has_failed_for(seconds(5)));
-        health.excuse(seconds(99));
+        health.excuse(seconds(2), seconds(99));
         assert!(!health.has_failed_for(seconds(5)));
         assert_eq!(
             (health.condition(), health.worked_for(seconds(200))),

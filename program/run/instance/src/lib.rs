@@ -4,10 +4,12 @@
 
 #![forbid(unsafe_code)]
 
+mod departure;
 mod health;
 mod lease;
 mod restarts;
 
+pub use departure::{LONGEST_STAY, Outlook, Stage, Step};
 pub use health::{Condition, Health};
 pub use lease::{Candidate, Claim, Deadlines, Lease, Move, Order, Tenure};
 pub use restarts::{Restart, Restarts};

@@ -11,6 +11,8 @@ use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, Xatt
 
 use crate::beneath::{fail, path_of};
 use crate::connection::{INDEX, WAL};
+use crate::limits;
+use crate::lookup::is_superseded;
 use crate::tree::Tree;
 
 const SET_IDS: u32 = libc::S_ISUID | libc::S_ISGID;
@@ -36,6 +38,9 @@ impl Birth {
     pub(crate) fn create(self, directory: &File, make: impl FnOnce(u32) -> io::Result<File>) -> io::Result<File> {
         let inherits = rustix::fs::getxattr(path_of(directory), "system.posix_acl_default", &mut [0_u8; 0][..]).is_ok();
         let wanted = self.mode & 0o7777 & !if inherits { 0 } else { self.umask };
+        if limits::lacks_reserve(self.owner.uid) {
+            limits::spare_reserve(&rustix::fs::fstatvfs(directory)?, 1)?;
+        }
         let file = make(wanted & !SET_IDS)?;
         let (found, path) = (file.metadata()?, path_of(&file));
         let group = if directory.metadata()?.mode() & libc::S_ISGID == 0 {
@@ -105,10 +110,21 @@ impl Tree {
         }
         let file = self.changeable(id)?;
         let path = path_of(&file);
-        if user.or(group).is_some() {
-            chown(&path, user, group)?;
+        if mode.or(user).or(group).is_some() {
+            for file in std::iter::once(&*file).chain(&self.successor(id, &file)) {
+                if user.or(group).is_some() {
+                    chown(path_of(file), user, group)?;
+                }
+                let mark = if is_superseded(&file.metadata()?) {
+                    libc::S_ISVTX
+                } else {
+                    0
+                };
+                mode.map_or(Ok(()), |mode| {
+                    fs::set_permissions(path_of(file), Permissions::from_mode(mode | mark))
+                })?;
+            }
         }
-        mode.map_or(Ok(()), |mode| fs::set_permissions(&path, Permissions::from_mode(mode)))?;
         if times.iter().any(Option::is_some) && self.connection(id).is_none() {
             let [last_access, last_modification] = times.map(timespec);
             rustix::fs::utimensat(
@@ -122,6 +138,34 @@ impl Tree {
             )?;
         }
         Ok(())
+    }
+
+    /// Returns the placeholder that has taken the place of an open file, which still stands for that database.
+    fn successor(&self, id: u64, file: &File) -> Option<File> {
+        let (found, node) = (file.metadata().ok().filter(|it| it.nlink() == 0)?, self.node(id).ok()?);
+        let database = self.context.folder.placed(&self.covered_node(id)?)?;
+        let is_same = node
+            .connection
+            .map_or(is_superseded(&found), |it| it.database.name == database);
+        let (file, present) = self.examine(&node.place?).ok()?;
+        (is_same && present.is_file() && present.uid() == found.uid()).then_some(file)
+    }
+
+    /// Tells the folder what follows from changed attributes.
+    pub(crate) fn announce_change(&self, id: u64, has_new_time: bool, thread: u32) -> io::Result<()> {
+        let Some(path) = self.covered_node(id) else {
+            return Ok(());
+        };
+        if self.context.folder.has_new_access(&path) {
+            // The change follows the earlier ones of files, unless those cannot be stored.
+            let _ = self.await_cut();
+            self.context.folder.announce_access(&path)?;
+        }
+        if has_new_time {
+            self.end_restore(&path, thread)
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns the size of an extended attribute or of their list, and the bytes if there is `room`.

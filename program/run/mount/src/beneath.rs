@@ -8,6 +8,7 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use dqlitepy_folder::protocol::SQLITE_HEADER;
+use dqlitepy_folder::untouched;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::{ReadWriteFlags, pwritev2};
 
@@ -28,6 +29,11 @@ pub(crate) fn child(directory: &File, name: &OsStr) -> io::Result<File> {
     Ok(rustix::fs::openat(directory, name, flags, Mode::empty())?.into())
 }
 
+/// Returns such a descriptor for an open file.
+pub(crate) fn name_of(file: &File) -> io::Result<File> {
+    Ok(rustix::fs::open(path_of(file), OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?.into())
+}
+
 /// Returns a path of exactly this file, for calls that take no such descriptor.
 pub(crate) fn path_of(file: &File) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
@@ -39,6 +45,9 @@ pub(crate) fn passed_flags(flags: i32) -> OFlags {
 }
 
 pub(crate) fn reopen(file: &File, flags: i32) -> io::Result<File> {
+    if flags & (libc::O_NOATIME | libc::O_ACCMODE | libc::O_TRUNC) == libc::O_NOATIME {
+        return untouched::open(&path_of(file), 0);
+    }
     Ok(rustix::fs::open(path_of(file), passed_flags(flags), Mode::empty())?.into())
 }
 
@@ -70,14 +79,21 @@ pub(crate) fn has_pages(found: &Metadata) -> bool {
     found.is_file() && found.len() > 0 && found.len().is_multiple_of(512)
 }
 
-/// Returns the size in bytes that the header of a SQLite file announces.
-pub(crate) fn announced_size(file: &File) -> Option<u64> {
+/// Returns the size of a page and of the file, in bytes, that the header of a SQLite file announces.
+pub(crate) fn announced_sizes(file: &File) -> Option<[u64; 2]> {
     let mut header = [0; 32];
     file.metadata().ok().filter(has_pages)?;
-    reopen(file, libc::O_RDONLY).ok()?.read_exact_at(&mut header, 0).ok()?;
+    untouched::open(&path_of(file), 0)
+        .ok()?
+        .read_exact_at(&mut header, 0)
+        .ok()?;
     let page_size = u64::from(header[16]) << 8 | u64::from(header[17]) << 16;
     let pages = u32::from_be_bytes(*header.last_chunk()?);
     header
         .starts_with(SQLITE_HEADER)
-        .then_some(page_size * u64::from(pages))
+        .then_some([page_size, page_size * u64::from(pages)])
+}
+
+pub(crate) fn announced_size(file: &File) -> Option<u64> {
+    announced_sizes(file).map(|[_, size]| size)
 }

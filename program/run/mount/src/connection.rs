@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 
 use crate::beneath::{Place, fail};
 use crate::gate::{Gate, Stage};
+use crate::measured::Measured;
 use crate::processes::{self, process_of};
 use crate::replica::{Cluster, Replica, Shared};
 use crate::spool::Buffer;
@@ -24,15 +25,14 @@ pub(crate) const WAL: u64 = 1 << 62;
 pub(crate) const INDEX: u64 = 1 << 63;
 /// Not EIO: after a read, SQLite reports that as a malformed database.
 pub(crate) const FAILED: i32 = libc::ENOLINK;
-/// The fence of a reader of the file never holds. It also gives such readers a cache that the probes do not keep alive.
-const READER: &str = "dqlitepy-run/2/1/0=reader";
 /// After so many ticks, an exclusive connection looks for the commits of sessions.
 const PROBE_TICKS: u64 = 20;
 
 /// What all connections share.
 pub(crate) struct Context {
     pub(crate) cluster: Arc<Cluster>,
-    pub(crate) folder: Direct,
+    pub(crate) folder: Arc<Direct>,
+    pub(crate) measured: Measured,
     pub(crate) gate: Gate,
     pub(crate) warden: Arc<Warden>,
     pub(crate) kernel: OnceLock<Notifier>,
@@ -76,6 +76,7 @@ pub(crate) struct Caller {
 }
 
 /// The file that a connection has opened.
+#[derive(Clone)]
 pub(crate) struct Target {
     pub(crate) node: u64,
     pub(crate) place: Place,
@@ -115,12 +116,16 @@ impl Connection {
         target: Target,
         name: &str,
         fences: Option<&str>,
-        process: u32,
+        thread: u32,
     ) -> io::Result<Arc<Self>> {
         let (cluster, explain) = (&context.cluster, |failure| context.explain(&target.path, &failure));
         let database = cluster.shared(name).map_err(explain)?;
-        let replica = Replica::open(cluster, &database, fences.unwrap_or(READER)).map_err(explain)?;
-        let view = View::open(replica, Buffer::new(&cluster.directory)).map_err(explain)?;
+        let open = |replica| View::open(replica, Buffer::new(&cluster.directory)).map_err(explain);
+        let measured = context.measured.claim(&database, thread).filter(|_| fences.is_none());
+        let mut view = open(Replica::open(cluster, &database, fences.map(|it| [&*target.path, it])).map_err(explain)?)?;
+        if let Some((replica, _)) = measured.filter(|(_, pages)| *pages != view.pages()) {
+            view = open(replica)?;
+        }
         Ok(Arc::new(Self {
             context: Arc::clone(context),
             target,
@@ -130,7 +135,7 @@ impl Connection {
             shown: Mutex::new((view.pages(), view.size())),
             state: Mutex::new(State {
                 view,
-                process,
+                process: process_of(thread),
                 owner: None,
                 wards: Vec::new(),
                 is_refused: false,
@@ -138,6 +143,12 @@ impl Connection {
                 logged: None,
             }),
         }))
+    }
+
+    /// Returns whether no file is left at the path by which the database was opened.
+    pub(crate) fn has_lost_name(&self) -> bool {
+        let (folder, path) = (&self.context.folder, &self.target.path);
+        !folder.knows(path) && folder.rule().root.join(path).symlink_metadata().is_err()
     }
 
     pub(crate) fn shown(&self) -> (u32, u64) {
@@ -222,6 +233,9 @@ impl Connection {
             if !self.is_user(state, caller, lock, !state.view.is_locked())? {
                 return Ok(());
             }
+            if lock == Lock::Shared && self.has_lost_name() {
+                state.view.begin_without_wal();
+            }
             let locked = state.view.lock(start, lock);
             state.is_refused =
                 (locked.is_err() || (state.is_refused && lock == Lock::Shared)) && state.view.awaits_files();
@@ -267,6 +281,21 @@ impl Connection {
         }
         self.change(|state| state.view.close_wal())
             .and(self.pass_gate(caller.thread))
+    }
+
+    /// Gives the cluster's write lock up. A connection that is busy for long waits for the cluster, and fails by itself.
+    pub(crate) fn surrender(&self) {
+        if let Some(mut state) = self.state.try_lock_for(10 * TICK) {
+            let _ = state
+                .view
+                .surrender()
+                .map_err(|failure| self.report(&mut state, failure));
+        }
+    }
+
+    /// Returns whether SQLite has to find the `-wal` file empty.
+    pub(crate) fn hides_wal(&self) -> bool {
+        self.state.lock().view.hides_wal()
     }
 
     /// Ends the connection after its last descriptor was closed.

@@ -5,14 +5,16 @@ use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 
 use dqlitepy_files::Edit;
-use dqlitepy_folder::protocol::{Message, SQLITE_HEADER, journal_database};
+use dqlitepy_folder::protocol::{SQLITE_HEADER, journal_database};
 use rustix::fs::FallocateFlags;
 
 use crate::beneath::{self, announced_size, fail};
 use crate::connection::{Caller, INDEX, WAL};
-use crate::handle::{Handle, OpenFile, Replacement, Writing, is_like_sqlite};
+use crate::handle::{Handle, OpenFile, Writing, is_like_sqlite};
+use crate::limits;
 use crate::lookup::is_superseded;
 use crate::processes::{has_writer, is_same_process};
+use crate::spool::IN_MEMORY;
 use crate::tree::Tree;
 
 impl Tree {
@@ -41,6 +43,22 @@ impl Tree {
         let _ = open.twin.map(|twin| self.context.drop_cache(twin));
     }
 
+    /// Fails if a write would use root's reserve on the disk for another user. The pages of a mapping count for the file's owner.
+    pub(crate) fn spare_reserve(&self, handle: u64, user: Option<u32>, at: u64, length: u64) -> io::Result<()> {
+        match &*self.handle(handle)? {
+            Handle::File(open)
+                if self.connection(open.node).is_none()
+                    && limits::lacks_reserve(user.map_or_else(|| open.file.metadata().map(|it| it.uid()), Ok)?) =>
+            {
+                limits::spare_reserve_in(target(open, &open.writing.lock())?, at, length)
+            }
+            Handle::Wal(_) if at + length > IN_MEMORY && user.is_some_and(limits::lacks_reserve) => {
+                limits::spare_reserve(&rustix::fs::statvfs(&self.context.cluster.directory)?, length)
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// `flags` are the descriptor's present ones, or 0 for the pages of a mapping.
     pub(crate) fn write(&self, handle: u64, at: u64, bytes: &[u8], flags: i32, thread: u32) -> io::Result<()> {
         match &*self.handle(handle)? {
@@ -57,6 +75,9 @@ impl Tree {
                     return self
                         .context
                         .refuse(&self.covered_node(open.node).unwrap_or_default(), text);
+                }
+                if let Some(replacement) = &open.writing.lock().replacement {
+                    replacement.note(at..at + bytes.len() as u64);
                 }
                 // A shell would ignore the error of `close`.
                 if flags & libc::O_APPEND != 0
@@ -92,7 +113,10 @@ impl Tree {
                 }
                 Ok(())
             }
-            Handle::Wal(connection) => connection.write_wal(at, bytes),
+            Handle::Wal(connection) => {
+                self.context.measured.forget(&connection.database, thread);
+                connection.write_wal(at, bytes)
+            }
             Handle::Index(connection) => connection.access(|view| view.write_index(at, bytes)),
             Handle::Directory(_) => fail(libc::EISDIR),
         }
@@ -143,7 +167,7 @@ impl Tree {
         if size == 0
             && self.connection(id).is_some_and(|connection| !connection.is_sqlite)
             && let Some(path) = self.covered_node(id)
-            && let Some(replacement) = self.replacement(&path, true)?
+            && let Some(replacement) = self.replacement(&path, true, thread)?
         {
             open.writing.lock().replacement = Some(replacement);
             self.nodes.lock().get(id)?.connection = None;
@@ -187,7 +211,7 @@ impl Tree {
                 let finished = if is_writer {
                     self.finish(open, &mut writing)
                 } else {
-                    self.finish_unwritten(open, &mut writing, caller.thread)
+                    self.finish_unwritten(open, &writing, caller.thread)
                 };
                 let _ = self.nodes.lock().get(open.node).map(|node| node.is_closing = true);
                 self.locks
@@ -212,11 +236,11 @@ impl Tree {
         let file = target(open, writing)?;
         let found = file.metadata()?;
         let is_complete = announced_size(file).is_some_and(|size| size <= found.len());
-        if let Some(replacement) = &mut writing.replacement {
-            return if is_complete {
-                self.replace(replacement)
-            } else {
-                fail(libc::EIO)
+        if let Some(replacement) = &writing.replacement {
+            return match (self.pause_restore(open.node, replacement), is_complete) {
+                (true, _) => Ok(()),
+                (_, true) => replacement.finish(),
+                _ => fail(libc::EIO),
             };
         }
         // The watchers beneath learn of the close now, before the program's next commit.
@@ -235,38 +259,23 @@ impl Tree {
             .covered(&path)
             .filter(|path| is_complete || journal_database(path).is_some())
         {
-            Some(path) => self
-                .socket
-                .ask(&Message::Written {
-                    path,
-                    inode: found.ino(),
-                })
-                .map(drop),
+            Some(path) => self.context.folder.written(&path, found.ino()),
             None => Ok(()),
         }
     }
 
     /// Has the folder judge a mere truncation at the last `close`. A shell closes such a descriptor too, but keeps a duplicate.
-    fn finish_unwritten(&self, open: &OpenFile, writing: &mut Writing, thread: u32) -> io::Result<()> {
-        let Some(replacement) = writing.replacement.as_mut().filter(|it| it.size() == Some(0)) else {
+    fn finish_unwritten(&self, open: &OpenFile, writing: &Writing, thread: u32) -> io::Result<()> {
+        let Some(replacement) = writing.replacement.as_ref().filter(|it| it.size() == Some(0)) else {
             return Ok(());
         };
         match has_writer([open.node, self.node(open.node)?.alias.unwrap_or(open.node)], thread) {
             true => Ok(()),
-            false => self.replace(replacement),
+            false => replacement.finish(),
         }
     }
 
-    fn replace(&self, replacement: &mut Replacement) -> io::Result<()> {
-        let Some(file) = replacement.file.take() else {
-            return Ok(());
-        };
-        // Closing is not enough while a child of this process is between `fork` and `exec`.
-        file.unlock()?;
-        self.socket.ask(&Message::Replace(replacement.id)).map(drop)
-    }
-
-    /// Ends a handle, some time after its last descriptor and mapping. The folder logs the errors.
+    /// Ends a handle, some time after its last descriptor and mapping. That also finishes its replacement.
     pub(crate) fn release(&self, id: u64, number: u64) {
         let handle = self.handles.lock().remove(&number);
         self.locks.release(number);
@@ -277,22 +286,17 @@ impl Tree {
         {
             self.context.gate.leave(id);
         }
-        self.release_node(id);
         if let Some(open) = handle.as_deref().and_then(Handle::file) {
-            let _ = open
-                .writing
-                .lock()
-                .replacement
-                .as_mut()
-                .map(|replacement| self.replace(replacement));
+            self.nodes.lock().return_file(id, &open.file);
         }
+        self.release_node(id);
     }
 }
 
 /// Returns the file that has the handle's bytes.
 fn target<'a>(open: &'a OpenFile, writing: &'a Writing) -> io::Result<&'a File> {
     match &writing.replacement {
-        Some(replacement) => replacement.file.as_ref().map_or_else(|| fail(libc::ESTALE), Ok),
+        Some(replacement) => replacement.file(),
         None => Ok(&open.file),
     }
 }

@@ -10,6 +10,7 @@ use libc::{O_APPEND, O_EXCL, O_NOFOLLOW, O_TRUNC, O_WRONLY};
 use parking_lot::Mutex;
 
 use crate::connection::Connection;
+use crate::replacement::Replacement;
 
 pub(crate) type Listing = Vec<(u64, FileType, OsString)>;
 
@@ -23,7 +24,7 @@ pub(crate) enum Handle {
 
 pub(crate) struct OpenFile {
     pub(crate) node: u64,
-    pub(crate) file: File,
+    pub(crate) file: Arc<File>,
     pub(crate) flags: i32,
     /// It has its inode to itself, so SQLite's lock can make it a database.
     pub(crate) may_connect: bool,
@@ -39,14 +40,7 @@ pub(crate) struct Writing {
     pub(crate) writer: Option<u32>,
     pub(crate) is_changed: bool,
     pub(crate) is_lost: bool,
-    pub(crate) replacement: Option<Replacement>,
-}
-
-/// Collects what is written over a database.
-pub(crate) struct Replacement {
-    pub(crate) id: u64,
-    /// None after the folder has taken it.
-    pub(crate) file: Option<File>,
+    pub(crate) replacement: Option<Arc<Replacement>>,
 }
 
 pub(crate) fn is_writable(flags: i32) -> bool {
@@ -72,12 +66,6 @@ impl Handle {
 impl Writing {
     pub(crate) fn is_untouched_database(&self) -> bool {
         self.replacement.is_some() && !self.is_changed
-    }
-}
-
-impl Replacement {
-    pub(crate) fn size(&self) -> Option<u64> {
-        Some(self.file.as_ref()?.metadata().ok()?.len())
     }
 }
 

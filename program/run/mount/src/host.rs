@@ -5,6 +5,9 @@ pub trait Host: Send + Sync {
     /// Returns whether no program on another host can write: the node is alone, or the program runs only once.
     fn is_only_writer(&self) -> bool;
 
+    /// Returns whether another host may run the only instance of the program.
+    fn is_waiting(&self) -> bool;
+
     /// Waits until the ordinary files that were closed are replicated. An error fails the commit.
     fn before_commit(&self) -> Result<(), String>;
 

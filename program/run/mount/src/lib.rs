@@ -11,11 +11,13 @@
 //! | `opening`, `names` | open files; create, rename and remove them |
 //! | `attributes`, `lookup` | change attributes; choose the inode for a name, and describe it |
 //! | `ordering` | tells `run --files` of each change |
+//! | `restoring` | continues a restore in pieces |
 //! | `tree` | the state of the file system |
 //! | `locks`, `handle`, `nodes` | the locks of programs; open files; inodes |
 //! | `connection` | one view, with its process and the kernel's caches |
-//! | `replica`, `spool`, `gate`, `link` | a view's database; its WAL; its `-wal` and `-shm` files; requests to the folder |
-//! | `warden`, `processes`, `beneath`, `host` | kill SQLite's processes after a crash, and other basics |
+//! | `measured` | the snapshots whose sizes `stat` has told |
+//! | `replica`, `spool`, `gate`, `replacement` | a view's database; its WAL; its `-wal` and `-shm` files; a copy over a database |
+//! | `warden`, `tripwire`, `limits`, `processes`, `beneath`, `host` | kill SQLite's processes after a crash, and other basics |
 
 #![deny(unsafe_code)]
 
@@ -26,22 +28,27 @@ mod content;
 mod gate;
 mod handle;
 mod host;
-mod link;
+mod limits;
 mod locking;
 mod locks;
 mod lookup;
+mod measured;
 mod mounting;
 mod names;
 mod nodes;
 mod opening;
 mod ordering;
 mod processes;
+mod replacement;
 mod replica;
 mod requests;
+mod restoring;
 mod spool;
 mod tree;
+mod tripwire;
 mod warden;
 
 pub use host::Host;
 pub use mounting::{Mount, check_rights, clear_dead_mount, is_mounted};
+pub use tripwire::Tripwire;
 pub use warden::watch;

@@ -3,14 +3,15 @@
 use std::io;
 use std::sync::Arc;
 
-use dqlitepy_view::{LOCK_BYTES, Lock};
+use dqlitepy_view::{LOCK_BYTES, Lock, PROBED_PAGE_SIZE};
 use rustix::fs::FlockOperation;
 
-use crate::beneath::{announced_size, fail};
+use crate::beneath::{announced_size, announced_sizes, fail};
 use crate::connection::{Caller, Connection, FAILED};
 use crate::handle::{Handle, OpenFile};
 use crate::locks::Claim;
 use crate::lookup::SIDE_SUFFIXES;
+use crate::replica::READER;
 use crate::tree::Tree;
 
 impl Tree {
@@ -63,10 +64,11 @@ impl Tree {
 
     /// Makes a file a database at SQLite's first lock. Returns None if it stays local.
     fn recognize_sqlite(&self, open: &OpenFile, thread: u32) -> io::Result<Option<Arc<Connection>>> {
-        let path = match self.path(open.node) {
-            Err(_) if open.may_connect => return fail(FAILED),
-            path => path.unwrap_or_default(),
-        };
+        let path = self.path(open.node);
+        if open.may_connect && (path.is_err() || self.connection(open.node).is_some_and(|it| it.has_lost_name())) {
+            return self.connect_removed(open.node, thread).map(Some);
+        }
+        let path = path.unwrap_or_default();
         let shown = path.to_string_lossy();
         if !self.context.folder.covers(&shown) && !open.may_connect {
             return Ok(None);
@@ -91,10 +93,34 @@ impl Tree {
             );
         }
         open.set_busy(false);
+        let page_size = announced_sizes(&open.file).map(|[page_size, _]| page_size);
         // The cause is logged. SQLite would take some errors for a busy lock, and repeat it.
         let connection = self.connect(open.node, &shown, open.flags, thread, true).ok().flatten();
+        if let Some(reader) = connection
+            .as_ref()
+            .filter(|it| !it.target.is_writable && page_size != Some(PROBED_PAGE_SIZE))
+        {
+            reader.access(|view| {
+                view.begin_without_wal();
+                Ok(())
+            })?;
+        }
         self.context.drop_cache(open.node)?;
         connection.map_or_else(|| fail(FAILED), |it| Ok(Some(it)))
+    }
+
+    /// Lets SQLite read a database that has lost its name between its open and its first lock.
+    fn connect_removed(&self, id: u64, thread: u32) -> io::Result<Arc<Connection>> {
+        let reader = self.connection(id).map_or_else(|| fail(FAILED), Ok)?;
+        let connection = Connection::open(
+            &self.context,
+            reader.target.clone(),
+            &reader.database.name,
+            Some(READER),
+            thread,
+        )?;
+        self.nodes.lock().get(id)?.connection = Some(Arc::clone(&connection));
+        self.context.drop_cache(id).map(|()| connection)
     }
 
     /// Returns a lock that conflicts with the claim.

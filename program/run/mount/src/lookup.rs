@@ -1,6 +1,6 @@
 //! Chooses the inode for a name, and describes inodes and directories. The kernel caches no name, because other hosts change them.
 
-use std::fs::{self, Metadata};
+use std::fs::{self, File, Metadata};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirEntryExt, MetadataExt};
@@ -14,6 +14,7 @@ use fuser::{FileAttr, FileType, INodeNo};
 use crate::beneath::{self, Place, fail, has_pages};
 use crate::connection::{INDEX, WAL};
 use crate::handle::Listing;
+use crate::limits;
 use crate::nodes::{Node, Origin, ROOT, is_private};
 use crate::processes::process_of;
 use crate::replica::Shared;
@@ -54,9 +55,8 @@ impl Description {
         self.valid = if pages == 0 { Duration::ZERO } else { VALID };
     }
 
-    fn show_current(&mut self, database: &Shared) {
-        let (snapshot, modified) = database.seen();
-        self.show_database((snapshot.pages, u64::from(snapshot.pages) * PAGE_SIZE as u64), modified);
+    fn show_pages(&mut self, pages: u32, modified: SystemTime) {
+        self.show_database((pages, u64::from(pages) * PAGE_SIZE as u64), modified);
     }
 }
 
@@ -82,20 +82,25 @@ pub(crate) fn is_superseded(found: &Metadata) -> bool {
 impl Tree {
     pub(crate) fn look_up(&self, place: &Place, thread: u32) -> io::Result<Description> {
         if let Some(side) = self.private_side_file(place, thread) {
-            return self.describe(side?);
+            return self.describe_side_file(side?);
         }
-        let (path, mut examined) = (self.covered(&self.path_at(place)?), self.examine(place));
+        let (mut path, mut examined) = (self.covered(&self.path_at(place)?), self.examine(place));
         let is_ordinary = |it: &Metadata| !(it.is_dir() || has_pages(it) || [0, PLACEHOLDER_SIZE].contains(&it.len()));
         let mut database = None;
-        if let Some(path) = path
+        if let Some(asked) = path
             .as_ref()
             .filter(|_| !examined.as_ref().is_ok_and(|it| is_ordinary(&it.1)))
         {
-            self.context.folder.refresh(path);
-            database = self.current_database(path);
+            self.context.folder.refresh(asked);
+            // That may have moved the directory.
+            path = self.covered(&self.path_at(place)?);
+            database = path.as_ref().and_then(|path| self.current_database(path));
             examined = self.examine(place);
         }
         let (file, found) = examined?;
+        if found.is_dir() {
+            return self.enter_directory(place, file, &found);
+        }
         // An ordinary file needs its shared inode, whatever the first attempt to open it has found.
         let is_reserved = self
             .nodes
@@ -117,7 +122,16 @@ impl Tree {
                 description.show_database(connection.shown(), database.seen().1);
             }
             (Some(connection), _) => description.show_database(connection.shown(), connection.modified),
-            (None, Some(database)) => description.show_current(&database),
+            (None, Some(database)) => {
+                let (context, (seen, modified)) = (&self.context, database.seen());
+                let measured =
+                    (!context.folder.is_cut_off()).then(|| context.measured.take(&context.cluster, &database, thread));
+                let pages = measured.flatten().unwrap_or(seen.pages);
+                description.show_pages(pages, modified);
+                if context.measured.disagree(&database, pages) {
+                    description.valid = Duration::ZERO;
+                }
+            }
             (None, None) => {}
         }
         let mut description = self.count(description, place, origin);
@@ -132,6 +146,18 @@ impl Tree {
     pub(crate) fn enter(&self, place: &Place, found: &Metadata) -> io::Result<Description> {
         let origin = self.origin(found);
         Ok(self.count(Description::new(origin.number, found)?, place, origin))
+    }
+
+    fn enter_directory(&self, place: &Place, directory: File, found: &Metadata) -> io::Result<Description> {
+        let description = self.enter(place, found)?;
+        if limits::can_spare(&directory) {
+            self.nodes
+                .lock()
+                .get(description.attributes.ino.0)?
+                .directory
+                .get_or_insert_with(|| Arc::new(directory));
+        }
+        Ok(description)
     }
 
     fn count(&self, description: Description, place: &Place, origin: Origin) -> Description {
@@ -219,16 +245,28 @@ impl Tree {
         Some(database)
     }
 
-    pub(crate) fn describe(&self, id: u64) -> io::Result<Description> {
+    fn describe_side_file(&self, id: u64) -> io::Result<Description> {
+        let mut side = Description::new(id, &self.locate(ROOT)?.metadata()?)?;
+        side.show_database(
+            (1, if id & WAL != 0 { WAL_HEADER } else { INDEX_SIZE }),
+            SystemTime::UNIX_EPOCH,
+        );
+        // Only the view's own process finds it.
+        (side.attributes.kind, side.attributes.perm) = (FileType::RegularFile, 0o606);
+        side.attributes.gid = u32::from(u16::MAX);
+        if self.connection(id & !WAL).is_some_and(|it| it.hides_wal()) {
+            (side.attributes.size, side.valid) = (0, Duration::ZERO);
+        }
+        Ok(side)
+    }
+
+    pub(crate) fn describe(&self, id: u64, thread: u32) -> io::Result<Description> {
         if id & (WAL | INDEX) != 0 {
-            let mut side = Description::new(id, &self.locate(ROOT)?.metadata()?)?;
-            side.show_database(
-                (1, if id & WAL != 0 { WAL_HEADER } else { INDEX_SIZE }),
-                SystemTime::UNIX_EPOCH,
-            );
-            // Only the view's own process finds it.
-            (side.attributes.kind, side.attributes.perm) = (FileType::RegularFile, 0o606);
-            side.attributes.gid = u32::from(u16::MAX);
+            let side = self.describe_side_file(id)?;
+            // This is the last request of SQLite's search, and it opens no empty WAL.
+            if side.attributes.size == 0 {
+                self.context.gate.leave(id & !WAL);
+            }
             return Ok(side);
         }
         let (found, node) = (self.locate(id)?.metadata()?, self.node(id).unwrap_or_default());
@@ -240,7 +278,12 @@ impl Tree {
         } else if (is_superseded(&found) || (found.is_file() && node.file.is_none()))
             && let Some(database) = self.covered_node(id).and_then(|path| self.current_database(&path))
         {
-            description.show_current(&database);
+            let (measured, (seen, modified)) = (&self.context.measured, database.seen());
+            let own = measured.pages(&database, thread).filter(|_| node.file.is_none());
+            description.show_pages(own.unwrap_or(seen.pages), modified);
+            if measured.disagree(&database, seen.pages) {
+                description.valid = Duration::ZERO;
+            }
         } else if is_superseded(&found)
             && !self
                 .covered_node(id)

@@ -15,13 +15,13 @@ use std::thread::{self, JoinHandle};
 use dqlitepy::Node;
 use dqlitepy_folder::Served;
 use fuser::{Config, MountOption, Session, SessionACL};
-use parking_lot::Mutex;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::geteuid;
 
 use crate::connection::Context;
 use crate::gate::Gate;
 use crate::host::Host;
-use crate::link::Socket;
+use crate::measured::{KEPT, Measured};
 use crate::replica::Cluster;
 use crate::requests::{Counts, Requests, THREADS};
 use crate::tree::Tree;
@@ -30,6 +30,7 @@ use crate::warden::Warden;
 /// The source in the table of mounts.
 const NAME: &str = "dqlitepy";
 const DEVICE: &str = "/dev/fuse";
+const TABLE: &str = "/proc/self/mounts";
 const HELPER: &str = "fusermount3";
 const ADVICE: &str = "as an ordinary user, install fusermount3 (the package fuse3), own the folder, and leave out systemd's \
     NoNewPrivileges; in a container, add --cap-add SYS_ADMIN --security-opt apparmor=unconfined";
@@ -51,21 +52,19 @@ impl Mount {
         fence: &str,
         mut warden: Command,
     ) -> io::Result<Self> {
-        let (direct, (pipe, input)) = (served.direct(), Warden::new()?);
-        let cluster = Cluster::new(Arc::clone(node), Arc::clone(&host), direct.rule().directory.clone());
+        let (direct, (pipe, input)) = (Arc::new(served.direct()), Warden::new()?);
+        direct.set_fence(fence);
+        let cluster = Cluster::new(Arc::clone(node), Arc::clone(&host), &direct);
         let context = Context {
             cluster: Arc::new(cluster),
             folder: direct,
             gate: Gate::default(),
+            measured: Measured::default(),
             warden: pipe,
             kernel: OnceLock::new(),
         };
-        let socket = Socket {
-            record: served.record.clone(),
-            fence: Mutex::new(fence.to_owned()),
-        };
         let (tree, counts, folder) = (
-            Arc::new(Tree::new(context, socket)?),
+            Arc::new(Tree::new(context)?),
             Counts::default(),
             served.record.folder.clone(),
         );
@@ -77,6 +76,16 @@ impl Mount {
         let session = Session::new(requests, &folder, &configuration())
             .map_err(|error| io::Error::other(format!("{}. What to do: {ADVICE}", error.to_string().trim())))?;
         let _ = tree.context.kernel.set(session.notifier());
+        let _ = tree.context.warden.device.set(session.as_fd().try_clone_to_owned()?);
+        let (table, kept) = (
+            File::open(TABLE)?,
+            (Arc::clone(&tree), Arc::clone(&host), folder.clone()),
+        );
+        thread::Builder::new().name("mount-upkeep".to_owned()).spawn(move || {
+            let (tree, host, folder) = kept;
+            keep_up(&tree, &table, &folder);
+            host.unmounted();
+        })?;
 
         // In a group of its own it survives a kill of this one.
         warden
@@ -110,7 +119,26 @@ impl Mount {
 
     /// Sets the fence for the databases that are opened, and the paths that are changed, from now on.
     pub fn set_fence(&self, fence: &str) {
-        fence.clone_into(&mut self.tree.socket.fence.lock());
+        self.tree.context.folder.set_fence(fence);
+    }
+
+    /// Completes what an ended program has left.
+    pub fn finish(&self) {
+        self.tree.end_abandoned_restores();
+    }
+
+    /// Frees the write locks of processes outside the program, after this host has begun to wait.
+    pub fn surrender(&self) {
+        let connections: Vec<_> = self
+            .tree
+            .nodes
+            .lock()
+            .opened()
+            .filter_map(|(_, it)| it.connection.clone())
+            .collect();
+        for connection in connections {
+            connection.surrender();
+        }
     }
 
     /// Returns a source of metrics in Prometheus' format.
@@ -135,6 +163,22 @@ impl Drop for Mount {
         {
             self.tree.context.folder.warn(error.to_string());
         }
+    }
+}
+
+/// Returns when the folder is no longer mounted. After `umount -l`, the kernel keeps the file system for as long as anybody uses it.
+fn keep_up(tree: &Tree, table: &File, folder: &Path) {
+    loop {
+        let has_changed = poll(
+            &mut [PollFd::new(table, PollFlags::PRI)],
+            Timespec::try_from(KEPT).ok().as_ref(),
+        ) == Ok(1);
+        // Linux before 5.8 may skip a line while the table changes.
+        if has_changed && (0..3).all(|_| find_mount(folder).is_ok_and(|is_found| !is_found)) {
+            return;
+        }
+        tree.context.measured.expire();
+        tree.end_abandoned_restores();
     }
 }
 
@@ -180,14 +224,18 @@ pub fn check_rights() -> io::Result<()> {
 
 /// Returns whether this file system, living or dead, is the topmost at a path without symbolic links. Does not touch the path.
 pub fn is_mounted(folder: &Path) -> bool {
+    find_mount(folder).unwrap_or(false)
+}
+
+fn find_mount(folder: &Path) -> io::Result<bool> {
     let escape = |text: String, it: char| text.replace(it, &format!("\\{:03o}", it as u32));
     let point = ['\\', ' ', '\t', '\n']
         .into_iter()
         .fold(folder.to_string_lossy().into_owned(), escape);
-    let table = fs::read("/proc/self/mounts").unwrap_or_default();
+    let table = fs::read(TABLE)?;
     let table = String::from_utf8_lossy(&table);
     let topmost = table.lines().rfind(|line| line.split(' ').nth(1) == Some(&point));
-    topmost.is_some_and(|line| line.starts_with(&format!("{NAME} {point} fuse")))
+    Ok(topmost.is_some_and(|line| line.starts_with(&format!("{NAME} {point} fuse"))))
 }
 
 /// Unmounts what a killed `run` has left at this path. Fails if a living one has mounted it.
@@ -224,7 +272,7 @@ fn unmount(folder: &Path) -> io::Result<()> {
         .arg(folder)
         .current_dir("/")
         .stdin(Stdio::null());
-    match is_done || helper.status().is_ok_and(|status| status.success()) {
+    match is_done || helper.status().is_ok_and(|status| status.success()) || !is_mounted(folder) {
         true => Ok(()),
         false => Err(io::Error::other(format!(
             "{0} cannot be unmounted. What to do: run `umount -l {0}` as root",

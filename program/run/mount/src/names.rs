@@ -1,18 +1,19 @@
 //! Creates, links, renames and removes files. Where a database may be concerned, the folder decides, and asks for the call.
 
-use std::fs::{self, File, Metadata};
+use std::fs::{File, Metadata};
 use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::Path;
 use std::sync::Arc;
 
-use dqlitepy_folder::protocol::{self, Content, JOURNAL_REFUSAL, Message, PLACEHOLDER_SIZE, TEMPORARY_PREFIX};
+use dqlitepy_folder::protocol::{self, Content, JOURNAL_REFUSAL, PLACEHOLDER_SIZE, TEMPORARY_PREFIX};
+use dqlitepy_folder::{Mover, untouched};
 use rustix::fs::{AtFlags, CWD, FileType, Mode, RenameFlags, renameat_with};
 use tempfile::NamedTempFile;
 
 use crate::attributes::Birth;
 use crate::beneath::{self, Place, announced_size, fail, has_pages, path_of};
-use crate::link::Link;
+use crate::limits;
 use crate::lookup::Description;
 use crate::tree::Tree;
 
@@ -54,7 +55,7 @@ impl Tree {
 
     fn announce_directory(&self, place: &Place, exists: bool) {
         if let Some(path) = self.path_at(place).ok().and_then(|path| self.covered(&path)) {
-            let _ = self.socket.ask(&Message::Directory { path, exists });
+            self.context.folder.announce_directory(&path, exists);
         }
     }
 
@@ -64,7 +65,7 @@ impl Tree {
             .covered_node(id)
             .filter(|path| self.context.folder.shown_database(path).is_some())
         {
-            Some(path) => self.socket.ask(&Message::Alias(path)).map(drop),
+            Some(path) => self.context.folder.refuse_alias(&path),
             None => Ok(()),
         }
     }
@@ -79,7 +80,9 @@ impl Tree {
 
     pub(crate) fn remove_directory(&self, place: &Place) -> io::Result<()> {
         let _turn = self.turn(false)?;
+        let (directory, _) = self.examine(place)?;
         rustix::fs::unlinkat(&*self.changeable(place.parent)?, &place.name, AtFlags::REMOVEDIR)?;
+        self.retain(&directory, place);
         self.announce_directory(place, false);
         Ok(())
     }
@@ -90,15 +93,16 @@ impl Tree {
             return fail(libc::ENOENT);
         }
         let (directory, (file, found)) = (self.changeable(place.parent)?, self.examine(place)?);
+        self.context.folder.require_leader(&[self.path_at(place)?])?;
         if self.is_database(&self.path_at(place)?) {
             // A removal must work on a full disk too.
             let _ = self.await_cut();
         }
         let _turn = self.turn(false)?;
-        let call = || {
+        let mut call = || {
             let _moving = self.moving.write();
             rustix::fs::unlinkat(&*directory, &place.name, AtFlags::empty())?;
-            self.retain(&file);
+            self.retain(&file, place);
             self.nodes.lock().moved(&[], &[(place, None)]);
             Ok(())
         };
@@ -106,28 +110,27 @@ impl Tree {
             return call();
         };
         self.connect_readers(place, thread);
-        match self.socket.ask(&Message::Remove(path))? {
-            (Message::Call, mut link) => link.report(call()).map(drop),
-            (Message::Pass, _) => call(),
-            _ => Ok(()),
-        }
+        self.context.folder.remove(&path, &mut call)
     }
 
-    /// Keeps an ordinary file that has lost its last name, until the kernel forgets it.
-    fn retain(&self, file: &File) {
+    /// Keeps a directory or an ordinary file that has lost the name by which it was found, until the kernel forgets it.
+    fn retain(&self, file: &File, place: &Place) {
         if let Ok(found) = file.metadata()
-            && found.nlink() == 0
-            && !found.is_dir()
             && found.len() != PLACEHOLDER_SIZE
             && announced_size(file).is_none()
             && let Ok(node) = self.nodes.lock().get(self.origin(&found).number)
         {
-            node.removed = file.try_clone().ok().map(Arc::new);
+            // With another name, it may stay in the kernel's cache for long.
+            let is_needed =
+                |it: &File| found.nlink() == 0 || (node.place.as_ref() == Some(place) && limits::can_spare(it));
+            if let Some(kept) = file.try_clone().ok().filter(is_needed) {
+                node.removed = Some(Arc::new(kept));
+            }
         }
     }
 
     pub(crate) fn rename(&self, from: &Place, to: &Place, flags: u32, thread: u32) -> io::Result<()> {
-        let (paths, mut flags) = (
+        let (paths, flags) = (
             [self.path_at(from)?, self.path_at(to)?],
             RenameFlags::from_bits_retain(flags),
         );
@@ -137,6 +140,7 @@ impl Tree {
         let ends: Vec<&Metadata> = std::iter::once(&found)
             .chain(replaced.as_ref().map(|it| &it.1))
             .collect();
+        self.context.folder.require_leader(&paths)?;
         if paths.iter().any(|path| self.is_database(path)) {
             self.await_cut()?;
         }
@@ -145,8 +149,8 @@ impl Tree {
         let call = |flags: RenameFlags| {
             let _moving = self.moving.write();
             renameat_with(&*source, &from.name, &*target, &to.name, flags)?;
-            if let Some((file, _)) = &replaced {
-                self.retain(file);
+            if let Some((file, _)) = replaced.as_ref().filter(|_| !flags.contains(RenameFlags::EXCHANGE)) {
+                self.retain(file, to);
             }
             let ids: Vec<u64> = ends.iter().map(|it| self.origin(it).number).collect();
             self.nodes.lock().moved(
@@ -168,7 +172,7 @@ impl Tree {
                 .flatten()
                 .filter(|_| ends.iter().copied().any(may_hold_data));
             return aliased
-                .try_for_each(|path| self.socket.ask(&Message::Alias(path)).map(drop))
+                .try_for_each(|path| self.context.folder.refuse_alias(&path))
                 .and_then(|()| call(flags));
         }
         if let Some(path) = new.clone()
@@ -179,13 +183,7 @@ impl Tree {
                 return self.context.refuse(&path, JOURNAL_REFUSAL);
             }
             call(flags)?;
-            return self
-                .socket
-                .ask(&Message::Written {
-                    path,
-                    inode: found.ino(),
-                })
-                .map(drop);
+            return self.context.folder.written(&path, found.ino());
         }
         let content = match found.len() {
             _ if !ends.iter().copied().any(may_hold_data) => return call(flags),
@@ -195,36 +193,24 @@ impl Tree {
             _ => Content::Other,
         };
         self.connect_readers(to, thread);
-        let (mut reply, mut link) = self.socket.ask(&Message::Rename {
-            from: old,
-            to: new,
-            replaces: flags.is_empty(),
+        let mut renaming = Renaming {
+            open: &|| self.open_source(from, &file),
+            rename: &call,
+            model: &found,
+            target: (&target, to),
+            flags,
+            draft: None,
+        };
+        self.context.folder.rename(
+            [old.as_deref(), new.as_deref()],
+            flags.is_empty(),
             content,
-        })?;
-        let mut draft = None;
-        loop {
-            reply = match (reply, draft.take()) {
-                (Message::SendFile, _) => self.upload(&mut link, from, &file)?,
-                (Message::File(size), _) => {
-                    draft = Some(download(&mut link, size, &target, &found)?);
-                    link.report(Ok(()))?
-                }
-                (Message::Call, None) => link.report(call(flags))?,
-                (Message::Call, Some(draft)) => {
-                    // A second draft replaces the first.
-                    let flags = std::mem::replace(&mut flags, RenameFlags::empty());
-                    let renamed =
-                        renameat_with(CWD, NamedTempFile::path(&draft), &*target, &to.name, flags).map_err(Into::into);
-                    link.report(renamed.and_then(|()| File::open(path_of(&target))?.sync_all()))?
-                }
-                (Message::Pass, _) => return call(flags),
-                _ => return Ok(()),
-            };
-        }
+            &mut renaming,
+        )
     }
 
-    /// Sends a plain SQLite file that gets a replicated path, and returns the next message.
-    fn upload(&self, link: &mut Link, place: &Place, file: &File) -> io::Result<Message> {
+    /// Opens a plain SQLite file that gets a replicated path.
+    fn open_source(&self, place: &Place, file: &File) -> io::Result<File> {
         for suffix in ["-wal", "-journal"] {
             let (mut part, mut first) = (place.clone(), [0]);
             part.name.push(suffix);
@@ -240,26 +226,42 @@ impl Tree {
                 return fail(libc::EBUSY);
             }
         }
-        let mut file = File::open(path_of(file))?;
-        // A power failure must not make the file differ from its database.
-        file.sync_all()?;
-        let found = file.metadata()?;
-        Message::Upload {
-            size: found.len(),
-            mode: found.mode(),
-            stamp: protocol::stamp(&found),
-        }
-        .send(&mut link.stream)?;
-        protocol::copy(&mut file, &mut link.stream, found.len())?;
-        link.receive()
+        untouched::open(&path_of(file), 0)
     }
 }
 
-/// Stores a database that gets an excepted path, with the owner and the permissions of `model`.
-fn download(link: &mut Link, size: u64, directory: &File, model: &Metadata) -> io::Result<NamedTempFile> {
-    let mut draft = NamedTempFile::with_prefix_in(TEMPORARY_PREFIX, path_of(directory))?;
-    protocol::copy(link, draft.as_file_mut(), size)?;
-    let _ = fchown(draft.as_file(), Some(model.uid()), Some(model.gid()));
-    let _ = fs::set_permissions(path_of(draft.as_file()), model.permissions());
-    draft.as_file().sync_all().map(|()| draft)
+/// A rename that may concern a database.
+struct Renaming<'a> {
+    open: &'a dyn Fn() -> io::Result<File>,
+    rename: &'a dyn Fn(RenameFlags) -> io::Result<()>,
+    /// Has the owner and the permissions for a database that becomes a plain file.
+    model: &'a Metadata,
+    target: (&'a File, &'a Place),
+    flags: RenameFlags,
+    draft: Option<NamedTempFile>,
+}
+
+impl Mover for Renaming<'_> {
+    fn source(&mut self) -> io::Result<File> {
+        (self.open)()
+    }
+
+    fn store(&mut self, mut content: File) -> io::Result<()> {
+        let draft = NamedTempFile::with_prefix_in(TEMPORARY_PREFIX, path_of(self.target.0))?;
+        let file = self.draft.insert(draft).as_file_mut();
+        io::copy(&mut content, file)?;
+        let _ = fchown(&*file, Some(self.model.uid()), Some(self.model.gid()));
+        let _ = file.set_permissions(self.model.permissions());
+        file.sync_all()
+    }
+
+    fn call(&mut self) -> io::Result<()> {
+        let ((directory, place), Some(draft)) = (self.target, self.draft.take()) else {
+            return (self.rename)(self.flags);
+        };
+        // A second draft replaces the first.
+        let flags = std::mem::replace(&mut self.flags, RenameFlags::empty());
+        renameat_with(CWD, draft.path(), directory, &place.name, flags)?;
+        File::open(path_of(directory))?.sync_all()
+    }
 }

@@ -4,6 +4,7 @@
 //! kernel keeps a cache for each view, and SQLite does not merge the locks of a process's connections.
 
 use std::collections::{HashMap, HashSet};
+use std::ffi::OsString;
 use std::fs::{File, Metadata};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::io;
@@ -11,7 +12,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use crate::beneath::{Place, fail};
+use crate::beneath::{Place, fail, name_of};
 use crate::connection::Connection;
 
 pub(crate) const ROOT: u64 = 1;
@@ -57,9 +58,13 @@ pub(crate) struct Node {
     pub(crate) origin: Origin,
     /// Is set while it is open. Other inodes hold no descriptor, because the kernel may know millions.
     pub(crate) file: Option<Arc<File>>,
-    /// The file after it has lost its last name. A call that has looked the name up just before still needs it, and if another file
+    /// The file after it has lost that name. A call that has looked the name up just before still needs it, and if another file
     /// got its number meanwhile, the kernel would fail that call with `EIO`.
     pub(crate) removed: Option<Arc<File>>,
+    /// A directory, while descriptors are plentiful. It may be a working directory, and other hosts rename and remove it.
+    pub(crate) directory: Option<Arc<File>>,
+    /// The thread whose open has failed with `ESTALE` since the last lookup.
+    pub(crate) refused: Option<u32>,
     /// A descriptor was closed. If it was the last one, the kernel says so only later.
     pub(crate) is_closing: bool,
     pub(crate) connection: Option<Arc<Connection>>,
@@ -117,6 +122,39 @@ impl Nodes {
         Ok(names.into_iter().rev().collect())
     }
 
+    /// Returns the directory that an inode is or lies in, and its name there, if that directory is kept open.
+    pub(crate) fn anchor(&self, id: u64) -> Option<(Arc<File>, Option<OsString>)> {
+        let node = self.all.get(&id)?;
+        if let Some(own) = &node.directory {
+            return Some((Arc::clone(own), None));
+        }
+        let place = node.place.as_ref()?;
+        Some((
+            self.all.get(&place.parent)?.directory.clone()?,
+            Some(place.name.clone()),
+        ))
+    }
+
+    /// Lets an inode use the descriptor of its only handle, which halves their number.
+    pub(crate) fn borrow_file(&mut self, id: u64, file: &Arc<File>) {
+        if let Some(node) = self.all.get_mut(&id).filter(|it| it.opens == 1) {
+            node.file = Some(Arc::clone(file));
+        }
+    }
+
+    /// Undoes that when the handle ends, or the file would stay open for writing as long as any reader.
+    pub(crate) fn return_file(&mut self, id: u64, file: &Arc<File>) {
+        if let Some(own) = self
+            .all
+            .get_mut(&id)
+            .and_then(|it| it.file.as_mut())
+            .filter(|it| Arc::ptr_eq(it, file))
+            && let Ok(named) = name_of(file)
+        {
+            *own = Arc::new(named);
+        }
+    }
+
     /// Returns the process and the shown number of each inode at a place that a SQLite may have open.
     pub(crate) fn connections_at(&self, place: &Place) -> impl Iterator<Item = (u32, u64)> {
         let all = self
@@ -139,6 +177,7 @@ impl Nodes {
     pub(crate) fn found(&mut self, id: u64, place: &Place, origin: Origin, size: u64) {
         let node = self.all.entry(id).or_default();
         (node.place, node.size, node.lookups) = (Some(place.clone()), size, node.lookups + 1);
+        node.refused = None;
         if node.opens == 0 {
             node.origin = origin;
         }

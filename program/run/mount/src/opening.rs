@@ -3,14 +3,14 @@
 //! A lookup does not tell whether an open follows. So an open that needs another inode fails with `ESTALE`, and the kernel repeats
 //! it with the one that was reserved for its thread.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dqlitepy_files::Edit;
-use dqlitepy_folder::protocol::{self, Message, PLACEHOLDER_SIZE, Purpose, REPLACEMENT_PREFIX};
+use dqlitepy_folder::protocol::PLACEHOLDER_SIZE;
 use fuser::FopenFlags;
 use libc::{O_ACCMODE, O_EXCL, O_RDONLY, O_RDWR, O_TRUNC, O_WRONLY};
 use parking_lot::Mutex;
@@ -20,7 +20,7 @@ use crate::attributes::Birth;
 use crate::beneath::{self, Place, announced_size, fail};
 use crate::connection::{Connection, FAILED, INDEX, Target, WAL};
 use crate::gate::Stage;
-use crate::handle::{Handle, OpenFile, Replacement, Writing, is_like_sqlite, is_like_writing_sqlite, is_writable};
+use crate::handle::{Handle, OpenFile, Writing, is_like_sqlite, is_like_writing_sqlite, is_writable};
 use crate::lookup::{Description, is_superseded, side_file};
 use crate::nodes::{Nodes, ROOT, is_private};
 use crate::processes::{process_of, with_forkers};
@@ -37,6 +37,7 @@ impl Tree {
         if id & (WAL | INDEX) != 0 {
             return self.open_side_file(id, thread);
         }
+        self.admit_open()?;
         let tried = self
             .nodes
             .lock()
@@ -45,6 +46,13 @@ impl Tree {
             .filter(|it| it.node == id)
             .map(|it| it.tried);
         let opened = self.open_file(id, flags, thread, tried.unwrap_or(id));
+        if opened
+            .as_ref()
+            .is_err_and(|error| error.raw_os_error() == Some(libc::ESTALE))
+            && self.nodes.lock().get(id)?.refused.replace(thread) == Some(thread)
+        {
+            return self.open_again(id, flags, thread);
+        }
         if tried.is_none()
             && opened
                 .as_ref()
@@ -57,6 +65,38 @@ impl Tree {
             self.nodes.lock().reserve(thread, place, id);
         }
         opened
+    }
+
+    /// Opens a private inode a second time. The kernel has repeated the open without a lookup, as it does for `/dev/fd/N`.
+    fn open_again(&self, id: u64, flags: i32, thread: u32) -> io::Result<Opened> {
+        let (handle, connection) = (self.handle_of(id), self.connection(id));
+        let can_share = |first: &&OpenFile| {
+            first.twin.is_some() && connection.is_none()
+                || (flags & (O_ACCMODE | O_TRUNC) == O_RDONLY && connection.as_ref().is_none_or(|it| !it.is_sqlite))
+        };
+        let first = handle.as_deref().and_then(Handle::file).filter(can_share);
+        let Some(first) = first.filter(|it| it.writing.lock().replacement.is_none()) else {
+            return fail(libc::ESTALE);
+        };
+        let file = match connection {
+            Some(_) => Arc::clone(&first.file),
+            None => Arc::new(beneath::reopen(&first.file, flags & !O_TRUNC)?),
+        };
+        self.nodes.lock().hold(id, &file)?;
+        let open = OpenFile {
+            node: id,
+            file,
+            flags,
+            may_connect: false,
+            twin: first.twin,
+            writing: Mutex::default(),
+        };
+        let opened = self.add_file(open, connection.is_none(), thread);
+        if flags & O_TRUNC != 0 {
+            self.truncate(id, Some(opened.0), 0, thread)
+                .inspect_err(|_| self.release(id, opened.0))?;
+        }
+        Ok(opened)
     }
 
     fn open_side_file(&self, id: u64, thread: u32) -> io::Result<Opened> {
@@ -88,7 +128,7 @@ impl Tree {
                 && node.place.as_ref().and_then(side_file).is_none()
                 && (found.len() == 0 || announced_size(&file).is_some()));
         // It could not become a database any more.
-        if node.removed.is_some() && found.len() == 0 && is_like_writing_sqlite(flags) {
+        if node.removed.is_some() && found.nlink() == 0 && found.len() == 0 && is_like_writing_sqlite(flags) {
             return fail(libc::ESTALE);
         }
         // An empty file may be anything, and mappings agree only on one inode. A database gets another file beneath.
@@ -116,9 +156,11 @@ impl Tree {
             let mut replacement = None;
             match &path {
                 Some(path) if flags & O_TRUNC != 0 || (flags & O_WRONLY != 0 && is_known) => {
-                    replacement = self.replacement(path, flags & O_TRUNC != 0)?;
+                    replacement = self.replacement(path, flags & O_TRUNC != 0, thread)?;
                 }
                 Some(path) if is_known => {
+                    // The folder logs a refusal, and the database is then as before.
+                    let _ = self.end_restore(path, thread);
                     let is_placeholder = found.len() == PLACEHOLDER_SIZE;
                     match self.connect(id, path, flags, thread, is_placeholder && is_like_writing_sqlite(flags))? {
                         Some(connection) if connection.shown().1 != node.size => self.context.drop_attributes(id)?,
@@ -157,7 +199,7 @@ impl Tree {
             Ok(self.add_file(
                 OpenFile {
                     node: id,
-                    file,
+                    file: Arc::new(file),
                     flags,
                     may_connect,
                     twin: is_twin.then(|| self.origin(&found).number),
@@ -197,6 +239,7 @@ impl Tree {
             open.set_busy(true);
             open.writing.get_mut().writer = Some(thread);
         }
+        self.nodes.lock().borrow_file(open.node, &open.file);
         let mut treatment = FopenFlags::empty();
         treatment.set(
             FopenFlags::FOPEN_DIRECT_IO,
@@ -222,7 +265,11 @@ impl Tree {
             self.await_cut()?;
         }
         let database = match is_sqlite {
-            true => self.socket.open(path)?.map(|[name, fences]| (name, Some(fences))),
+            true => self
+                .context
+                .folder
+                .open(path)?
+                .map(|[name, fences]| (name, Some(fences))),
             false => self.context.folder.database(path)?.map(|name| (name, None)),
         };
         let Some(((name, fences), place)) = database.zip(self.node(id)?.place) else {
@@ -234,7 +281,7 @@ impl Tree {
             path: path.to_owned(),
             is_writable: is_writable(flags),
         };
-        let connection = Connection::open(&self.context, target, &name, fences.as_deref(), process_of(thread))?;
+        let connection = Connection::open(&self.context, target, &name, fences.as_deref(), thread)?;
         let mut nodes = self.nodes.lock();
         let slot = &mut nodes.get(id)?.connection;
         Ok(Some(Arc::clone(if is_sqlite {
@@ -278,32 +325,6 @@ impl Tree {
         }
     }
 
-    /// Announces that a program writes a file. Returns what it has to write instead, if the path has a database.
-    pub(crate) fn replacement(&self, path: &str, truncates: bool) -> io::Result<Option<Replacement>> {
-        let purpose = if truncates { Purpose::Overwrite } else { Purpose::Write };
-        let (Message::Descriptor, link) = self.socket.ask(&Message::Look(path.to_owned(), purpose))? else {
-            return Ok(None);
-        };
-        let file = link.file.map_or_else(|| fail(libc::EMFILE), Ok)?;
-        let name = fs::read_link(beneath::path_of(&file))?;
-        let id = || {
-            name.to_str()?
-                .rsplit_once(REPLACEMENT_PREFIX)?
-                .1
-                .split(' ')
-                .next()?
-                .parse()
-                .ok()
-        };
-        if truncates {
-            file.set_len(0)?;
-        }
-        Ok(Some(Replacement {
-            id: id().ok_or_else(protocol::unexpected)?,
-            file: Some(file),
-        }))
-    }
-
     pub(crate) fn create(
         &self,
         place: &Place,
@@ -313,6 +334,7 @@ impl Tree {
     ) -> io::Result<(Description, Opened)> {
         let path = self.path_at(place)?;
         self.protect(&path)?;
+        self.admit_open()?;
         if let Some((database, _)) = side_file(place).filter(|_| flags & (O_ACCMODE | O_TRUNC | O_EXCL) == O_RDWR)
             && let Some(database) = self.covered(&self.path_at(&database)?)
             && self.context.folder.shown_database(&database).is_some()
@@ -355,6 +377,7 @@ impl Tree {
         flags: i32,
         thread: u32,
     ) -> io::Result<(Description, Opened)> {
+        self.admit_open()?;
         let directory = self.changeable(parent)?;
         let file = birth.create(&directory, |mode| {
             let flags = beneath::passed_flags(flags) | OFlags::TMPFILE;
@@ -382,11 +405,10 @@ impl Tree {
         may_connect: bool,
         thread: u32,
     ) -> io::Result<(Description, Opened)> {
-        // A duplicate would keep the file open for writing as long as any reader.
-        let named = rustix::fs::open(beneath::path_of(&file), OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+        let file = Arc::new(file);
         let description = self.enter(place, &file.metadata()?)?;
         let node = description.attributes.ino.0;
-        self.nodes.lock().hold(node, &Arc::new(named.into()))?;
+        self.nodes.lock().hold(node, &file)?;
         if may_connect {
             self.assign(node, flags, thread, node)?;
         }
@@ -413,6 +435,7 @@ impl Tree {
 
     pub(crate) fn open_directory(&self, id: u64) -> io::Result<Opened> {
         if id != ROOT {
+            self.admit_open()?;
             let directory = self.locate(id)?;
             self.nodes.lock().hold(id, &directory)?;
         }

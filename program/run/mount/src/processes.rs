@@ -35,6 +35,31 @@ pub(crate) fn with_forkers(process: u32) -> Vec<u32> {
     std::iter::successors(Some(process), forker).take(8).collect()
 }
 
+/// Returns whether a thread waits in `stat` or one of its relatives, or None if this process may not know that.
+pub(crate) fn is_in_stat(thread: u32) -> Option<bool> {
+    const CALLS: &[libc::c_long] = &[
+        libc::SYS_newfstatat,
+        libc::SYS_statx,
+        #[cfg(target_arch = "x86_64")]
+        libc::SYS_stat,
+        #[cfg(target_arch = "x86_64")]
+        libc::SYS_lstat,
+    ];
+    for _ in 0..1000 {
+        // The file has no number until the thread has gone to sleep.
+        match fs::read_to_string(format!("/proc/{thread}/syscall"))
+            .ok()?
+            .split(' ')
+            .next()?
+            .parse()
+        {
+            Ok(call) => return Some(CALLS.contains(&call)),
+            Err(_) => std::thread::sleep(std::time::Duration::from_micros(10)),
+        }
+    }
+    None
+}
+
 pub(crate) fn is_exiting(thread: u32) -> bool {
     fs::read_link(format!("/proc/{thread}/exe")).is_err_and(|error| error.kind() == ErrorKind::NotFound)
 }

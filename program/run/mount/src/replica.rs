@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use dqlitepy::{ErrorKind, Node, Pager, PagerLock};
+use dqlitepy_folder::Direct;
 use dqlitepy_folder::protocol::TEMPORARY_PREFIX;
 use dqlitepy_view::{Database, Failure, PAGE_SIZE, Result, Snapshot};
 use parking_lot::Mutex;
@@ -21,7 +22,13 @@ const MOST_UNUSED: usize = 256;
 /// How long an exclusive connection waits for its lock after a commit. A view that was in the queue passes it on.
 const RELOCK_WAIT: Duration = Duration::from_secs(5);
 
+/// The fence of a reader of the file never holds. It also gives such readers a cache that the probes do not keep alive.
+pub(crate) const READER: &str = "dqlitepy-run/2/1/0=reader";
+const NOT_ACTIVE: &str =
+    "this host is not active. What to do: write on the host that `dqlitepy status` shows as active";
+
 pub(crate) struct Cluster {
+    folder: Arc<Direct>,
     node: Arc<Node>,
     pub(crate) host: Arc<dyn Host>,
     pub(crate) directory: PathBuf,
@@ -38,11 +45,12 @@ pub(crate) struct Shared {
 }
 
 impl Cluster {
-    pub(crate) fn new(node: Arc<Node>, host: Arc<dyn Host>, directory: PathBuf) -> Self {
+    pub(crate) fn new(node: Arc<Node>, host: Arc<dyn Host>, folder: &Arc<Direct>) -> Self {
         Self {
             node,
             host,
-            directory,
+            directory: folder.rule().directory.clone(),
+            folder: Arc::clone(folder),
             databases: Mutex::default(),
         }
     }
@@ -110,7 +118,10 @@ fn describe(pager: &Pager) -> Result<Snapshot> {
 
 pub(crate) struct Replica {
     cluster: Arc<Cluster>,
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
+    /// Where SQLite has opened the database.
+    path: Option<String>,
+    has_warned: bool,
     pager: Pager,
     has_snapshot: bool,
     is_exclusive: bool,
@@ -120,8 +131,12 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
-    pub(crate) fn open(cluster: &Arc<Cluster>, shared: &Arc<Shared>, fences: &str) -> Result<Self> {
+    /// `sqlite` has the path and the fences of a connection. A reader of the file has neither.
+    pub(crate) fn open(cluster: &Arc<Cluster>, shared: &Arc<Shared>, sqlite: Option<[&str; 2]>) -> Result<Self> {
+        let fences = sqlite.map_or(READER, |[_, fences]| fences);
         Ok(Self {
+            path: sqlite.map(|[path, _]| path.to_owned()),
+            has_warned: false,
             pager: Pager::open(&cluster.node, &shared.name, fences).map_err(failure)?,
             cluster: Arc::clone(cluster),
             shared: Arc::clone(shared),
@@ -133,13 +148,22 @@ impl Replica {
     }
 
     fn take_lock(&mut self, wait: Duration) -> Result<()> {
-        let is_excluded = || !self.is_exclusive && self.shared.has_exclusive_view.load(Ordering::SeqCst);
+        let is_excluded = || {
+            self.cluster.host.is_waiting()
+                || (!self.is_exclusive && self.shared.has_exclusive_view.load(Ordering::SeqCst))
+        };
         if !is_excluded() {
             self.pager.lock(PagerLock::Write, wait).map_err(failure)?;
             if !is_excluded() {
                 self.lock_wait = if self.is_exclusive { RELOCK_WAIT } else { Duration::ZERO };
                 return Ok(());
             }
+        }
+        // SQLite takes every refusal of this lock for a busy database, and repeats it.
+        if self.cluster.host.is_waiting() && !std::mem::replace(&mut self.has_warned, true) {
+            self.cluster
+                .folder
+                .warn(format!("{}: {NOT_ACTIVE}", self.path.as_deref().unwrap_or_default()));
         }
         self.unlock();
         Err(Failure::Busy)
@@ -170,6 +194,12 @@ impl Replica {
 
 impl Database for Replica {
     fn begin(&mut self, wait: Option<Duration>) -> Result<Snapshot> {
+        if let Some(path) = &self.path {
+            self.cluster
+                .folder
+                .verify(path, &self.shared.name)
+                .map_err(|it| Failure::Failed(it.message))?;
+        }
         match wait {
             Some(wait) => self.take_lock(wait)?,
             None => self.pager.lock(PagerLock::Read, Duration::ZERO).map_err(failure)?,
@@ -204,6 +234,10 @@ impl Database for Replica {
     }
 
     fn write(&mut self, number: u32, page: &[u8]) -> Result<()> {
+        // The fence would refuse the commit too, but cannot say why.
+        if self.cluster.host.is_waiting() {
+            return Err(Failure::Failed(NOT_ACTIVE.to_owned()));
+        }
         if page.len() == PAGE_SIZE {
             return self.pager.write(number, page).map_err(failure);
         }
@@ -229,6 +263,9 @@ impl Database for Replica {
     }
 
     fn set_exclusive(&mut self, is_exclusive: bool) -> Result<()> {
+        if is_exclusive && self.cluster.host.is_waiting() {
+            return Err(Failure::Refused(NOT_ACTIVE.to_owned()));
+        }
         if is_exclusive && !self.cluster.host.is_only_writer() {
             let text = "locking_mode=EXCLUSIVE would hide the commits of other hosts. What to do: add --one-instance, turn that \
                 mode off, or keep the file local with --except";

@@ -194,8 +194,9 @@ impl Filesystem for Requests {
         let _ended = self.tree.nodes.lock().forget(node.0, lookups);
     }
 
-    fn getattr(&self, _: &Request, node: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        self.answer("getattr", reply, move |tree| tree.describe(node.0));
+    fn getattr(&self, request: &Request, node: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+        let thread = request.pid();
+        self.answer("getattr", reply, move |tree| tree.describe(node.0, thread));
     }
 
     fn setattr(
@@ -209,7 +210,8 @@ impl Filesystem for Requests {
             size.map_or(Ok(()), |size| tree.truncate(node.0, handle.map(|it| it.0), size, thread))?;
             let changes = Changes { mode, user, group, times: [accessed, modified.filter(|_| size.is_none())] };
             tree.edit_attributes(node.0, || tree.change(node.0, changes))?;
-            tree.describe(node.0)
+            let described = tree.describe(node.0, thread)?;
+            tree.announce_change(node.0, modified.is_some() && size.is_none(), thread).map(|()| described)
         });
     }
 
@@ -282,15 +284,20 @@ impl Filesystem for Requests {
         _: Option<LockOwner>, reply: ReplyWrite,
     ) {
         let (bytes, thread) = (bytes.to_vec(), request.pid());
+        let user = request.uid().filter(|_| !flags.contains(WriteFlags::FUSE_WRITE_CACHE));
         self.answer("write", reply, move |tree| {
             unprivilege(tree, node, flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID))?;
+            tree.spare_reserve(handle.0, user, at, bytes.len() as u64)?;
             tree.write(handle.0, at, &bytes, mode.0, thread).map(|()| bytes.len())
         });
     }
 
     fn fallocate(&self, request: &Request, _: INodeNo, handle: FileHandle, at: u64, length: u64, mode: i32, reply: ReplyEmpty) {
-        let thread = request.pid();
-        self.answer("write", reply, move |tree| tree.allocate(handle.0, at, length, mode, thread));
+        let (thread, user) = (request.pid(), request.uid());
+        self.answer("write", reply, move |tree| {
+            tree.spare_reserve(handle.0, user, at, if mode & libc::FALLOC_FL_PUNCH_HOLE == 0 { length } else { 0 })?;
+            tree.allocate(handle.0, at, length, mode, thread)
+        });
     }
 
     fn flush(&self, request: &Request, _: INodeNo, handle: FileHandle, owner: LockOwner, reply: ReplyEmpty) {

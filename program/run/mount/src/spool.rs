@@ -9,7 +9,7 @@ use dqlitepy_view::{Failure, Result, Spool};
 
 use crate::beneath::read_fully;
 
-const IN_MEMORY: u64 = 1 << 20;
+pub(crate) const IN_MEMORY: u64 = 1 << 20;
 
 pub(crate) struct Buffer {
     directory: PathBuf,

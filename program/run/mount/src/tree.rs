@@ -5,21 +5,24 @@ use std::fs::{File, Metadata};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Once};
 
 use parking_lot::{Condvar, Mutex, RwLock};
 
 use crate::beneath::{self, Place, fail};
 use crate::connection::{Connection, Context};
 use crate::handle::Handle;
-use crate::link::Socket;
+use crate::limits;
 use crate::locks::Locks;
 use crate::nodes::{Node, Nodes, Origin, ROOT, is_private};
+use crate::replacement::Replacement;
 
 pub(crate) struct Tree {
     pub(crate) context: Arc<Context>,
-    pub(crate) socket: Socket,
+    /// The restores in pieces that lack some, by their paths.
+    pub(crate) restores: Mutex<HashMap<String, Arc<Replacement>>>,
+    pub(crate) ending_restore: Mutex<()>,
     pub(crate) nodes: Mutex<Nodes>,
     /// Is signalled when an open of an inode has ended.
     pub(crate) released: Condvar,
@@ -35,7 +38,7 @@ pub(crate) struct Tree {
 }
 
 impl Tree {
-    pub(crate) fn new(context: Context, socket: Socket) -> io::Result<Self> {
+    pub(crate) fn new(context: Context) -> io::Result<Self> {
         let rule = context.folder.rule();
         let root = File::open(&rule.root)?;
         Ok(Self {
@@ -43,7 +46,8 @@ impl Tree {
             device: root.metadata()?.dev(),
             root: Arc::new(root),
             context: Arc::new(context),
-            socket,
+            restores: Mutex::default(),
+            ending_restore: Mutex::default(),
             nodes: Mutex::default(),
             released: Condvar::new(),
             locks: Locks::default(),
@@ -66,7 +70,14 @@ impl Tree {
     }
 
     pub(crate) fn path(&self, id: u64) -> io::Result<PathBuf> {
-        self.nodes.lock().path(id)
+        let anchor = self.nodes.lock().anchor(id);
+        let real = anchor.and_then(|(directory, name)| {
+            let path = std::fs::read_link(beneath::path_of(&directory)).ok()?;
+            let mut path = path.strip_prefix(&self.context.folder.rule().shown).ok()?.to_owned();
+            path.extend(name);
+            (directory.metadata().ok()?.nlink() > 0).then_some(path)
+        });
+        real.map_or_else(|| self.nodes.lock().path(id), Ok)
     }
 
     pub(crate) fn path_at(&self, place: &Place) -> io::Result<PathBuf> {
@@ -91,7 +102,7 @@ impl Tree {
         }
         let _moving = self.moving.read();
         let node = self.node(id)?;
-        if let Some(file) = node.file.or(node.removed) {
+        if let Some(file) = node.file.or(node.directory).or(node.removed) {
             return Ok(file);
         }
         let step = |file: Arc<File>, name| beneath::child(&file, name).map(Arc::new);
@@ -137,6 +148,17 @@ impl Tree {
     pub(crate) fn changeable(&self, id: u64) -> io::Result<Arc<File>> {
         self.path(id).map_or(Ok(()), |path| self.protect(&path))?;
         self.locate(id)
+    }
+
+    /// Refuses an open that would leave the node too few descriptors.
+    pub(crate) fn admit_open(&self) -> io::Result<()> {
+        static WARNING: Once = Once::new();
+        if limits::can_open(&self.root) {
+            return Ok(());
+        }
+        let text = "programs have too many files open in the folder. What to do: raise the hard limit of `ulimit -n` for `run`";
+        WARNING.call_once(|| self.context.folder.warn(text.to_owned()));
+        fail(libc::ENFILE)
     }
 
     pub(crate) fn add_handle(&self, handle: Handle) -> u64 {

@@ -1,54 +1,92 @@
 //! The *warden*: a process that kills SQLite's processes when the mount ends.
 //!
 //! A SQLite whose unlock has failed believes that it still has the lock, and answers from its cache for ever. The warden keeps the
-//! FUSE device open, so calls wait instead of failing until it has sent its signals.
+//! FUSE device open, so calls wait instead of failing until it has sent its signals. If the warden dies too, tripwires do
+//! both. They cannot replace it, because the root of a user namespace cannot reach other users in that way.
 
 use std::collections::HashMap;
 use std::io::{self, PipeReader, PipeWriter, Write};
-use std::os::fd::OwnedFd;
-use std::sync::Arc;
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use rustix::process::{PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use crate::processes;
+use crate::tripwire::Tripwire;
 
-/// The pipe to the warden. Each line is a sign and a process id, and an empty line is the end.
-pub(crate) struct Warden(PipeWriter);
+/// The number of each process's wards, and its tripwire.
+type Wards = HashMap<u32, (usize, Option<Tripwire>)>;
+
+pub(crate) struct Warden {
+    /// Each line is a sign and a process id, and an empty line is the end.
+    pipe: PipeWriter,
+    pub(crate) device: OnceLock<OwnedFd>,
+    /// None after the end.
+    wards: Mutex<Option<Wards>>,
+}
 
 /// A process that dies with the mount, until this is dropped.
 pub(crate) struct Ward(Arc<Warden>, u32);
 
 impl Warden {
     pub(crate) fn new() -> io::Result<(Arc<Self>, PipeReader)> {
-        io::pipe().map(|(reader, writer)| (Arc::new(Self(writer)), reader))
+        let ((reader, pipe), wards) = (io::pipe()?, Mutex::new(Some(HashMap::new())));
+        Ok((
+            Arc::new(Self {
+                pipe,
+                device: OnceLock::new(),
+                wards,
+            }),
+            reader,
+        ))
     }
 
     pub(crate) fn guard(self: &Arc<Self>, process: u32) -> io::Result<Ward> {
-        self.send(&format!("+{process}\n"))
-            .map(|()| Ward(Arc::clone(self), process))
+        let mut wards = self.wards.lock();
+        let wards = wards.as_mut().ok_or(io::ErrorKind::BrokenPipe)?;
+        self.send(&format!("+{process}\n"))?;
+        let arm = || Tripwire::new(process.cast_signed(), self.device.get().map(AsFd::as_fd)).ok();
+        wards.entry(process).or_insert_with(|| (0, arm())).0 += 1;
+        Ok(Ward(Arc::clone(self), process))
     }
 
+    /// Kills the wards, also if the warden has died, and admits no others.
     pub(crate) fn end(&self) {
+        let wards = self.wards.lock().take();
+        wards
+            .into_iter()
+            .flatten()
+            .filter_map(|(_, (_, wire))| wire)
+            .for_each(Tripwire::trip);
         let _ = self.send("\n");
     }
 
     fn send(&self, line: &str) -> io::Result<()> {
-        (&self.0).write_all(line.as_bytes())
+        (&self.pipe).write_all(line.as_bytes())
     }
 }
 
 impl Drop for Ward {
     fn drop(&mut self) {
-        let _ = self.0.send(&format!("-{}\n", self.1));
+        if let Some(wards) = &mut *self.0.wards.lock() {
+            let _ = self.0.send(&format!("-{}\n", self.1));
+            match wards.get_mut(&self.1) {
+                Some((count @ 2.., _)) => *count -= 1,
+                _ => drop(wards.remove(&self.1)),
+            }
+        }
     }
 }
 
-/// Is the warden. Standard input is the pipe, and standard output the device.
-pub fn watch() {
+/// Is the warden. Standard input is the pipe, and standard output the device. Returns true if `run` has died.
+pub fn watch() -> bool {
+    let mut has_died = true;
     // The descriptors keep a later process with the same id from being killed.
     let mut wards: HashMap<u32, (usize, Option<rustix::io::Result<OwnedFd>>)> = HashMap::new();
     for line in io::stdin().lines().map_while(Result::ok) {
         let Some(process) = line.get(1..).and_then(|it| it.parse().ok()) else {
+            has_died = false;
             break;
         };
         let (count, descriptor) = wards.entry(process).or_default();
@@ -69,4 +107,11 @@ pub fn watch() {
             _ => processes::kill(process),
         }
     }
+    // The calls that wait for the mount fail now, so that killed processes can exit.
+    #[expect(unsafe_code, reason = "the standard library cannot close its output")]
+    // SAFETY: both descriptors are open, and stay so.
+    unsafe {
+        libc::dup2(libc::STDERR_FILENO, libc::STDOUT_FILENO)
+    };
+    has_died
 }

@@ -5,6 +5,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::ptr;
+use std::time::{Duration, Instant};
 
 use crate::barrier::await_files;
 use crate::link::{self, Errno};
@@ -19,6 +20,10 @@ const IOERR: c_int = 10;
 const SHORT_READ: c_int = IOERR | 2 << 8;
 /// Unlike a failed sync, it says that nothing was committed.
 const IOERR_WRITE: c_int = IOERR | 3 << 8;
+const READONLY_DBMOVED: c_int = 8 | 4 << 8;
+const SHARED_LOCK: c_int = 1;
+/// How often a reader looks at its placeholder. Replacing a database takes longer, and cached reads stay free of system calls.
+const LOOK: Duration = Duration::from_micros(200);
 /// File controls.
 const PRAGMA: c_int = 14;
 const HAS_MOVED: c_int = 20;
@@ -40,17 +45,37 @@ pub(crate) struct Identity {
     pub(crate) awaits_files: bool,
     /// The placeholder as it was before `run` last confirmed the database.
     confirmed: Stamp,
+    /// The same for `is_overwritten`, and when that has last looked.
+    verified: (Stamp, Instant),
 }
 
 impl Identity {
     pub(crate) fn before_asking(path: PathBuf, relative: String) -> Self {
+        let confirmed = stamp(&path);
         Self {
-            confirmed: stamp(&path),
+            confirmed,
+            verified: (confirmed, Instant::now()),
             path,
             relative,
             database: String::new(),
             awaits_files: false,
         }
+    }
+
+    /// Returns whether a copy has replaced the database. Reads work without `run`, so its silence counts as no.
+    fn is_overwritten(&mut self) -> bool {
+        let Some(settings) = link::settings().filter(|_| self.verified.1.elapsed() >= LOOK) else {
+            return false;
+        };
+        let now = stamp(&self.path);
+        if now != self.verified.0 {
+            match settings.ask_if_running(&Message::Verify(self.database.clone())) {
+                Some(Ok(_)) => {}
+                answer => return matches!(answer, Some(Err(Errno(libc::ESTALE)))),
+            }
+        }
+        self.verified = (now, Instant::now());
+        false
     }
 
     fn has_moved(&mut self) -> Result<bool, Errno> {
@@ -133,8 +158,13 @@ unsafe extern "C" fn read(file: *mut File, into: *mut c_void, size: c_int, offse
 }
 
 unsafe extern "C" fn lock(file: *mut File, level: c_int) -> c_int {
-    // SAFETY: SQLite passes its file.
-    unsafe { explained(file, ((*(*wrapper(file)).inner).lock)(file, level)) }
+    // SAFETY: SQLite passes its file, and calls its methods one after the other.
+    unsafe {
+        if level == SHARED_LOCK && guarded(false, || (*wrapper(file)).identity.is_overwritten()) {
+            return READONLY_DBMOVED;
+        }
+        explained(file, ((*(*wrapper(file)).inner).lock)(file, level))
+    }
 }
 
 unsafe extern "C" fn control(file: *mut File, operation: c_int, argument: *mut c_void) -> c_int {

@@ -86,19 +86,51 @@ pub(crate) unsafe fn refresh(at: c_int, path: *const c_char) {
 /// `path` is NULL or a string.
 pub(crate) unsafe fn change_directory(at: c_int, path: *const c_char, exists: bool, call: impl Fn() -> c_int) -> c_int {
     // SAFETY: the caller's promise.
-    let Some((settings, path)) = keeping_errno(|| unsafe { in_folder(at, path, false) }) else {
+    let found = keeping_errno(|| unsafe { in_folder(at, path, false) });
+    call_and_report(found, call, |path| Message::Directory { path, exists })
+}
+
+/// Changes a mode or an owner with `call`, and has `run` replicate that before the program continues. It notices other ways later.
+///
+/// # Safety
+/// `path` is NULL or a string.
+unsafe fn change_access(at: c_int, path: *const c_char, call: impl Fn() -> c_int) -> c_int {
+    // SAFETY: the caller's promise.
+    let find =
+        || (Kind::of(&kernel::status(at, path, 0)) != Kind::Other).then(|| unsafe { in_folder(at, path, true) })?;
+    call_and_report(keeping_errno(find), call, Message::Access)
+}
+
+fn call_and_report(
+    found: Option<(&'static Settings, String)>,
+    call: impl Fn() -> c_int,
+    report: impl FnOnce(String) -> Message,
+) -> c_int {
+    let Some((settings, path)) = found else {
         return call();
     };
     let tell = |message| keeping_errno(|| guarded(None, || settings.inquire(&message)));
     tell(Message::Look(path.clone(), Purpose::Name));
     let result = call();
     if result == 0 {
-        tell(Message::Directory { path, exists });
+        tell(report(path));
     }
     result
 }
 
 replace! {
+    fn chmod(path: *const c_char, mode: libc::mode_t) -> c_int = |original| {
+        change_access(AT_FDCWD, path, || original(path, mode))
+    }
+    fn fchmodat(at: c_int, path: *const c_char, mode: libc::mode_t, flags: c_int) -> c_int = |original| {
+        change_access(at, path, || original(at, path, mode, flags))
+    }
+    fn chown | lchown(path: *const c_char, user: libc::uid_t, group: libc::gid_t) -> c_int = |original| {
+        change_access(AT_FDCWD, path, || original(path, user, group))
+    }
+    fn fchownat(at: c_int, path: *const c_char, user: libc::uid_t, group: libc::gid_t, flags: c_int) -> c_int = |original| {
+        change_access(at, path, || original(at, path, user, group, flags))
+    }
     fn access | eaccess | euidaccess(path: *const c_char, mode: c_int) -> c_int = |original| {
         refresh(AT_FDCWD, path);
         original(path, mode)

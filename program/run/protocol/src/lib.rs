@@ -133,6 +133,10 @@ pub enum Message {
         path: String,
         exists: bool,
     },
+    /// Reports that a path has got another mode or owner. Answered by `Pass`.
+    Access(String),
+    /// Asks whether a connection may still read the database with this name. Answered by `Pass`, or refused with `ESTALE`.
+    Verify(String),
     /// Answered by a `Listed` for each database, and then by `Done`.
     List,
     /// Answered by `Done` when the ordinary files that were closed so far are stored.
@@ -221,6 +225,8 @@ impl Message {
             } => all(&[&"rename", &end(from), &end(to), replaces, &(*content as u8)]),
             Self::Alias(path) => all(&[&"alias", path]),
             Self::Outside(path) => all(&[&"outside", path]),
+            Self::Access(path) => all(&[&"access", path]),
+            Self::Verify(name) => all(&[&"verify", name]),
             Self::Attach => all(&[&"attach"]),
             Self::Look(path, purpose) => all(&[&"look", path, &(*purpose as u8)]),
             Self::Fill { id, end } => all(&[&"fill", id, end]),
@@ -271,6 +277,8 @@ impl Message {
             },
             ["alias", path] => Self::Alias(path.to_owned()),
             ["outside", path] => Self::Outside(path.to_owned()),
+            ["access", path] => Self::Access(path.to_owned()),
+            ["verify", name] => Self::Verify(name.to_owned()),
             ["attach"] => Self::Attach,
             ["look", path, purpose] => Self::Look(path.to_owned(), *Purpose::ALL.get(purpose.parse::<usize>().ok()?)?),
             ["fill", id, end] => Self::Fill {

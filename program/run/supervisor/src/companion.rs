@@ -11,7 +11,7 @@ pub(super) trait Companion {
     fn before_start(&self, fence: &str) -> Result<()>;
 
     /// Follows each `before_start`, when all of the program's processes are gone and before the lease is released.
-    fn after_end(&self, has_lease: bool) -> Result<()>;
+    fn after_end(&self, has_lease: &dyn Fn() -> bool) -> Result<()>;
 
     /// Returns why the program has to start again, if it has. That is no failure.
     fn reason_to_restart(&self) -> Option<&'static str> {

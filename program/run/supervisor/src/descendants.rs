@@ -76,11 +76,15 @@ fn is_own_child(pid: Pid) -> bool {
     !matches!(waitid(WaitId::Pid(pid), options), Err(rustix::io::Errno::CHILD))
 }
 
+/// The numbers in the /proc of another PID namespace mean other processes here.
+pub(super) fn has_foreign_proc() -> bool {
+    fs::read_link("/proc/self").is_ok_and(|it| it.as_os_str() != std::process::id().to_string().as_str())
+}
+
 /// Returns the chosen children of this process and their descendants, as far as they have not ended.
 fn descendants(is_chosen: fn(Pid) -> bool) -> Vec<Pid> {
     let own = getpid().as_raw_pid();
-    // The numbers in the /proc of another PID namespace mean other processes here.
-    if fs::read_link("/proc/self").is_ok_and(|it| it.as_os_str() != own.to_string().as_str()) {
+    if has_foreign_proc() {
         return Vec::new();
     }
     let mut children: BTreeMap<i32, Vec<i32>> = BTreeMap::new();

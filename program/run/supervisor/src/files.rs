@@ -1,7 +1,7 @@
 //! `run --files`: connects the crate `dqlitepy-files` to the options and to the program's starts.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
@@ -174,13 +174,37 @@ pub(super) fn export(host: Arc<dyn Host>, server: &Server<'_>, rule: &Rule, node
     dqlitepy_files::export(host, &server.node, rule, selection)
 }
 
+/// Stores the program's last changes. Without a majority that would never end, but the lease does.
+fn finish_while(files: &Files, has_lease: &dyn Fn() -> bool) -> std::result::Result<(), String> {
+    thread::scope(|scope| {
+        let (done, result) = mpsc::channel();
+        let thread = thread::Builder::new().spawn_scoped(scope, move || drop(done.send(files.finish())));
+        thread.map_err(|error| format!("starting a thread: {error}"))?;
+        loop {
+            match result.recv_timeout(Duration::from_millis(100)) {
+                Ok(finished) => return finished,
+                Err(mpsc::RecvTimeoutError::Timeout) if has_lease() => {}
+                Err(_) => {
+                    return files
+                        .abandon()
+                        .and(Err("the lease has ended before the files were stored".to_owned()));
+                }
+            }
+        }
+    })
+}
+
 impl Companion for Files {
     fn before_start(&self, fence: &str) -> Result<()> {
         self.activate(fence)
     }
 
-    fn after_end(&self, has_lease: bool) -> Result<()> {
-        let finished = if has_lease { self.finish() } else { self.abandon() };
+    fn after_end(&self, has_lease: &dyn Fn() -> bool) -> Result<()> {
+        let finished = if has_lease() {
+            finish_while(self, has_lease)
+        } else {
+            self.abandon()
+        };
         self.wait()?;
         finished.map_err(Failure::new)
     }

@@ -26,7 +26,7 @@ use super::parts::Parts;
 use super::reporter::Reporter;
 use super::status::{Exit, NODE_FAILED};
 use super::supervisor::Supervisor;
-use super::{attach, deadlines, files, mode, privacy, program, starting};
+use super::{attach, deadlines, files, leaving, mode, privacy, program, starting};
 
 /// The ports for a node without `--address`. They lie below those that the kernel hands out.
 const PORTS: std::ops::Range<u16> = 19_000..20_000;
@@ -82,6 +82,7 @@ pub(super) fn run(mut options: Run) -> std::result::Result<i32, Exit> {
     // The node has the connections of all of the program's processes.
     program::set_descriptor_limit(u64::MAX);
 
+    let mut joined = None;
     let ended = host(
         &mut server,
         &supervisor,
@@ -89,10 +90,15 @@ pub(super) fn run(mut options: Run) -> std::result::Result<i32, Exit> {
         (rule, selection),
         parts.as_ref(),
         mark,
+        &mut joined,
     );
     let interruption = supervisor.interruption().or(supervisor.departure());
     server.service.begin_stopping();
-    let ended = match (ended, server.finish_backup()) {
+    let member = joined.filter(|_| supervisor.departure().is_some() && server.service.failure().is_none());
+    let ended = match (
+        ended,
+        leaving::around_backup(member.as_ref(), || server.finish_backup()),
+    ) {
         (Ok(code), Err(failure)) if matches!(code.or(interruption), Some(0 | TERMINATED)) => {
             Err(Exit(NODE_FAILED, failure.message))
         }
@@ -118,6 +124,7 @@ fn host(
     (rule, selection): (Rule, Selection),
     parts: Option<&Parts>,
     mark: Option<File>,
+    joined: &mut Option<Member>,
 ) -> std::result::Result<Option<i32>, Exit> {
     let listed = listed(options, &server.address)?;
     // The cause may pass, like a port that is still in use, so a supervisor should try again.
@@ -179,6 +186,7 @@ fn host(
     companions.extend(files.as_deref().map(|files| files as &dyn Companion));
     companions.extend(mounted.as_ref().map(|mount| mount as &dyn Companion));
     drop(mark);
+    *joined = Some(member.clone());
     server.announce()?;
     let instances = Instances {
         options: &options.instance,

@@ -21,7 +21,7 @@ use super::member::Member;
 use super::options::InstanceOptions;
 use super::parts::{Environment, lease_variable};
 use super::periodic::Periodic;
-use super::status::{Exit, NEEDS_OPERATOR};
+use super::status::{Exit, NEEDS_OPERATOR, NODE_FAILED};
 use super::supervisor::Supervisor;
 use super::tenant::{Attempt, Held, Tenant};
 use super::{clock, descendants, mode};
@@ -69,6 +69,8 @@ struct Course {
     reporter: Option<Periodic>,
     /// Another host has begun `--one-instance`.
     is_overruled: Arc<AtomicBool>,
+    /// Why the last instance may have left something that only this host has.
+    unstored: Cell<Option<String>>,
 }
 
 impl Course {
@@ -129,7 +131,14 @@ impl Instances<'_> {
             .transpose()?;
         let ended = self.repeat(&course);
         course.release();
-        self.reason_to_stop(&course).map_or(ended, Err)
+        let unstored = course.unstored.take().filter(|_| ended.is_ok()).map(|cause| {
+            let advice = "start this host and a majority again, and see in its log which files it keeps or sets aside";
+            Exit(
+                NODE_FAILED,
+                format!("the program's last changes may be missing on the other hosts: {cause}. What to do: {advice}"),
+            )
+        });
+        self.reason_to_stop(&course).or(unstored).map_or(ended, Err)
     }
 
     fn prepare(&self) -> Result<Course> {
@@ -146,6 +155,7 @@ impl Instances<'_> {
             held: RefCell::default(),
             reporter: options.is_supervised().then(reporter).transpose()?,
             is_overruled: Arc::default(),
+            unstored: Cell::default(),
         })
     }
 
@@ -203,7 +213,7 @@ impl Instances<'_> {
             let Some((tenant, candidate)) = contest.as_mut().filter(|_| may_start) else {
                 return Ok(Some(may_start));
             };
-            let attempt = tenant.attempt(candidate, |lease| self.note_holder(lease));
+            let attempt = tenant.attempt(candidate, |lease| self.note_holder(course, lease));
             // The former grant must not keep the lease from a successor.
             course.held.take();
             if attempt.as_ref().is_err_and(Failure::is_unanswered)
@@ -222,9 +232,13 @@ impl Instances<'_> {
         Ok(acquired? == Some(true))
     }
 
-    fn note_holder(&self, Lease { holder, .. }: &Lease) {
+    fn note_holder(&self, course: &Course, Lease { holder, .. }: &Lease) {
         if holder.is_empty() || matches!(self.activity.phase(), Phase::Waiting(known) if known == *holder) {
             return;
+        }
+        // The files that differ from the successor's are set aside, with a warning.
+        if *holder != self.member.address {
+            course.unstored.take();
         }
         let text = match (*holder == self.member.address, self.options.one_instance) {
             (true, _) => "waiting until the lease of an earlier `run` on this host expires".to_owned(),
@@ -268,10 +282,18 @@ impl Instances<'_> {
         if grant.is_some() {
             self.folder.set_fence(dqlitepy_folder::fence::WAITING);
         }
+        let was_cut_short = self.activity.is_departing.load(Ordering::Acquire) && !has_lease();
+        course
+            .unstored
+            .set(was_cut_short.then(|| "the lease was lost while the program ended".to_owned()));
         for companion in begun.into_iter().rev() {
-            companion
-                .after_end(has_lease())
-                .unwrap_or_else(|failure| log::error!("{failure}"));
+            if let Err(failure) = companion.after_end(&has_lease) {
+                log::error!("{failure}");
+                course.unstored.set(Some(failure.message));
+            }
+        }
+        if self.supervisor.finish_instance() {
+            self.service.begin_stopping();
         }
         course.report();
         end
@@ -302,6 +324,7 @@ impl Instances<'_> {
         let ended = self.supervisor.wait(reaper, || {
             // Load balancers stop sending visitors while the program finishes its requests.
             if self.supervisor.departure().is_some() {
+                self.activity.is_departing.store(true, Ordering::Release);
                 self.activity.set(Phase::Stopped);
             }
             if reported.replace(self.activity.name()) != reported.get() {
@@ -325,14 +348,14 @@ impl Instances<'_> {
         let barrier = self.folder.barrier();
         Periodic::start("run-check", CHECK_PAUSES[0], move || {
             let (result, before) = (check.run(), lock(&health).condition());
-            let is_excused = result.is_err()
-                && before == Condition::Failing
-                && (barrier.as_ref().is_some_and(|it| it.is_awaited()) || member.has_slow_commit());
-            let mut health = lock(&health);
-            health.record(result.is_ok(), clock::now());
-            if is_excused {
-                health.excuse(clock::now());
-            }
+            let held = (result.is_err() && before == Condition::Failing).then(|| {
+                member
+                    .longest_commit()
+                    .max(barrier.as_ref().map(|it| it.longest_wait()).unwrap_or_default())
+            });
+            let (mut health, now) = (lock(&health), clock::now());
+            health.record(result.is_ok(), now);
+            health.excuse(held.unwrap_or_default(), now);
             if health.condition() != before || (result.is_err() && logged.elapsed() >= REPEAT) {
                 logged = Instant::now();
                 match result {
@@ -369,7 +392,13 @@ impl Instances<'_> {
         (self.reason_to_stop(course).map(End::Fatal))
             .or_else(|| self.service.is_stopping().then_some(End::Stopping))
             .or_else(|| (!grant?.is_valid()).then_some(End::LeaseLost))
-            .or_else(|| grant?.successor().map(End::Switch))
+            // A program that is ending anyway keeps its time for that.
+            .or_else(|| {
+                grant?
+                    .successor()
+                    .filter(|_| self.supervisor.departure().is_none())
+                    .map(End::Switch)
+            })
             .or_else(|| {
                 self.companions
                     .iter()

@@ -7,10 +7,10 @@
 //! | `host`, `attach`, `manage` | the commands `run`, `run --attach` and `folder` |
 //! | `instances` | starts and restarts the program when this host may run it |
 //! | `files` | connects `--files` |
-//! | `tenant`, `mode` | keep a lease; agree on `--one-instance`, and report to the cluster |
+//! | `tenant`, `mode`, `leaving` | keep a lease; agree on `--one-instance`, and report to the cluster; keep the node for the others' last writes |
 //! | `supervisor` | waits for the program and passes signals on |
 //! | `reaper` | the process that ends the program's processes, also if `run` dies |
-//! | `deadlines`, `mount` | carry the lease to the reapers; connect `--mount` |
+//! | `deadlines`, `mount`, `tether` | carry the lease to the reapers; connect `--mount`; end the program if its reaper is killed |
 //! | `activity`, `member`, `companion` | the program's state; calls to the cluster; hooks around each start |
 //! | `grant` | one grant of a lease |
 //! | `program`, `descendants`, `privacy` | check and start the program; find and end its processes; decide whom the node serves |
@@ -30,6 +30,7 @@ mod grant;
 mod heaps;
 mod host;
 mod instances;
+mod leaving;
 mod manage;
 mod member;
 mod mode;
@@ -45,6 +46,7 @@ mod starting;
 mod status;
 mod supervisor;
 mod tenant;
+mod tether;
 
 pub use manage::FolderCommand;
 pub use options::{Launch, Run};

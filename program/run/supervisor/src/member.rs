@@ -11,8 +11,6 @@ use dqlitepy_connect::{CERTIFICATE, KEY};
 use dqlitepy_folder::fence::LEASES;
 
 pub(super) const PATIENCE: Duration = Duration::from_secs(3);
-/// A commit that takes this long explains why a program does not answer.
-const SLOW_COMMIT: Duration = Duration::from_millis(300);
 
 #[derive(Clone)]
 pub(super) struct Member {
@@ -43,7 +41,7 @@ impl Member {
     }
 
     /// Prefers the node's certificate, because the environment may name the program's, which lacks a member's rights.
-    fn client(&self, timeout: Duration) -> Result<Client> {
+    pub(super) fn client(&self, timeout: Duration) -> Result<Client> {
         let [certificate, key] = [CERTIFICATE, KEY].map(|name| self.directory.join(name));
         let members = dqlitepy::directory_addresses(&self.directory)?.join(",");
         let client = match certificate.exists() {
@@ -102,22 +100,26 @@ impl Member {
         Ok(!former.is_empty())
     }
 
-    /// A leader that does not answer in time counts too, because the commit may fill the link to it.
-    pub(super) fn has_slow_commit(&self) -> bool {
-        let is_slow = |it: &Session| {
-            is_of_program(it)
-                && match it.state {
-                    // A large commit counts as running until its last part.
-                    SessionState::Running | SessionState::Committing => it.in_state >= SLOW_COMMIT,
-                    // Its pages are still arriving.
-                    _ => it.write_lock >= Some(PATIENCE) && it.in_state < PATIENCE,
-                }
+    /// Returns for how long the oldest commit has been under way. A leader that does not answer in time counts too, because the
+    /// commit may fill the link to it.
+    pub(super) fn longest_commit(&self) -> Duration {
+        let age = |it: &Session| match it.state {
+            // A large commit counts as running until its last part.
+            SessionState::Running | SessionState::Committing => it.write_lock.max(Some(it.in_state)),
+            // Its pages are still arriving.
+            _ => it.write_lock.filter(|held| *held >= PATIENCE && it.in_state < PATIENCE),
         };
         match self.client(2 * PATIENCE).and_then(|client| Ok(client.sessions()?)) {
-            Ok(all) => {
-                all.sessions.iter().any(is_slow) || all.members.iter().any(|it| it.is_leader && it.error.is_some())
-            }
-            Err(failure) => failure.is_unanswered(),
+            Ok(all) if all.members.iter().any(|it| it.is_leader && it.error.is_some()) => Duration::MAX,
+            Ok(all) => all
+                .sessions
+                .iter()
+                .filter(|it| is_of_program(it))
+                .filter_map(age)
+                .max()
+                .unwrap_or_default(),
+            Err(failure) if failure.is_unanswered() => Duration::MAX,
+            Err(_) => Duration::ZERO,
         }
     }
 }

@@ -1,12 +1,15 @@
 //! `run --mount`: connects the crate `dqlitepy-mount` to the options and to the program's starts.
 
 use std::env;
-use std::fs::File;
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, File};
 use std::io;
 use std::os::fd::IntoRawFd;
 use std::path::{Path, PathBuf, absolute};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use dqlitepy_base::failure::{Failure, Result, file_failed};
 use dqlitepy_base::terminal::rename_in_log;
@@ -17,6 +20,7 @@ use dqlitepy_mount::{Host, Mount};
 use dqlitepy_serve::Server;
 
 use super::companion::Companion;
+use super::descendants::GRACE;
 use super::options::{Run, Stage};
 use super::parts::Environment;
 use super::program;
@@ -118,14 +122,11 @@ impl Host for Owner {
         self.one_instance || dqlitepy::directory_addresses(&self.directory).is_ok_and(|members| members.len() == 1)
     }
 
+    fn is_waiting(&self) -> bool {
+        self.is_waiting.load(Ordering::Acquire)
+    }
+
     fn before_commit(&self) -> std::result::Result<(), String> {
-        // The fence would refuse the commit too, but cannot say why.
-        if self.is_waiting.load(Ordering::Acquire) {
-            return Err(
-                "this host is not active. What to do: write on the host that `dqlitepy status` shows as active"
-                    .to_owned(),
-            );
-        }
         self.barrier.as_ref().map_or(Ok(()), |barrier| barrier.wait())
     }
 
@@ -172,9 +173,13 @@ impl Companion for Mounted {
         Ok(())
     }
 
-    fn after_end(&self, _: bool) -> Result<()> {
+    fn after_end(&self, _: &dyn Fn() -> bool) -> Result<()> {
+        self.mount.finish();
         self.mount.set_fence(&self.owner.idle_fence());
         self.owner.is_waiting.store(self.owner.one_instance, Ordering::Release);
+        if self.owner.one_instance {
+            self.mount.surrender();
+        }
         Ok(())
     }
 
@@ -188,8 +193,35 @@ impl Companion for Mounted {
 }
 
 /// Runs the warden. A signal for all processes of the service must not end it before `run`.
-pub(super) fn warden() -> i32 {
+pub(super) fn warden(arguments: &[OsString]) -> i32 {
     let _ignored = signal_hook::iterator::Signals::new(program::forwarded_signals());
-    dqlitepy_mount::watch();
+    if let (true, [folder]) = (dqlitepy_mount::watch(), arguments) {
+        // Until they have killed their programs, the dead mount keeps those from the files beneath.
+        let (began, mut reapers) = (
+            Instant::now(),
+            Vec::from_iter(fs::read_dir("/proc").into_iter().flatten().flatten()),
+        );
+        while !reapers.is_empty() {
+            if began.elapsed() > 2 * GRACE {
+                return NODE_FAILED;
+            }
+            thread::sleep(Duration::from_millis(10));
+            reapers.retain(|process| is_reaper(&process.path(), folder));
+        }
+        // It fails if a new `run` has come first.
+        let _ = dqlitepy_mount::clear_dead_mount(folder.as_ref());
+    }
     0
+}
+
+/// Returns whether this directory of /proc is that of a reaper whose program uses the mounted folder.
+fn is_reaper(process: &Path, folder: &OsStr) -> bool {
+    let has = |file: &str, word: &[u8]| {
+        fs::read(process.join(file)).is_ok_and(|it| it.split(|byte| *byte == 0).any(|it| it == word))
+    };
+    has("cmdline", b"run-program")
+        && has(
+            "environ",
+            &[VARIABLE.as_bytes(), b"=", folder.as_encoded_bytes()].concat(),
+        )
 }

@@ -16,6 +16,7 @@ use signal_hook::iterator::Signals;
 use super::descendants::{self, GRACE};
 use super::options::{Launch, Stage};
 use super::status::{Exit, NODE_FAILED};
+use super::tether::Tether;
 use super::{deadlines, mount, program};
 
 /// Makes the reaper end all processes with SIGTERM, and after `GRACE` with SIGKILL.
@@ -34,7 +35,7 @@ pub fn launch(
     }: &Launch,
 ) -> i32 {
     match stage {
-        Stage::Warden => mount::warden(),
+        Stage::Warden => mount::warden(program),
         Stage::Program => {
             program::set_descriptor_limit(descriptors);
             program::execute(parent, program)
@@ -67,13 +68,15 @@ impl Reaper {
         let mounted = mount::inherited();
         mounted.as_deref().map_or(Ok(()), mount::reenter).map_err(failed)?;
         descendants::adopt_orphans();
+        program::set_descriptor_limit(u64::MAX);
+        let _tether = Tether::new()?;
         let child = program::start(
             Stage::Program,
             descriptors,
             program,
             program::socket_activation(self.parent),
         )?;
-        // The program stays in the process group of `run`. Signals for that group, even SIGKILL, now miss the reaper.
+        // At a terminal the program stays in the process group of `run`. Signals for that group, even SIGKILL, now miss the reaper.
         let _ = setsid();
         let mut was_asked_to_end = false;
         let code = self.wait(child, &mut signals, &mut was_asked_to_end);

@@ -43,6 +43,8 @@ pub(super) struct Supervisor {
 #[derive(Default)]
 struct Departure {
     outlasts_program: AtomicBool,
+    /// An instance has started, and what it leaves is not stored yet. A signal must not interrupt that.
+    has_instance: AtomicBool,
     /// The signal that has asked such a `run` to end, or 0.
     signal: AtomicI32,
 }
@@ -75,7 +77,9 @@ impl Supervisor {
                     if interruption.swap(signal, Ordering::SeqCst) != 0 {
                         terminal::exit(128 + signal);
                     }
-                    interrupt();
+                    if !(outlasts_program && noted.has_instance.load(Ordering::SeqCst)) {
+                        interrupt();
+                    }
                 }
                 // A terminal sends its signals to the whole process group, but a hangup only to the leader of the session.
                 let has_it = info.si_code == libc::SI_KERNEL && ![SIGHUP, SIGTSTP].contains(&signal);
@@ -123,6 +127,12 @@ impl Supervisor {
             .map(|signal| 128 + signal)
     }
 
+    /// Declares that the last instance's changes are stored. Returns true if a signal has waited for that.
+    pub(super) fn finish_instance(&self) -> bool {
+        self.departure.has_instance.store(false, Ordering::SeqCst);
+        self.interruption().is_some()
+    }
+
     /// Waits while no program runs, and drops the signals that were meant for the last one.
     pub(super) fn pause(&self, time: Duration, must_end: impl Fn() -> bool) {
         let began = Instant::now();
@@ -136,6 +146,7 @@ impl Supervisor {
     /// Returns the reaper, which stands for the program.
     pub(super) fn start(&self, program: &[OsString], environment: Environment) -> std::result::Result<Pid, Exit> {
         descendants::adopt_orphans();
+        self.departure.has_instance.store(true, Ordering::SeqCst);
         self.program_runs.store(true, Ordering::SeqCst);
         let stage = if self.has_node {
             Stage::Reaper

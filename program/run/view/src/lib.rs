@@ -7,6 +7,7 @@
 //! | `wal` | finds the write that completes a commit, and refuses writes that it does not understand |
 //! | `index` | the content of the `-shm` file |
 //! | `patience` | when a refused writer waits in the leader's queue |
+//! | `prelude` | the first transaction of a read-only connection |
 //! | `types` | what a view needs and returns |
 
 #![forbid(unsafe_code)]
@@ -15,11 +16,13 @@ mod index;
 #[cfg(test)]
 mod model;
 mod patience;
+mod prelude;
 mod types;
 mod view;
 mod wal;
 
 pub use index::INDEX_SIZE;
+pub use prelude::PROBED_PAGE_SIZE;
 pub use types::{Database, Failure, Lock, Notice, PAGE_SIZE, Result, Snapshot, Spool};
 pub use view::{LOCK_BYTES, TICK, View};
 pub use wal::WAL_HEADER;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::index::Index;
 use crate::patience::{Patience, QUEUE_WAIT};
+use crate::prelude::Prelude;
 use crate::types::{Database, Failure, Lock, Notice, PAGE_SIZE, Phase, Result, Snapshot, Spool};
 use crate::wal::{Commit, Wal};
 
@@ -46,6 +47,7 @@ pub struct View<D, S> {
     is_stale: bool,
     wal: Wal<S>,
     has_wal: bool,
+    prelude: Prelude,
     /// Once SQLite has left WAL mode, a new database shows one page instead of none. Otherwise `PRAGMA journal_mode` would write
     /// that page, and SQLite calls no busy handler for this write.
     has_left_wal_mode: bool,
@@ -71,6 +73,7 @@ impl<D: Database, S: Spool> View<D, S> {
             is_stale: false,
             wal: Wal::new(spool),
             has_wal: false,
+            prelude: Prelude::Skipped,
             has_left_wal_mode: false,
             index: None,
             retry_ticks: 0,
@@ -79,6 +82,18 @@ impl<D: Database, S: Spool> View<D, S> {
             patience: Patience::default(),
             notices: Vec::new(),
         })
+    }
+
+    /// Lets the next transaction read without a WAL, unless SQLite has one.
+    pub fn begin_without_wal(&mut self) {
+        if !(self.is_locked() || self.has_wal || self.hides_wal()) && self.shown.pages > 0 {
+            (self.prelude, self.is_stale) = (Prelude::Probing, true);
+        }
+    }
+
+    /// Returns whether SQLite has to find the `-wal` file empty.
+    pub fn hides_wal(&self) -> bool {
+        self.prelude.hides_wal()
     }
 
     /// Returns what the kernel must be told. Call it after each lock, open and write of the WAL.
@@ -134,6 +149,9 @@ impl<D: Database, S: Spool> View<D, S> {
         let skipped = at as usize % PAGE_SIZE;
         let mut bytes = vec![0; (skipped + length).next_multiple_of(PAGE_SIZE)];
         self.database.read((at / PAGE_SIZE as u64) as u32 + 1, &mut bytes)?;
+        if at < PAGE_SIZE as u64 {
+            self.prelude.show(&mut bytes);
+        }
         bytes.drain(..skipped);
         bytes.truncate(length);
         Ok(bytes)
@@ -154,6 +172,9 @@ impl<D: Database, S: Spool> View<D, S> {
     pub fn lock(&mut self, start: u64, lock: Lock) -> Result<()> {
         match (start, lock) {
             (0 | SHARED_BYTE, Lock::None) => {
+                if self.is_locked() && self.hides_wal() {
+                    (self.prelude, self.is_stale) = (self.prelude.after_unlock(), true);
+                }
                 self.level = lock;
                 return self.close_wal();
             }
@@ -279,6 +300,12 @@ impl<D: Database, S: Spool> View<D, S> {
         }
         self.retry_ticks = self.retry_ticks.saturating_sub(1);
         self.unclaimed_ticks = self.unclaimed_ticks.saturating_sub(1);
+    }
+
+    /// Gives the cluster's write lock up, because this host may no longer write. The open transaction then fails.
+    pub fn surrender(&mut self) -> Result<()> {
+        self.database.unlock();
+        self.renew_exclusive()
     }
 
     /// Takes the lock of an exclusive connection anew, which proves that its cache is current. A commit releases that lock, and

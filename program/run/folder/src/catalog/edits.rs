@@ -3,6 +3,7 @@
 use dqlitepy::{Connection as Session, OptionalExtension, Row, params};
 use dqlitepy_base::failure::Result;
 
+use super::access::{self, Access, Occasion};
 use super::log::has_changed_directories;
 use super::owners::{self, Owner};
 use super::{CATALOG, Catalog, delete, find, new_name, publish, rows};
@@ -70,6 +71,10 @@ pub(crate) struct Commit<'a> {
     /// The permissions and the owner of a new database.
     pub(crate) mode: Option<u32>,
     pub(crate) owner: Option<Owner>,
+    /// That of the database which the last place gets.
+    pub(crate) access: Option<Access>,
+    /// The deleted database was overwritten as a file.
+    pub(crate) is_copy: bool,
 }
 
 /// For each path of a commit, its database before it and its database's name after it.
@@ -179,6 +184,9 @@ impl Catalog {
             for (path, _, after) in &mut receipt {
                 *after = find(session, path)?;
             }
+            if let (Some(access), Some((_, _, Some(name)))) = (commit.access, receipt.last()) {
+                access::record(session, name, access, Occasion::Created)?;
+            }
             Ok(Some(Receipt(receipt)))
         })
     }
@@ -234,6 +242,9 @@ fn apply(session: &Session, commit: &Commit<'_>, edit: &Edit, fresh: &str) -> dq
         }
         Edit::Delete(name) => {
             delete(session, Some(name))?;
+            if commit.is_copy {
+                session.execute("REPLACE INTO overwritten VALUES (?)", params![name])?;
+            }
             // The first place's file may be about to leave the folder. A crash before that must not let a repair remove it.
             let first = commit.places.first().and_then(|place| place.entry.as_ref());
             let is_replaced = commit.edits.iter().any(|edit| matches!(edit, Edit::Publish { .. }));

@@ -2,6 +2,7 @@
 //!
 //! A database keeps its name for life. Renaming and deleting change only its row here, so each is one atomic commit.
 
+mod access;
 mod edits;
 mod log;
 mod owners;
@@ -16,6 +17,7 @@ use crate::fence;
 use crate::host::lock;
 use crate::record::random_hex;
 
+pub(crate) use access::{Access, Occasion, Recorded};
 pub(crate) use edits::{Commit, Database, Receipt, Source, Uploaded};
 pub(crate) use log::{Change, DirectoryChange, Position};
 
@@ -93,12 +95,19 @@ impl Catalog {
         Ok(catalog)
     }
 
-    /// Adds the tables that 0.3 lacks. That release ignores them, so the format stays the same.
+    /// Adds the tables that earlier releases lack. Those ignore them, so the format stays the same.
     pub(crate) fn extend(&self) -> Result<()> {
-        let sql = "SELECT count(*) > 0 FROM sqlite_schema WHERE name = 'changes'";
-        self.write(|session| match session.query_row(sql, &[], |row| row.get(0))? {
-            true => Ok(()),
-            false => session.execute_batch(&[edits::SCHEMA, log::SCHEMA].concat()),
+        let sql = "SELECT name FROM sqlite_schema WHERE type = 'table'";
+        self.write(|session| {
+            let tables: Vec<String> = rows(session, sql, &[], |row| row.get(0))?;
+            [
+                ("details", edits::SCHEMA),
+                ("changes", log::SCHEMA),
+                ("access", access::SCHEMA),
+            ]
+            .into_iter()
+            .filter(|(table, _)| !tables.iter().any(|it| it == table))
+            .try_for_each(|(_, schema)| session.execute_batch(schema))
         })
     }
 

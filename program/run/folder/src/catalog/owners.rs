@@ -1,5 +1,4 @@
-//! Keeps the owners of databases that were created on a mount. There the kernel checks permissions, so a program could not write
-//! through a placeholder that another host has made as root.
+//! Keeps the owners of databases that were created on a mount, for and from hosts that run 0.4. Those do not know `access`.
 
 use dqlitepy::{Connection as Session, OptionalExtension, params};
 use dqlitepy_base::failure::Result;

@@ -1,0 +1,93 @@
+//! Keeps the snapshot whose size a thread has just learnt. Archivers and web servers call `stat`, then open the file, and read that
+//! many bytes. A database that has grown in between would be cut off.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use dqlitepy_view::Database;
+use parking_lot::Mutex;
+
+use crate::processes::is_in_stat;
+use crate::replica::{Cluster, Replica, Shared};
+
+/// How long after its `stat` an open gets that snapshot.
+pub(crate) const KEPT: Duration = Duration::from_secs(1);
+/// Each takes a session.
+const MOST_THREADS: usize = 16;
+
+/// The last measurement of each thread.
+#[derive(Default)]
+pub(crate) struct Measured(Mutex<HashMap<u32, Measurement>>);
+
+struct Measurement {
+    replica: Replica,
+    pages: u32,
+    time: Instant,
+}
+
+impl Measurement {
+    fn is_of(&self, database: &Shared) -> bool {
+        self.replica.shared.name == database.name && self.time.elapsed() < KEPT
+    }
+}
+
+impl Measured {
+    /// Takes a snapshot if this thread's lookup is that of a `stat`. If that is unknown, its first lookup counts.
+    pub(crate) fn take(&self, cluster: &Arc<Cluster>, database: &Arc<Shared>, thread: u32) -> Option<u32> {
+        if !is_in_stat(thread).unwrap_or_else(|| self.pages(database, thread).is_none()) {
+            return None;
+        }
+        self.remove(|other, _| other == thread);
+        let mut replica = Replica::open(cluster, database, None).ok()?;
+        let pages = replica.begin(None).ok()?.pages;
+        let new = Measurement {
+            replica,
+            pages,
+            time: Instant::now(),
+        };
+        let mut all = self.0.lock();
+        all.insert(thread, new);
+        let oldest = all
+            .values()
+            .map(|it| it.time)
+            .min()
+            .filter(|_| all.len() > MOST_THREADS);
+        drop(all);
+        self.remove(|_, it| Some(it.time) == oldest);
+        Some(pages)
+    }
+
+    pub(crate) fn pages(&self, database: &Shared, thread: u32) -> Option<u32> {
+        self.0
+            .lock()
+            .get(&thread)
+            .filter(|it| it.is_of(database))
+            .map(|it| it.pages)
+    }
+
+    /// Returns whether a thread expects another size. The kernel keeps only one for all threads.
+    pub(crate) fn disagree(&self, database: &Shared, pages: u32) -> bool {
+        self.0.lock().values().any(|it| it.is_of(database) && it.pages != pages)
+    }
+
+    /// Ends a thread's measurement, and returns its snapshot.
+    pub(crate) fn claim(&self, database: &Shared, thread: u32) -> Option<(Replica, u32)> {
+        let own = self.0.lock().remove(&thread);
+        own.filter(|it| it.is_of(database)).map(|it| (it.replica, it.pages))
+    }
+
+    /// A thread has to find its own commits.
+    pub(crate) fn forget(&self, database: &Shared, thread: u32) {
+        self.remove(|other, it| other == thread && it.is_of(database));
+    }
+
+    pub(crate) fn expire(&self) {
+        self.remove(|_, it| it.time.elapsed() >= KEPT);
+    }
+
+    fn remove(&self, is_chosen: impl Fn(u32, &Measurement) -> bool) {
+        // Ending a snapshot may wait for the network, so that follows the unlocking.
+        let _ended: Vec<_> = self.0.lock().extract_if(|thread, it| is_chosen(*thread, it)).collect();
+    }
+}

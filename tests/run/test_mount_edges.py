@@ -1,0 +1,201 @@
+"""Where a mount could differ from a plain folder: archives, restores, read-only connections, limits, and names that are gone."""
+
+import errno
+import os
+import random
+import sys
+from contextlib import ExitStack
+
+import pytest
+from support import PROGRAM, wait_until
+
+from . import test_mount
+from .file_hosts import ANNOUNCED, active, switch
+from .hosts import IDLE, execute, plain_database, plain_rows
+from .mounts import LOCKED, PERM, mount_all
+from .test_mount import COUNT, CREATE, EXCLUSIVE, INSERT, in_cluster, shell
+
+pytestmark = test_mount.pytestmark
+mounted, path, program, spawn = test_mount.mounted, test_mount.path, test_mount.program, test_mount.spawn
+NOTADB = 26
+
+
+def python(script, *arguments, **options):
+    return execute(sys.executable, "-c", f"import os, sqlite3, sys\nif 1:{script}", *arguments, **options).stdout
+
+
+def test_an_archive_of_a_growing_database_is_whole(path, tmp_path):
+    """A commit comes between each `stat` and its open. A round counts if it is within the second that the mount allows."""
+    script = f"""
+        import concurrent.futures, io, tarfile, time
+        def write():
+            sqlite3.connect('{path}').executescript('CREATE TABLE IF NOT EXISTS t(a); INSERT INTO t VALUES (zeroblob(9000))')
+        writer, rounds = concurrent.futures.ThreadPoolExecutor(1), 0
+        write()
+        while rounds < 5:
+            began = time.monotonic()
+            with tarfile.open('{tmp_path}/tar', 'w') as archive:
+                archive.add('{path}', 'copy', filter=lambda info: writer.submit(write).result() or info)
+            if time.monotonic() - began < 1:
+                rounds += 1
+                tarfile.open('{tmp_path}/tar').extractall('{tmp_path}')
+                assert sqlite3.connect('{tmp_path}/copy').execute('PRAGMA integrity_check').fetchall() == [('ok',)]
+        size = os.path.getsize('{path}')
+        write()
+        assert len(open('{path}', 'rb').read()) > size"""
+    python(script)
+
+
+@pytest.mark.parametrize("way", ["mounted", "shared"])
+def test_a_reader_fails_after_a_copy_and_continues_after_a_rename_or_a_removal(request, way, tmp_path):
+    script = f"""if 1:
+        import os, sqlite3
+        for number, change in enumerate(['cp {plain_database(tmp_path / "two", 1, 2)} $a', 'mv $a $a.moved', 'rm $a']):
+            db = sqlite3.connect(f'read{{number}}')
+            db.executescript('{CREATE}; {INSERT}; {COUNT}')
+            assert os.system(f'a=read{{number}}; {{change}}') == 0
+            try:
+                print(*db.execute('{COUNT}').fetchone())
+            except sqlite3.OperationalError:
+                print('error')"""
+    host = request.getfixturevalue(way)
+    assert host.attach(sys.executable, "-c", script).stdout.split() == ["error", "1", "1"]
+    assert "a copy has replaced" in host.log()
+
+
+@pytest.mark.parametrize("sizing", ["ftruncate(file, ", "posix_fallocate(file, 0, "])
+@pytest.mark.parametrize("case", ["new", "whole", "differences", "differences without a time"])
+def test_a_restore_in_pieces(mounted, path, tmp_path, case, sizing):
+    values = [random.Random(it).randbytes(20000).hex() for it in range(20)]
+    source = plain_database(tmp_path / "source", *values)
+    if case != "new":
+        shell(mounted, f"cp {source} {path}; sqlite3 {path} 'UPDATE t SET a = upper(a) WHERE rowid % 7 = 0'")
+    script = f"""
+        import random
+        new, old = open('{source}', 'rb').read(), open('{path}', 'rb').read() if {"differences" in case} else b''
+        starts = [at for at in range(0, len(new), 50001) if new[at:at + 50001] != old[at:at + 50001]]
+        for at in [0, *random.Random(1).sample(starts[1:], len(starts) - 1)]:
+            file = os.open('{path}', os.O_WRONLY | (0 if at or old else os.O_CREAT | os.O_TRUNC))
+            at or os.{sizing} len(new))
+            os.pwrite(file, new[at:at + 50001], at)
+            os.close(file)
+        if {case == "differences"}:
+            os.utime('{path}')"""
+    python(script)
+    if "without" not in case:
+        assert in_cluster(mounted, path, f"{COUNT} WHERE a = lower(a)") == "20"
+    assert mounted.rows(path) == values
+    assert mounted.log().count(f"importing {path}") <= 3
+
+
+@pytest.mark.parametrize("mode", ["delete", "truncate", "memory", "off", "wal"])
+def test_a_read_only_connection_sets_a_journal_mode(program, path, mode):
+    program.do("once", path, CREATE)
+    program.do("reopen", 1, f"{path}?mode=ro")
+    assert program.do("sql", 1, "PRAGMA synchronous = 1", f"PRAGMA journal_mode = {mode}", COUNT) == [[mode], [0]]
+    assert program.do("once", path, INSERT) == []
+    assert program.do("sql", 1, COUNT) == [[1]]
+    assert program.do("once", f"{path}?mode=ro", EXCLUSIVE, COUNT) == NOTADB
+
+
+@pytest.mark.parametrize("page_size", [512, 4096, 16384])
+def test_read_only_connections_begin_beside_writers(mounted, path, tmp_path, page_size):
+    shell(mounted, f"sqlite3 {tmp_path}/a 'PRAGMA page_size = {page_size}; {CREATE}'; cp {tmp_path}/a {path}")
+    script = f"""
+        import concurrent.futures
+        def work(writes):
+            db = sqlite3.connect('file:{path}?mode=' + ('rw' if writes else 'ro'), uri=True, timeout=60)
+            db.executescript('{INSERT}' if writes else '{COUNT}; {COUNT}')
+            db.close()
+        work(False)
+        list(concurrent.futures.ThreadPoolExecutor(6).map(work, [True, False] * 9))
+        sqlite3.connect('file:{path}?mode=ro', uri=True).backup(sqlite3.connect('{tmp_path}/copy'))"""
+    python(script)
+    assert plain_rows(tmp_path / "copy") == ["1"] * 9
+
+
+def test_open_files_leave_descriptors_to_the_node(host):
+    host.spawn_command("prlimit", "--nofile=512", *host.run_words(["--mount"], IDLE))
+    host.ready()
+    with ExitStack() as files:
+        with pytest.raises(OSError, match=os.strerror(errno.ENFILE)):
+            for count in range(512):
+                files.enter_context(open(host.folder / str(count), "w"))
+        assert count > 256 and execute(PROGRAM, host.address, "dqlitepy-run", "SELECT 7").stdout.strip() == "7"
+
+
+@pytest.mark.parametrize("options", [(), ("--mount",)], ids=str)
+def test_run_changes_no_access_time(host, options):
+    paths = [plain_database(host.folder / "d/upload", 1), host.folder / "d/pages", host.folder / "d/short", host.folder / "d"]
+    paths[1].write_bytes(bytes(4096))
+    paths[2].write_bytes(bytes(1499))
+    for path in paths:
+        os.utime(path, (1, 2))
+    active(host.start(*options, "--one-instance", "--files", "*", program=ANNOUNCED)).stop()
+    assert [path.stat().st_atime for path in paths] == [1] * 4
+
+
+def test_what_a_process_holds_outlasts_its_name(mounted, tmp_path):
+    script = f"""
+        import itertools
+        def show(call, *arguments):
+            try:
+                print(kind, flags, change, call(*arguments))
+            except OSError as error:
+                print(kind, flags, change, error.strerror)
+        kinds = ['mkdir $a', 'echo 1 > $a', 'echo 1 > $a; ln $a $a.link', 'ln -s nowhere $a']
+        cases = [*itertools.product(kinds, [os.O_PATH | os.O_NOFOLLOW]), *itertools.product(kinds[:3], [os.O_RDONLY])]
+        cases.append(('sqlite3 $a "{CREATE}"', os.O_RDONLY))
+        changes = ['rm -r d/a', 'mv d/a d/c', 'mv -T d/b d/a', 'mv d e', 'rm -r d']
+        for number, ((kind, flags), change) in enumerate(itertools.product(cases, changes)):
+            os.makedirs(f'held{{number}}/d')
+            assert os.system(f'cd held{{number}}; for a in d/a d/b; do {{kind}}; done') == 0
+            held = os.open(f'held{{number}}/d/a', flags)
+            assert os.system(f'cd held{{number}}; {{change}}') == 0
+            link = f'/proc/self/fd/{{held}}'
+            if 'nowhere' in kind:
+                show(lambda: os.readlink('', dir_fd=held))
+                continue
+            show(os.chmod, link, 0o700)
+            show(lambda: os.fstat(held).st_mode)
+            show(lambda: os.listdir(link) if 'mkdir' in kind else len(open(link, 'rb').read()))
+            show(os.mkdir, link + '/new')
+        for mode, change in itertools.product(['ro', 'rw'], ['rm early', 'mv early late']):
+            os.system('sqlite3 early "{CREATE}"')
+            db = sqlite3.connect(f'file:early?mode={{mode}}', uri=True)
+            for command in [change, 'test -e late && sqlite3 late "{INSERT}"', 'rm -f late']:
+                os.system(command)
+                print(db.execute('{COUNT}').fetchall())
+            db.close()"""
+    assert python(script, cwd=mounted.folder).splitlines() == python(script, cwd=tmp_path).splitlines()
+
+
+@pytest.mark.long
+def test_a_directory_follows_other_hosts_and_stays_usable_without_a_leader(hosts):
+    one, two, three = mount_all(hosts(3)).nodes
+    shell(one, f"mkdir d; sqlite3 d/a '{CREATE}'; sqlite3 app.db '{CREATE}'")
+    script = f"cd d; mv {one.folder}/d {one.folder}/e; cp a b; ls {one.folder}/e"
+    script += f"; rm -r {one.folder}/e; ls; stat --cached=never -c %h ."
+    assert shell(two, script).stdout.split() == ["a", "b", "0"]
+    two.kill(), three.kill()
+    wait_until(lambda: (one.folder / "app.db").exists() and one.cluster.find_leader() is None, 30, "the loss of the leader")
+    # A call that waited for a leader would lock the directory for 30 s.
+    done = shell(one, "timeout 20 rm app.db || echo $?; timeout 20 mv app.db b || echo $?; touch beside")
+    assert done.stdout.split() == ["1", "1"]
+
+
+@pytest.mark.long
+def test_a_waiting_host_holds_no_write_lock(hosts, spawn):
+    cluster = hosts(3)
+    for host in [host.start("--mount", "--one-instance", program=ANNOUNCED) for host in cluster.nodes]:
+        host.ready()
+    first, outsider = active(*cluster.nodes), spawn()
+    second = next(host for host in cluster.nodes if host is not first)
+    first.sql("app.db", CREATE)
+    outsider.do("reopen", 1, second.folder / "app.db")
+    assert [outsider.do("sql", 1, it) for it in ("BEGIN IMMEDIATE", COUNT)] == [LOCKED, [[0]]]
+    assert outsider.do("once", second.folder / "app.db", EXCLUSIVE, COUNT) == PERM
+    outsider.do("reopen", 1, first.folder / "app.db")
+    assert outsider.do("sql", 1, "BEGIN IMMEDIATE", INSERT) == []
+    assert switch(second).sql("app.db", f"{INSERT}; {COUNT}") == ["1"]
+    assert isinstance(outsider.do("sql", 1, "COMMIT"), int)

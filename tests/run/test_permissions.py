@@ -1,0 +1,94 @@
+"""Modes and owners of databases on several hosts. The folder's model test changes them at random."""
+
+import os
+import tempfile
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+from support import PROGRAM, wait_until
+from support.harness import Cluster
+
+from .hosts import Host, execute, unmount_below
+
+pytestmark = [pytest.mark.needs("fuse", "sqlite3"), pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
+CREATE = "'CREATE TABLE t AS SELECT 1 a'"
+
+
+@pytest.fixture
+def cluster():
+    """Other users cannot enter pytest's own folders."""
+    with tempfile.TemporaryDirectory() as work, ExitStack() as stack:
+        os.chmod(work, 0o755)
+        stack.callback(unmount_below, work)
+        yield stack.enter_context(Cluster(Path(work), 3, node=Host))
+
+
+def shell(host, user, script, check=True):
+    return execute(
+        "setpriv", f"--reuid={user}", f"--regid={user}", "--clear-groups", "sh", "-ec", script, cwd=host.folder, check=check
+    )
+
+
+def access(host, *paths):
+    return host.attach("stat", "-c", "%a:%u", *paths).stdout.split()
+
+
+def test_a_private_database_is_private_on_all_hosts(cluster):
+    """The second host has another number for the folder's owner, and the third has no mount."""
+    one, two, three = cluster.nodes
+    for host, owner in zip(cluster.nodes, (500, 700, 500), strict=True):
+        os.chown(host.folder, owner, owner)
+        host.folder.chmod(0o777)
+        host.start(*["--mount"] * (host is not three))
+    for host in cluster.nodes:
+        host.ready()
+    cluster.settle()
+    shell(one, 500, f"umask 22; mkdir -m 700 d; sqlite3 d/a {CREATE}")
+    shell(one, 600, f"umask 22; sqlite3 b {CREATE}; chmod 600 b")
+    for path, owner, other in (("d/a", 700, 600), ("b", 600, 700)):
+        shell(two, owner, f"sqlite3 {path} 'INSERT INTO t VALUES (2)'")
+        assert "unable to open" in shell(two, other, f"sqlite3 {path} 'SELECT a FROM t'", check=False).stderr
+    assert access(three, "d", "d/a", "b") == ["700:500", "644:500", "600:600"]
+
+    # This process lacks the library.
+    (three.folder / "b").chmod(0o640)
+    wait_until(lambda: access(one, "b") == ["640:600"])
+    three.stop()
+    shell(two, 0, "chmod 755 d; chown 600 d/a; mv d e")
+    (three.folder / "b").chmod(0o604)
+    assert access(three.start().ready(), "e", "e/a") == ["755:500", "644:600"]
+    assert access(one, "b") == ["600:600"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("private", [1, 3])
+def test_an_upgrade_only_narrows_access(cluster, private):
+    for host in [host.start() for host in cluster.nodes]:
+        host.ready()
+    cluster.settle()
+    cluster[1].attach("sh", "-ec", f"umask 22; mkdir d; sqlite3 d/a {CREATE}")
+    assert all(access(host, "d/a") == ["644:0"] for host in cluster.nodes)
+    # 0.4 has neither these rows nor that file.
+    execute(PROGRAM, cluster.list, "dqlitepy-run", "DELETE FROM access")
+    for host in cluster.nodes:
+        host.stop()
+        (host.dir / "run.access").unlink()
+        if host.number == private:
+            shell(host, 0, "chown -R 500 d; chmod -R go= d")
+        host.start("--mount").ready()
+    assert [access(host, "d", "d/a") for host in cluster.nodes] == [["700:500", "600:500"]] * 3
+
+
+@pytest.mark.long
+def test_a_user_cannot_fill_the_reserve_of_root(host, tmp_path):
+    execute("mkfs.ext4", "-q", "-m", "40", tmp_path / "disk", "8M")
+    user = "setpriv --reuid=500 --regid=500 --clear-groups"
+    script = f"""cd {host.folder}; chmod 777 .
+        {user} fallocate -l 5M a || echo refused
+        {user} dd if=/dev/zero of=a bs=64k count=200 || echo refused
+        {user} dd if=/dev/zero of=a bs=64k count=9 conv=notrunc
+        dd if=/dev/zero of=b bs=1M count=2"""
+    inner = f'mount -o loop {tmp_path}/disk {host.folder}; exec "$@"'
+    done = execute("unshare", "--mount", "sh", "-ec", inner, "sh", *host.run_words(["--mount"], ["sh", "-ec", script]))
+    assert done.stdout.split() == ["refused"] * 2
