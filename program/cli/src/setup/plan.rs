@@ -105,7 +105,7 @@ impl<'a> Plan<'a> {
                 Step::Run(words) => run(words)?,
                 Step::Folder(path) => create_folder(path, owner()?).map_err(file_failed(path))?,
                 Step::Write(path, text, readers) => {
-                    create_file(path, text, *readers, owner()?).map_err(file_failed(path))?
+                    create_file(path, text, *readers, owner()?).map_err(file_failed(path))?;
                 }
                 Step::Keep(_) => {}
             }
