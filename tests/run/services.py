@@ -5,7 +5,7 @@ import re
 import shutil
 
 from .hosts import PROGRAMS, execute
-from .recipes import FOLDER, PASSWORD
+from .recipes import FOLDER, PASSWORD, wait_slowly
 
 BASIC = {"Authorization": "Basic " + base64.b64encode(f"boss:{PASSWORD}".encode()).decode()}
 
@@ -120,6 +120,7 @@ class Gitea(Service):
     """Its uploads are pushed commits."""
 
     owner = "www-data"
+    indexed = ()
     ISSUES = "/api/v1/repos/boss/code/issues"
 
     def git(self, *words):
@@ -148,9 +149,20 @@ class Gitea(Service):
         (self.web.cluster.work / "pushed" / name).write_bytes(content)
         for words in (("add", name), ("commit", "--message", name), ("push", self.url, "main")):
             self.git("-C", "pushed", *words)
+        # Gitea loses the work that it has taken from a queue, also in a crash on one host.
+        wait_slowly(lambda: self.web.request(f"/boss/code/raw/branch/main/{name}").status == 200, 30, "the push is noted")
+        newest = self.items()[0]
+        wait_slowly(lambda: self.finds(newest), 30, f"{newest} is indexed")
+        self.indexed += (newest,)
         return f"/boss/code/raw/branch/main/{name}"
 
+    def finds(self, text):
+        answer = self.web.request(f"{self.ISSUES}?q={text}", headers=self.token)
+        return answer.status == 200 and text in [issue["title"] for issue in answer.json]
+
     def check_files(self, active):
+        active.inside("ls", f"{FOLDER}/data/queues/common/CURRENT", f"{FOLDER}/data/indexers/issues.bleve")
+        wait_slowly(lambda: all(map(self.finds, self.indexed)), 30, f"the search finds {self.indexed}")
         active.inside("git", "--git-dir", f"{FOLDER}/data/gitea-repositories/boss/code.git", "fsck", "--full", "--strict")
         self.git("clone", self.url, "cloned")
         assert self.git("-C", "cloned", "rev-list", "main").stdout == self.git("-C", "pushed", "rev-list", "main").stdout

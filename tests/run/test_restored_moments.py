@@ -2,6 +2,8 @@
 
 import json
 import shutil
+import subprocess
+import time
 from datetime import UTC, datetime
 
 import pytest
@@ -47,7 +49,7 @@ def test_each_restore_of_a_killed_backup_is_one_moment(hosts, tmp_path):
         mark.unlink()
     steps = [path.name.split("-")[1] for path in sorted(store.glob("v2/other.db_*/*/*.lz4"))[-4:]]
     times = [datetime.strptime(step, "%Y%m%dT%H%M%S.%f%z").isoformat() for step in steps]
-    for options in [(), *(("--restore-time", time) for time in times)]:
+    for options in [(), *(("--restore-time", moment) for moment in times)]:
         files, first, second = restored(hosts, store, *options)
         assert len(files) == 1 and second + 1 >= files[0] >= first >= second > 0, (options, files, first, second)
 
@@ -68,3 +70,22 @@ def test_a_restore_to_a_time_has_no_deleted_file_and_no_later_directory(host, tm
     wait_until(lambda: host.log().count("the instance runs") > 1, 20, host.log)
     script(active(host), "commit()")
     assert sorted(tree(host.folder)) == stored_paths(host) == ["kept"] and json.loads(done.stdout)["one_moment"]
+
+
+@pytest.mark.long
+def test_an_idle_database_in_a_backup_without_cycles_brings_no_old_deletion_back(hosts, tmp_path):
+    host, store = hosts(1)[1], tmp_path / "store"
+    script(active(start(host)), "Path('gone').touch(); commit()")
+    words = [PROGRAM, "backup", "--follow", host.dir, store, "--database", "app.db", "--database", "dqlitepy-files"]
+    with subprocess.Popen(words) as backup:
+        try:
+            wait_until(lambda: len({mark.parent for mark in store.glob("v2/*/*/*.mark")}) == 3, 20, "the full copies")
+            (host.folder / "gone").unlink()
+            time.sleep(12)  # The age of the deletion.
+            steps = len(list(store.glob("v2/dqlitepy-files/*/*.lz4")))
+            (host.folder / "later").touch()
+            wait_until(lambda: len(list(store.glob("v2/dqlitepy-files/*/*.lz4"))) > steps, 20, "a step of the files")
+        finally:
+            backup.kill()
+    rebuilt = active(start(hosts(1)[1], "--restore-from", store))
+    assert rebuilt.rows("app.db") == ["x"] and "gone" not in tree(rebuilt.folder)
