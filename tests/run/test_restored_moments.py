@@ -1,6 +1,7 @@
 """A restore of `run` gives all databases and files as they were at one moment."""
 
 import json
+import os
 import shutil
 import subprocess
 import time
@@ -9,8 +10,10 @@ from datetime import UTC, datetime
 import pytest
 from support import PROGRAM, wait_until
 
-from .file_hosts import active, script, start, stored_paths, tree
+from .file_hosts import ANNOUNCED, active, script, start, stored_paths, tree
 from .hosts import execute
+
+EARLIER = os.environ.get("DQLITEPY_EARLIER_PROGRAM")
 
 # After each commit the folder has one file, which bears the number in app.db or the next. other.db has that number or the last.
 COUNTING = """
@@ -89,3 +92,16 @@ def test_an_idle_database_in_a_backup_without_cycles_brings_no_old_deletion_back
             backup.kill()
     rebuilt = active(start(hosts(1)[1], "--restore-from", store))
     assert rebuilt.rows("app.db") == ["x"] and "gone" not in tree(rebuilt.folder)
+
+
+@pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of an earlier release")
+def test_the_store_and_the_cluster_of_an_earlier_release(hosts, tmp_path):
+    if "--files" not in execute(EARLIER, "run", "--help", check=False).stdout:
+        pytest.skip("the earlier release has no --files")
+    host = hosts(1)[1]
+    host.spawn_command(EARLIER, *host.run_words(("--one-instance", "--files", "*", "--backup", tmp_path / "old"), ANNOUNCED)[1:])
+    work = "touch 7; for name in app other; do sqlite3 $name.db 'CREATE TABLE t AS SELECT 7 AS a'; done"
+    execute(EARLIER, "run", "--attach", active(host).dir, "--", "sh", "-ec", work, cwd=host.folder)
+    execute(PROGRAM, "backup", host.dir, tmp_path / "new")
+    host.stop()
+    assert [restored(hosts, tmp_path / name) for name in ("old", "new")] == [[[7], 7, 7]] * 2
