@@ -22,8 +22,9 @@ const RECOVERY: &str = ".before-recover-";
 /// The names of docs/reference/data-directory.md, and the beginnings and endings of names.
 const NAMES: &str = "info.yaml cluster.yaml join replaced cluster-id in-doubt starts handed-over like-indexes metadata1 \
     metadata2 pages reserve manifest .probe outvoted";
-const BEGINNINGS: [&str; 7] = [
+const BEGINNINGS: [&str; 8] = [
     "run.",
+    "tmp-",
     "tls-",
     "open-",
     "snapshot-",
