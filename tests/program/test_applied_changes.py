@@ -260,3 +260,20 @@ def test_line_ends_in_names_need_one_of_the_shells(node):
     assert run("--create", node.list, "app.db", stdin=script).stderr == ""
     sql(node, ".backup copy.db")
     assert ok("diff", "old.db", "new.db") == ok("diff", "copy.db", "new.db") == "No row differs.\n"
+
+
+def test_events_keep_names_apart_that_differ_only_in_invalid_bytes():
+    two_states(
+        f"CREATE TABLE t{AE}({AE} PRIMARY KEY); CREATE TABLE t{OE}(a)",
+        f"ALTER TABLE t{AE} ADD {OE}; INSERT INTO t{AE} VALUES (1, 2); INSERT INTO t{OE} VALUES (3)",
+    )
+    altered, first, second = events(ok("diff", "old.db", "new.db", "--json"))
+    assert (first["key"], first["after"]) == ({"\ufffdE4": 1}, {"\ufffdE4": 1, "\ufffdF6": 2})
+    assert altered["columns"] == [{"name": "\ufffdE4", "old_name": "\ufffd"}, {"name": "\ufffdF6", "default": None}]
+    assert [event["exact_name"] for event in (altered, first, second)] == ["t\ufffdE4", "t\ufffdE4", "t\ufffdF6"]
+
+
+def test_invalid_text_is_not_copied_to_another_encoding():
+    in_program("old.db", "PRAGMA encoding = 'UTF-16le'; CREATE TABLE t(a)")
+    in_program("new.db", f"CREATE TABLE t(a); INSERT INTO t VALUES ('b{AE}r')")
+    assert "cannot be converted" in fails("diff", "old.db", "new.db", "--sql")

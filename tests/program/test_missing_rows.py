@@ -119,3 +119,33 @@ def test_added_columns_come_back_with_converted_defaults(node: Cluster, folder: 
     before = sql(node, query)
     ok(*accident(node, folder, "SELECT 1", "DELETE FROM t"), "t", "--yes")
     assert sql(node, query) == before
+
+
+@pytest.mark.parametrize("conflict", ["ABORT", "REPLACE", "IGNORE", "FAIL", "ROLLBACK"])
+def test_triggers_act_as_in_sqlite_and_a_refused_row_leaves_no_trace(node: Cluster, folder: Folder, conflict: str) -> None:
+    dice = random.Random(conflict)
+    rows = [(k, k, dice.randrange(4)) for k in range(30)]
+    taken, failing = dice.sample(range(30), 2)
+    before = f"""CREATE TABLE t(k INTEGER PRIMARY KEY, v UNIQUE ON CONFLICT {conflict}, tag);
+        CREATE TABLE tags(tag PRIMARY KEY, uses); CREATE VIRTUAL TABLE f USING fts5(v);
+        CREATE TRIGGER counts BEFORE INSERT ON t BEGIN
+            INSERT OR IGNORE INTO tags VALUES (new.tag, 0); UPDATE tags SET uses = uses + 1 WHERE tag = new.tag;
+        END;
+        CREATE TRIGGER indexes AFTER INSERT ON t BEGIN INSERT OR REPLACE INTO f(rowid, v) VALUES (new.k, new.v); END;
+        INSERT INTO t VALUES {str(rows)[1:-1]};"""
+    after = f"""DELETE FROM t; INSERT INTO t VALUES (99, {taken}, 0);
+        CREATE TRIGGER picky AFTER INSERT ON t WHEN new.k = {failing} BEGIN SELECT RAISE(FAIL, 'no'); END"""
+    done = run(*accident(node, folder, before, after), "t", "--yes")
+    assert set(map(int, re.findall(r"Not placed in t: k = (\d+)", done.stdout))) == {taken, failing}
+    with closing(sqlite3.connect(":memory:")) as model:
+        model.executescript(before + after)
+        model.executemany("INSERT INTO t VALUES (?, ?, ?)", [row for row in rows if row[0] not in (taken, failing)])
+        for query in ("SELECT * FROM t", "SELECT * FROM tags", "SELECT rowid FROM f('1*')"):
+            assert sql(node, query).split() == ["|".join(map(str, row)) for row in model.execute(query)]
+
+
+def test_a_row_that_is_reported_as_not_placed_is_absent(node: Cluster, folder: Folder) -> None:
+    trigger = "CREATE TRIGGER no AFTER INSERT ON t WHEN new.a = 2 BEGIN SELECT RAISE(FAIL, 'no'); END"
+    command = accident(node, folder, "CREATE TABLE t(a); INSERT INTO t VALUES (1), (2), (3)", f"DELETE FROM t; {trigger}")
+    assert "Not placed in t: a = 2" in run(*command, "t", "--yes").stdout
+    assert sql(node, "SELECT group_concat(a) FROM t") == "1,3"

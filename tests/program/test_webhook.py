@@ -110,7 +110,7 @@ def test_a_large_step_is_reported_and_then_arrives_in_signed_parts(node, receive
     assert copy.rows() == cluster_rows(node)
     assert [int(headers["Dqlitepy-Part"]) for headers, _ in receiver.requests] == [1, 2, 2, 3, 1, 2, 3, 4, 4, 5, 5]
     assert [part.endswith(b"\n") for part in manual["parts"]] == [True, True, False, False, True]
-    assert len({headers["webhook-id"] for headers, _ in receiver.requests}) == 5
+    assert len({headers["webhook-id"] for headers, _ in receiver.requests}) == 3 + 5, "only a 409 renews the ids"
     for headers, body in receiver.requests:
         for secret in secrets:
             Webhook(secret).verify(body, dict(headers), json_parse=False)

@@ -121,6 +121,13 @@ impl<'a> Triggers<'a> {
         Ok(())
     }
 
+    /// Whether this is a virtual table that active triggers keep in step with an edited table.
+    pub(super) fn follows(&self, name: &str) -> bool {
+        self.schema.object(Kind::VirtualTable, name).is_some_and(|index| {
+            self.sources(index).iter().any(|source| self.is_edited(source)) && self.why_stale(index, true).is_none()
+        })
+    }
+
     pub(super) fn writers(&self, index: &Object) -> impl Iterator<Item = &(&'a Object, Trigger)> {
         self.all
             .iter()

@@ -8,7 +8,7 @@ use std::time::Duration;
 use dqlitepy_backup::clock::Time;
 use dqlitepy_backup::continuous::task::Task;
 use dqlitepy_backup::writing::metrics::write_for_collector;
-use dqlitepy_base::failure::Result;
+use dqlitepy_base::failure::{Failure, Result};
 
 const WRITE_EVERY: Duration = Duration::from_secs(1);
 
@@ -86,7 +86,8 @@ impl Metrics {
 
     /// Writes the file before, during and after `work`. That needs a thread, because a consumer may block for minutes.
     pub(super) fn write_during(self, path: &str, work: impl FnOnce(&Self) -> Result<()>) -> Result<()> {
-        self.write(path)?;
+        self.write(path)
+            .map_err(|failure| Failure::new(format!("--metrics-file: {failure}")))?;
         let metrics = Arc::new(self);
         let (shared, file) = (Arc::clone(&metrics), path.to_owned());
         let task = Task::start(move |stop| {

@@ -46,7 +46,7 @@ pub struct Changes {
     /// At the first start, report the existing tables and rows as new
     #[arg(long)]
     initial: bool,
-    /// Report what has changed since the last start, and exit
+    /// Report what has changed since the last start, and exit; needs --state
     #[arg(long, requires = "state")]
     once: bool,
     /// The least time between two steps
@@ -54,7 +54,7 @@ pub struct Changes {
     interval_ms: u32,
     #[command(flatten)]
     webhook: WebhookOptions,
-    /// Run this shell command with each step on its stdin until it exits with 0
+    /// Run this shell command with each step on its stdin until it exits with 0; needs --state
     #[arg(long, value_name = "COMMAND", requires = "state", conflicts_with = "webhook")]
     exec: Option<String>,
     /// Write the consumer's lag and failures to this file, in Prometheus' text format

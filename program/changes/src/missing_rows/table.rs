@@ -10,6 +10,9 @@ use dqlitepy_rows::{Database, Encoding, Kind, Schema, Value, schema_text};
 use crate::render::sql::{describe, literal};
 use crate::states::live::{Live, Parameters};
 
+const SQLITE_CONSTRAINT: i32 = 19;
+const SQLITE_CONSTRAINT_NOTNULL: i32 = 1299;
+
 /// The values of `Table::columns`.
 pub(super) type Row = Vec<Value>;
 
@@ -24,6 +27,8 @@ pub(super) struct Table {
     key: Vec<usize>,
     /// What the user should know before rows are inserted.
     pub(super) notes: Vec<String>,
+    has_triggers: bool,
+    replaces_on_conflict: bool,
     encoding: Encoding,
     hasher: RandomState,
 }
@@ -88,6 +93,8 @@ impl Table {
             columns,
             key,
             notes: notes.into_iter().flatten().collect(),
+            has_triggers: !triggers.is_empty(),
+            replaces_on_conflict: new.replaces_on_conflict(),
             encoding: present.encoding,
             hasher: RandomState::new(),
         })
@@ -143,9 +150,39 @@ impl Table {
         let mut parameters = Parameters::default();
         let values: Vec<String> = row.iter().map(|value| parameters.add(value, self.encoding)).collect();
         let (name, columns) = (quoted_identifier(&self.name), self.quoted_columns().join(", "));
-        let sql = format!("INSERT OR ABORT INTO {name} ({columns}) VALUES ({})", values.join(", "));
+        let target = format!("INTO {name} ({columns}) VALUES ({})", values.join(", "));
         // `compare` has refused names that are not UTF-8.
-        present.session.execute(&schema_text::readable(&sql), &parameters.0)
+        let (session, target) = (present.session, schema_text::readable(&target));
+        let strict = format!("INSERT OR ABORT {target}");
+        if !self.has_triggers {
+            return session.execute(&strict, &parameters.0);
+        }
+        // RAISE(FAIL) would keep the row, and DO NOTHING what triggers have written for it.
+        session.execute_batch("SAVEPOINT missing_row")?;
+        let mut result = session.execute(&strict, &parameters.0);
+        if result.as_ref().is_err_and(|error| self.may_blame_trigger(error)) && session.in_transaction() {
+            // OR ABORT also overrides OR REPLACE and OR IGNORE inside triggers. DO NOTHING does not, but it gives no reason.
+            session.execute_batch("ROLLBACK TO missing_row")?;
+            match session.execute(&format!("INSERT {target} ON CONFLICT DO NOTHING"), &parameters.0) {
+                Ok(0) => {}
+                other => result = other,
+            }
+        }
+        if session.in_transaction() {
+            if result.is_err() {
+                session.execute_batch("ROLLBACK TO missing_row")?;
+            }
+            session.execute_batch("RELEASE missing_row")?;
+        }
+        result
+    }
+
+    /// Whether to try without OR ABORT. NOT NULL ON CONFLICT REPLACE would then store another value.
+    fn may_blame_trigger(&self, error: &dqlitepy::Error) -> bool {
+        match error.sqlite_code() {
+            Some(SQLITE_CONSTRAINT_NOTNULL) => !self.replaces_on_conflict,
+            code => code.is_some_and(|code| code & 0xff == SQLITE_CONSTRAINT),
+        }
     }
 
     /// Writes a value for the JSON, whose readers expect a text in one piece: quoted, or in hex.

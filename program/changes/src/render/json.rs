@@ -1,8 +1,10 @@
 //! Writes values and changes as JSON, as docs/using/changes.md specifies it.
 
+use std::collections::HashSet;
+
 use base64::prelude::{BASE64_STANDARD, Engine};
 use dqlitepy_base::failure::Result;
-use dqlitepy_rows::schema_text::readable;
+use dqlitepy_rows::schema_text::{is_escape, readable, to_bytes};
 use dqlitepy_rows::{Change, Comparison, Matching, Row, Table, TablePair, Value};
 use serde_json::{Value as Json, json};
 
@@ -53,8 +55,36 @@ pub(crate) fn parse(json: &Json) -> Option<Value> {
     })
 }
 
+/// Writes each invalid byte as U+FFFD and two hex digits.
+fn exact_name(name: &str) -> String {
+    let mut exact = String::new();
+    for chunk in to_bytes(name).utf8_chunks() {
+        exact += chunk.valid();
+        exact.extend(chunk.invalid().iter().map(|byte| format!("\u{fffd}{byte:02X}")));
+    }
+    exact
+}
+
+/// Returns how to write the names of a table's columns, so that no value hides another.
+fn column_spelling(table: &Table) -> fn(&str) -> String {
+    let (mut names, mut seen) = (table.columns.iter().map(|column| &column.name), HashSet::new());
+    if names.clone().any(|name| name.contains(is_escape)) && !names.all(|name| seen.insert(readable(name))) {
+        return exact_name;
+    }
+    readable
+}
+
+/// Lets a consumer tell apart the tables whose names differ only in invalid bytes.
+fn with_exact_name(mut event: Json, name: &str) -> Json {
+    if str::from_utf8(&to_bytes(name)).is_err() {
+        event["exact_name"] = exact_name(name).into();
+    }
+    event
+}
+
 pub(crate) fn row_event(table: &Table, change: &Change) -> Json {
-    let member = |row: &Row, column: usize| (readable(&table.columns[column].name), value(&row.values[column]));
+    let spell = column_spelling(table);
+    let member = |row: &Row, column: usize| (spell(&table.columns[column].name), value(&row.values[column]));
     let values = |row: &Row| {
         (0..table.columns.len())
             .map(|column| member(row, column))
@@ -72,16 +102,18 @@ pub(crate) fn row_event(table: &Table, change: &Change) -> Json {
         _ => "update",
     };
     // The macro json! would copy the values.
-    Json::from_iter([
+    let event = Json::from_iter([
         ("op", Json::from(op)),
         ("table", readable(&table.name).into()),
         ("key", key.into()),
         ("before", change.before.as_ref().map(values).into()),
         ("after", change.after.as_ref().map(values).into()),
-    ])
+    ]);
+    with_exact_name(event, &table.name)
 }
 
 fn table_event(pair: &TablePair<'_>) -> Json {
+    let [spell, spell_old] = [pair.table, pair.old.unwrap_or(pair.table)].map(column_spelling);
     let columns = pair
         .table
         .columns
@@ -89,11 +121,11 @@ fn table_event(pair: &TablePair<'_>) -> Json {
         .zip(&pair.origins)
         .map(|(column, origin)| match pair.old.zip(*origin) {
             Some((old, origin)) => {
-                json!({"name": readable(&column.name), "old_name": readable(&old.columns[origin].name)})
+                json!({"name": spell(&column.name), "old_name": spell_old(&old.columns[origin].name)})
             }
-            None => json!({"name": readable(&column.name), "default": column.default.as_ref().map(value)}),
+            None => json!({"name": spell(&column.name), "default": column.default.as_ref().map(value)}),
         });
-    json!({
+    let event = json!({
         "op": "schema",
         "type": "table",
         "name": readable(&pair.table.name),
@@ -101,7 +133,8 @@ fn table_event(pair: &TablePair<'_>) -> Json {
         "after": pair.new.map(|table| readable(&table.sql)),
         "old_name": pair.old.map(|table| readable(&table.name)),
         "columns": pair.new.map(|_| columns.collect::<Json>()),
-    })
+    });
+    with_exact_name(event, &pair.table.name)
 }
 
 /// Writes a line for each change, and returns their number. A table exists whenever a line has one of its rows.

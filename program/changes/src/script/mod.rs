@@ -251,6 +251,13 @@ impl Script<'_, '_> {
         let mut literal = |value: &Value| exact_literal(value, states.old.schema.encoding);
         let mut sql = |edit: Edit<'_>| edit.sql(table, !running.is_empty(), &mut literal);
         states.changes(pair, Matching::Rowid, |change| {
+            let mut values = change.after.iter().flat_map(|row| &row.values);
+            if states.old.schema.encoding != states.new.schema.encoding && values.any(|value| matches!(value, Value::InvalidText(_))) {
+                return Err(Failure::new(format!(
+                    "{} has an invalid text, which cannot be converted to the other encoding. What to do: choose other tables with --table",
+                    schema_text::readable(&table.name)
+                )));
+            }
             if std::mem::take(&mut is_first) {
                 self.edited.push(table.name.clone());
                 suspended

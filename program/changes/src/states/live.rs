@@ -43,7 +43,7 @@ pub(crate) fn sendable(sql: &str) -> Result<String> {
         let name = sql.split('"').find(|name| name.contains(schema_text::is_escape));
         Failure::new(format!(
             "the name {} is not UTF-8, so no session can use it. What to do: choose other tables, or run the output of \
-             `dqlitepy diff --sql --reverse` in your program",
+             `dqlitepy diff --sql --reverse --table NAME` in your program",
             schema_text::readable(name.unwrap_or_default())
         ))
     })

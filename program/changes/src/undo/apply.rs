@@ -70,7 +70,9 @@ fn edit_schema(live: &Live<'_>, statement: &str, rows: &[Vec<Value>]) -> Result<
         return Ok(());
     }
     let version = (live.pragma("schema_version")? as i32).wrapping_add(1);
-    live.session.execute_batch("PRAGMA writable_schema = ON")?;
+    // dqlite 1.11 fails a PRAGMA that comes from the session's cache of statements, so each call has its own texts.
+    let set = |setting: &str| live.session.execute_batch(&format!("PRAGMA /* {version} */ {setting}"));
+    set("writable_schema = ON")?;
     for row in rows {
         let mut parameters = Parameters::default();
         let values: Vec<_> = row.iter().map(|value| parameters.add(value, live.encoding)).collect();
@@ -82,10 +84,8 @@ fn edit_schema(live: &Live<'_>, statement: &str, rows: &[Vec<Value>]) -> Result<
             return Err(Failure::new("the leader cannot suspend triggers"));
         }
     }
-    live.session.execute_batch("PRAGMA writable_schema = RESET")?;
-    Ok(live
-        .session
-        .execute_batch(&format!("PRAGMA schema_version = {version}"))?)
+    set("writable_schema = RESET")?;
+    Ok(set(&format!("schema_version = {version}"))?)
 }
 
 fn change_rows(live: &Live<'_>, plan: &mut Plan) -> Result<()> {

@@ -61,7 +61,7 @@ pub struct Undo {
     /// Revert the undo that has saved this file
     #[arg(long, value_name = "FILE", conflicts_with_all = ["store", "from", "to", "tables", "PastOptions"])]
     saved: Option<PathBuf>,
-    /// Show the plan, and change nothing
+    /// Show the plan, and change nothing. Only the real run checks constraints
     #[arg(long)]
     dry_run: bool,
     /// Write JSON
@@ -98,6 +98,9 @@ pub(super) fn undo(options: &Undo) -> Result<()> {
     let mut plan = checked_plan(&live, &mut request, options).map_err(unchanged)?;
     if !options.json {
         show_plan(&plan, &request)?;
+    }
+    if options.dry_run && plan.ready.total() > 0 {
+        warn("Note: only the real run checks constraints and foreign keys.");
     }
     let mut saved = None;
     if !options.dry_run && plan.ready.total() > 0 {
@@ -249,7 +252,7 @@ fn show_plan(plan: &Plan, request: &Request) -> Result<()> {
     let notes: [(&str, Vec<String>); 3] = [
         ("Triggers that do not run", triggers(false)),
         ("Triggers that run to maintain virtual tables", triggers(true)),
-        ("Other tables that have changed in that period", request.others.clone()),
+        ("Other tables that have changed in that period", plan.others.clone()),
     ];
     let mut notes = notes.iter().filter(|(_, names)| !names.is_empty());
     notes.try_for_each(|(label, names)| report::line(&format!("{label}: {}.", readable(&names.join(", ")))))

@@ -34,7 +34,7 @@ pub(super) fn refuse_changed_keys(plan: &Plan, wanted: &mut List) -> Result<()> 
         {
             return Err(Failure::new(format!(
                 "rows of {} may have got other keys in that period, and {}. What to do: if no primary key was changed, say \
-                 --stable-keys; otherwise adapt the output of `dqlitepy diff --sql --reverse`",
+                 --stable-keys; otherwise adapt the output of `dqlitepy diff --sql --reverse --table NAME`",
                 table.name,
                 if is_partial {
                     "some have changed again"

@@ -31,6 +31,8 @@ pub(super) struct Plan {
     pub(super) references: Vec<Reference>,
     /// The triggers of the changed tables, and whether each stays active.
     pub(super) triggers: Vec<(Object, bool)>,
+    /// The request's other tables, without the virtual ones that follow their sources.
+    pub(super) others: Vec<String>,
 }
 
 impl Plan {
@@ -48,6 +50,7 @@ impl Plan {
             done: vec![0; tables.len()],
             references: Reference::load(live, &schema, &changed.map(|(table, _)| table).collect::<Vec<_>>())?,
             triggers: Vec::new(),
+            others: request.others.clone(),
             tables,
         };
         let (mut lost_keys, mut keywords) = (HashSet::new(), vec![BTreeSet::new(); plan.tables.len()]);
@@ -84,6 +87,7 @@ impl Plan {
             .collect();
         let triggers = Triggers::new(&schema, &edited);
         triggers.refuse_stale_indexes(&request.others, stale_indexes)?;
+        plan.others.retain(|name| !triggers.follows(name));
         plan.triggers = triggers.affected();
         Ok(plan)
     }
@@ -157,7 +161,7 @@ fn present_tables(schema: &Schema, request: &Request) -> Result<Vec<Table>> {
         _ if counts.total() == 0 => Ok(table.clone()),
         _ => Err(Failure::new(format!(
             "the table {} was altered or dropped since. What to do: choose other tables with --table, or adapt the output \
-             of `dqlitepy diff --sql --reverse`",
+             of `dqlitepy diff --sql --reverse --table NAME`",
             table.name
         ))),
     });

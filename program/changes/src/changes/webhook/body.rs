@@ -48,10 +48,10 @@ fn each_chunk(lines: &File, part: &Range<u64>, mut take: impl FnMut(&[u8])) -> i
     Ok(())
 }
 
-/// Returns the id, the timestamp and the signature of Standard Webhooks. A repeated request has the same id.
-pub(super) fn sign(keys: &[hmac::Key], position: &str, lines: &File, part: &Range<u64>) -> io::Result<[String; 3]> {
+/// Returns the id, the timestamp and the signature of Standard Webhooks. A part keeps its id within a `series`.
+pub(super) fn sign(keys: &[hmac::Key], series: &str, lines: &File, part: &Range<u64>) -> io::Result<[String; 3]> {
     let mut hash = digest::Context::new(&digest::SHA256);
-    hash.update(format!("{position} {} ", part.start).as_bytes());
+    hash.update(format!("{series} {} ", part.start).as_bytes());
     each_chunk(lines, part, |chunk| hash.update(chunk))?;
     let id = format!("msg_{}", BASE64_URL_SAFE_NO_PAD.encode(hash.finish()));
     let (timestamp, mut signatures) = (Time::now().0 / 1000, Vec::new());

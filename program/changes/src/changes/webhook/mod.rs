@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use clap::{Args, value_parser};
+use dqlitepy_backup::clock::Time;
 use dqlitepy_backup::store::Network;
 use dqlitepy_base::failure::{Failure, Result};
 use ring::hmac;
@@ -29,7 +30,7 @@ const LARGE_BODY: u64 = 64 << 10;
 
 #[derive(Args, Debug)]
 pub(super) struct WebhookOptions {
-    /// Post each step to this URL until it answers with 2xx
+    /// Post each step to this URL until it answers with 2xx; needs --state
     #[arg(long, value_name = "URL", requires = "state")]
     webhook: Option<String>,
     /// A file with headers for the webhook, such as "Authorization: Bearer TOKEN"
@@ -72,17 +73,23 @@ impl Webhook {
     pub(super) fn deliver(&self, lines: &File, header: &Header, retries: &mut Retries<'_>) -> Result<()> {
         let parts = body::split(lines, self.max_bytes.unwrap_or(u64::MAX))
             .map_err(|error| Failure::new(format!("reading the step: {error}")))?;
-        let (mut next, mut furthest) = (0, 0);
+        let (mut next, mut furthest, mut series) = (0, 0, header.position());
         while let Some(part) = parts.get(next) {
             let size = part.end - part.start;
-            match self.post(lines, header, &parts, next) {
+            let which = match parts.len() {
+                1 => String::new(),
+                count => format!("part {} of {count}: ", next + 1),
+            };
+            match self.post(lines, header, &series, &parts, next) {
                 Ok(answer) if answer.status().is_success() => next += 1,
                 Ok(answer) => {
-                    let mut problem = format!("the webhook answered {}", answer.status());
+                    let mut problem = format!("{which}the webhook answered {}", answer.status());
                     match answer.status() {
                         StatusCode::PAYLOAD_TOO_LARGE => problem += &format!(" to {}", self.size_advice(size)),
-                        // The receiver has lost the earlier parts.
-                        StatusCode::CONFLICT => next = 0,
+                        // The receiver has lost the earlier parts, but may remember their ids and would skip them.
+                        StatusCode::CONFLICT if next > 0 => {
+                            (next, series) = (0, format!("{} {}", header.position(), Time::now()));
+                        }
                         _ => {}
                     }
                     retries.wait(problem, retry_after(answer.headers()))?;
@@ -92,11 +99,11 @@ impl Webhook {
                 Err(ureq::Error::Io(error)) if size > LARGE_BODY && is_cut_off(&error) => {
                     let advice = self.size_advice(size);
                     retries.wait(
-                        format!("the webhook closed the connection, perhaps to refuse {advice}"),
+                        format!("{which}the webhook closed the connection, perhaps to refuse {advice}"),
                         None,
                     )?;
                 }
-                Err(error) => retries.wait(format!("the webhook did not answer: {error}"), None)?,
+                Err(error) => retries.wait(format!("{which}the webhook did not answer: {error}"), None)?,
             }
             if next > furthest {
                 furthest = next;
@@ -118,6 +125,7 @@ impl Webhook {
         &self,
         lines: &File,
         header: &Header,
+        series: &str,
         parts: &[Range<u64>],
         index: usize,
     ) -> std::result::Result<Response<Body>, ureq::Error> {
@@ -142,7 +150,7 @@ impl Webhook {
                 .header("Dqlitepy-Parts", parts.len());
         }
         if let Some(keys) = &self.keys {
-            let values = body::sign(keys, &header.position(), lines, part)?;
+            let values = body::sign(keys, series, lines, part)?;
             for (name, value) in settings::SIGNATURE_HEADERS.into_iter().zip(values) {
                 request = request.header(name, value);
             }
