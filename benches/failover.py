@@ -1,6 +1,6 @@
 """Measures the time from a fault until the next write through a survivor, with default timers. Needs root.
 
-takeover.py has the cases in which a program moves to another host.
+takeover.py has the cases in which a program moves to another host, and leases.py those of leases.
 Exits with 1 if a median or a maximum is above its target, so run it on a quiet machine.
 """
 
@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
+from leases import LEASES
 from support.harness import OK, Cluster, Node
 from support.network import Namespaces
 from support.waiting import wait_until
@@ -118,13 +119,13 @@ def measure(case: Case, rounds: int) -> list[float]:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--case", action="append", choices=[*CASES, *TAKEOVERS], help="default: all")
+    parser.add_argument("--case", action="append", choices=[*CASES, *TAKEOVERS, *LEASES], help="default: all")
     parser.add_argument("--rounds", default=20, type=int)
     given = parser.parse_args()
     missed = False
-    for name in given.case or [*CASES, *TAKEOVERS]:
-        if name in TAKEOVERS:
-            missed |= not TAKEOVERS[name](name, given.rounds)
+    for name in given.case or [*CASES, *TAKEOVERS, *LEASES]:
+        if name not in CASES:
+            missed |= not (TAKEOVERS | LEASES)[name](name, given.rounds)
             continue
         case = CASES[name]
         times = measure(case, given.rounds)

@@ -147,6 +147,12 @@ extern "C" {
 #define DQLITEPY_STALE 107
 
 /**
+ * The session's lease was released or has a new holder, so the leader has refused the commit and rolled the transaction back. All
+ * commits fail until dqlitepy_session_set_lease is called again. Since 0.5.0.
+ */
+#define DQLITEPY_LEASE_LOST 108
+
+/**
  * A row is available. Since 0.2.0.
  */
 #define DQLITEPY_ROW 200
@@ -421,10 +427,16 @@ extern "C" {
 typedef unsigned long long dqlitepy_node_id;
 
 /**
- * Identifies a node, a client, a session, a statement, the rows of a result, a queue or a pager. A handle is never 0 and never
- * reused.
+ * Identifies a node, a client, a session, a statement, the rows of a result, a queue, a pager or a lease. A handle is never 0
+ * and never reused.
  */
 typedef unsigned long long dqlitepy_handle;
+
+/**
+ * The entry point of a SQLite extension, cast to this type as for sqlite3_auto_extension. Its real type is
+ * `int (*)(sqlite3 *, char **, const sqlite3_api_routines *)`. Since 0.5.0.
+ */
+typedef void (*dqlitepy_extension_entry)(void);
 
 /**
  * One SQL value, as a parameter or in a row. The member `type` determines which other members are valid.
@@ -443,6 +455,32 @@ typedef struct {
   const void *data;
   uint64_t size;
 } dqlitepy_value;
+
+/**
+ * Describes a column of a result. The strings are NUL-terminated and must not be freed. Since 0.5.0.
+ */
+typedef struct {
+  /**
+   * The caller sets this to sizeof(dqlitepy_column), because later versions may add members.
+   */
+  uint64_t size;
+  /**
+   * The column's name in the result.
+   */
+  const char *name;
+  /**
+   * The type in CREATE TABLE, such as "VARCHAR(20)". NULL for an expression, or if none was declared.
+   */
+  const char *declared_type;
+  /**
+   * The table that holds the column, also if it is read through a view. NULL for an expression.
+   */
+  const char *table;
+  /**
+   * The column's name in that table. NULL for an expression.
+   */
+  const char *origin;
+} dqlitepy_column;
 
 /**
  * Reports the progress of a long operation.
@@ -671,6 +709,16 @@ char *dqlitepy_version_string(void);
  */
 int dqlitepy_json_quote_integers(const char *json,
                                  char **json_out);
+
+/**
+ * Returns the name of a return code, such as "DQLITEPY_TIMEOUT" for 100 or "SQLITE_CONSTRAINT" for 1019.
+ *
+ * @param code a code that a function has returned
+ * @note Does not block.
+ * @return a static string that must not be freed, or NULL if there is no such code
+ * @since 0.5.0
+ */
+const char *dqlitepy_code_name(int code);
 
 /**
  * Returns the message of the last failed call on this node handle. It does not matter which thread made the call.
@@ -1298,6 +1346,52 @@ int dqlitepy_node_set_storage(dqlitepy_handle handle,
                               int mode);
 
 /**
+ * Loads a SQLite extension, whose functions, collations and virtual tables then serve all statements that this node runs. Give
+ * every member the same extensions, 16 at most. See docs/using/node-extensions.md.
+ *
+ * The code is never unloaded, and its crash ends the process. It must not call this library.
+ *
+ * @param handle a node that is not running
+ * @param path NUL-terminated UTF-8 absolute path; the suffix ".so" is optional
+ * @param entry_point NUL-terminated name of the function that initializes it, or NULL to derive that from the path as SQLite does
+ * @note Blocks while the file is loaded and tried on an empty database.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID (with the loader's or the extension's message), DQLITEPY_NOTFOUND (handle) or
+ *   DQLITEPY_MISUSE (the node is running)
+ * @since 0.5.0
+ */
+int dqlitepy_node_add_extension(dqlitepy_handle handle,
+                                const char *path,
+                                const char *entry_point);
+
+/**
+ * Like dqlitepy_node_add_extension, for an extension that is part of the program. It must call SQLite only through the table that
+ * its entry point receives, as code does that includes sqlite3ext.h. See examples/c/function.c.
+ *
+ * @param handle a node that is not running
+ * @param name NUL-terminated UTF-8 of 1 to 100 bytes, by which the members are compared; include a version
+ * @param entry is called now, and later for each connection on any thread
+ * @note Blocks while the extension is tried on an empty database.
+ * @return as dqlitepy_node_add_extension
+ * @since 0.5.0
+ */
+int dqlitepy_node_add_linked_extension(dqlitepy_handle handle,
+                                       const char *name,
+                                       dqlitepy_extension_entry entry);
+
+/**
+ * Sets whether clients whose certificate allows only reading can use the node's extensions (default: 0). An extension's functions
+ * may read or write files, whoever calls them.
+ *
+ * @param handle a node that is not running
+ * @param enabled 0 to disable, any other value to enable
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
+ * @since 0.5.0
+ */
+int dqlitepy_node_set_reader_extensions(dqlitepy_handle handle,
+                                        int enabled);
+
+/**
  * Blocks other processes from opening databases on this node, so that this process can restore a new cluster's databases first.
  *
  * When a client asks to open a database, the node answers as if it were not the leader. The client then retries until it times
@@ -1531,6 +1625,9 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
  * "required"; and `certificate_expiry` in seconds since 1970. Each is null if the node does not report it.
  *
  * Since 0.4, `leader_priority` is "normal", "preferred" or "urgent" (see `dqlitepy_node_set_leader_priority`), or null likewise.
+ *
+ * Since 0.5, `extensions` lists the node's native SQLite extensions, such as `[{"name": "vec0", "checksum": "..."}]`. The checksum
+ * is that of the file, and null for a linked extension.
  *
  * Since 0.3, each database also has a `version`, which is a Raft log index. The node has applied no change to the database after
  * that index. The field is null if the node runs libdqlitepy 0.2.
@@ -2453,6 +2550,170 @@ int dqlitepy_rows_buffer(dqlitepy_handle rows);
  * @since 0.2.0
  */
 int dqlitepy_rows_close(dqlitepy_handle rows);
+
+/* ======== Descriptions of columns ======== */
+
+/**
+ * Sets whether the rows of later queries come with the descriptions of their columns (default: 0). That costs one round trip for
+ * each connection, and none for a query.
+ *
+ * @param session the session
+ * @param enabled 0 to disable, any other value to enable
+ * @note Blocks only while another thread uses the session.
+ * @return DQLITEPY_OK, DQLITEPY_NOTFOUND, DQLITEPY_INVALID, DQLITEPY_TIMEOUT or DQLITEPY_MISUSE (rows are still arriving)
+ * @since 0.5.0
+ */
+int dqlitepy_session_set_column_info(dqlitepy_handle session,
+                                     int enabled);
+
+/**
+ * Describes a column of rows, as of the schema under which they were read.
+ *
+ * @param rows the rows
+ * @param column counts from 0
+ * @param column_out has its `size` set, and receives strings that are valid until the rows are closed
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_NOTFOUND, DQLITEPY_INVALID or DQLITEPY_MISUSE (dqlitepy_session_set_column_info was not called,
+ *   or the leader is older than 0.5)
+ * @since 0.5.0
+ */
+int dqlitepy_rows_column_info(dqlitepy_handle rows,
+                              int column,
+                              dqlitepy_column *column_out);
+
+/**
+ * Describes a statement under the present schema, without running it. Inside a transaction this counts as a read.
+ *
+ * @param statement the statement
+ * @param columns_out receives the number of columns for dqlitepy_statement_column_info; may be NULL
+ * @param read_only_out receives 1 if the statement only reads, and 0 if it may write or controls a transaction; may be NULL
+ * @note Blocks for one round trip to the leader, and for the session's timeout at most.
+ * @return as dqlitepy_session_prepare; DQLITEPY_MISUSE also if the leader is older than 0.5
+ * @since 0.5.0
+ */
+int dqlitepy_statement_describe(dqlitepy_handle statement,
+                                int *columns_out,
+                                int *read_only_out);
+
+/**
+ * Returns a column that dqlitepy_statement_describe has found.
+ *
+ * @param statement the statement
+ * @param column counts from 0
+ * @param column_out has its `size` set, and receives strings that are valid until the statement is described again or finalized
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_NOTFOUND, DQLITEPY_INVALID or DQLITEPY_MISUSE (the statement was not described)
+ * @since 0.5.0
+ */
+int dqlitepy_statement_column_info(dqlitepy_handle statement,
+                                   int column,
+                                   dqlitepy_column *column_out);
+
+/* ======== Leases: one holder at a time, and a fence for its commits ======== */
+
+/**
+ * Creates a candidate for a lease: a named right that one handle in the whole cluster has at a time. See docs/using/leases.md and
+ * examples/c/election.c.
+ *
+ * The leases of one session share two connections of their own, and a thread that renews them. A forked child neither renews nor
+ * releases its parent's leases.
+ *
+ * @param session provides the cluster, the certificate and the timeout; it may be closed before the lease
+ * @param name NUL-terminated UTF-8 of 1 to 255 bytes, valid across all databases. Names that begin with "dqlitepy-" are reserved
+ * @param holder NUL-terminated UTF-8 of up to 255 bytes that dqlitepy_lease_status shows to others, such as an address
+ * @param length_ms how long others wait after the last renewal; at least 100. Choose several times the duration of an election
+ * @param lease_out receives the lease, which the caller closes with dqlitepy_lease_close; 0 on failure
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE or DQLITEPY_INTERNAL
+ * @since 0.5.0
+ */
+int dqlitepy_lease_open(dqlitepy_handle session,
+                        const char *name,
+                        const char *holder,
+                        uint32_t length_ms,
+                        dqlitepy_handle *lease_out);
+
+/**
+ * Acquires the lease, and renews it until it is released, closed or lost. If the handle has it already, nothing changes.
+ *
+ * @param lease the lease
+ * @param wait_ms how long to wait for another holder or for a leader; 0 makes one attempt
+ * @param number_out receives the number of the grant, which exceeds all earlier ones of this cluster; 0 if another holder remains
+ * @note Blocks for `wait_ms` and one timeout at most. dqlitepy_lease_close ends the wait.
+ * @return DQLITEPY_OK (also if another holder remains), DQLITEPY_FULL (the cluster has 4096 leases), DQLITEPY_MISUSE (the leader is
+ *   older than 0.5), or as dqlitepy_session_exec. After any failure the handle is not the holder, and the call may be repeated
+ * @since 0.5.0
+ */
+int dqlitepy_lease_acquire(dqlitepy_handle lease,
+                           uint32_t wait_ms,
+                           uint64_t *number_out);
+
+/**
+ * Returns how long no other holder can get the lease: four fifths of its length, from the sending of the last successful renewal.
+ *
+ * @param lease the lease
+ * @param ms_out receives milliseconds; 0 if the lease is not held. It then stays 0 until the lease is acquired again
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
+ * @since 0.5.0
+ */
+int dqlitepy_lease_remaining(dqlitepy_handle lease,
+                             uint32_t *ms_out);
+
+/**
+ * Asks the leader who has the lease.
+ *
+ * The result is a JSON object such as `{"holder": "web-1", "number": 7, "expires_in_ms": 9500, "own": false, "fence": null}`. The
+ * first three are null while the lease is free. A holder whose `expires_in_ms` is 0 is probably dead. If the grant is this
+ * handle's, `own` is true, and `fence` is a text for dqlitepy_pager_open or the extension's setting of that name. `length_ms` is
+ * the holder's length. `successor` and `successor_waits` describe a planned switch of `dqlitepy run`.
+ *
+ * @param lease the lease
+ * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
+ * @note Blocks until the leader has answered, for the timeout at most.
+ * @return as dqlitepy_lease_acquire
+ * @since 0.5.0
+ */
+int dqlitepy_lease_status(dqlitepy_handle lease,
+                          char **json_out);
+
+/**
+ * Lets another holder have the lease at once. Does nothing if this handle does not have it.
+ *
+ * @param lease the lease
+ * @note Blocks until the release is committed, for the timeout at most.
+ * @return as dqlitepy_session_exec. After a failure the lease is no longer renewed, and expires
+ * @since 0.5.0
+ */
+int dqlitepy_lease_release(dqlitepy_handle lease);
+
+/**
+ * Ends the renewals and frees the handle. Without dqlitepy_lease_release before it, others wait until the lease expires.
+ *
+ * @param lease the lease
+ * @note Does not block. A waiting dqlitepy_lease_acquire returns DQLITEPY_SHUTDOWN after its present attempt.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
+ * @since 0.5.0
+ */
+int dqlitepy_lease_close(dqlitepy_handle lease);
+
+/**
+ * Fences a session with the lease's present grant. Once that grant is released or replaced, the leader refuses each of the
+ * session's commits with DQLITEPY_LEASE_LOST, also in autocommit mode and after a reconnection. If another writer waits for its
+ * open transaction, the leader ends that with DQLITEPY_TRANSACTION_LOST.
+ *
+ * The fence outlasts the lease's handle, so call this again after a new grant. One lease can fence many sessions, on any databases
+ * of its cluster. While the leader is older than 0.5, their statements fail with DQLITEPY_MISUSE.
+ *
+ * @param session a session without an open transaction
+ * @param lease a lease that was acquired, or 0 to remove the fence
+ * @note Blocks only while another thread uses the session. The next statement takes one more round trip.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_TIMEOUT or DQLITEPY_MISUSE (the lease was not acquired, or the
+ *   session has a transaction, unread rows or another lease)
+ * @since 0.5.0
+ */
+int dqlitepy_session_set_lease(dqlitepy_handle session,
+                               dqlitepy_handle lease);
 
 /* ======== Copies of whole databases ======== */
 

@@ -38,6 +38,7 @@ typedef void (*function)(void);
  *   l list of addresses, d directory, f file, D database, E fences, N name; numbers: i int, u unsigned, U and k 64 bits, I signed
  *   64 bits, F double; o output, T output of text, H output of a handle; v values, w room for values, C their number,
  *   K room for completions, b bytes, B their number, P callback of progress, G of pages, L of messages, x its data, X what is freed
+ *   y handle of a lease, O room for a column's description, Y entry point of an extension
  */
 static const struct callee {
 	const char *name, *signature;
@@ -54,6 +55,21 @@ static const struct callee {
 	CALLEE(pager_write, "ipubB"),
 	CALLEE(pager_commit, "ipu"),
 	CALLEE(pager_close, "ip"),
+	CALLEE(lease_open, "ieNNuH"),
+	CALLEE(lease_acquire, "iy1o"),
+	CALLEE(lease_remaining, "iyo"),
+	CALLEE(lease_status, "iyT"),
+	CALLEE(lease_release, "iy"),
+	CALLEE(lease_close, "iy"),
+	CALLEE(session_set_lease, "iey"),
+	CALLEE(session_set_column_info, "iei"),
+	CALLEE(rows_column_info, "iriO"),
+	CALLEE(statement_describe, "imoo"),
+	CALLEE(statement_column_info, "imiO"),
+	CALLEE(code_name, "ki"),
+	CALLEE(node_add_extension, "infN"),
+	CALLEE(node_add_linked_extension, "inNY"),
+	CALLEE(node_set_reader_extensions, "ini"),
 	CALLEE(session_restore, "iefufPx"),
 	CALLEE(session_load_file, "iefPx"),
 	CALLEE(session_load_script, "ieszPx"),
@@ -222,7 +238,7 @@ static const struct callee {
 /* ---- what stands for itself while the others are odd ---- */
 
 static struct {
-	dqlitepy_handle node, unused, client, session, statement, rows, queue, pager, stale;
+	dqlitepy_handle node, unused, client, session, statement, rows, queue, pager, lease, stale;
 	const char *address;
 	int number;
 } good;
@@ -243,6 +259,7 @@ static void make_all(void)
 	CHECK_OK(dqlitepy_session_query(good.session, "SELECT 1 UNION ALL SELECT 'x'", -1, &good.rows));
 	CHECK_OK(dqlitepy_queue_open(1000, &good.queue));
 	CHECK_OK(dqlitepy_pager_open(good.node, "pages.db", "", &good.pager));
+	CHECK_OK(dqlitepy_lease_open(good.session, "good", "", 10000, &good.lease));
 	good.stale = good.unused;
 	dqlitepy_node_destroy(good.stale);
 	CHECK_OK(dqlitepy_node_create(1, free_address(), path_in_test_dir("unused"), &good.unused));
@@ -274,12 +291,14 @@ static void close_any(dqlitepy_handle handle)
 	dqlitepy_client_close(handle);
 	dqlitepy_queue_close(handle);
 	dqlitepy_pager_close(handle);
+	dqlitepy_lease_close(handle);
 	dqlitepy_node_destroy(handle);
 }
 
 static void close_all(void)
 {
-	const dqlitepy_handle all[] = { good.rows, good.statement, good.session, good.client, good.queue, good.pager, good.unused, good.node };
+	const dqlitepy_handle all[] = { good.rows, good.statement, good.session, good.client, good.queue, good.pager,
+					good.lease, good.unused, good.node };
 	for (size_t i = 0; i < sizeof all / sizeof *all; i++)
 		close_any(all[i]);
 }
@@ -314,6 +333,12 @@ static void logged(void *data, int level, const char *message)
 	(void)data, (void)level, (void)message;
 }
 
+static int extended(void *conn, char **message, const void *routines)
+{
+	return conn == NULL || message == NULL || routines == NULL;
+}
+
+static dqlitepy_column columns[] = { { .size = sizeof(dqlitepy_column) }, { .size = 8 } };
 static const int64_t numbers[] = { 1, 0, -1, 2, 7, 1000, INT_MAX, INT_MIN, UINT_MAX, INT64_MAX, INT64_MIN, 1ll << 40 };
 static const int64_t sizes[] = { -1, 0, 1, -2, INT64_MIN };
 static const int64_t lengths[] = { ARRAY, 0, 1, 3 };
@@ -366,6 +391,9 @@ static uint64_t argument(char kind, int place, int i, int *count)
 	case 'r': return handle_argument(good.rows, i, count);
 	case 'q': return handle_argument(good.queue, i, count);
 	case 'p': return handle_argument(good.pager, i, count);
+	case 'y': return handle_argument(good.lease, i, count);
+	case 'O': *count = 3; return i % 3 == 2 ? 0 : (uintptr_t)&columns[i % 3];
+	case 'Y': *count = 2; return i % 2 ? 0 : (uintptr_t)extended;
 	case 'E': TEXTS("", NULL, "test.db/2/1/0=x", "nonsense", ",", huge, BAD_UTF8);
 	case 's':
 		TEXTS("SELECT 1", NULL, "", " ", ";;;", "SELECT", "NONSENSE", BAD_UTF8, "SELECT '\xc3", huge, "BEGIN", "COMMIT",
@@ -461,7 +489,7 @@ static void describe(const struct callee *callee, const int *choice)
 
 static int is_code(int code)
 {
-	return (code >= DQLITEPY_OK && code <= DQLITEPY_INTERNAL) || (code >= DQLITEPY_TIMEOUT && code <= DQLITEPY_SETTINGS_LOST) ||
+	return (code >= DQLITEPY_OK && code <= DQLITEPY_INTERNAL) || (code >= DQLITEPY_TIMEOUT && code <= DQLITEPY_LEASE_LOST) ||
 	       (code >= DQLITEPY_ROW && code <= DQLITEPY_MORE) || (code > DQLITEPY_SQL && code < DQLITEPY_SQL + 256);
 }
 
@@ -487,6 +515,7 @@ static void renew(const struct callee *callee, int rc)
 		if (dqlitepy_node_query(good.node, "SELECT 1", &json) != 0 || dqlitepy_session_in_transaction(good.session, &inside) != 0 ||
 		    dqlitepy_statement_parameter_count(good.statement, &inside) != 0 || dqlitepy_queue_fd(good.queue, &fd) != 0 ||
 		    dqlitepy_rows_column_count(good.rows, &inside) != 0 || dqlitepy_node_set_busy_timeout(good.unused, 20) != 0 ||
+		    dqlitepy_lease_remaining(good.lease, &(uint32_t){ 0 }) != 0 || dqlitepy_session_set_lease(good.session, 0) == DQLITEPY_NOTFOUND ||
 		    dqlitepy_pager_lock(good.pager, 0, 0) != 0 || dqlitepy_client_set_timeout(good.client, TIMEOUT_MS) != 0) {
 			close_all();
 			make_all();
@@ -617,7 +646,8 @@ static void family(const char *prefix)
 	for (size_t i = 0; i < CALLEES; i++) {
 		int is_meant = strncmp(callees[i].name, prefix, strlen(prefix)) == 0;
 		if (!*prefix)
-			is_meant = !strchr("ncsrq", callees[i].name[0]) || strncmp(callees[i].name, "set_", 4) == 0;
+			is_meant = !strchr("ncsrq", callees[i].name[0]) || strncmp(callees[i].name, "set_", 4) == 0 ||
+				   strcmp(callees[i].name, "code_name") == 0;
 		if (is_meant)
 			combinations(&callees[i]);
 	}
@@ -856,7 +886,7 @@ static void be_a_child(int number, int lives_on, const int *hosts, const int *en
 	for (int i = 0; i < 6; i++)
 		CHECK(fcntl(hosts[i], F_GETFD) >= 0);
 	for (size_t i = 0; i < CALLEES; i++)
-		if (strpbrk(callees[i].signature + 1, "ncemrqp") != NULL)
+		if (strpbrk(callees[i].signature + 1, "ncemrqpy") != NULL)
 			refused_in_a_child(&callees[i]);
 	for (int i = 0; i < living; i++)
 		close(ends[i]);

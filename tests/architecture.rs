@@ -113,6 +113,7 @@ const PARTS: &[(&str, &[&str])] = &[
             "name",
             "sql",
             "session",
+            "lease",
             "handles",
             "backup",
             "shared_state",

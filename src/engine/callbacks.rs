@@ -17,6 +17,7 @@ use crate::sessions::Monitor;
 
 /// The state that the C code reaches through the `data` argument of its callbacks.
 pub(super) struct Callbacks {
+    pub(super) extensions: super::extensions::Extensions,
     pub(super) owner: Arc<dyn Owner>,
     /// The error that `Owner::prepare` returned. It is kept on the Rust side, because passing it through C would lose its `Kind`.
     pub(super) refusal: Mutex<Option<Error>>,

@@ -7,6 +7,7 @@ mod callbacks;
 pub(crate) mod checksum;
 pub(crate) mod cipher;
 pub(crate) mod doubt_files;
+pub(crate) mod extensions;
 mod file_owner;
 mod fork;
 mod literal_paths;
@@ -80,6 +81,7 @@ impl Engine {
         let address = c_string(options.address.as_bytes(), "address")?;
         let dir = c_string(options.dir.as_os_str().as_bytes(), "data_dir")?;
         let callbacks = Box::new(Callbacks {
+            extensions: options.extensions.clone(),
             owner,
             refusal: Mutex::new(None),
             lost: AtomicBool::new(false),
@@ -116,6 +118,11 @@ impl Engine {
             changed: Some(callbacks::changed),
             snapshot_failed: Some(snapshots::failed),
             fetches_pages: options.fetches_pages,
+            extensions: match options.extensions.all.is_empty() {
+                true => ptr::null(),
+                false => ptr::from_ref(&callbacks.extensions).cast(),
+            },
+            readers_have_extensions: options.extensions.serve_readers.unwrap_or(false),
             profile: Some(callbacks::profile),
             answered: Some(callbacks::answered),
             data: ptr::from_ref::<Callbacks>(&callbacks).cast_mut().cast(),

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use super::extensions::Extensions;
 use super::store::StorageMode;
 use super::visit;
 use crate::error::{Error, Result};
@@ -34,6 +35,7 @@ pub(crate) struct Options<'a> {
     pub(crate) fetches_pages: bool,
     pub(crate) strangers: visit::Limits,
     pub(crate) sessions: Limits,
+    pub(crate) extensions: &'a Extensions,
 }
 
 /// Snapshot settings: the number of log entries between snapshots, and the number of entries to keep after taking a snapshot.

@@ -11,6 +11,8 @@ mod ret;
 // The header has its functions in this order; tools/headers/src/public.rs puts a heading in front of each topic.
 mod library;
 
+mod code_names;
+
 mod last_errors;
 
 mod node;
@@ -18,6 +20,8 @@ mod node;
 mod health;
 
 mod options;
+
+mod node_extensions;
 
 mod hold;
 mod leadership;
@@ -31,6 +35,9 @@ mod session;
 mod statement;
 
 mod rows;
+
+mod columns;
+mod lease;
 
 mod backup;
 mod pages;
@@ -57,8 +64,8 @@ use crate::handle::{self, Object};
 /// The raft id of a node; never 0.
 pub type dqlitepy_node_id = c_ulonglong;
 
-/// Identifies a node, a client, a session, a statement, the rows of a result, a queue or a pager. A handle is never 0 and never
-/// reused.
+/// Identifies a node, a client, a session, a statement, the rows of a result, a queue, a pager or a lease. A handle is never 0
+/// and never reused.
 pub type dqlitepy_handle = c_ulonglong;
 
 /// A member of a cluster, with the same fields as the JSON of dqlitepy_client_cluster.

@@ -58,6 +58,9 @@ pub const DQLITEPY_SETTINGS_LOST: c_int = 106;
 /// The node's local replica is too stale for the requested read mode, and DQLITEPY_READ_LOCAL_ONLY forbids asking the leader.
 /// Nothing was changed, and a retry is safe. Since 0.2.0.
 pub const DQLITEPY_STALE: c_int = 107;
+/// The session's lease was released or has a new holder, so the leader has refused the commit and rolled the transaction back. All
+/// commits fail until dqlitepy_session_set_lease is called again. Since 0.5.0.
+pub const DQLITEPY_LEASE_LOST: c_int = 108;
 /// A row is available. Since 0.2.0.
 pub const DQLITEPY_ROW: c_int = 200;
 /// There are no more rows. Since 0.2.0.
@@ -147,6 +150,7 @@ pub(super) fn code(error: &Error) -> c_int {
         Kind::TransactionLost => DQLITEPY_TRANSACTION_LOST,
         Kind::NoMemory => DQLITEPY_NOMEM,
         Kind::Stale => DQLITEPY_STALE,
+        Kind::LeaseLost => DQLITEPY_LEASE_LOST,
         Kind::Sql => sql_code(error.sqlite_code()),
     }
 }

@@ -9,7 +9,7 @@ use crate::ffi::{args, dqlitepy_handle, dqlitepy_value, object, ret};
 use crate::handle;
 
 /// Runs `call` on the rows behind `handle`, and stores any error as the last error of their session.
-fn rows<T>(handle: dqlitepy_handle, call: impl FnOnce(&ResultRows) -> Result<T>) -> Result<T> {
+pub(super) fn rows<T>(handle: dqlitepy_handle, call: impl FnOnce(&ResultRows) -> Result<T>) -> Result<T> {
     let rows = object::<ResultRows>(handle)?;
     call(&rows).inspect_err(|error| rows.session().note(error))
 }

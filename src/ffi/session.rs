@@ -15,7 +15,7 @@ use crate::node::Node;
 use crate::tls;
 
 /// Runs `call` on the session behind `handle`, and stores any error as that session's last error.
-fn session<T>(handle: dqlitepy_handle, call: impl FnOnce(&Arc<SharedSession>) -> Result<T>) -> Result<T> {
+pub(super) fn session<T>(handle: dqlitepy_handle, call: impl FnOnce(&Arc<SharedSession>) -> Result<T>) -> Result<T> {
     let session = object::<SharedSession>(handle)?;
     call(&session).inspect_err(|error| session.note(error))
 }

@@ -9,7 +9,7 @@ use crate::ffi::{alloc, args, dqlitepy_handle, dqlitepy_value, object, rows_hand
 use crate::handle;
 
 /// Runs `call` on the statement behind `handle`, and stores any error as the last error of its session.
-fn statement<T>(handle: dqlitepy_handle, call: impl FnOnce(&PreparedStatement) -> Result<T>) -> Result<T> {
+pub(super) fn statement<T>(handle: dqlitepy_handle, call: impl FnOnce(&PreparedStatement) -> Result<T>) -> Result<T> {
     let statement = object::<PreparedStatement>(handle)?;
     call(&statement).inspect_err(|error| statement.session().note(error))
 }

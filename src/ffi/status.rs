@@ -23,6 +23,9 @@ use crate::render::Tree;
 ///
 /// Since 0.4, `leader_priority` is "normal", "preferred" or "urgent" (see `dqlitepy_node_set_leader_priority`), or null likewise.
 ///
+/// Since 0.5, `extensions` lists the node's native SQLite extensions, such as `[{"name": "vec0", "checksum": "..."}]`. The checksum
+/// is that of the file, and null for a linked extension.
+///
 /// Since 0.3, each database also has a `version`, which is a Raft log index. The node has applied no change to the database after
 /// that index. The field is null if the node runs libdqlitepy 0.2.
 ///
@@ -151,6 +154,10 @@ pub unsafe extern "C" fn dqlitepy_client_status(
                     Tree::Flag(profile.is_some_and(|profile| profile.orders_files)),
                 ),
                 ("leader_priority", priority.map_or(Tree::Null, Tree::text)),
+                (
+                    "extensions",
+                    Tree::list(profile.iter().flat_map(|it| &it.extensions), extension),
+                ),
                 ("doubt", doubt.unwrap_or(Tree::Null)),
                 ("storage", status.store.as_ref().map_or(Tree::Null, storage)),
             ]);
@@ -164,6 +171,11 @@ pub unsafe extern "C" fn dqlitepy_client_status(
 /// integers.
 fn checksum(sum: u64) -> Tree {
     Tree::Text(format!("{sum:016x}"))
+}
+
+fn extension((name, sum): &(String, u64)) -> Tree {
+    let sum = if *sum == 0 { Tree::Null } else { checksum(*sum) };
+    Tree::Object(vec![("name", Tree::text(name)), ("checksum", sum)])
 }
 
 fn storage(store: &StoreReport) -> Tree {

@@ -15,7 +15,7 @@ mod sync {
 use std::sync::Arc;
 
 use crate::client::Client;
-use crate::db::{PreparedStatement, ResultRows, SharedSession};
+use crate::db::{Lease, PreparedStatement, ResultRows, SharedSession};
 use crate::error::{Error, Kind, Result};
 use crate::extension::Pager;
 use crate::fork::PerProcess;
@@ -62,6 +62,7 @@ macro_rules! objects {
 }
 
 objects! {
+    0 Lease "lease";
     1 Node "node";
     2 Client "client";
     3 SharedSession "session";
@@ -118,7 +119,8 @@ pub(crate) fn remove<T: Object>(handle: u64) -> Result<Arc<T>> {
 /// Fails if the handle's type tag belongs to an object type other than `T`.
 fn check_kind<T: Object>(handle: u64) -> Result<()> {
     let kind = handle >> KIND_SHIFT;
-    if kind != T::KIND && KINDS.contains(&kind) {
+    // Small numbers have the kind of leases too. A lease is never 0, because its session has had a serial number before it.
+    if kind != T::KIND && KINDS.contains(&kind) && (kind != Lease::KIND || TABLE.get().get(handle).is_some()) {
         return Err(Error::invalid(format!(
             "handle {handle} does not stand for a {}",
             T::NAME

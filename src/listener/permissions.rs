@@ -53,6 +53,7 @@ const WITH_ARGUMENT: &[&str] = &[
     "case_sensitive_like",
     "defer_foreign_keys",
     "dqlitepy_busy_timeout",
+    "dqlitepy_column_info",
     "dqlitepy_nothing",
     "dqlitepy_spare",
     "foreign_key_check",

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::client::{ClusterId, Targets};
 use crate::engine::Snapshots;
+use crate::engine::extensions::Extensions;
 use crate::engine::store::StorageMode;
 use crate::limits::{self, Timeout};
 use crate::listener::Hold;
@@ -61,6 +62,7 @@ pub(crate) struct Options {
     /// Whether SQL statements from this process may run on the caller's thread instead of an engine thread.
     pub(crate) caller_threads: bool,
     pub(crate) sessions: sessions::Limits,
+    pub(crate) extensions: Extensions,
     pub(crate) bootstrap: Bootstrap,
     /// The id of the cluster that the node must belong to. If set, the node refuses to belong to any other cluster.
     pub(crate) cluster_id: Option<ClusterId>,
@@ -85,6 +87,7 @@ impl Default for Options {
             block_size: None,
             caller_threads: true,
             sessions: sessions::Limits::default(),
+            extensions: Extensions::default(),
             bootstrap: Bootstrap::default(),
             cluster_id: None,
         }

@@ -44,6 +44,8 @@ pub(crate) enum Verdict {
     MarksSpare,
     /// `PRAGMA dqlitepy_busy_timeout = N`, which a client sends in place of `PRAGMA busy_timeout`.
     SetsBusyLimit,
+    /// `PRAGMA dqlitepy_column_info = 0 or 1`, which decides whether rows come with the descriptions of their columns.
+    SetsColumnInfo,
 }
 
 pub(crate) fn judge(action: Action<'_>) -> Verdict {
@@ -54,6 +56,7 @@ pub(crate) fn judge(action: Action<'_>) -> Verdict {
             _ if is_in(name, &FORBIDDEN) => Verdict::Refused,
             _ if has_argument && (is_in(name, &PROCESS_WIDE) || is_in(name, &FIXED)) => Verdict::Refused,
             _ if has_argument && is_in(name, &["dqlitepy_busy_timeout"]) => Verdict::SetsBusyLimit,
+            _ if has_argument && is_in(name, &["dqlitepy_column_info"]) => Verdict::SetsColumnInfo,
             _ => Verdict::Allowed,
         },
         Action::Function { name } if is_in(name, &["optimize"]) => Verdict::Refused,

@@ -34,7 +34,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("program/run/files", &["rust", "base", "folder"]),
     ("program/run/folder", &["rust", "base", "protocol"]),
     ("tools/headers", &[]),
-    ("program/run/instance", &[]),
+    ("program/run/instance", &["common"]),
     ("program/run/mount", &["rust", "folder", "view"]),
     ("program/rows", &["common"]),
     ("program/run/protocol", &[]),

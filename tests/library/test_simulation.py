@@ -89,6 +89,16 @@ def test_it_finds_a_missing_sync_of_the_log_store(rule):
     assert re.search("^VIOLATION: the log store", output, re.MULTILINE), output[-2000:]
 
 
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("rule", "violation"),
+    [("final_expiry", "two instances"), ("renewal_restarts_timer", "two instances"), ("session_fence", "former instance")],
+)
+def test_it_finds_a_bug_in_the_timer_or_the_fence_of_a_lease(rule, violation):
+    output = simulate("--runs", 50_000, "--seconds", 400, "--safety-only", "--leases", rule=rule)
+    assert f"VIOLATION: {violation}" in output, output[-2000:]
+
+
 BUGS = {
     "cut_off_pages": "lost update|wrong pages",
     "ended_publisher": "stale pages",

@@ -4,22 +4,47 @@ import os
 import re
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 from support import LIBRARY, ROOT
+from support.tools import need
+
+import libdqlitepy
 
 
 def run(*command, **options):
     return subprocess.run(command, capture_output=True, text=True, timeout=240, **options)
 
 
-def test_hello_c(tmp_path, address):
+def compile_example(name, tmp_path):
     (tmp_path / "libdqlitepy.so").symlink_to(LIBRARY)
     soname = run("readelf", "-d", LIBRARY).stdout.split("Library soname: [")[1].split("]")[0]
     if not (tmp_path / soname).exists():
         (tmp_path / soname).symlink_to(LIBRARY)
     strict = ["-std=c99", "-Wall", "-Wextra", "-Wpedantic", "-Werror", f"-I{ROOT}/include", f"-L{tmp_path}"]
-    built = run("cc", *strict, ROOT / "examples/c/hello.c", "-o", tmp_path / "hello", "-ldqlitepy", f"-Wl,-rpath,{tmp_path}")
+    built = run("cc", *strict, ROOT / f"examples/c/{name}.c", "-o", tmp_path / name, "-ldqlitepy", f"-Wl,-rpath,{tmp_path}")
     assert (built.returncode, built.stderr) == (0, "")
+    return tmp_path / name
+
+
+def test_function_c(tmp_path, address):
+    need(Path("/usr/include/sqlite3ext.h"))
+    result = run(compile_example("function", tmp_path), tmp_path / "data", address)
+    assert (result.returncode, result.stdout, result.stderr) == (0, '[{"degrees":99.5}]\n', "")
+
+
+def test_election_c(tmp_path, address):
+    program = compile_example("election", tmp_path)
+    with libdqlitepy.Node(address, tmp_path / "data") as node, ThreadPoolExecutor(3) as pool:
+        results = list(pool.map(lambda name: run(program, address, name), "abc"))
+        steps = libdqlitepy.connect(node, "job.db").execute("SELECT number FROM step ORDER BY id").fetchall()
+    assert [(it.returncode, it.stdout, it.stderr) for it in results] == [(0, f"{name} is elected\n", "") for name in "abc"]
+    assert steps == [(1,)] * 20 + [(2,)] * 20 + [(3,)] * 20
+
+
+def test_hello_c(tmp_path, address):
+    compile_example("hello", tmp_path)
     for ids in ((1, 2), (3, 4)):
         result = run(tmp_path / "hello", tmp_path / "data", address)
         assert (result.returncode, result.stderr) == (0, "")

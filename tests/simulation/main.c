@@ -13,7 +13,7 @@
 
 struct settings settings;
 static bool checks_progress = true;
-static bool has_always_databases, has_always_files, has_always_readers;
+static bool has_always_databases, has_always_files, has_always_leases, has_always_readers;
 
 /* The trace of a failure shows every message of so many last steps. */
 enum { DETAILED_STEPS = 200 };
@@ -82,10 +82,10 @@ static void create_cluster(void)
 static void simulate(uint64_t seed)
 {
 	seed_random(seed);
-	settings.has_readers = has_always_readers || (seed % 4 == 2 && !has_always_databases);
+	settings.has_readers = has_always_readers || (seed % 4 == 2 && !has_always_databases && !has_always_leases);
 	draw_settings();
-	settings.has_instances = seed % 16 == 3 && !settings.has_readers && !has_always_databases;
-	settings.has_databases = has_always_databases || (seed % 16 == 11 && !settings.has_readers);
+	settings.has_instances = (seed % 16 == 3 || has_always_leases) && !settings.has_readers && !has_always_databases;
+	settings.has_databases = has_always_databases || (seed % 16 == 11 && !settings.has_readers && !has_always_leases);
 	settings.has_pages = (seed % 4 == 1 && !settings.has_readers) || settings.has_instances || settings.has_databases;
 	settings.stalls = chance(300) ? (unsigned)between(2, 50) : 0;
 	settings.file_mode = 500 * (unsigned)below(3);
@@ -144,7 +144,8 @@ static bool passes(uint64_t seed)
 
 static void usage(void)
 {
-	puts("usage: simulate [--seed FIRST] [--seconds TIME] [--runs MOST] [--safety-only] [--readers] [--files] [--databases] [--trace]");
+	puts("usage: simulate [--seed FIRST] [--seconds TIME] [--runs MOST] [--safety-only] [--readers] [--files] [--databases] "
+	     "[--leases] [--trace]");
 	exit(2);
 }
 
@@ -180,6 +181,8 @@ int main(int argc, char **argv)
 			has_always_files = true;
 		} else if (strcmp(argv[i], "--databases") == 0) {
 			has_always_databases = true;
+		} else if (strcmp(argv[i], "--leases") == 0) {
+			has_always_leases = true;
 		} else if (strcmp(argv[i], "--trace") == 0) {
 			trace_from = 0;
 			most_runs = 1;
@@ -203,7 +206,8 @@ int main(int argc, char **argv)
 			passes(seed);
 		}
 		printf("FAIL seed %" PRIu64 "; for every message: tests/simulation/run --seed %" PRIu64 "%s%s%s --trace\n", seed, seed,
-		       has_always_readers ? " --readers" : "", has_always_files ? " --files" : "", has_always_databases ? " --databases" : "");
+		       has_always_readers ? " --readers" : "", has_always_files ? " --files" : "",
+		       has_always_databases ? " --databases" : has_always_leases ? " --leases" : "");
 		return 1;
 	}
 	print_transitions();

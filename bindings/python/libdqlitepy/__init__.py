@@ -48,6 +48,12 @@ def get_version() -> tuple[int, str]:
     return _lib.dqlitepy_version_number(), __version__
 
 
+def code_name(code: int) -> str | None:
+    """The name of an error's `code`, such as "DQLITEPY_TIMEOUT"; None if there is no such code."""
+    name: bytes | None = _lib.dqlitepy_code_name(code)
+    return name.decode() if name else None
+
+
 def engine_version() -> str:
     """The versions of dqlite and SQLite inside."""
     engine: str = _lib.dqlitepy_engine_version().decode()
@@ -79,6 +85,7 @@ __all__ = [  # noqa: PLE0604
     "SessionList",
     "Tls",
     "__version__",
+    "code_name",
     "engine_version",
     "get_version",
     "log_to",

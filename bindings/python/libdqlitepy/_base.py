@@ -12,10 +12,11 @@ from functools import partial
 from typing import Any, NoReturn, Protocol, TypeVar
 
 from libdqlitepy import errors
+from libdqlitepy._columns import Conversion, column_of, conversion_for, converters
 from libdqlitepy._library import Closer, Handle, check, lib, text
 from libdqlitepy._row import Description, Row
 from libdqlitepy._statement import Cache, Statement
-from libdqlitepy._values import PARSE_COLNAMES, Page, Values, parse_time
+from libdqlitepy._values import PARSE_COLNAMES, PARSE_DECLTYPES, Page, Values, parse_time
 from libdqlitepy.node import Node, addresses_csv, pin
 
 MODES = ("DEFERRED", "IMMEDIATE", "EXCLUSIVE", "READ ONLY")
@@ -31,13 +32,16 @@ _DEFAULT_TIMEOUT_MS = 30_000
 _LEGACY_TRANSACTION_CONTROL = -1  # sqlite3's value of autocommit for "isolation_level decides"
 _TYPED_NAME = re.compile(r"(.*?) ?\[([^]]*)].*", re.DOTALL)
 
-_NO_CALLBACKS = "SQL runs on the leader, which cannot call Python"
+_NO_CALLBACKS = (
+    "SQL runs on the leader, which cannot call Python. After libdqlitepy.register_vfs(), the module sqlite3 opens the same "
+    "database with all its callbacks (docs/using/extension.md). For native code, use Node(extensions=[...])"
+)
 _NO_FILE = "the database is no file of this process; use dump() and load_file()"
 _UNSUPPORTED = {
     **dict.fromkeys(("create_function", "create_aggregate", "create_window_function", "create_collation"), _NO_CALLBACKS),
     **dict.fromkeys(("set_authorizer", "set_progress_handler", "set_trace_callback"), _NO_CALLBACKS),
     **dict.fromkeys(("backup", "iterdump", "serialize", "deserialize"), _NO_FILE),
-    **dict.fromkeys(("enable_load_extension", "load_extension"), "all members must run the same SQL"),
+    **dict.fromkeys(("enable_load_extension", "load_extension"), "only a node's owner loads code: Node(extensions=[...])"),
     **dict.fromkeys(("getlimit", "setlimit", "getconfig", "setconfig"), "SQLite's settings are the leader's"),
     "blobopen": "values travel whole; read parts with substr()",
     "total_changes": "the count would restart with each new leader; use Cursor.rowcount",
@@ -192,13 +196,16 @@ class BaseConnection:
         """For new cursors: makes what they return from the cursor and a tuple."""
         self.text_factory: Callable[[bytes], Any] = str
         """Makes what cursors return from the bytes of a text."""
-        self._page = Page(options.detect_types)
+        self._page = Page()
+        self._lease: object = None  # which would expire if nobody held it
         self._statements = Cache()
         self._orphans: int | None = None  # in a transaction without foreign keys: how many there were at its begin
         if options.timeout_ms is not None:
             check(lib.dqlitepy_session_set_timeout(session, options.timeout_ms))
         if hasattr(lib, "dqlitepy_session_set_deferred_prepare"):
             check(lib.dqlitepy_session_set_deferred_prepare(session, 1))
+        if options.detect_types & PARSE_DECLTYPES and hasattr(lib, "dqlitepy_session_set_column_info"):
+            check(lib.dqlitepy_session_set_column_info(session, 1))
         if options.reads:
             check(lib.dqlitepy_session_set_read_mode(session, *options.reads))
 
@@ -259,6 +266,7 @@ class BaseConnection:
             end_requests()
             raise
         self._statements.clear()
+        self._lease = None
 
     def _commit_for_autocommit(self) -> None:
         """Ends an open transaction, which later statements would otherwise join without ever being committed."""
@@ -299,7 +307,8 @@ class BaseCursor:
         self._fetched: deque[Values] = deque()
         self._failure: errors.Error | None = None  # what came instead of further rows
         self._is_taking = False  # stays set if an exception has lost rows on their way from the library
-        self._time_columns: list[int] = []
+        self._conversions: dict[int, Conversion] = {}  # by the index of their column
+        self._parses_times = False  # as the types of the values say, which any leader sends
         self._closed = False
 
     def _open(self) -> None:
@@ -325,23 +334,33 @@ class BaseCursor:
         """Sets the description of new rows; None for a statement that yields no rows."""
         count, name = c_int(), c_char_p()
         check(lib.dqlitepy_rows_column_count(self._rows, count))
-        columns, self._time_columns = [], []
+        columns, self._conversions, detects = [], {}, self._owner._detect_types
+        self._parses_times = bool(detects & PARSE_DECLTYPES) and not converters
         for column in range(count.value):
             check(lib.dqlitepy_rows_column_name(self._rows, column, name))
             title = (name.value or b"").decode("utf-8", "surrogateescape")
-            if self._owner._detect_types & PARSE_COLNAMES and (typed := _TYPED_NAME.fullmatch(title)):
-                title = typed[1]
-                if typed[2].upper() in ("DATE", "DATETIME", "TIMESTAMP"):
-                    self._time_columns.append(column)
+            if detects:
+                title = self._detect_type(column, title)
             columns.append((title, TYPE_CODE, None, None, None, None, None))
         self.description = tuple(columns) or None
+
+    def _detect_type(self, column: int, title: str) -> str:
+        """Notes the conversion of a column, and returns its name without a type."""
+        detects, named, declared = self._owner._detect_types, "", ""
+        if detects & PARSE_COLNAMES and (typed := _TYPED_NAME.fullmatch(title)):
+            title, named = typed.groups()
+        if detects & PARSE_DECLTYPES and not self._parses_times:
+            declared = column_of(lib.dqlitepy_rows_column_info, self._rows.value, column).declared_type or ""
+        if (named or declared) and (conversion := conversion_for(named, declared)):
+            self._conversions[column] = conversion
+        return title
 
     def _take_page(self) -> int:
         """Moves rows from the library into the cursor, as many as have come. Returns ROW, DONE or MORE."""
         if self._is_taking or not self.description:
             raise errors.OperationalError(_ROWS_LOST)
         self._is_taking = True
-        code, rows = self._owner._page.fetch(self._rows.value, len(self.description))
+        code, rows = self._owner._page.fetch(self._rows.value, len(self.description), self._parses_times)
         self._fetched.extend(rows)
         self._is_taking = False
         return code
@@ -367,15 +386,21 @@ class BaseCursor:
         return sys.maxsize if size < 0 else size
 
     def _convert_all(self, rows: list[Values]) -> list[Any]:
-        is_plain = self.row_factory is None and self._owner.text_factory is str and not self._time_columns
+        is_plain = self.row_factory is None and self._owner.text_factory is str and not self._conversions
         return rows if is_plain else [self._convert(row) for row in rows]
+
+    def _convert_value(self, value: object, conversion: Conversion | None) -> Any:
+        if conversion:
+            value = conversion(value)
+        make = self._owner.text_factory
+        if make is not str and isinstance(value, str) and conversion in (None, parse_time):
+            return make(value.encode("utf-8", "surrogateescape"))
+        return value
 
     def _convert(self, row: Values) -> Any:
         """Applies the factories as they are set now."""
-        if self._time_columns:
-            row = tuple(parse_time(value) if at in self._time_columns else value for at, value in enumerate(row))
-        if (make := self._owner.text_factory) is not str:
-            row = tuple(make(value.encode("utf-8", "surrogateescape")) if isinstance(value, str) else value for value in row)
+        if self._conversions or self._owner.text_factory is not str:
+            row = tuple(self._convert_value(value, self._conversions.get(at)) for at, value in enumerate(row))
         if self.row_factory is None:
             return row
         # sqlite3.Row accepts only the cursors of its own module.

@@ -40,6 +40,12 @@ class Completion(ctypes.Structure):
     ]
 
 
+class RawColumn(ctypes.Structure):
+    """dqlitepy_column."""
+
+    _fields_ = [("size", c_uint64), ("name", c_char_p), ("declared_type", c_char_p), ("table", c_char_p), ("origin", c_char_p)]
+
+
 Handle = c_ulonglong
 Progress = ctypes.CFUNCTYPE(c_int, c_void_p, c_uint64, c_uint64)
 
@@ -154,6 +160,19 @@ _NEWER_SIGNATURES: dict[str, list[Any]] = {
     "client_cancel_statement": [Handle, c_ulonglong],
     "session_set_deferred_prepare": [Handle, c_int],
     "rows_buffer": [Handle],
+    "session_set_column_info": [Handle, c_int],
+    "rows_column_info": [Handle, c_int, POINTER(RawColumn)],
+    "statement_describe": [Handle, POINTER(c_int), POINTER(c_int)],
+    "statement_column_info": [Handle, c_int, POINTER(RawColumn)],
+    "node_add_extension": [Handle, c_char_p, c_char_p],
+    "node_set_reader_extensions": [Handle, c_int],
+    "lease_open": [Handle, c_char_p, c_char_p, c_uint, _HANDLE_OUT],
+    "lease_acquire": [Handle, c_uint, POINTER(c_uint64)],
+    "lease_remaining": [Handle, POINTER(c_uint)],
+    "lease_status": [Handle, _TEXT_OUT],
+    "lease_release": [Handle],
+    "lease_close": [Handle],
+    "session_set_lease": [Handle, Handle],
 }
 
 
@@ -199,6 +218,8 @@ def _load() -> ctypes.CDLL:
         library.dqlitepy_last_error.restype = c_void_p
         library.dqlitepy_version_string.restype = c_char_p
         library.dqlitepy_engine_version.restype = c_char_p
+        if hasattr(library, "dqlitepy_code_name"):
+            library.dqlitepy_code_name.restype = c_char_p
     except AttributeError as error:
         raise ImportError(f"{library._name} is older than this package: {error}. Install both from one release.") from None
     return library

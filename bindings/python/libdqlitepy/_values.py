@@ -19,7 +19,7 @@ Stored = int | float | str | bytes | None
 _INTEGER, _FLOAT, _TEXT, _BLOB, _NULL, _UNIXTIME, _ISO8601, _BOOLEAN = 1, 2, 3, 4, 5, 9, 10, 11
 
 PARSE_DECLTYPES = 1
-"""For `detect_types`: columns declared DATE, DATETIME or TIMESTAMP give datetime objects instead of what is stored."""
+"""For `detect_types`: columns declared DATE, DATETIME or TIMESTAMP give datetime objects; see also register_converter."""
 PARSE_COLNAMES = 2
 """For `detect_types`: so do columns that are named like "at [timestamp]"; the brackets are no part of their names."""
 
@@ -79,11 +79,10 @@ class Page:
     _VALUE = struct.Struct("iqdPQ")  # dqlitepy_value, with the compiler's alignment
     _VALUES = 1024
 
-    def __init__(self, detect_types: int) -> None:
-        self._parse_times = bool(detect_types & PARSE_DECLTYPES)
+    def __init__(self) -> None:
         self._unused: list[ctypes.Array[ctypes.c_char]] = []  # a nested call needs a buffer of its own
 
-    def fetch(self, rows: int, columns: int) -> tuple[int, list[Values]]:
+    def fetch(self, rows: int, columns: int, parse_times: bool) -> tuple[int, list[Values]]:
         """The library's code, ROW, DONE or MORE, and the rows that are there, at least one with ROW."""
         try:
             buffer = self._unused.pop()
@@ -96,11 +95,11 @@ class Page:
         if code != errors.ROW:
             self._unused.append(buffer)
             return code, []
-        values = self._decode(memoryview(buffer)[: count.value * row_size])
+        values = self._decode(memoryview(buffer)[: count.value * row_size], parse_times)
         self._unused.append(buffer)
         return code, [tuple(values)] if len(values) == columns else list(zip(*[iter(values)] * columns, strict=True))
 
-    def _decode(self, view: memoryview) -> list[object]:
+    def _decode(self, view: memoryview, parse_times: bool) -> list[object]:
         values: list[object] = []
         append, string_at = values.append, ctypes.string_at
         for kind, integer, real, data, size in self._VALUE.iter_unpack(view):
@@ -117,10 +116,10 @@ class Page:
             elif kind == _BOOLEAN:
                 append(integer)
             elif kind == _UNIXTIME:
-                append(_from_unix_time(integer) if self._parse_times else integer)
+                append(_from_unix_time(integer) if parse_times else integer)
             else:
                 stored = string_at(data, size).decode("utf-8", "surrogateescape") if size else ""
-                append(_from_text(stored) if self._parse_times else stored)
+                append(_from_text(stored) if parse_times else stored)
         return values
 
 

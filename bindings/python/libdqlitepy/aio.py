@@ -19,6 +19,7 @@ from contextlib import suppress
 from typing import Any, TypeVar
 
 from libdqlitepy import errors
+from libdqlitepy._aio_lease import Lease
 from libdqlitepy._aio_queue import OTHER_LOOP, Queue
 from libdqlitepy._base import (
     COUNT_ORPHANS,
@@ -32,6 +33,8 @@ from libdqlitepy._base import (
     orphans_error,
     parse_mode,
 )
+from libdqlitepy._columns import StatementInfo, describe, register_converter
+from libdqlitepy._lease import BaseLease, fence
 from libdqlitepy._library import check, lib
 from libdqlitepy._repeat import Repeats
 from libdqlitepy._row import Row
@@ -52,12 +55,14 @@ __all__ = [
     "DatabaseError",
     "Error",
     "IntegrityError",
+    "Lease",
     "NotSupportedError",
     "OperationalError",
     "ProgrammingError",
     "Row",
     "connect",
     "register_adapter",
+    "register_converter",
 ]
 
 
@@ -300,6 +305,33 @@ class Connection(BaseConnection):
             except errors.TransactionLostError:
                 if self._was_interrupted or not repeats.allows_another():
                     raise
+
+    async def _on_thread(self, call: Callable[..., T], *arguments: object) -> T:
+        """Makes a call that no queue offers. A cancellation takes effect only afterwards."""
+        future = asyncio.get_running_loop().run_in_executor(None, call, *arguments)
+
+        async def wait() -> None:
+            await asyncio.shield(future)
+
+        await self._shielded(wait)
+        return future.result()
+
+    async def describe(self, sql: str) -> StatementInfo:
+        """Returns the columns of a statement, and whether it only reads, without running it."""
+        async with self._turn():
+            await self._make_ready()
+            statement = await self._prepare(sql)
+            return await self._on_thread(describe, statement.handle) if statement else StatementInfo([], read_only=True)
+
+    def lease(self, name: str, *, seconds: float = 10, holder: str | None = None, timeout: float | None = None) -> Lease:
+        """As lease() of a connection that waits. Use it in `async with`."""
+        return Lease(self, name, seconds, holder, timeout)
+
+    async def set_lease(self, lease: BaseLease | None) -> None:
+        """As set_lease() of a connection that waits."""
+        async with self._turn():
+            await self._run("")  # waits for the requests that close rows
+            fence(self, lease)
 
     async def database_version(self) -> int:
         """Returns a number that grows with every change of the database, for wait_for_change."""

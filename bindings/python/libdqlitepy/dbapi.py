@@ -20,7 +20,9 @@ from libdqlitepy._base import (
     parse_mode,
 )
 from libdqlitepy._blocking import BlockingConnection
+from libdqlitepy._columns import Column, StatementInfo, describe, register_converter
 from libdqlitepy._cursor import Cursor
+from libdqlitepy._lease import BaseLease, Lease, LeaseStatus, fence
 from libdqlitepy._library import Progress, check, lib, text, text_from
 from libdqlitepy._repeat import Repeats
 from libdqlitepy._row import Row
@@ -34,6 +36,8 @@ from libdqlitepy.errors import (
     IntegrityError,
     InterfaceError,
     InternalError,
+    LeaseLostError,
+    LeaseTakenError,
     NoLeaderError,
     NotSupportedError,
     OperationalError,
@@ -54,6 +58,7 @@ __all__ = [
     "ROWID",
     "STRING",
     "Binary",
+    "Column",
     "Connection",
     "Cursor",
     "DataError",
@@ -64,6 +69,10 @@ __all__ = [
     "IntegrityError",
     "InterfaceError",
     "InternalError",
+    "Lease",
+    "LeaseLostError",
+    "LeaseStatus",
+    "LeaseTakenError",
     "NoLeaderError",
     "NotSupportedError",
     "OperationalError",
@@ -71,6 +80,7 @@ __all__ = [
     "ProgrammingError",
     "RetryError",
     "Row",
+    "StatementInfo",
     "Time",
     "TimeFromTicks",
     "Timestamp",
@@ -81,6 +91,7 @@ __all__ = [
     "connect",
     "paramstyle",
     "register_adapter",
+    "register_converter",
     "sqlite_version",
     "sqlite_version_info",
     "threadsafety",
@@ -264,6 +275,30 @@ class Connection(BlockingConnection):
                 if self._session:
                     self.rollback()  # a signal handler may have raised before __exit__ began
                 raise
+
+    def describe(self, sql: str) -> StatementInfo:
+        """Returns the columns of a statement, and whether it only reads, without running it."""
+        return self._locked(self._describe, sql)
+
+    def _describe(self, sql: str) -> StatementInfo:
+        statement = self._prepare(sql)
+        return describe(statement.handle) if statement else StatementInfo([], read_only=True)
+
+    def lease(self, name: str, *, seconds: float = 10, holder: str | None = None, timeout: float | None = None) -> Lease:
+        """Returns a candidate for a lease, which one holder in the cluster has at a time. Use it in `with`.
+
+        Others take over `seconds` after this process has died, and its commits then fail with LeaseLostError. They see it as
+        `holder` (default: host name and process id). `timeout` limits the wait for the lease (default: no limit).
+        """
+        return Lease(self, name, seconds, holder, timeout)
+
+    def set_lease(self, lease: BaseLease | None) -> None:
+        """Fences this connection with the present grant of another connection's lease; None removes the fence."""
+        self._locked(self._set_lease, lease)
+
+    def _set_lease(self, lease: BaseLease | None) -> None:
+        self._ready(self._open())
+        fence(self, lease)
 
     def database_version(self) -> int:
         """Returns a number that grows with every change of the database, for wait_for_change."""

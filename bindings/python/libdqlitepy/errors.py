@@ -6,7 +6,7 @@ from libdqlitepy._error_names import error_name
 
 # The library's codes, as include/dqlitepy.h describes them.
 OK, NOMEM, INVALID, NOTFOUND, MISUSE, NOLEADER, SHUTDOWN, STOPPED, INTERNAL = range(9)
-TIMEOUT, UNKNOWN, RETRY, TRANSACTION_LOST, INTERRUPTED, FULL, SETTINGS_LOST, STALE = range(100, 108)
+TIMEOUT, UNKNOWN, RETRY, TRANSACTION_LOST, INTERRUPTED, FULL, SETTINGS_LOST, STALE, LEASE_LOST = range(100, 109)
 ROW, DONE, MORE = 200, 201, 202
 SQL = 1000
 
@@ -88,6 +88,14 @@ class TransactionLostError(OperationalError):
     """The transaction is gone and nothing of it was kept: roll back, then run it again from its start."""
 
 
+class LeaseLostError(OperationalError):
+    """The connection's lease was released or has a new holder. The commit was refused: stop the job."""
+
+
+class LeaseTakenError(OperationalError):
+    """Another holder has kept the lease until the timeout."""
+
+
 _BY_CODE: dict[int, type[Error]] = {
     INVALID: ProgrammingError,
     NOTFOUND: ProgrammingError,
@@ -97,6 +105,7 @@ _BY_CODE: dict[int, type[Error]] = {
     UNKNOWN: OutcomeUnknownError,
     RETRY: RetryError,
     STALE: RetryError,
+    LEASE_LOST: LeaseLostError,
     TRANSACTION_LOST: TransactionLostError,
 }
 

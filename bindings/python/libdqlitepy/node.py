@@ -46,6 +46,17 @@ def set_tls(tls: Tls | None) -> None:
     check(lib.dqlitepy_set_tls(certificate, key, pool))
 
 
+def _add_extensions(node: int, extensions: Iterable[Any], serve_readers: bool | None) -> None:
+    if isinstance(extensions, str | os.PathLike):
+        raise errors.ProgrammingError("extensions takes a list of paths")
+    for extension in extensions:
+        path, entry_point = extension if isinstance(extension, tuple) else (extension, None)
+        symbol = None if entry_point is None else text(entry_point, "the entry point")
+        check(lib.dqlitepy_node_add_extension(node, text(path, "the extension's path"), symbol))
+    if serve_readers is not None:
+        check(lib.dqlitepy_node_set_reader_extensions(node, bool(serve_readers)))
+
+
 _running: set[Node] = set()
 
 
@@ -55,6 +66,8 @@ class Node:
     `address` is the "host:port" at which others reach it, `cluster` the addresses of all first members, the same list for
     each of them; without it the node is a cluster of its own, or is added to one by Client.add. The other options are those
     of dqlitepy_node_set_... in include/dqlitepy.h; None leaves the library's default.
+
+    `extensions` lists SQLite extensions: absolute paths, or pairs of a path and an entry point.
     """
 
     def __init__(
@@ -85,6 +98,8 @@ class Node:
         idle_transaction_timeout_ms: int | None = None,
         slow_statement_ms: int | None = None,
         preferred_leader: bool = False,
+        extensions: Iterable[str | os.PathLike[str] | tuple[str | os.PathLike[str], str]] = (),
+        reader_extensions: bool | None = None,
     ) -> None:
         self.address, self.data_dir, self.bind_address = address, Path(data_dir), bind_address
         encoded, directory, handle = text(address, "the address"), text(self.data_dir, "the directory"), Handle()
@@ -132,6 +147,7 @@ class Node:
                 if not isinstance(milliseconds, int) or not 0 <= milliseconds < 2**32:
                     raise errors.ProgrammingError(f"{name} takes 0 to {2**32 - 1}, not {milliseconds!r}")
                 check(getattr(lib, name)(self._handle, milliseconds))
+        _add_extensions(self._handle, extensions, reader_extensions)
         if preferred_leader:
             check(lib.dqlitepy_node_set_leader_priority(self._handle, _PRIORITY_PREFERRED))
         if tls:

@@ -1,6 +1,6 @@
 //! Describes calls that failed.
 
-use std::ffi::c_int;
+use std::ffi::{CStr, c_int};
 use std::fmt;
 
 use crate::ffi;
@@ -59,6 +59,8 @@ pub enum ErrorKind {
     SettingsLost,
     /// The node's own copy of the database is not recent enough.
     Stale,
+    /// The connection's lease was released or has a new holder, so the commit was refused.
+    LeaseLost,
 }
 
 impl ErrorKind {
@@ -79,6 +81,7 @@ impl ErrorKind {
             ffi::FULL => Self::Full,
             ffi::SETTINGS_LOST => Self::SettingsLost,
             ffi::STALE => Self::Stale,
+            ffi::LEASE_LOST => Self::LeaseLost,
             ffi::SQL.. => Self::Sqlite(code - ffi::SQL),
             _ => Self::Internal,
         }
@@ -106,6 +109,16 @@ impl Error {
     #[must_use]
     pub fn code(&self) -> i32 {
         self.code
+    }
+
+    /// The name of [`code`](Self::code), such as `DQLITEPY_TIMEOUT` or `SQLITE_CONSTRAINT`.
+    #[must_use]
+    pub fn code_name(&self) -> Option<&'static str> {
+        // SAFETY: the function returns NULL or a static string.
+        unsafe {
+            let name = ffi::dqlitepy_code_name(self.code);
+            (!name.is_null()).then(|| CStr::from_ptr(name).to_str().ok())?
+        }
     }
 
     /// SQLite's extended code, such as 2067 for a UNIQUE constraint, if SQLite refused the statement.

@@ -21,6 +21,7 @@ pub(crate) const INTERRUPTED: c_int = 104;
 pub(crate) const FULL: c_int = 105;
 pub(crate) const SETTINGS_LOST: c_int = 106;
 pub(crate) const STALE: c_int = 107;
+pub(crate) const LEASE_LOST: c_int = 108;
 pub(crate) const ROW: c_int = 200;
 pub(crate) const DONE: c_int = 201;
 pub(crate) const MORE: c_int = 202;
@@ -70,6 +71,8 @@ pub(crate) const LOG_DEBUG: c_int = 1;
 pub(crate) const LOG_INFO: c_int = 2;
 pub(crate) const LOG_WARN: c_int = 3;
 
+pub(crate) type ExtensionEntry = Option<unsafe extern "C" fn()>;
+
 /// dqlitepy_value
 #[repr(C)]
 #[derive(Clone, Copy)]
@@ -79,6 +82,17 @@ pub(crate) struct RawValue {
     pub(crate) real: f64,
     pub(crate) data: *const c_void,
     pub(crate) size: u64,
+}
+
+/// dqlitepy_column
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub(crate) struct RawColumn {
+    pub(crate) size: u64,
+    pub(crate) name: *const c_char,
+    pub(crate) declared_type: *const c_char,
+    pub(crate) table: *const c_char,
+    pub(crate) origin: *const c_char,
 }
 
 pub(crate) type ProgressCallback = Option<unsafe extern "C" fn(data: *mut c_void, done: u64, total: u64) -> c_int>;
@@ -124,6 +138,7 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_generate_node_id(address: *const c_char) -> u64;
     pub(crate) fn dqlitepy_version_number() -> c_int;
     pub(crate) fn dqlitepy_version_string() -> *mut c_char;
+    pub(crate) fn dqlitepy_code_name(code: c_int) -> *const c_char;
     pub(crate) fn dqlitepy_node_create(id: u64, address: *const c_char, data_dir: *const c_char, handle_out: *mut u64) -> c_int;
     pub(crate) fn dqlitepy_node_create_with_cluster(id: u64, address: *const c_char, data_dir: *const c_char, cluster_csv: *const c_char, handle_out: *mut u64) -> c_int;
     pub(crate) fn dqlitepy_node_start(handle: u64) -> c_int;
@@ -154,6 +169,9 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_node_set_caller_threads(handle: u64, enabled: c_int) -> c_int;
     pub(crate) fn dqlitepy_node_set_memory_limit(handle: u64, bytes: u64) -> c_int;
     pub(crate) fn dqlitepy_node_set_storage(handle: u64, mode: c_int) -> c_int;
+    pub(crate) fn dqlitepy_node_add_extension(handle: u64, path: *const c_char, entry_point: *const c_char) -> c_int;
+    pub(crate) fn dqlitepy_node_add_linked_extension(handle: u64, name: *const c_char, entry: ExtensionEntry) -> c_int;
+    pub(crate) fn dqlitepy_node_set_reader_extensions(handle: u64, enabled: c_int) -> c_int;
     pub(crate) fn dqlitepy_node_hold_clients(handle: u64, exception: *const c_char) -> c_int;
     pub(crate) fn dqlitepy_node_release_clients(handle: u64) -> c_int;
     pub(crate) fn dqlitepy_node_set_leader_priority(handle: u64, priority: c_int) -> c_int;
@@ -220,6 +238,17 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_rows_row(rows: u64, values: *mut RawValue, count: u64) -> c_int;
     pub(crate) fn dqlitepy_rows_buffer(rows: u64) -> c_int;
     pub(crate) fn dqlitepy_rows_close(rows: u64) -> c_int;
+    pub(crate) fn dqlitepy_session_set_column_info(session: u64, enabled: c_int) -> c_int;
+    pub(crate) fn dqlitepy_rows_column_info(rows: u64, column: c_int, column_out: *mut RawColumn) -> c_int;
+    pub(crate) fn dqlitepy_statement_describe(statement: u64, columns_out: *mut c_int, read_only_out: *mut c_int) -> c_int;
+    pub(crate) fn dqlitepy_statement_column_info(statement: u64, column: c_int, column_out: *mut RawColumn) -> c_int;
+    pub(crate) fn dqlitepy_lease_open(session: u64, name: *const c_char, holder: *const c_char, length_ms: u32, lease_out: *mut u64) -> c_int;
+    pub(crate) fn dqlitepy_lease_acquire(lease: u64, wait_ms: u32, number_out: *mut u64) -> c_int;
+    pub(crate) fn dqlitepy_lease_remaining(lease: u64, ms_out: *mut u32) -> c_int;
+    pub(crate) fn dqlitepy_lease_status(lease: u64, json_out: *mut *mut c_char) -> c_int;
+    pub(crate) fn dqlitepy_lease_release(lease: u64) -> c_int;
+    pub(crate) fn dqlitepy_lease_close(lease: u64) -> c_int;
+    pub(crate) fn dqlitepy_session_set_lease(session: u64, lease: u64) -> c_int;
     pub(crate) fn dqlitepy_session_dump(session: u64, path: *const c_char, progress: ProgressCallback, data: *mut c_void) -> c_int;
     pub(crate) fn dqlitepy_session_restore(session: u64, path: *const c_char, flags: c_uint, safety_copy: *const c_char, progress: ProgressCallback, data: *mut c_void) -> c_int;
     pub(crate) fn dqlitepy_session_load_file(session: u64, path: *const c_char, progress: ProgressCallback, data: *mut c_void) -> c_int;

@@ -93,6 +93,11 @@ impl QueuedRows {
         self.rows.column_names()
     }
 
+    /// Describes the columns, as [`Rows::columns`] does.
+    pub fn columns(&self) -> Result<Vec<crate::columns::Column>> {
+        self.rows.columns()
+    }
+
     /// Moves to the next row without blocking. After [`Queue::more_rows`] it is pending until that request was polled.
     pub fn step(&mut self) -> Result<Step<'_>> {
         if self.is_fetching.load(Ordering::Acquire) {

@@ -4,6 +4,7 @@
 
 pub mod aliases;
 pub mod directory;
+pub mod lease;
 pub mod marker;
 pub mod secret;
 pub mod setting;

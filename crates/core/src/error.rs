@@ -37,6 +37,8 @@ pub enum Kind {
     NoMemory,
     /// The node's replica is too stale, and falling back to the leader is not allowed; nothing was changed.
     Stale,
+    /// The leader has refused a commit because the session's lease is lost; nothing was changed.
+    LeaseLost,
     /// SQLite returned an error. `Error::sqlite_code` has the extended result code.
     Sql,
 }
@@ -62,6 +64,7 @@ impl Kind {
         Self::TransactionLost,
         Self::NoMemory,
         Self::Stale,
+        Self::LeaseLost,
         Self::Sql,
     ];
 }

@@ -6,19 +6,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dqlitepy::{Connection as Session, OptionalExtension, ReadMode, params};
-use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::failure::Result;
 use dqlitepy_connect as connect;
 use dqlitepy_folder::fence::LEASES;
-use dqlitepy_instance::{Claim, Lease, Stage};
+pub use dqlitepy_instance::RESTORER;
+use dqlitepy_instance::{Lease, SCHEMA, Stage};
 use serde::Serialize;
 
-/// Fences rely on `leases` being the first table, and on `token` being its first column.
-const SCHEMA: &str = "
-    CREATE TABLE IF NOT EXISTS leases(
-        token TEXT NOT NULL DEFAULT '', holder TEXT NOT NULL DEFAULT '', length_ms INTEGER NOT NULL DEFAULT 0,
-        successor TEXT NOT NULL DEFAULT '', is_accepted INTEGER NOT NULL DEFAULT 0, grants INTEGER NOT NULL DEFAULT 0,
-        id INTEGER PRIMARY KEY
-    )";
 /// Is created last, so it tells that the database is complete.
 const HOSTS: &str =
     "CREATE TABLE IF NOT EXISTS hosts(address TEXT PRIMARY KEY, state TEXT NOT NULL, restarts INTEGER NOT NULL)";
@@ -26,9 +20,6 @@ const HOSTS: &str =
 /// The hosts that are stopping or have stopped. 0.4 lacks this table, so a start adds it.
 const STOPS: &str =
     "CREATE TABLE IF NOT EXISTS stops(address TEXT PRIMARY KEY, stage INTEGER NOT NULL, time INTEGER NOT NULL)";
-
-/// Stands in place of a host's address while a restore holds the lease, or waits for it.
-pub const RESTORER: &str = "dqlitepy restore";
 
 /// What a lease allows. The number is its row.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -70,14 +61,7 @@ pub struct Leases(Session);
 
 /// Returns the fence that holds while `token` has the right to run.
 pub fn fence_of(token: &str) -> String {
-    format!("{LEASES}/2/{}/0={token}", Right::Run as i64)
-}
-
-/// Returns a text with which no other process begins a token.
-pub fn random_token() -> Result<String> {
-    let random = ring::rand::generate::<[u8; 16]>(&ring::rand::SystemRandom::new());
-    let random = random.map_err(|_| Failure::new("the system gives no random numbers"))?;
-    Ok(format!("{:032x}-", u128::from_le_bytes(random.expose())))
+    dqlitepy_instance::fence_of(Right::Run as i64, token)
 }
 
 impl Leases {
@@ -137,43 +121,6 @@ impl Leases {
             })
         });
         Ok(lease.optional()?)
-    }
-
-    /// Returns false if another host came first, or the holder has renewed the lease.
-    pub fn claim(&self, right: Right, claim: &Claim, token: &str, holder: &str, length: Duration) -> Result<bool> {
-        let sql = "UPDATE leases SET token = ?, holder = ?, length_ms = ?, successor = '', is_accepted = 0, grants = grants + ? \
-                   WHERE id = ? AND CASE WHEN token <> ? THEN 0 WHEN ? THEN dqlitepy_lease_expire(token, length_ms) ELSE 1 END";
-        let ms = length.as_millis() as i64;
-        self.change(
-            sql,
-            params![
-                token,
-                holder,
-                ms,
-                i64::from(holder != RESTORER),
-                right as i64,
-                claim.former,
-                claim.needs_expiry
-            ],
-        )
-    }
-
-    /// Returns whether the lease was renewed, and the successor that waits for it. Writes nothing.
-    pub fn renew(&self, token: &str) -> Result<(bool, Option<String>)> {
-        let sql =
-            "SELECT dqlitepy_lease_renew(token), CASE WHEN is_accepted THEN successor END FROM leases WHERE token = ?";
-        let answer = self
-            .0
-            .query_row(sql, params![token], |row| Ok((row.get(0)?, row.get(1)?)));
-        Ok(answer.optional()?.unwrap_or_default())
-    }
-
-    pub fn release(&self, token: &str) -> Result<()> {
-        self.change(
-            "UPDATE leases SET token = '', holder = '' WHERE token = ?",
-            params![token],
-        )
-        .map(drop)
     }
 
     pub fn propose(&self, successor: &str) -> Result<()> {

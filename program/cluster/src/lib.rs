@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 mod activate;
+pub mod applicant;
 mod change;
 mod expiry;
 pub mod leases;

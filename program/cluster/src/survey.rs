@@ -42,9 +42,17 @@ pub struct Member {
     pub leader: bool,
 }
 
+#[derive(Clone, Deserialize, Serialize)]
+pub struct Extension {
+    pub name: String,
+    pub checksum: Option<String>,
+}
+
 /// What `dqlitepy_client_status` returns. Nodes of go-dqlite and of earlier releases leave fields out.
 #[derive(Clone, Default, Deserialize, Serialize)]
 pub struct Answer {
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub extensions: Vec<Extension>,
     #[serde(skip_serializing)]
     id: Option<u64>,
     #[serde(skip_deserializing)]

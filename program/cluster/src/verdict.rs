@@ -134,7 +134,12 @@ impl Verdict {
         Self {
             healthy: faults.is_empty(),
             faults,
-            warnings: one_copy.into_iter().chain(modes).chain(certificates).collect(),
+            warnings: one_copy
+                .into_iter()
+                .chain(modes)
+                .chain(certificates)
+                .chain(mixed_extensions(members))
+                .collect(),
         }
     }
 }
@@ -186,6 +191,39 @@ pub fn mixed_modes(members: &[Member]) -> Option<String> {
         .map(|(mode, addresses)| format!("{mode} on {}", addresses.join(", ")))
         .collect();
     (parts.len() > 1).then(|| parts.join("; "))
+}
+
+/// Returns a warning if the members that answer have different extensions.
+fn mixed_extensions(members: &[Member]) -> Option<String> {
+    let mut groups = BTreeMap::<String, Vec<&str>>::new();
+    for (member, answer) in members
+        .iter()
+        .filter_map(|member| Some((member, member.answer.as_ref()?)))
+    {
+        let extensions = answer.extensions.iter();
+        let named = extensions.map(|it| format!("{} ({})", it.name, it.checksum.as_deref().unwrap_or("linked")));
+        let mut names: Vec<_> = named.collect();
+        names.sort();
+        let names = if names.is_empty() {
+            "none".to_owned()
+        } else {
+            names.join(", ")
+        };
+        groups
+            .entry(names.escape_debug().to_string())
+            .or_default()
+            .push(&member.address);
+    }
+    let parts: Vec<_> = groups
+        .iter()
+        .map(|(names, at)| format!("{names} on {}", at.join(", ")))
+        .collect();
+    (parts.len() > 1).then(|| {
+        format!(
+            "the members' extensions differ: {}. What to do: restart them one by one with the same files",
+            parts.join("; ")
+        )
+    })
 }
 
 /// Returns the leader's address if none of the other members holds the databases.

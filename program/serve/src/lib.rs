@@ -1,9 +1,10 @@
 //! `dqlitepy serve`: runs a node as a service.
 
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 
 mod backup;
 mod events;
+mod extensions;
 mod http;
 mod manager;
 mod options;

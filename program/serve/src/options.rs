@@ -61,6 +61,12 @@ pub struct ServerOptions {
     /// Memory limit of the node, in MiB or as a size such as 2G [default: that of the cgroup]
     #[arg(long, value_name = "MIB", env = "DQLITEPY_MEMORY_LIMIT_MB")]
     pub memory_limit_mb: Option<u64>,
+    /// Load this SQLite extension into the node; can be repeated; the same for each member
+    #[arg(long, value_name = "FILE")]
+    pub extension: Vec<std::path::PathBuf>,
+    /// Let clients that may only read use the extensions
+    #[arg(long)]
+    pub reader_extensions: bool,
     /// Where the node keeps its databases [default: as the directory does; memory for a new one]
     #[arg(long, value_name = "MODE", env = "DQLITEPY_STORAGE")]
     pub storage: Option<StorageMode>,

@@ -217,6 +217,7 @@ fn create(directory: &str, options: &ServerOptions, address: &str) -> Result<Nod
     if let Some(mode) = options.storage {
         node.set_storage(mode.into())?;
     }
+    super::extensions::add(&node, options)?;
     if let Some(megabytes) = options.memory_limit_mb {
         node.set_memory_limit(megabytes.saturating_mul(1 << 20))?;
     }

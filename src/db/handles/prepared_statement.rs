@@ -12,6 +12,7 @@ use crate::db::handles::bound_statement::{self, BoundStatement};
 use crate::db::handles::rows::ResultRows;
 use crate::db::handles::session::SharedSession;
 use crate::db::session::Changes;
+use crate::db::session::columns::Column;
 use crate::db::sql::value::{Owned, check_total};
 use crate::db::sql::{OwnedStatement, Statement, parameters, statements};
 use crate::error::{Error, Kind, Result};
@@ -32,6 +33,8 @@ pub(crate) struct PreparedStatement {
 struct Bound {
     values: Vec<Owned>,
     batch: Vec<Vec<Owned>>,
+    /// What `describe` has found last.
+    columns: Option<Vec<Column>>,
 }
 
 impl SharedSession {
@@ -76,6 +79,7 @@ impl PreparedStatement {
             bound: Mutex::new(Bound {
                 values: memory::collect(iter::repeat_with(|| Ok(Owned::Null)).take(count), "values")?,
                 batch: Vec::new(),
+                columns: None,
             }),
         })
     }
@@ -102,6 +106,29 @@ impl PreparedStatement {
                 Kind::NotFound,
                 format!("the statement has no parameter {name:?}; names begin with ':', '@' or '$', as in the SQL"),
             )
+        })
+    }
+
+    /// Asks the leader for the columns. Returns their number, and whether the statement only reads.
+    pub(crate) fn describe(&self) -> Result<(usize, bool)> {
+        let mut bound = self.lock()?;
+        let found = self
+            .session
+            .call(|core, deadline| core.describe(&self.sql.get(), deadline))?;
+        Ok((bound.columns.insert(found.columns).len(), found.only_reads))
+    }
+
+    /// Calls `look` with a column that `describe` has found.
+    pub(crate) fn column<T>(&self, index: i64, look: impl FnOnce(&Column) -> T) -> Result<T> {
+        let bound = self.lock()?;
+        let columns = bound.columns.as_ref();
+        let columns = columns.ok_or_else(|| Error::misuse("call dqlitepy_statement_describe first"))?;
+        let column = usize::try_from(index).ok().and_then(|at| columns.get(at));
+        column.map(look).ok_or_else(|| {
+            let count = columns.len();
+            Error::invalid(format!(
+                "the statement has no column {index}: it has {count}, and the first one is 0"
+            ))
         })
     }
 

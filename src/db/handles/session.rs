@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard, ReentrantMutex};
 
 use crate::client::{Cancel, Change, Changed, Conn, Connector, ReadIndex, WakeSlot};
+use crate::db::lease::{Keeper, Lease};
 use crate::db::session::failure::Failed;
 use crate::db::session::local_reads::{ReadMode, Reads};
 use crate::db::session::{Changes, Session};
@@ -53,6 +54,9 @@ impl Subscription {
 pub(crate) struct SharedSession {
     database: String,
     core: Mutex<Session>,
+    connector: Arc<Connector>,
+    /// Is shared by the leases that were opened through this session.
+    keeper: Mutex<Weak<Keeper>>,
     /// Locked together with `core` during a call. It knows its owner, so a callback of that call does not wait for itself.
     caller: ReentrantMutex<()>,
     metrics: Arc<Metrics>,
@@ -85,7 +89,7 @@ impl SharedSession {
     pub(crate) fn open(name: &str, connector: Arc<Connector>, wake: Arc<WakeSlot>, timeout: Timeout) -> Result<Self> {
         crate::db::name::check_name(name)?;
         let reads = Arc::new(Reads::of_environment()?);
-        let mut core = Session::new(connector, name.to_owned(), Arc::clone(&wake));
+        let mut core = Session::new(Arc::clone(&connector), name.to_owned(), Arc::clone(&wake));
         core.set_reads(&reads);
         core.open(Instant::now() + timeout.get())?;
         let (local, remote) = match core.connector().read_index() {
@@ -99,6 +103,8 @@ impl SharedSession {
             database: name.to_owned(),
             metrics: Arc::clone(core.metrics()),
             core: Mutex::new(core),
+            connector,
+            keeper: Mutex::default(),
             caller: ReentrantMutex::new(()),
             wake,
             timeout,
@@ -174,6 +180,39 @@ impl SharedSession {
         self.check_open()?;
         self.defers_prepare.store(is_deferred, Ordering::Relaxed);
         Ok(())
+    }
+
+    pub(crate) fn set_column_info(&self, is_wanted: bool) -> Result<()> {
+        self.call(|core, _| {
+            core.set_column_info(is_wanted);
+            Ok(())
+        })
+    }
+
+    pub(crate) fn open_lease(&self, name: &str, holder: &str, length: Duration) -> Result<Lease> {
+        self.check_open()?;
+        let mut shared = self.keeper.lock();
+        let keeper = shared.upgrade().map_or_else(|| Keeper::start(&self.connector), Ok)?;
+        *shared = Arc::downgrade(&keeper);
+        Lease::new(keeper, name, holder, length, self.timeout.get())
+    }
+
+    /// Sets the fence of later commits, with the handle of its lease.
+    pub(crate) fn set_fence(&self, fence: Option<(u64, String)>) -> Result<()> {
+        self.call(|core, _| {
+            if core.in_transaction() {
+                return Err(Error::misuse(
+                    "a session's lease cannot change inside a transaction: commit or roll back first",
+                ));
+            }
+            if matches!((&core.features.fence, &fence), (Some((old, _)), Some((new, _))) if old != new) {
+                return Err(Error::misuse(
+                    "the session has another lease: clear that first, or use another session",
+                ));
+            }
+            core.features.fence = fence;
+            Ok(())
+        })
     }
 
     /// Selects whether the leader or the local replica answers later reads. With `local_only`, a read that the replica cannot

@@ -290,7 +290,7 @@ pub(crate) fn changes(response: &Response<'_>, statement: &Statement<'_>, reques
 }
 
 /// Sends a query and passes each message of result rows to `sink`.
-fn fetch(
+pub(super) fn fetch(
     conn: &mut Conn,
     request: &Request<'_>,
     statement: &Statement<'_>,

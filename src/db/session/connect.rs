@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::{Attempt, RETRY_PAUSE, Role, Session, Token};
+use super::{Attempt, Features, RETRY_PAUSE, Role, Session, Token};
 use crate::client::{Broken, Conn, Opening};
 use crate::db::session::failure::{Failed, code, failure};
 use crate::error::{Error, Kind, Result};
@@ -79,6 +79,7 @@ impl Session {
                 Response::Db { writer, .. } => {
                     self.token = writer.map(Token::new);
                     self.state.move_on();
+                    self.sent_features = Features::default();
                     self.conn = Some(conn);
                     self.address = address;
                     return self.mark_spare(deadline);

@@ -5,6 +5,7 @@ use crate::db::sql::value::TOO_BIG;
 use crate::db::sql::{Kind as Sql, Statement};
 use crate::error::{Error, Kind};
 use crate::net::Cause;
+use crate::pages::LEASE_LOST;
 use crate::wire::Response;
 
 /// The FAILURE codes that the session handles specially. [protocol 8]
@@ -64,11 +65,26 @@ pub(crate) enum Failed {
 }
 
 impl Failed {
+    /// For a statement whose only possible SQL error is an unknown function: says that the leader is too old to do `what`.
+    pub(in crate::db) fn or_old_leader(self, what: &str) -> Self {
+        match &self {
+            Self::Refused(error) if error.sqlite_code() == code::ERROR as i32 => Self::Refused(old_leader(what)),
+            Self::Misreported => Self::Refused(old_leader(what)),
+            _ => self,
+        }
+    }
+
     /// Returns true if the statement must be resent as an EXEC_SQL request, because the server is old and refuses queries without
     /// result columns.
     pub(super) fn wants_exec(&self) -> bool {
         matches!(self, Self::Refused(error) if error.message() == NO_COLUMNS)
     }
+}
+
+pub(in crate::db) fn old_leader(what: &str) -> Error {
+    Error::misuse(format!(
+        "the leader runs go-dqlite or a libdqlitepy before 0.5, which cannot {what}; nothing was changed. Upgrade all members"
+    ))
 }
 
 /// Returns true if the statement may change the database.
@@ -83,7 +99,7 @@ pub(crate) fn may_change(statement: &Statement<'_>) -> bool {
 pub(super) fn may_end_transaction(error: &Error) -> bool {
     let primary = u64::from(error.sqlite_code().unsigned_abs() & 0xff);
     // What this library refused was not asked of SQLite. The engine may answer BUSY where it could not go on with a transaction.
-    error.kind() == Kind::Sql && primary != code::ERROR
+    error.kind() == Kind::LeaseLost || (error.kind() == Kind::Sql && primary != code::ERROR)
 }
 
 pub(crate) fn not_run(broken: &Broken) -> Failed {
@@ -177,7 +193,10 @@ pub(super) fn cause_of(error: &Error) -> &str {
 }
 
 pub(crate) fn failure(code: u64, text: &str) -> Error {
-    Error::sql(i32::try_from(code).unwrap_or(1), text)
+    match i32::try_from(code).unwrap_or(1) {
+        LEASE_LOST => Error::new(Kind::LeaseLost, text),
+        code => Error::sql(code, text),
+    }
 }
 
 pub(crate) fn senseless(statement: &Statement<'_>, request: &str, response: &Response<'_>) -> Failed {
@@ -241,7 +260,7 @@ pub(crate) fn behind_kept(error: Error) -> Error {
 pub(crate) fn promising_nothing(error: Error) -> Error {
     match error.kind() {
         // These speak of the statement alone, and promise nothing of the others.
-        Kind::Sql | Kind::Invalid | Kind::Misuse | Kind::TransactionLost => error,
+        Kind::Sql | Kind::Invalid | Kind::Misuse | Kind::TransactionLost | Kind::LeaseLost => error,
         _ => Error::new(Kind::Unknown, error.message()),
     }
 }

@@ -9,7 +9,9 @@ pub(super) mod bulk;
 pub(super) mod busy_wait;
 pub(super) mod cache;
 pub(super) mod cascade;
+pub(super) mod columns;
 mod connect;
+pub(super) mod describe;
 pub(super) mod failure;
 pub(super) mod local_reads;
 mod losses;
@@ -34,7 +36,7 @@ use crate::db::session::cache::Cache;
 use crate::db::session::failure::{Failed, code};
 use crate::db::session::local_reads::{Answer, LocalCopy, Reads};
 use crate::db::session::part::Part;
-use crate::db::session::settings::Busy;
+use crate::db::session::settings::{Busy, Features};
 use crate::db::session::transaction::Transaction;
 use crate::db::sql::value::check_text;
 use crate::db::sql::{Kind as Sql, Statement, parameters, statements};
@@ -96,6 +98,9 @@ pub(crate) struct Session {
     pub(super) busy: Busy,
     /// The busy timeout that was last sent to the leader on this connection.
     pub(super) sent_busy_limit: Option<Duration>,
+    /// What the caller has asked for, and what the present connection has.
+    pub(super) features: Features,
+    sent_features: Features,
     /// The maximum result size of one statement, in bytes.
     most: u64,
     reads: Arc<Reads>,
@@ -146,6 +151,8 @@ impl Session {
             wake,
             busy: Busy::Retries(Duration::ZERO),
             sent_busy_limit: None,
+            features: Features::default(),
+            sent_features: Features::default(),
             most: u64::MAX,
             role: Role::Main,
             reads: Arc::default(),
@@ -168,6 +175,7 @@ impl Session {
     pub(super) fn on_copy(&self) -> Self {
         let mut copy = self.sibling();
         copy.role = Role::Copy;
+        copy.features.fence = None;
         copy.set_busy(Duration::ZERO);
         copy
     }
@@ -198,6 +206,7 @@ impl Session {
         };
         let session = copy.session();
         session.most = self.most;
+        session.features.column_info = self.features.column_info;
         session.cache.set_limit(self.cache.limit());
         Some(copy)
     }
@@ -226,6 +235,7 @@ impl Session {
             Arc::clone(&self.wake),
         );
         sibling.busy = self.busy;
+        sibling.features.fence.clone_from(&self.features.fence);
         sibling.undecided = Arc::clone(&self.undecided);
         sibling
     }
@@ -234,7 +244,9 @@ impl Session {
     /// interrupt.
     pub(super) fn uninterrupted_sibling(&self) -> Self {
         let wake = Arc::default();
-        Self::new(Arc::new(self.connector.for_call(&wake)), self.database.clone(), wake)
+        let mut sibling = Self::new(Arc::new(self.connector.for_call(&wake)), self.database.clone(), wake);
+        sibling.features.fence.clone_from(&self.features.fence);
+        sibling
     }
 
     pub(super) fn is_on_copy(&self) -> bool {
@@ -257,6 +269,13 @@ impl Session {
     /// Sets the maximum result size of one statement, in bytes.
     pub(super) fn set_most(&mut self, bytes: u64) {
         self.most = bytes;
+    }
+
+    pub(super) fn set_column_info(&mut self, is_wanted: bool) {
+        self.features.column_info = is_wanted;
+        if let Some(copy) = &mut self.copy {
+            copy.session().features.column_info = is_wanted;
+        }
     }
 
     /// Sets how many prepared statements are cached.
@@ -622,7 +641,7 @@ impl Session {
     ) -> Attempt<T> {
         check_text(statement.text).map_err(Failed::Refused)?;
         self.connect(deadline).map_err(Failed::NotRun)?;
-        let done = attempt(self);
+        let done = self.send_features(statement, deadline).and_then(|()| attempt(self));
         if let Err(Failed::NotRun(_) | Failed::Ended(_) | Failed::Undecided { .. } | Failed::Woken { .. }) = &done {
             self.disconnect();
         }

@@ -4,6 +4,7 @@
 use std::ffi::CString;
 
 use crate::client::Body;
+use crate::db::session::columns::Column;
 use crate::error::Error;
 use crate::memory;
 use crate::wire::{End, Malformed, Rows, Value};
@@ -13,6 +14,8 @@ use crate::wire::{End, Malformed, Rows, Value};
 pub(crate) struct Part {
     body: Body,
     names: Vec<CString>,
+    /// Empty unless the first message has described the columns.
+    descriptions: Vec<Column>,
     columns: usize,
     /// The byte offset of the next row in `body`.
     next: usize,
@@ -72,6 +75,9 @@ impl Part {
             // A name may be as long as the statement.
             let names = rows.names().map(|name| memory::c_string(name, "the name of a column"));
             self.names = memory::collect(names, "the names of columns")?;
+            if rows.descriptions().is_some() {
+                self.descriptions = Column::all_of(rows)?;
+            }
         }
         Ok(())
     }
@@ -79,7 +85,8 @@ impl Part {
     /// Moves on to a message that was received ahead. The column names keep their addresses, which the caller may hold.
     pub(crate) fn continue_with(&mut self, next: Self) {
         let names = std::mem::take(&mut self.names);
-        *self = next;
+        let descriptions = std::mem::take(&mut self.descriptions);
+        *self = Self { descriptions, ..next };
         if names.len() == self.columns {
             self.names = names;
         }
@@ -100,6 +107,10 @@ impl Part {
 
     pub(crate) fn names(&self) -> &[CString] {
         &self.names
+    }
+
+    pub(crate) fn descriptions(&self) -> &[Column] {
+        &self.descriptions
     }
 
     /// Returns a value of the current row.

@@ -1,4 +1,4 @@
-//! Emulates the PRAGMAs that the dqlite server refuses: journal_mode, synchronous and busy_timeout.
+//! Sends a session's settings, and emulates the PRAGMAs that the dqlite server refuses: journal_mode, synchronous and busy_timeout.
 //!
 //! Each one is replaced by a statement that returns the effective value, so the emulation works with leaders of any release.
 
@@ -8,7 +8,16 @@ use std::time::{Duration, Instant};
 use crate::db::session::failure::{not_run, refused};
 use crate::db::session::{Attempt, Session};
 use crate::db::sql::{Setting, Statement};
-use crate::wire::{Params, Request, Response};
+use crate::wire::{Params, Request, Response, Value};
+
+/// What a connection has to be told before its first statement.
+#[derive(Default, PartialEq, Eq)]
+pub(crate) struct Features {
+    /// Rows come with the descriptions of their columns.
+    pub(super) column_info: bool,
+    /// The handle of a lease, and the fence that must hold for each commit.
+    pub(in crate::db) fence: Option<(u64, String)>,
+}
 
 /// The session's busy timeout: how long a statement waits while another session's transaction locks the database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,16 +85,50 @@ impl Session {
         }
         let value = limit.map_or("-1".to_owned(), |time| time.as_millis().to_string());
         let sql = format!("PRAGMA dqlitepy_busy_timeout = {value}");
-        let request = Request::ExecSql {
-            db: 0,
-            sql: sql.as_bytes(),
-            params: Params::NONE,
-        };
-        let response = self.conn()?.call(&request, deadline);
-        if let Response::Failure { code, message } = response.map_err(|broken| not_run(&broken))? {
-            return Err(refused(&statement.as_read(), code, message));
-        }
+        self.send_setting(&sql, &[], statement, deadline)?;
         self.sent_busy_limit = limit;
         Ok(())
+    }
+
+    #[inline]
+    pub(super) fn send_features(&mut self, statement: &Statement<'_>, deadline: Instant) -> Attempt<()> {
+        if self.features == self.sent_features {
+            return Ok(());
+        }
+        self.send_changed_features(statement, deadline)
+    }
+
+    #[cold]
+    fn send_changed_features(&mut self, statement: &Statement<'_>, deadline: Instant) -> Attempt<()> {
+        let (column_info, fence) = (self.features.column_info, self.features.fence.clone());
+        if column_info != self.sent_features.column_info {
+            // Not a flag of OPEN: with an unknown one, older leaders would keep no receipts.
+            let sql = format!("PRAGMA dqlitepy_column_info = {}", u8::from(column_info));
+            self.send_setting(&sql, &[], statement, deadline)?;
+            self.sent_features.column_info = column_info;
+        }
+        if fence != self.sent_features.fence {
+            // A function, because older leaders would ignore a PRAGMA and commit without the fence.
+            let text = Value::Text(fence.as_ref().map_or("", |(_, text)| text).as_bytes());
+            self.send_setting("SELECT dqlitepy_lease_fence(?)", &[text], statement, deadline)
+                .map_err(|failed| failed.or_old_leader("fence a session"))?;
+            self.sent_features.fence = fence;
+        }
+        Ok(())
+    }
+
+    fn send_setting(
+        &mut self,
+        sql: &str,
+        values: &[Value<'_>],
+        next: &Statement<'_>,
+        deadline: Instant,
+    ) -> Attempt<()> {
+        let (db, sql, params) = (0, sql.as_bytes(), Params::new(values));
+        let response = self.conn()?.call(&Request::ExecSql { db, sql, params }, deadline);
+        match response.map_err(|broken| not_run(&broken))? {
+            Response::Failure { code, message } => Err(refused(&next.as_read(), code, message)),
+            _ => Ok(()),
+        }
     }
 }

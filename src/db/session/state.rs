@@ -127,6 +127,7 @@ impl ConnectionState {
 impl Session {
     /// Restores the session's state on the connection after a reconnect. Call it before each statement.
     pub(super) fn prepare_connection(&mut self, statement: &Statement<'_>, deadline: Instant) -> Attempt<()> {
+        self.send_features(statement, deadline)?;
         if self.state.is_new {
             self.repeat_pragmas(deadline)?;
             match self.state.rowid {

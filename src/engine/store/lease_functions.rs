@@ -1,4 +1,4 @@
-//! Defines the SQL functions with which `dqlitepy run` keeps its leases and fences its transactions. [protocol 5.14]
+//! Defines the SQL functions with which clients keep leases and fence transactions. [protocol 5.14]
 //!
 //! As parts of statements they get a read's proof of leadership, and an expiry is atomic with the grant that follows from it.
 
@@ -25,7 +25,13 @@ struct Function {
     run: fn(&mut File, &[u8], Duration) -> Option<i64>,
 }
 
-static FUNCTIONS: [Function; 4] = [
+static FUNCTIONS: [Function; 7] = [
+    Function {
+        name: c"dqlitepy_lease_fence",
+        arguments: 1,
+        needs_write_lock: false,
+        run: |file, text, _| file.connection.lease.set(str::from_utf8(text).ok()?).then_some(1),
+    },
     Function {
         name: c"dqlitepy_fence",
         arguments: 1,
@@ -47,30 +53,36 @@ static FUNCTIONS: [Function; 4] = [
         name: c"dqlitepy_lease_remaining",
         arguments: 2,
         needs_write_lock: false,
-        run: |file, token, length| {
-            let remaining = file
-                .storage
-                .store
-                .leases
-                .remaining(token, length, file.opened, since_boot());
-            remaining.as_nanos().div_ceil(1_000_000).try_into().ok()
-        },
+        run: |file, token, length| remaining(file, token, length, file.opened),
     },
     Function {
         name: c"dqlitepy_lease_expire",
         arguments: 2,
         needs_write_lock: true,
-        run: |file, token, length| {
-            Some(
-                file.storage
-                    .store
-                    .leases
-                    .expire(token, length, file.opened, since_boot())
-                    .into(),
-            )
-        },
+        run: |file, token, length| Some(expire(file, token, length, file.opened).into()),
+    },
+    Function {
+        name: c"dqlitepy_lease_remaining_in_term",
+        arguments: 2,
+        needs_write_lock: false,
+        run: |file, token, length| remaining(file, token, length, file.first_opened.unwrap_or(file.opened)),
+    },
+    Function {
+        name: c"dqlitepy_lease_expire_in_term",
+        arguments: 2,
+        needs_write_lock: true,
+        run: |file, token, length| Some(expire(file, token, length, file.first_opened.unwrap_or(file.opened)).into()),
     },
 ];
+
+fn remaining(file: &File, token: &[u8], length: Duration, opened: Duration) -> Option<i64> {
+    let remaining = file.storage.store.leases.remaining(token, length, opened, since_boot());
+    remaining.as_nanos().div_ceil(1_000_000).try_into().ok()
+}
+
+fn expire(file: &File, token: &[u8], length: Duration, opened: Duration) -> bool {
+    file.storage.store.leases.expire(token, length, opened, since_boot())
+}
 
 /// Registers the functions, and returns SQLite's code.
 ///

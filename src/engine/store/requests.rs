@@ -9,7 +9,7 @@ use super::outcome::{Outcome, Reason, reported, sqlite_code};
 use super::transactions::File;
 use crate::engine::boundary::{caught, or_default, or_fail_node};
 use crate::engine::sys;
-use crate::pages::{Commit, FENCED_OFF, MOST_FETCHED, PAGE_SIZE, Page, Position, Version};
+use crate::pages::{Commit, FENCED_OFF, LEASE_LOST, MOST_FETCHED, PAGE_SIZE, Page, Position, Version};
 use crate::store::{Answer, Fault, LARGEST_VERSION, Pin, Wait};
 
 const _: () = assert!(sys::GLUE_MOST_FETCHED == MOST_FETCHED && sys::GLUE_LARGEST_VERSION as usize == LARGEST_VERSION);
@@ -263,12 +263,33 @@ extern "C" fn glue_file_set_fences(file: &mut File, fences: Text) -> bool {
     or_default(|| str::from_utf8(fences.bytes()).is_ok_and(|text| file.connection.fences.set(text)))
 }
 
+/// Returns true if the file has a write transaction that its session's lease will not let commit.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_writes_without_lease(file: &mut File) -> bool {
+    or_default(|| file.connection.has_write_lock() && file.connection.has_lost_lease() == Ok(true))
+}
+
+/// The file was just opened on the leader of `term`.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_note_leadership(file: &mut File, term: u64) {
+    or_default(|| file.first_opened = Some(file.storage.store.leases.first_opening(term, file.opened)));
+}
+
+const LEASE_IS_LOST: &str = "the session's lease was released or has a new holder; the transaction was rolled back. Stop the job, \
+                             or acquire the lease again";
+
 /// Returns SQLITE_OK if the fences allow a commit now. Otherwise returns SQLite's code, and writes the reason.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_check_fences(file: &mut File, storage: &Storage, reason: Reason) -> c_int {
     or_fail_node(|| match file.connection.fences.violated(&storage.store) {
-        Ok(None) => 0,
+        Ok(None) => match file.connection.has_lost_lease() {
+            Ok(false) => 0,
+            Ok(true) => refuse(LEASE_LOST, Fault::Refused(LEASE_IS_LOST.to_owned()), reason),
+            Err(fault) => refuse(sqlite_code(&fault), fault, reason),
+        },
         Ok(Some(fence)) => refuse(FENCED_OFF, Fault::Refused(fence.refusal()), reason),
         Err(fault) => refuse(sqlite_code(&fault), fault, reason),
     })

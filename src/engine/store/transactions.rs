@@ -47,6 +47,8 @@ pub(super) struct File {
     pub(super) storage: Arc<Storage>,
     /// When the connection was opened, counted from the machine's boot.
     pub(super) opened: std::time::Duration,
+    /// The same for the first connection of its term, if it was opened on a leader.
+    pub(super) first_opened: Option<std::time::Duration>,
     /// The C code's object for this connection (`struct glue_connection`), or NULL while SQLite opens or closes the database.
     owner: *mut c_void,
     /// Whether the write transaction has compiled PRAGMA delete_database.
@@ -63,6 +65,7 @@ impl File {
             index: WalIndex::default(),
             storage,
             opened: since_boot(),
+            first_opened: None,
             owner: std::ptr::null_mut(),
             asks_for_deletion: false,
             fault: None,

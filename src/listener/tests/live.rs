@@ -83,6 +83,7 @@ impl Live {
             sessions: crate::sessions::Limits::default(),
             storage: None,
             fetches_pages: false,
+            extensions: &engine::extensions::Extensions::default(),
             strangers: visit::Limits {
                 arriving: limits.arriving,
                 pause: limits.pause,

@@ -5,6 +5,7 @@ pub(super) mod cluster_identity;
 mod copies;
 pub(super) mod disk_probe;
 pub(super) mod doubt;
+pub(super) mod extension_settings;
 pub(super) mod files;
 pub(super) mod inspect;
 pub(super) mod node_id;

@@ -10,7 +10,7 @@ use crate::node::config::Config;
 const MODE: &str = "DQLITEPY_STORAGE";
 const SCRUB: &str = "DQLITEPY_SCRUB_SECONDS";
 
-fn variable(name: &str) -> Option<String> {
+pub(super) fn variable(name: &str) -> Option<String> {
     let value = env::var_os(name)?.to_string_lossy().into_owned();
     (!value.trim().is_empty()).then_some(value)
 }

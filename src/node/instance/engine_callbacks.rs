@@ -82,6 +82,8 @@ pub(crate) struct EngineCallbacks {
     look: DiskProbe,
     outage: Mutex<Outage>,
     tls: Option<Arc<Tls>>,
+    /// The name and the checksum of each extension, for the profile.
+    pub(super) extensions: OnceLock<Vec<(String, u64)>>,
     unreached: Arc<Unreached>,
     /// Tracks whether this node's copy of the databases is recent enough to answer reads locally.
     reads: Arc<ReadIndex>,
@@ -120,6 +122,7 @@ impl EngineCallbacks {
             is_new: AtomicBool::new(is_new),
             prepared: AtomicBool::new(false),
             lost: OnceLock::new(),
+            extensions: OnceLock::new(),
             wakes: Mutex::new(Vec::new()),
             others: Mutex::new(Vec::new()),
             other_clusters: Mutex::default(),
@@ -550,6 +553,7 @@ impl engine::Owner for EngineCallbacks {
             orders_files: true,
             secret_ids: tls.map(Tls::secret_ids).unwrap_or_default(),
             client_expiry: tls.and_then(Tls::first_client_expiry),
+            extensions: self.extensions.get().cloned().unwrap_or_default(),
             identity: self.identity.get().map(|it| it.to_string()).unwrap_or_default(),
         };
         let mut bytes = Vec::new();

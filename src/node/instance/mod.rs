@@ -157,9 +157,12 @@ impl Instance {
             memory_limit: set.memory_limit,
             storage: set.storage,
             fetches_pages: true,
+            extensions: &set.extensions,
             sessions: set.sessions,
             strangers: strangers(&listener::Limits::default()),
         };
+        let listed = set.extensions.all.iter().map(|it| (it.name.clone(), it.checksum));
+        self.callbacks.extensions.get_or_init(|| listed.collect());
         self.callbacks.reads().begin();
         let owner: Arc<dyn engine::Owner> = Arc::<EngineCallbacks>::clone(&self.callbacks);
         let engine = Engine::start(&options, owner).map_err(|error| files::explain_failed_start(&self.dir, error))?;

@@ -6,6 +6,7 @@ use crate::client::is_stall;
 use crate::error::{Error, Result};
 use crate::log;
 use crate::node::config::Config;
+use crate::node::directory::extension_settings;
 use crate::node::directory::files::{self, Entry};
 use crate::node::directory::node_id;
 use crate::node::directory::storage_settings;
@@ -37,7 +38,7 @@ pub(crate) fn start_or_attach(config: &Config) -> Result<Arc<Instance>> {
 /// Starts a node, repairing damaged files if possible. If the engine fails to start in a new directory, the files created so far
 /// are removed.
 fn start(config: &Config) -> Result<Arc<Instance>> {
-    let config = &storage_settings::decide(tls_settings::decide(config)?)?;
+    let config = &extension_settings::decide(storage_settings::decide(tls_settings::decide(config)?)?)?;
     let mut warnings = Vec::from_iter(healing::restore_own_files(&config.dir)?);
     let known = files::load_info(&config.dir)?;
     occupied::check(config, known.as_ref())?;

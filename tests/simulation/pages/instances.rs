@@ -1,7 +1,7 @@
-//! Simulates the hosts of `run --one-instance`, and checks the lease and the fence.
+//! Simulates the hosts of `run --one-instance` and the holders of named leases, and checks the leases and their fences.
 //!
-//! The decisions of hosts and leaders, and the fences, are the product's. The program's database is history 0. The lease is page 2
-//! of history 1, whose stamp is the token, and `evaluate` stands for the WHERE clauses of program/cluster/src/leases.rs.
+//! The decisions of hosts and leaders, and the fences, are the product's. The program's database is history 0. A lease is a page
+//! of history 1, whose stamp is the token, and `evaluate` stands for the WHERE clauses of src/db/lease/table.rs.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -13,14 +13,15 @@ use super::database::Database;
 use super::programs::{any_wait, execute, run_unseen, send};
 use super::snapshot::Snapshot;
 use crate::client::{Conn, Connector};
-use crate::model::{Version, model, stamp, writer_of};
-use crate::store::{Fences, LeaseTimers};
+use crate::model::{Version, first_stamp, model, size_in, stamp, writer_of};
+use crate::store::{Connection, LeaseTimers};
 use crate::wire::{Params, Request};
 use crate::world::{
     Link, below, between, chance, election_time, reach, spawn, thread_idle, thread_sleep, trace, true_time, violation,
 };
 
 const LEASES: u32 = 1;
+/// The page of the lease of `run`. Named leases follow it.
 const PAGE: u32 = 2;
 
 /// What a transaction does besides reading or writing its page.
@@ -50,9 +51,9 @@ struct State {
     hosts: Vec<Host>,
     purposes: BTreeMap<u64, Purpose>,
     answers: BTreeMap<u64, Answer>,
-    /// The last entry that any node has applied, and the token after it.
+    /// The last entry that any node has applied, and the token of each page after it.
     index: u64,
-    token: u64,
+    tokens: Version,
 }
 
 thread_local! {
@@ -78,23 +79,32 @@ impl State {
         }
     }
 
+    /// Returns the present token of the lease that `token` was granted for.
+    fn rival_of(&self, token: u64) -> u64 {
+        self.tokens[page_in(token) as usize]
+    }
+
     fn check_lease(&self) {
         for host in &self.hosts {
             if let Some((token, tenure)) = &host.instance
-                && *token != self.token
+                && *token != self.rival_of(*token)
                 && tenure.deadlines().order(host.now()) != Order::Kill
             {
                 violation(format!(
                     "two instances: {token:x} may still run after the grant {:x}",
-                    self.token
+                    self.rival_of(*token)
                 ));
             }
         }
     }
 }
 
+fn page_in(token: u64) -> u32 {
+    (token & 0xff) as u32
+}
+
 fn fence_of(token: u64) -> String {
-    format!("pages{LEASES}/{PAGE}/1/0={token:016x}")
+    format!("pages{LEASES}/{}/1/0={token:016x}", page_in(token))
 }
 
 // ---- the leader ----
@@ -102,7 +112,7 @@ fn fence_of(token: u64) -> String {
 /// Returns whether the statement of transaction `id` may change the page that has the stamp `found`.
 pub(crate) fn evaluate(
     timers: &LeaseTimers,
-    fences: &mut Fences,
+    connection: &mut Connection,
     id: u64,
     found: u64,
     [opened, now]: [Duration; 2],
@@ -120,7 +130,8 @@ pub(crate) fn evaluate(
                 claim.former == name && (!claim.needs_expiry || timers.expire(name.as_bytes(), length, opened, now))
             }
             Some(Purpose::Release(token)) => *token == found,
-            Some(Purpose::Write(token)) => fences.set_for_transaction(&fence_of(*token)),
+            Some(Purpose::Write(token)) if page_in(*token) != PAGE => connection.lease.set(&fence_of(*token)),
+            Some(Purpose::Write(token)) => connection.fences.set_for_transaction(&fence_of(*token)),
         };
         state.answers.insert(id, (name, remaining, holds));
         holds
@@ -135,14 +146,14 @@ pub(crate) fn check_entry(history: u32, index: u64, transactions: &[u64], stamps
         }
         state.index = index;
         if history == LEASES {
-            state.token = stamps[PAGE as usize];
+            state.tokens = *stamps;
             state.check_lease();
         }
         for id in transactions {
             match state.purposes.get(id) {
-                Some(Purpose::Write(token)) if *token != state.token => violation(format!(
+                Some(Purpose::Write(token)) if *token != state.rival_of(*token) => violation(format!(
                     "former instance: transaction {id:x} of {token:x} follows the grant {:x}",
-                    state.token
+                    state.rival_of(*token)
                 )),
                 Some(Purpose::Write(_)) => reach(c"INSTANCE_COMMITTED"),
                 Some(Purpose::Claim(_, claim)) if claim.needs_expiry => reach(c"TAKEN_OVER"),
@@ -158,11 +169,21 @@ pub(crate) fn check_entry(history: u32, index: u64, transactions: &[u64], stamps
 extern "C" fn start_instances(node_count: u32) {
     let length = Duration::from_millis(between(election_time(), 6 * election_time()) / 1000);
     with(|state| state.length = length);
-    for number in 0..2 + below(2) as usize {
+    let last = if chance(500) {
+        PAGE
+    } else {
+        size_in(first_stamp(LEASES, 1))
+    };
+    let named = (PAGE + 1..=last).flat_map(|page| [page; 2]);
+    for (number, page) in std::iter::repeat_n(PAGE, 2 + below(2) as usize)
+        .chain(named)
+        .enumerate()
+    {
         let rate = [930, 1069, 930 + below(140)][below(3) as usize];
         with(|state| state.hosts.push(Host { rate, instance: None }));
         let mut runner = Runner {
             number,
+            page,
             length,
             conn: None,
         };
@@ -172,6 +193,10 @@ extern "C" fn start_instances(node_count: u32) {
                 runner.hold(token);
             }
         });
+        if page != PAGE {
+            spawn(move || run_job(number, length));
+            continue;
+        }
         for _ in 0..=below(3) {
             spawn(move || run_program(number, 1 + number as u32 % node_count, length));
         }
@@ -191,6 +216,7 @@ fn micros(time: Duration) -> u64 {
 /// Stands for one host's `run`.
 struct Runner {
     number: usize,
+    page: u32,
     length: Duration,
     conn: Option<Conn>,
 }
@@ -219,11 +245,11 @@ impl Runner {
             return None;
         };
         let writes = matches!(purpose, Purpose::Claim(..) | Purpose::Release(_));
-        let id = begin(purpose);
+        let (id, page) = (begin(purpose), self.page);
         if writes {
-            execute(&mut conn, &format!("SET {id} {PAGE} {}", stamp(id, PAGE)))?;
+            execute(&mut conn, &format!("SET {id} {page} {}", stamp(id, page)))?;
         } else {
-            let sql = format!("GET {id} {PAGE}");
+            let sql = format!("GET {id} {page}");
             send(
                 &mut conn,
                 &Request::QuerySql {
@@ -235,7 +261,7 @@ impl Runner {
         }
         self.conn = Some(conn);
         self.freeze_sometimes();
-        Some((stamp(id, PAGE), with(|state| state.answers.remove(&id))?))
+        Some((stamp(id, page), with(|state| state.answers.remove(&id))?))
     }
 
     fn acquire(&mut self) -> u64 {
@@ -311,6 +337,30 @@ fn run_program(host: usize, home: u32, length: Duration) {
             write(&database, begin(Purpose::Write(token)));
             thread_idle(below(2 * period));
         }
+    }
+}
+
+/// Runs the session of a named lease, in autocommit mode and in transactions. It ignores the loss of its lease for a while.
+fn run_job(host: usize, length: Duration) {
+    let (mut token, mut conn) = (None, None);
+    loop {
+        thread_idle(below(micros(length) / 2));
+        let present = with(|state| Some(state.hosts[host].instance.as_ref()?.0));
+        token = present.or_else(|| token.filter(|_| chance(800)));
+        let Some(token) = token else { continue };
+        let id = begin(Purpose::Write(token));
+        let statements = [
+            "BEGIN IMMEDIATE",
+            &format!("SET {id} {PAGE} {}", stamp(id, PAGE)),
+            "COMMIT",
+        ];
+        let statements = if chance(700) {
+            &statements[1..2]
+        } else {
+            &statements[..]
+        };
+        conn = conn.or_else(|| Link::open(0, false, true).map(Conn::new));
+        conn.take_if(|conn| statements.iter().try_for_each(|sql| execute(conn, sql)).is_none());
     }
 }
 

@@ -246,7 +246,7 @@ pub(crate) fn page_of(number: u32, stamp: u64) -> Page {
         page = EmptyDatabase::new(1).first_page(2);
         Field::Size.set(&mut page, size_in(stamp));
     }
-    if number == 2 {
+    if number >= 2 {
         // For fences, it is a table's leaf with one cell at offset 16: the row 1, which has the stamp as text.
         page[..10].copy_from_slice(&[13, 0, 0, 0, 1, 0, 16, 0, 0, 16]);
         page[16..20].copy_from_slice(&[18, 1, 2, 13 + 2 * 16]);
@@ -268,7 +268,7 @@ extern "C" fn write_page(number: u32, stamp: u64, page: &mut Page) {
 
 /// Each history begins with four pages of its own.
 #[unsafe(no_mangle)]
-extern "C" fn first_stamp(history: u32, number: u32) -> u64 {
+pub(crate) extern "C" fn first_stamp(history: u32, number: u32) -> u64 {
     match number {
         0 => 0,
         1 => stamp(u64::from(u32::MAX - history), 4),

@@ -147,5 +147,7 @@ void start_programs_of_databases(unsigned node_count);
 void start_instances(unsigned node_count);
 /* Evaluates the WHERE clause of a transaction's statement on the page with this stamp. */
 bool condition_holds(struct glue_file *file, uint64_t transaction, uint64_t stamp, uint64_t opened_ms, uint64_t now_ms);
+/* Returns when the leader of this term has opened its first connection. */
+uint64_t first_opening(const struct glue_store *store, uint64_t term, uint64_t now_ms);
 
 #endif

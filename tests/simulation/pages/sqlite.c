@@ -35,6 +35,9 @@ int db__open(struct db *db, sqlite3 **opened)
 	open_pager(&conn->pager, db->vfs, db->filename);
 	conn->glue.conn = conn;
 	conn->opened_ms = clock_of(here);
+	if (leads(here)) {
+		conn->opened_ms = first_opening(here->process->glue.store, raft_of(here)->current_term, conn->opened_ms);
+	}
 	conn->glue.file = glue_file_of(conn->pager.file);
 	return SQLITE_OK;
 }

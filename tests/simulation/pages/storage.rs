@@ -51,6 +51,12 @@ impl Budget {
     }
 }
 
+struct Heap;
+
+impl Heap {
+    fn count_entry(&self, _size: usize, _budget: &Budget) {}
+}
+
 enum Refusal {}
 
 impl Refusal {
@@ -120,6 +126,7 @@ enum Checkpoint {
 pub(super) struct Storage {
     store: Arc<Store>,
     budget: Budget,
+    heap: Heap,
     last_miss: AtomicU64,
     /// The state of the present checkpoint, and its id.
     checkpoint: Mutex<(Checkpoint, u64)>,
@@ -146,6 +153,7 @@ impl Storage {
         Ok(Arc::new(Self {
             store,
             budget: Budget,
+            heap: Heap,
             last_miss: AtomicU64::new(0),
             checkpoint: Mutex::new((Checkpoint::None, 0)),
         }))
@@ -199,13 +207,13 @@ extern "C" fn continue_checkpoint(storage: &Storage) -> bool {
 #[unsafe(no_mangle)]
 extern "C" fn condition_holds(file: &mut transactions::File, id: u64, stamp: u64, opened_ms: u64, now_ms: u64) -> bool {
     let times = [opened_ms, now_ms].map(std::time::Duration::from_millis);
-    crate::extension::instances::evaluate(
-        &file.storage.store.leases,
-        &mut file.connection.fences,
-        id,
-        stamp,
-        times,
-    )
+    crate::extension::instances::evaluate(&file.storage.store.leases, &mut file.connection, id, stamp, times)
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn first_opening(storage: &Storage, term: u64, now_ms: u64) -> u64 {
+    let now = std::time::Duration::from_millis(now_ms);
+    storage.store.leases.first_opening(term, now).as_millis() as u64
 }
 
 fn name_of(history: usize) -> String {

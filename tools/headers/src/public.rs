@@ -57,6 +57,11 @@ const TOPICS: &[(&str, &str)] = &[
     ),
     ("dqlitepy_statement_parameter_count", "Prepared statements"),
     ("dqlitepy_rows_step", "Rows of a result"),
+    ("dqlitepy_session_set_column_info", "Descriptions of columns"),
+    (
+        "dqlitepy_lease_open",
+        "Leases: one holder at a time, and a fence for its commits",
+    ),
     ("dqlitepy_session_dump", "Copies of whole databases"),
     ("dqlitepy_pager_open", "Pagers: transactions of pages, for file systems"),
     (

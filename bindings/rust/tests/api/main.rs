@@ -2,6 +2,7 @@
 
 mod backup;
 mod cluster;
+mod leases;
 mod manual;
 mod node;
 mod queue;

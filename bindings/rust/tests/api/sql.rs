@@ -183,3 +183,17 @@ fn a_change_ends_the_wait() -> TestResult {
     assert_eq!(it.db.await_change(after)?, None);
     Ok(())
 }
+
+#[test]
+fn columns_are_described_before_and_with_their_rows() -> TestResult {
+    let (one, sql) = (single()?, "SELECT a AS b FROM t");
+    let described = one.db.prepare(sql)?.describe()?;
+    assert_eq!(
+        (described.columns[0].origin.as_deref(), described.read_only),
+        (Some("a"), true)
+    );
+    assert_eq!(kind(one.db.query(sql, &[])?.columns()), Some(ErrorKind::Misuse));
+    one.db.set_column_info(true)?;
+    assert_eq!(one.db.query(sql, &[])?.columns()?, described.columns);
+    Ok(())
+}

@@ -6,6 +6,8 @@ use super::records::{record, text_in};
 
 /// SQLITE_READONLY_DBMOVED, the code of a commit that a fence has refused.
 pub const FENCED_OFF: i32 = 8 | 4 << 8;
+/// The code of a commit that the fence of a session's lease has refused: a variant of SQLITE_READONLY that SQLite does not use.
+pub const LEASE_LOST: i32 = 8 | 64 << 8;
 
 /// The database in which `dqlitepy run --one-instance` records its active host.
 const LEASES: &str = "dqlitepy-instance";

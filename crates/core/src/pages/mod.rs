@@ -10,7 +10,7 @@ mod shared;
 
 pub use commit::{Commit, LARGEST_COMMIT, PageSource};
 pub use empty::{EmptyDatabase, mark_deleted, unwritten_page};
-pub use fence::{FENCED_OFF, Fence};
+pub use fence::{FENCED_OFF, Fence, LEASE_LOST};
 pub use formats::{
     DiskState, FRAMES, LAST_PART, MOST_FETCHED, OFFER_FORMAT, PART, Room, StoreFigures, UNKNOWN, Version, offer_in,
 };

@@ -38,6 +38,11 @@ impl Fences {
         is_valid
     }
 
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
     pub(super) fn begin_transaction(&mut self) {
         if self.are_temporary {
             *self = Self::default();

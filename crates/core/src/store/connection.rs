@@ -16,6 +16,7 @@ use super::fault::{Fault, Result, Wait};
 use super::read_ahead::ReadAhead;
 use super::written::{self, Demand, Need, Transaction, Written};
 use crate::pages::{self, PAGE_SIZE, Page};
+use crate::variation::keeps;
 
 const UNKNOWN_ORDER: Fault = Fault::Malformed("the order of SQLite's writes to the WAL");
 
@@ -77,6 +78,8 @@ pub struct Connection {
     /// The id of the last transaction that `submit` has returned.
     submitted: u64,
     pub fences: Fences,
+    /// The fence of the session's lease. It applies to every commit, in addition to `fences`.
+    pub lease: Fences,
     /// The room for the staged pages, if the leader has admitted them in advance.
     pub reservation: Option<Reservation>,
 }
@@ -105,6 +108,7 @@ impl Connection {
             committed: None,
             submitted: 0,
             fences: Fences::default(),
+            lease: Fences::default(),
             reservation: None,
         }
     }
@@ -121,6 +125,12 @@ impl Connection {
     /// Returns the database's page count as of the last applied log entry.
     pub fn applied_size(&self) -> u32 {
         self.database.inner.lock().state.tree.size
+    }
+
+    /// Returns true if the session's lease forbids a commit now.
+    #[inline]
+    pub fn has_lost_lease(&mut self) -> Result<bool> {
+        Ok(!self.lease.is_empty() && keeps("session_fence") && self.lease.violated(&self.store)?.is_some())
     }
 
     pub fn has_write_lock(&self) -> bool {

@@ -22,6 +22,8 @@ const FENCES: u64 = 16;
 const HOLDS: u64 = 1 << 20;
 const LEASES: u64 = 32;
 const LOCK_BEHIND: u64 = 64;
+/// A list of extensions ends the profile.
+const EXTENSIONS: u64 = 1 << 24;
 const PREFERRED: u64 = 256;
 const URGENT: u64 = 512;
 const ORDERED_FILES: u64 = 4096;
@@ -61,6 +63,8 @@ pub struct Profile {
     pub secret_ids: Vec<String>,
     /// The client whose certificate expires first, and that time.
     pub client_expiry: Option<(String, u64)>,
+    /// The name of each native SQLite extension, and the checksum of its file or 0.
+    pub extensions: Vec<(String, u64)>,
 }
 
 impl Profile {
@@ -100,6 +104,7 @@ impl Profile {
             (self.leader_priority == LeaderPriority::Preferred, PREFERRED),
             (self.leader_priority == LeaderPriority::Urgent, URGENT),
             (self.is_new, NEW),
+            (!self.extensions.is_empty(), EXTENSIONS),
             (self.is_empty, EMPTY),
             (self.certificate_expiry.is_some(), TLS),
             (self.accepts_plain, PLAIN),
@@ -117,6 +122,13 @@ impl Profile {
             put_text(self.secret_ids.join(",").as_bytes(), out);
             put_text(&name.as_bytes()[..name.len().min(LONGEST_NAME)], out);
             put_u64(expiry, out);
+        }
+        if !self.extensions.is_empty() {
+            put_u64(self.extensions.len() as u64, out);
+        }
+        for (name, checksum) in &self.extensions {
+            put_text(name.as_bytes(), out);
+            put_u64(*checksum, out);
         }
     }
 
@@ -170,8 +182,22 @@ impl Profile {
             identity,
             secret_ids: secrets.split_terminator(',').map(str::to_owned).collect(),
             client_expiry: (client_expiry != 0).then_some((client, client_expiry)),
+            extensions: if flags & EXTENSIONS == 0 {
+                Vec::new()
+            } else {
+                extensions(&mut from)?
+            },
         }))
     }
+}
+
+fn extensions(from: &mut Cursor<'_>) -> Result<Vec<(String, u64)>, Malformed> {
+    let mut all = Vec::new();
+    for _ in 0..from.u64("number of extensions")? {
+        let name = String::from_utf8_lossy(from.text("extension")?).into_owned();
+        all.push((name, from.u64("checksum")?));
+    }
+    Ok(all)
 }
 
 fn encode_marked(mark: u64, out: &mut Vec<u8>) {
@@ -202,6 +228,7 @@ mod tests {
             is_empty: true,
             secret_ids: vec!["0123ABCD".to_owned(), "4567ABCD".to_owned()],
             client_expiry: Some(("app".to_owned(), 7)),
+            extensions: vec![("vec0".to_owned(), 7)],
             leader_priority: LeaderPriority::Preferred,
             certificate_expiry: Some(1_800_000_000),
             identity: "text\n".to_owned(),

@@ -24,6 +24,11 @@ pub enum End {
 /// The highest column limit that SQLite can be built with. Without this bound, a bogus column count could cause a huge
 /// allocation. [sqlite.org/limits.html, 2]
 const MOST_COLUMNS: usize = 32767;
+/// Set in the column count if the descriptions of the columns follow their names.
+const DESCRIBED: u64 = 1 << 32;
+
+/// A column's declared type, table and origin.
+type Description<'a> = [Option<&'a [u8]>; 3];
 
 /// A cursor over the rows and values in one ROWS message. Values are decoded lazily. Only the list of column names is allocated.
 ///
@@ -33,6 +38,8 @@ pub struct Rows<'a> {
     body: &'a [u8],
     columns: usize,
     names: Vec<&'a [u8]>,
+    /// The offset of the columns' descriptions, or 0.
+    described_at: usize,
     cursor: Cursor<'a>,
     /// The rest of the current row's header: the column type codes not yet loaded into `codes`.
     header: Cursor<'a>,
@@ -49,7 +56,7 @@ impl<'a> Rows<'a> {
         let mut cursor = Cursor::new(body);
         let count = cursor.u64("column count")?;
         // Each name takes a word or more.
-        let columns = match usize::try_from(count) {
+        let columns = match usize::try_from(count & !DESCRIBED) {
             Ok(columns) if columns <= MOST_COLUMNS.min(cursor.rest().len() / 8) => columns,
             _ => return cursor.malformed("column count"),
         };
@@ -57,7 +64,13 @@ impl<'a> Rows<'a> {
         for _ in 0..columns {
             names.push(cursor.text("column name")?);
         }
+        let mut described_at = 0;
+        if count & DESCRIBED != 0 {
+            described_at = cursor.position();
+            (0..columns).try_for_each(|_| description(&mut cursor).map(drop))?;
+        }
         Ok(Self {
+            described_at,
             body,
             columns,
             names,
@@ -76,6 +89,7 @@ impl<'a> Rows<'a> {
             body,
             columns,
             names: Vec::new(),
+            described_at: 0,
             cursor: Cursor::at(body, position),
             header: Cursor::new(&[]),
             codes: 0,
@@ -102,6 +116,15 @@ impl<'a> Rows<'a> {
     /// Returns the column names in order. They may contain duplicates.
     pub fn names(&self) -> impl ExactSizeIterator<Item = &'a [u8]> {
         self.names.iter().copied()
+    }
+
+    /// Returns the declared type, the table and the origin of each column, if the message has them.
+    #[inline]
+    pub fn descriptions(&self) -> Option<impl Iterator<Item = Description<'a>>> {
+        (self.described_at != 0).then(|| {
+            let mut cursor = Cursor::at(self.body, self.described_at);
+            (0..self.columns).map_while(move |_| description(&mut cursor).ok())
+        })
     }
 
     /// Moves to the next row, skipping any unread values of the current one. Returns false at the end of the message.
@@ -184,4 +207,13 @@ impl<'a> Rows<'a> {
     pub fn end(&self) -> Option<End> {
         self.end
     }
+}
+
+#[cold]
+fn description<'a>(from: &mut Cursor<'a>) -> Result<Description<'a>, Malformed> {
+    let mut text = || match from.u64("column description")? {
+        0 => Ok(None),
+        _ => from.text("column description").map(Some),
+    };
+    Ok([text()?, text()?, text()?])
 }

@@ -109,6 +109,7 @@ const ERRORS: [&str; Kind::ALL.len()] = [
     "transaction_lost",
     "no_memory",
     "stale",
+    "lease_lost",
     "sql",
 ];
 

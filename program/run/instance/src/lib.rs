@@ -6,10 +6,11 @@
 
 mod departure;
 mod health;
-mod lease;
 mod restarts;
 
 pub use departure::{LONGEST_STAY, Outlook, Stage, Step};
+pub use dqlitepy_common::lease::{
+    Candidate, Claim, Deadlines, Lease, Move, NAMES_OF_RUN, Order, RESTORER, SCHEMA, Tenure, fence_of,
+};
 pub use health::{Condition, Health};
-pub use lease::{Candidate, Claim, Deadlines, Lease, Move, Order, Tenure};
 pub use restarts::{Restart, Restarts};

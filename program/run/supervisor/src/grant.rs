@@ -60,15 +60,18 @@ impl Grant {
         })
     }
 
-    /// Takes the answer to the renewal that was sent at `sent`.
-    pub(super) fn answer(&self, sent: Duration, is_renewed: bool, successor: Option<String>) {
-        let mut state = lock(&self.state);
+    /// Takes the tenure that the library reports now.
+    pub(super) fn update(&self, tenure: Tenure) {
+        let (mut state, now) = (lock(&self.state), clock::now());
         // After the first deadline the reapers are ending the program, and a late renewal cannot undo that.
-        if !is_renewed || state.tenure.deadlines().order(clock::now()) == Order::Run {
-            state.tenure.answer(sent, is_renewed);
+        if tenure.deadlines().order(now) == Order::Kill || state.tenure.deadlines().order(now) == Order::Run {
+            state.tenure = tenure;
         }
-        state.successor = successor;
         state.notify();
+    }
+
+    pub(super) fn set_successor(&self, successor: Option<String>) {
+        lock(&self.state).successor = successor;
     }
 
     pub(super) fn is_valid(&self) -> bool {

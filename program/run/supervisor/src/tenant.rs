@@ -1,16 +1,15 @@
-//! Acquires, renews and releases a lease, as the crate `dqlitepy-instance` decides.
+//! Acquires and releases the library's lease, as the crate `dqlitepy-instance` decides.
 
-use std::cell::Cell;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use dqlitepy_base::failure::{Cause, Failure, Result};
-use dqlitepy_cluster::leases::{Leases, Right, random_token};
+use dqlitepy_cluster::applicant::{Applicant, OWN};
+use dqlitepy_cluster::leases::{Leases, Right};
 use dqlitepy_folder::fence::LEASES;
 use dqlitepy_instance::{Candidate, Claim, Lease, Move, Tenure};
-use dqlitepy_serve::lock;
 
 use super::clock;
 use super::grant::Grant;
@@ -25,24 +24,20 @@ pub(super) struct Tenant {
     member: Member,
     right: Right,
     length: Duration,
-    /// A token is this random text and the number of its claim.
-    prefix: String,
-    claims: Cell<u64>,
-    leases: Leases,
-    /// The timeout of the next read.
-    patience: Cell<Duration>,
-    /// Renewals have their own session, because a write may wait behind a large commit.
-    renewals: Arc<Mutex<Leases>>,
+    applicant: Arc<Applicant>,
+    leases: Arc<Leases>,
+    /// The database has changed since the holder last looked for a successor.
+    has_changed: Arc<AtomicBool>,
     changes: Receiver<()>,
     removal: Arc<Removal>,
     _watcher: Periodic,
     wake: Arc<dyn Fn() + Send + Sync>,
 }
 
-/// A lease that is renewed until this value is dropped.
+/// A lease that is renewed until it is released or replaced.
 pub(super) struct Held {
     pub(super) grant: Arc<Grant>,
-    _threads: (Periodic, Option<Periodic>),
+    _threads: (Periodic, Periodic, Option<Periodic>),
 }
 
 pub(super) enum Attempt {
@@ -97,11 +92,14 @@ impl Tenant {
     ) -> Result<Self> {
         let (session, mut version) = (member.node.open(LEASES)?, 0);
         let (changed, changes) = mpsc::sync_channel(1);
+        let has_changed = Arc::new(AtomicBool::new(false));
+        let (noted, leases) = (Arc::clone(&has_changed), member.leases(PATIENCE)?);
         // On its own thread, so that a vanished leader cannot prolong the pause between two reads.
         let watcher = Periodic::start("run-changes", Duration::ZERO, move || {
             match session.await_change(version) {
                 Ok(newer) => {
                     version = newer.unwrap_or(version);
+                    noted.store(true, Ordering::Relaxed);
                     let _ = changed.try_send(());
                     Duration::ZERO
                 }
@@ -112,12 +110,9 @@ impl Tenant {
             member: member.clone(),
             right,
             length,
-            prefix: random_token()?,
-            claims: Cell::new(0),
-            patience: Cell::new(PATIENCE),
-            leases: member.leases(PATIENCE)?,
-            // A request to a silent leader leaves time for another one.
-            renewals: Arc::new(Mutex::new(member.leases(length / 4)?)),
+            applicant: Arc::new(Applicant::new(&leases, right, &member.address, length)?),
+            leases: Arc::new(leases),
+            has_changed,
             changes,
             removal: Arc::new(Removal::watch(member.clone(), right)?),
             _watcher: watcher,
@@ -126,16 +121,16 @@ impl Tenant {
     }
 
     pub(super) fn candidate(&self, delay: Duration) -> Candidate {
-        Candidate::new(&self.member.address, &self.prefix, clock::now() + delay)
+        Candidate::new(&self.member.address, OWN, clock::now() + delay)
     }
 
     /// Makes one move. `seen` gets the lease before any wait.
     pub(super) fn attempt(&self, candidate: &mut Candidate, seen: impl FnOnce(&Lease)) -> Result<Attempt> {
-        self.removal.check()?;
-        let lease = match self.read() {
+        self.removal.check().inspect_err(|_| self.end_grant())?;
+        let lease = match self.applicant.read() {
             Ok(Some(lease)) => lease,
             Err(failure) if failure.is_unanswered() || self.leases.exist()? => return Err(failure),
-            Ok(None) if self.leases.exist()? && self.read()?.is_none() => return Ok(Attempt::Abolished),
+            Ok(None) if self.leases.exist()? && self.applicant.read()?.is_none() => return Ok(Attempt::Abolished),
             // Somebody has deleted the database, which has also fenced the holder.
             _ => return self.leases.create(self.right).map(|()| Attempt::Waited),
         };
@@ -143,7 +138,7 @@ impl Tenant {
             Move::Claim(claim) => return self.claim(&claim),
             Move::Accept => self.leases.accept(&self.member.address)?,
             // The program has ended, so the successor need not wait for the expiry.
-            Move::Wait(_) if lease.token.starts_with(&self.prefix) => self.leases.release(&lease.token)?,
+            Move::Wait(_) if lease.token == OWN => self.applicant.lease.release()?,
             Move::Wait(time) => {
                 seen(&lease);
                 let _ = self.changes.recv_timeout(time);
@@ -152,65 +147,55 @@ impl Tenant {
         Ok(Attempt::Waited)
     }
 
-    /// Gives up early on a leader that may have vanished together with the holder, and then asks the next one. It is patient once
-    /// the lease runs out, because a new connection starts the wait for the expiry anew.
-    fn read(&self) -> Result<Option<Lease>> {
-        let (session, mut patience) = (self.leases.session(), self.patience.replace(PATIENCE));
-        let read = loop {
-            session.set_timeout(patience)?;
-            match self.leases.read(self.right) {
-                Err(_) if patience < PATIENCE => patience = PATIENCE.min(patience * 3 / 2),
-                read => break read,
-            }
-        };
-        session.set_timeout(PATIENCE)?;
-        if matches!(&read, Ok(Some(lease)) if lease.remaining > lease.length * 3 / 4) {
-            // After a timeout the link may be slow, so the patience shrinks gradually.
-            self.patience.set(if patience < PATIENCE {
-                SHORT_PATIENCE.max(patience * 9 / 10)
-            } else {
-                SHORT_PATIENCE
-            });
-        }
-        read
-    }
-
     fn claim(&self, claim: &Claim) -> Result<Attempt> {
-        let token = format!("{}{}", self.prefix, self.claims.replace(self.claims.get() + 1));
-        let mut tenure = Tenure::new(self.length, clock::now());
-        if !self
-            .leases
-            .claim(self.right, claim, &token, &self.member.address, self.length)?
-        {
+        let Some(token) = self.applicant.claim()? else {
             return Ok(Attempt::Waited);
-        }
-        // A slow commit may have used up much of the lease.
-        tenure.answer(clock::now(), lock(&self.renewals).renew(&token)?.0);
+        };
+        let tenure = tenure_of(&self.applicant, self.length);
         let interval = tenure.renewal_interval();
         let grant = Grant::new(token, tenure);
         let sweeper = (claim.needs_expiry && self.right == Right::Run).then(|| self.free_locks());
         Ok(Attempt::Granted(Held {
-            _threads: (self.keep(Arc::clone(&grant), interval)?, sweeper.transpose()?),
+            _threads: (
+                self.pass_deadlines(Arc::clone(&grant), interval / 4)?,
+                self.await_successor(Arc::clone(&grant), interval)?,
+                sweeper.transpose()?,
+            ),
             grant,
         }))
     }
 
-    fn keep(&self, grant: Arc<Grant>, interval: Duration) -> Result<Periodic> {
-        let (renewals, wake, mut has_warned) = (Arc::clone(&self.renewals), Arc::clone(&self.wake), false);
-        let removal = Arc::clone(&self.removal);
-        Periodic::start("run-renew", interval, move || {
-            let sent = clock::now();
-            let answer = removal.check().and_then(|()| lock(&renewals).renew(&grant.token));
-            let was_failing = std::mem::replace(&mut has_warned, answer.is_err());
-            match answer {
-                Ok((is_renewed, successor)) => grant.answer(sent, is_renewed, successor),
-                Err(failure) if !was_failing => log::warn!("renewing the lease: {failure}"),
+    fn pass_deadlines(&self, grant: Arc<Grant>, interval: Duration) -> Result<Periodic> {
+        let (applicant, wake, mut has_warned) = (Arc::clone(&self.applicant), Arc::clone(&self.wake), false);
+        let (removal, length) = (Arc::clone(&self.removal), self.length);
+        Periodic::start("run-deadlines", interval, move || {
+            match removal.check() {
+                Ok(()) => grant.update(tenure_of(&applicant, length)),
+                Err(failure) if !std::mem::replace(&mut has_warned, true) => {
+                    log::warn!("renewing the lease: {failure}")
+                }
                 Err(_) => {}
             }
             if !grant.is_valid() || grant.successor().is_some() {
                 wake();
             }
-            (sent + interval).saturating_sub(clock::now())
+            interval
+        })
+    }
+
+    fn await_successor(&self, grant: Arc<Grant>, interval: Duration) -> Result<Periodic> {
+        let (leases, has_changed, right) = (Arc::clone(&self.leases), Arc::clone(&self.has_changed), self.right);
+        Periodic::start("run-successor", interval, move || {
+            if has_changed.swap(false, Ordering::Relaxed) {
+                match leases.read(right) {
+                    Ok(lease) => {
+                        let awaited = lease.filter(|it| it.is_accepted && it.token == grant.token);
+                        grant.set_successor(awaited.map(|it| it.successor));
+                    }
+                    Err(_) => has_changed.store(true, Ordering::Relaxed),
+                }
+            }
+            interval
         })
     }
 
@@ -228,10 +213,21 @@ impl Tenant {
     }
 
     pub(super) fn release(&self, held: Held) {
-        if held.grant.is_valid()
-            && let Err(failure) = self.leases.release(&held.grant.token)
+        drop(held);
+        self.end_grant();
+    }
+
+    fn end_grant(&self) {
+        if !self.applicant.lease.remaining().is_zero()
+            && let Err(failure) = self.applicant.lease.release()
         {
             log::warn!("the lease was not released, so the others wait until it expires: {failure}");
         }
     }
+}
+
+/// Reads the clock first, so that a pause between the two readings shortens the tenure.
+fn tenure_of(applicant: &Applicant, length: Duration) -> Tenure {
+    let now = clock::now();
+    Tenure::until(length, now + applicant.lease.remaining())
 }

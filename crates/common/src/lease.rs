@@ -2,6 +2,25 @@
 
 use std::time::Duration;
 
+/// The database that holds all leases.
+pub const DATABASE: &str = "dqlitepy-instance";
+/// Fences rely on `leases` being the first table, and on `token` being its first column.
+pub const SCHEMA: &str = "
+    CREATE TABLE IF NOT EXISTS leases(
+        token TEXT NOT NULL DEFAULT '', holder TEXT NOT NULL DEFAULT '', length_ms INTEGER NOT NULL DEFAULT 0,
+        successor TEXT NOT NULL DEFAULT '', is_accepted INTEGER NOT NULL DEFAULT 0, grants INTEGER NOT NULL DEFAULT 0,
+        id INTEGER PRIMARY KEY
+    )";
+/// The names of the rows 1 and 2, which `dqlitepy run` creates.
+pub const NAMES_OF_RUN: [&str; 2] = ["dqlitepy-run", "dqlitepy-start"];
+/// Stands in place of a host's address while a restore holds the lease of `run`, or waits for it.
+pub const RESTORER: &str = "dqlitepy restore";
+
+/// Returns the fence that holds while the lease in `row` has `token`.
+pub fn fence_of(row: i64, token: &str) -> String {
+    format!("{DATABASE}/2/{row}/0={token}")
+}
+
 /// A waiting host has to reach a new leader soon, because the lease expires one length after that.
 const LONGEST_WAIT: Duration = Duration::from_millis(500);
 const LONGEST_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
@@ -116,6 +135,12 @@ impl Tenure {
     /// Begins with a successful claim that was sent at `sent`.
     pub fn new(length: Duration, sent: Duration) -> Self {
         let confirmed = Some(sent);
+        Self { length, confirmed }
+    }
+
+    /// Returns the tenure whose last deadline is `end`.
+    pub fn until(length: Duration, end: Duration) -> Self {
+        let confirmed = end.checked_sub(length * 4 / 5);
         Self { length, confirmed }
     }
 

@@ -1,0 +1,242 @@
+//! Implements the object behind a lease handle: one candidate for one lease.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use dqlitepy_common::lease::{Candidate, Lease as State, Move, NAMES_OF_RUN, Tenure, fence_of};
+use parking_lot::{Mutex, MutexGuard};
+
+use super::keeper::{Grant, Keeper};
+use super::table::{Application, LAST_ROW_OF_RUN, Table, row_of};
+use crate::client::WakeSlot;
+use crate::error::{Error, Kind, Result};
+use crate::render::Tree;
+use crate::sys::since_boot;
+
+const LONGEST_TEXT: usize = 255;
+const SHORTEST: Duration = Duration::from_millis(100);
+/// The pause between two reads of a waiting candidate.
+const POLL: Duration = Duration::from_millis(100);
+const SHORT_PATIENCE: Duration = Duration::from_millis(400);
+
+pub(crate) struct Lease {
+    keeper: Arc<Keeper>,
+    row: i64,
+    holder: String,
+    length: Duration,
+    timeout: Duration,
+    /// A token is this random text and the number of its claim.
+    prefix: String,
+    /// Is locked while a call talks to the leader.
+    requests: Mutex<Requests>,
+    /// The token and the number of the last grant.
+    grant: Mutex<(String, u64)>,
+    closed: WakeSlot,
+}
+
+struct Requests {
+    claims: u64,
+    /// A claim was sent since the last release, so the row may have a token of this handle.
+    may_hold: bool,
+    /// The timeout of the next read.
+    patience: Duration,
+}
+
+impl Lease {
+    pub(in crate::db) fn new(
+        keeper: Arc<Keeper>,
+        name: &str,
+        holder: &str,
+        length: Duration,
+        timeout: Duration,
+    ) -> Result<Self> {
+        if name.is_empty() || name.len().max(holder.len()) > LONGEST_TEXT {
+            return Err(Error::invalid(format!(
+                "a lease needs a name, and name and holder have {LONGEST_TEXT} bytes at most"
+            )));
+        }
+        if name.starts_with("dqlitepy-") && !NAMES_OF_RUN.contains(&name) {
+            return Err(Error::invalid("names of leases that begin with dqlitepy- are reserved"));
+        }
+        if length < SHORTEST {
+            return Err(Error::invalid(format!(
+                "a lease lasts at least {SHORTEST:?}, not {length:?}"
+            )));
+        }
+        Ok(Self {
+            keeper,
+            row: row_of(name),
+            holder: holder.to_owned(),
+            length,
+            timeout,
+            prefix: format!("{:016x}{:016x}-", crate::fork::random(), crate::fork::random()),
+            requests: Mutex::new(Requests {
+                claims: 0,
+                may_hold: false,
+                patience: timeout,
+            }),
+            grant: Mutex::default(),
+            closed: WakeSlot::default(),
+        })
+    }
+
+    /// Returns the number of the grant, or 0 if another holder has the lease after `wait`.
+    pub(crate) fn acquire(&self, wait: Duration) -> Result<u64> {
+        let end = Instant::now() + wait;
+        loop {
+            let attempt = self.attempt();
+            let may_succeed_later = match &attempt {
+                Ok(number) => *number == 0,
+                Err(error) => matches!(
+                    error.kind(),
+                    Kind::NoLeader | Kind::Timeout | Kind::Retry | Kind::Unknown
+                ),
+            };
+            match end.checked_duration_since(Instant::now()) {
+                Some(left) if may_succeed_later => self.closed.pause(left.min(POLL))?,
+                _ => return attempt,
+            }
+        }
+    }
+
+    fn attempt(&self) -> Result<u64> {
+        let (mut requests, deadline) = self.begin()?;
+        if self.row > LAST_ROW_OF_RUN && !self.remaining().is_zero() {
+            return Ok(self.grant.lock().1);
+        }
+        // `dqlitepy run` replaces its own grant for each start of its program, so that no other host comes between.
+        self.keeper.forget(&self.grant.lock().0);
+        let mut table = self.keeper.table(deadline)?;
+        let (state, _) = self.read(&mut table, &mut requests, deadline)?;
+        // `dqlitepy run` decides about successors before it calls this.
+        let state = State {
+            is_accepted: false,
+            ..state
+        };
+        let mut candidate = Candidate::new(&self.holder, &self.prefix, Duration::ZERO);
+        let Move::Claim(claim) = candidate.decide(&state, since_boot()) else {
+            return Ok(0);
+        };
+        let (row, length, token) = (self.row, self.length, format!("{}{}", self.prefix, requests.claims));
+        (requests.claims, requests.may_hold) = (requests.claims + 1, true);
+        if !table.claim(
+            &claim,
+            &Application {
+                row,
+                token: &token,
+                holder: &self.holder,
+                length,
+            },
+            deadline,
+        )? {
+            return Ok(0);
+        }
+        // The tenure begins with a renewal, because a slow commit may have used up much of the lease.
+        let tenure = Tenure::new(length, since_boot());
+        let Some((token, number)) = table.renew(&[(row, token)], deadline)?.pop_first() else {
+            return Ok(0);
+        };
+        // The grant of a restore is not counted.
+        let number = number.max(1);
+        let mut grant = self.grant.lock();
+        self.closed.check()?;
+        self.keeper.keep(token.clone(), Grant { row, length, tenure });
+        *grant = (token, number);
+        Ok(number)
+    }
+
+    /// Gives up early on a leader that may have vanished together with the holder, and then asks the next one. It is patient once
+    /// the lease runs out, because for the leases of `run` a new connection starts the wait for the expiry anew.
+    fn read(&self, table: &mut Table, requests: &mut Requests, deadline: Instant) -> Result<(State, u64)> {
+        let mut patience = std::mem::replace(&mut requests.patience, self.timeout);
+        let (state, number) = loop {
+            let limit = deadline.min(Instant::now() + patience);
+            match table.read(self.row, limit) {
+                Err(_) if limit < deadline => patience = patience * 3 / 2,
+                read => break read?,
+            }
+        };
+        if state.remaining > state.length * 3 / 4 {
+            // After a timeout the link may be slow, so the patience shrinks gradually.
+            let shrunk = if patience < self.timeout {
+                patience * 9 / 10
+            } else {
+                Duration::ZERO
+            };
+            requests.patience = SHORT_PATIENCE.max(shrunk);
+        }
+        Ok((state, number))
+    }
+
+    /// Returns how long no other holder can get the lease.
+    pub(crate) fn remaining(&self) -> Duration {
+        self.keeper.remaining(&self.grant.lock().0)
+    }
+
+    /// Returns the fence of the last grant.
+    pub(crate) fn fence(&self) -> Result<String> {
+        match self.grant.lock().0.as_str() {
+            "" => Err(Error::misuse("the lease has not been acquired")),
+            token => Ok(fence_of(self.row, token)),
+        }
+    }
+
+    pub(crate) fn status(&self) -> Result<Tree> {
+        let (mut requests, deadline) = self.begin()?;
+        let (state, number) = self.read(&mut *self.keeper.table(deadline)?, &mut requests, deadline)?;
+        let if_taken = |tree| if state.token.is_empty() { Tree::Null } else { tree };
+        let millis = |time: Duration| Tree::Number(time.as_millis() as u64);
+        let is_own = state.token.starts_with(&self.prefix);
+        Ok(Tree::Object(vec![
+            ("holder", if_taken(Tree::text(&state.holder))),
+            ("number", if_taken(Tree::Number(number))),
+            ("expires_in_ms", if_taken(millis(state.remaining))),
+            ("own", Tree::Flag(is_own)),
+            ("length_ms", millis(state.length)),
+            (
+                "successor",
+                if state.successor.is_empty() {
+                    Tree::Null
+                } else {
+                    Tree::text(&state.successor)
+                },
+            ),
+            ("successor_waits", Tree::Flag(state.is_accepted)),
+            (
+                "fence",
+                if is_own {
+                    Tree::Text(fence_of(self.row, &state.token))
+                } else {
+                    Tree::Null
+                },
+            ),
+        ]))
+    }
+
+    pub(crate) fn release(&self) -> Result<()> {
+        let begun = self.begin();
+        self.stop_renewing();
+        let (mut requests, deadline) = begun?;
+        if requests.may_hold {
+            self.keeper.table(deadline)?.release(self.row, &self.prefix, deadline)?;
+            requests.may_hold = false;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn close(&self) {
+        self.closed
+            .close(Error::new(Kind::Shutdown, "the lease was closed during the call"));
+        self.stop_renewing();
+    }
+
+    fn stop_renewing(&self) {
+        self.keeper.forget(&std::mem::take(&mut *self.grant.lock()).0);
+    }
+
+    fn begin(&self) -> Result<(MutexGuard<'_, Requests>, Instant)> {
+        let deadline = Instant::now() + self.timeout;
+        let busy = || Error::new(Kind::Timeout, "other threads kept the lease busy until the deadline");
+        Ok((self.requests.try_lock_until(deadline).ok_or_else(busy)?, deadline))
+    }
+}
