@@ -45,6 +45,7 @@ FOREIGN = [
     *("2026-12", "20261230-0600", "1-2", "+000000000000001-0000000000000002", "0000000000002026-0000000000000012"),
     *("0000000000000001-0000000000000001.bak", "open-01", "open-+1", "open-issues", "metadata3", "pages.old", "tmp-backup"),
     *("snapshot-2026-01-30", "snapshot-2026-01-30.meta", "snapshot-9-9999-1.gz", "snapshot-old", "tmp-notes.txt"),
+    *("snapshot-2026-12-30", "snapshot-2026-10-11.meta"),
 ]
 
 
@@ -75,7 +76,7 @@ def is_shown(node):
         return False
     probe = node.worker.call("probe")
     if "the node is lost" in (probe.error or ""):
-        return True
+        return node.metric("up") == 0
     status = node.cluster.watch("status", address=node.address)
     state = status.code == OK and (status.value.get("storage") or {}).get("disk")
     return state == "full" or (state == "failing" and probe.code != OK)
@@ -216,11 +217,43 @@ def test_foreign_names_in_a_new_directory(tmp_path, address):
     assert all((tmp_path / name).read_text() == "mine" for name in FOREIGN)
 
 
+def shorten(path):
+    return path.rename(path.with_name("-".join(index.lstrip("0") for index in path.name.split("-"))))
+
+
 def test_segments_of_early_versions_get_their_leading_zeros(tmp_path, preload):
     with lone(tmp_path, preload) as trial:
         stop_and_copy(trial)
         for path in list(trial.node.dir.glob("0*")):
-            path.rename(path.with_name("-".join(index.lstrip("0") for index in path.name.split("-"))))
+            shorten(path)
+
+
+@pytest.mark.parametrize("fault", ["damaged", "unreadable"])
+def test_the_last_segment_of_an_early_version_is_never_skipped(tmp_path, preload, fault):
+    with lone(tmp_path, preload) as trial:
+        stop_and_copy(trial)
+        *_, last = map(shorten, sorted(trial.node.dir.glob("0*")))
+        whole = last.read_bytes()
+        last.write_bytes(whole[:-8] if fault == "damaged" else whole)
+        trial.node.kill()
+        with failing(trial.node, f"read {last.name}", errno.EIO, times=int(fault == "unreadable")):
+            assert last.name in (trial.node.begin().wait().error or "")
+        last.write_bytes(whole)
+
+
+def test_a_copy_of_a_segment_under_a_date_stays_out_of_the_log(tmp_path, preload):
+    with lone(tmp_path, preload) as trial:
+        stop_and_copy(trial)
+        segment = max(trial.node.dir.glob("0*"))
+        first, last = map(int, segment.name.split("-"))
+        copy = shutil.copy(segment, segment.with_name(f"2020-{2020 + last - first}"))
+    assert copy.exists()
+
+
+def test_a_failed_node_is_not_up(tmp_path, preload):
+    with lone(tmp_path, preload) as trial:
+        trial.fail_while_running("rename open-*", errno.EIO)
+        wait_until(lambda: trial.node.metric("up") == 0)
 
 
 @pytest.mark.parametrize("site", [pytest.param("append open-*", marks=pytest.mark.long), "complete open-*"])

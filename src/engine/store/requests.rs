@@ -249,6 +249,13 @@ extern "C" fn glue_file_pending(file: &File) -> Option<Box<Answer>> {
     or_default(|| file.connection.pending_pages().map(Box::new))
 }
 
+/// Records the log index as of which the extension reads on this connection.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_note_read_version(file: &File, index: u64) {
+    or_default(|| file.connection.note_read_version(index));
+}
+
 /// The number of pages that the connection sees.
 // SAFETY: as above.
 #[unsafe(no_mangle)]

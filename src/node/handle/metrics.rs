@@ -75,7 +75,7 @@ impl Node {
     fn describe(&self, labels: &Labels, counted: &Snapshot, into: &mut Families) {
         counted.describe("dqlitepy_node", labels, into);
         let instance = self.instance();
-        let up = u64::from(instance.is_some());
+        let up = u64::from(instance.as_ref().is_some_and(|it| it.callbacks().check().is_ok()));
         into.gauge("dqlitepy_node_up", "Whether the node runs.", labels.clone(), up);
         let dir = match &instance {
             Some(instance) => instance.dir().to_owned(),

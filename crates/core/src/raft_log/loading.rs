@@ -1,7 +1,9 @@
 //! Loads the log for a start. `load` only reads, so a start that fails changes nothing. `take_over` then removes what a crash has left.
 
 use std::io;
+use std::ops::Range;
 
+use super::crc::checksum;
 use super::disk::{Access, if_found};
 use super::entries::{self, LogEntry};
 use super::manifest::{Manifest, Run, Vote};
@@ -47,10 +49,31 @@ pub struct Start {
     has_replaced_log: bool,
     leftovers: Vec<String>,
     open: Vec<Segment>,
+    last_write: Option<LastWrite>,
     manifest: Manifest,
     votes: Vec<Vote>,
     runs: Vec<Run>,
     random: u64,
+}
+
+/// The last batch of the log, if its segment is open. No write follows a failed one, so only this one may have failed.
+struct LastWrite {
+    segment: String,
+    bytes: Range<usize>,
+    checksum: u32,
+}
+
+impl LastWrite {
+    fn of(segment: &str, content: &[u8]) -> Option<Self> {
+        let last = entries::outlines(content.get(entries::FIRST_BATCH..)?).last()?;
+        // The first write also has the format number.
+        let from = content.len() - last.size - entries::FIRST_BATCH;
+        Some(Self {
+            segment: segment.to_owned(),
+            bytes: from..content.len(),
+            checksum: checksum(&content[from..], 0),
+        })
+    }
 }
 
 impl Start {
@@ -179,6 +202,30 @@ impl LogStore {
         files.filter(|name| self.disk.size(name).is_ok()).collect()
     }
 
+    /// Without direct I/O the kernel keeps a failed write in its cache, and no later sync stores it.
+    fn repeat(&self, write: &LastWrite) -> io::Result<()> {
+        let (from, to) = (
+            self.disk.open(&write.segment, Access::Read)?,
+            self.disk.open(&write.segment, Access::Write)?,
+        );
+        let most = write.bytes.len().min(self.disk.segment_size() / 2);
+        let (mut buffer, mut sum) = (vec![0_u8; most], 0);
+        for at in write.bytes.clone().step_by(most) {
+            let part = &mut buffer[..most.min(write.bytes.end - at)];
+            from.read_at(part, at as u64)?;
+            sum = checksum(part, sum);
+            to.write_at(&[&*part], at as u64)?;
+        }
+        // The kernel may have dropped those pages since `load`.
+        match sum == write.checksum {
+            true => Ok(()),
+            false => Err(io::Error::other(format!(
+                "{} has changed during the start; start again",
+                write.segment
+            ))),
+        }
+    }
+
     /// Makes the loaded state durable, and leaves only closed segments.
     pub fn take_over(&self, start: &Start) -> io::Result<()> {
         // A killed process may have left changes that are only in the kernel's cache, and that the node relies on from now on.
@@ -195,6 +242,9 @@ impl LogStore {
         }
         if !start.leftovers.is_empty() || !empty.is_empty() {
             self.disk.sync()?;
+        }
+        if let Some(write) = start.last_write.as_ref().filter(|_| keeps("repeat_last_write")) {
+            self.repeat(write)?;
         }
         for segment in filled {
             let file = self.disk.open(&segment.name, Access::Write)?;
@@ -266,6 +316,7 @@ fn join(snapshot: Option<&Snapshot>, used: &[&Segment], contents: Vec<Vec<u8>>) 
             (start.next_index, start.last_term) = (at + 1, start.last_term.max(entry.term));
         }
         start.runs.extend(Run::of(first, &content));
+        start.last_write = segment.open.then(|| LastWrite::of(&segment.name, &content)).flatten();
         loaded.segments.push(content);
     }
     Ok(loaded)

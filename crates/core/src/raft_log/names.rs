@@ -56,7 +56,11 @@ pub fn kind_of(name: &str) -> Option<Kind> {
         Some(("open", counter)) => number(counter).map(Kind::OpenSegment),
         Some(("snapshot", rest)) => {
             let mut numbers = rest.strip_suffix(".meta").unwrap_or(rest).splitn(3, '-').map(number);
-            Some(Kind::Snapshot((numbers.next()??, numbers.next()??, numbers.next()??)))
+            match (numbers.next()??, numbers.next()??, numbers.next()??) {
+                // This is a date, because an id counts the milliseconds since the machine's boot.
+                (1970..3000, 1..=12, 1..=31) => None,
+                numbers => Some(Kind::Snapshot(numbers)),
+            }
         }
         Some((first, last)) => {
             let (first, last) = (first.parse().ok()?, last.parse().ok()?);

@@ -373,25 +373,25 @@ const RULES: &[(&str, u64)] = &[
     ("compare_snapshot_term", 1),
     ("forget_before_snapshot", 1),
     ("forget_before_truncation", 0),
-    ("position_behind_snapshot", 2),
-    ("remove_replaced_log", 50),
+    ("position_behind_snapshot", 30),
+    ("remove_replaced_log", 58),
     ("snapshot_within_log", 1),
     ("sync_finished_file", 0),
     ("sync_finished_name", 1),
-    ("sync_found_names", 13),
+    ("sync_found_names", 44),
     ("sync_found_vote", 20),
     ("sync_manifest", 0),
     ("sync_new_file", 0),
     ("sync_new_name", 0),
     ("sync_prepared_file", 0),
     ("sync_prepared_name", 0),
-    ("sync_refused_segment", 2),
+    ("sync_refused_segment", 22),
     ("sync_replaced_end", 3),
-    ("sync_replaced_log", 1),
+    ("sync_replaced_log", 5),
     ("sync_truncation", 0),
     ("sync_vote", 0),
     ("write_after_change", 0),
-    ("write_after_cut", 90),
+    ("write_after_cut", 106),
 ];
 
 #[test]
@@ -409,21 +409,27 @@ fn the_model_finds_each_planted_bug() {
 /// Random lives rarely have both.
 #[test]
 fn a_kill_amid_a_write_and_a_power_loss_amid_the_next_start() {
-    let run = |seed: u64| -> Verdict {
+    let run = |seed: u64, refusals: u64| -> Verdict {
         let mut world = World::new(seed);
         let Some(mut process) = world.start()? else {
             return Ok(());
         };
         world.append(&mut process)?;
-        for _ in 0..3 + seed % 3 {
+        for _ in 0..2 + seed % 3 {
             world.advance(&mut process)?;
         }
+        world.disk.state.lock().refusals = refusals;
+        world.advance(&mut process)?;
+        world.disk.state.lock().refusals = 0;
         world.disk.state.lock().image = take(&mut world.recent[0]);
         world.start().map(drop)
     };
-    (0..60).try_for_each(run).unwrap();
-    LEFT_OUT.set("sync_found_segment");
-    assert!((0..60).try_for_each(run).is_err());
+    for (rule, refusals) in [("sync_found_segment", 0), ("repeat_last_write", 1000)] {
+        LEFT_OUT.set(rule);
+        let found = (0..3000).find(|seed| run(*seed, refusals).is_err()).expect(rule);
+        LEFT_OUT.set("");
+        (0..=found.max(60)).try_for_each(|seed| run(seed, refusals)).unwrap();
+    }
 }
 
 #[test]

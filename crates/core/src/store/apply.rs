@@ -211,7 +211,10 @@ impl Store {
         self.finish(inner, if is_own { entry.own } else { 0 }, applied.has_deleted);
         catalog.unsaved += applied.pages;
         catalog.account(&database.name, entry.index, before, inner.state.share());
-        if size < old_size && catalog.history.note_sizes(&database.name, entry.index, old_size, size) {
+        if size < old_size
+            && self.is_in_files()
+            && catalog.history.note_sizes(&database.name, entry.index, old_size, size)
+        {
             self.wake();
         }
         match step {

@@ -5,7 +5,8 @@ mod pending;
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 
 use super::Store;
 use super::blocks::Access;
@@ -77,6 +78,7 @@ pub struct Connection {
     committed: Option<Result<Transaction>>,
     /// The id of the last transaction that `submit` has returned.
     submitted: u64,
+    read_version: OnceLock<Arc<AtomicU64>>,
     pub fences: Fences,
     /// The fence of the session's lease. It applies to every commit, in addition to `fences`.
     pub lease: Fences,
@@ -95,6 +97,7 @@ impl Connection {
             database,
             view: None,
             cached: (0, 1),
+            read_version: OnceLock::new(),
             first_page: None,
             is_behind: false,
             has_write_lock: false,
@@ -111,6 +114,17 @@ impl Connection {
             lease: Fences::default(),
             reservation: None,
         }
+    }
+
+    /// Records that the client reads the database as of the log index `index`. It does not say when that read ends.
+    pub fn note_read_version(&self, index: u64) {
+        let register = || {
+            let (version, mut inner) = (Arc::new(AtomicU64::new(index)), self.database.inner.lock());
+            inner.read_versions.retain(|other| other.strong_count() > 0);
+            inner.read_versions.push(Arc::downgrade(&version));
+            version
+        };
+        self.read_version.get_or_init(register).store(index, Relaxed);
     }
 
     pub fn name(&self) -> &[u8] {

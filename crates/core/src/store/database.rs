@@ -2,7 +2,8 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
@@ -43,6 +44,8 @@ pub(super) struct Inner {
     pub(super) is_broken: bool,
     pub(super) has_writer: bool,
     pub(super) connections: usize,
+    /// For each connection of the extension, the earliest log index at which it may still be reading.
+    pub(super) read_versions: Vec<Weak<AtomicU64>>,
     /// The random id of the database's history. An incremental backup can build only on a backup with the same id.
     /// 0 means that the next backup gets a new id, and so must be a full one.
     pub(super) lineage: u64,
@@ -116,6 +119,7 @@ impl Database {
             is_broken: false,
             has_writer: false,
             connections: 0,
+            read_versions: Vec::new(),
             lineage: 0,
             large_changes: Vec::new(),
         });
@@ -124,6 +128,13 @@ impl Database {
 }
 
 impl Inner {
+    pub(super) fn may_be_read_before(&self, index: u64) -> bool {
+        self.read_versions
+            .iter()
+            .filter_map(Weak::upgrade)
+            .any(|version| version.load(Relaxed) < index)
+    }
+
     pub(super) fn view(&self, with_pending: bool) -> View {
         View {
             state: Arc::clone(&self.state),

@@ -50,8 +50,9 @@ pub(super) struct Record {
     steps: VecDeque<Step>,
     /// The sums of `cost` and of `slots` over the steps.
     used: (usize, usize),
-    /// The log index and the time at which the database last shrank, and its largest size since.
+    /// The log index at which the database last shrank, and when that was or a reader last needed a larger version.
     shrunk_at: Option<(u64, Instant)>,
+    /// The largest size since then.
     peak: u32,
 }
 
@@ -210,8 +211,9 @@ impl History {
         has_shrunk
     }
 
-    /// Like `expire`, for the oversized versions only.
-    pub(super) fn expire_oversized(&mut self, age: Duration, now: Instant) {
+    /// Like `expire`, for the oversized versions only. `is_read` says whether a client may be reading a database as it was before a
+    /// log index.
+    pub(super) fn expire_oversized(&mut self, age: Duration, now: Instant, is_read: impl Fn(&[u8], u64) -> bool) {
         let is_due = |record: &Record| record.oversized().is_some_and(|since| since + age <= now);
         while let Some(name) = self
             .records
@@ -219,7 +221,11 @@ impl History {
             .find_map(|(name, it)| is_due(it).then(|| Arc::clone(name)))
         {
             let mut evicted = 0_usize;
-            while self.records.get(&name).is_some_and(is_due) {
+            while let Some(record) = self.records.get_mut(&name).filter(|record| is_due(record)) {
+                if record.steps.front().is_some_and(|step| is_read(&name, step.index)) {
+                    record.shrunk_at = record.shrunk_at.map(|(index, _)| (index, now));
+                    break;
+                }
                 self.evict_from(&name);
                 evicted += 1;
             }

@@ -31,7 +31,7 @@ pub(super) const RETRY_AFTER_MS: usize = 250;
 /// How long the page file keeps an earlier version of a database that no client reads: usually, and on a nearly full disk.
 const HISTORY_AGE: Duration = Duration::from_secs(15 * 60);
 const HISTORY_AGE_WHEN_TIGHT: Duration = Duration::from_secs(2);
-/// The same for the versions from before a database shrank, in both modes.
+/// The same for the versions from before a database shrank, if no connection may still read them.
 const OVERSIZED_AGE: Duration = Duration::from_secs(30);
 
 /// The number of snapshots that a directory keeps.
@@ -325,8 +325,8 @@ impl Store {
     /// Releases the disk space of unreferenced blocks to the file system. May wait for disk I/O.
     pub fn release_space(&self) {
         self.release_deleted_snapshots();
-        self.expire_history(Instant::now());
         if let Some(file) = &self.blocks.file {
+            self.expire_history(Instant::now());
             self.blocks.damage.drop_unused_nodes();
             file.slots.reclaim();
             let discard = |run: std::ops::Range<u32>| file.disk.discard(run.start, run.end - run.start);
@@ -342,11 +342,14 @@ impl Store {
         } else {
             HISTORY_AGE
         };
-        let history = &mut self.catalog.lock().history;
-        history.expire_oversized(OVERSIZED_AGE, now);
-        if self.is_in_files() {
-            history.expire(age, now);
-        }
+        let catalog = &mut *self.catalog.lock();
+        let databases = &catalog.databases;
+        catalog.history.expire_oversized(OVERSIZED_AGE, now, |name, index| {
+            databases
+                .get(name)
+                .is_some_and(|it| it.inner.lock().may_be_read_before(index))
+        });
+        catalog.history.expire(age, now);
     }
 
     /// Returns when `release_space` can free what a database had before it shrank.

@@ -1,6 +1,6 @@
 //! Simulates a directory that keeps only what `Disk` and `File` promise.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
@@ -15,6 +15,8 @@ const SECTOR: usize = 512;
 struct Inode {
     cached: Arc<Vec<u8>>,
     durable: Arc<Vec<u8>>,
+    /// The sectors of failed writes to a segment. The kernel takes them for stored, until they are written again.
+    forgotten: BTreeSet<usize>,
 }
 
 /// A creation, renaming or removal.
@@ -52,7 +54,9 @@ impl Image {
             naming.apply(&mut names);
         }
         for number in names.values_mut() {
-            let Inode { cached, mut durable } = self.inodes[*number].clone();
+            let Inode {
+                cached, mut durable, ..
+            } = self.inodes[*number].clone();
             if !Arc::ptr_eq(&cached, &durable) {
                 let bytes = Arc::make_mut(&mut durable);
                 if random.chance(500) {
@@ -66,6 +70,7 @@ impl Image {
             inodes.push(Inode {
                 cached: Arc::clone(&durable),
                 durable,
+                forgotten: BTreeSet::new(),
             });
         }
         Self {
@@ -258,7 +263,13 @@ impl File for SimulatedFile {
     fn write_at(&self, parts: &[&[u8]], offset: u64) -> io::Result<()> {
         let (written, offset) = (parts.concat(), offset as usize);
         self.disk.change(self.is_segment, |state, fails| {
-            let bytes = Arc::make_mut(&mut state.image.inodes[self.inode].cached);
+            let inode = &mut state.image.inodes[self.inode];
+            let sectors = offset / SECTOR..(offset + written.len()).div_ceil(SECTOR);
+            match fails && self.is_segment {
+                true => inode.forgotten.extend(sectors),
+                false => inode.forgotten.retain(|sector| !sectors.contains(sector)),
+            }
+            let bytes = Arc::make_mut(&mut inode.cached);
             bytes.resize(bytes.len().max(offset + written.len()), 0);
             copy_some_sectors(
                 &written,
@@ -281,7 +292,13 @@ impl File for SimulatedFile {
     fn sync(&self) -> io::Result<()> {
         self.disk.change(false, |state, _| {
             let inode = &mut state.image.inodes[self.inode];
-            inode.durable = Arc::clone(&inode.cached);
+            let old = std::mem::replace(&mut inode.durable, Arc::clone(&inode.cached));
+            for sector in &inode.forgotten {
+                let bytes = Arc::make_mut(&mut inode.durable).iter_mut().enumerate();
+                for (at, byte) in bytes.skip(sector * SECTOR).take(SECTOR) {
+                    *byte = old.get(at).copied().unwrap_or(0);
+                }
+            }
             Ok(())
         })
     }

@@ -239,7 +239,13 @@ fn a_database_that_shrinks_returns_its_space_unless_it_is_read() {
         store.expire_history(due);
         assert_eq!(oldest(0), before[0]);
 
+        let reader = Connection::open(&store, NAMES[0]);
+        reader.note_read_version(before[0]);
         store.expire_history(Instant::now() + Duration::from_secs(30));
+        assert_eq!(oldest(0), before[0]);
+
+        drop(reader);
+        store.expire_history(Instant::now() + Duration::from_secs(60));
         assert_eq!((oldest(1), store.next_release()), (before[1], None));
         LOWERED.set(vec![(16 << 10, 1)]);
         host.checkpoint();
