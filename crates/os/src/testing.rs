@@ -84,6 +84,10 @@ impl Drop for Dir {
 /// `make bench-counts` (CHECK_BENCHMARKS=1), because timing depends on the machine's load. Name such tests `timed_...`.
 pub fn benchmark(most: Duration, body: impl FnOnce() -> Duration) {
     let taken = body();
+    eprintln!(
+        "{}: {taken:?}, target {most:?}",
+        std::thread::current().name().unwrap_or_default()
+    );
     let is_checked = std::env::var_os("CHECK_BENCHMARKS").is_some();
     assert!(taken < most || !is_checked, "{taken:?} instead of {most:?}");
 }
