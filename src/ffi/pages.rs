@@ -75,7 +75,7 @@ pub unsafe extern "C" fn dqlitepy_session_read_pages(
     data: *mut c_void,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    unsafe { read_pages(session, Version { lineage, index }, None, take, data) }
+    guard(|| unsafe { read_pages(session, Version { lineage, index }, None, take, data) })
 }
 
 /// Makes the leader keep the present state of all databases, so that dqlitepy_session_read_pages_at can read one after the
@@ -126,7 +126,7 @@ pub unsafe extern "C" fn dqlitepy_session_read_pages_at(
     data: *mut c_void,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    unsafe { read_pages(session, Version { lineage, index }, Some(at), take, data) }
+    guard(|| unsafe { read_pages(session, Version { lineage, index }, Some(at), take, data) })
 }
 
 /// # Safety
@@ -137,28 +137,26 @@ unsafe fn read_pages(
     at: Option<u64>,
     take: dqlitepy_pages_callback,
     data: *mut c_void,
-) -> c_int {
-    guard(|| {
-        let session: Arc<SharedSession> = object(session)?;
-        let take = take.ok_or_else(|| Error::invalid("take is NULL"))?;
-        if at == Some(0) {
-            return Err(Error::invalid("at is 0, which is the index of no hold"));
-        }
-        let mut deliver = |snapshot: &Snapshot, first_page, bytes: &[u8]| {
-            let run = dqlitepy_page_run {
-                size: size_of::<dqlitepy_page_run>() as u64,
-                lineage: snapshot.version.lineage,
-                index: snapshot.version.index,
-                database_pages: snapshot.size,
-                is_complete: snapshot.is_complete.into(),
-                first_page,
-                page_count: (bytes.len() / PAGE_SIZE) as u32,
-                bytes: bytes.as_ptr(),
-            };
-            // SAFETY: the caller's promise; the run and its bytes live through the call.
-            unsafe { take(data, &raw const run) == 0 }
+) -> Result<(), Error> {
+    let session: Arc<SharedSession> = object(session)?;
+    let take = take.ok_or_else(|| Error::invalid("take is NULL"))?;
+    if at == Some(0) {
+        return Err(Error::invalid("at is 0, which is the index of no hold"));
+    }
+    let mut deliver = |snapshot: &Snapshot, first_page, bytes: &[u8]| {
+        let run = dqlitepy_page_run {
+            size: size_of::<dqlitepy_page_run>() as u64,
+            lineage: snapshot.version.lineage,
+            index: snapshot.version.index,
+            database_pages: snapshot.size,
+            is_complete: snapshot.is_complete.into(),
+            first_page,
+            page_count: (bytes.len() / PAGE_SIZE) as u32,
+            bytes: bytes.as_ptr(),
         };
-        let read = session.read_pages(since, at, &mut deliver);
-        read.inspect_err(|error| session.note(error))
-    })
+        // SAFETY: the caller's promise; the run and its bytes live through the call.
+        unsafe { take(data, &raw const run) == 0 }
+    };
+    let read = session.read_pages(since, at, &mut deliver);
+    read.inspect_err(|error| session.note(error))
 }

@@ -35,7 +35,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("program/run/folder", &["rust", "base", "protocol"]),
     ("tools/headers", &[]),
     ("program/run/instance", &["common"]),
-    ("program/run/mount", &["rust", "folder", "view"]),
+    ("program/run/mount", &["rust", "files", "folder", "view"]),
     ("program/rows", &["common"]),
     ("program/run/protocol", &[]),
     ("program/run/view", &[]),

@@ -122,7 +122,7 @@ impl Shared {
                     }
                 }
                 Err(error) if !was_failing && !grants.is_empty() => {
-                    log::warn(format_args!("renewing the lease: {error}"))
+                    log::warn(format_args!("renewing the lease: {error}"));
                 }
                 Err(_) => {}
             }

@@ -1,6 +1,7 @@
 //! Makes and parses the names of raft's files. `kind_of` alone decides which names are the node's.
 
-use super::manifest::VOTE_FILES;
+/// The two files in which Raft alternately stores its term and vote. Odd values of `Vote::version` go to `metadata1`.
+pub const VOTE_FILES: [&str; 2] = ["metadata1", "metadata2"];
 
 /// The file that holds the pages of all databases in file mode.
 pub const PAGES: &str = "pages";

@@ -184,7 +184,8 @@ impl Guard {
             }
             match path {
                 Some(path) if flags.contains(ReadFlags::ATTRIB) => {
-                    if self.folder.unpublished(&path).is_some() {
+                    let has_changed = self.folder.unpublished(&path).is_some();
+                    if has_changed {
                         let _ = self.jobs.send(Job::Access(path));
                     }
                 }

@@ -172,7 +172,7 @@ impl Tenant {
             match removal.check() {
                 Ok(()) => grant.update(tenure_of(&applicant, length)),
                 Err(failure) if !std::mem::replace(&mut has_warned, true) => {
-                    log::warn!("renewing the lease: {failure}")
+                    log::warn!("renewing the lease: {failure}");
                 }
                 Err(_) => {}
             }

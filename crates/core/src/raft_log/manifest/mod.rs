@@ -15,15 +15,13 @@ use super::crc::checksum;
 use super::disk::Files;
 use super::entries::{self, FORMAT, word};
 use super::names;
+pub use super::names::VOTE_FILES;
 
 pub const MANIFEST: &str = "manifest";
 const TOKEN: &str = ".probe";
 
 /// The size of a manifest line in bytes. It divides the sector size, so a power loss cannot leave a line half written.
 const LINE: usize = 128;
-
-/// The two files in which Raft alternately stores its term and vote. Odd values of `Vote::version` go to `metadata1`.
-pub const VOTE_FILES: [&str; 2] = ["metadata1", "metadata2"];
 
 /// Reads a random number from the file `.probe`. That number seeds the checksums in the file `manifest`. Returns None if `.probe`
 /// is missing or invalid. This happens after go-dqlite or version 0.2 of this library has used the directory.
