@@ -4,6 +4,7 @@ import json
 import os
 import signal
 import socket
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -101,6 +102,61 @@ def test_init_checks_the_host_and_overwrites_nothing(node):
     assert "second cluster" in fails("join", *QUIET, "--config=etc/b.toml", "etc/a.invitation")
     os.truncate("etc/a.invitation", 60)
     assert "no complete invitation" in fails("join", *QUIET, "--config=etc/b.toml", "etc/a.invitation")
+
+
+@pytest.mark.parametrize("words", ["certs certs --tls-secret=secret --reader=reports", "secret secret --rotate=add"])
+def test_a_named_secret_needs_no_default_file(monkeypatch, words):
+    monkeypatch.setenv("DQLITEPY_CONFIG", str(configure("damaged")))
+    ok("secret", "secret")
+    assert run(*words.split()).returncode == 0
+
+
+def test_transfer_takes_a_member_without_the_cluster(node, monkeypatch):
+    path, stranger = configure(f'dir = "{node[1].dir}"'), free_address()
+    monkeypatch.setenv("DQLITEPY_CONFIG", str(path))
+    for words in [("7",), ("--to", stranger), ("--config", path, stranger), (node.list, "--to=7")]:
+        assert "is no member" in fails("transfer", "--yes", *words)
+
+
+def test_a_recovery_puts_its_new_address_into_the_file():
+    old, new = free_address(), free_address()
+    path = configure(f'databases = "app"\naddress = "{old}"\ncluster = ["{old}"]\nprogram = ["true"]\n')
+    before, recover = path.read_text(), ("recover", "--config", path, "--json", "--address", new)
+    ok("run", "--config", path)
+    ok(*recover, "--dry-run")
+    assert path.read_text() == before
+    assert json.loads(ok(*recover, "--yes"))["done"] and path.read_text() == before.replace(old, new)
+    ok("run", "--config", path)
+
+
+def test_a_lone_host_that_has_invited_founds_no_second_cluster():
+    ok("init", *QUIET, "--config=a.toml", f"--address={free_address()}", "--databases=app", "--", "true")
+    for command in ("invite", "run", "invite", "run"):
+        ok(command, "--config=a.toml")
+    os.rename("a.data/node", "lost")
+    done = run("run", "--config=a.toml")
+    assert done.returncode != 0 and "never founds" in done.stderr, done.stderr
+
+
+def test_init_refuses_a_secret_in_the_replicated_folder():
+    os.mkdir("app")
+    ok("secret", "app/key")
+    options = ("--config=a.toml", f"--address={free_address()}", "--tls-secret=app/key", "--databases=app", "--", "true")
+    assert "in the replicated folder" in fails("init", *QUIET, *options)
+
+
+def test_init_checks_who_can_use_the_folder_of_the_configuration():
+    # Other users cannot reach tmp_path.
+    with tempfile.TemporaryDirectory(dir="/tmp") as folder:
+        init = ("init", *QUIET, f"--config={folder}/a.toml", f"--address={free_address()}")
+        ok("secret", f"{folder}/a.secret")
+        os.chmod(folder, 0o1777)
+        assert "other users can write" in fails(*init)
+        if os.geteuid() == 0:
+            for mode, path in [(0o700, folder), (0o755, f"{folder}/a.secret")]:
+                os.chmod(folder, mode)
+                assert f"cannot read {path}. " in fails(*init, "--user=nobody")
+        assert os.listdir(folder) == ["a.secret"]
 
 
 @pytest.mark.long

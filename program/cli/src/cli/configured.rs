@@ -36,11 +36,12 @@ pub(super) fn complete(place: &Place, given: &Given<'_>, arguments: &mut Vec<OsS
     if has_no_use && place.is_named {
         return Err(Failure::new("this command takes no --config"));
     }
-    let missing = missing_operands(given);
+    let missing = missing_operands(place, given);
     let is_needed = match name {
         "run" | "serve" => !["databases", "dir", "directory", "cluster"]
             .iter()
             .any(|key| given.has(key)),
+        "certs" if given.has("tls-secret") => false,
         // Without members and an authority, only a secret can sign.
         "certs" => matches!(&given.operands[..], [dir] if !Path::new(dir).join("ca.crt").exists()),
         _ => !missing.is_empty(),
@@ -78,7 +79,7 @@ pub(super) fn complete(place: &Place, given: &Given<'_>, arguments: &mut Vec<OsS
 }
 
 /// Returns the keys for the leading operands that are left out.
-fn missing_operands(given: &Given<'_>) -> Vec<&'static str> {
+fn missing_operands(place: &Place, given: &Given<'_>) -> Vec<&'static str> {
     let (command, count) = (given.command, given.operands.len());
     let required = command.get_positionals().filter(|it| it.is_required_set()).count();
     let names_cluster = || given.operands.first().is_some_and(|first| is_cluster(first));
@@ -95,6 +96,7 @@ fn missing_operands(given: &Given<'_>) -> Vec<&'static str> {
         "undo" if given.has("saved") => (count == 0, &["cluster"]),
         "restore" | "undo" if count == 0 => (true, &["cluster", "backup"]),
         "backup" | "restore" | "undo" => (count == 1 && !names_cluster(), &["cluster"]),
+        "transfer" if count == 1 && !given.has("to") => (is_member(place, &given.operands[0]), &["cluster"]),
         "add" | "remove" | "assign" | "activate" => (count < required, &["cluster"]),
         _ => match command.get_positionals().next().map(Kind::of) {
             Some(Kind::Cluster) => (count < required && !names_cluster(), &["cluster"]),
@@ -103,6 +105,11 @@ fn missing_operands(given: &Given<'_>) -> Vec<&'static str> {
         },
     };
     if is_missing { keys.to_vec() } else { Vec::new() }
+}
+
+/// Without `--config`, the address in `transfer ADDRESS` is the cluster, as it is on a host without a file.
+fn is_member(place: &Place, word: &str) -> bool {
+    !Path::new(word).exists() && (word.parse::<u64>().is_ok() || place.is_named && !word.contains(','))
 }
 
 /// Whatever may be a mistyped cluster stays one, so that its error says so.

@@ -103,6 +103,9 @@ pub(crate) enum Command {
         cluster: Cluster,
         /// The id or the address of the next leader [default: any other voter]
         member: Option<String>,
+        /// The same as MEMBER, for use without CLUSTER
+        #[arg(long, value_name = "MEMBER", conflicts_with = "member")]
+        to: Option<String>,
         #[command(flatten)]
         confirm: Confirm,
     },

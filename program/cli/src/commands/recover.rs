@@ -17,6 +17,8 @@ use dqlitepy_connect::{self as connect, Confirm, Connect};
 use serde_json::{Value, json};
 
 use super::directory_report::{Directory, Identity};
+use super::relocate::Update;
+use crate::config::Place;
 
 #[derive(Args, Debug)]
 pub(crate) struct Recover {
@@ -54,7 +56,20 @@ struct Plan {
     copies: Vec<PathBuf>,
 }
 
-pub(crate) fn recover(options: &Recover) -> Result<i32> {
+pub(crate) fn recover(options: &Recover, config: Option<&Place>) -> Result<i32> {
+    let update = match (&options.address, options.directories.as_slice()) {
+        (Some(address), [directory]) if config.is_some() && !options.dry_run => {
+            let before = inspect(directory)?.node.unwrap_or_default().address;
+            Update::prepare(config, &before, address, None)?
+        }
+        _ => None,
+    };
+    let code = recover_or_move(options)?;
+    update.as_ref().map(Update::write).transpose()?;
+    Ok(code)
+}
+
+fn recover_or_move(options: &Recover) -> Result<i32> {
     if let (Some(address), [directory]) = (&options.address, options.directories.as_slice())
         && let Some(leader) = leader_of_others(directory)?
     {

@@ -44,32 +44,8 @@ pub(crate) fn relocate(options: &Move, config: Option<&Place>) -> Result<i32> {
     let Identity { id, address: before } = found
         .node
         .ok_or_else(|| Failure::new(format!("{name} belongs to no node")))?;
-    let (mut bind, mut update) = (options.bind.clone(), None);
-    if let Some((place, former)) = config.zip(config.map(Place::read).transpose()?.flatten()) {
-        let mut settings = former.clone();
-        settings.move_to(address);
-        let old = former.get("address").unwrap_or_else(|| before.clone());
-        if former.members().contains(&old) {
-            let members = former
-                .members()
-                .into_iter()
-                .map(|it| if it == old { address.clone() } else { it });
-            settings.set("cluster", members.collect::<Vec<_>>());
-        }
-        if let Some(bind) = &bind {
-            settings.set("bind", bind.as_str());
-        }
-        bind = settings
-            .get("bind")
-            .and_then(|it| dqlitepy_serve::listening_address(&it).ok());
-        let file = place.path.canonicalize().map_err(file_failed(&place.path))?;
-        let writable = fs::File::options()
-            .append(true)
-            .open(&file)
-            .and_then(|it| it.metadata());
-        let mode = writable.map_err(file_failed(&file))?.mode() & 0o777;
-        update = Some((settings.update(&former, &tls_files::read(&file)?)?, file, mode));
-    }
+    let update = Update::prepare(config, &before, address, options.bind.as_deref())?;
+    let bind = update.as_ref().map_or(&options.bind, |update| &update.bind);
     confirm(
         &format!("Node {id} moves from {before} to {address}. No data is lost."),
         options.confirm.yes,
@@ -80,14 +56,64 @@ pub(crate) fn relocate(options: &Move, config: Option<&Place>) -> Result<i32> {
     {
         return Ok(code);
     }
-    if let Some((text, file, mode)) = update {
-        tls_files::write(&file, &text, mode)?;
-        report::line(&format!("{} has the new address.", file.display()))?;
+    if let Some(update) = update {
+        update.write()?;
+        report::line(&format!("{} has the new address.", update.file.display()))?;
     }
     report::line(&format!(
         "Node {id} is a member at {address} now. Start it there, with the same directory."
     ))
     .map(|()| 0)
+}
+
+/// The configuration file with a member's new address.
+pub(super) struct Update {
+    file: PathBuf,
+    text: String,
+    mode: u32,
+    bind: Option<String>,
+}
+
+impl Update {
+    /// Fails if this user cannot write the file, so call it before the member changes.
+    pub(super) fn prepare(
+        config: Option<&Place>,
+        before: &str,
+        address: &str,
+        bind: Option<&str>,
+    ) -> Result<Option<Self>> {
+        let Some((place, former)) = config.zip(config.map(Place::read).transpose()?.flatten()) else {
+            return Ok(None);
+        };
+        let mut settings = former.clone();
+        settings.move_to(address);
+        let (old, mut members) = (
+            former.get("address").unwrap_or_else(|| before.to_owned()),
+            former.members(),
+        );
+        if let Some(own) = members.iter_mut().find(|it| **it == old) {
+            address.clone_into(own);
+            settings.set("cluster", members);
+        }
+        if let Some(bind) = bind {
+            settings.set("bind", bind);
+        }
+        let file = place.path.canonicalize().map_err(file_failed(&place.path))?;
+        let writable = fs::File::options()
+            .append(true)
+            .open(&file)
+            .and_then(|it| it.metadata());
+        let mode = writable.map_err(file_failed(&file))?.mode() & 0o777;
+        let text = settings.update(&former, &tls_files::read(&file)?)?;
+        let bind = settings
+            .get("bind")
+            .and_then(|it| dqlitepy_serve::listening_address(&it).ok());
+        Ok(Some(Self { file, text, mode, bind }))
+    }
+
+    pub(super) fn write(&self) -> Result<()> {
+        tls_files::write(&self.file, &self.text, self.mode)
+    }
 }
 
 /// Runs the node as the directory's owner, who could not use files of root.

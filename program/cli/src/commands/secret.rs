@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use clap::{Args, ValueEnum};
 use dqlitepy_base::failure::{Failure, Result, file_failed};
 use dqlitepy_base::report;
+use dqlitepy_base::terminal::warn;
 use dqlitepy_cluster::{Member, Survey};
 use dqlitepy_connect::{self as connect, Connect, TlsSecret, TlsSecrets, tls_files};
 
@@ -76,7 +77,14 @@ pub(crate) fn secret(options: &SecretOptions, config: &Place) -> Result<i32> {
 fn locate(options: &SecretOptions, config: &Place) -> Result<(String, Option<String>)> {
     let seeks_cluster = options.rotate.is_some() && options.cluster.is_none() && !options.offline;
     let settings = if seeks_cluster || options.file.is_none() {
-        config.read()?
+        match config.read() {
+            // The named secret may have nothing to do with this host's service.
+            Err(failure) if options.file.is_some() && !config.is_named => {
+                warn(&format!("Warning: the configuration is not used: {failure}"));
+                None
+            }
+            read => read?,
+        }
     } else {
         None
     }

@@ -3,6 +3,7 @@
 use std::env;
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf, absolute};
 
 use dqlitepy_base::failure::{Failure, Result};
@@ -114,6 +115,42 @@ pub(super) fn outside_folder(settings: &Settings, file: &Path) -> Result<()> {
         ))),
         _ => Ok(()),
     }
+}
+
+/// Refuses a place in which others could replace the secret or the unit's variables, or which the service cannot read.
+pub(super) fn own_files(user: &User, config: &Path) -> Result<()> {
+    let (folder, own) = (config.parent().unwrap_or(config), rustix::process::geteuid());
+    // An ordinary user's folders are often open to a group with only that user.
+    let others = if own.is_root() { 0o022 } else { 0o002 };
+    if folder
+        .metadata()
+        .is_ok_and(|it| it.mode() & others != 0 || ![0, own.as_raw()].contains(&it.uid()))
+    {
+        return Err(Failure::new(format!(
+            "other users can write {}, and so replace the secret. What to do: name a --config in a folder that only you can write",
+            folder.display()
+        )));
+    }
+    let existing = folder.ancestors().find(|it| it.exists()).unwrap_or(folder);
+    let secret = config.with_extension("secret");
+    for (path, script, remedy) in [
+        (existing, r#"test -x "$1""#, "chmod a+x it and the folders above it"),
+        (config, r#"test -r "$1""#, "chmod a+r it"),
+        (
+            secret.as_path(),
+            r#"test -r "$1""#,
+            "give it to that user, or move it away and name it in --tls-secret of `init`",
+        ),
+    ] {
+        if path.exists() && !user.passes(script, path) {
+            return Err(Failure::new(format!(
+                "the user {} cannot read {}. What to do: {remedy}",
+                user.name,
+                path.display()
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the program with its whole path, because a service has neither this PATH nor this working directory.

@@ -40,7 +40,10 @@ impl<'a> Host<'a> {
         let user = setup.user.clone().unwrap_or_else(|| {
             let of_folder =
                 || owner(settings.get("databases").or(settings.get("dir")).map(Into::into)).filter(|id| *id != 0);
-            let known = owner(Some(config.path.with_extension("secret"))).or_else(of_folder);
+            // A secret that root has prepared is no reason to run the program as root.
+            let known = owner(Some(config.path.with_extension("secret")))
+                .filter(|id| *id != 0 || config.path.exists())
+                .or_else(of_folder);
             match has_systemd {
                 true => invited
                     .or(known.map(|id| id.to_string()))
@@ -103,6 +106,7 @@ impl<'a> Host<'a> {
     fn check(&self, settings: &Settings, secrets: &TlsSecrets) -> Result<String> {
         let path = &self.config.path;
         checks::outside_folder(settings, path)?;
+        checks::own_files(&self.user, path)?;
         checks::address(settings, path.exists())?;
         checks::existing_node(settings, secrets)?;
         let own = env::current_exe().map_err(file_failed("/proc/self/exe".as_ref()))?;
@@ -201,7 +205,7 @@ impl<'a> Host<'a> {
             .to_string()
             .lines()
             .try_for_each(|line| report::line(&format!("  {line}")))?;
-        report::line("The plan:")?;
+        report::line(&format!("The plan for a service of the user {}:", self.user.name))?;
         plan.show()?;
         let has_bucket = ["backup", "restore-from"]
             .iter()
@@ -223,6 +227,9 @@ impl<'a> Host<'a> {
             false => format!("Run this as the user {}:\n  {command}", self.user.name),
         })?;
         report::line(&match invites {
+            true if settings.members().len() < 2 => {
+                "To add hosts, run `dqlitepy invite` here once the service runs.".to_owned()
+            }
             true => invitation::advice(&self.config.path.with_extension("invitation")),
             false => "Delete this copy of the invitation, because it holds the secret.".to_owned(),
         })?;

@@ -11,6 +11,7 @@ mod unit;
 mod user;
 
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::{env, fs};
 
 use dqlitepy_base::failure::{Failure, Result, file_failed};
@@ -46,6 +47,15 @@ pub(crate) fn init(Init { given, setup }: Init, config: &Place) -> Result<i32> {
         }
     }
     explain_preloading(&settings)?;
+    // The service gets a copy, so it would take the original for a file of the program.
+    if let Some(file) = given
+        .secret
+        .as_ref()
+        .map(|it| Path::new(it.expose()))
+        .filter(|it| it.exists())
+    {
+        checks::outside_folder(&settings, file)?;
+    }
     let earlier = Some(config.path.with_extension("secret")).filter(|path| path.exists());
     let secrets = match given
         .secret
@@ -101,6 +111,9 @@ pub(crate) fn invite(config: &Place) -> Result<i32> {
     let mut members = settings.members();
     let dir = settings.directory().unwrap_or_default();
     let present = dqlitepy::directory_addresses(&dir).unwrap_or_default();
+    if members.len() < 2 && !present.is_empty() {
+        forbid_founding(config, &settings)?;
+    }
     members.extend(present.into_iter().filter(|it| !settings.members().contains(it)));
     settings.set("cluster", members);
     let owner = fs::metadata(&dir)
@@ -115,6 +128,22 @@ pub(crate) fn invite(config: &Place) -> Result<i32> {
     let text = invitation::text(&settings, &config.path, &user.name, &TlsSecrets::read(&secret.into())?);
     tls_files::write(&path, &text, 0o600)?;
     report::line(&invitation::advice(&path)).map(|()| 0)
+}
+
+/// A host whose file lists no other member would found a second cluster after the loss of its data directory.
+fn forbid_founding(config: &Place, former: &Settings) -> Result<()> {
+    let mut settings = former.clone();
+    settings.set("bootstrap", "never");
+    if settings == *former {
+        return Ok(());
+    }
+    let file = config.path.canonicalize().map_err(file_failed(&config.path))?;
+    let mode = fs::metadata(&file).map_err(file_failed(&file))?.mode() & 0o777;
+    tls_files::write(&file, &settings.update(former, &tls_files::read(&file)?)?, mode)?;
+    report::line(&format!(
+        "{} now has bootstrap = \"never\", so this host founds no second cluster. Add the new hosts to its `cluster`.",
+        file.display()
+    ))
 }
 
 fn from_command_line(given: Settings) -> Result<Settings> {
