@@ -6,11 +6,12 @@ import random
 import re
 import shutil
 import subprocess
+from itertools import product
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
-from changed_rows import events
+from changed_rows import Copy, events
 from stores import fails, listed, ok, sql
 from support.program import run
 
@@ -23,6 +24,7 @@ SQLITE.sqlite3_errmsg.restype = ctypes.c_char_p
 ON_ROW = ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_int, ctypes.POINTER(ctypes.c_char_p), ctypes.c_void_p)
 # Two bytes of Windows-1252, and the valid character with which the program escapes the first.
 AE, OE, ESCAPE = "\udce4", "\udcf6", "\U0010ffe4"
+INVALID_TEXTS = {"UTF-8": "62e472", "UTF-16le": "620000d8", "UTF-16be": "0062d800"}
 
 
 class Part(NamedTuple):
@@ -191,6 +193,46 @@ def test_a_patched_copy_behaves_as_the_target(parts, seed):
             for apply in (in_program, in_shell):
                 apply(shutil.copy(start, "copy.db"), script)
                 assert_behaves_as(dice, "copy.db", target, parts)
+
+
+@pytest.mark.parametrize("seed", range(FIRST_SEED, FIRST_SEED + SEEDS))
+def test_events_rebuild_tables_whose_names_collide(seed):
+    dice, copy = random.Random(seed), Copy()
+    names = [AE, OE, AE + OE, OE + AE, "\ufffd", ESCAPE]
+    tables = {f"t{AE}": "t\ufffdE4", f"t{OE}": "t\ufffdF6", "t\ufffd": "t\ufffd"}
+    columns = {table: dice.sample(names, len(names)) for table in tables}
+    Path("new.db").touch()
+    for step in range(len(names)):
+        shutil.copy("new.db", "old.db")
+        for table, own in columns.items():
+            in_program("new.db", f"CREATE TABLE IF NOT EXISTS {table}(k INTEGER PRIMARY KEY)")
+            in_program("new.db", filled(dice, f"ALTER TABLE {table} ADD {own[step]} DEFAULT $"))
+            write(dice, "new.db", [Part([table], "", edits(table, column=dice.choice(own[: step + 1])), "")])
+        for event in events(ok("diff", "old.db", "new.db", "--json")):
+            exact = event.get("exact_name")
+            copy.apply(event | {key: exact for key in ("table", "name", "old_name") if exact and event.get(key)})
+        for table, exact in tables.items():
+            rows = [[str(value).encode(errors="surrogateescape") for value in row.values()] for row in copy.tables[exact]]
+            assert sorted(rows) == sorted(answers("new.db", [f"SELECT * FROM {table}"]))
+
+
+@pytest.mark.parametrize("seed", range(FIRST_SEED, FIRST_SEED + SEEDS))
+@pytest.mark.parametrize("encodings", list(product(INVALID_TEXTS, repeat=2)), ids=" to ".join)
+def test_a_script_between_encodings_is_exact_or_refused(encodings, seed):
+    dice = random.Random(f"{encodings} {seed}")
+    for number, invalid in enumerate(product((False, True), repeat=2)):
+        old, new = paths = f"old{number}.db", f"new{number}.db"
+        for path, encoding, has_invalid in zip(paths, encodings, invalid, strict=True):
+            texts = dice.choices(["'red'", "'b\xe4r'", f"'{ESCAPE}'", "''"], k=4)
+            texts += [f"CAST(x'{INVALID_TEXTS[encoding]}' AS TEXT)"] * has_invalid
+            rows = "".join(filled(dice, f"REPLACE INTO t VALUES (#, {text});") for text in texts)
+            in_program(path, f"PRAGMA encoding = '{encoding}'; CREATE TABLE t(k INTEGER PRIMARY KEY, v); {rows}")
+        if invalid[1] and encodings[0] != encodings[1]:
+            assert "cannot be converted" in fails("diff", old, new, "--sql")
+        else:
+            in_program(old, ok("diff", old, new, "--sql"))
+            query = [f"SELECT k, typeof(v), {'hex(v)' if invalid[1] else 'v'} FROM t"]
+            assert answers(old, query) == answers(new, query)
 
 
 def undo_command(node, folder):
