@@ -261,13 +261,22 @@ unsafe extern "C" fn glue_statements_free(state: *mut Statements) {
     });
 }
 
-/// Replaces SQLite's trim, instr, replace and unhex. Returns SQLite's code.
+/// Replaces SQLite's trim, instr, replace and unhex, and removes fts3_tokenizer. Returns SQLite's code.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statements_define_functions(state: &Statements) -> c_int {
     or_fail_node(|| {
-        // SAFETY: the connection is open.
+        // SAFETY: the connection is open, and the name is static.
         unsafe {
+            // With bound parameters it reveals and accepts addresses of code, however SQLite was compiled or configured.
+            let (conn, name, flags) = (state.conn.raw, c"fts3_tokenizer".as_ptr(), ffi::SQLITE_UTF8);
+            for count in [1, 2] {
+                match ffi::sqlite3_create_function_v2(conn, name, count, flags, ptr::null_mut(), None, None, None, None)
+                {
+                    ffi::SQLITE_OK => {}
+                    code => return code,
+                }
+            }
             match sql_functions::define(state.conn.raw) {
                 ffi::SQLITE_OK => super::store::lease_functions::define(state.conn.raw),
                 code => code,

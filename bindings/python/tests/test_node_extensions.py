@@ -145,3 +145,11 @@ def test_readers_need_permission_and_get_no_lease(address, tmp_path, is_allowed)
         else:
             with pytest.raises(db.OperationalError, match="no such function"):
                 connection.execute("SELECT vec_length('[1]')")
+
+
+def test_clients_neither_read_nor_set_the_address_of_a_tokenizer(connection):
+    for call in ("fts3_tokenizer(?1)", "fts3_tokenizer('other', ?1)"):
+        with pytest.raises(db.OperationalError, match=r"function:? fts3_tokenizer"):
+            connection.execute(f"SELECT {call}", ["simple"])
+    connection.executescript("CREATE VIRTUAL TABLE t USING fts4(a, tokenize=porter); INSERT INTO t VALUES ('running')")
+    assert connection.execute("SELECT a FROM t WHERE a MATCH 'runs'").fetchall() == [("running",)]
