@@ -274,7 +274,7 @@ static void a_start_makes_room(void)
 	CHECK_OK(dqlitepy_node_stop(node));
 	fill();
 	/* What a crash leaves of a snapshot. */
-	CHECK_INT(rename(path_in_test_dir("disk/ballast"), path_in_test_dir("disk/node/tmp-ABCDEF")), 0);
+	CHECK_INT(rename(path_in_test_dir("disk/ballast"), path_in_test_dir("disk/node/tmp-snapshot-1-2-3")), 0);
 	CHECK_OK(dqlitepy_node_start(node));
 	CHECK_OK(dqlitepy_node_open_db(node, "test.db"));
 	CHECK_EXEC(node, "INSERT INTO t VALUES(1)");

@@ -45,7 +45,7 @@ FOREIGN = [
     *("2026-12", "20261230-0600", "1-2", "+000000000000001-0000000000000002", "0000000000002026-0000000000000012"),
     *("0000000000000001-0000000000000001.bak", "open-01", "open-+1", "open-issues", "metadata3", "pages.old", "tmp-backup"),
     *("snapshot-2026-01-30", "snapshot-2026-01-30.meta", "snapshot-9-9999-1.gz", "snapshot-old", "tmp-notes.txt"),
-    *("snapshot-2026-12-30", "snapshot-2026-10-11.meta"),
+    *("snapshot-2026-12-30", "snapshot-2026-10-11.meta", "snapshot-30-12-2026", "tmp-README"),
 ]
 
 
@@ -228,13 +228,13 @@ def test_segments_of_early_versions_get_their_leading_zeros(tmp_path, preload):
             shorten(path)
 
 
-@pytest.mark.parametrize("fault", ["damaged", "unreadable"])
+@pytest.mark.parametrize("fault", ["damaged", "format", "unreadable"])
 def test_the_last_segment_of_an_early_version_is_never_skipped(tmp_path, preload, fault):
     with lone(tmp_path, preload) as trial:
         stop_and_copy(trial)
         *_, last = map(shorten, sorted(trial.node.dir.glob("0*")))
         whole = last.read_bytes()
-        last.write_bytes(whole[:-8] if fault == "damaged" else whole)
+        last.write_bytes({"damaged": whole[:-8], "format": bytes(8) + whole[8:]}.get(fault, whole))
         trial.node.kill()
         with failing(trial.node, f"read {last.name}", errno.EIO, times=int(fault == "unreadable")):
             assert last.name in (trial.node.begin().wait().error or "")

@@ -355,9 +355,13 @@ impl SnapshotFile {
 
 pub(super) fn snapshots_in(dir: &Path) -> io::Result<Vec<SnapshotFile>> {
     let names: io::Result<Vec<_>> = fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name())).collect();
-    let names = names?.into_iter();
+    let names = names?;
+    let has_meta = |name: &str| names.iter().any(|it| *it == *format!("{name}.meta"));
     Ok(names
-        .filter_map(|name| SnapshotFile::named(dir, name.to_str()?))
+        .iter()
+        .filter_map(|name| name.to_str())
+        .filter(|name| crate::raft_log::names::kind_of(name).is_some() || has_meta(name))
+        .filter_map(|name| SnapshotFile::named(dir, name))
         .collect())
 }
 

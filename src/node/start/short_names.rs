@@ -8,7 +8,7 @@ use std::path::Path;
 
 use crate::error::Result;
 use crate::node::directory::files::{self, DirectoryLock};
-use crate::raft_log::entries::{self, FORMAT};
+use crate::raft_log::entries;
 use crate::raft_log::names::{self, Kind};
 
 pub(super) fn migrate(dir: &Path) -> Result<()> {
@@ -50,11 +50,11 @@ fn indexes(name: &str) -> Option<(u64, u64)> {
 
 /// Fails if the file begins like a segment, but has another number of readable entries.
 fn holds_entries(path: &Path, count: u64) -> io::Result<bool> {
-    let mut format = Vec::new();
-    if fs::symlink_metadata(path)?.is_file() {
-        File::open(path)?.take(8).read_to_end(&mut format)?;
+    let mut beginning = Vec::new();
+    if fs::symlink_metadata(path)?.is_file() || path.is_file() {
+        File::open(path)?.take(1 << 20).read_to_end(&mut beginning)?;
     }
-    if format != FORMAT.to_le_bytes() {
+    if !entries::begins_segment(&beginning) {
         return Ok(false);
     }
     let found = entries::read(&fs::read(path)?).0.count() as u64;

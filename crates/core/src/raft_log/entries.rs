@@ -51,6 +51,11 @@ pub fn read(segment: &[u8]) -> (impl Iterator<Item = LogEntry<'_>> + Clone, usiz
     (of_segment(&segment[..end]), end)
 }
 
+/// Returns true if a file's first bytes have the format number or, since that may be damaged, an intact header of a batch.
+pub fn begins_segment(bytes: &[u8]) -> bool {
+    word(bytes, 0) == Some(FORMAT) || bytes.get(FIRST_BATCH..).and_then(header).is_some()
+}
+
 /// Returns the entries of a segment that `read` has verified.
 pub fn of_segment(segment: &[u8]) -> impl Iterator<Item = LogEntry<'_>> + Clone {
     of_batches(segment.get(FIRST_BATCH..).unwrap_or_default())

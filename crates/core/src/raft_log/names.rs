@@ -48,21 +48,20 @@ pub enum Kind {
 
 /// Returns None unless a node writes exactly this name. Any other file is the operator's, and is never read or removed.
 pub fn kind_of(name: &str) -> Option<Kind> {
-    let number = |text: &str| text.parse().ok().filter(|number: &u64| number.to_string() == text);
     if let Some(rest) = name.strip_prefix(DRAFT) {
         return is_draft(rest).then_some(Kind::Draft);
     }
     match name.split_once('-') {
         None => VOTE_FILES.contains(&name).then_some(Kind::Vote),
         Some(("open", counter)) => number(counter).map(Kind::OpenSegment),
-        Some(("snapshot", rest)) => {
-            let mut numbers = rest.strip_suffix(".meta").unwrap_or(rest).splitn(3, '-').map(number);
-            match (numbers.next()??, numbers.next()??, numbers.next()??) {
-                // This is a date, because an id counts the milliseconds since the machine's boot.
-                (1970..3000, 1..=12, 1..=31) => None,
+        Some(("snapshot", _)) => match name.strip_suffix(".meta") {
+            Some(stem) => parse_snapshot(stem).map(Kind::Snapshot),
+            None => match parse_snapshot(name)? {
+                // A date, or a snapshot from 2 s after a boot. The latter is found by its .meta file, which is written first.
+                (1..=31, 1..=31, 2000..2100) => None,
                 numbers => Some(Kind::Snapshot(numbers)),
-            }
-        }
+            },
+        },
         Some((first, last)) => {
             let (first, last) = (first.parse().ok()?, last.parse().ok()?);
             let is_exact = (1..=last).contains(&first) && name.len() == 33 && closed(first, last) == name;
@@ -71,16 +70,16 @@ pub fn kind_of(name: &str) -> Option<Kind> {
     }
 }
 
-/// `name` is what follows `DRAFT`.
+fn number(text: &str) -> Option<u64> {
+    text.parse().ok().filter(|number: &u64| number.to_string() == text)
+}
+
+/// `name` is what follows `DRAFT`. The six random characters of dqlite's drafts do not count, because they may be a word.
 fn is_draft(name: &str) -> bool {
-    let consists_of =
-        |text: &str, size, class: fn(&u8) -> bool| text.len() == size && text.as_bytes().iter().all(class);
     match name.split_once('-') {
         _ if ["in-doubt", "starts", "salvage", "probe"].contains(&name) => true,
-        Some(("pages" | "transaction" | "sqlite", random)) => consists_of(random, 16, u8::is_ascii_hexdigit),
-        // dqlite takes six characters from mkstemp. A capital among the last five tells most of those from a word or a date.
-        None if consists_of(name, 6, u8::is_ascii_alphanumeric) => {
-            name.bytes().skip(1).any(|it| it.is_ascii_uppercase())
+        Some(("pages" | "transaction" | "sqlite", random)) => {
+            random.len() == 16 && random.bytes().all(|it| it.is_ascii_hexdigit())
         }
         _ => matches!(
             kind_of(name),
@@ -117,15 +116,18 @@ pub(super) fn closed_segments(names: &[String]) -> Vec<Closed<'_>> {
 
 /// Parses the name "snapshot-TERM-INDEX-ID".
 pub fn parse_snapshot(name: &str) -> Option<(u64, u64, u64)> {
-    match kind_of(name)? {
-        Kind::Snapshot(numbers) if !name.ends_with(".meta") => Some(numbers),
-        _ => None,
+    let mut numbers = name.strip_prefix("snapshot-")?.splitn(3, '-').map(number);
+    match (numbers.next()??, numbers.next()??, numbers.next()??) {
+        // This is a date, because an id counts the milliseconds since the machine's boot.
+        (1970..3000, 1..=12, 1..=31) => None,
+        numbers => Some(numbers),
     }
 }
 
 /// Returns the snapshots of which at least one file is among `names`, oldest first.
 pub(super) fn snapshots(names: &[String]) -> Vec<((u64, u64, u64), &str)> {
-    let stems = names.iter().map(|name| name.strip_suffix(".meta").unwrap_or(name));
+    let own = names.iter().filter(|name| kind_of(name).is_some());
+    let stems = own.map(|name| name.strip_suffix(".meta").unwrap_or(name));
     let mut found: Vec<_> = stems.filter_map(|name| Some((parse_snapshot(name)?, name))).collect();
     found.sort_unstable();
     found.dedup();

@@ -496,3 +496,23 @@ fn a_stray_segment_within_the_log_deletes_nothing() {
         disk.remove(&super::names::closed(index, index)).unwrap();
     }
 }
+
+#[test]
+fn words_and_dates_are_not_names_of_the_node() {
+    use super::names::{kind_of, meta, snapshots};
+    for name in ["tmp-README", "snapshot-30-12-2026", "snapshot-12-30-2026"] {
+        assert_eq!(kind_of(name), None, "{name}");
+        assert!(snapshots(&[name.to_owned()]).is_empty(), "{name}");
+    }
+    let real = "snapshot-1-12-2026";
+    assert_eq!(snapshots(&[real.to_owned(), meta(real)]), [((1, 12, 2026), real)]);
+}
+
+#[test]
+fn a_segment_is_recognized_without_its_format_number() {
+    let mut bytes = World::new(0).disk.read(&super::names::closed(1, 1)).unwrap();
+    bytes[..8].fill(0xff);
+    assert!(super::entries::begins_segment(&bytes));
+    bytes[8] ^= 1;
+    assert!(!super::entries::begins_segment(&bytes));
+}
