@@ -1,5 +1,6 @@
 """`run --files`: what changes cost, what a sync does, and with which folder a host continues."""
 
+import contextlib
 import os
 import re
 import shutil
@@ -155,3 +156,70 @@ def test_a_boot_reads_no_resting_file(host, namespaces, tmp_path):
     # The search for databases reads the first bytes of each file.
     assert busy >= 1 << 20 and resting < 4096
     assert tree(host.folder) == expected and set_aside(host) == {"busy": damage}
+
+
+WITHOUT_A_LEADER = """
+import os
+file = os.open("a", os.O_WRONLY | os.O_APPEND)
+os.write(file, b"2")
+for call in (lambda: os.fsync(file), lambda: [os.write(file, b"3" * 65536) for _ in range(64)], lambda: os.fsync(file)):
+    try:
+        call()
+    except OSError as error:
+        print(error.strerror)
+"""
+
+
+@pytest.mark.long
+def test_syncs_and_writers_fail_without_a_leader_and_work_again_with_one(hosts):
+    cluster = hosts(3)
+    first = active(*[host.ready() for host in [start(host, "--mount", lease="300s") for host in cluster.nodes]])
+    cluster.wait_for_voters()
+    first.attach("sh", "-ec", "printf 1 > a; sync a")
+    others = [host for host in cluster.nodes if host is not first]
+    for host in others:
+        kill(host)
+    errors = subprocess.check_output([sys.executable, "-c", WITHOUT_A_LEADER], cwd=first.folder, text=True, timeout=120)
+    assert errors.splitlines() == ["Input/output error"] * 3
+    start(others[0], "--mount", lease="300s").ready()
+    wait_until(lambda: first.attach("sync", "a", check=False).returncode == 0, 90, first.log)
+    wait_for_tree(others[0], tree(first.folder))
+    assert (others[0].folder / "a").read_bytes().startswith(b"123")
+
+
+CROWD = """
+import contextlib, ctypes, random
+from concurrent.futures import ThreadPoolExecutor
+def exchange(one, other):
+    ctypes.CDLL(None).renameat2(-100, one.encode(), -100, other.encode(), 2)
+def work(seed):
+    chance = random.Random(seed)
+    for _ in range(40):
+        one, other = (chance.choice(["d/", "e/", "local/", ""]) + chance.choice("ab") for _ in "12")
+        with contextlib.suppress(FileNotFoundError, FileExistsError), open(os.open(one, os.O_RDWR | os.O_CREAT)) as file:
+            chance.choice([os.rename, os.link, exchange, lambda *_: exchange("d", chance.choice(["e", "local"]))])(one, other)
+            os.pwrite(file.fileno(), chance.randbytes(chance.choice([8, 5000])), chance.randrange(30000))
+            # Neither the size nor the time reveals the write.
+            os.ftruncate(file.fileno(), 32000)
+            os.utime(file.fileno(), (1, 1))
+            chance.choice([os.fsync, id, id])(file)
+list(ThreadPoolExecutor(4).map(work, range(first_seed, first_seed + 4)))
+commit()
+"""
+
+
+@pytest.mark.long
+def test_threads_that_exchange_link_and_write_the_same_files(hosts):
+    first, other = start_pair(hosts, "--mount", "--except", "local")
+    first.attach("mkdir", "d", "e", "local")
+
+    def contents(host):
+        return {path: found[4] for path, found in tree(host.folder).items() if not path.startswith("local")}
+
+    def has_followed():
+        with contextlib.suppress(OSError):
+            return contents(first) == contents(other)
+
+    for seed in range(0, 12, 4):
+        script(first, f"first_seed = {seed}{CROWD}")
+        wait_until(has_followed, 20, lambda: (contents(first), contents(other), other.log()[-2000:]))

@@ -174,6 +174,11 @@ class Model:
             self.active = switch(self.chance.choice(others))
         elif fault == "program":
             self.restart(lambda: os.kill(int(re.findall(r"process (\d+): the", former.log())[-1]), signal.SIGKILL))
+        elif fault == "pruned":
+            former.stop()
+            for name in FILES:
+                (former.folder / name).unlink(missing_ok=True)
+            former.start(*OPTIONS, program=NAMED).ready()
         elif fault == "waiting":
             self.lose_power([self.chance.choice(others)])
         elif fault == "power":
@@ -216,6 +221,13 @@ def test_each_stored_state_has_existed_through_all_faults(hosts, namespaces):
             model.round(fault)
             time.sleep(pause)
     print(model.count, "stored states")
+
+
+@pytest.mark.long
+def test_a_single_host_continues_at_a_moment_that_has_existed(hosts):
+    model = Model(hosts(1), 3)
+    for fault in ("pruned", "run", "program", "pruned"):
+        model.round(fault)
 
 
 @pytest.mark.long

@@ -9,7 +9,7 @@ import pytest
 from support import PROGRAM
 from support.program import all_vote, status
 
-from .file_hosts import active, stored, switch
+from .file_hosts import ANNOUNCED, active, stored, switch
 from .hosts import IDLE, execute, plain_database, plain_rows
 from .recipes import wait_slowly
 
@@ -193,3 +193,28 @@ def test_files_change_their_format_when_all_members_are_upgraded(hosts):
     current = active(*cluster.nodes)
     assert [format_under_load(switch(host)) for host in cluster.nodes if host is not current] == [2, 2]
     assert not any(re.search("AssertionError|FileNotFoundError", log.read_text()) for log in cluster.work.glob("node*.log"))
+
+
+def test_a_kill_during_the_migration_of_the_files_is_harmless(host):
+    if "--files" not in execute(EARLIER, "run", "--help").stdout:
+        pytest.skip("the earlier release has no --files")
+    options = ("--one-instance", "--lease", "6s", "--mount", "--files", "*")
+    (host.folder / "a").write_bytes(content := os.urandom(200_000))
+    host.spawn_command(EARLIER, *host.run_words(options, ANNOUNCED)[1:])
+    # Only the next claim's migration never ends.
+    claim = int(*stored(active(host), "SELECT claims + 1 FROM state"))
+    endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"
+    stored(host, f"CREATE TRIGGER halt AFTER UPDATE OF format ON state WHEN new.claims = {claim} BEGIN SELECT ({endless}); END")
+    host.stop()
+
+    def is_migrating():
+        words = (PROGRAM, host.address, "dqlitepy-files", "PRAGMA busy_timeout = 500; BEGIN IMMEDIATE; ROLLBACK")
+        return stored(host, "SELECT claims FROM state") == [str(claim)] and "locked" in execute(*words, check=False).stderr
+
+    host.start(*options, program=ANNOUNCED).ready()
+    wait_slowly(is_migrating, 60, host.log)
+    host.kill()
+    execute("fusermount3", "-uzq", host.folder, check=False)
+    (host.folder / "a").unlink()
+    assert stored(active(host.start(*options, program=ANNOUNCED)), "SELECT format FROM state") == ["2"]
+    assert (host.folder / "a").read_bytes() == content

@@ -151,6 +151,10 @@ impl<'a> Active<'a> {
             gate.lower();
         }
         if self.replica.proceed().is_ok() && !gate.is_superseded.load(Ordering::SeqCst) {
+            if is_last {
+                self.replica.index.is_finished = problem.is_none();
+                self.replica.index.save();
+            }
             self.announce(problem.as_ref(), is_tick);
             gate.answer(ticket, problem);
         }

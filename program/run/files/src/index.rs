@@ -35,6 +35,8 @@ pub(crate) struct Index {
     pub(crate) writer: i64,
     /// The host has not booted since then, so its folder has lost nothing.
     pub(crate) is_intact: bool,
+    /// The program has ended with all of its changes stored. So what the next `run` misses was not deleted by the program.
+    pub(crate) is_finished: bool,
     /// How many file systems were mounted in the folder then.
     pub(crate) volumes: u8,
     /// The files with an earlier ctime are on the disk (`checkpoint.rs`).
@@ -145,8 +147,9 @@ impl Index {
         let numbers = [origin, head, stamp, self.writer];
         // The clock may have been set back.
         self.flushed = self.flushed.min(now());
+        let may_be_ahead = self.is_intact && !self.is_finished;
         // 0.4 ignores these bytes.
-        let bytes = [&self.flushed.to_le_bytes()[..], &[self.is_intact.into(), self.volumes]].concat();
+        let bytes = [&self.flushed.to_le_bytes()[..], &[may_be_ahead.into(), self.volumes]].concat();
         self.log.take_if(|log| {
             write(log, POSITION, &numbers, &bytes)
                 .and_then(|()| log.flush())

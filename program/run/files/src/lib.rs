@@ -7,6 +7,7 @@
 //! | `service` | changes between waiting and being active; exports the files |
 //! | `first_start`, `active` | unite the hosts' files; decide when the active host stores what |
 //! | `round`, `mirror` | store the changes of some paths; make the folder equal to the stored files |
+//! | `rescue` | copies the stored files that a changed folder is about to replace |
 //! | `placing` | writes, removes or sets aside one file |
 //! | `upload`, `cut`, `download` | send one file's content; send only its marked blocks; fetch it |
 //! | `recorder` | takes the mount's changes |
@@ -45,6 +46,7 @@ mod patch;
 mod placing;
 mod recorder;
 mod replica;
+mod rescue;
 mod round;
 mod selection;
 mod service;

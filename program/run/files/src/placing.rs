@@ -159,16 +159,37 @@ impl<'a> Placing<'a> {
         Ok(())
     }
 
-    fn set_aside(&mut self, path: &Path, place: &Place) -> Attempt<()> {
-        let (mut target, unique) = (self.aside.join(path), format!("{ASIDE}-{}", now()));
+    /// Writes a stored file among those that are set aside.
+    pub(crate) fn copy_aside(&mut self, path: &Path, entry: &Entry) -> Attempt<()> {
+        let target = self.aside.join(path);
+        let kept = self.place_aside(&target)?;
+        let draft = self.draft(&kept.directory, entry, io::empty())?;
+        draft.persist(&kept.path).map_err(io::Error::from)?;
+        set_attributes(&kept.path, entry)?;
+        self.count_aside += 1;
+        if self.count_aside <= MOST_LOGGED {
+            let [path, target] = [path, &target].map(|path| self.replica.display(path));
+            log::warn!(
+                "this host's {path} was deleted or changed since it was stored, so the stored file was set aside as {target}"
+            );
+        }
+        Ok(())
+    }
+
+    fn place_aside(&self, target: &Path) -> io::Result<Place> {
         let mut directory = Directory(self.replica.root.0.try_clone()?);
-        for name in parent(&target) {
+        for name in parent(target) {
             let made = DirBuilder::new().mode(0o700).create(directory.path().join(name));
             directory = directory
                 .open(name.as_ref())?
                 .ok_or_else(|| made.err().unwrap_or(ErrorKind::NotFound.into()))?;
         }
-        let kept = directory.place(path.file_name().unwrap_or_default());
+        Ok(directory.place(target.file_name().unwrap_or_default()))
+    }
+
+    fn set_aside(&mut self, path: &Path, place: &Place) -> Attempt<()> {
+        let (mut target, unique) = (self.aside.join(path), format!("{ASIDE}-{}", now()));
+        let kept = self.place_aside(&target)?;
         let is_taken = kept.status()?.is_some();
         // The files of this directory have gone there before.
         if is_taken && fs::remove_dir(&place.path).is_ok() {

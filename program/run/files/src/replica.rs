@@ -61,6 +61,8 @@ pub(crate) struct Replica {
     pub(crate) watcher: Watcher,
     /// The files with SQLite's header that the last round has found ordinary. The index learns that only at its end.
     pub(crate) rejected: BTreeSet<PathBuf>,
+    /// The paths that `rescue` has copied so far, or None once it has succeeded.
+    pub(crate) rescued: Option<BTreeSet<PathBuf>>,
     /// All stored entries were compared with the index since the start, at which the options may have changed.
     pub(crate) is_complete: bool,
     /// The database had format 2 when its changes were last applied.
@@ -97,6 +99,7 @@ impl Replica {
             index: Index::load(&rule.directory, stamp(&root.metadata().map_err(failed)?)),
             watcher: Watcher::new(&gate),
             rejected: BTreeSet::new(),
+            rescued: Some(BTreeSet::new()),
             root: Directory(root),
             root_path: rule.root.clone(),
             gate,

@@ -21,6 +21,7 @@ use crate::node_files;
 use crate::order::Edited;
 use crate::recorder::Recorder;
 use crate::replica::{Replica, open_session};
+use crate::rescue::rescue;
 use crate::selection::{Selection, is_wanted};
 use crate::store;
 use crate::tree::Directory;
@@ -118,6 +119,7 @@ impl Files {
         complete_rename(replica, &mut writer)?;
         forget_node_files(replica, &mut writer)?;
         update(replica)?;
+        rescue(replica)?;
         if replica.is_ordered() {
             self.gate.order.set_flow(Flow::Storing);
         } else {
@@ -128,6 +130,7 @@ impl Files {
                 .map_err(|error| replica.failed(Path::new(""), &error))?;
         }
         (replica.index.writer, replica.index.is_intact) = (writer.state.writer, true);
+        replica.index.is_finished = false;
         replica.index.volumes = replica.count_volumes();
         replica.index.set_patterns(&replica.selection.files.texts);
         replica.index.save();
