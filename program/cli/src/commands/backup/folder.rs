@@ -119,7 +119,7 @@ impl<'a> Destination<'a> {
     pub(super) fn describe(&self, connection: &Connection) -> Result<String> {
         Ok(match self {
             Self::Database { name, label } if has_content(&connect::open(connection, name, true)?)? => {
-                format!("in place of the cluster's {label}, of which a copy is kept in the current folder")
+                format!("in place of the cluster's {label}, of which a copy is kept in the working directory")
             }
             Self::Database { label, .. } => format!("as the new database {label}"),
             Self::NewPath(_, path) => format!(

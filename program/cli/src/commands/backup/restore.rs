@@ -286,6 +286,9 @@ impl Run<'_> {
                 .map(|it| it.describe(connection))
                 .collect::<Result<Vec<_>>>()?,
         )?;
+        if names.contains(&FILES) {
+            self.say("The folder's ordinary files go back too. Each host moves newer ones to .dqlitepy-aside.")?;
+        }
         for path in later {
             self.say(&format!(
                 "Delete {path}, which had no content then; `dqlitepy folder undelete` brings it back."
