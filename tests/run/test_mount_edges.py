@@ -46,6 +46,17 @@ def test_an_archive_of_a_growing_database_is_whole(path, tmp_path):
     python(script)
 
 
+def test_a_script_reads_the_commit_of_a_command_that_followed_its_stat(path, tmp_path):
+    script = f"""
+        os.system('sqlite3 {path} "{CREATE}"')
+        for number in range(5):
+            assert os.path.exists('{path}')
+            os.system('sqlite3 {path} "INSERT INTO t VALUES (zeroblob(9000))"')
+            open(f'{tmp_path}/{{number}}', 'wb').write(open('{path}', 'rb').read())"""
+    python(script)
+    assert [len(plain_rows(tmp_path / str(number))) for number in range(5)] == [1, 2, 3, 4, 5]
+
+
 @pytest.mark.parametrize("way", ["mounted", "shared"])
 def test_a_reader_fails_after_a_copy_and_continues_after_a_rename_or_a_removal(request, way, tmp_path):
     script = f"""if 1:
@@ -86,6 +97,20 @@ def test_a_restore_in_pieces(mounted, path, tmp_path, case, sizing):
         assert in_cluster(mounted, path, f"{COUNT} WHERE a = lower(a)") == "20"
     assert mounted.rows(path) == values
     assert mounted.log().count(f"importing {path}") <= 3
+
+
+@pytest.mark.parametrize("end", ["kill(os.getpid(), 9)", "_exit(1)"], ids=["killed", "failed"])
+def test_a_restorer_that_dies_within_a_piece_changes_nothing(mounted, path, tmp_path, end):
+    """The mixture of old and new pages would pass `quick_check`."""
+    source = plain_database(tmp_path / "source", *["a" * 1000] * 20)
+    shell(mounted, f"cp {source} {path}; sqlite3 {path} 'UPDATE t SET a = upper(a)'")
+    script = f"""
+        new, file = open('{source}', 'rb').read(), os.open('{path}', os.O_WRONLY)
+        os.ftruncate(file, len(new))
+        print(os.write(file, new[:15000]), flush=True)
+        os.{end}"""
+    assert python(script, check=False) == "15000\n"
+    assert mounted.rows(path) == ["A" * 1000] * 20
 
 
 @pytest.mark.parametrize("mode", ["delete", "truncate", "memory", "off", "wal"])

@@ -1,6 +1,7 @@
 """Modes and owners of databases on several hosts. The folder's model test changes them at random."""
 
 import os
+import sys
 import tempfile
 from contextlib import ExitStack
 from pathlib import Path
@@ -9,7 +10,8 @@ import pytest
 from support import PROGRAM, wait_until
 from support.harness import Cluster
 
-from .hosts import Host, execute, unmount_below
+from .hosts import IDLE, Host, execute, unmount_below
+from .test_upgrade import EARLIER
 
 pytestmark = [pytest.mark.needs("fuse", "sqlite3"), pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
 CREATE = "'CREATE TABLE t AS SELECT 1 a'"
@@ -51,6 +53,14 @@ def test_a_private_database_is_private_on_all_hosts(cluster):
         assert "unable to open" in shell(two, other, f"sqlite3 {path} 'SELECT a FROM t'", check=False).stderr
     assert access(three, "d", "d/a", "b") == ["700:500", "644:500", "600:600"]
 
+    # The library is loaded before the program changes its user, who may not reach the build.
+    drop = "import os, sqlite3; sqlite3.connect('').close(); os.setgroups([]); os.setgid({0}); os.setuid({0}); "
+    for path, owner, other in (("d/a", 500, 600), ("b", 600, 500)):
+        for read in (f"open('{path}', 'rb').read()", f"sqlite3.connect('{path}').execute('SELECT a FROM t')"):
+            three.attach(sys.executable, "-c", drop.format(owner) + read)
+            refusal = three.attach(sys.executable, "-c", drop.format(other) + read, check=False).stderr
+            assert "unable to open" in refusal or "Permission denied" in refusal, read
+
     # This process lacks the library.
     (three.folder / "b").chmod(0o640)
     wait_until(lambda: access(one, "b") == ["640:600"])
@@ -78,6 +88,28 @@ def test_an_upgrade_only_narrows_access(cluster, private):
             shell(host, 0, "chown -R 500 d; chmod -R go= d")
         host.start("--mount").ready()
     assert [access(host, "d", "d/a") for host in cluster.nodes] == [["700:500", "600:500"]] * 3
+
+
+@pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of an earlier release")
+def test_owners_keep_their_databases_during_an_upgrade(cluster):
+    if "--mount" not in execute(EARLIER, "run", "--help", check=False).stdout:
+        pytest.skip("the earlier release has no --mount")
+    for host in cluster.nodes:
+        host.folder.chmod(0o777)
+        host.spawn_command(EARLIER, *host.run_words(["--mount"], IDLE)[1:])
+    for host in cluster.nodes:
+        host.ready()
+    paths = []
+    for upgraded in cluster.nodes:
+        cluster.settle()
+        for host in (cluster[1], cluster[3]):
+            paths += [name := f"{upgraded.number}{host.number}", f"d{name}/a"]
+            shell(host, 500, f"umask 77; mkdir d{name}; sqlite3 d{name}/a {CREATE}; sqlite3 new {CREATE}; mv new {name}")
+        upgraded.stop()
+        upgraded.start("--mount").ready()
+        for host in cluster.nodes:
+            shell(host, 500, "; ".join(f"sqlite3 {path} 'INSERT INTO t VALUES (2)'" for path in paths))
+    assert [access(host, *paths) for host in cluster.nodes] == [["600:500"] * len(paths)] * 3
 
 
 @pytest.mark.long

@@ -14,7 +14,7 @@ from support.harness import Process
 from support.program import all_vote
 
 from .file_hosts import active, set_aside
-from .hosts import execute
+from .hosts import IDLE, execute
 from .mounts import Connections
 from .test_one_instance import frozen, parent
 from .test_process import is_gone
@@ -84,6 +84,30 @@ def test_what_the_program_saves_at_its_end_survives_a_stop_of_all_hosts(hosts, t
     wait_until(lambda: any("found saved row" in host.log() for host in others), 30, "the saved state")
     new = hosts(1)[1]
     new.start(*FILES, "--restore-from", tmp_path / "store", program=(*show, new.folder)).wait_for_log("found saved row")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("options", [(), ("--restart",)], ids=["plain", "restart"])
+def test_the_slowest_of_several_programs_keeps_its_majority(hosts, tmp_path, options):
+    """In the second round, the records of the first stop must not count."""
+    cluster = hosts(3)
+    for slow in cluster.nodes[:2]:
+        saver = (sys.executable, "-c", SAVER.replace("app.db", f"{slow.number}.db"), slow.folder, "rows")
+        for host in cluster.nodes:
+            host.start(*options, "--backup", tmp_path / "store", program=saver if host is slow else IDLE)
+        others = [host.ready() for host in cluster.nodes if host is not slow]
+        slow.wait_for_log("the instance runs")
+        cluster.wait_for_voters()
+        for host in [slow, *others]:
+            host.worker.process.terminate()
+        for host in others:
+            wait_until(lambda it=host: not it.alive or "the node stays" in it.log(), 30, "the other hosts")
+        assert any(host.alive for host in others)
+        (cluster.work / "go").touch()
+        assert [host.wait_for_exit() for host in [slow, *others]] == [0, 143, 143]
+        (cluster.work / "go").unlink()
+    new = hosts(1)[1].start("--restore-from", tmp_path / "store").ready()
+    assert new.rows("1.db") == new.rows("2.db") == ["row"]
 
 
 @pytest.mark.long

@@ -13,11 +13,11 @@ pub use dqlitepy_instance::RESTORER;
 use dqlitepy_instance::{Lease, SCHEMA, Stage};
 use serde::Serialize;
 
-/// Is created last, so it tells that the database is complete.
+/// Is created after `leases`, so it tells that both exist.
 const HOSTS: &str =
     "CREATE TABLE IF NOT EXISTS hosts(address TEXT PRIMARY KEY, state TEXT NOT NULL, restarts INTEGER NOT NULL)";
 
-/// The hosts that are stopping or have stopped. 0.4 lacks this table, so a start adds it.
+/// The hosts that are stopping or have stopped. The first stop creates it.
 const STOPS: &str =
     "CREATE TABLE IF NOT EXISTS stops(address TEXT PRIMARY KEY, stage INTEGER NOT NULL, time INTEGER NOT NULL)";
 
@@ -85,8 +85,12 @@ impl Leases {
     }
 
     pub fn exist(&self) -> Result<bool> {
-        let sql = "SELECT count(*) > 0 FROM sqlite_schema WHERE name = 'hosts'";
-        Ok(self.0.query_row(sql, &[], |row| row.get(0))?)
+        self.has_table("hosts")
+    }
+
+    fn has_table(&self, name: &str) -> Result<bool> {
+        let sql = "SELECT count(*) > 0 FROM sqlite_schema WHERE name = ?";
+        Ok(self.0.query_row(sql, params![name], |row| row.get(0))?)
     }
 
     pub fn is_one_instance(&self) -> Result<bool> {
@@ -97,7 +101,6 @@ impl Leases {
     pub fn create(&self, right: Right) -> Result<()> {
         self.0.execute_batch(SCHEMA)?;
         self.change("INSERT OR IGNORE INTO leases(id) VALUES (?)", params![right as i64])?;
-        self.0.execute_batch(STOPS)?;
         Ok(self.0.execute_batch(HOSTS)?)
     }
 
@@ -159,6 +162,12 @@ impl Leases {
     }
 
     pub fn record_stop(&self, address: &str, stage: Stage) -> Result<()> {
+        if !self.has_table("stops")? {
+            // `status` expects the other tables too.
+            [SCHEMA, HOSTS, STOPS]
+                .into_iter()
+                .try_for_each(|it| self.0.execute_batch(it))?;
+        }
         let sql = "INSERT INTO stops VALUES (?1, ?2, strftime('%s')) \
                    ON CONFLICT (address) DO UPDATE SET stage = max(stage, ?2), time = excluded.time";
         self.change(sql, params![address, stage as i64]).map(drop)
@@ -191,7 +200,9 @@ impl Leases {
 
     /// Undoes what the last stops have recorded, because this host adds to the majority again.
     pub fn record_start(&self, address: &str) -> Result<()> {
-        self.0.execute_batch(STOPS)?;
+        if !self.has_table("stops")? {
+            return Ok(());
+        }
         self.cancel_reservation()?;
         self.change("DELETE FROM stops WHERE address = ?", params![address])
             .map(drop)

@@ -13,7 +13,7 @@ use crate::connection::{Caller, INDEX, WAL};
 use crate::handle::{Handle, OpenFile, Writing, is_like_sqlite};
 use crate::limits;
 use crate::lookup::is_superseded;
-use crate::processes::{has_writer, is_same_process};
+use crate::processes::{has_writer, is_exiting, is_same_process};
 use crate::spool::IN_MEMORY;
 use crate::tree::Tree;
 
@@ -208,6 +208,15 @@ impl Tree {
                 let is_writer = writing
                     .writer
                     .is_some_and(|writer| is_same_process(writer, caller.thread));
+                // The database would fill the gaps of a restorer that has died, and the mixture can pass all checks.
+                if let Some(replacement) = &writing.replacement
+                    && !replacement.truncates
+                    && is_same_process(replacement.process, caller.thread)
+                    && !replacement.gaps().is_empty()
+                    && is_exiting(caller.thread)
+                {
+                    let _ = replacement.spoil();
+                }
                 let finished = if is_writer {
                     self.finish(open, &mut writing)
                 } else {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use dqlitepy_view::Database;
 use parking_lot::Mutex;
 
-use crate::processes::is_in_stat;
+use crate::processes::{ended_children, is_in_stat};
 use crate::replica::{Cluster, Replica, Shared};
 
 /// How long after its `stat` an open gets that snapshot.
@@ -24,6 +24,7 @@ struct Measurement {
     replica: Replica,
     pages: u32,
     time: Instant,
+    children: Option<u64>,
 }
 
 impl Measurement {
@@ -45,6 +46,7 @@ impl Measured {
             replica,
             pages,
             time: Instant::now(),
+            children: ended_children(thread),
         };
         let mut all = self.0.lock();
         all.insert(thread, new);
@@ -71,10 +73,11 @@ impl Measured {
         self.0.lock().values().any(|it| it.is_of(database) && it.pages != pages)
     }
 
-    /// Ends a thread's measurement, and returns its snapshot.
+    /// Ends a thread's measurement, and returns its snapshot. A script that has run a command since expects that command's commits.
     pub(crate) fn claim(&self, database: &Shared, thread: u32) -> Option<(Replica, u32)> {
         let own = self.0.lock().remove(&thread);
-        own.filter(|it| it.is_of(database)).map(|it| (it.replica, it.pages))
+        own.filter(|it| it.is_of(database) && it.children == ended_children(thread))
+            .map(|it| (it.replica, it.pages))
     }
 
     /// A thread has to find its own commits.

@@ -60,6 +60,13 @@ pub(crate) fn is_in_stat(thread: u32) -> Option<bool> {
     None
 }
 
+/// Returns a number that changes whenever the thread's process has waited for the end of a child: their page faults.
+pub(crate) fn ended_children(thread: u32) -> Option<u64> {
+    let line = fs::read(format!("/proc/{thread}/stat")).ok()?;
+    let line = String::from_utf8_lossy(&line);
+    line.rsplit_once(") ")?.1.split(' ').nth(8)?.parse().ok()
+}
+
 pub(crate) fn is_exiting(thread: u32) -> bool {
     fs::read_link(format!("/proc/{thread}/exe")).is_err_and(|error| error.kind() == ErrorKind::NotFound)
 }

@@ -79,6 +79,11 @@ impl Replacement {
         gaps
     }
 
+    /// Makes it a file that the folder refuses.
+    pub(crate) fn spoil(&self) -> io::Result<()> {
+        self.overwrite.file.set_len(2)
+    }
+
     /// Has the folder judge the file.
     pub(crate) fn finish(&self) -> io::Result<()> {
         self.is_finished.store(true, Ordering::Release);

@@ -1,7 +1,7 @@
 //! Keeps a replacement between the opens of a restore in pieces.
 //!
 //! The restore ends with its last piece. If pieces are left out, it ends when the restorer sets the file's time, uses the file in
-//! another way, or exits.
+//! another way, or exits. The database fills no gaps for a restorer that exits without closing the file.
 
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -50,8 +50,7 @@ impl Tree {
             self.context
                 .folder
                 .warn(format!("completing the restore of {path}: {error}"));
-            // The folder refuses such a file.
-            ended.overwrite.file.set_len(2)?;
+            ended.spoil()?;
         }
         let finished = ended.finish();
         self.restores.lock().retain(|_, it| !Arc::ptr_eq(it, &ended));

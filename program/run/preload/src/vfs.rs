@@ -9,7 +9,7 @@ use std::time::Duration;
 use std::{process, ptr, thread};
 
 use crate::file::{Identity, wrap};
-use crate::files::{is_writable, resolve};
+use crate::files::{check_readable, is_writable, resolve};
 use crate::link::{self, Errno, Settings, unexpected};
 use crate::protocol::{AWAITS_FILES, Message, Purpose};
 use crate::sqlite::{Api, CANTOPEN, ERROR, Entry, File, FullPath, OK, Open, Vfs, text};
@@ -280,6 +280,8 @@ unsafe fn decide(api: Api, name: *const c_char, flags: c_int) -> Result<Option<(
         Message::Database(parameters) => parameters,
         _ => return Err(unexpected()),
     };
+    // Only now does the placeholder have the mode that another host may have set.
+    check_readable(&path)?;
     // SAFETY: as above.
     let is_set = |key: &&CStr| unsafe { api.uri_boolean(name, key.as_ptr(), 0) } != 0;
     if let Some(key) = [c"nolock", c"immutable"].into_iter().find(is_set) {

@@ -1,6 +1,6 @@
 //! Holds the state of the program on this host, for `/active`, the metrics, `status` and `--attach`.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
 use dqlitepy_base::failure::{Failure, Result};
@@ -28,8 +28,6 @@ pub(super) struct Activity {
     phase: Mutex<Phase>,
     /// How often the program has failed here.
     pub(super) restarts: AtomicU32,
-    /// The program has got the signal that ends `run` too.
-    pub(super) is_departing: AtomicBool,
 }
 
 impl Activity {

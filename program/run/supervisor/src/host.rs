@@ -94,7 +94,7 @@ pub(super) fn run(mut options: Run) -> std::result::Result<i32, Exit> {
     );
     let interruption = supervisor.interruption().or(supervisor.departure());
     server.service.begin_stopping();
-    let member = joined.filter(|_| supervisor.departure().is_some() && server.service.failure().is_none());
+    let member = joined.filter(|_| supervisor.is_asked_to_end() && server.service.failure().is_none());
     let ended = match (
         ended,
         leaving::around_backup(member.as_ref(), || server.finish_backup()),

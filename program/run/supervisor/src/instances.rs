@@ -1,6 +1,6 @@
 //! Runs the instances of the program on this host, one after the other: waits for the lease, starts, checks, stops and restarts.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::ffi::OsString;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -24,7 +24,7 @@ use super::periodic::Periodic;
 use super::status::{Exit, NEEDS_OPERATOR, NODE_FAILED};
 use super::supervisor::Supervisor;
 use super::tenant::{Attempt, Held, Tenant};
-use super::{clock, descendants, mode};
+use super::{clock, descendants, leaving, mode};
 
 const RETRY: Duration = Duration::from_millis(200);
 /// How often the reason of a wait is logged.
@@ -67,6 +67,8 @@ struct Course {
     tenant: Option<Tenant>,
     held: RefCell<Option<Held>>,
     reporter: Option<Periodic>,
+    /// Is set when the program has got the signal that ends `run` too.
+    farewell: OnceCell<Option<Periodic>>,
     /// Another host has begun `--one-instance`.
     is_overruled: Arc<AtomicBool>,
     /// Why the last instance may have left something that only this host has.
@@ -154,6 +156,7 @@ impl Instances<'_> {
             tenant: right.map(tenant).transpose()?,
             held: RefCell::default(),
             reporter: options.is_supervised().then(reporter).transpose()?,
+            farewell: OnceCell::new(),
             is_overruled: Arc::default(),
             unstored: Cell::default(),
         })
@@ -282,7 +285,7 @@ impl Instances<'_> {
         if grant.is_some() {
             self.folder.set_fence(dqlitepy_folder::fence::WAITING);
         }
-        let was_cut_short = self.activity.is_departing.load(Ordering::Acquire) && !has_lease();
+        let was_cut_short = course.farewell.get().is_some() && !has_lease();
         course
             .unstored
             .set(was_cut_short.then(|| "the lease was lost while the program ended".to_owned()));
@@ -322,9 +325,13 @@ impl Instances<'_> {
         self.member.want_leadership(grant.is_some());
         let (began, reported) = (Instant::now(), Cell::new(""));
         let ended = self.supervisor.wait(reaper, || {
+            if self.supervisor.is_asked_to_end() {
+                course
+                    .farewell
+                    .get_or_init(|| leaving::announce(self.member.clone()).ok());
+            }
             // Load balancers stop sending visitors while the program finishes its requests.
             if self.supervisor.departure().is_some() {
-                self.activity.is_departing.store(true, Ordering::Release);
                 self.activity.set(Phase::Stopped);
             }
             if reported.replace(self.activity.name()) != reported.get() {

@@ -4,11 +4,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use dqlitepy::{Client, Role};
-use dqlitepy_base::failure::Result;
+use dqlitepy_base::failure::{Cause, Result};
 use dqlitepy_cluster::leases::{Leases, Right};
 use dqlitepy_instance::{LONGEST_STAY, Outlook, Stage, Step};
 
 use super::member::Member;
+use super::periodic::Periodic;
 
 const PAUSE: Duration = Duration::from_millis(200);
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -19,6 +20,19 @@ struct Leaving<'a> {
     member: &'a Member,
     client: Client,
     began: Instant,
+}
+
+/// Tells the other hosts that this one's program is ending.
+pub(super) fn announce(member: Member) -> Result<Periodic> {
+    Periodic::start("run-stop", Duration::ZERO, move || {
+        let is_alone = dqlitepy::directory_addresses(&member.directory).is_ok_and(|it| it.len() == 1);
+        let record = || member.leases(PATIENCE)?.record_stop(&member.address, Stage::Ending);
+        if is_alone || record().is_ok() {
+            Duration::MAX
+        } else {
+            PAUSE
+        }
+    })
 }
 
 /// Calls `back_up` when the programs that depend on this node have ended, and returns when the other hosts have done so too.
@@ -59,6 +73,8 @@ impl Leaving<'_> {
                         );
                     }
                 }
+                // The leader is older than 0.4.
+                Err(failure) if failure.cause == Cause::MissingFunction => break,
                 Err(_) => {}
             }
             thread::sleep(PAUSE);

@@ -8,7 +8,6 @@ use dqlitepy::MetricsFormat;
 use dqlitepy_base::failure::{Cause, Failure, Result};
 use dqlitepy_cluster::leases::Right;
 use dqlitepy_folder::fence::LEASES;
-use dqlitepy_instance::Stage;
 
 use super::activity::Activity;
 use super::member::{Member, PATIENCE};
@@ -26,9 +25,7 @@ const ROUND: Duration = Duration::from_secs(2);
 /// Records the mode in the cluster. Fails with the kind `Invalid` if the cluster has another one.
 pub(super) fn agree(member: &Member, options: &InstanceOptions) -> Result<()> {
     let leases = member.leases(PATIENCE)?;
-    if leases.exist()? {
-        leases.record_start(&member.address)?;
-    }
+    leases.record_start(&member.address)?;
     match (leases.is_one_instance()?, options.one_instance) {
         // An `activate` that was killed has left its request. One that still runs repeats it.
         (true, true) => return leases.withdraw(&member.address).map(drop),
@@ -83,11 +80,7 @@ pub(super) fn watch(member: Member, found: impl Fn() + Send + 'static) -> Result
 /// Writes each change of the program's state to the cluster.
 pub(super) fn report(member: Member, activity: Arc<Activity>) -> Result<Periodic> {
     let (leases, mut reported) = (member.leases(10 * PATIENCE)?, None);
-    let mut has_recorded_stop = false;
     Periodic::start("run-report", Duration::ZERO, move || {
-        if activity.is_departing.load(Ordering::Acquire) && !has_recorded_stop {
-            has_recorded_stop = leases.record_stop(&member.address, Stage::Ending).is_ok();
-        }
         let state = (activity.name(), activity.restarts.load(Ordering::Relaxed));
         if reported != Some(state) {
             reported = leases.report(&member.address, state.0, state.1).ok().map(|()| state);

@@ -45,7 +45,7 @@ struct Departure {
     outlasts_program: AtomicBool,
     /// An instance has started, and what it leaves is not stored yet. A signal must not interrupt that.
     has_instance: AtomicBool,
-    /// The signal that has asked such a `run` to end, or 0.
+    /// The signal that has asked `run` or its program to end, or 0.
     signal: AtomicI32,
 }
 
@@ -70,7 +70,7 @@ impl Supervisor {
                 let outlasts_program = noted.outlasts_program.load(Ordering::SeqCst);
                 // A reload of the service must not end a waiting host.
                 let is_ending = ENDING.contains(&signal) && !(outlasts_program && signal == SIGHUP);
-                if is_ending && outlasts_program {
+                if is_ending && signal != SIGHUP {
                     noted.signal.store(signal, Ordering::SeqCst);
                 }
                 if !program_runs.load(Ordering::SeqCst) && is_ending {
@@ -123,8 +123,13 @@ impl Supervisor {
     /// Returns the exit code for the signal that has asked such a process to end.
     pub(super) fn departure(&self) -> Option<i32> {
         Some(self.departure.signal.load(Ordering::SeqCst))
-            .filter(|signal| *signal != 0)
+            .filter(|signal| *signal != 0 && self.departure.outlasts_program.load(Ordering::SeqCst))
             .map(|signal| 128 + signal)
+    }
+
+    /// Is also true if this process ends with its program, which may ignore the signal.
+    pub(super) fn is_asked_to_end(&self) -> bool {
+        self.departure.signal.load(Ordering::SeqCst) != 0
     }
 
     /// Declares that the last instance's changes are stored. Returns true if a signal has waited for that.
