@@ -187,7 +187,7 @@ impl Instances<'_> {
                 }
                 End::Switch(successor) => {
                     course.release();
-                    log::info!("the program was stopped on request, and {successor} takes over");
+                    log::info!("the program was stopped for {successor}, which takes over or ends the majority");
                     continue;
                 }
             };
