@@ -21,7 +21,7 @@
 #include <sys/uio.h>
 #include <unistd.h>
 
-#define REAL(function) ((__typeof__(&function))dlsym(RTLD_NEXT, #function))
+#define REAL(function) ((__typeof__(&(function)))dlsym(RTLD_NEXT, #function))
 
 static __thread char path[2000];
 
@@ -45,7 +45,7 @@ static bool fails(const char *function, int fd, const char *name)
 	const char *dir = getenv("DQLITEPY_TEST_FAULTY_DIR");
 	char wanted[32], pattern[64];
 	int code = 0, passing = 0, failing = 0;
-	FILE *file = name != NULL ? beside(dir, "fault", "re") : NULL;
+	FILE *file = dir != NULL && name != NULL ? beside(dir, "fault", "re") : NULL;
 	if (file == NULL) {
 		return false;
 	}
