@@ -134,3 +134,55 @@ def test_unsafe_files_are_reported_while_they_are_in_use(host):
     for file in files:
         os.close(file)
     wait_until(lambda: "\ndqlitepy_files_unsafe 0\n" in fetch("metrics") and status().returncode == 0, 70, host.log)
+
+
+@pytest.mark.long
+def test_journals_are_reported_but_logs_are_not(host):
+    names = ("20240101.log", "level/LOG", "level/000003.log", "appendonly.aof.1.incr.aof")
+    (host.folder / "level").mkdir()
+    for name in (*names, "level/CURRENT"):
+        (host.folder / name).touch()
+    active(start(host))
+    files = [os.open(host.folder / name, os.O_WRONLY) for name in names]
+    for file in files:
+        os.write(file, b"record")
+    wait_until(lambda: host.log().count("may get it damaged") >= 2, 20, host.log)
+    status = execute(PROGRAM, "status", "--check", host.dir, check=False)
+    assert status.returncode == 1 and tuple(name for name in names if name in status.stderr) == names[2:]
+    for file in files:
+        os.close(file)
+
+
+@as_root
+@pytest.mark.long
+def test_a_volume_on_top_of_the_mount_is_reported(host):
+    early, cache, late = points = [host.folder / name for name in ("early", "cache", "my media")]
+    for point in points:
+        point.mkdir()
+
+    def status():
+        return execute(PROGRAM, "status", "--check", host.dir, check=False)
+
+    with mounted(early, "-t", "tmpfs", "none"):
+        try:
+            active(start(host, "--mount", "--except", "cache"))
+            with mounted(cache, "-t", "tmpfs", "none"), mounted(late, "-t", "tmpfs", "none"):
+                wait_until(lambda: "was mounted after" in host.log(), 20, host.log)
+                found = status()
+                assert found.returncode == 1 and [point for point in points if f"{point} was" in found.stderr] == [late]
+            wait_until(lambda: status().returncode == 0, 20, host.log)
+        finally:
+            host.stop()
+
+
+@as_root
+@pytest.mark.long
+def test_a_write_by_root_keeps_set_id_bits_on_the_mount(host):
+    path = host.folder / "tool"
+    path.write_text("a")
+    active(start(host, "--mount"))
+    path.chmod(0o6755)
+    with path.open("a") as file:
+        file.write("b")
+    host.stop()
+    assert path.stat().st_mode & 0o7777 == 0o6755

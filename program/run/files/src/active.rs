@@ -282,10 +282,10 @@ impl<'a> Active<'a> {
             return;
         }
         self.audit(AUDITED[0]);
+        self.hazards.report(self.replica, &mut self.writer);
         if self.cut.is_some() {
             return self.replica.advance_checkpoints();
         }
-        self.hazards.report(self.replica, &mut self.writer);
         self.resting.retain(|_, until| *until > Instant::now());
         let mut small = Paths::new();
         for path in std::mem::take(&mut self.replica.watcher.open) {

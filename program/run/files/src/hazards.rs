@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -15,10 +15,12 @@ use dqlitepy::{Connection as Session, Result, params};
 
 use crate::holders::{Holder, holders, mapped_files};
 use crate::replica::Replica;
+use crate::volumes::mounted_on_top;
 use crate::watcher::{Look, mark};
 use crate::writer::Writer;
 
-pub const UNSAFE_REMEDY: &str = "Add --mount on all hosts, or leave such files out with --except.";
+pub const UNSAFE_REMEDY: &str =
+    "Use --mount on all hosts and mount volumes before run starts, or leave such files out with --except.";
 /// An open file is unsafe if it has changed so many more times without growing than it has grown.
 const OVERWRITES: u32 = 3;
 /// How long the changes of a file are remembered if no process is known to hold it.
@@ -124,16 +126,27 @@ impl Hazards {
 
     /// Tells the log, the metric and the database of the unsafe files. After a failure the next call repeats that.
     pub(crate) fn report(&mut self, replica: &Replica, writer: &mut Writer) {
-        self.search_mappings(replica);
+        if !replica.is_ordered() {
+            self.search_mappings(replica);
+        }
+        let journals = self.unclosed.keys().filter(|path| is_journal(replica, path));
         let overwritten = self.unclosed.iter().filter(|(_, file)| file.is_unsafe());
         let reasons: BTreeMap<_, _> = overwritten
             .map(|(path, _)| (path, "is overwritten while it is open"))
+            .chain(journals.map(|path| (path, "is a store's journal whose syncs are not seen")))
             .chain(self.mapped.iter().map(|path| (path, "is written through a mapping")))
             .collect();
-        let sentences: BTreeSet<_> = reasons
+        let mut sentences: BTreeSet<_> = reasons
             .iter()
             .map(|(path, reason)| format!("{} {reason}, so a successor may get it damaged", replica.display(path)))
             .collect();
+        if replica.is_mounted && !replica.watcher.mount_points.is_empty() {
+            let volumes = mounted_on_top(&replica.selection.root);
+            for path in volumes.iter().filter(|path| !replica.selection.excludes(path)) {
+                let path = replica.display(path);
+                sentences.insert(format!("{path} was mounted after run started, so it is not replicated"));
+            }
+        }
         replica.gate.unsafe_files.store(sentences.len(), Ordering::SeqCst);
         if sentences != self.reported && writer.write(&|session| record(session, &sentences)).is_ok() {
             for sentence in sentences.difference(&self.reported) {
@@ -155,6 +168,13 @@ impl Hazards {
         }
         self.next_search = Some(began + (began.elapsed() * SEARCH_REST).clamp(SEARCH_EVERY, 12 * SEARCH_EVERY));
     }
+}
+
+/// Recognizes the journals of Redis, LevelDB and RocksDB by their names, because their writes look like those of any log.
+fn is_journal(replica: &Replica, path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let is_numbered = name.strip_suffix(".log").is_some_and(|it| it.parse::<u64>().is_ok());
+    name.ends_with(".aof") || (is_numbered && replica.index.get(&path.with_file_name("CURRENT")).is_some())
 }
 
 fn record(session: &Session, sentences: &BTreeSet<String>) -> Result<()> {

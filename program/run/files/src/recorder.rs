@@ -1,7 +1,7 @@
 //! The mount's side of ordered files: each change of the folder takes a turn, and each write marks its blocks.
 
 use std::cell::LazyCell;
-use std::fs::{File, Metadata};
+use std::fs::{File, FileTimes, Metadata};
 use std::io;
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::Path;
@@ -140,8 +140,13 @@ impl Recorder {
             .get(&id)
             .is_some_and(|time| time.elapsed() < RECENT);
         if !(is_recent || found.len() == 0 || matches!(edit, Edit::Resize(0))) {
-            // Unlike chmod, this needs no rights and cannot undo another thread's change. Some file systems have no owners.
-            let _ = fchown(file, None, None);
+            // chmod could undo another thread's change. chown needs no rights, but clears set-id bits.
+            let has_set_id = found.mode() & (libc::S_ISUID | libc::S_ISGID) != 0;
+            let same_times = FileTimes::new().set_accessed(found.accessed()?);
+            if !has_set_id || file.set_times(same_times).is_err() {
+                // Some file systems have no owners.
+                let _ = fchown(file, None, None);
+            }
             file.sync_all()?;
         }
         lock(edited).written.insert(id, Instant::now());

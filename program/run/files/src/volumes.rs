@@ -58,6 +58,27 @@ pub(crate) fn mount_points(root: &Path) -> BTreeSet<PathBuf> {
     table.split(|byte| *byte == b'\n').filter_map(point).collect()
 }
 
+/// Returns the mount points that lie on top of the last mount at `root`, relative to it. Their writes bypass that mount.
+pub(crate) fn mounted_on_top(root: &Path) -> Vec<PathBuf> {
+    let table = fs::read(TABLE).unwrap_or_default();
+    let (mut top, mut points) = (None, Vec::new());
+    for line in table.split(|byte| *byte == b'\n') {
+        let fields: Vec<_> = line.split(|byte| *byte == b' ').collect();
+        if let [id, parent, _, _, point, ..] = fields[..]
+            && let Some(point) = unescape(point)
+            && let Ok(inner) = point.strip_prefix(root)
+        {
+            if point == root {
+                top = Some(id);
+            } else {
+                points.push((parent, inner.to_owned()));
+            }
+        }
+    }
+    points.retain(|(parent, _)| Some(*parent) == top);
+    points.into_iter().map(|(_, path)| path).collect()
+}
+
 /// The table has a backslash and three octal digits for white space and for the backslash.
 fn unescape(field: &[u8]) -> Option<PathBuf> {
     let mut parts = field.split(|byte| *byte == b'\\');
