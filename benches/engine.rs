@@ -122,6 +122,8 @@ fn main() {
         block_size: 0,
         snapshot_compression: true,
         caller_threads: false,
+        extensions: std::ptr::null(),
+        readers_have_extensions: false,
         prepare: Some(if id == 1 { prepare } else { wait }),
         connect: Some(connect),
         lost: Some(lost),
