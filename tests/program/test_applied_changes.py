@@ -198,7 +198,7 @@ def test_a_patched_copy_behaves_as_the_target(parts, seed):
 @pytest.mark.parametrize("seed", range(FIRST_SEED, FIRST_SEED + SEEDS))
 def test_events_rebuild_tables_whose_names_collide(seed):
     dice, copy = random.Random(seed), Copy()
-    names = [AE, OE, AE + OE, OE + AE, "\ufffd", ESCAPE]
+    names = [AE, OE, AE + OE, OE + AE, "\ufffd", "\ufffdE4", ESCAPE]
     tables = {f"t{AE}": "t\ufffdE4", f"t{OE}": "t\ufffdF6", "t\ufffd": "t\ufffd"}
     columns = {table: dice.sample(names, len(names)) for table in tables}
     Path("new.db").touch()
@@ -318,4 +318,11 @@ def test_events_keep_names_apart_that_differ_only_in_invalid_bytes():
 def test_invalid_text_is_not_copied_to_another_encoding():
     in_program("old.db", "PRAGMA encoding = 'UTF-16le'; CREATE TABLE t(a)")
     in_program("new.db", f"CREATE TABLE t(a); INSERT INTO t VALUES ('b{AE}r')")
+    assert "cannot be converted" in fails("diff", "old.db", "new.db", "--sql")
+
+
+@pytest.mark.parametrize("change", ["ALTER TABLE t ADD d DEFAULT", "CREATE VIEW v AS SELECT"])
+def test_invalid_text_in_a_definition_is_not_converted(change):
+    in_program("old.db", "PRAGMA encoding = 'UTF-16le'; CREATE TABLE t(k)")
+    in_program("new.db", f"CREATE TABLE t(k); {change} 'b{AE}r'")
     assert "cannot be converted" in fails("diff", "old.db", "new.db", "--sql")

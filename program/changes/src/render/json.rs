@@ -55,11 +55,11 @@ pub(crate) fn parse(json: &Json) -> Option<Value> {
     })
 }
 
-/// Writes each invalid byte as U+FFFD and two hex digits.
+/// Writes each invalid byte as U+FFFD and two hex digits, and doubles a real U+FFFD.
 fn exact_name(name: &str) -> String {
     let mut exact = String::new();
     for chunk in to_bytes(name).utf8_chunks() {
-        exact += chunk.valid();
+        exact += &chunk.valid().replace('\u{fffd}', "\u{fffd}\u{fffd}");
         exact.extend(chunk.invalid().iter().map(|byte| format!("\u{fffd}{byte:02X}")));
     }
     exact

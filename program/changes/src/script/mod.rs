@@ -148,12 +148,30 @@ impl Script<'_, '_> {
             .statement(&format!("DROP {keyword} IF EXISTS {}", quoted_identifier(name)))
     }
 
+    /// Refuses an invalid text that SQLite would alter when it converts it to the old state's encoding.
+    fn check_conversion(&self, name: &str, is_invalid: impl FnOnce() -> bool) -> Result<()> {
+        if self.states.old.schema.encoding == self.states.new.schema.encoding || !is_invalid() {
+            return Ok(());
+        }
+        Err(Failure::new(format!(
+            "{} has an invalid text, which cannot be converted to the other encoding. \
+             What to do: choose other tables with --table",
+            schema_text::readable(name)
+        )))
+    }
+
+    fn check_definition(&self, name: &str, sql: &str) -> Result<()> {
+        self.check_conversion(name, || str::from_utf8(&schema_text::to_bytes(sql)).is_err())
+    }
+
     fn create(&mut self, object: &Object) -> Result<()> {
+        self.check_definition(&object.name, &object.sql)?;
         self.out.create(&object.name, &object.table, &object.sql)
     }
 
     fn table(&mut self, pair: &TablePair<'_>) -> Result<()> {
         let Table { name, sql, .. } = pair.table;
+        self.check_definition(name, sql)?;
         let Some(added) = added_columns(pair) else {
             self.out.create(name, name, sql)?;
             self.rebuilt.push(name.clone());
@@ -252,12 +270,9 @@ impl Script<'_, '_> {
         let mut sql = |edit: Edit<'_>| edit.sql(table, !running.is_empty(), &mut literal);
         states.changes(pair, Matching::Rowid, |change| {
             let mut values = change.after.iter().flat_map(|row| &row.values);
-            if states.old.schema.encoding != states.new.schema.encoding && values.any(|value| matches!(value, Value::InvalidText(_))) {
-                return Err(Failure::new(format!(
-                    "{} has an invalid text, which cannot be converted to the other encoding. What to do: choose other tables with --table",
-                    schema_text::readable(&table.name)
-                )));
-            }
+            self.check_conversion(&table.name, || {
+                values.any(|value| matches!(value, Value::InvalidText(_)))
+            })?;
             if std::mem::take(&mut is_first) {
                 self.edited.push(table.name.clone());
                 suspended
