@@ -57,6 +57,28 @@ def test_a_script_reads_the_commit_of_a_command_that_followed_its_stat(path, tmp
     assert [len(plain_rows(tmp_path / str(number))) for number in range(5)] == [1, 2, 3, 4, 5]
 
 
+@pytest.mark.parametrize("writer", ["Thread", "Process"])
+def test_a_thread_reads_the_commit_for_which_it_has_waited_since_its_stat(path, tmp_path, writer):
+    script = f"""
+        import multiprocessing, threading, time
+        fork, reader = multiprocessing.get_context('fork'), os.getpid()
+        near, far = fork.Pipe()
+        def write():
+            while far.recv():
+                while open(f'/proc/{{reader}}/syscall').read().split()[1:2] != [hex(near.fileno())]:
+                    time.sleep(0.001)
+                sqlite3.connect('{path}').executescript('INSERT INTO t VALUES (zeroblob(9000))').connection.close()
+                far.send(1)
+        os.system('sqlite3 {path} "{CREATE}"')
+        {"threading" if writer == "Thread" else "fork"}.{writer}(target=write, daemon=True).start()
+        for number in range(3):
+            assert os.path.exists('{path}')
+            near.send(1), near.recv()
+            open(f'{tmp_path}/{{number}}', 'wb').write(open('{path}', 'rb').read())"""
+    python(script)
+    assert [len(plain_rows(tmp_path / str(number))) for number in range(3)] == [1, 2, 3]
+
+
 @pytest.mark.parametrize("way", ["mounted", "shared"])
 def test_a_reader_fails_after_a_copy_and_continues_after_a_rename_or_a_removal(request, way, tmp_path):
     script = f"""if 1:
@@ -111,6 +133,27 @@ def test_a_restorer_that_dies_within_a_piece_changes_nothing(mounted, path, tmp_
         os.{end}"""
     assert python(script, check=False) == "15000\n"
     assert mounted.rows(path) == ["A" * 1000] * 20
+
+
+def test_a_restorer_that_dies_between_pieces_leaves_what_a_plain_file_holds(mounted, path, tmp_path):
+    source = plain_database(tmp_path / "source", *["a" * 1000] * 20)
+    for target in (path, tmp_path / "plain"):
+        shell(mounted, f"cp {source} {target}; sqlite3 {target} 'UPDATE t SET a = upper(a)'")
+        script = f"""
+            new, file = open('{source}', 'rb').read(), os.open('{target}', os.O_WRONLY)
+            os.ftruncate(file, len(new)), os.write(file, new[:16384]), os.close(file)
+            os.kill(os.getpid(), 9)"""
+        python(script, check=False)
+    expected = plain_rows(tmp_path / "plain")
+    assert len(set(expected)) == 2 and mounted.rows(path) == expected
+
+
+def test_a_read_only_connection_sets_a_journal_mode_late_as_on_a_plain_wal_file(program, path, tmp_path):
+    def answers(file):
+        program.do("once", file, "PRAGMA journal_mode = wal", CREATE)
+        return [program.do("once", f"{file}?mode=ro", COUNT, f"PRAGMA journal_mode = {it}") for it in ("delete", "wal")]
+
+    assert answers(path) == answers(tmp_path / "plain")
 
 
 @pytest.mark.parametrize("mode", ["delete", "truncate", "memory", "off", "wal"])
@@ -195,10 +238,33 @@ def test_what_a_process_holds_outlasts_its_name(mounted, tmp_path):
     assert python(script, cwd=mounted.folder).splitlines() == python(script, cwd=tmp_path).splitlines()
 
 
+def test_a_path_descriptor_describes_a_removed_database(mounted, tmp_path):
+    script = f"""
+        for number, change in enumerate(['rm a', 'mv b a', 'rm -r $PWD']):
+            os.system(f'mkdir named{{number}}; cd named{{number}}; sqlite3 a "{CREATE}"; sqlite3 b "{CREATE}"')
+            held = os.open(f'named{{number}}/a', os.O_PATH)
+            assert os.system(f'cd named{{number}}; {{change}}') == 0
+            found = os.fstat(held)
+            print(found.st_mode, found.st_nlink, found.st_size)"""
+    assert python(script, cwd=mounted.folder) == python(script, cwd=tmp_path)
+
+
 @pytest.mark.long
 def test_a_directory_follows_other_hosts_and_stays_usable_without_a_leader(hosts):
     one, two, three = mount_all(hosts(3)).nodes
     shell(one, f"mkdir d; sqlite3 d/a '{CREATE}'; sqlite3 app.db '{CREATE}'")
+    script = f"""
+        import time
+        os.mkdir('d/inner'), os.chdir('d/inner')
+        for old, new in ('dc', 'cd'):
+            os.rename('{one.folder}/' + old, '{one.folder}/' + new)
+            assert not os.path.exists('{two.folder}/' + old)
+            deadline = time.monotonic() + 10
+            while os.readlink('/proc/self/cwd') != f'{two.folder}/{{new}}/inner' and time.monotonic() < deadline:
+                time.sleep(0.01)
+            assert os.getcwd() == f'{two.folder}/{{new}}/inner'
+        os.rmdir('../inner')"""
+    python(script, cwd=two.folder)
     script = f"cd d; mv {one.folder}/d {one.folder}/e; cp a b; ls {one.folder}/e"
     script += f"; rm -r {one.folder}/e; ls; stat --cached=never -c %h ."
     assert shell(two, script).stdout.split() == ["a", "b", "0"]

@@ -71,6 +71,32 @@ def test_a_private_database_is_private_on_all_hosts(cluster):
     assert access(one, "b") == ["600:600"]
 
 
+def test_a_preloaded_sqlite_has_the_rights_of_its_user(cluster):
+    script = """if 1:
+        import itertools, os, sqlite3, sys
+        os.chdir(sys.argv[1]), os.chmod('.', 0o777), os.setgroups([])
+        def attempt(path, sql):
+            try:
+                db = sqlite3.connect(path, isolation_level=None)
+                print(db.execute(sql).fetchall())
+                db.close()
+            except sqlite3.OperationalError as error:
+                print(error)
+        attempt('a', 'CREATE TABLE t(a)')
+        os.chown('a', 500, 600)
+        for mode, user in itertools.product([0o444, 0o640, 0o664], [0, 500, 600, 700]):
+            os.chmod('a', mode), os.setegid(user), os.seteuid(user)
+            attempt('a', 'INSERT INTO t VALUES (1)'), attempt('a', 'SELECT count(*) FROM t')
+            attempt(f'own{user}', f'CREATE TABLE t{mode}(a)')
+            os.seteuid(0)"""
+    for host in [host.start() for host in cluster.nodes]:
+        host.ready()
+    cluster.settle()
+    (cluster.work / "plain").mkdir()
+    expected = execute(sys.executable, "-c", script, cluster.work / "plain").stdout
+    assert "readonly" in expected and cluster[1].attach(sys.executable, "-c", script, ".").stdout == expected
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("private", [1, 3])
 def test_an_upgrade_only_narrows_access(cluster, private):

@@ -77,6 +77,7 @@ def test_what_the_program_saves_at_its_end_survives_a_stop_of_all_hosts(hosts, t
         first.worker.process.terminate()
     (cluster.work / "go").touch()
     assert {host.wait_for_exit() for host in cluster.nodes} <= {0, 143}
+    assert not any("warning: nobody can lead" in host.log() for host in cluster.nodes)
 
     show = ("sh", "-c", 'cd $0; echo found $(cat dump; sqlite3 app.db "SELECT a FROM t"); exec sleep 600')
     for host in others:

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use dqlitepy::{LeaderPriority, Node, NodeState, Probe, generate_node_id};
-use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::failure::{Cause, Failure, Result};
 use dqlitepy_base::terminal::notify;
 use dqlitepy_connect::{TlsSecrets, tls_files};
 
@@ -269,6 +269,11 @@ fn stop(node: &Node) -> Result<i32> {
         // A handover would wait for a leader until its deadline, and the others may be stopping too.
         match call_unless(node, Node::handover, || node.probe(Probe::Member).is_err()) {
             Err(failure) if failure.is_interrupt() => log::warn!("no handover, because there is no leader"),
+            Err(failure) if failure.cause == Cause::Retry => {
+                log::info!(
+                    "no member takes over, which is normal if all are stopping, and loses no commit ({failure})"
+                );
+            }
             Err(failure) => log::warn!("{failure}"),
             Ok(()) => {}
         }

@@ -265,6 +265,11 @@ impl Direct {
         self.answers.guard.expect(path, Purpose::Create);
     }
 
+    /// Tells `listener` the new path of each directory that another host renames. It must not wait for the folder.
+    pub fn on_move(&self, listener: impl Fn(&str) + Send + Sync + 'static) {
+        let _ = self.folder.on_move.set(Box::new(listener));
+    }
+
     /// Returns whether the last attempt to reach a leader has failed.
     pub fn is_cut_off(&self) -> bool {
         self.folder.is_cut_off()

@@ -22,6 +22,8 @@ const POLL: Duration = Duration::from_millis(100);
 /// How long a wait lasts before it is logged, and how often that is repeated.
 const FIRST_NOTICE: Duration = Duration::from_secs(2);
 const REPEAT: Duration = Duration::from_secs(30);
+/// So long it is normal to have no leader after a start of all hosts, and is not logged.
+const ELECTION: Duration = Duration::from_secs(8);
 /// How long a refused host stays, so that the others still have a majority to learn the reason from.
 const LINGER: Duration = Duration::from_secs(20);
 
@@ -52,8 +54,13 @@ impl<'a> Waiting<'a> {
 
     /// Repeats `step`, which must be idempotent, while it fails for lack of a leader.
     pub fn until_done<T>(&mut self, mut step: impl FnMut() -> Result<T>) -> Result<T> {
+        let began = Instant::now();
         loop {
             match self.host.leader().and_then(|_| step()) {
+                Err(error) if error.is_transient() && began.elapsed() < ELECTION => {
+                    self.next_notice = self.next_notice.max(Instant::now() + POLL);
+                    self.pause("for an election")?;
+                }
                 Err(error) if error.is_transient() => {
                     self.pause(&format!("for a majority of the members: {error}"))?;
                 }

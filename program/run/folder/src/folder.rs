@@ -6,7 +6,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use dqlitepy_base::failure::{Result, file_failed};
 use tempfile::NamedTempFile;
@@ -14,6 +14,7 @@ use tempfile::NamedTempFile;
 use crate::alarms::Alarms;
 use crate::catalog::{Access, Catalog, Database, Position};
 use crate::flocks::{Flocks, open_regular};
+use crate::follow::MoveListener;
 use crate::host::{Host, lock};
 use crate::machine::File;
 use crate::placeholder;
@@ -52,6 +53,7 @@ pub(crate) struct Folder {
     pub(crate) troubled: Mutex<BTreeSet<String>>,
     /// The inode and the access with which each replicated path was last seen.
     pub(crate) access: Mutex<Pruned<(u64, Access)>>,
+    pub(crate) on_move: OnceLock<MoveListener>,
     placed: Mutex<BTreeMap<String, Placed>>,
     notes: Mutex<Notes>,
 }
@@ -105,6 +107,7 @@ impl Folder {
             unplaced: Mutex::default(),
             displaced: Mutex::default(),
             access: Mutex::default(),
+            on_move: OnceLock::new(),
             placed: Mutex::default(),
             postponed: Mutex::default(),
             troubled: Mutex::default(),

@@ -21,6 +21,8 @@ use crate::record::write_durably;
 
 const POSITION: &str = "run.position";
 
+pub(crate) type MoveListener = Box<dyn Fn(&str) + Send + Sync>;
+
 impl Folder {
     /// Applies all changes that any host has committed. Waits for a leader.
     pub(crate) fn catch_up(&self) -> Result<()> {
@@ -142,6 +144,9 @@ impl Change<'_> {
                     self.prepare_directories(&format!("{target}/"))?;
                     paths.extend(self.rewrite(&placeholders, directory, target));
                     remove_empty(&rule.path(directory));
+                    if let Some(listener) = self.folder.on_move.get() {
+                        listener(target);
+                    }
                 }
                 _ => continue,
             }

@@ -114,8 +114,11 @@ impl Tree {
                 Ok(())
             }
             Handle::Wal(connection) => {
-                self.context.measured.forget(&connection.database, thread);
-                connection.write_wal(at, bytes)
+                let written = connection.write_wal(at, bytes);
+                self.context
+                    .measured
+                    .forget(&connection.database, connection.shown().0, thread);
+                written
             }
             Handle::Index(connection) => connection.access(|view| view.write_index(at, bytes)),
             Handle::Directory(_) => fail(libc::EISDIR),

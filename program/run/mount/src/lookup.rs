@@ -269,7 +269,13 @@ impl Tree {
             }
             return Ok(side);
         }
-        let (found, node) = (self.locate(id)?.metadata()?, self.node(id).unwrap_or_default());
+        let (file, node) = (self.locate(id), self.node(id).unwrap_or_default());
+        if let (Err(_), Some(removed)) = (&file, &node.removed_database) {
+            let mut last = Description::new(id, &removed.metadata()?)?;
+            (last.attributes.size, last.attributes.blocks) = (node.size, node.size / 512);
+            return Ok(last);
+        }
+        let found = file?.metadata()?;
         let mut description = Description::new(id, &found)?;
         if let Some(connection) = &node.connection {
             description.show_database(connection.shown(), connection.modified);

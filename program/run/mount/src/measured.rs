@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use dqlitepy_view::Database;
 use parking_lot::Mutex;
 
-use crate::processes::{ended_children, is_in_stat};
+use crate::processes::{Call, ended_children, present_call, requesting_call};
 use crate::replica::{Cluster, Replica, Shared};
 
 /// How long after its `stat` an open gets that snapshot.
@@ -25,6 +25,7 @@ struct Measurement {
     pages: u32,
     time: Instant,
     children: Option<u64>,
+    call: Call,
 }
 
 impl Measurement {
@@ -36,7 +37,8 @@ impl Measurement {
 impl Measured {
     /// Takes a snapshot if this thread's lookup is that of a `stat`. If that is unknown, its first lookup counts.
     pub(crate) fn take(&self, cluster: &Arc<Cluster>, database: &Arc<Shared>, thread: u32) -> Option<u32> {
-        if !is_in_stat(thread).unwrap_or_else(|| self.pages(database, thread).is_none()) {
+        let call = requesting_call(thread).or_else(|| self.pages(database, thread).is_none().then_some(Call::Lstat))?;
+        if !matches!(call, Call::Stat | Call::Lstat) {
             return None;
         }
         self.remove(|other, _| other == thread);
@@ -47,6 +49,7 @@ impl Measured {
             pages,
             time: Instant::now(),
             children: ended_children(thread),
+            call,
         };
         let mut all = self.0.lock();
         all.insert(thread, new);
@@ -80,9 +83,13 @@ impl Measured {
             .map(|it| (it.replica, it.pages))
     }
 
-    /// A thread has to find its own commits.
-    pub(crate) fn forget(&self, database: &Shared, thread: u32) {
-        self.remove(|other, it| other == thread && it.is_of(database));
+    /// Follows a write of this thread, which has to find its own commits. So does one that may be waiting for them, unless it
+    /// has used `lstat`: archivers do, and then wait for the names of users.
+    pub(crate) fn forget(&self, database: &Shared, pages: u32, thread: u32) {
+        let is_waiting = |other, it: &Measurement| {
+            it.call == Call::Stat && it.pages != pages && present_call(other) == Some(Call::Wait)
+        };
+        self.remove(|other, it| it.is_of(database) && (other == thread || is_waiting(other, it)));
     }
 
     pub(crate) fn expire(&self) {

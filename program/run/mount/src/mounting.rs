@@ -54,6 +54,12 @@ impl Mount {
     ) -> io::Result<Self> {
         let (direct, (pipe, input)) = (Arc::new(served.direct()), Warden::new()?);
         direct.set_fence(fence);
+        let (listener, shown) = (Arc::downgrade(&pipe), served.record.folder.clone());
+        direct.on_move(move |path| {
+            if let Some(warden) = listener.upgrade() {
+                warden.look_up(&shown.join(path));
+            }
+        });
         let cluster = Cluster::new(Arc::clone(node), Arc::clone(&host), &direct);
         let context = Context {
             cluster: Arc::new(cluster),

@@ -113,18 +113,19 @@ impl Tree {
         self.context.folder.remove(&path, &mut call)
     }
 
-    /// Keeps a directory or an ordinary file that has lost the name by which it was found, until the kernel forgets it.
+    /// Keeps a directory or a file that has lost the name by which it was found, until the kernel forgets it.
     fn retain(&self, file: &File, place: &Place) {
         if let Ok(found) = file.metadata()
-            && found.len() != PLACEHOLDER_SIZE
-            && announced_size(file).is_none()
+            && let is_database = (found.len() == PLACEHOLDER_SIZE || announced_size(file).is_some())
             && let Ok(node) = self.nodes.lock().get(self.origin(&found).number)
         {
             // With another name, it may stay in the kernel's cache for long.
             let is_needed =
                 |it: &File| found.nlink() == 0 || (node.place.as_ref() == Some(place) && limits::can_spare(it));
-            if let Some(kept) = file.try_clone().ok().filter(is_needed) {
-                node.removed = Some(Arc::new(kept));
+            match file.try_clone().ok().filter(is_needed).map(Arc::new) {
+                Some(kept) if !is_database => node.removed = Some(kept),
+                Some(kept) if found.nlink() == 0 => node.removed_database = Some(kept),
+                _ => {}
             }
         }
     }

@@ -61,6 +61,8 @@ pub(crate) struct Node {
     /// The file after it has lost that name. A call that has looked the name up just before still needs it, and if another file
     /// got its number meanwhile, the kernel would fail that call with `EIO`.
     pub(crate) removed: Option<Arc<File>>,
+    /// The same for the file of a database. It gives only attributes, because its content is not the database's.
+    pub(crate) removed_database: Option<Arc<File>>,
     /// A directory, while descriptors are plentiful. It may be a working directory, and other hosts rename and remove it.
     pub(crate) directory: Option<Arc<File>>,
     /// The thread whose open has failed with `ESTALE` since the last lookup.

@@ -35,26 +35,56 @@ pub(crate) fn with_forkers(process: u32) -> Vec<u32> {
     std::iter::successors(Some(process), forker).take(8).collect()
 }
 
-/// Returns whether a thread waits in `stat` or one of its relatives, or None if this process may not know that.
-pub(crate) fn is_in_stat(thread: u32) -> Option<bool> {
-    const CALLS: &[libc::c_long] = &[
-        libc::SYS_newfstatat,
-        libc::SYS_statx,
+/// The system call in which a thread sleeps.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Call {
+    /// It does not sleep.
+    Running,
+    Stat,
+    Lstat,
+    /// It waits for a message, a thread or a time.
+    Wait,
+    Other,
+}
+
+/// Returns None if this process may not know it.
+pub(crate) fn present_call(thread: u32) -> Option<Call> {
+    let line = fs::read_to_string(format!("/proc/{thread}/syscall")).ok()?;
+    let Ok(number) = line.split(' ').next()?.parse::<libc::c_long>() else {
+        return Some(Call::Running);
+    };
+    let argument = |at: usize| u64::from_str_radix(line.split(" 0x").nth(at + 1)?, 16).ok();
+    let stat = |flags: u64| match flags & libc::AT_SYMLINK_NOFOLLOW as u64 {
+        0 => Call::Stat,
+        _ => Call::Lstat,
+    };
+    Some(match number {
+        libc::SYS_newfstatat => stat(argument(3)?),
+        libc::SYS_statx => stat(argument(2)?),
         #[cfg(target_arch = "x86_64")]
-        libc::SYS_stat,
+        libc::SYS_stat => Call::Stat,
         #[cfg(target_arch = "x86_64")]
-        libc::SYS_lstat,
-    ];
+        libc::SYS_lstat => Call::Lstat,
+        #[cfg(target_arch = "x86_64")]
+        libc::SYS_poll | libc::SYS_select => Call::Wait,
+        libc::SYS_read
+        | libc::SYS_recvfrom
+        | libc::SYS_recvmsg
+        | libc::SYS_ppoll
+        | libc::SYS_pselect6
+        | libc::SYS_clock_nanosleep => Call::Wait,
+        // With a timeout, Python waits for its interpreter's lock.
+        libc::SYS_futex if argument(3)? == 0 => Call::Wait,
+        _ => Call::Other,
+    })
+}
+
+/// Returns the call for which a thread has just made a request.
+pub(crate) fn requesting_call(thread: u32) -> Option<Call> {
     for _ in 0..1000 {
-        // The file has no number until the thread has gone to sleep.
-        match fs::read_to_string(format!("/proc/{thread}/syscall"))
-            .ok()?
-            .split(' ')
-            .next()?
-            .parse()
-        {
-            Ok(call) => return Some(CALLS.contains(&call)),
-            Err(_) => std::thread::sleep(std::time::Duration::from_micros(10)),
+        match present_call(thread)? {
+            Call::Running => std::thread::sleep(std::time::Duration::from_micros(10)),
+            call => return Some(call),
         }
     }
     None

@@ -7,7 +7,9 @@
 use std::collections::HashMap;
 use std::io::{self, PipeReader, PipeWriter, Write};
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::{Arc, OnceLock};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock, mpsc};
+use std::thread;
 
 use parking_lot::Mutex;
 use rustix::process::{PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
@@ -19,7 +21,7 @@ use crate::tripwire::Tripwire;
 type Wards = HashMap<u32, (usize, Option<Tripwire>)>;
 
 pub(crate) struct Warden {
-    /// Each line is a sign and a process id, and an empty line is the end.
+    /// Each line is a sign and a process id, or an absolute path. An empty line is the end.
     pipe: PipeWriter,
     pub(crate) device: OnceLock<OwnedFd>,
     /// None after the end.
@@ -62,6 +64,17 @@ impl Warden {
         let _ = self.send("\n");
     }
 
+    /// Makes the kernel find a directory at its new path. `getcwd` asks no file system, and only a lookup moves the kernel's entry.
+    pub(crate) fn look_up(&self, path: &Path) {
+        let wards = self.wards.lock();
+        if let Some(path) = path
+            .to_str()
+            .filter(|it| wards.is_some() && it.starts_with('/') && !it.contains('\n'))
+        {
+            let _ = self.send(&format!("{path}\n"));
+        }
+    }
+
     fn send(&self, line: &str) -> io::Result<()> {
         (&self.pipe).write_all(line.as_bytes())
     }
@@ -79,12 +92,34 @@ impl Drop for Ward {
     }
 }
 
+/// Starts a thread that looks paths up. It gives up the device first, or it could wait for ever for a mount that only it keeps.
+#[expect(
+    unsafe_code,
+    reason = "the standard library cannot give a thread its own descriptors"
+)]
+fn start_lookups() -> mpsc::Sender<PathBuf> {
+    let (sender, paths) = mpsc::channel::<PathBuf>();
+    let _ = thread::Builder::new().spawn(move || {
+        // SAFETY: this thread uses no descriptor, and closes only its own copy.
+        if unsafe { libc::unshare(libc::CLONE_FILES) == 0 && libc::close(libc::STDOUT_FILENO) == 0 } {
+            for path in paths {
+                let _ = path.symlink_metadata();
+            }
+        }
+    });
+    sender
+}
+
 /// Is the warden. Standard input is the pipe, and standard output the device. Returns true if `run` has died.
 pub fn watch() -> bool {
-    let mut has_died = true;
+    let (mut has_died, lookups) = (true, start_lookups());
     // The descriptors keep a later process with the same id from being killed.
     let mut wards: HashMap<u32, (usize, Option<rustix::io::Result<OwnedFd>>)> = HashMap::new();
     for line in io::stdin().lines().map_while(Result::ok) {
+        if line.starts_with('/') {
+            let _ = lookups.send(line.into());
+            continue;
+        }
         let Some(process) = line.get(1..).and_then(|it| it.parse().ok()) else {
             has_died = false;
             break;

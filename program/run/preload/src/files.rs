@@ -142,11 +142,11 @@ pub(crate) fn is_writable(path: &Path) -> io::Result<()> {
     succeeded(unsafe { libc::faccessat(AT_FDCWD, parent.as_ptr(), libc::W_OK | libc::X_OK, libc::AT_EACCESS) }.into())
 }
 
-/// Fails if the modes keep this user from reading a database's placeholder. SQLite never opens that file, so the kernel does not.
-pub(crate) fn check_readable(path: &Path) -> Result<(), Errno> {
+/// Fails if this user lacks a right to a database's placeholder. SQLite never opens that file, so the kernel checks nothing.
+pub(crate) fn check_right(path: &Path, right: c_int) -> Result<(), Errno> {
     let path = c_path(path)?;
     // SAFETY: the path is a string.
-    match succeeded(unsafe { libc::faccessat(AT_FDCWD, path.as_ptr(), libc::R_OK, libc::AT_EACCESS) }.into()) {
+    match succeeded(unsafe { libc::faccessat(AT_FDCWD, path.as_ptr(), right, libc::AT_EACCESS) }.into()) {
         Err(error) if error.raw_os_error() == Some(libc::EACCES) => Err(Errno(libc::EACCES)),
         _ => Ok(()),
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use std::{process, ptr, thread};
 
 use crate::file::{Identity, wrap};
-use crate::files::{check_readable, is_writable, resolve};
+use crate::files::{check_right, is_writable, resolve};
 use crate::link::{self, Errno, Settings, unexpected};
 use crate::protocol::{AWAITS_FILES, Message, Purpose};
 use crate::sqlite::{Api, CANTOPEN, ERROR, Entry, File, FullPath, OK, Open, Vfs, text};
@@ -17,6 +17,7 @@ use crate::symbols::{Scope, function, guarded, original_dlopen, take_error};
 
 const NAME: &CStr = c"dqlitepy";
 /// Flags of xOpen.
+const READ_ONLY: c_int = 0x1;
 const READ_WRITE: c_int = 0x2;
 const CREATE: c_int = 0x4;
 const MAIN_DB: c_int = 0x100;
@@ -199,7 +200,7 @@ unsafe extern "C" fn open(
             api, extensions_open, ..
         } = *(*vfs).data.cast::<Adapted>();
         (*file).methods = ptr::null();
-        let (identity, parameters) = match decide(api, name, flags) {
+        let (identity, parameters, flags) = match decide(api, name, flags) {
             Ok(Some(found)) => found,
             Ok(None) => return extensions_open(vfs, name, file, flags, granted),
             Err(Errno(errno)) => {
@@ -233,11 +234,16 @@ fn report_outside(settings: &'static Settings, path: &Path) {
     }
 }
 
-/// Asks `run` about a main database below the folder. Returns None for a file that is not replicated by `run`.
+/// Asks `run` about a main database below the folder. Returns it with the extension's parameters and flags, or None for a file
+/// that is not replicated by `run`.
 ///
 /// # Safety
 /// SQLite has passed `name` and `flags` to xOpen.
-unsafe fn decide(api: Api, name: *const c_char, flags: c_int) -> Result<Option<(Identity, Vec<CString>)>, Errno> {
+unsafe fn decide(
+    api: Api,
+    name: *const c_char,
+    flags: c_int,
+) -> Result<Option<(Identity, Vec<CString>, c_int)>, Errno> {
     // SAFETY: the caller's promise.
     let (Some(settings), Some(given)) = (link::settings(), unsafe { text(name) }.filter(|_| flags & MAIN_DB != 0))
     else {
@@ -281,7 +287,12 @@ unsafe fn decide(api: Api, name: *const c_char, flags: c_int) -> Result<Option<(
         _ => return Err(unexpected()),
     };
     // Only now does the placeholder have the mode that another host may have set.
-    check_readable(&path)?;
+    check_right(&path, libc::R_OK)?;
+    // SQLite's own VFS falls back in the same way.
+    let flags = match check_right(&path, libc::W_OK) {
+        Ok(()) => flags,
+        Err(_) => (flags & !(READ_WRITE | CREATE)) | READ_ONLY,
+    };
     // SAFETY: as above.
     let is_set = |key: &&CStr| unsafe { api.uri_boolean(name, key.as_ptr(), 0) } != 0;
     if let Some(key) = [c"nolock", c"immutable"].into_iter().find(is_set) {
@@ -295,5 +306,5 @@ unsafe fn decide(api: Api, name: *const c_char, flags: c_int) -> Result<Option<(
     identity.awaits_files = parameters.pop_if(|last| *last == AWAITS_FILES).is_some();
     identity.database = parameters.get(1).cloned().ok_or_else(unexpected)?;
     let parameters = parameters.into_iter().map(CString::new).collect::<Result<_, _>>();
-    Ok(Some((identity, parameters.map_err(|_| unexpected())?)))
+    Ok(Some((identity, parameters.map_err(|_| unexpected())?, flags)))
 }

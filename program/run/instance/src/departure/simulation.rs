@@ -30,10 +30,14 @@ struct Host {
     candidate: Candidate,
     signal: Duration,
     ended: Duration,
+    /// Its last writes must be stored. Without a lease, that holds only for programs that get their signals together.
+    is_protected: bool,
 }
 
 struct World {
     hosts: Vec<Host>,
+    /// Otherwise each host runs a program, and there is no lease.
+    is_one_instance: bool,
     lease: Lease,
     random: u64,
     now: Duration,
@@ -66,7 +70,7 @@ impl World {
             voters: self.hosts.len(),
             others: others.map(|(_, it)| it.recorded).collect(),
             is_lease_held: !self.lease.token.is_empty(),
-            is_lease_open: !self.lease.is_accepted,
+            is_lease_open: self.is_one_instance && !self.lease.is_accepted,
         }
     }
 
@@ -74,7 +78,14 @@ impl World {
         let (works, now, writes, outlook) = (self.has_majority(), self.now, self.below(50), self.outlook(at));
         let (host, lease) = (&mut self.hosts[at], &mut self.lease);
         Ok(match host.phase {
-            Phase::Active | Phase::Saving(_) if !works => return Err("the program has lost its majority"),
+            Phase::Active | Phase::Saving(_) if !works && host.is_protected => {
+                return Err("the program has lost its majority");
+            }
+            Phase::Saving(_) if !works => Phase::Gone,
+            Phase::Active if !self.is_one_instance && now >= host.signal => {
+                host.recorded = Stage::Ending;
+                Phase::Saving(writes)
+            }
             Phase::Waiting if now >= host.signal => {
                 host.ended = now;
                 Phase::Recording(Stage::Ended)
@@ -93,7 +104,7 @@ impl World {
                 if now >= host.signal && writes < 10 {
                     host.recorded = Stage::Ending;
                 }
-                self.commits += 1;
+                self.commits += u64::from(host.is_protected);
                 Phase::Saving(left - 1)
             }
             Phase::Recording(_) | Phase::Looking(_) | Phase::Uploading { .. } if !works => Phase::Gone,
@@ -125,7 +136,7 @@ impl World {
     }
 }
 
-fn run(seed: u64, decide: Decide) -> Result<(), &'static str> {
+fn run(seed: u64, is_one_instance: bool, decide: Decide) -> Result<(), &'static str> {
     let length = 100 * TICK;
     let lease = Lease {
         length,
@@ -134,6 +145,7 @@ fn run(seed: u64, decide: Decide) -> Result<(), &'static str> {
     };
     let mut world = World {
         hosts: Vec::new(),
+        is_one_instance,
         lease,
         random: seed,
         now: Duration::ZERO,
@@ -149,11 +161,12 @@ fn run(seed: u64, decide: Decide) -> Result<(), &'static str> {
         };
         let candidate = Candidate::new(&at.to_string(), &format!("{at}-"), Duration::ZERO);
         world.hosts.push(Host {
-            phase: Phase::Waiting,
+            phase: if is_one_instance { Phase::Waiting } else { Phase::Active },
             recorded: Stage::Running,
             candidate,
             signal,
             ended: signal,
+            is_protected: is_one_instance || signal <= SIGNALS / 2,
         });
     }
     while world
@@ -179,7 +192,8 @@ fn run(seed: u64, decide: Decide) -> Result<(), &'static str> {
 #[test]
 fn no_order_of_stops_loses_a_write() {
     for seed in 0..RUNS {
-        assert_eq!(run(seed, Outlook::decide), Ok(()), "seed {seed}");
+        assert_eq!(run(seed, true, Outlook::decide), Ok(()), "seed {seed}");
+        assert_eq!(run(seed, false, Outlook::decide), Ok(()), "seed {seed} without a lease");
     }
 }
 
@@ -210,6 +224,14 @@ fn planted_bugs_are_found() {
         },
     ];
     for (number, bug) in bugs.into_iter().enumerate() {
-        assert!((0..RUNS).any(|seed| run(seed, bug).is_err()), "bug {number}");
+        assert!((0..RUNS).any(|seed| run(seed, true, bug).is_err()), "bug {number}");
     }
+    let unannounced: Decide = |it, own, waited| {
+        let mut it = it.clone();
+        for stage in it.others.iter_mut().filter(|stage| **stage == Stage::Ending) {
+            *stage = Stage::Running;
+        }
+        it.decide(own, waited)
+    };
+    assert!((0..RUNS).any(|seed| run(seed, false, unannounced).is_err()));
 }
