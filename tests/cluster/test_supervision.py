@@ -193,6 +193,8 @@ def test_every_option_of_serve_has_a_variable_that_the_manual_names(site):
     text = site.client.run("serve", "--help").stdout
     options = re.findall(r"^ {6}--([a-z-]+)", text, re.MULTILINE)
     variables = re.findall(r"\[env:\s+(DQLITEPY_\w+)=?]", text)
+    # Not the parser but the library and the search for the default file read these.
+    variables += ["DQLITEPY_NODE_EXTENSIONS", "DQLITEPY_READER_EXTENSIONS", "DQLITEPY_CONFIG"]
     assert "bootstrap" in options and len(variables) == len(options) + 1, text
     manual = "".join(page.read_text() for page in (ROOT / "docs").glob("*/*.md"))
     assert [name for name in variables if name not in manual] == []
