@@ -343,13 +343,26 @@ static void check_joined(struct node it, dqlitepy_handle node)
 	CHECK_OK(dqlitepy_client_close(client));
 }
 
+/* Without its second voter the founder would lead only until its election timer, and could remove no member after that. */
+static void stop_without_vote(unsigned id, dqlitepy_handle node)
+{
+	dqlitepy_handle client = client_of(founded);
+	CHECK_OK(dqlitepy_client_transfer(client, 1));
+	CHECK_OK(dqlitepy_client_assign(client, id, DQLITEPY_STANDBY));
+	CHECK_OK(dqlitepy_client_close(client));
+	dqlitepy_node_destroy(node);
+}
+
 /* Started again it is a member; and once more, when nothing is left to do. */
 static void check_joins(struct node it)
 {
 	for (int round = 1; round <= 2; round++) {
 		dqlitepy_handle node = started(it);
 		check_joined(it, node);
-		dqlitepy_node_destroy(node);
+		if (round == 1)
+			dqlitepy_node_destroy(node);
+		else
+			stop_without_vote(it.id, node);
 	}
 }
 
@@ -380,7 +393,7 @@ static void while_it_joins_anew(void)
 	int n, killed = 1;
 	found();
 	const char *address = free_address();
-	dqlitepy_node_destroy(started((struct node){ 2, path_in_test_dir("lost"), address, founded }));
+	stop_without_vote(2, started((struct node){ 2, path_in_test_dir("lost"), address, founded }));
 	for (n = 0; killed && n < MOST; n++) {
 		struct node it = { 2, path_in_test_dir(text_of("node%d", n)), address, founded };
 		killed = is_killed_in_start(it, n);
