@@ -434,7 +434,9 @@ typedef unsigned long long dqlitepy_handle;
 
 /**
  * The entry point of a SQLite extension, cast to this type as for sqlite3_auto_extension. Its real type is
- * `int (*)(sqlite3 *, char **, const sqlite3_api_routines *)`. Since 0.5.0.
+ * `int (*)(sqlite3 *, char **, const sqlite3_api_routines *)`.
+ *
+ * @since 0.5.0
  */
 typedef void (*dqlitepy_extension_entry)(void);
 

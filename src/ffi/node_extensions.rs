@@ -11,7 +11,9 @@ use crate::ffi::{args, dqlitepy_handle, object};
 use crate::node::Node;
 
 /// The entry point of a SQLite extension, cast to this type as for sqlite3_auto_extension. Its real type is
-/// `int (*)(sqlite3 *, char **, const sqlite3_api_routines *)`. Since 0.5.0.
+/// `int (*)(sqlite3 *, char **, const sqlite3_api_routines *)`.
+///
+/// @since 0.5.0
 pub type dqlitepy_extension_entry = Option<unsafe extern "C" fn()>;
 
 /// Runs the foreign code only for a node that can take it, and without that node's lock.
