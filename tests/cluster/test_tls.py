@@ -310,7 +310,7 @@ def test_a_wrong_certificate_fails_before_the_deadline(hosts):
     hosts.ok("cp -pr certs/db1 two")
     hosts.serve(2, "dqlitepy serve two --address db2:9001")
     for options, advice in (
-        ("", "give the client a certificate"),
+        ("", "--tls-secret"),
         (using("other/app"), "neither in the trusted pool nor signed"),
         (f"{using('other/app')} --ca certs/ca.crt", "does not accept the certificate of this side"),
     ):
