@@ -14,7 +14,6 @@ use tempfile::NamedTempFile;
 use crate::alarms::Alarms;
 use crate::catalog::{Access, Catalog, Database, Position};
 use crate::flocks::{Flocks, open_regular};
-use crate::follow::MoveListener;
 use crate::host::{Host, lock};
 use crate::machine::File;
 use crate::placeholder;
@@ -22,6 +21,8 @@ use crate::protocol::PLACEHOLDER_SIZE;
 use crate::pruned::Pruned;
 use crate::readers::Readers;
 use crate::rule::Rule;
+
+type MoveListener = Box<dyn Fn(&str) + Send + Sync>;
 
 pub(crate) struct Folder {
     pub(crate) rule: Rule,

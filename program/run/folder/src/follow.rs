@@ -21,8 +21,6 @@ use crate::record::write_durably;
 
 const POSITION: &str = "run.position";
 
-pub(crate) type MoveListener = Box<dyn Fn(&str) + Send + Sync>;
-
 impl Folder {
     /// Applies all changes that any host has committed. Waits for a leader.
     pub(crate) fn catch_up(&self) -> Result<()> {
