@@ -2,6 +2,6 @@
 # Cargo merges the features of the packages in one call, so a call with both groups would compile the library a second time.
 # shellcheck shell=bash disable=SC2034
 library=(--package=libdqlitepy --package=dqlitepy-core --package=dqlitepy-common --package=dqlitepy-os --package=dqlitepy-client
-  --package=dqlitepy-bridge)
+  --package=dqlitepy-bridge --package=dqlitepy-session)
 # All others, so that a new crate cannot be forgotten. The last two have profiles of their own.
 program=(--workspace "${library[@]/--package/--exclude}" --exclude=dqlitepy-simulation --exclude=dqlitepy-headers)

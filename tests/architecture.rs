@@ -117,7 +117,7 @@ const PARTS: &[(&str, &[&str])] = &[
             "handles",
             "backup",
             "shared_state",
-            "paged",
+            "transport",
             "group_commit",
             "like_indexes",
         ],

@@ -11,12 +11,12 @@ mod handles;
 mod lease;
 mod like_indexes;
 mod name;
-mod paged;
 mod session;
 mod shared_state;
 mod sql;
 #[cfg(test)]
 pub(crate) mod tests;
+mod transport;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,7 +26,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::client::{Connector, WakeSlot, interrupted};
 use crate::db::group_commit::{Assignment, Group};
-use crate::db::session::{Session, Sink};
+use crate::db::session::Sink;
 use crate::db::sql::{Kind as Sql, Statement};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
@@ -40,15 +40,16 @@ pub(crate) use crate::db::handles::rows::{Next, ResultRows};
 pub(crate) use crate::db::handles::session::{Mode, SharedSession, Subscription};
 pub(crate) use crate::db::lease::Lease;
 pub(crate) use crate::db::like_indexes::LikeIndexes;
-pub(crate) use crate::db::paged::{PagedSession, Wait};
-pub(crate) use crate::db::session::Changes;
 pub(crate) use crate::db::session::columns::Column;
 pub(crate) use crate::db::session::failure::without_rows;
 pub(crate) use crate::db::session::local_reads::{ReadMode, Reads};
+pub(crate) use crate::db::session::{Changes, Session};
 pub(crate) use crate::db::sql::value::check_size;
 pub(crate) use crate::db::sql::{statements, words};
+pub(crate) use crate::db::transport::PagedSession;
 use crate::wire::Rows;
-pub(crate) use backup::{Restore, Snapshot};
+pub(crate) use backup::{Restore, Snapshot, older_member};
+pub(crate) use dqlitepy_session::paged::Wait;
 pub(crate) use name::check_name;
 
 pub(crate) use crate::wire::Value;

@@ -9,11 +9,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
+use super::boundary::or_default;
 use super::owner::{Owner, Piece, Progress, Reach, Stage, Start};
 use super::store::Storage;
 use super::{cipher, sys, temporary_files, write_text};
 use crate::error::{Error, Kind};
 use crate::sessions::Monitor;
+use crate::store::Store;
 
 /// The state that the C code reaches through the `data` argument of its callbacks.
 pub(super) struct Callbacks {
@@ -64,7 +66,8 @@ pub(super) unsafe extern "C" fn prepare(data: *mut c_void, reason: *mut c_char, 
         Ok(Start::Bootstrap) => sys::GLUE_BOOTSTRAP,
         Ok(Start::Alone) => sys::GLUE_ALONE,
         Err(error) => {
-            write_text(error.message(), reason, size);
+            // SAFETY: the glue passes a buffer of `size` bytes.
+            write_text(error.message(), unsafe { std::slice::from_raw_parts_mut(reason, size) });
             *callbacks.refusal.lock() = Some(error);
             sys::GLUE_REFUSE
         }
@@ -202,4 +205,16 @@ pub(super) unsafe extern "C" fn answered(data: *mut c_void, size: usize, failed:
     // SAFETY: see `callbacks`.
     let callbacks = unsafe { callbacks(data) };
     let _ = catch_unwind(AssertUnwindSafe(|| callbacks.owner.answered(size, failed)));
+}
+
+/// Returns the node's storage as a raw `Arc` pointer, or NULL on failure. `glue_store_close` releases the pointer. If `node` is
+/// NULL, as in benches/engine.rs, creates an in-memory store without a memory limit.
+// SAFETY: the C code defines no function whose name begins with glue_store_.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_open(node: Option<&Callbacks>) -> *const Storage {
+    or_default(|| {
+        let bare = || Store::new(None).ok().map(Storage::bare);
+        let storage = node.map(|node| Arc::clone(&node.storage)).or_else(bare);
+        storage.map_or(ptr::null(), Arc::into_raw)
+    })
 }

@@ -24,7 +24,7 @@ fn with<T>(node: Node, body: impl FnOnce(&Budget) -> T) -> Option<T> {
 }
 
 fn admits(node: Node, reason: &mut Reason, check: impl FnOnce(&Budget) -> Result<(), Refusal>) -> bool {
-    let refuse = |refusal: Refusal| write_text(&refusal.to_string(), reason.as_mut_ptr(), reason.len());
+    let refuse = |refusal: Refusal| write_text(&refusal.to_string(), reason);
     with(node, |budget| check(budget).map_err(refuse).is_ok()).unwrap_or(true)
 }
 

@@ -13,7 +13,6 @@ mod fork;
 mod literal_paths;
 pub(crate) mod lock_file;
 mod log_store;
-pub(crate) mod lz4;
 mod memory_limit;
 mod options;
 mod owner;
@@ -26,7 +25,6 @@ pub(crate) mod sqlite;
 mod sqlite_heap;
 mod statements;
 mod status;
-pub(crate) mod store;
 mod sys;
 mod temporary_files;
 pub(crate) mod visit;
@@ -49,7 +47,8 @@ use parking_lot::{Mutex, RwLock};
 use crate::error::{Error, Kind, Result};
 use crate::sessions::Monitor;
 use callbacks::{Callbacks, forget_if_lost};
-use dqlitepy_bridge::boundary;
+use dqlitepy_bridge::boundary::{self, write_text};
+pub(crate) use dqlitepy_bridge::{lz4, store};
 pub(crate) use options::{Options, Snapshots, Trailing};
 pub(crate) use owner::{Dialled, Owner, Piece, Progress, Reach, Stage, Start};
 pub(crate) use status::Status;
@@ -304,17 +303,12 @@ fn c_string(bytes: &[u8], what: &str) -> Result<CString> {
     CString::new(bytes).map_err(|_| Error::invalid(format!("{what} contains a NUL byte")))
 }
 
-fn write_text(text: &str, to: *mut c_char, size: usize) {
-    let bytes: Vec<u8> = text
-        .bytes()
-        .filter(|byte| *byte != 0)
-        .take(size.saturating_sub(1))
-        .collect();
-    if size > 0 {
-        // SAFETY: the glue passes a buffer of `size` bytes; at most `size - 1` and the terminator are written.
-        unsafe {
-            ptr::copy_nonoverlapping(bytes.as_ptr().cast(), to, bytes.len());
-            to.add(bytes.len()).write(0);
-        }
-    }
-}
+// The bridge crate cannot read the glue's headers.
+const _: () = {
+    assert!(sys::GLUE_MOST_FETCHED == crate::pages::MOST_FETCHED);
+    assert!(sys::GLUE_LARGEST_VERSION as usize == crate::store::LARGEST_VERSION);
+    assert!(sys::GLUE_ERRMSG_SIZE as usize == store::REASON_SIZE);
+    assert!(size_of::<sys::glue_page_commit>() == size_of::<store::requests::RawCommit>());
+    assert!(size_of::<sys::glue_record>() == size_of::<store::requests::RawRecord>());
+    assert!(size_of::<sys::glue_version>() == size_of::<store::requests::RawVersion>());
+};

@@ -170,7 +170,7 @@ unsafe extern "C" fn glue_monitor_encode(node: Node, view: &View, room: *mut u8)
 #[unsafe(no_mangle)]
 extern "C" fn glue_monitor_explain_lock(node: Node, holder: &View, message: &mut Message) {
     let text = with(node, |monitor| monitor.explain_lock(&holder.facts, holder.texts()));
-    write_text(&text, message.as_mut_ptr(), message.len());
+    write_text(&text, message);
 }
 
 /// Writes the error message for a stopped statement or session.
@@ -178,5 +178,5 @@ extern "C" fn glue_monitor_explain_lock(node: Node, holder: &View, message: &mut
 #[unsafe(no_mangle)]
 extern "C" fn glue_monitor_explain_stop(node: Node, cause: c_uint, message: &mut Message) {
     let text = with(node, |monitor| monitor.explain_stop(cause_of(cause)));
-    write_text(&text, message.as_mut_ptr(), message.len());
+    write_text(&text, message);
 }

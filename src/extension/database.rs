@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
+use dqlitepy_session::snapshot::{self, Shared};
 use parking_lot::{FairMutex, Mutex};
 
 use super::handover::Handover;
@@ -33,6 +34,8 @@ static IDLE: PerProcess<Mutex<VecDeque<(usize, Session)>>> = PerProcess::new();
 
 /// A schema's `Cookie::identity`, and its rehearsal if one could be made.
 type Rehearsed = (Option<(u32, u32)>, Option<Rehearsal>);
+
+pub(super) type Snapshot = snapshot::Snapshot<Database>;
 
 pub(super) struct Database {
     settings: Settings,
@@ -113,10 +116,6 @@ impl Database {
         self.keeper.explain(error).at(format!("database {}", self.name()))
     }
 
-    pub(super) fn deadline(&self) -> Instant {
-        Instant::now() + self.timeout.get()
-    }
-
     /// Calls `lock` with the rest of `wait`. On a follower's host, first waits until no other thread asks for the write lock.
     ///
     /// The writers then share a few busy connections. TCP shrinks the window of an idle one, and needs another round trip for
@@ -134,36 +133,6 @@ impl Database {
         })
     }
 
-    pub(super) fn take_session(&self, deadline: Instant) -> Result<Session> {
-        while let Some(session) = self.take_idle() {
-            if session.1 == self.keeper.changes() {
-                return Ok(session);
-            }
-        }
-        let route = self.keeper.changes();
-        let mut session = PagedSession::new(self.keeper.connector(deadline)?, self.name(), &self.reads)?;
-        session.fences.clone_from(&self.settings.fences);
-        Ok(Session(Box::new(session), route))
-    }
-
-    /// Replaces `session` if this process's node has stopped since the session was created. The new session does not hold the
-    /// write lock.
-    pub(super) fn renew(&self, session: &mut Session) -> Result<()> {
-        if self.keeper.has_ended(session.1) {
-            *session = self.take_session(self.deadline())?;
-        }
-        Ok(())
-    }
-
-    pub(super) fn keep_session(&self, session: Session) {
-        let mut idle = IDLE.get().lock();
-        idle.push_back((std::ptr::from_ref(self).addr(), session));
-        let oldest = (idle.len() > MOST_IDLE).then(|| idle.pop_front());
-        // Other threads need not wait while the connection closes.
-        drop(idle);
-        drop(oldest);
-    }
-
     fn take_idle(&self) -> Option<Session> {
         let mut idle = IDLE.get().lock();
         let at = idle
@@ -176,6 +145,47 @@ impl Database {
     /// one such warning.
     pub(super) fn should_look_for_older_members(&self) -> bool {
         !self.has_looked_for_older.swap(true, Ordering::Relaxed)
+    }
+}
+
+impl Shared for Database {
+    type Transport = crate::db::Session;
+    type Session = Session;
+
+    fn cache(&self) -> impl DerefMut<Target = Cache> {
+        self.cache.lock()
+    }
+
+    fn deadline(&self) -> Instant {
+        Instant::now() + self.timeout.get()
+    }
+
+    fn take_session(&self, deadline: Instant) -> Result<Session> {
+        while let Some(session) = self.take_idle() {
+            if session.1 == self.keeper.changes() {
+                return Ok(session);
+            }
+        }
+        let route = self.keeper.changes();
+        let mut session = PagedSession::new(self.keeper.connector(deadline)?, self.name(), &self.reads)?;
+        session.fences.clone_from(&self.settings.fences);
+        Ok(Session(Box::new(session), route))
+    }
+
+    fn renew(&self, session: &mut Session) -> Result<()> {
+        if self.keeper.has_ended(session.1) {
+            *session = self.take_session(self.deadline())?;
+        }
+        Ok(())
+    }
+
+    fn keep_session(&self, session: Session) {
+        let mut idle = IDLE.get().lock();
+        idle.push_back((std::ptr::from_ref(self).addr(), session));
+        let oldest = (idle.len() > MOST_IDLE).then(|| idle.pop_front());
+        // Other threads need not wait while the connection closes.
+        drop(idle);
+        drop(oldest);
     }
 }
 

@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
-use super::database::Database;
+use super::database::{Database, Snapshot};
 use super::host::{Host, Intent, Place};
 use super::locking::Locking;
 use super::page_map::PageMap;
 use super::schema::Cookie;
 use super::settings::Settings;
-use super::snapshot::{BUSY_SNAPSHOT, Snapshot};
+use super::snapshot::{BUSY_SNAPSHOT, Shared};
 use crate::client;
 use crate::error::{Error, Kind, Result};
 use crate::limits;
@@ -436,7 +436,7 @@ impl File {
         }
         if sealed.changes_schema
             && database.should_look_for_older_members()
-            && let Some(address) = snapshot.older_member(database)
+            && let Ok(Some(address)) = crate::db::older_member(snapshot.connector(), database.deadline())
         {
             host.warn(&format!(
                 "the member {address} runs go-dqlite or version 0.2. It cannot start from a snapshot whose schema needs \

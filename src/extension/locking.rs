@@ -7,10 +7,10 @@
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
-use super::database::Database;
+use super::database::{Database, Snapshot};
 use super::handover::Turn;
 use super::host::{Host, Intent, Running};
-use super::snapshot::{BUSY_SNAPSHOT, Snapshot};
+use super::snapshot::BUSY_SNAPSHOT;
 use super::write_behind::WriteBehind;
 use crate::db::{ReadMode, Wait};
 use crate::error::{Error, Result};

@@ -16,10 +16,10 @@ mod pragmas;
 mod rehearsal;
 mod schema;
 mod settings;
-mod snapshot;
 mod write_behind;
 
 use dqlitepy_common::{aliases, directory, marker};
+use dqlitepy_session::snapshot;
 pub(crate) use file::{File, Level};
 pub(crate) use host::{Host, Place, Running};
 pub(crate) use journal::Journal;

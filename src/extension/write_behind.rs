@@ -3,11 +3,10 @@
 
 use dqlitepy_common::sql::Tokens;
 
-use super::database::Database;
+use super::database::{Database, Snapshot};
 use super::host::{Host, Running};
 use super::rehearsal::Rehearsal;
 use super::schema::Cookie;
-use super::snapshot::Snapshot;
 use crate::error::{Kind, Result};
 use crate::pages::{self, Field, PAGE_SIZE, Page};
 

@@ -13,6 +13,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "bridge",
             "client",
             "os",
+            "session",
             "core",
             "common",
             "features",
@@ -25,8 +26,9 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
         "program/backup",
         &["rust", "base", "common", "connect", "files", "folder", "rows"],
     ),
-    ("crates/bridge", &["core"]),
-    ("crates/client", &["os", "core", "common"]),
+    ("crates/bridge", &["os", "core"]),
+    ("crates/session", &["os", "core"]),
+    ("crates/client", &["session", "os", "core", "common"]),
     ("crates/os", &["core", "common"]),
     ("crates/common", &[]),
     ("crates/core", &[]),
@@ -81,7 +83,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "supervisor",
         ],
     ),
-    ("tests/simulation", &["bridge", "core", "instance"]),
+    ("tests/simulation", &["bridge", "core", "instance", "session"]),
 ];
 
 fn code_in(folder: &str) -> impl Iterator<Item = (String, String)> {
@@ -110,6 +112,7 @@ fn crates_depend_only_on_the_crates_below_them() {
 fn the_pure_crates_do_no_io() {
     for folder in [
         "crates/core/src",
+        "crates/session/src",
         "program/run/instance/src",
         "program/rows/src",
         "program/run/view/src",
@@ -144,13 +147,21 @@ fn only_commands_parse_arguments_and_write_to_stdout() {
     }
 }
 
-/// The simulator is the exception: it compiles some files of the library against simulated sockets and threads.
 #[test]
 fn no_crate_includes_a_source_by_its_path() {
-    let others = ["src", "program/cli/src", "program/run/preload/src", "bindings/rust/src"];
+    let others = [
+        "src",
+        "program/cli/src",
+        "program/run/preload/src",
+        "bindings/rust/src",
+        "tests/simulation",
+    ];
     for folder in crate_sources().iter().map(String::as_str).chain(others) {
         for (name, code) in code_in(folder) {
-            assert!(!code.contains("#[path"), "{folder}/{name}");
+            assert!(
+                !code.contains("#[path") && !code.contains("include!(\""),
+                "{folder}/{name}"
+            );
         }
     }
 }

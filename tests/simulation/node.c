@@ -272,26 +272,26 @@ int glue_image_complete(struct glue_node *node, struct glue_image *image, bool i
 	return 0;
 }
 
-struct glue_fetching glue_image_fetching(const struct glue_image *image)
+struct glue_fetching __wrap_glue_image_fetching(const struct glue_image *image)
 {
 	return (struct glue_fetching){ .total = sizeof(struct database), .is_done = true };
 }
 
-bool glue_store_keep_unapplied(const struct glue_store *store, const void *entry, size_t size, uint64_t most)
+bool __wrap_glue_store_keep_unapplied(const struct glue_store *store, const void *entry, size_t size, uint64_t most)
 {
 	return false;
 }
 
-enum glue_fault glue_store_catch_up(const struct glue_store *store, const void *snapshot, size_t size, const char *leader, char *reason)
+enum glue_fault __wrap_glue_store_catch_up(const struct glue_store *store, const void *snapshot, size_t size, const char *leader, char *reason)
 {
 	return chance(500) ? GLUE_WOULD_BLOCK : GLUE_DONE;
 }
 
-void glue_store_cancel_catch_up(const struct glue_store *store)
+void __wrap_glue_store_cancel_catch_up(const struct glue_store *store)
 {
 }
 
-void glue_image_free(struct glue_image *image)
+void __wrap_glue_image_free(struct glue_image *image)
 {
 }
 

@@ -37,3 +37,11 @@ fn fail_node() {
     // SAFETY: the argument is a string. The call leaves by longjmp, and the panic has already dropped all values of the body.
     unsafe { glue_fail_node_if_any(c"a bug in libdqlitepy caused a panic; please report it".as_ptr()) };
 }
+
+/// Writes as much of `text` as fits into a C buffer, with a NUL at the end and none before it.
+pub fn write_text(text: &str, to: &mut [c_char]) {
+    let bytes = text.bytes().filter(|byte| *byte != 0).take(to.len().saturating_sub(1));
+    for (place, byte) in to.iter_mut().zip(bytes.chain([0])) {
+        *place = byte as c_char;
+    }
+}

@@ -30,7 +30,7 @@ use crate::pages::Version;
 use crate::wire::{Response, Writer};
 
 pub(crate) use restore::Restore;
-pub(super) use restore::older_member;
+pub(crate) use restore::older_member;
 pub(crate) use snapshot::Snapshot;
 
 /// A progress callback. It gets the amount that is done and the total, and returns false to cancel the operation.

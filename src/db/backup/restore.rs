@@ -392,7 +392,7 @@ fn leader_takes_pages(task: &mut Task<'_>, checked: &Checked) -> Result<bool> {
 }
 
 /// Returns the address of a reachable member that runs go-dqlite or an early build of libdqlitepy 0.2, if there is one.
-pub(in crate::db) fn older_member(connector: &Connector, deadline: Instant) -> Result<Option<String>> {
+pub(crate) fn older_member(connector: &Connector, deadline: Instant) -> Result<Option<String>> {
     let listed = members(&mut connector.leader(deadline)?.0, deadline)?;
     let mut addresses = listed.into_iter().map(|member| member.address);
     Ok(addresses.find(|address| is_older(connector, address)))

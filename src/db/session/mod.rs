@@ -12,7 +12,6 @@ pub(super) mod cascade;
 pub(super) mod columns;
 mod connect;
 pub(super) mod describe;
-pub(super) mod failure;
 pub(super) mod local_reads;
 mod losses;
 mod lost_leaders;
@@ -28,6 +27,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+pub(super) use dqlitepy_session::failure::{self, Attempt};
 use parking_lot::Mutex;
 
 use crate::client::{Conn, Connector, WakeSlot};
@@ -63,9 +63,6 @@ pub(crate) type Sink<'a> = &'a mut dyn FnMut(&mut Rows<'_>) -> Result<()>;
 
 /// An iterator over a batch's parameter sets, one per execution of the statement.
 pub(super) type Sets<'a, 'b> = &'a mut dyn Iterator<Item = Vec<Value<'b>>>;
-
-/// The result of one attempt to run a statement.
-pub(super) type Attempt<T> = std::result::Result<T, Failed>;
 
 pub(crate) struct Session {
     connector: Arc<Connector>,

@@ -9,6 +9,7 @@ mod pragma;
 pub(super) mod value;
 
 use dqlitepy_common::sql::{Class, Token, Tokens, content};
+use dqlitepy_session::failure::Classified;
 use memchr::{memchr2, memchr3};
 
 use crate::error::Result;
@@ -117,6 +118,20 @@ impl Statement<'_> {
             spare: self.spare,
             taints: self.taints,
         })
+    }
+}
+
+impl Classified for Statement<'_> {
+    fn may_change(&self) -> bool {
+        match self.kind {
+            Kind::Insert | Kind::Change | Kind::Commit | Kind::Release(_) | Kind::Pragma | Kind::Other => true,
+            Kind::Read
+            | Kind::Begin
+            | Kind::BeginReadOnly
+            | Kind::Rollback
+            | Kind::Savepoint(_)
+            | Kind::RollbackTo(_) => false,
+        }
     }
 }
 

@@ -6,8 +6,7 @@ use crate::memory;
 use crate::render;
 use crate::wire::Value;
 
-/// SQLite's error code SQLITE_TOOBIG.
-pub(crate) const TOO_BIG: i32 = 18;
+pub(crate) use dqlitepy_session::failure::TOO_BIG;
 
 /// A parameter value that owns its bytes.
 #[derive(Debug, Default, PartialEq)]

@@ -118,7 +118,7 @@ fn reported(reason: &mut Reason, body: impl FnOnce() -> io::Result<()>) -> Outco
     let Err(error) = caught(body).unwrap_or_else(panicked) else {
         return Outcome::Done;
     };
-    write_text(&error.to_string(), reason.as_mut_ptr(), reason.len());
+    write_text(&error.to_string(), reason);
     match error.kind() {
         ErrorKind::OutOfMemory => Outcome::NoMemory,
         ErrorKind::StorageFull => Outcome::NoSpace,

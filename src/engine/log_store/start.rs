@@ -127,7 +127,7 @@ extern "C" fn glue_files_load(
         (found.term, found.voted_for) = (start.vote.term, start.vote.voted_for);
         (found.first_index, found.entries) = (start.first_index, (start.next_index - start.first_index) as usize);
         if let Some(snapshot) = &start.snapshot {
-            write_text(&snapshot.name, found.snapshot.as_mut_ptr(), found.snapshot.len());
+            write_text(&snapshot.name, &mut found.snapshot);
             (found.snapshot_term, found.snapshot_index) = (snapshot.term, snapshot.index);
             (found.configuration, found.configuration_index) =
                 (Piece::of(&snapshot.configuration), snapshot.configuration_index);

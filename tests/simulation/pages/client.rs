@@ -3,9 +3,11 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use crate::db::ReadIndex;
+use dqlitepy_session::broken::{Broken, Cause};
+use dqlitepy_session::transport::Connection;
+
+use super::local_reads::ReadIndex;
 use crate::model::{stamp_of, writer_of};
-use crate::net::Cause;
 use crate::wire::{Request, Response};
 use crate::world::{Link, trace, violation};
 
@@ -23,18 +25,10 @@ pub(crate) struct Connector {
     pub(crate) database: u32,
 }
 
-pub(crate) struct Broken {
-    pub(crate) sent: bool,
-    pub(crate) cause: Cause,
-    pub(crate) reason: String,
-}
-
 pub(crate) struct Conn {
     pub(crate) link: Link,
     /// The transaction of the last COMMIT_PAGES.
     pub(crate) committing: u64,
-    pub(crate) checks_fences: bool,
-    pub(crate) locks_behind: bool,
     version: u64,
 }
 
@@ -43,13 +37,21 @@ impl Conn {
         Self {
             link,
             committing: 0,
-            checks_fences: true,
-            locks_behind: true,
             version: 0,
         }
     }
+}
 
-    pub(crate) fn call(&mut self, request: &Request<'_>, _: Instant) -> Result<Response<'_>, Broken> {
+impl Connection for Conn {
+    fn checks_fences(&self) -> bool {
+        true
+    }
+
+    fn locks_behind(&self) -> bool {
+        true
+    }
+
+    fn call(&mut self, request: &Request<'_>, _: Instant) -> Result<Response<'_>, Broken> {
         if let Request::CommitPages { pages, .. } | Request::CommitFenced { pages, .. } = request {
             self.committing = writer_of(stamp_of(&pages.as_chunks().0[0]));
         }
@@ -75,15 +77,15 @@ impl Conn {
         Ok(response)
     }
 
-    pub(crate) fn cluster(&mut self, _expected: u64, _: Instant) -> Result<u64, Broken> {
+    fn cluster(&mut self, _expected: u64, _: Instant) -> Result<u64, Broken> {
         Ok(1 + u64::from(self.link.history()))
     }
 
-    pub(crate) fn note_version(&mut self, index: u64) {
+    fn note_version(&mut self, index: u64) {
         self.version = index;
     }
 
-    pub(crate) fn unchanged_version(&self, needs_lease: bool) -> Option<u64> {
+    fn unchanged_version(&self, needs_lease: bool) -> Option<u64> {
         Some(self.link.settled(needs_lease)).filter(|index| *index != 0 && *index == self.version)
     }
 }

@@ -9,9 +9,8 @@ use std::time::Duration;
 
 use dqlitepy_instance::{Candidate, Claim, Lease, Move, Order, Tenure};
 
-use super::database::Database;
+use super::database::{Database, Snapshot};
 use super::programs::{any_wait, execute, run_unseen, send};
-use super::snapshot::Snapshot;
 use crate::client::{Conn, Connector};
 use crate::model::{Version, first_stamp, model, size_in, stamp, writer_of};
 use crate::store::{Connection, LeaseTimers};

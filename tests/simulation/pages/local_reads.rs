@@ -4,8 +4,9 @@ use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 
 use dqlitepy_core::freshness::{BootTime, CommitIndex, LatestBootTime, OwnCopy, SharedProofs, behind};
+use dqlitepy_session::transport::{Connection, Transport};
 
-use super::{Session, TRIES};
+use super::session::{Session, TRIES};
 use crate::client::Conn;
 use crate::error::Result;
 use crate::wire::{Request, Response};

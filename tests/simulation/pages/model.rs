@@ -10,8 +10,8 @@ use std::slice;
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crate::pages::{EmptyDatabase, Field, PAGE_SIZE, Page};
 use crate::world::{history_now, trace, true_time, violation};
+use dqlitepy_core::pages::{EmptyDatabase, Field, PAGE_SIZE, Page};
 
 /// As in simulation.h.
 pub(crate) const MOST_DATABASE_PAGES: u32 = 12;
@@ -298,5 +298,5 @@ unsafe extern "C" fn model_apply(history: u32, index: u64, transactions: *const 
     // SAFETY: entries.c passes `count` numbers.
     let transactions = unsafe { slice::from_raw_parts(transactions, count) };
     model().apply(history as usize, index, transactions, *stamps);
-    crate::extension::instances::check_entry(history, index, transactions, stamps);
+    super::instances::check_entry(history, index, transactions, stamps);
 }

@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use super::database::Database;
-use super::snapshot::{BUSY_SNAPSHOT, RUN_AGAIN, Snapshot};
+use dqlitepy_core::pages::{PAGE_SIZE, Page};
+use dqlitepy_session::paged::Wait;
+use dqlitepy_session::snapshot::{BUSY_SNAPSHOT, RUN_AGAIN};
+use dqlitepy_session::transport::Connection as _;
+
+use super::database::{Database, Snapshot};
 use crate::client::{Conn, Connector};
-use crate::db::Wait;
 use crate::error::{Error, Kind, Result};
 use crate::model::{HISTORIES, MOST_DATABASE_PAGES, model, page_of, size_in, stamp, stamp_of};
 use crate::page_cache::State;
-use crate::pages::{PAGE_SIZE, Page};
 use crate::wire::{Params, Request, Response};
 use crate::world::{
     Link, below, between, chance, election_time, reach, spawn, thread_idle, thread_idle_until_multiple, trace,

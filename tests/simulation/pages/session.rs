@@ -1,31 +1,40 @@
 //! Replaces src/db/session: connects, repeats requests, tracks the transaction, and lets a follower catch up before it reads.
 
-#[path = "../../../src/db/session/failure.rs"]
-pub(super) mod failure;
-#[path = "local_reads.rs"]
-pub(super) mod local_reads;
-
 use std::sync::Arc;
 use std::time::Instant;
 
 use dqlitepy_core::freshness::{OwnCopy, Proof, prove};
+use dqlitepy_session::broken::Broken;
+use dqlitepy_session::failure::{Attempt, Classified, Failed};
+use dqlitepy_session::transport::{Connection, Transport};
 
-use self::failure::Failed;
-use super::sql::{Kind as Sql, Statement};
+use super::local_reads;
 use crate::client::{Conn, Connector};
 use crate::error::{Error, Kind, Result};
 use crate::model::model;
 use crate::wire::{Params, Request, Response};
-use crate::world::{Link, applied_by_follower, between, chance, election_time, reach, thread_sleep};
+use crate::world::{Link, applied_by_follower, between, election_time, reach, thread_sleep};
 
 /// How often a session tries to connect, asks for an outcome, or looks whether its follower has caught up.
-const TRIES: usize = 20;
+pub(super) const TRIES: usize = 20;
 
-pub(super) type Attempt<T> = std::result::Result<T, Failed>;
+/// The three statements that `PagedSession` names.
+#[derive(PartialEq)]
+pub(crate) enum Sql {
+    Read,
+    Begin,
+    Commit,
+}
+
+impl Classified for Sql {
+    fn may_change(&self) -> bool {
+        *self == Self::Commit
+    }
+}
 
 pub(crate) struct Session {
-    connector: Arc<Connector>,
-    conn: Option<Conn>,
+    pub(super) connector: Arc<Connector>,
+    pub(super) conn: Option<Conn>,
     is_on_copy: bool,
     is_inside: bool,
     copy: Option<Box<Session>>,
@@ -37,40 +46,75 @@ fn pause() {
 }
 
 impl Session {
-    pub(super) fn new(connector: Arc<Connector>, _database: String, _wake: Arc<()>) -> Self {
+    fn has_follower(&self) -> bool {
+        self.connector.reads_own_copy && applied_by_follower(self.connector.home) != 0
+    }
+
+    fn copy(&mut self) -> &mut Self {
+        let copy = self
+            .copy
+            .get_or_insert_with(|| Box::new(Self::new(Arc::clone(&self.connector), "", &Arc::default())));
+        copy.is_on_copy = true;
+        copy
+    }
+
+    fn prove_copy(&mut self) -> Option<Proof> {
+        let (reads, max_age) = (Arc::clone(&self.reads), self.connector.max_age);
+        self.has_follower()
+            .then(|| prove(self.copy(), max_age, &reads.leader_at))?
+            .ok()
+    }
+}
+
+impl Transport for Session {
+    type Conn = Conn;
+    type Connector = Connector;
+    type Reads = local_reads::Reads;
+    type Statement = Sql;
+
+    fn new(connector: Arc<Connector>, _database: &str, reads: &Arc<Self::Reads>) -> Self {
         Self {
             connector,
             conn: None,
             is_on_copy: false,
             is_inside: false,
             copy: None,
-            reads: Arc::default(),
+            reads: Arc::clone(reads),
         }
     }
 
-    pub(super) fn set_reads(&mut self, reads: &Arc<local_reads::Reads>) {
-        self.reads = Arc::clone(reads);
+    fn statement(sql: &'static str) -> Option<Sql> {
+        Some(match sql {
+            "BEGIN IMMEDIATE" => Sql::Begin,
+            "COMMIT" => Sql::Commit,
+            _ => Sql::Read,
+        })
     }
 
-    pub(super) fn note_applied(&mut self, _: u64) {}
-
-    pub(super) fn connector(&self) -> &Connector {
-        &self.connector
+    fn as_read(_: &Sql) -> Sql {
+        Sql::Read
     }
 
-    pub(super) fn is_inside(&self) -> bool {
+    /// The simulator decides which connections have shared memory (`link_settled`).
+    fn watch(_: &mut Conn, _: Instant) -> std::result::Result<(), Broken> {
+        Ok(())
+    }
+
+    fn note_applied(&mut self, _: u64) {}
+
+    fn is_inside(&self) -> bool {
         self.is_inside
     }
 
-    pub(super) fn is_on_copy(&self) -> bool {
+    fn is_on_copy(&self) -> bool {
         self.is_on_copy
     }
 
-    pub(super) fn has_current_leader(&self) -> bool {
+    fn has_current_leader(&self) -> bool {
         true
     }
 
-    pub(super) fn conn(&mut self) -> Attempt<&mut Conn> {
+    fn conn(&mut self) -> Attempt<&mut Conn> {
         if self.conn.is_none() {
             self.conn =
                 Link::open_database(self.connector.home, self.is_on_copy, self.connector.database).map(Conn::new);
@@ -80,7 +124,7 @@ impl Session {
             .ok_or_else(|| Failed::NotRun(Error::new(Kind::NoLeader, "no node answers")))
     }
 
-    pub(super) fn take_back(&mut self, deadline: Instant) {
+    fn take_back(&mut self, deadline: Instant) {
         let rollback = Request::ExecSql {
             db: 0,
             sql: b"ROLLBACK",
@@ -92,13 +136,13 @@ impl Session {
         }
     }
 
-    pub(super) fn run(
+    fn run(
         &mut self,
-        statement: &Statement<'_>,
+        statement: &Sql,
         deadline: Instant,
         mut attempt: impl FnMut(&mut Self) -> Attempt<()>,
     ) -> Result<()> {
-        if statement.kind == Sql::Read
+        if *statement == Sql::Read
             && let Some(proof) = self.prove_copy()
             && self.try_own_copy(statement, deadline, &mut attempt)
         {
@@ -115,16 +159,16 @@ impl Session {
         done
     }
 
-    pub(super) fn attempts<T>(
+    fn attempts<T>(
         &mut self,
-        statement: &Statement<'_>,
+        statement: &Sql,
         _: Instant,
         mut attempt: impl FnMut(&mut Self) -> Attempt<T>,
     ) -> Result<T> {
         for _ in 0..TRIES {
             let error = match attempt(self) {
                 Ok(value) => {
-                    self.is_inside = statement.kind == Sql::Begin || (self.is_inside && statement.kind == Sql::Read);
+                    self.is_inside = *statement == Sql::Begin || (self.is_inside && *statement == Sql::Read);
                     return Ok(value);
                 }
                 Err(Failed::Refused(error)) => return Err(error),
@@ -141,31 +185,7 @@ impl Session {
         Err(Error::new(Kind::NoLeader, "no leader answers"))
     }
 
-    fn has_follower(&self) -> bool {
-        self.connector.reads_own_copy && applied_by_follower(self.connector.home) != 0
-    }
-
-    fn copy(&mut self) -> &mut Self {
-        let copy = self
-            .copy
-            .get_or_insert_with(|| Box::new(Self::new(Arc::clone(&self.connector), String::new(), Arc::default())));
-        copy.is_on_copy = true;
-        copy
-    }
-
-    fn prove_copy(&mut self) -> Option<Proof> {
-        let (reads, max_age) = (Arc::clone(&self.reads), self.connector.max_age);
-        self.has_follower()
-            .then(|| prove(self.copy(), max_age, &reads.leader_at))?
-            .ok()
-    }
-
-    pub(super) fn try_own_copy(
-        &mut self,
-        _: &Statement<'_>,
-        _: Instant,
-        attempt: &mut impl FnMut(&mut Self) -> Attempt<()>,
-    ) -> bool {
+    fn try_own_copy(&mut self, _: &Sql, _: Instant, attempt: &mut impl FnMut(&mut Self) -> Attempt<()>) -> bool {
         if !self.has_follower() {
             return false;
         }
@@ -176,7 +196,7 @@ impl Session {
     }
 
     /// Finds out whether a commit whose answer was lost has been applied.
-    pub(super) fn resolve(&mut self, _: &Statement<'_>, failed: Failed, _: Instant) -> Attempt<()> {
+    fn resolve(&mut self, _: &Sql, failed: Failed, _: Instant) -> Attempt<()> {
         let (Failed::Undecided { .. }, Some(conn)) = (&failed, &self.conn) else {
             return Err(failed);
         };

@@ -1,75 +1,17 @@
-//! Replaces src/engine/store/mod.rs, and the files there that need a directory. Raft's snapshots hold only the pages' stamps, so
+//! Gives the page store a simulated disk. Raft's snapshots hold only the pages' stamps, so
 //! the checkpoints of file mode are independent of them.
 
-#[path = "../../../src/engine/store/applying.rs"]
-mod applying;
-#[path = "../../../src/engine/store/locks.rs"]
-mod locks;
-#[path = "../../../src/engine/store/outcome.rs"]
-mod outcome;
-#[path = "../../../src/engine/store/requests.rs"]
-mod requests;
-#[path = "../../../src/engine/store/transactions.rs"]
-mod transactions;
-#[path = "../../../src/engine/store/vfs.rs"]
-mod vfs;
-
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
-use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
-use parking_lot::Mutex;
+use dqlitepy_bridge::store::{Storage, transactions};
+use dqlitepy_core::pages::{PAGE_SIZE, Page};
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 use crate::model::{HISTORIES, Version, page_of, size_in, stamp_of};
-use crate::pages::{PAGE_SIZE, Page};
 use crate::store::{Disk, FileMode, Store, Wait};
 use crate::world::{below, chance, reach, violation};
-
-enum StorageMode {
-    Memory,
-    File,
-}
-
-struct Budget;
-
-impl Budget {
-    fn room(&self) -> [u64; 2] {
-        [u64::MAX; 2]
-    }
-
-    fn admit_entry(&self, _index: u64, _growth: u64) -> Result<(), Refusal> {
-        Ok(())
-    }
-
-    fn admit_write(&self, _written: u64, _growth: u64) -> Result<(), Refusal> {
-        Ok(())
-    }
-
-    fn undo_allowance(&self) -> Option<u64> {
-        None
-    }
-}
-
-struct Heap;
-
-impl Heap {
-    fn count_entry(&self, _size: usize, _budget: &Budget) {}
-}
-
-enum Refusal {}
-
-impl Refusal {
-    fn is_about_transaction(&self) -> bool {
-        match *self {}
-    }
-}
-
-impl std::fmt::Display for Refusal {
-    fn fmt(&self, _: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match *self {}
-    }
-}
 
 /// A page file that ends with its process. No snapshot refers to it, so slots are reused as early as possible.
 #[derive(Default)]
@@ -123,60 +65,37 @@ enum Checkpoint {
     Written,
 }
 
-pub(super) struct Storage {
-    store: Arc<Store>,
-    budget: Budget,
-    heap: Heap,
-    last_miss: AtomicU64,
-    /// The state of the present checkpoint, and its id.
-    checkpoint: Mutex<(Checkpoint, u64)>,
+/// The state and the id of the present checkpoint, by the address of its `Storage`.
+static CHECKPOINTS: Mutex<BTreeMap<usize, (Checkpoint, u64)>> = Mutex::new(BTreeMap::new());
+
+fn checkpoint_of(storage: &Storage) -> MappedMutexGuard<'static, (Checkpoint, u64)> {
+    let address = std::ptr::from_ref(storage).addr();
+    MutexGuard::map(CHECKPOINTS.lock(), |all| all.get_mut(&address).unwrap())
 }
 
 fn expect<T>(result: crate::store::Result<T>) -> T {
     result.unwrap_or_else(|fault| violation(format!("the store has failed: {fault}")))
 }
 
-impl Storage {
-    fn new(
-        _address: &str,
-        _dir: &Path,
-        mode: Option<StorageMode>,
-        _limit: Option<u64>,
-    ) -> crate::store::Result<Arc<Self>> {
-        let store = Store::new(matches!(mode, Some(StorageMode::File)).then(|| FileMode {
-            disk: Arc::new(PageFile::default()),
-            cache: below(12) as usize * PAGE_SIZE,
-            most_unsaved: (2 + below(40) as usize) * PAGE_SIZE,
-        }))?;
-        // A member whose mode is unknown keeps transactions whole. The simulated log has no entries for parts.
-        store.set_members(&[u64::MAX]);
-        Ok(Arc::new(Self {
-            store,
-            budget: Budget,
-            heap: Heap,
-            last_miss: AtomicU64::new(0),
-            checkpoint: Mutex::new((Checkpoint::None, 0)),
-        }))
-    }
-
-    fn count_data(&self) {}
-}
-
 // ---- the functions of pages.h ----
 
 #[unsafe(no_mangle)]
 extern "C" fn new_store(is_in_files: bool) -> *const Storage {
-    let mode = if is_in_files {
-        StorageMode::File
-    } else {
-        StorageMode::Memory
-    };
-    Arc::into_raw(expect(Storage::new("", Path::new(""), Some(mode), None)))
+    let store = expect(Store::new(is_in_files.then(|| FileMode {
+        disk: Arc::new(PageFile::default()),
+        cache: below(12) as usize * PAGE_SIZE,
+        most_unsaved: (2 + below(40) as usize) * PAGE_SIZE,
+    })));
+    // A member whose mode is unknown keeps transactions whole. The simulated log has no entries for parts.
+    store.set_members(&[u64::MAX]);
+    let storage = Arc::into_raw(Storage::bare(store));
+    CHECKPOINTS.lock().insert(storage.addr(), (Checkpoint::None, 0));
+    storage
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn begin_checkpoint(storage: &Storage) -> bool {
-    let (store, (state, _)) = (&storage.store, &mut *storage.checkpoint.lock());
+    let (store, (state, _)) = (&storage.store, &mut *checkpoint_of(storage));
     let is_due = store.is_in_files() && (store.wants_snapshot(false) || chance(200));
     let begins = *state == Checkpoint::None && is_due && store.begin_snapshot();
     if begins {
@@ -187,7 +106,7 @@ extern "C" fn begin_checkpoint(storage: &Storage) -> bool {
 
 #[unsafe(no_mangle)]
 extern "C" fn continue_checkpoint(storage: &Storage) -> bool {
-    let (store, (state, id)) = (&storage.store, &mut *storage.checkpoint.lock());
+    let (store, (state, id)) = (&storage.store, &mut *checkpoint_of(storage));
     match state {
         Checkpoint::None => {}
         Checkpoint::Begun => {
@@ -207,7 +126,7 @@ extern "C" fn continue_checkpoint(storage: &Storage) -> bool {
 #[unsafe(no_mangle)]
 extern "C" fn condition_holds(file: &mut transactions::File, id: u64, stamp: u64, opened_ms: u64, now_ms: u64) -> bool {
     let times = [opened_ms, now_ms].map(std::time::Duration::from_millis);
-    crate::extension::instances::evaluate(&file.storage.store.leases, &mut file.connection, id, stamp, times)
+    super::instances::evaluate(&file.storage.store.leases, &mut file.connection, id, stamp, times)
 }
 
 #[unsafe(no_mangle)]
@@ -231,7 +150,7 @@ extern "C" fn restore_store(storage: &Storage, versions: &[Version; HISTORIES], 
     }
     // Raft handles one snapshot at a time.
     while continue_checkpoint(storage) {}
-    let (store, (_, id)) = (&storage.store, &mut *storage.checkpoint.lock());
+    let (store, (_, id)) = (&storage.store, &mut *checkpoint_of(storage));
     *id += 1;
     expect(store.install(expect(store.receive(&mut &snapshot[..], index)), *id));
     store.restore(index, term);

@@ -11,7 +11,6 @@ unsafe extern "C" {
     pub(crate) safe fn below(limit: u64) -> u64;
     pub(crate) safe fn chance(per_mille: c_uint) -> bool;
     pub(crate) safe fn between(least: u64, most: u64) -> u64;
-    pub(crate) safe fn simulated_limit(limit: usize) -> usize;
     pub(crate) safe fn thread_sleep(micros: u64);
     pub(crate) safe fn thread_idle(micros: u64);
     pub(crate) safe fn thread_idle_until_multiple(period: u64);
@@ -50,7 +49,8 @@ pub(crate) fn spawn(body: impl FnOnce() + 'static) {
 }
 
 /// In microseconds.
-pub(crate) fn true_time() -> u64 {
+#[unsafe(no_mangle)]
+pub(crate) extern "C" fn true_time() -> u64 {
     // SAFETY: the simulator has one thread.
     unsafe { now }
 }

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+pub use dqlitepy_session::broken::Cause;
 use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
 
 use crate::error::{Error, Kind, Result};
@@ -97,43 +98,6 @@ struct Shared {
 /// Interrupts a stream's calls from another thread. Does not keep the connection open.
 #[derive(Clone)]
 pub struct Waker(Weak<Shared>);
-
-/// Why a read or write failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cause {
-    /// The deadline passed.
-    TimedOut,
-    /// The other side closed or reset the connection, or its host is gone.
-    Closed,
-    /// Another thread interrupted the stream through a [`Waker`] or [`Stream::shutdown`].
-    Woken,
-    /// The peer announced a larger message than the reader accepts.
-    TooLong,
-    /// Memory for the message could not be allocated.
-    NoMemory,
-    /// Any other operating system error.
-    Other,
-}
-
-impl Cause {
-    pub fn of(error: &io::Error) -> Self {
-        use io::ErrorKind as K;
-        match error.kind() {
-            // A keep-alive or user timeout is also ETIMEDOUT, but with a number: the peer is gone.
-            K::TimedOut if error.raw_os_error().is_none() => Self::TimedOut,
-            K::ConnectionAborted if error.raw_os_error().is_none() => Self::Woken,
-            K::UnexpectedEof
-            | K::TimedOut
-            | K::ConnectionAborted
-            | K::ConnectionReset
-            | K::BrokenPipe
-            | K::NotConnected
-            | K::HostUnreachable
-            | K::NetworkUnreachable => Self::Closed,
-            _ => Self::Other,
-        }
-    }
-}
 
 /// Applies the socket options that every TCP connection of this library gets.
 pub fn tune_tcp(socket: &impl AsFd) -> io::Result<()> {

@@ -1,4 +1,4 @@
-//! Defines the trait through which the database storage accesses files. src/engine/store/files.rs implements the trait, and tests
+//! Defines the trait through which the database storage accesses files. crates/bridge/src/store/files.rs implements the trait, and tests
 //! substitute a faulty disk.
 
 use std::io;

@@ -52,7 +52,15 @@ pub struct Figures {
 impl Budget {
     /// Creates a node's budget. `set` is the user's limit in bytes; None selects the cgroup's limit.
     pub fn new(address: &str, set: Option<u64>) -> Self {
-        let group = Group::of_process();
+        Self::in_group(address, set, Group::of_process())
+    }
+
+    /// Creates a budget that also ignores the cgroup.
+    pub fn unlimited() -> Self {
+        Self::in_group("", None, None)
+    }
+
+    fn in_group(address: &str, set: Option<u64>, group: Option<Group>) -> Self {
         let limit = group.as_ref().and_then(|group| group.limit().ok()).flatten();
         Self {
             address: address.to_owned(),

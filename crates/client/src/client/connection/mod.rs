@@ -7,12 +7,14 @@ pub(super) mod queries;
 mod shared_state;
 pub(super) mod stall;
 pub(super) mod successor;
+mod transport;
 
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
-use crate::error::{Error, Kind};
+pub use dqlitepy_session::broken::Broken;
+
 use crate::limits;
 use crate::memory;
 use crate::metrics::{Count, Metrics};
@@ -111,15 +113,6 @@ impl Incoming<'_> {
         self.left -= size as u64;
         Ok(&self.conn.buffer[start..start + size])
     }
-}
-
-/// The failure of a request that got no response.
-#[derive(Debug)]
-pub struct Broken {
-    /// Whether the request may have reached the node.
-    pub sent: bool,
-    pub cause: Cause,
-    pub reason: String,
 }
 
 impl Conn {
@@ -511,20 +504,5 @@ fn no_memory(sent: bool, bytes: usize, what: &str) -> Broken {
         sent,
         cause: Cause::NoMemory,
         reason: memory::none_for(bytes, what).message().to_owned(),
-    }
-}
-
-impl Broken {
-    /// Converts this failure to an `Error`. Use it only for read-only requests, because the error's kind tells the caller that
-    /// the request changed nothing, even if the request reached the node.
-    pub fn into_error(self) -> Error {
-        let kind = match self.cause {
-            Cause::TimedOut => Kind::Timeout,
-            Cause::Woken => Kind::Shutdown,
-            Cause::Closed => Kind::Retry,
-            Cause::NoMemory => Kind::NoMemory,
-            Cause::TooLong | Cause::Other => Kind::Internal,
-        };
-        Error::new(kind, self.reason)
     }
 }

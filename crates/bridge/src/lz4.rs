@@ -12,14 +12,14 @@ use lz4_sys::{
 
 /// A reader that decompresses one LZ4 frame. It verifies the checksum at the end of the frame. Corrupt input gives an
 /// `InvalidData` or `UnexpectedEof` error.
-pub(crate) struct Decompressor<R> {
+pub struct Decompressor<R> {
     input: R,
     context: LZ4FDecompressionContext,
     has_ended: bool,
 }
 
 impl<R: BufRead> Decompressor<R> {
-    pub(crate) fn new(input: R) -> io::Result<Self> {
+    pub fn new(input: R) -> io::Result<Self> {
         let mut context = LZ4FDecompressionContext(ptr::null_mut());
         // SAFETY: the first function writes only the context, and the second one only compares a number.
         if unsafe { LZ4F_isError(LZ4F_createDecompressionContext(&mut context, LZ4F_VERSION)) } != 0 {
@@ -81,7 +81,7 @@ impl<R> Drop for Decompressor<R> {
 }
 
 /// Compresses the pieces into one frame, and passes its bytes to `write`. dqlite needs the size in the frame's header.
-pub(super) fn compress<'a>(
+pub fn compress<'a>(
     pieces: impl Iterator<Item = &'a [u8]> + Clone,
     mut write: impl FnMut(&[u8]) -> io::Result<()>,
 ) -> io::Result<()> {

@@ -4,15 +4,37 @@ use std::ffi::{CStr, c_char, c_int};
 use std::ptr::{self, NonNull};
 use std::slice;
 
+use dqlitepy_core::store::{Answer, Fault, LARGEST_VERSION, Pin, Wait};
+
 use super::Storage;
 use super::outcome::{Outcome, Reason, reported, sqlite_code};
 use super::transactions::File;
-use crate::engine::boundary::{caught, or_default, or_fail_node};
-use crate::engine::sys;
-use crate::pages::{Commit, FENCED_OFF, LEASE_LOST, MOST_FETCHED, PAGE_SIZE, Page, Position, Version};
-use crate::store::{Answer, Fault, LARGEST_VERSION, Pin, Wait};
+use crate::boundary::{caught, or_default, or_fail_node};
+use crate::pages::{Commit, FENCED_OFF, LEASE_LOST, PAGE_SIZE, Page, Position, Version};
 
-const _: () = assert!(sys::GLUE_MOST_FETCHED == MOST_FETCHED && sys::GLUE_LARGEST_VERSION as usize == LARGEST_VERSION);
+/// Mirrors `struct glue_record` in glue.h.
+#[repr(C)]
+pub struct RawRecord {
+    lineage: u64,
+    oldest: u64,
+}
+
+/// Mirrors `struct glue_version` in glue.h.
+#[repr(C)]
+pub struct RawVersion {
+    lineage: u64,
+    index: u64,
+    term: u64,
+}
+
+/// Mirrors `struct glue_page_commit` in glue.h.
+#[repr(C)]
+pub struct RawCommit {
+    old_size: u32,
+    size: u32,
+    last: u32,
+    count: u32,
+}
 
 /// A NUL-terminated string received from the C code.
 #[derive(Clone, Copy)]
@@ -50,7 +72,7 @@ extern "C" fn glue_store_is_sound(storage: &Storage) -> bool {
 /// Starts to keep the database's earlier states, if necessary. False: there is no such database.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
-extern "C" fn glue_store_open_history(storage: &Storage, name: Text, record: &mut sys::glue_record) -> bool {
+extern "C" fn glue_store_open_history(storage: &Storage, name: Text, record: &mut RawRecord) -> bool {
     or_default(|| {
         let opened = storage.store.open_history(name.bytes());
         (record.lineage, record.oldest) = opened.unwrap_or_default();
@@ -65,7 +87,7 @@ extern "C" fn glue_store_describe(
     storage: &Storage,
     name: Text,
     since: u64,
-    now: &sys::glue_version,
+    now: &RawVersion,
     room: &mut [u8; LARGEST_VERSION],
 ) -> usize {
     or_default(|| {
@@ -214,7 +236,7 @@ extern "C" fn glue_job_free(job: Option<Box<Answer>>) {
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_check_page(
     storage: &Storage,
-    raw: &mut sys::glue_page_commit,
+    raw: &mut RawCommit,
     number: u64,
     page: Option<&Page>,
 ) -> *const c_char {
@@ -305,12 +327,7 @@ extern "C" fn glue_file_check_fences(file: &mut File, storage: &Storage, reason:
 /// Makes all checks of a commit whose pages are staged, and reserves its room. Returns as `glue_file_check_fences` does.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
-extern "C" fn glue_file_prepare(
-    file: &mut File,
-    storage: &Storage,
-    commit: &sys::glue_page_commit,
-    reason: Reason,
-) -> c_int {
+extern "C" fn glue_file_prepare(file: &mut File, storage: &Storage, commit: &RawCommit, reason: Reason) -> c_int {
     or_fail_node(|| {
         let (pages, growth) = (commit.count as usize, commit.size.saturating_sub(commit.old_size));
         if let Err(fault) = file.admit(file.connection.staged_need(commit.size), growth) {

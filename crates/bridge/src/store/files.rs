@@ -8,22 +8,22 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use dqlitepy_core::store::{CHECKPOINT_FORMAT, Disk, Fault, Space};
 use parking_lot::RwLock;
 
 use super::{failures, reserve};
-use crate::engine::lz4::Decompressor;
 use crate::fork;
+use crate::lz4::Decompressor;
 use crate::pages::{PAGE_SIZE, Page};
-pub(crate) use crate::raft_log::names::PAGES;
-use crate::store::{CHECKPOINT_FORMAT, Disk, Fault, Space};
+pub use crate::raft_log::names::PAGES;
 
 /// Exists while a snapshot may hold databases that the other members have contradicted. It lists their ids.
-pub(crate) const OUTVOTED: &str = "outvoted";
+pub const OUTVOTED: &str = "outvoted";
 
 /// The LZ4 magic number, with which a compressed snapshot begins.
 const LZ4: [u8; 4] = 0x184d_2204_u32.to_le_bytes();
 
-pub(crate) struct PageFile {
+pub struct PageFile {
     dir: PathBuf,
     /// The open file, or None before `open` and after `close`. The write lock is taken only to change the file's length.
     file: RwLock<Option<File>>,
@@ -42,25 +42,25 @@ fn offset(slot: u32) -> u64 {
 
 /// Returns true if the data directory is in file mode, in which the databases' pages are kept on disk. That is the case if it has
 /// the file `pages`, or a snapshot that needs that file.
-pub(crate) fn is_in_file_mode(dir: &Path) -> bool {
+pub fn is_in_file_mode(dir: &Path) -> bool {
     dir.join(PAGES).exists()
         || snapshots_in(dir).is_ok_and(|snapshots| snapshots.iter().any(|it| is_checkpoint(&it.path)))
 }
 
 /// Returns true if this snapshot file holds no pages itself, and refers to the page file.
-pub(crate) fn is_checkpoint(snapshot: &Path) -> bool {
+pub fn is_checkpoint(snapshot: &Path) -> bool {
     let named = || SnapshotFile::named(snapshot.parent()?, snapshot.file_name()?.to_str()?);
     named().is_some_and(|snapshot| snapshot.format().is_ok_and(|format| format == CHECKPOINT_FORMAT))
 }
 
 /// Returns true if the page file exists and has at least one block after its header.
-pub(crate) fn has_pages(dir: &Path) -> bool {
+pub fn has_pages(dir: &Path) -> bool {
     fs::metadata(dir.join(PAGES)).is_ok_and(|file| file.len() > offset(0))
 }
 
 impl PageFile {
     /// Opens nothing, so all reads fail until `open` is called.
-    pub(crate) fn new(dir: &Path) -> Self {
+    pub fn new(dir: &Path) -> Self {
         Self {
             dir: dir.to_owned(),
             file: RwLock::new(None),
@@ -70,7 +70,7 @@ impl PageFile {
     }
 
     /// Opens the page file of a directory for reading.
-    pub(crate) fn for_reading(dir: &Path) -> io::Result<Arc<dyn Disk>> {
+    pub fn for_reading(dir: &Path) -> io::Result<Arc<dyn Disk>> {
         let file = Self::new(dir);
         file.open(false)?;
         Ok(Arc::new(file))
@@ -322,7 +322,7 @@ impl Disk for PageFile {
 }
 
 /// The file "snapshot-TERM-INDEX-ID" of a data directory.
-pub(crate) struct SnapshotFile {
+pub(super) struct SnapshotFile {
     pub(super) path: PathBuf,
     pub(super) term: u64,
     pub(super) index: u64,
@@ -367,14 +367,14 @@ pub(super) fn snapshots_in(dir: &Path) -> io::Result<Vec<SnapshotFile>> {
 
 /// Opens a snapshot, compressed or not. Returns a reader of the uncompressed content and that content's size in bytes. The size
 /// is 0 if the snapshot is compressed and its LZ4 header omits the size.
-pub(crate) fn open_snapshot(path: &Path) -> io::Result<(Box<dyn Read>, u64)> {
+pub fn open_snapshot(path: &Path) -> io::Result<(Box<dyn Read>, u64)> {
     let file = File::open(path)?;
     let size = file.metadata()?.len();
     decompress_snapshot(file, size)
 }
 
 /// Like `open_snapshot`, for an open file of `size` bytes.
-pub(crate) fn decompress_snapshot(file: impl Read + 'static, size: u64) -> io::Result<(Box<dyn Read>, u64)> {
+pub fn decompress_snapshot(file: impl Read + 'static, size: u64) -> io::Result<(Box<dyn Read>, u64)> {
     const BUFFER: usize = 1 << 18;
     /// The flag bit that is set in an LZ4 frame header if the header includes the uncompressed size.
     const HAS_SIZE: u8 = 8;

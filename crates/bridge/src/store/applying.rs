@@ -1,17 +1,16 @@
-//! Lets dqlite's C code open the page store, apply log entries to it, and list its databases.
+//! Lets dqlite's C code apply log entries to the page store, and list its databases.
 
 use std::ffi::{CString, c_char, c_void};
-use std::path::Path;
 use std::ptr::NonNull;
 use std::slice;
 use std::sync::Arc;
 
+use dqlitepy_core::store::{Answer, Committed, Fault, Limit, Result, Wait};
+
+use super::Storage;
 use super::outcome::{Outcome, Reason, reported};
-use super::{Storage, StorageMode};
-use crate::engine::Callbacks;
-use crate::engine::boundary::{or_default, or_fail_node};
+use crate::boundary::{or_default, or_fail_node};
 use crate::pages::PAGE_SIZE;
-use crate::store::{Answer, Committed, Fault, Limit, Result, Wait};
 
 impl Limit for Storage {
     fn admit_growth(&self, index: u64, pages: u32) -> Result<()> {
@@ -52,20 +51,7 @@ struct Effect {
     pages: u32,
 }
 
-/// Returns the node's storage as a raw `Arc` pointer, or NULL on failure. `glue_store_close` releases the pointer. If `node` is
-/// NULL, as in benches/engine.rs, creates an in-memory store without a memory limit.
-/// Returns NULL if memory is short.
 // SAFETY: the C code defines no function whose name begins with glue_store_.
-#[unsafe(no_mangle)]
-extern "C" fn glue_store_open(node: Option<&Callbacks>) -> *const Storage {
-    or_default(|| {
-        let bare = || Storage::new("", Path::new(""), Some(StorageMode::Memory), Some(u64::MAX)).ok();
-        let storage = node.map(|node| Arc::clone(&node.storage)).or_else(bare);
-        storage.map_or(std::ptr::null(), Arc::into_raw)
-    })
-}
-
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_close(storage: Option<NonNull<Storage>>) {
     // SAFETY: the pointer comes from `glue_store_open`, and the glue closes it once.
@@ -180,7 +166,7 @@ extern "C" fn glue_store_give_up_nodes(storage: &Storage, entry: &Entry) -> bool
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_is_intact(command: *const u8, size: usize) -> bool {
     // SAFETY: the glue passes so many bytes.
-    or_fail_node(|| crate::store::is_intact(unsafe { slice::from_raw_parts(command, size) }))
+    or_fail_node(|| dqlitepy_core::store::is_intact(unsafe { slice::from_raw_parts(command, size) }))
 }
 
 /// Returns true if the disk has no room for the databases to grow. Only the simulator's nodes may lack a store.

@@ -12,7 +12,7 @@ use libsqlite3_sys as ffi;
 
 use super::Storage;
 use super::transactions::File;
-use crate::engine::boundary::{caught, or_default};
+use crate::boundary::{caught, or_default};
 use crate::pages::{PAGE_SIZE, Page};
 
 const WAL_HEADER: i64 = 32;

@@ -7,15 +7,15 @@ use std::slice;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
+use dqlitepy_core::store::{self, Connection, Fault, Need, Result, Transaction, Wait};
 use libsqlite3_sys as ffi;
 
 use super::Storage;
 use super::locks::WalIndex;
 use super::outcome::{Outcome, Reason, reported, sqlite_code};
-use crate::engine::boundary::{caught, or_default, or_fail_node};
+use crate::boundary::{caught, or_default, or_fail_node};
 use crate::pages::{PAGE_SIZE, Page};
-use crate::store::{self, Connection, Fault, Need, Result, Transaction, Wait};
-use crate::sys::since_boot;
+use crate::since_boot;
 
 /// The number of pages between two memory checks of a growing transaction. A smaller transaction is checked only at its end.
 const PAGES_PER_CHECK: usize = 64;
@@ -41,10 +41,10 @@ unsafe extern "C" {
 }
 
 /// A database file that one SQLite connection has open. C knows it as `struct glue_file` (store_glue.h).
-pub(super) struct File {
-    pub(super) connection: Connection,
+pub struct File {
+    pub connection: Connection,
     pub(super) index: WalIndex,
-    pub(super) storage: Arc<Storage>,
+    pub storage: Arc<Storage>,
     /// When the connection was opened, counted from the machine's boot.
     pub(super) opened: std::time::Duration,
     /// The same for the first connection of its term, if it was opened on a leader.

@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use dqlitepy_core::store::{Fault, Store};
 use parking_lot::Mutex;
 
 use crate::fork::PerProcess;
 use crate::log;
 use crate::pages::{DiskState, PAGE_SIZE};
-use crate::store::{Fault, Store};
 
 /// A failure shows in the disk's state for at least this long, so that a disk which fails now and then does not look healthy.
 const SHOWN_FOR: Duration = Duration::from_secs(10);
@@ -22,7 +22,7 @@ const PROBE: &str = "tmp-probe";
 
 static NODES: PerProcess<Mutex<Vec<Weak<Failures>>>> = PerProcess::new();
 
-pub(crate) struct Failures {
+pub struct Failures {
     dir: PathBuf,
     store: Weak<Store>,
     seen: Mutex<Seen>,
@@ -38,17 +38,17 @@ struct Seen {
 }
 
 /// Reports that `verb` has failed for the file `name` in `dir`. Without a node there, only the caller's error says so.
-pub(crate) fn report(dir: &Path, verb: &'static str, name: &str, error: &io::Error) {
+pub fn report(dir: &Path, verb: &'static str, name: &str, error: &io::Error) {
     Failures::of(dir).inspect(|it| it.add(verb, name, error, true));
 }
 
 /// Like `report`, where `store::space` handles a full disk and knows when it has room again.
-pub(crate) fn report_growth(dir: &Path, verb: &'static str, name: &str, error: &io::Error) {
+pub fn report_growth(dir: &Path, verb: &'static str, name: &str, error: &io::Error) {
     Failures::of(dir).inspect(|it| it.add(verb, name, error, error.kind() != io::ErrorKind::StorageFull));
 }
 
 /// Returns true for the errors with which a kernel, a file system or a sandbox refuses an optional call.
-pub(crate) fn is_unsupported(error: &io::Error) -> bool {
+pub fn is_unsupported(error: &io::Error) -> bool {
     matches!(
         error.raw_os_error(),
         Some(libc::ENOSYS | libc::EOPNOTSUPP | libc::EINVAL | libc::EPERM)
@@ -78,7 +78,7 @@ impl Failures {
             .rfind(|it| it.dir == dir)
     }
 
-    pub(crate) fn count(&self) -> u64 {
+    pub fn count(&self) -> u64 {
         self.seen.lock().count
     }
 

@@ -1,31 +1,47 @@
 //! Keeps a connection's view of a database fixed while SQLite holds a lock on it. For a writer, this snapshot also holds the
 //! database's write lock on the leader.
 
+use std::ops::DerefMut;
 use std::time::{Duration, Instant};
 
-use super::database::{Database, Session};
-use crate::client::Connector;
-use crate::db::Wait;
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::memory;
-use crate::page_cache::State;
+use crate::page_cache::{Cache, State};
+use crate::paged::{PagedSession, Wait};
 use crate::pages::{Field, MOST_BEHIND, MOST_FETCHED, PAGE_SIZE, Page, PageSource};
+use crate::transport::Transport;
 use crate::wire::Update;
 
 /// SQLITE_BUSY_SNAPSHOT: a transaction tried to write from an outdated snapshot.
-pub(super) const BUSY_SNAPSHOT: i32 = 5 | 2 << 8;
+pub const BUSY_SNAPSHOT: i32 = 5 | 2 << 8;
 /// SQLITE_SCHEMA, which makes sqlite3_step run its statement again.
-pub(crate) const RUN_AGAIN: i32 = 17;
+pub const RUN_AGAIN: i32 = 17;
 /// How long a commit waits to reacquire the write lock after the leader was lost.
 const RELOCK_WAIT: Wait = Wait {
     so_far: Duration::ZERO,
     more: Duration::from_secs(5),
 };
 
-pub(super) struct Snapshot {
-    session: Session,
-    pub(super) state: State,
+/// The page cache and the idle sessions that a process's connections to one database share.
+pub trait Shared {
+    type Transport: Transport;
+    type Session: DerefMut<Target = PagedSession<Self::Transport>>;
+
+    /// Locks the cache.
+    fn cache(&self) -> impl DerefMut<Target = Cache>;
+    /// Returns the deadline of a call that begins now.
+    fn deadline(&self) -> Instant;
+    fn take_session(&self, deadline: Instant) -> Result<Self::Session>;
+    /// Replaces `session` if this process's node has stopped since the session was created. The new session does not hold the
+    /// write lock.
+    fn renew(&self, session: &mut Self::Session) -> Result<()>;
+    fn keep_session(&self, session: Self::Session);
+}
+
+pub struct Snapshot<Database: Shared> {
+    session: Database::Session,
+    pub state: State,
     /// The database's size in `state`, in pages, or 0 until page 1 has been read.
     size: u32,
     /// The read-ahead state: (the page number just past the last fetch from the node, the number of pages in that fetch). If the
@@ -37,31 +53,31 @@ pub(super) struct Snapshot {
     /// The pages of the commits after `state` that were pending when the lock was granted. They never enter the cache.
     pending: Vec<(u32, Page)>,
     /// Whether the transaction's outcome depends on those commits, and they may still fail.
-    pub(super) is_provisional: bool,
+    pub is_provisional: bool,
     /// Whether the transaction is one statement that shows the program nothing before its end.
     may_run_again: bool,
 }
 
-impl Snapshot {
+impl<Database: Shared> Snapshot<Database> {
     /// Takes a snapshot of the database for one transaction. If `lock_wait` is Some, also takes the write lock, and the snapshot
     /// has the latest committed data. Otherwise the configured read mode decides how stale the snapshot may be.
-    pub(super) fn take(database: &Database, lock_wait: Option<Wait>) -> Result<Self> {
+    pub fn take(database: &Database, lock_wait: Option<Wait>) -> Result<Self> {
         Self::new(database, lock_wait, false)
     }
 
     /// Takes a snapshot with the write lock, perhaps on top of commits that are not durable yet. The program must learn nothing of
     /// it until `commit` or `confirm` has succeeded.
-    pub(super) fn take_behind(database: &Database, wait: Wait) -> Result<Self> {
+    pub fn take_behind(database: &Database, wait: Wait) -> Result<Self> {
         Self::new(database, Some(wait), true)
     }
 
     fn new(database: &Database, lock_wait: Option<Wait>, behind: bool) -> Result<Self> {
         let deadline = database.deadline();
         let mut session = database.take_session(deadline)?;
-        let known = database.cache.lock().state();
+        let known = database.cache().state();
         let (mut state, mut pending) = (known, Vec::new());
         let mut learn = |source, update: &Update<'_>| {
-            state = database.cache.lock().learn(&known, source, update);
+            state = database.cache().learn(&known, source, update);
             let numbers = update.pending.0.iter().map(|word| u64::from_le_bytes(*word) as u32);
             pending = numbers.zip(update.pending.1.iter().copied()).collect();
             if !pending.is_empty() {
@@ -89,12 +105,12 @@ impl Snapshot {
     }
 
     /// Returns true if the snapshot has other pages than those of `state`.
-    pub(super) fn is_behind(&self) -> bool {
+    pub fn is_behind(&self) -> bool {
         !self.pending.is_empty()
     }
 
     /// Waits until everything that the snapshot shows is durable.
-    pub(super) fn confirm(&mut self, database: &Database) -> Result<()> {
+    pub fn confirm(&mut self, database: &Database) -> Result<()> {
         if !self.is_provisional {
             return Ok(());
         }
@@ -111,17 +127,17 @@ impl Snapshot {
         )
     }
 
-    pub(super) fn release(mut self, database: &Database) {
+    pub fn release(mut self, database: &Database) {
         self.unlock(database);
         database.keep_session(self.session);
     }
 
-    pub(super) fn has_lock(&self) -> bool {
+    pub fn has_lock(&self) -> bool {
         self.session.has_lock()
     }
 
     /// Takes the write lock. Fails if the database has changed since this snapshot.
-    pub(super) fn lock(&mut self, database: &Database, wait: Wait) -> Result<()> {
+    pub fn lock(&mut self, database: &Database, wait: Wait) -> Result<()> {
         if self.is_behind() {
             return Err(self.run_again());
         }
@@ -129,7 +145,7 @@ impl Snapshot {
         let (known, mut granted) = (self.state, None);
         let mut learn = |source, update: &Update<'_>| {
             // The answer may be late. Then the cache has changes of a later writer, which this transaction has not read.
-            let state = database.cache.lock().learn(&known, source, update).back_at(update);
+            let state = database.cache().learn(&known, source, update).back_at(update);
             granted = update.changed.is_some_and(<[_]>::is_empty).then_some(state);
         };
         self.session
@@ -145,14 +161,14 @@ impl Snapshot {
         Ok(())
     }
 
-    pub(super) fn unlock(&mut self, database: &Database) {
+    pub fn unlock(&mut self, database: &Database) {
         if self.has_lock() {
             self.session.unlock(database.deadline());
         }
     }
 
     /// Fills `into` from page `number`, starting at `offset`. Fetches the page from a node if it is not cached.
-    pub(super) fn read(&mut self, database: &Database, number: u32, offset: usize, into: &mut [u8]) -> Result<()> {
+    pub fn read(&mut self, database: &Database, number: u32, offset: usize, into: &mut [u8]) -> Result<()> {
         match self.pending.iter().find(|(pending, _)| *pending == number) {
             Some((_, page)) => into.copy_from_slice(&page[offset..offset + into.len()]),
             None if !self.is_behind() => self.read_committed(database, number, offset, into)?,
@@ -168,7 +184,7 @@ impl Snapshot {
 
     fn read_committed(&mut self, database: &Database, number: u32, offset: usize, into: &mut [u8]) -> Result<()> {
         let mut copy = |page: &Page| into.copy_from_slice(&page[offset..offset + into.len()]);
-        if database.cache.lock().get(number, &self.state).map(&mut copy).is_some() {
+        if database.cache().get(number, &self.state).map(&mut copy).is_some() {
             return Ok(());
         }
         let (first, pages) = &self.fetched;
@@ -191,7 +207,7 @@ impl Snapshot {
         let mut take = |pages: &[Page]| {
             copy(&pages[0]);
             fetched.1.clear();
-            if !database.cache.lock().put(number, pages, state)
+            if !database.cache().put(number, pages, state)
                 && memory::reserve(&mut fetched.1, pages.len(), "pages").is_ok()
             {
                 fetched.0 = number;
@@ -203,7 +219,7 @@ impl Snapshot {
     }
 
     /// Returns the number of pages of the database.
-    pub(super) fn size(&mut self, database: &Database) -> Result<u32> {
+    pub fn size(&mut self, database: &Database) -> Result<u32> {
         if self.size == 0 {
             let mut word = [0; 4];
             self.read_committed(database, 1, Field::Size as usize, &mut word)?;
@@ -217,7 +233,7 @@ impl Snapshot {
     /// Commits `pages`, which must be in ascending order, and advances the snapshot to the new state. Returns false if the commit
     /// succeeded but its log index is unknown; the snapshot then stays unchanged. With no pages, only checks that the snapshot is
     /// still current.
-    pub(super) fn commit(&mut self, database: &Database, pages: &[(u32, &impl PageSource)], size: u32) -> Result<bool> {
+    pub fn commit(&mut self, database: &Database, pages: &[(u32, &impl PageSource)], size: u32) -> Result<bool> {
         let (mut next, is_behind) = (None, self.is_behind());
         if is_behind && (pages.len() > MOST_BEHIND || size < self.size(database)?) {
             self.confirm(database)?;
@@ -225,7 +241,7 @@ impl Snapshot {
         self.with_lock(database, pages.len(), |session, base, deadline| {
             // Behind other commits, the entry may hold later transactions too.
             let mut learn = |_, update: &Update<'_>| {
-                next = (!is_behind).then(|| database.cache.lock().learn_own(&base, update, pages, size));
+                next = (!is_behind).then(|| database.cache().learn_own(&base, update, pages, size));
             };
             match pages {
                 [] => session.commit_nothing(base.position, deadline),
@@ -240,7 +256,7 @@ impl Snapshot {
     }
 
     /// Lets the leader check the `commit` of these pages in advance, and reserve its room.
-    pub(super) fn prepare(&mut self, database: &Database, pages: &[(u32, &impl PageSource)]) -> Result<()> {
+    pub fn prepare(&mut self, database: &Database, pages: &[(u32, &impl PageSource)]) -> Result<()> {
         self.with_lock(database, pages.len(), |session, _, deadline| {
             session.prepare(pages, deadline)
         })
@@ -251,7 +267,7 @@ impl Snapshot {
         &mut self,
         database: &Database,
         pages: usize,
-        mut send: impl FnMut(&mut Session, State, Instant) -> Result<()>,
+        mut send: impl FnMut(&mut Database::Session, State, Instant) -> Result<()>,
     ) -> Result<()> {
         let allowance = allowance(pages);
         // From here on the caller gets either a success, which confirms the snapshot, or an error that does not depend on it.
@@ -281,19 +297,14 @@ impl Snapshot {
         }
     }
 
-    pub(super) fn connector(&self) -> &Connector {
+    pub fn connector(&self) -> &<Database::Transport as Transport>::Connector {
         self.session.connector()
-    }
-
-    /// Returns the address of a cluster member that runs go-dqlite or one of the first builds of libdqlitepy 0.2, if one is
-    /// found.
-    pub(super) fn older_member(&self, database: &Database) -> Option<String> {
-        self.session.older_member(database.deadline()).ok().flatten()
     }
 }
 
 /// Returns the time that a commit of so many pages gets on top of the limit for calls: a second for each 4 MiB, and up to ten minutes
 /// for a slow link, which carries 64 KiB in a second.
+#[inline]
 fn allowance(pages: usize) -> Duration {
     let bytes = (pages * PAGE_SIZE) as u64;
     Duration::from_millis(bytes / (4 << 10)) + Duration::from_secs((bytes / (64 << 10)).min(600))

@@ -4,17 +4,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::client::Connector;
-use crate::db::backup::older_member;
-use crate::db::session::failure::{Failed, ended, not_run, refused, senseless};
-use crate::db::session::local_reads::Reads;
-use crate::db::session::{Attempt, Session};
-use crate::db::shared_state;
-use crate::db::sql::{Statement, statements};
 use crate::error::{Error, Kind, Result};
+use crate::failure::{Attempt, Failed, ended, not_run, refused, senseless};
 use crate::memory;
 use crate::page_cache::Source;
 use crate::pages::{FENCED_OFF, Fence, PAGE_SIZE, Page, PageSource, Position};
+use crate::transport::{Connection, Transport};
 use crate::wire::{Request, Response, SESSION_ENDED, Update};
 
 /// The flag of a COMMIT_PAGES request that asks the leader to return the database's Raft log position after the commit.
@@ -28,42 +23,36 @@ const FORGOTTEN: i32 = 4;
 
 /// The time that a writer has already waited for the write lock, and the timeout of its next attempt.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Wait {
+pub struct Wait {
     /// The time already spent waiting in earlier attempts. The leader uses it to order the writers that wait for the lock.
-    pub(crate) so_far: Duration,
-    pub(crate) more: Duration,
+    pub so_far: Duration,
+    pub more: Duration,
 }
 
 /// A callback that receives the database's newest version and its changed pages. The `Source` argument tells whether the leader or
 /// the local replica reported them.
-pub(crate) type Learn<'a> = &'a mut dyn FnMut(Source, &Update<'_>);
+pub type Learn<'a> = &'a mut dyn FnMut(Source, &Update<'_>);
 
-pub(crate) struct PagedSession {
+pub struct PagedSession<Session: Transport> {
     session: Session,
     /// A dummy SELECT that represents a page read. The session needs a statement to decide on retries and to track the transaction.
     /// Likewise, the field `begin` represents taking the write lock, and the field `commit` represents committing pages.
-    read: Statement<'static>,
-    begin: Statement<'static>,
-    commit: Statement<'static>,
-    connector: Arc<Connector>,
+    read: Session::Statement,
+    begin: Session::Statement,
+    commit: Session::Statement,
+    connector: Arc<Session::Connector>,
     /// The fences of this session's commits, as text.
-    pub(crate) fences: String,
+    pub fences: String,
     /// Whether the leader has received the commit's pages under the present write lock.
     is_prepared: bool,
 }
 
-impl PagedSession {
+impl<Session: Transport> PagedSession<Session> {
     /// Creates the client without connecting. The first request opens the connection.
-    pub(crate) fn new(connector: Arc<Connector>, database: &str, reads: &Arc<Reads>) -> Result<Self> {
-        let statement = |sql| {
-            statements(sql)
-                .next()
-                .ok_or_else(|| Error::internal("a statement is missing"))
-        };
-        let mut session = Session::new(Arc::clone(&connector), database.to_owned(), Arc::default());
-        session.set_reads(reads);
+    pub fn new(connector: Arc<Session::Connector>, database: &str, reads: &Arc<Session::Reads>) -> Result<Self> {
+        let statement = |sql| Session::statement(sql).ok_or_else(|| Error::internal("a statement is missing"));
         Ok(Self {
-            session,
+            session: Session::new(Arc::clone(&connector), database, reads),
             read: statement("SELECT 1")?,
             begin: statement("BEGIN IMMEDIATE")?,
             commit: statement("COMMIT")?,
@@ -73,7 +62,7 @@ impl PagedSession {
         })
     }
 
-    pub(crate) fn has_lock(&self) -> bool {
+    pub fn has_lock(&self) -> bool {
         self.session.is_inside()
     }
 
@@ -82,13 +71,13 @@ impl PagedSession {
     ///
     /// If the node runs on this host, its shared memory may show that `known` is still current. In that case, no request is sent
     /// and `learn` is not called.
-    pub(crate) fn version(&mut self, known: Position, learn: Learn<'_>, deadline: Instant) -> Result<()> {
+    pub fn version(&mut self, known: Position, learn: Learn<'_>, deadline: Instant) -> Result<()> {
         let read = &self.read;
         // An earlier user may have lost the write lock with the connection.
         self.session.take_back(deadline);
         self.session.run(read, deadline, |session| {
             let (needs_lease, cluster) = (!session.is_on_copy(), cluster_of(session, &known, deadline)?);
-            shared_state::watch(session.conn()?, deadline).map_err(|broken| not_run(&broken))?;
+            Session::watch(session.conn()?, deadline).map_err(|broken| not_run(&broken))?;
             match session.conn()?.unchanged_version(needs_lease) {
                 Some(applied) if applied <= known.index && cluster == known.cluster => Ok(()),
                 _ => ask(
@@ -107,7 +96,7 @@ impl PagedSession {
     /// the position `known`. Fails with SQLITE_BUSY if another writer keeps the lock for too long.
     ///
     /// With `behind`, the leader may grant the lock while earlier commits are pending. The update then has their pages.
-    pub(crate) fn lock(
+    pub fn lock(
         &mut self,
         known: Position,
         wait: Wait,
@@ -123,7 +112,7 @@ impl PagedSession {
         self.session.run(begin, deadline, |session| {
             let cluster = cluster_of(session, &known, deadline)?;
             let [lineage, index, term] = known.words_for(cluster);
-            let request = match behind && session.conn()?.locks_behind {
+            let request = match behind && session.conn()?.locks_behind() {
                 true => Request::LockBehind {
                     lineage,
                     index,
@@ -143,13 +132,13 @@ impl PagedSession {
         })
     }
 
-    pub(crate) fn unlock(&mut self, deadline: Instant) {
+    pub fn unlock(&mut self, deadline: Instant) {
         self.session.take_back(deadline);
     }
 
     /// Reads `count` pages, starting at page `first`, from the database version `position`, and passes them to `take`. If the
     /// connection to the leader breaks during the call, the session loses any write lock that it holds.
-    pub(crate) fn fetch(
+    pub fn fetch(
         &mut self,
         position: Position,
         first: u32,
@@ -208,11 +197,11 @@ impl PagedSession {
 
     /// Sends the pages of the next `commit` in advance. The leader makes its checks, and reserves room until the write lock ends.
     /// A leader of 0.3 can do neither.
-    pub(crate) fn prepare(&mut self, pages: &[(u32, &impl PageSource)], deadline: Instant) -> Result<()> {
+    pub fn prepare(&mut self, pages: &[(u32, &impl PageSource)], deadline: Instant) -> Result<()> {
         let read = &self.read;
         let prepared = self.session.attempts(read, deadline, |session| {
-            if !session.conn()?.checks_fences {
-                read_fences(&self.connector, &self.fences, deadline).map_err(Failed::Refused)?;
+            if !session.conn()?.checks_fences() {
+                read_fences::<Session>(&self.connector, &self.fences, deadline).map_err(Failed::Refused)?;
                 return Ok(false);
             }
             let (numbers, bytes) = stage_all_but_last(session, pages, read, deadline)?;
@@ -233,19 +222,14 @@ impl PagedSession {
     /// Commits `pages`, which must be in ascending order, and releases the write lock. Passes the database's new Raft log
     /// position to `learn`, unless the leader's response was lost. The error `Kind::TransactionLost` means that nothing was
     /// committed, and `Kind::Unknown` means that the commit may have succeeded.
-    pub(crate) fn commit(
-        &mut self,
-        pages: &[(u32, &impl PageSource)],
-        learn: Learn<'_>,
-        deadline: Instant,
-    ) -> Result<()> {
+    pub fn commit(&mut self, pages: &[(u32, &impl PageSource)], learn: Learn<'_>, deadline: Instant) -> Result<()> {
         let (commit, is_prepared) = (&self.commit, std::mem::take(&mut self.is_prepared));
         let committed = self.session.run(commit, deadline, |session| {
             let cluster = cluster_of(session, &Position::default(), deadline)?;
             let (numbers, bytes) =
                 stage_all_but_last(session, if is_prepared { &[] } else { pages }, commit, deadline)?;
             let (flags, fences, numbers, pages) = (WANTS_VERSION, self.fences.as_bytes(), &*numbers, &*bytes);
-            let request = if !fences.is_empty() && session.conn()?.checks_fences {
+            let request = if !fences.is_empty() && session.conn()?.checks_fences() {
                 Request::CommitFenced {
                     flags,
                     fences,
@@ -253,11 +237,11 @@ impl PagedSession {
                     pages,
                 }
             } else {
-                read_fences(&self.connector, &self.fences, deadline).map_err(Failed::Refused)?;
+                read_fences::<Session>(&self.connector, &self.fences, deadline).map_err(Failed::Refused)?;
                 Request::CommitPages { flags, numbers, pages }
             };
             ask(session, &request, cluster, commit, learn, deadline)
-                .or_else(|failed| session.resolve(commit, failed, deadline).map(drop))
+                .or_else(|failed| session.resolve(commit, failed, deadline))
         });
         self.unlock(deadline);
         committed.map_err(final_if_ended)
@@ -265,14 +249,14 @@ impl PagedSession {
 
     /// Ends a write transaction that has changed nothing, and releases the write lock. Sends a read request to verify that the
     /// leader still holds the lock for this session, and fails with `Kind::TransactionLost` if not.
-    pub(crate) fn commit_nothing(&mut self, known: Position, deadline: Instant) -> Result<()> {
+    pub fn commit_nothing(&mut self, known: Position, deadline: Instant) -> Result<()> {
         let proven = self.confirm(known, deadline);
         self.unlock(deadline);
         proven
     }
 
     /// Verifies that the session has the write lock, and waits until the commits before its transaction are applied.
-    pub(crate) fn confirm(&mut self, known: Position, deadline: Instant) -> Result<()> {
+    pub fn confirm(&mut self, known: Position, deadline: Instant) -> Result<()> {
         let read = &self.read;
         let proven = self.session.attempts(read, deadline, |session| {
             let cluster = cluster_of(session, &known, deadline)?;
@@ -288,13 +272,8 @@ impl PagedSession {
         proven.map_err(final_if_ended)
     }
 
-    pub(crate) fn connector(&self) -> &Connector {
-        self.session.connector()
-    }
-
-    /// Returns the address of a reachable member that runs go-dqlite or one of the first builds of 0.2, if there is one.
-    pub(crate) fn older_member(&self, deadline: Instant) -> Result<Option<String>> {
-        older_member(self.session.connector(), deadline)
+    pub fn connector(&self) -> &Session::Connector {
+        &self.connector
     }
 }
 
@@ -310,9 +289,9 @@ fn final_if_ended(error: Error) -> Error {
 }
 
 /// Checks the fences in place of a leader of 0.3. Only a change of a row that overlaps the commit can go unnoticed.
-fn read_fences(connector: &Arc<Connector>, fences: &str, deadline: Instant) -> Result<()> {
+fn read_fences<Session: Transport>(connector: &Arc<Session::Connector>, fences: &str, deadline: Instant) -> Result<()> {
     for fence in Fence::parse_list(fences).ok_or_else(|| Error::invalid("the fences are malformed"))? {
-        let mut session = PagedSession::new(Arc::clone(connector), &fence.database, &Arc::default())?;
+        let mut session = PagedSession::<Session>::new(Arc::clone(connector), &fence.database, &Arc::default())?;
         let mut position = Position::default();
         session.version(position, &mut |_, update| position = update.position, deadline)?;
         let read = |number, page: &mut Page| session.fetch(position, number, 1, &mut |it| *page = it[0], deadline);
@@ -324,10 +303,10 @@ fn read_fences(connector: &Arc<Connector>, fences: &str, deadline: Instant) -> R
 }
 
 /// Sends the pages that do not fit into a commit's last request. Returns the numbers and the bytes of the others.
-fn stage_all_but_last(
+fn stage_all_but_last<Session: Transport>(
     session: &mut Session,
     pages: &[(u32, &impl PageSource)],
-    statement: &Statement<'_>,
+    statement: &Session::Statement,
     deadline: Instant,
 ) -> Attempt<(Vec<u8>, Vec<u8>)> {
     let (mut numbers, mut bytes) = (Vec::new(), Vec::new());
@@ -359,18 +338,24 @@ fn join(pages: &[(u32, &impl PageSource)], numbers: &mut Vec<u8>, bytes: &mut Ve
     Ok(())
 }
 
-fn stage(session: &mut Session, request: &Request<'_>, commit: &Statement<'_>, deadline: Instant) -> Attempt<()> {
+fn stage<Session: Transport>(
+    session: &mut Session,
+    request: &Request<'_>,
+    commit: &Session::Statement,
+    deadline: Instant,
+) -> Attempt<()> {
     match session
         .conn()?
         .call(request, deadline)
         .map_err(|broken| not_run(&broken))?
     {
         Response::Empty => Ok(()),
-        Response::Failure { code, message } => Err(refused(&commit.as_read(), code, message)),
-        other => Err(senseless(&commit.as_read(), request.name(), &other)),
+        Response::Failure { code, message } => Err(refused(&Session::as_read(commit), code, message)),
+        other => Err(senseless(&Session::as_read(commit), request.name(), &other)),
     }
 }
 
+#[inline]
 fn version_request(known: &Position, cluster: u64) -> Request<'static> {
     let [lineage, index, term] = known.words_for(cluster);
     Request::Version { lineage, index, term }
@@ -378,11 +363,11 @@ fn version_request(known: &Position, cluster: u64) -> Request<'static> {
 
 /// Sends `request`, and passes the response to `learn`. The response holds the database's log position and its changed pages. The
 /// node sends the position without a cluster id, so this function fills in `cluster`.
-fn ask(
+fn ask<Session: Transport>(
     session: &mut Session,
     request: &Request<'_>,
     cluster: u64,
-    statement: &Statement<'_>,
+    statement: &Session::Statement,
     learn: Learn<'_>,
     deadline: Instant,
 ) -> Attempt<()> {
@@ -409,7 +394,7 @@ fn ask(
 }
 
 /// Returns the 64-bit id of the session's cluster. Fails if the connected node does not support page requests.
-fn cluster_of(session: &mut Session, known: &Position, deadline: Instant) -> Attempt<u64> {
+fn cluster_of<Session: Transport>(session: &mut Session, known: &Position, deadline: Instant) -> Attempt<u64> {
     if session.is_on_copy() || session.has_current_leader() {
         let cluster = session.conn()?.cluster(known.cluster, deadline);
         return cluster.map_err(|broken| not_run(&broken));

@@ -1,28 +1,25 @@
 //! Classifies a failed attempt: whether the statement ran, and whether it may run again.
 
-use crate::client::Broken;
-use crate::db::sql::value::TOO_BIG;
-use crate::db::sql::{Kind as Sql, Statement};
+use crate::broken::{Broken, Cause};
 use crate::error::{Error, Kind};
-use crate::net::Cause;
 use crate::pages::LEASE_LOST;
 use crate::wire::Response;
 
 /// The FAILURE codes that the session handles specially. [protocol 8]
-pub(crate) mod code {
-    pub(in crate::db) const NOT_LEADER: u64 = 10250;
-    pub(in crate::db) const LEADERSHIP_LOST: u64 = 10506;
+pub mod code {
+    pub const NOT_LEADER: u64 = 10250;
+    pub const LEADERSHIP_LOST: u64 = 10506;
     /// The code that servers older than 2020 use for `NOT_LEADER`.
-    pub(in crate::db) const OLD_NOT_LEADER: u64 = 8202;
+    pub const OLD_NOT_LEADER: u64 = 8202;
     /// The code that servers older than 2020 use for `LEADERSHIP_LOST`.
-    pub(in crate::db) const OLD_LEADERSHIP_LOST: u64 = 8458;
+    pub const OLD_LEADERSHIP_LOST: u64 = 8458;
     /// The database or statement id is unknown, because the node has lost and regained the leadership.
-    pub(in crate::db) const NOT_OPEN: u64 = 12;
-    pub(in crate::db) const ERROR: u64 = 1;
-    pub(in crate::db) const BUSY: u64 = 5;
-    pub(in crate::db) const IO_ERROR: u64 = 10;
-    pub(in crate::db) const NOT_AUTHORIZED: u64 = 23;
-    pub(in crate::db) const UNKNOWN_REQUEST: u64 = 1005;
+    pub const NOT_OPEN: u64 = 12;
+    pub const ERROR: u64 = 1;
+    pub const BUSY: u64 = 5;
+    pub const IO_ERROR: u64 = 10;
+    pub const NOT_AUTHORIZED: u64 = 23;
+    pub const UNKNOWN_REQUEST: u64 = 1005;
 }
 
 /// The misleading error message that dqlite returns whenever a QUERY_SQL request fails before the statement starts to run.
@@ -46,8 +43,19 @@ const NO_COLUMNS: &str = "not an error";
 const NOT_REPLICATED: &str =
     "this PRAGMA, ATTACH or VACUUM INTO does not go with a replicated database: leave it out (docs/using/sql.md)";
 
+/// SQLite's error code SQLITE_TOOBIG.
+pub const TOO_BIG: i32 = 18;
+
+/// The result of one attempt to run a statement.
+pub type Attempt<T> = Result<T, Failed>;
+
+/// A statement whose kind is known.
+pub trait Classified {
+    fn may_change(&self) -> bool;
+}
+
 /// The ways in which an attempt to run a statement can fail.
-pub(crate) enum Failed {
+pub enum Failed {
     /// The statement did not run. It may be retried unless it was part of a transaction.
     NotRun(Error),
     /// SQLite has refused the statement. The connection remains usable.
@@ -66,7 +74,7 @@ pub(crate) enum Failed {
 
 impl Failed {
     /// For a statement whose only possible SQL error is an unknown function: says that the leader is too old to do `what`.
-    pub(in crate::db) fn or_old_leader(self, what: &str) -> Self {
+    pub fn or_old_leader(self, what: &str) -> Self {
         match &self {
             Self::Refused(error) if error.sqlite_code() == code::ERROR as i32 => Self::Refused(old_leader(what)),
             Self::Misreported => Self::Refused(old_leader(what)),
@@ -76,33 +84,31 @@ impl Failed {
 
     /// Returns true if the statement must be resent as an EXEC_SQL request, because the server is old and refuses queries without
     /// result columns.
-    pub(super) fn wants_exec(&self) -> bool {
+    #[inline]
+    pub fn wants_exec(&self) -> bool {
         matches!(self, Self::Refused(error) if error.message() == NO_COLUMNS)
     }
 }
 
-pub(in crate::db) fn old_leader(what: &str) -> Error {
+pub fn old_leader(what: &str) -> Error {
     Error::misuse(format!(
         "the leader runs go-dqlite or a libdqlitepy before 0.5, which cannot {what}; nothing was changed. Upgrade all members"
     ))
 }
 
 /// Returns true if the statement may change the database.
-pub(crate) fn may_change(statement: &Statement<'_>) -> bool {
-    match statement.kind {
-        Sql::Insert | Sql::Change | Sql::Commit | Sql::Release(_) | Sql::Pragma | Sql::Other => true,
-        Sql::Read | Sql::Begin | Sql::BeginReadOnly | Sql::Rollback | Sql::Savepoint(_) | Sql::RollbackTo(_) => false,
-    }
+pub fn may_change(statement: &impl Classified) -> bool {
+    statement.may_change()
 }
 
 /// Returns true if the error may have rolled back the transaction, as a full disk, an interrupt and ON CONFLICT ROLLBACK do.
-pub(super) fn may_end_transaction(error: &Error) -> bool {
+pub fn may_end_transaction(error: &Error) -> bool {
     let primary = u64::from(error.sqlite_code().unsigned_abs() & 0xff);
     // What this library refused was not asked of SQLite. The engine may answer BUSY where it could not go on with a transaction.
     error.kind() == Kind::LeaseLost || (error.kind() == Kind::Sql && primary != code::ERROR)
 }
 
-pub(crate) fn not_run(broken: &Broken) -> Failed {
+pub fn not_run(broken: &Broken) -> Failed {
     let unchanged = |kind| Error::new(kind, format!("{}; nothing was changed", broken.reason));
     match broken.cause {
         Cause::Woken => Failed::Woken { unknown: false },
@@ -115,7 +121,7 @@ pub(crate) fn not_run(broken: &Broken) -> Failed {
 }
 
 /// Classifies the failure of a statement whose request got no response.
-pub(crate) fn ended(statement: &Statement<'_>, broken: Broken) -> Failed {
+pub fn ended(statement: &impl Classified, broken: Broken) -> Failed {
     if !broken.sent {
         return not_run(&broken);
     }
@@ -134,7 +140,7 @@ pub(crate) fn ended(statement: &Statement<'_>, broken: Broken) -> Failed {
 
 /// Returns the error for a statement that is still running when the caller's deadline passes. If the statement may write, the error
 /// reports an unknown outcome. Otherwise it reports a timeout.
-pub(crate) fn overdue(statement: &Statement<'_>, reason: &str) -> Failed {
+pub fn overdue(statement: &impl Classified, reason: &str) -> Failed {
     ended(
         statement,
         Broken {
@@ -145,7 +151,7 @@ pub(crate) fn overdue(statement: &Statement<'_>, reason: &str) -> Failed {
     )
 }
 
-pub(crate) fn refused(statement: &Statement<'_>, code: u64, message: &[u8]) -> Failed {
+pub fn refused(statement: &impl Classified, code: u64, message: &[u8]) -> Failed {
     let text = String::from_utf8_lossy(message);
     match code {
         code::NOT_LEADER | code::OLD_NOT_LEADER | code::NOT_OPEN => Failed::NotRun(failure(code, &text)),
@@ -163,13 +169,13 @@ const ANSWER: &str = "the leader says: ";
 
 /// Returns true if `error` means that the leader replied but could not finish the statement (see the function `undecided`). Returns
 /// false for other errors, such as a lost connection.
-pub(super) fn is_answer(error: &Error) -> bool {
+pub fn is_answer(error: &Error) -> bool {
     error.message().starts_with(ANSWER)
 }
 
 /// Builds the failure for a statement that the leader began but could not finish, for example because it lost leadership. For a
 /// write, the outcome is unknown, because the other members may still commit it. For a read, the error says that a retry is safe.
-pub(crate) fn undecided(statement: &Statement<'_>, text: &str) -> Failed {
+pub fn undecided(statement: &impl Classified, text: &str) -> Failed {
     let reason = format!("{ANSWER}{text}");
     if may_change(statement) {
         return unknown(&reason, text == LIKELY_REASONS);
@@ -183,7 +189,7 @@ fn unknown(reason: &str, is_disk_failure: bool) -> Failed {
 }
 
 /// Returns the error's message without a suffix about the outcome, such as "; nothing was changed".
-pub(super) fn cause_of(error: &Error) -> &str {
+pub fn cause_of(error: &Error) -> &str {
     let outcomes = ["; it is not known whether", "; nothing was changed"];
     let end = outcomes
         .iter()
@@ -192,21 +198,21 @@ pub(super) fn cause_of(error: &Error) -> &str {
     &error.message()[..end.unwrap_or(error.message().len())]
 }
 
-pub(crate) fn failure(code: u64, text: &str) -> Error {
+pub fn failure(code: u64, text: &str) -> Error {
     match i32::try_from(code).unwrap_or(1) {
         LEASE_LOST => Error::new(Kind::LeaseLost, text),
         code => Error::sql(code, text),
     }
 }
 
-pub(crate) fn senseless(statement: &Statement<'_>, request: &str, response: &Response<'_>) -> Failed {
+pub fn senseless(statement: &impl Classified, request: &str, response: &Response<'_>) -> Failed {
     let answer = format!("{request} was answered with {}", response.name());
     Failed::Ended(unread(statement, Error::internal(answer)))
 }
 
 /// Returns the error to report if the response to `statement` cannot be read. For a write, the error has the kind `Kind::Unknown`,
 /// because the write may or may not have been committed.
-pub(crate) fn unread(statement: &Statement<'_>, error: Error) -> Error {
+pub fn unread(statement: &impl Classified, error: Error) -> Error {
     if !may_change(statement) {
         return error;
     }
@@ -216,7 +222,7 @@ pub(crate) fn unread(statement: &Statement<'_>, error: Error) -> Error {
 
 /// Converts a retryable failure into one that is not retried. Used once the caller has received rows, which a retry would deliver
 /// again.
-pub(super) fn behind_rows(statement: &Statement<'_>, failed: Failed) -> Failed {
+pub fn behind_rows(statement: &impl Classified, failed: Failed) -> Failed {
     match failed {
         // Its first step was done.
         Failed::NotRun(error) => undecided(statement, error.message()),
@@ -228,7 +234,7 @@ pub(super) fn behind_rows(statement: &Statement<'_>, failed: Failed) -> Failed {
 
 /// Returns the error to report if a statement succeeded but its rows cannot be delivered. `changes` is true if the statement may
 /// have written. The error then has the kind `Kind::Unknown`, to prevent a retry.
-pub(crate) fn without_rows(changes: bool, error: Error) -> Error {
+pub fn without_rows(changes: bool, error: Error) -> Error {
     if changes {
         return Error::new(Kind::Unknown, error.message()).with("what the statement did stays done");
     }
@@ -236,7 +242,7 @@ pub(crate) fn without_rows(changes: bool, error: Error) -> Error {
 }
 
 /// Returns the error to report if a write was applied, but the connection broke and its result rows were lost.
-pub(super) fn rows_are_lost() -> Error {
+pub fn rows_are_lost() -> Error {
     let text = "the statement was applied, but its connection was lost, and with it rows that cannot be sent again";
     Error::new(Kind::Unknown, text).with("do not repeat it")
 }
@@ -247,7 +253,7 @@ const SETTINGS_LOST_AMID: &str = "the connection was lost amid the text, and wit
 
 /// Adjusts the error of a statement that failed after earlier statements of the same SQL text were committed. The error must not
 /// claim that nothing was changed, or the caller would repeat the committed statements.
-pub(crate) fn behind_kept(error: Error) -> Error {
+pub fn behind_kept(error: Error) -> Error {
     match error.kind() {
         Kind::SettingsLost => Error::new(Kind::Unknown, SETTINGS_LOST_AMID),
         _ => promising_nothing(error).with(KEPT),
@@ -257,7 +263,7 @@ pub(crate) fn behind_kept(error: Error) -> Error {
 /// Adjusts the error of a statement that failed after earlier statements were committed. Some error kinds could suggest that
 /// nothing was changed, so they are replaced with `Kind::Unknown`. An error is left unchanged if its kind describes only the failed
 /// statement or its transaction.
-pub(crate) fn promising_nothing(error: Error) -> Error {
+pub fn promising_nothing(error: Error) -> Error {
     match error.kind() {
         // These speak of the statement alone, and promise nothing of the others.
         Kind::Sql | Kind::Invalid | Kind::Misuse | Kind::TransactionLost | Kind::LeaseLost => error,
@@ -266,6 +272,6 @@ pub(crate) fn promising_nothing(error: Error) -> Error {
 }
 
 /// Returns the error for a failed query whose real cause dqlite did not report (see `MISREPORTED`).
-pub(super) fn misreported() -> Error {
+pub fn misreported() -> Error {
     Error::sql(code::ERROR as i32, String::from_utf8_lossy(MISREPORTED))
 }

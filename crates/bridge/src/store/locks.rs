@@ -8,10 +8,10 @@
 use std::ffi::c_int;
 use std::ptr::NonNull;
 
+use dqlitepy_core::store::{Busy, Connection};
 use libsqlite3_sys as ffi;
 
 use crate::pages::PAGE_SIZE;
-use crate::store::{Busy, Connection};
 
 const WRITE_LOCK: c_int = 0;
 

@@ -4,13 +4,18 @@
 
 use std::slice;
 
+use dqlitepy_core::store::{Fault, Image, Result};
+
 use super::Storage;
 use super::outcome::{Outcome, Reason, reported};
 use super::requests::Text;
-use crate::engine::boundary::or_default;
-use crate::engine::sys;
+use crate::boundary::or_default;
 use crate::pages::offer_in;
-use crate::store::{Fault, Image, Result};
+
+unsafe extern "C" {
+    /// Only increments an atomic counter.
+    safe fn glue_schema_replaced();
+}
 
 #[derive(Default)]
 pub(super) struct CatchUp {
@@ -24,7 +29,7 @@ pub(super) struct CatchUp {
 impl Storage {
     /// The leader can offer this lagging node a version of the databases to fetch instead of a snapshot. Returns the id of the
     /// newest such offer, and the leader's address. Returns None if there is no offer, or an earlier call has already returned it.
-    pub(crate) fn take_offer(&self) -> Option<(u64, String)> {
+    pub fn take_offer(&self) -> Option<(u64, String)> {
         let mut catch_up = self.catch_up.lock();
         let waits = catch_up.offer != 0 && !std::mem::replace(&mut catch_up.is_taken, true);
         waits.then(|| (catch_up.offer, catch_up.leader.clone()))
@@ -32,14 +37,14 @@ impl Storage {
 
     /// Returns true if dqlite is running and `offer` is still the id of the leader's newest offer. An offer names a version of the
     /// databases that this lagging node can fetch instead of a snapshot.
-    pub(crate) fn wants_offer(&self, offer: u64) -> bool {
+    pub fn wants_offer(&self, offer: u64) -> bool {
         self.catch_up.lock().offer == offer && !self.is_closed()
     }
 
     /// Records the result of fetching a version of the databases from the leader. `offer` is the id under which the leader offered
     /// that version. The error `Fault::Refused` makes this node fail and stop. After any other error, the leader sends an offer
     /// again.
-    pub(crate) fn finish_offer(&self, offer: u64, result: Result<Image>) {
+    pub fn finish_offer(&self, offer: u64, result: Result<Image>) {
         let mut catch_up = self.catch_up.lock();
         if catch_up.offer == offer {
             catch_up.result = Some(result);
@@ -48,10 +53,9 @@ impl Storage {
 
     /// Replaces all databases with `image`, another member's copy as of log index `index`, bypassing the raft log. Returns false
     /// and replaces nothing if this node has already applied a write with a higher index.
-    pub(crate) fn replace(&self, image: Image, index: u64) -> bool {
+    pub fn replace(&self, image: Image, index: u64) -> bool {
         let is_replaced = self.store.replace(image, index);
-        // SAFETY: it only increments an atomic counter.
-        unsafe { sys::glue_schema_replaced() };
+        glue_schema_replaced();
         self.count_data();
         is_replaced
     }

@@ -3,11 +3,14 @@
 use std::ffi::{c_char, c_int};
 use std::ptr::NonNull;
 
-use crate::engine::boundary::caught;
-use crate::engine::{sys, write_text};
-use crate::store::{Fault, Result};
+use dqlitepy_core::store::{Fault, Result};
 
-/// A C buffer of `GLUE_ERRMSG_SIZE` bytes for the message of a failure.
+use crate::boundary::{caught, write_text};
+
+/// Equals `GLUE_ERRMSG_SIZE`.
+pub const REASON_SIZE: usize = 600;
+
+/// A C buffer of `REASON_SIZE` bytes for the message of a failure.
 pub(super) type Reason = Option<NonNull<c_char>>;
 
 /// The result code of a store operation. Mirrors `enum glue_fault` in store_glue.h.
@@ -73,7 +76,8 @@ pub(super) fn reported(reason: Reason, body: impl FnOnce() -> Result<()>) -> Out
         ),
     };
     if let Some(reason) = reason {
-        write_text(&message, reason.as_ptr(), sys::GLUE_ERRMSG_SIZE as usize);
+        // SAFETY: see `Reason`.
+        write_text(&message, unsafe { reason.cast::<[c_char; REASON_SIZE]>().as_mut() });
     }
     outcome
 }

@@ -1,44 +1,45 @@
-//! Connects the page store (`crate::store`) to dqlite's C code, to SQLite and to the data directory.
+//! Connects the page store (`dqlitepy_core::store`) to dqlite's C code, to SQLite and to the data directory.
 //!
 //! vendor/glue/rust_functions.h declares the `extern "C"` functions as hidden, so the library does not export them. The C code
 //! passes only pointers that are valid for the call, so these functions can soundly take references.
 
 mod applying;
 mod catch_up;
-pub(crate) mod failures;
-pub(crate) mod files;
+pub mod failures;
+pub mod files;
 mod heap;
-pub(super) mod lease_functions;
+pub mod lease_functions;
 mod locks;
 mod outcome;
-mod requests;
+pub mod requests;
 mod reserve;
 mod snapshots;
-mod transactions;
+pub mod transactions;
 mod vfs;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
+use dqlitepy_core::store::{self, CHECKPOINT_FORMAT, FileMode, Store};
 use parking_lot::Mutex;
 
 use crate::error::{Error, Result};
 use crate::memory::Budget;
 use crate::pages::{DiskState, PAGE_SIZE};
-use crate::store::{self, CHECKPOINT_FORMAT, FileMode, Store};
 use files::PageFile;
+pub use outcome::REASON_SIZE;
 
 /// Where a node keeps the pages of its databases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum StorageMode {
+pub enum StorageMode {
     Memory,
     File,
 }
 
 impl StorageMode {
     /// Parses "memory" or "file". `setting` names the value's origin in the error message.
-    pub(crate) fn parse(text: &str, setting: &str) -> Result<Self> {
+    pub fn parse(text: &str, setting: &str) -> Result<Self> {
         match text {
             "memory" => Ok(Self::Memory),
             "file" => Ok(Self::File),
@@ -50,10 +51,10 @@ impl StorageMode {
 }
 
 /// A node's page store, with its memory budget and its directory.
-pub(crate) struct Storage {
-    pub(crate) store: Arc<Store>,
-    pub(crate) budget: Budget,
-    pub(crate) failures: Arc<failures::Failures>,
+pub struct Storage {
+    pub store: Arc<Store>,
+    pub budget: Budget,
+    pub failures: Arc<failures::Failures>,
     heap: heap::Heap,
     dir: PathBuf,
     /// The file that holds the databases' pages. None if the node keeps them in memory.
@@ -71,7 +72,7 @@ pub(crate) struct Storage {
 impl Storage {
     /// Creates an empty store without changing any file. If `mode` is None, the mode is detected from the files in `dir`. `limit`
     /// is the node's memory limit in bytes.
-    pub(super) fn new(address: &str, dir: &Path, mode: Option<StorageMode>, limit: Option<u64>) -> Result<Arc<Self>> {
+    pub fn new(address: &str, dir: &Path, mode: Option<StorageMode>, limit: Option<u64>) -> Result<Arc<Self>> {
         const MOST_CACHED: u64 = 64 << 20;
         const MOST_UNSAVED: u64 = 32 << 20;
         let mut budget = Budget::new(address, limit);
@@ -89,7 +90,16 @@ impl Storage {
             }
         });
         let store = Store::new(files).map_err(|_| crate::memory::none_for(4 << 20, "the first pages"))?;
-        Ok(Arc::new(Self {
+        Ok(Self::of_parts(store, budget, dir, file))
+    }
+
+    /// Wraps a store that has a disk of its own, or none. It has no directory and no memory limit.
+    pub fn bare(store: Arc<Store>) -> Arc<Self> {
+        Self::of_parts(store, Budget::unlimited(), Path::new(""), None)
+    }
+
+    fn of_parts(store: Arc<Store>, budget: Budget, dir: &Path, file: Option<Arc<PageFile>>) -> Arc<Self> {
+        Arc::new(Self {
             failures: failures::Failures::new(dir, &store),
             heap: heap::Heap::default(),
             store,
@@ -100,12 +110,12 @@ impl Storage {
             catch_up: Mutex::default(),
             last_miss: AtomicU64::new(0),
             is_closed: AtomicBool::new(false),
-        }))
+        })
     }
 
     /// If the databases are stored on disk, opens the file that holds their pages, and protects the blocks that existing
     /// snapshots use from being overwritten. The caller must hold the data directory's lock.
-    pub(super) fn open_files(&self) -> Result<()> {
+    pub fn open_files(&self) -> Result<()> {
         if self.dir.join(files::OUTVOTED).exists() {
             self.store.mark_unsound();
         }
@@ -136,12 +146,12 @@ impl Storage {
     }
 
     /// Frees a part of the reserve if the disk is too full for a start.
-    pub(super) fn make_room_for_start(&self) {
+    pub fn make_room_for_start(&self) {
         store::draw_for_start(&PageFile::new(&self.dir));
     }
 
     /// Measures the disk, and returns its state. May block.
-    pub(crate) fn check_disk(&self) -> DiskState {
+    pub fn check_disk(&self) -> DiskState {
         const SEGMENT: usize = (8 << 20) / PAGE_SIZE;
         self.failures.check_recovery();
         // raft tries to allocate a segment again only when it needs one.
@@ -154,12 +164,12 @@ impl Storage {
     }
 
     /// Writes the file `pages` again after it was deleted, from the content that the node still has open.
-    pub(crate) fn restore_page_file(&self) -> std::io::Result<()> {
+    pub fn restore_page_file(&self) -> std::io::Result<()> {
         self.file.as_ref().map_or(Ok(()), |file| file.write_again())
     }
 
     /// Reports the current size of the databases to the memory budget.
-    pub(crate) fn count_data(&self) {
+    pub fn count_data(&self) {
         self.budget.set_data(self.store.bytes());
     }
 }

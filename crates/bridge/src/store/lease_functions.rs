@@ -10,8 +10,8 @@ use libsqlite3_sys as ffi;
 
 use super::transactions::File;
 use super::vfs::glue_file_of;
-use crate::engine::boundary::caught;
-use crate::sys::since_boot;
+use crate::boundary::caught;
+use crate::since_boot;
 
 const LONGEST_TEXT: usize = 1024;
 /// The mark of a client that may only read (vendor/glue/connections/read_only_clients.c).
@@ -88,7 +88,7 @@ fn expire(file: &File, token: &[u8], length: Duration, opened: Duration) -> bool
 ///
 /// # Safety
 /// `conn` is an open connection.
-pub(in crate::engine) unsafe fn define(conn: *mut ffi::sqlite3) -> c_int {
+pub unsafe fn define(conn: *mut ffi::sqlite3) -> c_int {
     let mut codes = FUNCTIONS.iter().map(|function| {
         let (name, count) = (function.name.as_ptr(), function.arguments);
         let (flags, data) = (

@@ -1,34 +1,8 @@
-//! Holds the page store's VFS and C functions as they are, around a `Storage` with a simulated disk and without a memory limit.
+//! Replaces src/engine/visit/shared_state.rs, and keeps the state on the heap.
 
-#[path = "storage.rs"]
-mod storage;
-#[allow(non_camel_case_types, non_upper_case_globals)]
-mod sys {
-    include!(concat!(env!("OUT_DIR"), "/bindings.rs"));
-}
-
-use std::ffi::c_char;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
-pub(crate) use dqlitepy_bridge::boundary;
-
-use crate::pages::{Seen, SharedState};
-
-struct Callbacks {
-    storage: Arc<storage::Storage>,
-}
-
-fn write_text(text: &str, to: *mut c_char, size: usize) {
-    let length = text.len().min(size - 1);
-    // SAFETY: the glue passes a buffer of `size` bytes.
-    unsafe {
-        to.copy_from(text.as_ptr().cast(), length);
-        to.add(length).write(0);
-    }
-}
-
-// These replace src/engine/visit/shared_state.rs, and keep the state on the heap.
+use dqlitepy_core::pages::{Seen, SharedState};
 
 #[unsafe(no_mangle)]
 extern "C" fn glue_publisher_new() -> &'static SharedState {

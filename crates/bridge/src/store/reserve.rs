@@ -9,9 +9,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
+use dqlitepy_core::store::Space;
+
 use crate::pages::PAGE_SIZE;
 use crate::raft_log::names::{Kind, kind_of};
-use crate::store::Space;
 
 pub(super) const RESERVE: &str = "reserve";
 

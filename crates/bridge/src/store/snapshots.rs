@@ -7,15 +7,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::{fs, slice};
 
+use dqlitepy_core::store::{CHECKPOINT_FORMAT, Export, Fault, Offer, Result, draw};
+
 use super::Storage;
 use super::files::{self, PageFile, SnapshotFile};
 use super::outcome::{Outcome, Reason, reported};
 use super::requests::Text;
 use super::reserve::RESERVE;
-use crate::engine::boundary::{or_default, or_fail_node};
+use crate::boundary::{or_default, or_fail_node};
 use crate::pages::{OFFER_FORMAT, PAGE_SIZE, offer_in};
 use crate::raft_log::trailer::{self, Summed, Trailer};
-use crate::store::{CHECKPOINT_FORMAT, Export, Fault, Offer, Result, draw};
 
 /// Pages that are adjacent in memory are merged into one `Piece` until it reaches this size in bytes.
 const LARGEST_PIECE: usize = 1 << 20;
@@ -37,7 +38,7 @@ struct Image {
     pieces: Vec<Piece>,
     /// A version of the databases, and the store that holds its pages. The store keeps this version so that another member can
     /// fetch it page by page. Dropping this `Image` releases the version.
-    offer: Option<(Arc<Offer>, Arc<crate::store::Store>)>,
+    offer: Option<(Arc<Offer>, Arc<dqlitepy_core::store::Store>)>,
 }
 
 impl Image {
@@ -138,7 +139,7 @@ impl Storage {
 
     /// Returns unused memory and disk space to the system. If the node keeps its databases in memory, also deletes a leftover
     /// `pages` file once no snapshot needs it.
-    pub(crate) fn release_space(&self) {
+    pub fn release_space(&self) {
         if self.is_closed() {
             return;
         }
@@ -160,12 +161,12 @@ impl Storage {
         }
     }
 
-    pub(crate) fn is_closed(&self) -> bool {
+    pub fn is_closed(&self) -> bool {
         self.is_closed.load(Relaxed)
     }
 
     /// Stops all access to the data directory, and wakes the background thread that repairs damaged pages.
-    pub(in crate::engine) fn close(&self) {
+    pub fn close(&self) {
         self.is_closed.store(true, Relaxed);
         self.file.iter().for_each(|file| file.close());
         self.store.wake();

@@ -1,0 +1,40 @@
+//! Lets `PagedSession` send its requests on a real connection.
+
+use std::time::Instant;
+
+use dqlitepy_session::transport::Connection;
+
+use super::{Broken, Conn};
+use crate::wire::{Request, Response};
+
+impl Connection for Conn {
+    #[inline]
+    fn call(&mut self, request: &Request<'_>, deadline: Instant) -> Result<Response<'_>, Broken> {
+        Self::call(self, request, deadline)
+    }
+
+    #[inline]
+    fn cluster(&mut self, expected: u64, deadline: Instant) -> Result<u64, Broken> {
+        Self::cluster(self, expected, deadline)
+    }
+
+    #[inline]
+    fn note_version(&mut self, index: u64) {
+        Self::note_version(self, index);
+    }
+
+    #[inline]
+    fn unchanged_version(&self, needs_lease: bool) -> Option<u64> {
+        Self::unchanged_version(self, needs_lease)
+    }
+
+    #[inline]
+    fn checks_fences(&self) -> bool {
+        self.checks_fences
+    }
+
+    #[inline]
+    fn locks_behind(&self) -> bool {
+        self.locks_behind
+    }
+}

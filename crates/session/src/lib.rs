@@ -1,0 +1,11 @@
+//! Holds the rules of a client's session that the library and the simulator both run. Each of them implements the traits in
+//! `transport`, and `snapshot::Shared`.
+
+pub mod broken;
+pub mod failure;
+pub mod paged;
+pub mod snapshot;
+pub mod transport;
+
+use dqlitepy_core::{error, page_cache, pages, wire};
+use dqlitepy_os::{limits, memory};

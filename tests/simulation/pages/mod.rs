@@ -1,0 +1,12 @@
+//! Replaces the sockets, threads and files that the page protocol needs, and runs programs on it.
+
+pub(crate) mod client;
+mod database;
+mod instances;
+mod local_reads;
+pub(crate) mod model;
+mod programs;
+mod session;
+mod shared_state;
+mod storage;
+pub(crate) mod world;
