@@ -46,6 +46,7 @@ FOREIGN = [
     *("0000000000000001-0000000000000001.bak", "open-01", "open-+1", "open-issues", "metadata3", "pages.old", "tmp-backup"),
     *("snapshot-2026-01-30", "snapshot-2026-01-30.meta", "snapshot-9-9999-1.gz", "snapshot-old", "tmp-notes.txt"),
     *("snapshot-2026-12-30", "snapshot-2026-10-11.meta", "snapshot-30-12-2026", "tmp-README"),
+    *("snapshot-30-12-2026.meta", "snapshot-1-2-2027.meta"),
 ]
 
 
@@ -215,6 +216,26 @@ def test_foreign_names_in_a_new_directory(tmp_path, address):
         (tmp_path / name).write_text("mine")
     support.start_node(address, tmp_path, start_timeout_ms=30_000).close()
     assert all((tmp_path / name).read_text() == "mine" for name in FOREIGN)
+
+
+@pytest.mark.parametrize("mode", BY_MODE)
+def test_the_content_tells_a_dated_copy_from_a_snapshot_with_such_a_name(tmp_path, preload, mode):
+    with lone(tmp_path, preload, mode) as trial:
+        folder = trial.node.dir
+        trial.node.worker.call("stop")
+        trial.node.kill()
+        real = max(folder.glob("snapshot-*.meta")).stem
+        early = f"{real.rpartition('-')[0]}-2026"
+        assert int(real.split("-")[2]) <= 31
+        copies = {}
+        for ending in ("", ".meta"):
+            copy = shutil.copy(folder / f"{real}{ending}", folder / f"snapshot-30-12-2026{ending}")
+            copies[copy] = copy.read_bytes()
+            (folder / f"{real}{ending}").rename(folder / f"{early}{ending}")
+        assert damage.inspect(folder)["problems"] == []
+        trial.restart()
+        wait_until(lambda: not list(folder.glob(f"{early}*")) or trial.write(), 60, "newer snapshots replace the node's own")
+        assert {path: path.read_bytes() for path in copies} == copies
 
 
 def shorten(path):

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::engine::store::failures::{self, is_unsupported};
+use crate::engine::store::files::is_foreign_meta;
 use crate::raft_log::{Access, Disk, File, Files, if_found};
 
 // SAFETY: vendor/glue/node/descriptors.h declares both so.
@@ -215,6 +216,7 @@ impl Disk for Directory {
                     )
                 })?;
                 if size == 0 {
+                    names.retain(|name: &String| !is_foreign_meta(&self.handle.dir, name));
                     return Ok(names);
                 }
                 let mut rest = &buffer[..size as usize];

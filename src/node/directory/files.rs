@@ -13,7 +13,7 @@ use super::yaml::mapping;
 pub(crate) use super::yaml::{Entry, parse, sequence};
 use crate::client::Member;
 use crate::engine::store::failures;
-use crate::engine::store::files::{OUTVOTED, PAGES};
+use crate::engine::store::files::{OUTVOTED, PAGES, is_foreign_meta};
 use crate::error::{Error, Result};
 use crate::raft_log::manifest::MANIFEST;
 use crate::raft_log::names::{Kind, kind_of};
@@ -226,12 +226,13 @@ pub(crate) fn is_segment(name: &str) -> bool {
     matches!(kind_of(name), Some(Kind::OpenSegment(_) | Kind::ClosedSegment { .. }))
 }
 
-/// Returns the names of all entries in a directory.
+/// Returns the names of all entries in a directory, except for foreign files whose names are those of a snapshot.
 pub(crate) fn list(dir: &Path) -> Result<Vec<String>> {
     let failed = |error: std::io::Error| Error::internal(format!("reading the directory {}: {error}", dir.display()));
     fs::read_dir(dir)
         .map_err(failed)?
         .map(|entry| Ok(entry.map_err(failed)?.file_name().to_string_lossy().into_owned()))
+        .filter(|name| !name.as_ref().is_ok_and(|name| is_foreign_meta(dir, name)))
         .collect()
 }
 

@@ -16,6 +16,8 @@ use crate::fork;
 use crate::lz4::Decompressor;
 use crate::pages::{PAGE_SIZE, Page};
 pub use crate::raft_log::names::PAGES;
+use crate::raft_log::names::doubtful_meta;
+use crate::raft_log::survey::snapshots::is_meta_of;
 
 /// Exists while a snapshot may hold databases that the other members have contradicted. It lists their ids.
 pub const OUTVOTED: &str = "outvoted";
@@ -353,9 +355,20 @@ impl SnapshotFile {
     }
 }
 
+/// Returns true for an operator's file with a name such as `snapshot-30-12-2026.meta`. A file that cannot be read may be the node's.
+pub fn is_foreign_meta(dir: &Path, name: &str) -> bool {
+    const LARGEST: u64 = 1 << 20;
+    doubtful_meta(name).is_some_and(|(term, index)| {
+        let path = dir.join(name);
+        fs::symlink_metadata(&path).is_ok_and(|it| !it.is_file() || it.len() > LARGEST)
+            || fs::read(path).is_ok_and(|meta| !is_meta_of(&meta, term, index))
+    })
+}
+
 pub(super) fn snapshots_in(dir: &Path) -> io::Result<Vec<SnapshotFile>> {
     let names: io::Result<Vec<_>> = fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name())).collect();
-    let names = names?;
+    let mut names = names?;
+    names.retain(|name| !is_foreign_meta(dir, &name.to_string_lossy()));
     let has_meta = |name: &str| names.iter().any(|it| *it == *format!("{name}.meta"));
     Ok(names
         .iter()

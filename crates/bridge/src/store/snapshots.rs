@@ -16,6 +16,7 @@ use super::requests::Text;
 use super::reserve::RESERVE;
 use crate::boundary::{or_default, or_fail_node};
 use crate::pages::{OFFER_FORMAT, PAGE_SIZE, offer_in};
+use crate::raft_log::names::LEAST_ID;
 use crate::raft_log::trailer::{self, Summed, Trailer};
 
 /// Pages that are adjacent in memory are merged into one `Piece` until it reaches this size in bytes.
@@ -240,7 +241,7 @@ extern "C" fn glue_store_write_snapshot(storage: &Storage, job: &mut Job, reason
         let newest = files::snapshots_in(&storage.dir)
             .ok()
             .and_then(|all| all.iter().map(|it| it.id).max());
-        job.id = job.id.max(newest.map_or(0, |id| id.saturating_add(1)));
+        job.id = job.id.max(LEAST_ID).max(newest.map_or(0, |id| id.saturating_add(1)));
         let export = match job.received {
             None => storage.store.write_snapshot(job.id)?,
             Some(start) => {

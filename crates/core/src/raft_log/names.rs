@@ -1,4 +1,5 @@
-//! Makes and parses the names of raft's files. `kind_of` alone decides which names are the node's.
+//! Makes and parses the names of raft's files. `kind_of` decides which names are the node's. Only for a
+//! `doubtful_meta` the content decides, and listings of a directory leave such a file out if it is foreign.
 
 /// The two files in which Raft alternately stores its term and vote. Odd values of `Vote::version` go to `metadata1`.
 pub const VOTE_FILES: [&str; 2] = ["metadata1", "metadata2"];
@@ -56,11 +57,8 @@ pub fn kind_of(name: &str) -> Option<Kind> {
         Some(("open", counter)) => number(counter).map(Kind::OpenSegment),
         Some(("snapshot", _)) => match name.strip_suffix(".meta") {
             Some(stem) => parse_snapshot(stem).map(Kind::Snapshot),
-            None => match parse_snapshot(name)? {
-                // A date, or a snapshot from 2 s after a boot. The latter is found by its .meta file, which is written first.
-                (1..=31, 1..=31, 2000..2100) => None,
-                numbers => Some(Kind::Snapshot(numbers)),
-            },
+            // The node's snapshot with such a name is found by its .meta file, which is written first.
+            None => parse_snapshot(name).filter(|it| !may_be_date(it)).map(Kind::Snapshot),
         },
         Some((first, last)) => {
             let (first, last) = (first.parse().ok()?, last.parse().ok()?);
@@ -68,6 +66,20 @@ pub fn kind_of(name: &str) -> Option<Kind> {
             is_exact.then_some(Kind::ClosedSegment { first, last })
         }
     }
+}
+
+/// The least id of a new snapshot, so that its name cannot be a date.
+pub const LEAST_ID: u64 = 2100;
+
+/// dqlite gives such a name to a snapshot from 2 s after a boot.
+fn may_be_date(numbers: &(u64, u64, u64)) -> bool {
+    matches!(numbers, (1..=31, 1..=31, 2000..LEAST_ID))
+}
+
+/// Returns the term and the index if this is the name of a .meta file, but may also be a date.
+pub fn doubtful_meta(name: &str) -> Option<(u64, u64)> {
+    let (term, index, _) = parse_snapshot(name.strip_suffix(".meta")?).filter(may_be_date)?;
+    Some((term, index))
 }
 
 fn number(text: &str) -> Option<u64> {

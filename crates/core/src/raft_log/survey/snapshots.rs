@@ -97,6 +97,12 @@ pub fn read(
     Ok(snapshots)
 }
 
+/// Returns true if `meta` is intact, and nothing in it belongs to another term or index.
+pub fn is_meta_of(meta: &[u8], term: u64, index: u64) -> bool {
+    configuration_in(meta).is_some_and(|(named_at, _)| named_at <= index)
+        && trailer::read(meta, term, index) != Trailer::Damaged
+}
+
 /// Returns a .meta file's configuration and its index, or None after damage. The file has four 64-bit words (format version, 32-bit
 /// checksum, configuration index, configuration size), followed by the raft configuration.
 fn configuration_in(meta: &[u8]) -> Option<(u64, Vec<u8>)> {
