@@ -13,7 +13,7 @@ from .stored_directories import CHANGED, ROWS
 DATA = Path(__file__).with_name("data")
 # Several releases share a version, so their commits name them. Those of 0.2 have storage format 1, and no file mode.
 STORED = [(release, "memory") for release in ("17726af", "14b2c6d", "04c4cbb")]
-STORED += [(release, mode) for release in ("0.3.0", "c8d048e5", "8ca97bfe") for mode in ("memory", "file")]
+STORED += [(release, mode) for release in ("0.3.0", "c8d048e5", "8ca97bfe", "815d2fb8") for mode in ("memory", "file")]
 
 
 def connect(node, database):
