@@ -93,6 +93,12 @@ impl Leases {
         Ok(self.0.query_row(sql, params![name], |row| row.get(0))?)
     }
 
+    /// Fails with `Cause::MissingFunction` if the leader is older than 0.5.
+    pub fn check_leader(&self) -> Result<()> {
+        let sql = "SELECT dqlitepy_lease_remaining_in_term('', 0)";
+        Ok(self.0.query_row(sql, &[], |_| Ok(()))?)
+    }
+
     pub fn is_one_instance(&self) -> Result<bool> {
         let sql = "SELECT count(*) > 0 FROM leases WHERE id = ?";
         Ok(self.exist()? && self.0.query_row(sql, params![Right::Run as i64], |row| row.get(0))?)

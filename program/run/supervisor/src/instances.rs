@@ -264,6 +264,7 @@ impl Instances<'_> {
         if grant.is_some() {
             log::info!("this host is active");
             self.folder.set_fence(&fence);
+            course.tenant.iter().for_each(Tenant::replace_older_leader);
         }
         let mut begun = Vec::new();
         let prepared = self.companions.iter().try_for_each(|companion| {

@@ -18,6 +18,7 @@ use super::periodic::Periodic;
 
 const RETRY: Duration = Duration::from_millis(50);
 const MEMBERSHIP_INTERVAL: Duration = Duration::from_secs(5);
+const LONGEST_TRANSFER: Duration = Duration::from_secs(15);
 const SHORT_PATIENCE: Duration = Duration::from_millis(400);
 
 pub(super) struct Tenant {
@@ -163,6 +164,20 @@ impl Tenant {
             ),
             grant,
         }))
+    }
+
+    /// Takes the leadership from a leader of 0.4 before the program starts, because such a leader ends open transactions when it
+    /// hands over. The wait is limited, since this node may be unable to lead.
+    pub(super) fn replace_older_leader(&self) {
+        let checked = self.leases.check_leader();
+        if checked.is_err_and(|failure| failure.cause == Cause::MissingFunction) {
+            let began = Instant::now();
+            self.member.want_leadership(true);
+            while self.leases.check_leader().is_err() && began.elapsed() < LONGEST_TRANSFER {
+                std::thread::sleep(RETRY);
+            }
+            self.member.want_leadership(false);
+        }
     }
 
     fn pass_deadlines(&self, grant: Arc<Grant>, interval: Duration) -> Result<Periodic> {
