@@ -83,6 +83,15 @@ def test_each_long_case_without_a_download_is_in_some_sample(tmp_path):
     subprocess.run(command, cwd=ROOT, env=os.environ | {"PYTHONPATH": f"{tmp_path}:{os.environ['PYTHONPATH']}"}, check=True)
 
 
+@pytest.mark.parametrize(("release", "chosen"), [("0.2.0", "ab"), ("0.3.1", "abd"), ("0.4.0", "acd"), ("0.10.0", "ac")])
+def test_a_release_gets_the_cases_that_apply_to_it(tmp_path, release, chosen):
+    ranges = {"a": "", "b": "until='0.3'", "c": "since='0.4'", "d": "since='0.3', until='0.4'"}
+    cases = "".join(f"@pytest.mark.release({versions})\ndef test_{name}(): pass\n" for name, versions in ranges.items())
+    (tmp_path / "test_it.py").write_text(f"import pytest\n{cases}")
+    command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "-p", "support.selection", "--release", release]
+    assert re.findall(r"::test_(.)", subprocess.check_output(command, cwd=tmp_path, text=True)) == list(chosen)
+
+
 def test_a_resumed_run_repeats_only_the_cases_that_did_not_pass(tmp_path):
     (tmp_path / "test_it.py").write_text("def test_one(): pass\ndef test_two(): open('repaired').close()")
     command = [sys.executable, "-m", "pytest", "-q", "-p", "support.plugin", "--record=times", "test_it.py"]

@@ -288,6 +288,7 @@ def test_a_leader_notices_a_copy_of_the_same_run(three, tmp_path):
 
 @pytest.mark.long
 @pytest.mark.skipif("DQLITEPY_OLD_PROGRAM" not in os.environ, reason="DQLITEPY_OLD_PROGRAM names no build of 0.2")
+@pytest.mark.release(until="0.2")
 def test_it_waits_and_heals_beside_members_of_0_2(three):
     old = Path(os.environ["DQLITEPY_OLD_PROGRAM"])
     a, b, c = three.nodes

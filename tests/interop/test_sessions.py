@@ -39,6 +39,7 @@ def test_a_leader_of_go_dqlite(place):
 
 
 @pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of an earlier release")
+@pytest.mark.release(until="0.2")
 def test_a_leader_of_an_earlier_release(tmp_path):
     with Cluster(tmp_path, 3, node=Server) as cluster:
         earlier = cluster.nodes[0]

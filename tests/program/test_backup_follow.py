@@ -274,6 +274,7 @@ def test_a_file_that_disappears_is_noticed_and_a_full_copy_follows(node: Cluster
 
 
 @pytest.mark.skipif("DQLITEPY_EARLIER_PROGRAM" not in os.environ, reason="DQLITEPY_EARLIER_PROGRAM names no earlier release")
+@pytest.mark.release(until="0.2")
 def test_a_leader_without_the_page_interface_is_followed_by_dumps(folder: Folder, tmp_path: Path) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("support.program.PROGRAM", Path(os.environ["DQLITEPY_EARLIER_PROGRAM"]))

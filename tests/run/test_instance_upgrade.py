@@ -10,6 +10,7 @@ from .test_one_instance import EARLIER, SHORT, active, add, start, three
 
 
 @pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of 0.4")
+@pytest.mark.release(since="0.4")
 def test_the_lease_is_shared_with_hosts_of_0_4(hosts):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(f"{__package__}.hosts.PROGRAM", Path(EARLIER))

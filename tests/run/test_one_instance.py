@@ -340,6 +340,7 @@ def test_a_large_commit_over_a_slow_link_restarts_nothing(hosts):
 
 
 @pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of an earlier release")
+@pytest.mark.release(until="0.3")
 def test_the_mode_waits_until_all_members_are_upgraded(hosts):
     cluster = hosts(3)
     first, second, older = cluster.nodes

@@ -117,9 +117,8 @@ def test_an_upgrade_only_narrows_access(cluster, private):
 
 
 @pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of an earlier release")
+@pytest.mark.release(since="0.4")
 def test_owners_keep_their_databases_during_an_upgrade(cluster):
-    if "--mount" not in execute(EARLIER, "run", "--help", check=False).stdout:
-        pytest.skip("the earlier release has no --mount")
     for host in cluster.nodes:
         host.folder.chmod(0o777)
         host.spawn_command(EARLIER, *host.run_words(["--mount"], IDLE)[1:])

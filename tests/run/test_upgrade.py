@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from support import PROGRAM
 from support.program import all_vote, status
+from support.slow_links import SlowLinks, why_no_slow_links
 
 from .file_hosts import ANNOUNCED, active, stored, switch
 from .hosts import IDLE, execute, plain_database, plain_rows
@@ -53,6 +54,7 @@ def test_a_rolling_upgrade(hosts, tmp_path):
     assert three.rows("gone.db") == ["0"] and three.rows("app.db") == ["first", "0", "1", "2"]
 
 
+@pytest.mark.release(until="0.3")
 def test_a_downgraded_host_is_a_fault_under_one_instance(hosts):
     cluster = hosts(3)
     for host in cluster.nodes:
@@ -137,6 +139,63 @@ def test_an_upgrade_under_load_loses_no_commit(hosts, storage, leader_first):
         assert host.sql("app.db", "PRAGMA integrity_check") == ["ok"]
 
 
+@pytest.mark.release(since="0.4")
+@pytest.mark.skipif(bool(why_no_slow_links()), reason=str(why_no_slow_links()))
+@pytest.mark.parametrize("way", [(), ("--mount",)], ids=["preloaded", "mounted"])
+@pytest.mark.parametrize("moved_by", ["stop", "activate"])
+def test_a_service_is_upgraded_under_load_without_an_error(hosts, tmp_path, way, moved_by):
+    """Takes the steps of docs/operating/upgrades.md."""
+    cluster, load = hosts(3, network=SlowLinks), tmp_path / "load"
+    plain_database(cluster[1].folder / "app.db", 0)
+
+    def start(host, program):
+        service = (sys.executable, "-S", Path(__file__).with_name("uploading_program.py"), host.folder, load)
+        host.spawn_command(program, *host.run_words((*way, "--one-instance", "--lease", "30s", "--files", "*"), service)[1:])
+        return host
+
+    def acknowledged():
+        logs = "".join(log.read_text() for log in cluster.work.glob("node*.log"))
+        assert re.findall(r"Traceback.*|\w+Error\b.*|.*starts again.*|.*lost the lease.*", logs) == []
+        return set(re.findall(r"committed (\w{32})\n", logs))
+
+    def wait_for_commits():
+        goal = len(acknowledged()) + 12
+        wait_slowly(lambda: len(acknowledged()) >= goal, 60, "commits")
+
+    def wait_for_leadership(host):
+        cluster.wait_for_voters()
+        wait_slowly(lambda: cluster.leader() is host, 60, host.log)
+
+    last = active(*[host.ready() for host in [start(host, EARLIER) for host in cluster.nodes]])
+    wait_for_leadership(last)
+    load.touch()
+    wait_for_commits()
+    execute(*last.command(EARLIER, "backup", cluster.list, tmp_path / "backup"))
+    waiting = [host for host in cluster.nodes if host is not last]
+    check = last.command(PROGRAM, "status", "--check", cluster.list)
+    for host in (*waiting, last):
+        if host is last:
+            # With a delay, a program that starts gets a write lock sooner than its node gets the leadership.
+            cluster.net.shape(rtt=100)
+            if moved_by == "activate":
+                wait_for_leadership(switch(waiting[-1]))
+        assert host.stop() == (0 if host is last and moved_by == "stop" else 143)
+        wait_for_commits()
+        cluster.net.shape(rtt=0)
+        start(host, PROGRAM).ready()
+        wait_slowly(lambda: execute(*check, check=False).returncode == 0, 60, host.log)
+    wait_for_leadership(switch(last))
+    wait_for_commits()
+
+    assert stored(last, "SELECT format FROM state") == ["2"]
+    expected = acknowledged()
+    counter, *rows = last.rows("app.db")
+    assert expected <= set(rows) and int(counter) == len(rows) == len(set(rows))
+    assert last.sql("app.db", "PRAGMA integrity_check") == ["ok"]
+    files = [host.folder / row for host in cluster.nodes for row in rows]
+    wait_slowly(lambda: all(file.exists() and file.read_text() == file.name * 200 for file in files), 60, "all files")
+
+
 # Checks the files of all rows, and then adds more. `log` and `table` begin in format 1, and are patched in format 2.
 UPLOADER = """
 import os, sqlite3, sys, time
@@ -158,10 +217,9 @@ for n in range(count, 5000):
 """
 
 
+@pytest.mark.release(since="0.4", until="0.4")
 def test_files_change_their_format_when_all_members_are_upgraded(hosts):
-    has_files, cluster = "--files" in execute(EARLIER, "run", "--help").stdout, hosts(3)
-    if not has_files:
-        pytest.skip("the earlier release has no --files")
+    cluster = hosts(3)
 
     def start(host, program):
         options = ("--one-instance", "--lease", "6s", "--mount", "--files", "*")
@@ -195,9 +253,8 @@ def test_files_change_their_format_when_all_members_are_upgraded(hosts):
     assert not any(re.search("AssertionError|FileNotFoundError", log.read_text()) for log in cluster.work.glob("node*.log"))
 
 
+@pytest.mark.release(since="0.4", until="0.4")
 def test_a_kill_during_the_migration_of_the_files_is_harmless(host):
-    if "--files" not in execute(EARLIER, "run", "--help").stdout:
-        pytest.skip("the earlier release has no --files")
     options = ("--one-instance", "--lease", "6s", "--mount", "--files", "*")
     (host.folder / "a").write_bytes(content := os.urandom(200_000))
     host.spawn_command(EARLIER, *host.run_words(options, ANNOUNCED)[1:])

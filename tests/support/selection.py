@@ -26,6 +26,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("libdqlitepy")
     group.addoption("--patches", choices=["only", "without"], help="the tests that the engine's fixes name, or all others")
     group.addoption("--mixed-versions", choices=["only", "without"], help="the tests that need a released build, or all others")
+    group.addoption("--release", metavar="VERSION", help="only the tests that apply to a released build of this version")
     group.addoption("--sample", metavar="SEED", help="five minutes of the tests, chosen by this text")
     group.addoption("--budget", type=float, metavar="SECONDS", help="skip the tests that would end later; shortest first")
     group.addoption("--write-durations", action="store_true", help=f"update {DURATIONS.name} from this run")
@@ -68,6 +69,16 @@ def needs_released_build(item: pytest.Item) -> bool:
     return any(RELEASED_BUILD.search(mark.kwargs.get("reason", "")) for mark in item.iter_markers("skipif"))
 
 
+def applies_to(item: pytest.Item, release: str) -> bool:
+    def minor(version: str) -> list[int]:
+        return [int(part) for part in version.split(".")[:2]]
+
+    def includes(*, since: str = release, until: str = release) -> bool:
+        return minor(since) <= minor(release) <= minor(until)
+
+    return all(includes(*mark.args, **mark.kwargs) for mark in item.iter_markers("release"))
+
+
 def choose(config: pytest.Config, items: list[pytest.Item], choice: str, is_meant: Callable[[pytest.Item], bool]) -> None:
     left_out = {item for item in items if is_meant(item) != (choice == "only")}
     config.hook.pytest_deselected(items=list(left_out))
@@ -105,6 +116,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         choose(config, items, choice, lambda item: is_test_of_a_fix(item, named))
     if choice := config.getoption("mixed_versions"):
         choose(config, items, choice, needs_released_build)
+    if release := config.getoption("release"):
+        choose(config, items, "only", lambda item: applies_to(item, release))
     is_worker = hasattr(config, "workerinput")
     names = {item: item.nodeid for item in items}  # before xdist appends the groups
     groups = {item: group_of(item) for item in items}

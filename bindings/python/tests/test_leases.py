@@ -229,6 +229,7 @@ def test_asyncio(node, database):
 
 
 @pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of an earlier release")
+@pytest.mark.release(until="0.4")
 def test_an_older_leader_is_never_trusted(connection, tmp_path):
     with Cluster(tmp_path, 1, node=Server) as cluster:
         cluster.nodes[0].serve(program=EARLIER)
