@@ -53,7 +53,7 @@ class Host:
             self.process.kill()
             self.process.wait()
             wait([], lambda: not group or not Path(group, "cgroup.procs").read_text())
-            if "--mount" in options:
+            for _ in ("the mount", "its cover") if "--mount" in options else ():
                 subprocess.run(["fusermount3", "-uzq", self.folder], check=False)
 
     def starts(self) -> int:

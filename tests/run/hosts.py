@@ -48,10 +48,10 @@ def is_placeholder(path):
 
 
 def unmount_below(folder):
-    """The warden of a killed `run --mount` may have died too, or may come first."""
+    """Removes the mounts and covers of killed `run`s at a folder and below it. Their wardens may come first."""
     with open("/proc/self/mounts") as mounts:
-        for _, path, kind, *_ in reversed([line.split() for line in mounts]):
-            if kind.startswith("fuse") and path.startswith(f"{folder}/"):
+        for source, path, kind, *_ in reversed([line.split() for line in mounts]):
+            if (kind.startswith("fuse") or source.startswith("dqlitepy-cover")) and f"{path}/".startswith(f"{folder}/"):
                 execute("fusermount3", "-uz", path, check=False)
 
 

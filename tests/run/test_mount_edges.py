@@ -11,7 +11,7 @@ from support import PROGRAM, wait_until
 
 from . import test_mount
 from .file_hosts import ANNOUNCED, active, switch
-from .hosts import IDLE, execute, plain_database, plain_rows
+from .hosts import IDLE, execute, is_placeholder, plain_database, plain_rows
 from .mounts import LOCKED, PERM, mount_all
 from .test_mount import COUNT, CREATE, EXCLUSIVE, INSERT, in_cluster, shell
 
@@ -24,8 +24,48 @@ def python(script, *arguments, **options):
     return execute(sys.executable, "-c", f"import os, sqlite3, sys\nif 1:{script}", *arguments, **options).stdout
 
 
-def test_an_archive_of_a_growing_database_is_whole(path, tmp_path):
+@pytest.fixture(params=["visible", pytest.param("hidden", marks=test_mount.as_root)])
+def measured(request):
+    """The path of a database. Without the right to trace a process, `run` cannot tell its `stat` from its `open`."""
+    if request.param == "visible":
+        return request.getfixturevalue("path")
+    host = request.getfixturevalue("host")
+    host.spawn_command("setpriv", "--bounding-set", "-sys_ptrace", *host.run_words(["--mount"], IDLE))
+    return host.ready().folder / "app.db"
+
+
+def test_a_read_has_the_size_of_the_last_stat_and_all_commits_before_it(measured):
+    """Tries all short sequences, with no, one and two connections in the reader's process."""
+    script = f"""
+        import itertools, subprocess, time
+        writer = subprocess.Popen(['sqlite3', '{measured}'], stdin=-1, stdout=-1, text=True, bufsize=1)
+        def commit(statement='INSERT INTO t VALUES (zeroblob(5000))'):
+            print(statement, '; PRAGMA page_count;', file=writer.stdin)
+            return int(writer.stdout.readline()) * 4096
+        size, own = commit('{CREATE}'), []
+        for _ in range(3):
+            for steps in itertools.product(['commit', 'stat', 'lstat'], repeat=3):
+                began, last, told = time.monotonic(), None, None
+                for step in steps:
+                    if step == 'commit':
+                        size = commit()
+                    else:
+                        [db.execute('{COUNT}').fetchall() for db in own]
+                        last, told = step, getattr(os, step)('{measured}').st_size
+                        assert told == size, (own, steps)
+                with open('{measured}', 'rb') as file:
+                    read = int.from_bytes(file.read(32)[28:], 'big') * 4096
+                is_archive = last == 'lstat' and time.monotonic() - began < 1
+                assert read in ([told] if is_archive else [told, size]), (own, steps, read, told, size)
+            own.append(sqlite3.connect('{measured}'))
+            own[-1].execute('{INSERT}').connection.commit()
+            size = commit()"""
+    python(script)
+
+
+def test_an_archive_of_a_growing_database_is_whole(measured, tmp_path):
     """A commit comes between each `stat` and its open. A round counts if it is within the second that the mount allows."""
+    path = measured
     script = f"""
         import concurrent.futures, io, tarfile, time
         def write():
@@ -166,6 +206,21 @@ def test_a_read_only_connection_sets_a_journal_mode(program, path, mode):
     assert program.do("once", f"{path}?mode=ro", EXCLUSIVE, COUNT) == NOTADB
 
 
+@pytest.mark.parametrize("content", [CREATE, "SELECT * FROM sqlite_schema"], ids=["filled", "empty"])
+def test_a_driver_opens_a_read_only_connection_as_on_a_plain_file(program, path, tmp_path, content):
+    settings = ["busy_timeout = 5000", "foreign_keys = 1", "locking_mode = NORMAL", "cache_size = 9", "query_only = 1"]
+
+    def answers(file):
+        yield program.do("once", file, content)
+        for first in ["SELECT 1", *(f"PRAGMA {it}" for it in settings)]:
+            program.do("reopen", 1, f"{file}?mode=ro")
+            yield program.do("sql", 1, first, "PRAGMA journal_mode = DELETE", "SELECT name FROM sqlite_schema")
+        yield program.do("once", file, "CREATE TABLE later AS SELECT 7")
+        yield program.do("sql", 1, "SELECT * FROM later")
+
+    assert list(answers(path)) == list(answers(tmp_path / "plain"))
+
+
 @pytest.mark.parametrize("page_size", [512, 4096, 16384])
 def test_read_only_connections_begin_beside_writers(mounted, path, tmp_path, page_size):
     shell(mounted, f"sqlite3 {tmp_path}/a 'PRAGMA page_size = {page_size}; {CREATE}'; cp {tmp_path}/a {path}")
@@ -180,6 +235,18 @@ def test_read_only_connections_begin_beside_writers(mounted, path, tmp_path, pag
         sqlite3.connect('file:{path}?mode=ro', uri=True).backup(sqlite3.connect('{tmp_path}/copy'))"""
     python(script)
     assert plain_rows(tmp_path / "copy") == ["1"] * 9
+
+
+@pytest.mark.long
+def test_the_name_of_a_database_may_end_like_that_of_a_journal(host):
+    script = f"""for name in travel-journal nar-wal a-shm; do
+        sqlite3 $name 'CREATE TABLE IF NOT EXISTS t(a); {INSERT}'; mv $name b$name; cp b$name $name; sqlite3 $name '{COUNT}'
+    done"""
+    for rows in "12":
+        active(host.start("--mount", "--one-instance", "--files", "*", program=ANNOUNCED))
+        assert shell(host, script).stdout.split() == [rows] * 3
+        host.stop()
+    assert is_placeholder(host.folder / "travel-journal")
 
 
 def test_open_files_leave_descriptors_to_the_node(host):
@@ -213,7 +280,7 @@ def test_what_a_process_holds_outlasts_its_name(mounted, tmp_path):
                 print(kind, flags, change, error.strerror)
         kinds = ['mkdir $a', 'echo 1 > $a', 'echo 1 > $a; ln $a $a.link', 'ln -s nowhere $a']
         cases = [*itertools.product(kinds, [os.O_PATH | os.O_NOFOLLOW]), *itertools.product(kinds[:3], [os.O_RDONLY])]
-        cases.append(('sqlite3 $a "{CREATE}"', os.O_RDONLY))
+        cases += itertools.product(['sqlite3 $a "{CREATE}"'], [os.O_RDONLY, os.O_PATH])
         changes = ['rm -r d/a', 'mv d/a d/c', 'mv -T d/b d/a', 'mv d e', 'rm -r d']
         for number, ((kind, flags), change) in enumerate(itertools.product(cases, changes)):
             os.makedirs(f'held{{number}}/d')
@@ -238,15 +305,26 @@ def test_what_a_process_holds_outlasts_its_name(mounted, tmp_path):
     assert python(script, cwd=mounted.folder).splitlines() == python(script, cwd=tmp_path).splitlines()
 
 
-def test_a_path_descriptor_describes_a_removed_database(mounted, tmp_path):
+@pytest.mark.parametrize("count", [1, pytest.param(2, marks=pytest.mark.long)], ids=["this host", "another host"])
+def test_a_path_descriptor_follows_its_database(hosts, tmp_path, count):
+    nodes = mount_all(hosts(count)).nodes
     script = f"""
-        for number, change in enumerate(['rm a', 'mv b a', 'rm -r $PWD']):
-            os.system(f'mkdir named{{number}}; cd named{{number}}; sqlite3 a "{CREATE}"; sqlite3 b "{CREATE}"')
-            held = os.open(f'named{{number}}/a', os.O_PATH)
-            assert os.system(f'cd named{{number}}; {{change}}') == 0
-            found = os.fstat(held)
-            print(found.st_mode, found.st_nlink, found.st_size)"""
-    assert python(script, cwd=mounted.folder) == python(script, cwd=tmp_path)
+        def rows(file):
+            open('{tmp_path}/copy', 'wb').write(open(file, 'rb').read())
+            return os.popen('sqlite3 {tmp_path}/copy "SELECT a FROM t"').read()
+        changes = ['true', 'rm a', 'mv b a', 'rm -r $PWD', 'cp b a', 'mkdir d; mv a d/c; sqlite3 d/c "{INSERT}"; mv b a']
+        for number, change in enumerate(changes):
+            os.system(f'mkdir {{number}}; cd {{number}}; sqlite3 a "{CREATE}"; sqlite3 b "CREATE TABLE t AS SELECT 2 a"')
+            held = os.open(f'{{number}}/a', os.O_PATH)
+            assert os.system(f'cd {{sys.argv[1]}}/{{number}}; sqlite3 a "{INSERT}"; {{change}}') == 0
+            link = f'/proc/self/fd/{{held}}'
+            print(change, rows(link), (found := os.fstat(held)).st_mode, found.st_nlink, found.st_size)
+        os.chmod(link, 0o600)
+        with open(link, 'wb') as file:
+            file.write(open('0/b', 'rb').read())
+        moved = f'{{sys.argv[1]}}/{{number}}/d/c'
+        print(rows(moved), os.stat(moved).st_mode)"""
+    assert python(script, nodes[-1].folder, cwd=nodes[0].folder) == python(script, tmp_path, cwd=tmp_path)
 
 
 @pytest.mark.long

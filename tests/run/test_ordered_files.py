@@ -11,7 +11,7 @@ import pytest
 from support import PROGRAM, ROOT, wait_until
 
 from .file_hosts import ANNOUNCED, active, after_boot, script, set_aside, start, stored, stored_paths, switch, tree, wait_for_tree
-from .hosts import execute, need
+from .hosts import execute, need, unmount_below
 
 both_ways = pytest.mark.parametrize("way", [(), ("--mount",)], ids=["watched", "mounted"])
 MOUNTED = ("--one-instance", "--mount", "--lease", "6s", "--files", "*")
@@ -19,7 +19,7 @@ MOUNTED = ("--one-instance", "--mount", "--lease", "6s", "--files", "*")
 
 def kill(host):
     host.kill()
-    execute("fusermount3", "-uzq", host.folder, check=False)
+    unmount_below(host.folder)
 
 
 def start_pair(hosts, *options):

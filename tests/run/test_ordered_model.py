@@ -19,7 +19,7 @@ import pytest
 from support import PROGRAM, wait_until
 
 from .file_hosts import active, after_boot, switch
-from .hosts import execute
+from .hosts import execute, unmount_below
 from .ordered_steps import PUNCH_HOLE, Steps
 from .stored_states import StoredStates, connect, read_folder, summarize
 
@@ -194,7 +194,7 @@ class Model:
         for host in hosts:
             host.kill()
         for host in hosts:
-            execute("fusermount3", "-uzq", host.folder, check=False)
+            unmount_below(host.folder)
             for path in filter(Path.is_file, (host.folder / name for name in self.chance.sample(FILES, 3))):
                 path.write_bytes(self.chance.randbytes(path.stat().st_size))
                 if self.chance.random() < 0.4:

@@ -16,6 +16,7 @@ from support.program import all_vote
 from .file_hosts import active, set_aside
 from .hosts import IDLE, execute
 from .mounts import Connections
+from .test_mount import as_root
 from .test_one_instance import frozen, parent
 from .test_process import is_gone
 
@@ -171,7 +172,7 @@ def warden(host):
 
 
 def is_mounted(host):
-    return f" {host.folder} " in Path("/proc/self/mounts").read_text()
+    return f" {host.folder} fuse" in Path("/proc/self/mounts").read_text()
 
 
 @pytest.mark.needs("fuse")
@@ -198,4 +199,46 @@ def test_the_mount_of_a_killed_run_goes_after_its_program(host):
         (host.cluster.work / "killed").touch()
         wait_until(lambda: host.log().count("not connected") > 10, 20, "refused writes")
     wait_until(lambda: not is_mounted(host), 10, "the end of the mount")
+    host.once()
     assert os.listdir(host.folder) == []
+
+
+def in_own_mounts(script):
+    """Runs a script in a mount namespace, where /mnt is empty and everybody may use /dev/fuse."""
+    start = f"""
+        mount -t tmpfs none /mnt; cd /mnt; touch dqlitepy; mount --bind {PROGRAM} dqlitepy
+        mknod -m 666 fuse c 10 229; mount --bind fuse /dev/fuse
+        await() {{ for _ in $(seq 1000); do eval "$1" && return; sleep 0.05; done; false; }}"""
+    words = ("unshare", "--mount", "--pid", "--mount-proc", "--kill-child", "bash", "-ec", f"{start}\n{script}")
+    return execute(*words, HOME="/mnt").stdout.split()
+
+
+@as_root
+@pytest.mark.needs("fuse")
+@pytest.mark.parametrize("user", [0, 65534], ids=["root", "user"])
+@pytest.mark.parametrize("fault", ["kill -9 $!", "umount -l app"], ids=["killed", "unmounted"])
+def test_nobody_works_beneath_a_lost_mount_until_the_next_run(user, fault):
+    script = f"""
+        as="setpriv --reuid {user} --regid {user} --clear-groups"
+        run="$as ./dqlitepy run --mount --address {free_address()} --databases app --"
+        $as mkdir -m 2751 app
+        $run sh -c 'mkdir app/d; echo kept > app/d/file; touch started; exec sleep 100' &
+        await 'test -e started'; {fault}; wait
+        await '! grep -q "/mnt/app fuse" /proc/mounts'
+        for work in 'cat app/d/file' 'echo lost > app/d/file' 'touch app/new' 'rm -r app/d'; do
+            $as sh -c "$work" || echo refused
+        done
+        $run cat app/d/file
+        stat -c %a app; LC_ALL=C ls -A app; grep -c /mnt/app /proc/mounts || true"""
+    assert in_own_mounts(script) == [*["refused"] * 4, "kept", "2751", ".dqlitepy", "d", "0"]
+
+
+@as_root
+@pytest.mark.needs("fuse")
+def test_a_container_that_gets_a_cover_as_its_volume_does_not_start():
+    script = f"""
+        ./dqlitepy run --mount --address {free_address()} --databases app -- sh -c 'umount -l app; exec sleep 100' || echo $?
+        mkdir inner; mount --bind app inner
+        ./dqlitepy run --mount --databases inner -- true || echo $?
+        ls -A inner"""
+    assert in_own_mounts(script) == ["70", "70"]

@@ -11,7 +11,7 @@ from support.program import all_vote, status
 from support.slow_links import SlowLinks, why_no_slow_links
 
 from .file_hosts import ANNOUNCED, active, stored, switch
-from .hosts import IDLE, execute, plain_database, plain_rows
+from .hosts import IDLE, execute, plain_database, plain_rows, unmount_below
 from .recipes import wait_slowly
 
 EARLIER = os.environ.get("DQLITEPY_EARLIER_PROGRAM")
@@ -271,7 +271,7 @@ def test_a_kill_during_the_migration_of_the_files_is_harmless(host):
     host.start(*options, program=ANNOUNCED).ready()
     wait_slowly(is_migrating, 60, host.log)
     host.kill()
-    execute("fusermount3", "-uzq", host.folder, check=False)
+    unmount_below(host.folder)
     (host.folder / "a").unlink()
     assert stored(active(host.start(*options, program=ANNOUNCED)), "SELECT format FROM state") == ["2"]
     assert (host.folder / "a").read_bytes() == content

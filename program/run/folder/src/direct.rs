@@ -260,6 +260,16 @@ impl Direct {
         self.folder.placed(path)
     }
 
+    /// Returns the path of a database's placeholder.
+    pub fn path_of(&self, database: &str) -> Option<String> {
+        self.folder.path_of(database)
+    }
+
+    /// Returns whether a copy is known to have replaced the database.
+    pub fn is_overwritten(&self, database: &str) -> bool {
+        !self.is_cut_off() && self.folder.catalog.is_overwritten(database).unwrap_or(false)
+    }
+
     /// Notes that the writer of a new file is no SQLite.
     pub fn expect_copy(&self, path: &str) {
         self.answers.guard.expect(path, Purpose::Create);

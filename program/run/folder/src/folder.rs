@@ -140,6 +140,13 @@ impl Folder {
         lock(&self.placed).get(relative).map(|placed| placed.database.clone())
     }
 
+    pub(crate) fn path_of(&self, database: &str) -> Option<String> {
+        lock(&self.placed)
+            .iter()
+            .find(|(_, it)| it.database == database)
+            .map(|(path, _)| path.clone())
+    }
+
     /// Returns whether the path had a database when it was last observed.
     pub(crate) fn knows(&self, relative: &str) -> bool {
         self.placed(relative).is_some() || lock(&self.unplaced).contains(relative)

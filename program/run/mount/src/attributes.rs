@@ -108,7 +108,8 @@ impl Tree {
         if id & (WAL | INDEX) != 0 {
             return Ok(());
         }
-        let file = self.changeable(id)?;
+        self.path(id).map_or(Ok(()), |path| self.protect(&path))?;
+        let file = self.locate_held(id)?;
         let path = path_of(&file);
         if mode.or(user).or(group).is_some() {
             for file in std::iter::once(&*file).chain(&self.successor(id, &file)) {
@@ -153,7 +154,7 @@ impl Tree {
 
     /// Tells the folder what follows from changed attributes.
     pub(crate) fn announce_change(&self, id: u64, has_new_time: bool, thread: u32) -> io::Result<()> {
-        let Some(path) = self.covered_node(id) else {
+        let Some(path) = self.held_path(id) else {
             return Ok(());
         };
         if self.context.folder.has_new_access(&path) {
@@ -173,7 +174,7 @@ impl Tree {
         if id & (WAL | INDEX) != 0 {
             return fail(libc::ENODATA);
         }
-        let (file, mut bytes) = (self.locate(id)?, vec![0_u8; room as usize]);
+        let (file, mut bytes) = (self.locate_held(id)?, vec![0_u8; room as usize]);
         let size = match name {
             Some(name) => rustix::fs::getxattr(path_of(&file), name, &mut bytes[..]),
             None => rustix::fs::listxattr(path_of(&file), &mut bytes[..]),

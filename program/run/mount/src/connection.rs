@@ -121,7 +121,10 @@ impl Connection {
         let (cluster, explain) = (&context.cluster, |failure| context.explain(&target.path, &failure));
         let database = cluster.shared(name).map_err(explain)?;
         let open = |replica| View::open(replica, Buffer::new(&cluster.directory)).map_err(explain);
-        let measured = context.measured.claim(&database, thread).filter(|_| fences.is_none());
+        let measured = context
+            .measured
+            .claim(&database, thread)
+            .filter(|_| fences.is_none() && !target.is_writable);
         let mut view = open(Replica::open(cluster, &database, fences.map(|it| [&*target.path, it])).map_err(explain)?)?;
         if let Some((replica, _)) = measured.filter(|(_, pages)| *pages != view.pages()) {
             view = open(replica)?;
@@ -233,7 +236,7 @@ impl Connection {
             if !self.is_user(state, caller, lock, !state.view.is_locked())? {
                 return Ok(());
             }
-            if lock == Lock::Shared && self.has_lost_name() {
+            if lock == Lock::Shared && state.view.pages() > 0 && self.has_lost_name() {
                 state.view.begin_without_wal();
             }
             let locked = state.view.lock(start, lock);

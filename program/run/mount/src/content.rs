@@ -160,6 +160,7 @@ impl Tree {
         if id & (WAL | INDEX) != 0 {
             return Ok(());
         }
+        let id = handle.map_or(id, |handle| self.serving_inode(id, handle));
         let handle = handle.map(|handle| self.handle(handle)).transpose()?;
         let Some(open) = handle.as_deref().and_then(Handle::file) else {
             self.refuse_alias(id)?;
@@ -194,6 +195,7 @@ impl Tree {
     }
 
     pub(crate) fn sync(&self, id: u64, handle: u64, only_data: bool) -> io::Result<()> {
+        let id = self.serving_inode(id, handle);
         match &*self.handle(handle)? {
             Handle::File(open) if self.connection(id).is_some() || open.writing.lock().replacement.is_some() => Ok(()),
             Handle::File(open) => self.make_durable(id, &open.file, only_data),
@@ -289,6 +291,7 @@ impl Tree {
 
     /// Ends a handle, some time after its last descriptor and mapping. That also finishes its replacement.
     pub(crate) fn release(&self, id: u64, number: u64) {
+        let id = self.serving_inode(id, number);
         let handle = self.handles.lock().remove(&number);
         self.locks.release(number);
         if handle

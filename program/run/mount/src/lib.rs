@@ -10,6 +10,7 @@
 //! | `content`, `locking` | read, write and close files; lock them |
 //! | `opening`, `names` | open files; create, rename and remove them |
 //! | `attributes`, `lookup` | change attributes; choose the inode for a name, and describe it |
+//! | `held` | follows a database whose inode a process holds |
 //! | `ordering` | tells `run --files` of each change |
 //! | `restoring` | continues a restore in pieces |
 //! | `tree` | the state of the file system |
@@ -17,7 +18,8 @@
 //! | `connection` | one view, with its process and the kernel's caches |
 //! | `measured` | the snapshots whose sizes `stat` has told |
 //! | `replica`, `spool`, `gate`, `replacement` | a view's database; its WAL; its `-wal` and `-shm` files; a copy over a database |
-//! | `warden`, `tripwire`, `limits`, `processes`, `beneath`, `host` | kill SQLite's processes after a crash, and other basics |
+//! | `warden`, `cover` | kill SQLite's processes after a crash; protect the files beneath |
+//! | `table`, `tripwire`, `limits`, `processes`, `beneath`, `host` | the table of mounts, and other basics |
 
 #![deny(unsafe_code)]
 
@@ -25,8 +27,10 @@ mod attributes;
 mod beneath;
 mod connection;
 mod content;
+mod cover;
 mod gate;
 mod handle;
+mod held;
 mod host;
 mod limits;
 mod locking;
@@ -44,10 +48,12 @@ mod replica;
 mod requests;
 mod restoring;
 mod spool;
+mod table;
 mod tree;
 mod tripwire;
 mod warden;
 
+pub use cover::{lock_if_prepared, uncover, unlock};
 pub use host::Host;
 pub use mounting::{Mount, check_rights, clear_dead_mount, is_mounted};
 pub use tripwire::Tripwire;

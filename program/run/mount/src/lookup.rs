@@ -16,7 +16,7 @@ use crate::connection::{INDEX, WAL};
 use crate::handle::Listing;
 use crate::limits;
 use crate::nodes::{Node, Origin, ROOT, is_private};
-use crate::processes::process_of;
+use crate::processes::{Call, process_of};
 use crate::replica::Shared;
 use crate::tree::Tree;
 
@@ -113,33 +113,53 @@ impl Tree {
             return self.enter(place, &found);
         }
         let origin = self.origin(&found);
-        let private =
-            (found.is_file() && path.is_some()).then(|| self.choose(place, thread, origin, database.as_deref()));
+        let measured = &self.context.measured;
+        let pages = database.as_ref().map(|database| {
+            let own = (!is_reserved).then(|| self.measure(place, database, thread));
+            own.flatten().unwrap_or_else(|| database.seen().0.pages)
+        });
+        let private = (found.is_file() && path.is_some())
+            .then(|| self.choose(place, thread, origin, database.as_deref().zip(pages)));
         let (id, node) = private.flatten().unwrap_or((origin.number, Node::default()));
         let mut description = Description::new(id, &found)?;
-        match (&node.connection, database) {
-            (Some(connection), Some(database)) if connection.is_sqlite => {
+        match (&node.connection, database.as_ref().zip(pages)) {
+            (Some(connection), Some((database, _))) if connection.is_sqlite => {
                 description.show_database(connection.shown(), database.seen().1);
             }
             (Some(connection), _) => description.show_database(connection.shown(), connection.modified),
-            (None, Some(database)) => {
-                let (context, (seen, modified)) = (&self.context, database.seen());
-                let measured =
-                    (!context.folder.is_cut_off()).then(|| context.measured.take(&context.cluster, &database, thread));
-                let pages = measured.flatten().unwrap_or(seen.pages);
-                description.show_pages(pages, modified);
-                if context.measured.disagree(&database, pages) {
-                    description.valid = Duration::ZERO;
-                }
-            }
+            (None, Some((database, pages))) => description.show_pages(pages, database.seen().1),
             (None, None) => {}
         }
         let mut description = self.count(description, place, origin);
+        if let Some((database, pages)) = database.zip(pages) {
+            if measured.forbid_caching(&database, pages) {
+                description.valid = Duration::ZERO;
+            }
+            let mut nodes = self.nodes.lock();
+            let node = nodes.get(id)?;
+            node.database = Some(database.name.clone());
+            if found.len() == PLACEHOLDER_SIZE && limits::can_spare(&file) {
+                node.database_file = Some(Arc::new(file));
+            }
+        }
         if node.alias.is_some() {
             description.valid = Duration::ZERO;
             self.nodes.lock().get(id)?.alias = node.alias;
         }
         Ok(description)
+    }
+
+    /// Returns the pages of the snapshot that is kept for this thread's next open, if any.
+    fn measure(&self, place: &Place, database: &Arc<Shared>, thread: u32) -> Option<u32> {
+        let context = &self.context;
+        let is_connected = || {
+            let process = process_of(thread);
+            self.nodes.lock().connections_at(place).any(|it| it.0 == process)
+        };
+        context.measured.take(&context.cluster, database, thread, |call| {
+            // SQLite calls `stat` for its open connections.
+            !context.folder.is_cut_off() && (call != Some(Call::Stat) || !is_connected())
+        })
     }
 
     /// Describes a file by its shared inode.
@@ -171,6 +191,11 @@ impl Tree {
         }
     }
 
+    /// Returns whether SQLite would take a file at this place for a part of another one that exists.
+    pub(crate) fn is_side_file(&self, place: &Place) -> bool {
+        side_file(place).is_some_and(|(main, _)| self.examine(&main).is_ok_and(|it| it.1.is_file()))
+    }
+
     /// Returns the inode of a view's side file. SQLite uses a WAL whenever it finds one, and fails if it cannot, as with `nolock=1`.
     pub(crate) fn private_side_file(&self, place: &Place, thread: u32) -> Option<io::Result<u64>> {
         let (database, suffix) = side_file(place)?;
@@ -186,8 +211,14 @@ impl Tree {
         }
     }
 
-    /// Returns the private inode that this thread finds at a place, if any.
-    fn choose(&self, place: &Place, thread: u32, origin: Origin, database: Option<&Shared>) -> Option<(u64, Node)> {
+    /// Returns the private inode that this thread finds at a place, if any. A database comes with the pages to show.
+    fn choose(
+        &self,
+        place: &Place,
+        thread: u32,
+        origin: Origin,
+        database: Option<(&Shared, u32)>,
+    ) -> Option<(u64, Node)> {
         // The connection that has created a database keeps the inode of the empty file, which the placeholder has replaced.
         let is_former = |number: u64| database.is_some() && !is_private(number) && number != origin.number;
         {
@@ -221,8 +252,8 @@ impl Tree {
         let node = self.node(id).ok()?;
         // The answer sets the size of the kernel's inode, which must stay that of its view.
         let fits = match (&node.connection, database) {
-            (Some(it), Some(database)) if it.database.name != database.name => false,
-            (Some(it), Some(database)) if is_former(id) || it.shown().0 != database.seen().0.pages => {
+            (Some(it), Some((database, _))) if it.database.name != database.name => false,
+            (Some(it), Some((_, pages))) if is_former(id) || it.shown().0 != pages => {
                 let mut double = Node::default();
                 double.alias = Some(id);
                 return Some((self.nodes.lock().new_private(), double));
@@ -270,12 +301,13 @@ impl Tree {
             return Ok(side);
         }
         let (file, node) = (self.locate(id), self.node(id).unwrap_or_default());
-        if let (Err(_), Some(removed)) = (&file, &node.removed_database) {
-            let mut last = Description::new(id, &removed.metadata()?)?;
-            (last.attributes.size, last.attributes.blocks) = (node.size, node.size / 512);
-            return Ok(last);
+        if let Some(database) = &node.database {
+            self.context.measured.confirm(database, thread);
         }
-        let found = file?.metadata()?;
+        let Ok(file) = file else {
+            return self.describe_held(id, node.size);
+        };
+        let found = file.metadata()?;
         let mut description = Description::new(id, &found)?;
         if let Some(connection) = &node.connection {
             description.show_database(connection.shown(), connection.modified);
@@ -287,7 +319,7 @@ impl Tree {
             let (measured, (seen, modified)) = (&self.context.measured, database.seen());
             let own = measured.pages(&database, thread).filter(|_| node.file.is_none());
             description.show_pages(own.unwrap_or(seen.pages), modified);
-            if measured.disagree(&database, seen.pages) {
+            if measured.forbid_caching(&database, seen.pages) {
                 description.valid = Duration::ZERO;
             }
         } else if is_superseded(&found)
@@ -304,6 +336,21 @@ impl Tree {
         }
         description.attributes.ino = INodeNo(node.alias.unwrap_or(id));
         Ok(description)
+    }
+
+    /// Describes a database that has lost the file by which it was found.
+    fn describe_held(&self, id: u64, last_size: u64) -> io::Result<Description> {
+        let mut held = Description::new(id, &self.locate_held(id)?.metadata()?)?;
+        match self
+            .held_path(id)
+            .and_then(|path| self.current_database(&path))
+            .map(|it| it.seen())
+        {
+            Some((seen, modified)) => held.show_pages(seen.pages, modified),
+            None => (held.attributes.size, held.attributes.blocks) = (last_size, last_size / 512),
+        }
+        held.valid = Duration::ZERO;
+        Ok(held)
     }
 
     fn replacement_size(&self, id: u64, node: &Node) -> Option<u64> {

@@ -1,5 +1,8 @@
 //! Keeps the snapshot whose size a thread has just learnt. Archivers and web servers call `stat`, then open the file, and read that
 //! many bytes. A database that has grown in between would be cut off.
+//!
+//! An open never gets an older state than that of its thread's last `stat`. Where /proc hides the thread's call, each lookup takes a
+//! snapshot. The last one is then that of the open itself, and the one before it counts.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -25,7 +28,12 @@ struct Measurement {
     pages: u32,
     time: Instant,
     children: Option<u64>,
-    call: Call,
+    /// None if it is hidden.
+    call: Option<Call>,
+    /// The kernel has used the lookup. It repeats one whose inode differs from that in its cache.
+    is_confirmed: bool,
+    /// That of the call before a hidden one.
+    earlier: Option<Box<Self>>,
 }
 
 impl Measurement {
@@ -35,13 +43,27 @@ impl Measurement {
 }
 
 impl Measured {
-    /// Takes a snapshot if this thread's lookup is that of a `stat`. If that is unknown, its first lookup counts.
-    pub(crate) fn take(&self, cluster: &Arc<Cluster>, database: &Arc<Shared>, thread: u32) -> Option<u32> {
-        let call = requesting_call(thread).or_else(|| self.pages(database, thread).is_none().then_some(Call::Lstat))?;
-        if !matches!(call, Call::Stat | Call::Lstat) {
+    /// If this thread's lookup may be that of a `stat`, ends its measurement, and takes a new one if that is wanted.
+    pub(crate) fn take(
+        &self,
+        cluster: &Arc<Cluster>,
+        database: &Arc<Shared>,
+        thread: u32,
+        is_wanted: impl FnOnce(Option<Call>) -> bool,
+    ) -> Option<u32> {
+        let call = requesting_call(thread);
+        // All threads outside this PID namespace have the number 0.
+        if thread == 0 || !matches!(call, None | Some(Call::Stat | Call::Lstat)) {
             return None;
         }
-        self.remove(|other, _| other == thread);
+        let last = self.0.lock().remove(&thread);
+        if !is_wanted(call) {
+            return None;
+        }
+        let earlier = last.filter(|_| call.is_none()).and_then(|it| match it.is_confirmed {
+            true => Some(Box::new(Measurement { earlier: None, ..it })),
+            false => it.earlier,
+        });
         let mut replica = Replica::open(cluster, database, None).ok()?;
         let pages = replica.begin(None).ok()?.pages;
         let new = Measurement {
@@ -50,6 +72,8 @@ impl Measured {
             time: Instant::now(),
             children: ended_children(thread),
             call,
+            is_confirmed: call.is_some(),
+            earlier,
         };
         let mut all = self.0.lock();
         all.insert(thread, new);
@@ -71,23 +95,40 @@ impl Measured {
             .map(|it| it.pages)
     }
 
-    /// Returns whether a thread expects another size. The kernel keeps only one for all threads.
-    pub(crate) fn disagree(&self, database: &Shared, pages: u32) -> bool {
-        self.0.lock().values().any(|it| it.is_of(database) && it.pages != pages)
+    /// Follows a thread's request for the attributes of a database.
+    pub(crate) fn confirm(&self, database: &str, thread: u32) {
+        if let Some(own) = self.0.lock().get_mut(&thread) {
+            own.is_confirmed |= own.replica.shared.name == database;
+        }
+    }
+
+    /// Returns whether a thread expects another size, since the kernel keeps only one for all, or has a lookup to confirm.
+    pub(crate) fn forbid_caching(&self, database: &Shared, pages: u32) -> bool {
+        self.0
+            .lock()
+            .values()
+            .any(|it| it.is_of(database) && (it.pages != pages || it.call.is_none()))
     }
 
     /// Ends a thread's measurement, and returns its snapshot. A script that has run a command since expects that command's commits.
     pub(crate) fn claim(&self, database: &Shared, thread: u32) -> Option<(Replica, u32)> {
         let own = self.0.lock().remove(&thread);
-        own.filter(|it| it.is_of(database) && it.children == ended_children(thread))
-            .map(|it| (it.replica, it.pages))
+        own.and_then(|it| {
+            if it.call.is_some() {
+                Some(it)
+            } else {
+                it.earlier.map(|it| *it)
+            }
+        })
+        .filter(|it| it.is_of(database) && it.children == ended_children(thread))
+        .map(|it| (it.replica, it.pages))
     }
 
     /// Follows a write of this thread, which has to find its own commits. So does one that may be waiting for them, unless it
     /// has used `lstat`: archivers do, and then wait for the names of users.
     pub(crate) fn forget(&self, database: &Shared, pages: u32, thread: u32) {
         let is_waiting = |other, it: &Measurement| {
-            it.call == Call::Stat && it.pages != pages && present_call(other) == Some(Call::Wait)
+            it.call == Some(Call::Stat) && it.pages != pages && present_call(other) == Some(Call::Wait)
         };
         self.remove(|other, it| it.is_of(database) && (other == thread || is_waiting(other, it)));
     }

@@ -1,13 +1,11 @@
 //! Mounts and unmounts the file system.
 
-use std::ffi::CString;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsFd;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock, mpsc};
 use std::thread::{self, JoinHandle};
@@ -19,19 +17,17 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::geteuid;
 
 use crate::connection::Context;
+use crate::cover;
 use crate::gate::Gate;
 use crate::host::Host;
 use crate::measured::{KEPT, Measured};
 use crate::replica::Cluster;
 use crate::requests::{Counts, Requests, THREADS};
+use crate::table::{NAME, Point, TABLE, sources};
 use crate::tree::Tree;
 use crate::warden::Warden;
 
-/// The source in the table of mounts.
-const NAME: &str = "dqlitepy";
 const DEVICE: &str = "/dev/fuse";
-const TABLE: &str = "/proc/self/mounts";
-const HELPER: &str = "fusermount3";
 const ADVICE: &str = "as an ordinary user, install fusermount3 (the package fuse3), own the folder, and leave out systemd's \
     NoNewPrivileges; in a container, add --cap-add SYS_ADMIN --security-opt apparmor=unconfined";
 
@@ -79,7 +75,10 @@ impl Mount {
             counts: Arc::clone(&counts),
             busy: AtomicUsize::new(0),
         };
+        // Without a cover, the folder gets locked instead.
+        let _ = cover::lay(&folder);
         let session = Session::new(requests, &folder, &configuration())
+            .inspect_err(|_| drop(cover::uncover(&folder)))
             .map_err(|error| io::Error::other(format!("{}. What to do: {ADVICE}", error.to_string().trim())))?;
         let _ = tree.context.kernel.set(session.notifier());
         let _ = tree.context.warden.device.set(session.as_fd().try_clone_to_owned()?);
@@ -97,7 +96,7 @@ impl Mount {
         warden
             .stdin(input)
             .stdout(session.as_fd().try_clone_to_owned()?)
-            .current_dir("/")
+            .current_dir(&tree.context.folder.rule().root)
             .process_group(0);
         let ((started, result), watcher) = (mpsc::channel(), Arc::clone(&host));
         // The main thread takes its own children for the program's.
@@ -164,9 +163,11 @@ impl Drop for Mount {
     fn drop(&mut self) {
         self.tree.context.warden.end();
         let _ = self.warden.take().map(JoinHandle::join);
-        if is_mounted(&self.folder)
-            && let Err(error) = unmount(&self.folder)
-        {
+        let ended = match Point::at(&self.folder).filter(|it| it.source == NAME) {
+            Some(mount) => mount.unmount().and_then(|()| cover::uncover(&self.folder)),
+            None => cover::prepare_lock(&self.folder, &self.tree.context.folder.rule().root),
+        };
+        if let Err(error) = ended {
             self.tree.context.folder.warn(error.to_string());
         }
     }
@@ -234,54 +235,19 @@ pub fn is_mounted(folder: &Path) -> bool {
 }
 
 fn find_mount(folder: &Path) -> io::Result<bool> {
-    let escape = |text: String, it: char| text.replace(it, &format!("\\{:03o}", it as u32));
-    let point = ['\\', ' ', '\t', '\n']
-        .into_iter()
-        .fold(folder.to_string_lossy().into_owned(), escape);
-    let table = fs::read(TABLE)?;
-    let table = String::from_utf8_lossy(&table);
-    let topmost = table.lines().rfind(|line| line.split(' ').nth(1) == Some(&point));
-    Ok(topmost.is_some_and(|line| line.starts_with(&format!("{NAME} {point} fuse"))))
+    Ok(sources(folder)?.last().is_some_and(|it| it == NAME))
 }
 
 /// Unmounts what a killed `run` has left at this path. Fails if a living one has mounted it.
 pub fn clear_dead_mount(folder: &Path) -> io::Result<()> {
-    let Ok(named) = rustix::fs::open(
-        folder,
-        rustix::fs::OFlags::PATH | rustix::fs::OFlags::CLOEXEC,
-        rustix::fs::Mode::empty(),
-    ) else {
+    let Some(mount) = Point::at(folder).filter(|it| it.source == NAME) else {
         return Ok(());
     };
-    let folder = fs::read_link(crate::beneath::path_of(&named.into())).unwrap_or_default();
-    if !is_mounted(&folder) {
-        return Ok(());
-    }
     // The kernel caches nothing of this call.
-    match rustix::fs::statvfs(&folder) {
-        Err(rustix::io::Errno::NOTCONN | rustix::io::Errno::CONNABORTED) => unmount(&folder),
+    match rustix::fs::fstatvfs(&mount.root) {
+        Err(rustix::io::Errno::NOTCONN | rustix::io::Errno::CONNABORTED) => mount.unmount(),
         _ => Err(io::Error::other(format!(
             "another `dqlitepy run` has mounted {}. What to do: stop it, or start the program with --attach",
-            folder.display()
-        ))),
-    }
-}
-
-#[expect(unsafe_code, reason = "rustix's feature for this one call would lengthen the build")]
-fn unmount(folder: &Path) -> io::Result<()> {
-    let path = CString::new(folder.as_os_str().as_bytes())?;
-    // SAFETY: the path is a string.
-    let is_done = unsafe { libc::umount2(path.as_ptr(), libc::MNT_DETACH | libc::UMOUNT_NOFOLLOW) } == 0;
-    let mut helper = Command::new(HELPER);
-    helper
-        .args(["-u", "-z", "--"])
-        .arg(folder)
-        .current_dir("/")
-        .stdin(Stdio::null());
-    match is_done || helper.status().is_ok_and(|status| status.success()) || !is_mounted(folder) {
-        true => Ok(()),
-        false => Err(io::Error::other(format!(
-            "{0} cannot be unmounted. What to do: run `umount -l {0}` as root",
             folder.display()
         ))),
     }

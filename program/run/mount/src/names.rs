@@ -124,7 +124,7 @@ impl Tree {
                 |it: &File| found.nlink() == 0 || (node.place.as_ref() == Some(place) && limits::can_spare(it));
             match file.try_clone().ok().filter(is_needed).map(Arc::new) {
                 Some(kept) if !is_database => node.removed = Some(kept),
-                Some(kept) if found.nlink() == 0 => node.removed_database = Some(kept),
+                Some(kept) if found.nlink() == 0 => node.database_file = Some(kept),
                 _ => {}
             }
         }

@@ -61,8 +61,10 @@ pub(crate) struct Node {
     /// The file after it has lost that name. A call that has looked the name up just before still needs it, and if another file
     /// got its number meanwhile, the kernel would fail that call with `EIO`.
     pub(crate) removed: Option<Arc<File>>,
-    /// The same for the file of a database. It gives only attributes, because its content is not the database's.
-    pub(crate) removed_database: Option<Arc<File>>,
+    /// The same for the file of a database, which other hosts may remove at any time. It gives only attributes.
+    pub(crate) database_file: Option<Arc<File>>,
+    /// The database that the last lookup has found.
+    pub(crate) database: Option<String>,
     /// A directory, while descriptors are plentiful. It may be a working directory, and other hosts rename and remove it.
     pub(crate) directory: Option<Arc<File>>,
     /// The thread whose open has failed with `ESTALE` since the last lookup.
@@ -170,6 +172,13 @@ impl Nodes {
         PRIVATE | self.serial
     }
 
+    /// Returns a new private inode with one lookup.
+    pub(crate) fn hidden(&mut self, place: &Place) -> u64 {
+        let id = self.new_private();
+        self.found(id, place, Origin::default(), 0);
+        id
+    }
+
     pub(crate) fn reserve(&mut self, thread: u32, place: Place, tried: u64) {
         let node = self.new_private();
         self.reservations.insert(thread, Reservation { place, node, tried });
@@ -179,7 +188,7 @@ impl Nodes {
     pub(crate) fn found(&mut self, id: u64, place: &Place, origin: Origin, size: u64) {
         let node = self.all.entry(id).or_default();
         (node.place, node.size, node.lookups) = (Some(place.clone()), size, node.lookups + 1);
-        node.refused = None;
+        (node.refused, node.database) = (None, None);
         if node.opens == 0 {
             node.origin = origin;
         }

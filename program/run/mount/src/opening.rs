@@ -21,6 +21,7 @@ use crate::beneath::{self, Place, announced_size, fail};
 use crate::connection::{Connection, FAILED, INDEX, Target, WAL};
 use crate::gate::Stage;
 use crate::handle::{Handle, OpenFile, Writing, is_like_sqlite, is_like_writing_sqlite, is_writable};
+use crate::held::UNCACHED;
 use crate::lookup::{Description, is_superseded, side_file};
 use crate::nodes::{Nodes, ROOT, is_private};
 use crate::processes::{process_of, with_forkers};
@@ -38,18 +39,14 @@ impl Tree {
             return self.open_side_file(id, thread);
         }
         self.admit_open()?;
-        let tried = self
-            .nodes
-            .lock()
-            .reservations
-            .remove(&thread)
-            .filter(|it| it.node == id)
-            .map(|it| it.tried);
+        let reserved = self.nodes.lock().reservations.remove(&thread);
+        let is_repeated = reserved.as_ref().is_some_and(|it| it.tried == id);
+        let tried = reserved.filter(|it| it.node == id).map(|it| it.tried);
         let opened = self.open_file(id, flags, thread, tried.unwrap_or(id));
         if opened
             .as_ref()
             .is_err_and(|error| error.raw_os_error() == Some(libc::ESTALE))
-            && self.nodes.lock().get(id)?.refused.replace(thread) == Some(thread)
+            && (self.nodes.lock().get(id)?.refused.replace(thread) == Some(thread) || is_repeated)
         {
             return self.open_again(id, flags, thread);
         }
@@ -67,7 +64,7 @@ impl Tree {
         opened
     }
 
-    /// Opens a private inode a second time. The kernel has repeated the open without a lookup, as it does for `/dev/fd/N`.
+    /// Opens an inode for which the kernel has repeated the open without a lookup, as it does for `/dev/fd/N`.
     fn open_again(&self, id: u64, flags: i32, thread: u32) -> io::Result<Opened> {
         let (handle, connection) = (self.handle_of(id), self.connection(id));
         let can_share = |first: &&OpenFile| {
@@ -76,7 +73,7 @@ impl Tree {
         };
         let first = handle.as_deref().and_then(Handle::file).filter(can_share);
         let Some(first) = first.filter(|it| it.writing.lock().replacement.is_none()) else {
-            return fail(libc::ESTALE);
+            return self.open_held(id, flags, thread);
         };
         let file = match connection {
             Some(_) => Arc::clone(&first.file),
@@ -97,6 +94,26 @@ impl Tree {
                 .inspect_err(|_| self.release(id, opened.0))?;
         }
         Ok(opened)
+    }
+
+    /// Opens the database of such an inode, wherever it is now.
+    fn open_held(&self, id: u64, flags: i32, thread: u32) -> io::Result<Opened> {
+        let writes = flags & (O_ACCMODE | O_TRUNC) != O_RDONLY;
+        // SQLite needs an inode of its own, and a writer would change the size that the kernel shows to this one's view.
+        if is_like_sqlite(flags) || (writes && self.connection(id).is_some()) {
+            return fail(libc::ESTALE);
+        }
+        self.context.folder.refresh("");
+        let handle = match self.held_path(id) {
+            Some(path) => {
+                self.with_hidden_inode(&path, |hidden| self.open_file(hidden, flags, thread, hidden))?
+                    .0
+            }
+            None if writes => return fail(libc::ESTALE),
+            None => self.open_removed(id, flags, thread)?,
+        };
+        let _ = self.context.drop_attributes(id);
+        Ok((handle, UNCACHED))
     }
 
     fn open_side_file(&self, id: u64, thread: u32) -> io::Result<Opened> {
@@ -125,7 +142,7 @@ impl Tree {
         let may_connect = is_known
             || (path.is_some()
                 && is_like_sqlite(flags)
-                && node.place.as_ref().and_then(side_file).is_none()
+                && !node.place.as_ref().is_some_and(|it| self.is_side_file(it))
                 && (found.len() == 0 || announced_size(&file).is_some()));
         // It could not become a database any more.
         if node.removed.is_some() && found.nlink() == 0 && found.len() == 0 && is_like_writing_sqlite(flags) {
@@ -365,7 +382,7 @@ impl Tree {
         {
             self.context.folder.expect_copy(path);
         }
-        let may_connect = is_like_sqlite(flags) && path.is_some() && side_file(place).is_none();
+        let may_connect = is_like_sqlite(flags) && path.is_some() && !self.is_side_file(place);
         self.adopt(place, made?, flags, may_connect, thread)
     }
 

@@ -158,7 +158,7 @@ fn claim(
 
 fn unprivilege(tree: &Tree, node: INodeNo, is_asked: bool) -> io::Result<()> {
     if is_asked && node.0 & (WAL | INDEX) == 0 {
-        drop_privileges(&*tree.locate(node.0)?)
+        drop_privileges(&*tree.locate_held(node.0)?)
     } else {
         Ok(())
     }
@@ -274,9 +274,15 @@ impl Filesystem for Requests {
         self.answer("open", reply, move |tree| unprivilege(tree, node, drops).and_then(|()| tree.open(node.0, flags.0, thread)));
     }
 
-    fn read(&self, request: &Request, _: INodeNo, handle: FileHandle, at: u64, size: u32, _: OpenFlags, _: Option<LockOwner>, reply: ReplyData) {
+    fn read(&self, request: &Request, node: INodeNo, handle: FileHandle, at: u64, size: u32, _: OpenFlags, owner: Option<LockOwner>, reply: ReplyData) {
         let thread = request.pid();
-        self.answer("read", reply, move |tree| tree.read(handle.0, at, size as usize, thread));
+        self.answer("read", reply, move |tree| {
+            // A read without an owner fills the inode's cache, where a view must find only its own snapshot.
+            if owner.is_none() && tree.serving_inode(node.0, handle.0) != node.0 && tree.connection(node.0).is_some() {
+                return fail(libc::ESTALE);
+            }
+            tree.read(handle.0, at, size as usize, thread)
+        });
     }
 
     fn write(

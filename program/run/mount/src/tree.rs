@@ -105,12 +105,8 @@ impl Tree {
         if let Some(file) = node.file.or(node.directory).or(node.removed) {
             return Ok(file);
         }
-        let step = |file: Arc<File>, name| beneath::child(&file, name).map(Arc::new);
         let path = self.path(id)?;
-        let file = match path.iter().try_fold(Arc::clone(&self.root), step) {
-            Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENOTDIR)) => fail(libc::ESTALE),
-            file => file,
-        }?;
+        let file = self.walk(&path)?;
         let found = file.metadata()?;
         // The folder replaces the file of a database whenever it likes, and the kernel repeats an open only once.
         let is_database =
@@ -119,6 +115,15 @@ impl Tree {
             Ok(file)
         } else {
             fail(libc::ESTALE)
+        }
+    }
+
+    /// Returns the file at a path relative to the folder.
+    pub(crate) fn walk(&self, path: &Path) -> io::Result<Arc<File>> {
+        let step = |file: Arc<File>, name| beneath::child(&file, name).map(Arc::new);
+        match path.iter().try_fold(Arc::clone(&self.root), step) {
+            Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENOTDIR)) => fail(libc::ESTALE),
+            file => file,
         }
     }
 

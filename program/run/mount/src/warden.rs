@@ -14,8 +14,8 @@ use std::thread;
 use parking_lot::Mutex;
 use rustix::process::{PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
-use crate::processes;
 use crate::tripwire::Tripwire;
+use crate::{cover, processes};
 
 /// The number of each process's wards, and its tripwire.
 type Wards = HashMap<u32, (usize, Option<Tripwire>)>;
@@ -110,8 +110,9 @@ fn start_lookups() -> mpsc::Sender<PathBuf> {
     sender
 }
 
-/// Is the warden. Standard input is the pipe, and standard output the device. Returns true if `run` has died.
-pub fn watch() -> bool {
+/// Is the warden. Standard input is the pipe, standard output the device, and the working directory lies beneath the mount.
+/// Returns true if `run` has died, and the files no longer need the dead mount for their protection.
+pub fn watch(folder: &Path) -> bool {
     let (mut has_died, lookups) = (true, start_lookups());
     // The descriptors keep a later process with the same id from being killed.
     let mut wards: HashMap<u32, (usize, Option<rustix::io::Result<OwnedFd>>)> = HashMap::new();
@@ -142,11 +143,17 @@ pub fn watch() -> bool {
             _ => processes::kill(process),
         }
     }
+    // A new `run` still waits for the mount, so its unlocking cannot come first.
+    let beneath = Path::new(".");
+    let may_unmount = has_died
+        && cover::prepare_lock(folder, beneath)
+            .and_then(|()| cover::lock_if_prepared(beneath))
+            .is_ok();
     // The calls that wait for the mount fail now, so that killed processes can exit.
     #[expect(unsafe_code, reason = "the standard library cannot close its output")]
     // SAFETY: both descriptors are open, and stay so.
     unsafe {
         libc::dup2(libc::STDERR_FILENO, libc::STDOUT_FILENO)
     };
-    has_died
+    may_unmount
 }

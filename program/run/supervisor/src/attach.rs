@@ -120,6 +120,7 @@ pub(super) fn is_served(data: &Path) -> bool {
 /// Connects to the `run` of the directory, and waits for one that is starting.
 fn wait_for_run(directory: &Path) -> Result<Attached, Exit> {
     let (began, mut has_told) = (Instant::now(), false);
+    let mut last_seen = began;
     loop {
         let data = data_directory(directory);
         let hangs = Record::read(&data).is_ok_and(|record| is_silent(&record, HEAD_START));
@@ -134,8 +135,13 @@ fn wait_for_run(directory: &Path) -> Result<Attached, Exit> {
             Err(exit) if exit.0 != NOT_RUNNING => return Err(exit),
             other => other.err(),
         };
-        if began.elapsed() >= HEAD_START {
-            absence.map_or(Ok(()), Err)?;
+        // Just before the mount, its cover hides a data directory in the folder.
+        match absence {
+            Some(exit) if last_seen.elapsed() >= HEAD_START => return Err(exit),
+            Some(_) => {}
+            None => last_seen = Instant::now(),
+        }
+        if last_seen - began >= HEAD_START {
             let state = if hangs { "does not answer" } else { "is still starting" };
             let state = format!("the `dqlitepy run` of {} {state}", directory.display());
             if began.elapsed() >= PATIENCE {

@@ -82,7 +82,7 @@ pub(super) fn run(mut options: Run) -> std::result::Result<i32, Exit> {
     // The node has the connections of all of the program's processes.
     program::set_descriptor_limit(u64::MAX);
 
-    let mut joined = None;
+    let (mut joined, root) = (None, rule.root.clone());
     let ended = host(
         &mut server,
         &supervisor,
@@ -108,7 +108,11 @@ pub(super) fn run(mut options: Run) -> std::result::Result<i32, Exit> {
         }
         (ended, Ok(())) => ended,
     };
-    match (ended, server.stop()) {
+    let stopped = server.stop();
+    if let Err(error) = dqlitepy_mount::lock_if_prepared(&root) {
+        log::warn!("locking {}: {error}", root.display());
+    }
+    match (ended, stopped) {
         (_, Err(failure)) => Err(Exit(NODE_FAILED, failure.message)),
         (Ok(Some(code)), _) => Ok(code),
         (Ok(None), _) => Ok(interruption.unwrap_or(NODE_FAILED)),
@@ -151,6 +155,8 @@ fn host(
     if !is_started? {
         return Ok(None);
     }
+    // A predecessor that has lost its mount locks the folder as it ends.
+    dqlitepy_mount::unlock(&rule.root).map_err(|error| Exit(NODE_FAILED, error.to_string()))?;
     let mark = mark.or_else(|| starting::mark(&rule.directory));
     let member = Member {
         is_preferred: options.node.preferred_leader,

@@ -52,7 +52,9 @@ pub(super) fn prepare(options: &Run) -> std::result::Result<(), Exit> {
         .as_deref()
         .and_then(|it| absolute(it).ok())
         .unwrap_or_default();
-    dqlitepy_mount::clear_dead_mount(&folder).map_err(|error| Exit(NODE_FAILED, error.to_string()))?;
+    dqlitepy_mount::clear_dead_mount(&folder)
+        .and_then(|()| dqlitepy_mount::uncover(&folder))
+        .map_err(|error| Exit(NODE_FAILED, error.to_string()))?;
     if env::current_dir().is_err() {
         let _ = before.and_then(env::set_current_dir);
     }
@@ -195,7 +197,9 @@ impl Companion for Mounted {
 /// Runs the warden. A signal for all processes of the service must not end it before `run`.
 pub(super) fn warden(arguments: &[OsString]) -> i32 {
     let _ignored = signal_hook::iterator::Signals::new(program::forwarded_signals());
-    if let (true, [folder]) = (dqlitepy_mount::watch(), arguments) {
+    if let [folder] = arguments
+        && dqlitepy_mount::watch(folder.as_ref())
+    {
         // Until they have killed their programs, the dead mount keeps those from the files beneath.
         let (began, mut reapers) = (
             Instant::now(),

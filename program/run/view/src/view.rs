@@ -86,7 +86,7 @@ impl<D: Database, S: Spool> View<D, S> {
 
     /// Lets the next transaction read without a WAL, unless SQLite has one.
     pub fn begin_without_wal(&mut self) {
-        if !(self.is_locked() || self.has_wal || self.hides_wal()) && self.shown.pages > 0 {
+        if !(self.is_locked() || self.has_wal || self.hides_wal()) {
             (self.prelude, self.is_stale) = (Prelude::Probing, true);
         }
     }
