@@ -17,6 +17,7 @@ class Lease(BaseLease):
     _owner: Connection
 
     async def acquire(self) -> bool:
+        """Waits for the lease, and fences the connection with it. Returns False if another holder remains after the timeout."""
         deadline = self._deadline()
         try:
             # A cancelled attempt runs to its end, because it could otherwise succeed after the release.
@@ -30,6 +31,7 @@ class Lease(BaseLease):
         return is_held
 
     async def release(self) -> None:
+        """Rolls back an open transaction, removes the fence, and lets another holder have the lease."""
         await self._owner._shielded(self._release)
 
     async def _release(self) -> None:
@@ -41,6 +43,7 @@ class Lease(BaseLease):
             await asyncio.to_thread(self._give_up)
 
     async def status(self) -> LeaseStatus | None:
+        """Asks the leader who has the lease; None if it is free."""
         return await asyncio.to_thread(self._status)
 
     async def __aenter__(self) -> Lease:

@@ -58,8 +58,8 @@ def explain_unsupported(connection_class: type[T]) -> type[T]:
     def refuse(name: str, _connection: object) -> NoReturn:
         raise _UnsupportedAttributeError(f"{name} is not supported: {_UNSUPPORTED[name]}")
 
-    for name in _UNSUPPORTED:
-        setattr(connection_class, name, property(partial(refuse, name)))
+    for name, reason in _UNSUPPORTED.items():
+        setattr(connection_class, name, property(partial(refuse, name), doc=f"Not supported: {reason}."))
     return connection_class
 
 
@@ -221,6 +221,7 @@ class BaseConnection:
 
     @property
     def in_transaction(self) -> bool:
+        """Whether a transaction is open. A lost one counts until it is rolled back."""
         inside = c_int()
         check(lib.dqlitepy_session_in_transaction(self._open(), inside))
         return bool(inside.value)

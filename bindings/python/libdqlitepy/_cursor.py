@@ -43,6 +43,7 @@ class Cursor(BaseCursor):
             self._is_in_use = False
 
     def execute(self, sql: str, parameters: Parameters = ()) -> Cursor:
+        """Runs one statement. The parameters are a sequence for `?`, or a mapping for `:name`."""
         self.connection._locked(self._use, self._execute, sql, parameters)
         return self
 
@@ -139,9 +140,11 @@ class Cursor(BaseCursor):
         return next(self, None)
 
     def fetchmany(self, size: int | None = None) -> list[Any]:
+        """Returns up to `size` further rows; default: `arraysize`."""
         return list(itertools.islice(self, self._limit(size)))
 
     def fetchall(self) -> list[Any]:
+        """Returns the remaining rows."""
         return self._convert_all(self.connection._locked(self._use, self._all_rows))
 
     def _all_rows(self) -> list[Values]:
@@ -193,6 +196,7 @@ class Cursor(BaseCursor):
             check(code)
 
     def close(self) -> None:
+        """Closes the cursor, and discards its unread rows."""
         self.connection._locked(self._use, self._close)
 
     def _close(self) -> None:

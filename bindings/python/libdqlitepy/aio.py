@@ -214,9 +214,11 @@ class Connection(BaseConnection):
         return Cursor(self)
 
     def execute(self, sql: str, parameters: Parameters | None = ()) -> _Execution:
+        """Runs one statement on a new cursor, and returns that cursor."""
         return _Execution(Cursor(self).execute(sql, parameters))
 
     def executemany(self, sql: str, sets: Iterable[Parameters]) -> _Execution:
+        """Calls `executemany` of a new cursor, and returns that cursor."""
         return _Execution(Cursor(self).executemany(sql, sets))
 
     def executescript(self, script: str) -> _Execution:
@@ -417,6 +419,7 @@ class Cursor(BaseCursor):
         return self.__aenter__().__await__()
 
     async def execute(self, sql: str, parameters: Parameters | None = ()) -> Cursor:
+        """Runs one statement. The parameters are a sequence for `?`, or a mapping for `:name`."""
         await self.connection._in_turn(self._execute, sql, () if parameters is None else parameters)
         return self
 
@@ -487,6 +490,7 @@ class Cursor(BaseCursor):
         return self._convert(self._fetched.popleft()) if await self._has_next() else None
 
     async def fetchmany(self, size: int | None = None) -> list[Any]:
+        """Returns up to `size` further rows; default: `arraysize`."""
         limit = self._limit(size)
         # No row is taken before the last wait, so a cancelled call loses none.
         if len(self._fetched) < limit and self._rows.value:
@@ -498,6 +502,7 @@ class Cursor(BaseCursor):
         return [self._convert(self._fetched.popleft()) for _ in range(limit)]
 
     async def fetchall(self) -> list[Any]:
+        """Returns the remaining rows."""
         self._readable()
         async with self.connection._turn():
             return self._convert_all(await self._all_rows())
@@ -557,6 +562,7 @@ class Cursor(BaseCursor):
             self._closer()
 
     async def close(self) -> None:
+        """Closes the cursor, and discards its unread rows."""
         self._closed = True
         self._fetched.clear()
         self._drop_rows()

@@ -108,14 +108,17 @@ Date, Time, Timestamp, Binary = datetime.date, datetime.time, datetime.datetime,
 
 
 def DateFromTicks(ticks: float) -> datetime.date:  # noqa: N802 (PEP 249 names it so)
+    """The local date at a Unix time."""
     return Date(*time.localtime(ticks)[:3])
 
 
 def TimeFromTicks(ticks: float) -> datetime.time:  # noqa: N802
+    """The local time of day at a Unix time."""
     return Time(*time.localtime(ticks)[3:6])
 
 
 def TimestampFromTicks(ticks: float) -> datetime.datetime:  # noqa: N802
+    """The local date and time at a Unix time, in whole seconds."""
     return Timestamp(*time.localtime(ticks)[:6])
 
 
@@ -196,13 +199,16 @@ class Connection(BlockingConnection):
         return text_from(lib.dqlitepy_session_leader, self._open())
 
     def cursor(self) -> Cursor:
+        """Returns a new cursor."""
         self._open()
         return Cursor(self)
 
     def execute(self, sql: str, parameters: Parameters = ()) -> Cursor:
+        """Runs one statement on a new cursor, and returns that cursor."""
         return self.cursor().execute(sql, parameters)
 
     def executemany(self, sql: str, sets: Iterable[Parameters]) -> Cursor:
+        """Calls `executemany` of a new cursor, and returns that cursor."""
         return self.cursor().executemany(sql, sets)
 
     def executescript(self, script: str) -> Cursor:

@@ -27,6 +27,7 @@ class Error(Exception):
 
     @property
     def message(self) -> str:
+        """The same as `str(error)`."""
         return str(self)
 
     @property

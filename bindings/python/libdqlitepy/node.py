@@ -37,6 +37,7 @@ class Tls(NamedTuple):
         return "Tls(...)"
 
     def encode(self) -> list[bytes | None]:
+        """The three parts as the C functions take them."""
         return [part if part is None else text(part, "the certificate") for part in self]
 
 
@@ -155,6 +156,7 @@ class Node:
 
     @property
     def is_running(self) -> bool:
+        """Whether this object has started the node, and has not stopped it since."""
         return self in _running
 
     @property
@@ -254,12 +256,15 @@ class Node:
         return rows
 
     def begin(self) -> None:
+        """Begins a transaction on the database of `open_db`."""
         self.exec("BEGIN")
 
     def commit(self) -> None:
+        """Commits the transaction of `begin`."""
         self.exec("COMMIT")
 
     def rollback(self) -> None:
+        """Rolls back the transaction of `begin`."""
         self.exec("ROLLBACK")
 
 
@@ -272,6 +277,7 @@ class NodeInfo(NamedTuple):
 
     @property
     def role_name(self) -> str:
+        """The role as a word: Voter, StandBy or Spare."""
         return {VOTER: "Voter", STANDBY: "StandBy", SPARE: "Spare"}.get(self.role, "Unknown")
 
 
@@ -337,6 +343,7 @@ class Client:
         self._call(lib.dqlitepy_client_cancel_statement, _checked_session_id(session_id))
 
     def close(self) -> None:
+        """Closes the client's connections."""
         self._handle = 0
         self._close()
 

@@ -65,6 +65,8 @@ JSONB = JSON
 
 
 class Dialect(SQLiteDialect):
+    """The dialect that `create_engine` uses for `libdqlitepy://`."""
+
     driver = "libdqlitepy"
     supports_statement_cache = True
     returns_native_bytes = True
@@ -346,6 +348,8 @@ class _AsyncExecutionContext(SQLiteExecutionContext):
 
 
 class AsyncDialect(Dialect):
+    """The dialect that `create_async_engine` uses for `libdqlitepy://`."""
+
     supports_statement_cache = True  # SQLAlchemy asks each class for it
     is_async = True
     has_terminate = True
