@@ -1,7 +1,7 @@
 """Every code sample in the documents runs as it is written there.
 
-All Python samples of a document are pasted one after another into one program. Each C sample is a program, and each SQL
-sample a script. They keep their addresses, in a network of their own; only /tmp/ and /var/ become the test's folder. The
+All Python samples of a document are pasted one after another into one program, and so are its C samples. Each SQL
+sample is a script. They keep their addresses, in a network of their own; only /tmp/ and /var/ become the test's folder. The
 library is where the README says that it may be installed.
 """
 
@@ -71,8 +71,10 @@ def placed(sample, tmp_path):
 
 def check_output(sample, printed):
     """What a sample says in comments behind its print calls is what they print."""
-    for line in re.findall(r"(?:print|puts).*(?:# |/\* )([\[{r].*?)(?: \*/)?$", sample, re.MULTILINE):
+    for line in re.findall(r"print.*# ([\[{r].*)$", sample, re.MULTILINE):
         assert line in printed
+    for line in re.findall(r"\b(?:printf|puts)\(.*/\* (.*) \*/$", sample, re.MULTILINE):
+        assert line in printed.splitlines()
 
 
 @having("python")
@@ -83,12 +85,21 @@ def test_python(document, run, tmp_path):
 
 @having("c")
 def test_c(document, run, tmp_path):
-    for number, sample in enumerate(samples(document, "c")):
-        source, program = tmp_path / f"{number}.c", tmp_path / str(number)
-        source.write_text(placed(sample, tmp_path))
-        where = [f"-I{ROOT}/include", f"-L{tmp_path}/usr-local-lib", "-Wl,-rpath,/usr/local/lib"]
-        run("cc", "-Wall", "-Wextra", "-Werror", *where, source, "-ldqlitepy", "-o", program)
-        check_output(sample, run(program))
+    source, program = tmp_path / "sample.c", tmp_path / "sample"
+    source.write_text(placed("\n".join(samples(document, "c")), tmp_path))
+    where = [f"-I{ROOT}/include", f"-L{tmp_path}/usr-local-lib", "-Wl,-rpath,/usr/local/lib"]
+    run("cc", "-Wall", "-Wextra", "-Werror", *where, source, "-ldqlitepy", "-o", program)
+    check_output(source.read_text(), run(program))
+
+
+def test_the_c_program_of_the_readme_builds_in_a_checkout_and_prints_its_errors(run, tmp_path):
+    readme = ROOT / "README.md"
+    (sample,) = samples(readme, "c")
+    (command,) = re.findall(r"^    (cc .*)", readme.read_text(), re.MULTILINE)
+    for folder in ("include", "target"):
+        (tmp_path / folder).symlink_to(ROOT / folder)
+    (tmp_path / "app.c").write_text(sample.replace("FROM note", "FROM missing"))
+    assert re.fullmatch(r"SQLITE_ERROR: .*no such table: missing.*\n1\n", run("sh", "-c", f"{command} 2>&1; echo $?"))
 
 
 @having("sql")
@@ -104,10 +115,9 @@ def test_sql(document, tmp_path):
 
 
 def test_getting_started_can_be_repeated(run, tmp_path):
-    document = ROOT / "docs/using/getting-started.md"
     for _ in range(2):
-        test_python(document, run, tmp_path)
-        test_c(document, run, tmp_path)
+        test_python(ROOT / "docs/using/getting-started.md", run, tmp_path)
+        test_c(ROOT / "docs/using/c.md", run, tmp_path)
 
 
 def test_every_backup_has_a_restore():

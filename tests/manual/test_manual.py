@@ -11,19 +11,23 @@ MESSAGES_OF_OTHERS = {"disk I/O error", "file is not a database", "invalid value
 
 
 def test_the_readme_is_short():
-    assert len(README.splitlines()) <= 130
+    assert len([word for word in README.split() if re.search(r"\w", word)]) <= 900
+
+
+def test_the_readme_reads_as_plain_text():
+    assert [line for line in README.splitlines() if len(line) > 100] == []
 
 
 def test_the_figures_of_the_readme_are_those_of_the_performance_page():
     section = README.partition("\n## Speed\n")[2].partition("\n## ")[0]
-    figures = re.findall(r"\d[\d,.]*\d(?: u?s\b)?", section)
+    figures = re.findall(r"\d[\d,.]*\d(?: [um]?s\b)?", section)
     page = (DOCS / "reference/performance.md").read_text()
     assert figures
     assert [figure for figure in figures if not re.search(rf" {re.escape(figure)}[ ,;]", page)] == []
 
 
 def test_the_index_lists_every_page():
-    index = (DOCS / "README.md").read_text()
+    index = "".join(re.findall(r"^\|.*", (DOCS / "README.md").read_text(), re.MULTILINE))  # the site's navigation
     pages = [str(page.relative_to(DOCS)) for page in DOCS.glob("*/*.md")]
     assert [page for page in pages if f"]({page})" not in index] == []
 

@@ -21,7 +21,7 @@ SANDBOX = ["unshare", *([] if os.geteuid() == 0 else ["-r"]), "--net", "--pid", 
 
 
 def paste(script, folder):
-    need("ip", *(["curl"] if "curl " in script else []))
+    need("ip", *(tool for tool in ("curl", "sqlite3") if f"{tool} " in script))
     if subprocess.run([*SANDBOX, "ip", "link", "set", "lo", "up"], capture_output=True, check=False).returncode:
         pytest.skip("this system allows no namespaces")
     if "haproxy " in script:
