@@ -3,7 +3,7 @@ CARGO := scripts/cargo
 
 # Recipes of one run share target/ and ports, so they follow one another; cargo and cc use all processors by themselves.
 .NOTPARALLEL:
-.PHONY: all lib static header demo check test test-long asan cluster-test simulate storm soak power-loss peer-test setup fmt clean distclean help
+.PHONY: all lib static header docs demo check test test-long asan cluster-test simulate storm soak power-loss peer-test setup fmt clean distclean help
 .PHONY: bench bench-peer bench-micro bench-instructions bench-growth bench-reads bench-extension bench-tls bench-failover bench-network bench-counts hot-functions
 .PHONY: cures leave-one-out fuzz-short fuzz kill9 valgrind tsan
 .PHONY: shell wheel manylinux crate dist python-test install uninstall deb arm64 check-install upgrade lint
@@ -51,6 +51,9 @@ upgrade: ## move to another dqlite: VERSION=1.18.8, VERSION=newest, or VERSION=p
 
 header: setup ## write the C headers and the declarations of the Rust crate anew from the sources
 	scripts/header
+
+docs: shell ## build/docs/html: the manual as a site, with the references for C, Python and the commands
+	tools/docs/build
 
 demo: lib ## load real data, kill -9, and find all of it; a cluster that loses its leader; the same for an unmodified program; a takeover
 	examples/demo/run
@@ -163,7 +166,7 @@ fmt: ## format the Rust sources
 	$(CARGO) fmt --all
 
 clean: ## remove what was built
-	rm -rf target build/static build/asan build/tsan build/leave-one-out build/upgrade build/dist build/check build/fuzz build/kill9 build/released build/logs build/libdqlitepy.a
+	rm -rf target build/static build/asan build/tsan build/leave-one-out build/upgrade build/dist build/docs build/check build/fuzz build/kill9 build/released build/logs build/libdqlitepy.a
 
 distclean: clean ## also what was downloaded
 	rm -rf build vendor/dqlite vendor/sqlite vendor/.fetch
