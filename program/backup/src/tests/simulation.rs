@@ -38,6 +38,7 @@ pub(super) struct Cluster {
     pub(super) index: u64,
     /// Its leader runs 0.4.
     pub(super) cannot_hold: bool,
+    pub(super) fails_holds: bool,
     pub(super) holds: BTreeMap<u64, BTreeMap<String, Database>>,
     pub(super) recovered_from: Vec<ClusterId>,
     pub(super) databases: BTreeMap<String, Database>,
@@ -275,6 +276,9 @@ impl Source for Address {
         let asked = state.pass(1);
         state.running(pinned)?;
         let cluster = state.clusters.get_mut(&pinned).unwrap();
+        if cluster.fails_holds {
+            return Err(Failure::new("no room for a hold"));
+        }
         cluster.holds.insert(cluster.index, cluster.databases.clone());
         Ok((!cluster.cannot_hold).then(|| Hold::new(cluster.index, asked, None)))
     }

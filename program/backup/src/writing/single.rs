@@ -124,14 +124,18 @@ pub fn copy(job: &Job, origin: &Origin, database: &str, progress: Progress<'_>) 
     copied
 }
 
-/// Makes the leader hold the databases of `run`, and reads the catalog, which is stored last.
-fn fix_moment(job: &Job, origin: &mut Origin) -> Result<()> {
+/// Makes the leader hold the databases of `run`, and reads the catalog, which is stored last. Returns the error of a
+/// failed hold, which must not prevent the copies.
+fn fix_moment(job: &Job, origin: &mut Origin) -> Result<Option<Failure>> {
     if origin.survey.find(CATALOG).is_none() {
-        return Ok(());
+        return Ok(None);
     }
     let cluster = origin.survey.cluster;
-    // A catalog that cannot be read must not prevent the other copies. Its own copy reports the error.
-    let hold = job.source.hold(cluster).ok().flatten().map(Arc::new);
+    let (hold, failure) = match job.source.hold(cluster) {
+        Ok(hold) => (hold.map(Arc::new), None),
+        Err(failure) => (None, Some(failure)),
+    };
+    // A catalog that cannot be read must not prevent the other copies either. Its own copy reports the error.
     if job.databases.is_empty() || job.databases.iter().any(|name| name == CATALOG) {
         origin.catalog = Snapshot::take(job, &origin.survey, hold.as_deref(), None)
             .ok()
@@ -146,14 +150,14 @@ fn fix_moment(job: &Job, origin: &mut Origin) -> Result<()> {
         },
     );
     hold.iter().for_each(|hold| origin.move_to(hold, &before));
-    Ok(())
+    Ok(failure)
 }
 
 /// Backs up all databases, and passes the result for each to `report`. One failure does not stop the others.
 pub fn run(job: &Job, progress: NewProgress<'_>, report: &mut dyn FnMut(&str, Copied)) -> Result<()> {
     let mut origin = claim(job)?;
     let asked = origin.survey.asked;
-    fix_moment(job, &mut origin)?;
+    let failed_hold = fix_moment(job, &mut origin)?;
     let mut names = names(job, &origin)?;
     // The files follow the databases that refer to them.
     names.sort_by_key(|name| (name == CATALOG, name == FILES));
@@ -179,6 +183,25 @@ pub fn run(job: &Job, progress: NewProgress<'_>, report: &mut dyn FnMut(&str, Co
             has_stored |= copied.step.is_some() || copied.was_deleted;
             has_failed |= copied.failure.is_some();
             report(name, copied);
+        }
+    }
+    if let Some(mut failure) = failed_hold {
+        failure.message = format!(
+            "the databases were copied at different moments, because the leader could not hold them: {failure}. What to do: \
+             repeat the backup"
+        );
+        // Only a backup of all databases promises one moment.
+        if job.databases.is_empty() {
+            has_failed = true;
+            report(
+                CATALOG,
+                Copied {
+                    failure: Some(failure),
+                    ..Copied::default()
+                },
+            );
+        } else {
+            warn(&format!("Warning: {failure}."));
         }
     }
     // A continuous backup now looks for copies of databases that it has never seen.

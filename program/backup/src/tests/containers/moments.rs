@@ -6,6 +6,7 @@ use super::{HOUR, Model, PATHS};
 use crate::clock::Time;
 use crate::format::paths::CATALOG;
 use crate::tests::simulation::for_each_seed;
+use crate::writing::single;
 
 /// The value of each database but the catalog.
 pub(super) type Values = BTreeMap<String, u64>;
@@ -112,4 +113,29 @@ fn a_long_first_copy_does_not_keep_the_other_databases_from_the_store() {
     assert_eq!(model.restored(None)[0], model.value_at(PATHS[0]));
     assert_eq!(model.moment(None), None);
     model.catch_up();
+}
+
+#[test]
+fn a_single_backup_reports_a_failed_hold_and_still_stores_the_databases() {
+    let mut model = Model::new(1);
+    model.stop();
+    model.write(PATHS[0]);
+    model
+        .world
+        .state()
+        .clusters
+        .get_mut(&model.node.id)
+        .unwrap()
+        .fails_holds = true;
+    let (mut failures, mut stored) = (Vec::new(), 0);
+    let mut report = |_: &str, copied: single::Copied| {
+        stored += usize::from(copied.step.is_some());
+        failures.extend(copied.failure);
+    };
+    single::run(&model.node.job, &|_| Box::new(|_, _| true), &mut report).unwrap();
+    assert!(
+        matches!(&failures[..], [only] if only.message.contains("no room for a hold")),
+        "{failures:?}"
+    );
+    assert_eq!(stored, PATHS.len() + 1);
 }
