@@ -21,6 +21,8 @@ from ordinary_files import FILES, Host, wait
 Figures = Iterator[tuple[str, float, float]]
 MB = 1_000_000
 TIMED = "a synced append against an INSERT, in time"
+# The kernel locks a file during its sync, so its scheduler decides how many threads share a commit.
+ONE_FILE = "the same to one file"
 
 
 class Trio:
@@ -74,7 +76,6 @@ def mounted(hosts: Trio) -> Figures:
         os.fsync(log)
 
     def append_to_own_file(number: int) -> None:
-        # The kernel locks a file during its sync, so the threads of one file cannot share a commit.
         with (hosts.active.folder / str(number)).open("ab") as own:
             for _ in range(25):
                 append(own.fileno())
@@ -97,6 +98,8 @@ def mounted(hosts: Trio) -> Figures:
         yield "kB that `run` reads for a commit after a line was added to 40 MB", read / 1000, 1000
         commits = growth(lambda: hosts.query("SELECT stamp FROM state"), lambda: list(pool.map(append_to_own_file, range(8))))
         yield "commits for 200 synced appends by 8 threads to 8 files", commits, 100
+        commits = growth(lambda: hosts.query("SELECT stamp FROM state"), lambda: list(pool.map(append, [log] * 200)))
+        yield ONE_FILE, commits, 100
         ratios = [
             statistics.median(growth(time.perf_counter, lambda: append(log)) for _ in range(40)) / hosts.active.commit(40)
             for _ in range(3)
@@ -133,4 +136,4 @@ if __name__ == "__main__":
     arguments.add_argument("--program", default=Path(__file__).parents[1] / "target/release/dqlitepy", type=Path)
     figures = list(measure(arguments.parse_args().program.resolve(), None))
     print("\n".join(row(*figure) for figure in figures))
-    sys.exit(any(value > target for name, value, target in figures if name != TIMED))
+    sys.exit(any(value > target for name, value, target in figures if name not in (TIMED, ONE_FILE)))

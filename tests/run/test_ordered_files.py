@@ -28,6 +28,7 @@ def start_pair(hosts, *options):
     return first, cluster[3 - first.number]
 
 
+@pytest.mark.long
 @both_ways
 def test_a_changed_file_is_patched_in_the_database_and_on_a_waiting_host(hosts, way):
     first, other = start_pair(hosts, *way)

@@ -49,6 +49,7 @@ def test_all_kinds_of_files_follow_without_a_commit(pair):
     assert not set_aside(other)
 
 
+@pytest.mark.long
 def test_appends_renames_and_links_send_only_new_bytes(pair):
     first, other = pair
     script(first, "Path('grows').write_bytes(os.urandom(1_000_000)); commit()")
@@ -97,6 +98,7 @@ os.kill({host.worker.process.pid}, signal.SIGKILL)
     assert plain_rows(host.folder / "app.db") == ["x", "last"]
 
 
+@pytest.mark.long
 def test_what_is_always_left_out(host):
     host.dir = host.folder / "node"
     execute(PROGRAM, "secret", host.folder / "secret")
@@ -146,6 +148,7 @@ def test_patterns_and_their_absence(host):
     assert tree(host.folder) == expected and stored_paths(host) == sorted(expected)
 
 
+@pytest.mark.long
 def test_the_first_start_unites_files_and_a_returning_host_keeps_its_own(hosts):
     cluster = hosts(3)
     for host in cluster.nodes:
@@ -188,6 +191,7 @@ def test_a_returning_host_sets_its_part_of_an_uploaded_database_aside(hosts, tmp
     assert (first.folder / "upload.original").read_bytes() == part
 
 
+@pytest.mark.long
 def test_differing_files_stop_the_first_start(hosts):
     one, two = sorted(hosts(2).nodes, key=lambda host: host.address)
     for host in (one, two):
@@ -200,6 +204,7 @@ def test_differing_files_stop_the_first_start(hosts):
     assert set_aside(one) == {"key": one.address.encode()}
 
 
+@pytest.mark.long
 def test_no_stored_path_leads_out_of_the_folder(host, tmp_path):
     outside = tmp_path / "outside"
     outside.mkdir()
@@ -335,6 +340,7 @@ def test_a_restore_to_a_time_restarts_the_program_with_its_files(host, tmp_path)
     assert host.log().count("the instance runs") > 1
 
 
+@pytest.mark.long
 def test_a_restore_brings_back_what_was_deleted_after_the_database_was_read(hosts, tmp_path):
     host, store = hosts(1)[1], tmp_path / "store"
     script(active(start(host)), "Path('a').touch(); Path('gone').touch(); commit('a'); os.remove('gone'); commit('a')")

@@ -153,9 +153,41 @@ def test_journals_are_reported_but_logs_are_not(host):
         os.close(file)
 
 
+@pytest.mark.long
+@pytest.mark.needs("git")
+def test_changing_repositories_and_inexact_rounds_are_reported(host):
+    def commit_to(name):
+        execute("git", "init", "-q", host.folder / name)
+        execute("git", "-C", host.folder / name, "-c", "user.name=a", "-c", "user.email=a@b", "commit", "--allow-empty", "-ma")
+
+    def are_logged():
+        for _ in range(2000):
+            for name, mode in (("counter", "r+b"), ("log", "ab"), ("draft", "wb")):
+                with open(host.folder / name, mode) as file:
+                    file.write(os.urandom(8))
+            (host.folder / "draft").rename(host.folder / "replaced")
+        return "counter is overwritten while it is copied" in host.log() and "Git repository" in host.log()
+
+    def fetch(path):
+        with urlopen(f"http://{http}/{path}", timeout=20) as answer:
+            return answer.read().decode()
+
+    commit_to("resting")
+    (host.folder / "counter").touch()
+    active(start(host, "--http", http := free_address(), "--except", "draft"))
+    commit_to("busy")
+    wait_until(are_logged, 60, host.log)
+    status = execute(PROGRAM, "status", "--check", host.dir, check=False)
+    page = wait_until(lambda: "counter is" in (it := fetch("status.json")) and it, 10, "the page")
+    for text in (status.stderr, page):
+        names = ("busy/.git", "counter", "resting/.git", "log", "replaced")
+        assert tuple(name for name in names if f"{host.folder}/{name} is" in text) == names[:2]
+    assert status.returncode == 1 and "\ndqlitepy_files_unsafe 2\n" in fetch("metrics")
+
+
 @as_root
 @pytest.mark.long
-def test_a_volume_on_top_of_the_mount_is_reported(host):
+def test_a_volume_on_top_of_the_mount_fails_commits(host):
     early, cache, late = points = [host.folder / name for name in ("early", "cache", "my media")]
     for point in points:
         point.mkdir()
@@ -166,10 +198,15 @@ def test_a_volume_on_top_of_the_mount_is_reported(host):
     with mounted(early, "-t", "tmpfs", "none"):
         try:
             active(start(host, "--mount", "--except", "cache"))
-            with mounted(cache, "-t", "tmpfs", "none"), mounted(late, "-t", "tmpfs", "none"):
-                wait_until(lambda: "was mounted after" in host.log(), 20, host.log)
-                found = status()
-                assert found.returncode == 1 and [point for point in points if f"{point} was" in found.stderr] == [late]
+            with mounted(cache, "-t", "tmpfs", "none"):
+                script(host, "Path('early/a').touch(); commit('before')")
+                with mounted(late, "-t", "tmpfs", "none"):
+                    assert "disk I/O error" in script(host, "Path('my media/a').touch(); commit('lost')", check=False).stderr
+                    found = status()
+                    assert found.returncode == 1 and [it for it in points if f"{it} cannot" in found.stderr] == [late]
+                    assert "was mounted after" in host.log()
+                script(host, "commit('after')")
+            assert host.rows("app.db") == ["before", "after"] and "early/a" in stored_paths(host)
             wait_until(lambda: status().returncode == 0, 20, host.log)
         finally:
             host.stop()

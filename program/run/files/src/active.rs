@@ -37,6 +37,7 @@ const REST: u32 = 10;
 /// How many files are checked at each tick, and at the end, for writes that cause no event.
 const AUDITED: [usize; 2] = [200, 5000];
 const FULL: Cause = Cause::Library(ErrorKind::Sqlite(13));
+const LATE_VOLUME: &str = "it was mounted after run started, and with --mount a volume has to be there before";
 
 pub(crate) struct Active<'a> {
     replica: &'a mut Replica,
@@ -203,6 +204,7 @@ impl<'a> Active<'a> {
     fn store(&mut self, paths: Paths, uploaded: Option<(&Path, Known)>, pause: Option<Pause<'_>>) {
         let began = Instant::now();
         let mut round = Round::new(self.replica, &mut self.writer, &mut self.background);
+        round.suspects = self.cut.is_none().then_some(&mut self.hazards.suspects);
         round.cut = self.cut.as_mut();
         if let Some((path, known)) = uploaded {
             round.stage(path, Some(known));
@@ -241,7 +243,9 @@ impl<'a> Active<'a> {
 
     fn problem(&self) -> Option<String> {
         let refused = self.refusal.as_ref().map(|(reason, path, _)| (path, reason));
-        let (path, reason) = refused.or(self.unreadable.first_key_value())?;
+        let failed = refused.or(self.unreadable.first_key_value());
+        let unseen = self.replica.unseen_volume.as_ref().map(|path| (path, LATE_VOLUME));
+        let (path, reason) = failed.map(|(path, reason)| (path, reason.as_str())).or(unseen)?;
         Some(format!("{} cannot be stored: {reason}", self.replica.display(path)))
     }
 

@@ -1,15 +1,32 @@
 //! Reads and patches the rows of a content, which cover it without gaps. A row has either data or a number of zeros.
 
 use std::ops::Range;
+use std::sync::LazyLock;
 
-use dqlitepy::{Connection as Session, Result, Row, params};
+use dqlitepy::{Connection as Session, Result, params};
 
+use crate::batch::Call;
 use crate::patch::Patch;
 
-pub(crate) const INSERT: &str = "INSERT INTO chunks VALUES (?, ?, ?, ?, ?)";
+pub(crate) const INSERT: &str = "INSERT INTO chunks VALUES (?1, ?2, ?3, ?4, ?5)";
 /// The rows of the content ?1 that have bytes from ?2 to ?3.
-const OVERLAPPING: &str = "FROM chunks WHERE content = ?1 AND start < ?3 \
-    AND start >= (SELECT max(start) FROM chunks WHERE content = ?1 AND start <= ?2) ORDER BY start";
+const OVERLAPPING: &str =
+    "content = ?1 AND start < ?3 AND start >= (SELECT max(start) FROM chunks WHERE content = ?1 AND start <= ?2)";
+/// Splits the row of zeros that spans the offset ?2, if there is one.
+const SPLIT_HOLE: &str = "INSERT OR REPLACE INTO chunks \
+    SELECT content, iif(is_tail, ?2, start), x'', iif(is_tail, start + zeros - ?2, ?2 - start), ?3 \
+    FROM chunks CROSS JOIN (SELECT 0 AS is_tail UNION ALL SELECT 1) \
+    WHERE content = ?1 AND start = (SELECT max(start) FROM chunks WHERE content = ?1 AND start < ?2) \
+    AND length(data) = 0 AND start + zeros > ?2";
+/// Writes the bytes ?4, at whose ends the holes have been split. A row with data keeps its size, so SQLite writes only the
+/// pages that differ.
+static OVERWRITE: LazyLock<String> = LazyLock::new(|| {
+    format!(
+        "UPDATE chunks SET version = ?5, zeros = 0, data = iif(zeros > 0, substr(?4, start - ?2 + 1, zeros), CAST(\
+         substr(data, 1, max(0, ?2 - start)) || substr(?4, max(0, start - ?2) + 1, start + length(data) - max(start, ?2)) \
+         || substr(data, ?3 - start + 1) AS BLOB)) WHERE {OVERLAPPING}"
+    )
+});
 const MOST_READ: i64 = 1 << 20;
 
 pub(crate) struct Chunk {
@@ -25,7 +42,10 @@ pub(crate) fn zeros(is_mutable: bool) -> &'static str {
 
 /// Returns about the first megabyte of a part of a content. Returns nothing if that has been freed.
 pub(crate) fn read(session: &Session, is_mutable: bool, content: i64, mut wanted: Range<i64>) -> Result<Vec<Chunk>> {
-    let sql = format!("SELECT start, data, {} {OVERLAPPING}", zeros(is_mutable));
+    let sql = format!(
+        "SELECT start, data, {} FROM chunks WHERE {OVERLAPPING} ORDER BY start",
+        zeros(is_mutable)
+    );
     let last = wanted.end.min(wanted.start.saturating_add(MOST_READ));
     let (mut rows, mut chunks) = (session.query(&sql, params![content, wanted.start, last])?, Vec::new());
     while let Some(row) = rows.next_row()? {
@@ -65,90 +85,58 @@ pub(crate) fn changed_since(session: &Session, content: i64, size: i64, head: i6
     rows.close().map(|()| parts)
 }
 
-/// Applies patches, and gives each row that they write this version.
-pub(crate) fn apply<'a>(session: &Session, patches: impl Iterator<Item = &'a Patch>, version: i64) -> Result<()> {
-    let mut added = Vec::new();
+/// Returns the calls that apply patches, and give each row that they write this version.
+pub(crate) fn patching(patches: impl Iterator<Item = Patch>, version: i64) -> impl Iterator<Item = Call> {
+    // Equal statements follow each other, so that they share their requests in a large transaction too.
+    let [
+        mut disowned,
+        mut removed,
+        mut shortened,
+        mut split,
+        mut overwritten,
+        mut added,
+    ] = [const { Vec::new() }; 6];
     for patch in patches {
         let (content, floor) = (patch.result.id, patch.floor);
         if patch.base.size > 0 {
             // A restore cannot bring back a former name whose bytes are gone.
             let kept = patch.runs.first().map_or(floor, |(start, _)| floor.min(*start));
-            let sql = "UPDATE entries SET size = -1 WHERE content = ? AND deleted NOTNULL AND size > ?";
-            session.execute(sql, params![content, kept])?;
+            let sql = "UPDATE entries SET size = -1 WHERE content = ?1 AND deleted NOTNULL AND size > ?2";
+            disowned.push((sql, params![content, kept].to_vec()));
             // An abandoned upload may have left rows beyond the end.
-            session.execute(
-                "DELETE FROM chunks WHERE content = ? AND start >= ?",
-                params![content, floor],
-            )?;
+            let sql = "DELETE FROM chunks WHERE content = ?1 AND start >= ?2";
+            removed.push((sql, params![content, floor].to_vec()));
         }
         if floor < patch.base.size {
             let sql = "UPDATE chunks SET data = coalesce(substr(data, 1, min(length(data), ?2 - start)), x''), zeros = min(zeros, ?2 - start) \
                        WHERE content = ?1 AND start = (SELECT max(start) FROM chunks WHERE content = ?1)";
-            session.execute(sql, params![content, floor])?;
+            shortened.push((sql, params![content, floor].to_vec()));
         }
+        let mut add = |start: i64, data: &[u8], zeros: i64| {
+            if !data.is_empty() || zeros > 0 {
+                added.push((INSERT, params![content, start, data, zeros, version].to_vec()));
+            }
+        };
         let mut end = floor;
-        for (start, run) in &patch.runs {
+        for (start, run) in patch.runs {
             let (inside, beyond) = run.split_at((floor - start).clamp(0, run.len() as i64) as usize);
+            let middle = start + inside.len() as i64;
             if !inside.is_empty() {
-                overwrite(session, content, *start, inside, version)?;
+                split.extend([start, middle].map(|at| (SPLIT_HOLE, params![content, at, version].to_vec())));
+                overwritten.push((
+                    OVERWRITE.as_str(),
+                    params![content, start, middle, inside, version].to_vec(),
+                ));
             }
             if !beyond.is_empty() {
-                let start = floor.max(*start);
-                added.extend([(content, end, &[][..], start - end), (content, start, beyond, 0)]);
-                end = start + beyond.len() as i64;
+                add(end, &[], middle - end);
+                add(middle, beyond, 0);
+                end = middle + beyond.len() as i64;
             }
         }
-        added.push((content, end, &[], patch.result.size - end));
+        add(end, &[], patch.result.size - end);
     }
-    insert(session, added, version)
-}
-
-/// Each row has its content, start, data and zeros. Leaves empty ones out.
-fn insert(session: &Session, mut rows: Vec<(i64, i64, &[u8], i64)>, version: i64) -> Result<()> {
-    rows.retain(|(_, _, data, zeros)| !data.is_empty() || *zeros > 0);
-    if rows.is_empty() {
-        return Ok(());
-    }
-    let values = rows
+    [disowned, removed, shortened, split, overwritten, added]
         .into_iter()
-        .map(|(content, start, data, zeros)| params![content, start, data, zeros, version].to_vec());
-    session.execute_many(INSERT, values).map(drop)
-}
-
-fn overwrite(session: &Session, content: i64, start: i64, bytes: &[u8], version: i64) -> Result<()> {
-    let end = start + bytes.len() as i64;
-    let describe = |row: &Row<'_>| Ok((row.get(0)?, row.get(1)?, row.get(2)?));
-    let rows: Result<Vec<(i64, i64, bool)>> = session
-        .prepare(&format!(
-            "SELECT start, start + length(data) + zeros, zeros > 0 {OVERLAPPING}"
-        ))?
-        .query_map(params![content, start, end], describe)?
-        .collect();
-    for (first, last, is_hole) in rows? {
-        let (low, high) = (first.max(start), last.min(end));
-        let part = bytes
-            .get((low - start) as usize..(high - start) as usize)
-            .unwrap_or_default();
-        if is_hole {
-            session.execute(
-                "DELETE FROM chunks WHERE content = ? AND start = ?",
-                params![content, first],
-            )?;
-            let parts = vec![
-                (content, first, &[][..], low - first),
-                (content, low, part, 0),
-                (content, high, &[], last - high),
-            ];
-            insert(session, parts, version)?;
-        } else {
-            // The row keeps its size, so SQLite writes only the pages that differ.
-            let sql = "UPDATE chunks SET data = CAST(substr(data, 1, ?) || ? || substr(data, ?) AS BLOB), version = ? \
-                       WHERE content = ? AND start = ?";
-            session.execute(
-                sql,
-                params![low - first, part, high - first + 1, version, content, first],
-            )?;
-        }
-    }
-    Ok(())
+        .flatten()
 }

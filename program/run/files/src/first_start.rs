@@ -7,7 +7,7 @@ use dqlitepy_base::failure::{Failure, Result};
 
 use crate::entry::Known;
 use crate::mirror::accepts;
-use crate::replica::{Replica, open_session};
+use crate::replica::Replica;
 use crate::round::Round;
 use crate::store;
 use crate::tree::parents;
@@ -53,7 +53,7 @@ impl FirstStart<'_> {
         if let Some(other) = missing.first().filter(|host| **host != self.address) {
             return Ok(Some((*other).to_owned()));
         }
-        let (mut writer, _) = Writer::claim(open_session(&replica.node)?, &replica.gate, &replica.host, "")?;
+        let (mut writer, _) = Writer::claim(&replica.node, &replica.gate, &replica.host, "")?;
         // The hosts before this one must keep those of their files that it overrides.
         writer.write(&|session| session.execute("UPDATE state SET origin = random()", &[]).map(drop))?;
         load(replica, &writer)?;

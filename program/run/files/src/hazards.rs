@@ -15,12 +15,11 @@ use dqlitepy::{Connection as Session, Result, params};
 
 use crate::holders::{Holder, holders, mapped_files};
 use crate::replica::Replica;
-use crate::volumes::mounted_on_top;
+use crate::suspects::Suspects;
 use crate::watcher::{Look, mark};
 use crate::writer::Writer;
 
-pub const UNSAFE_REMEDY: &str =
-    "Use --mount on all hosts and mount volumes before run starts, or leave such files out with --except.";
+pub const UNSAFE_REMEDY: &str = "Use --mount on all hosts, or leave such files out with --except.";
 /// An open file is unsafe if it has changed so many more times without growing than it has grown.
 const OVERWRITES: u32 = 3;
 /// How long the changes of a file are remembered if no process is known to hold it.
@@ -70,11 +69,12 @@ impl Unclosed {
 
 #[derive(Default)]
 pub(crate) struct Hazards {
+    pub(crate) suspects: Suspects,
     unclosed: BTreeMap<PathBuf, Unclosed>,
     mapped: BTreeSet<PathBuf>,
     next_search: Option<Instant>,
     /// The sentences about unsafe files that are in the database.
-    reported: BTreeSet<String>,
+    reported: BTreeMap<PathBuf, String>,
 }
 
 impl Hazards {
@@ -131,25 +131,21 @@ impl Hazards {
         }
         let journals = self.unclosed.keys().filter(|path| is_journal(replica, path));
         let overwritten = self.unclosed.iter().filter(|(_, file)| file.is_unsafe());
-        let reasons: BTreeMap<_, _> = overwritten
-            .map(|(path, _)| (path, "is overwritten while it is open"))
+        let suspects = self
+            .suspects
+            .list(|path| replica.index.get(path).is_some(), Instant::now());
+        let sentence =
+            |path: &Path, reason| format!("{} {reason}, so a successor may get it damaged", replica.display(path));
+        let sentences: BTreeMap<_, _> = suspects
+            .into_iter()
+            .chain(overwritten.map(|(path, _)| (path, "is overwritten while it is open")))
             .chain(journals.map(|path| (path, "is a store's journal whose syncs are not seen")))
             .chain(self.mapped.iter().map(|path| (path, "is written through a mapping")))
+            .map(|(path, reason)| (path.clone(), sentence(path, reason)))
             .collect();
-        let mut sentences: BTreeSet<_> = reasons
-            .iter()
-            .map(|(path, reason)| format!("{} {reason}, so a successor may get it damaged", replica.display(path)))
-            .collect();
-        if replica.is_mounted && !replica.watcher.mount_points.is_empty() {
-            let volumes = mounted_on_top(&replica.selection.root);
-            for path in volumes.iter().filter(|path| !replica.selection.excludes(path)) {
-                let path = replica.display(path);
-                sentences.insert(format!("{path} was mounted after run started, so it is not replicated"));
-            }
-        }
         replica.gate.unsafe_files.store(sentences.len(), Ordering::SeqCst);
         if sentences != self.reported && writer.write(&|session| record(session, &sentences)).is_ok() {
-            for sentence in sentences.difference(&self.reported) {
+            for (_, sentence) in sentences.iter().filter(|(path, _)| !self.reported.contains_key(*path)) {
                 log::warn!("{sentence}. What to do: {UNSAFE_REMEDY}");
             }
             self.reported = sentences;
@@ -177,18 +173,16 @@ fn is_journal(replica: &Replica, path: &Path) -> bool {
     name.ends_with(".aof") || (is_numbered && replica.index.get(&path.with_file_name("CURRENT")).is_some())
 }
 
-fn record(session: &Session, sentences: &BTreeSet<String>) -> Result<()> {
+fn record(session: &Session, sentences: &BTreeMap<PathBuf, String>) -> Result<()> {
     session.execute(
         "CREATE TABLE IF NOT EXISTS hazards(writer INTEGER NOT NULL, text TEXT NOT NULL)",
         &[],
     )?;
     session.execute("DELETE FROM hazards", &[])?;
-    let insert = |text: &String| {
-        session
-            .execute("INSERT INTO hazards SELECT writer, ? FROM state", params![text])
-            .map(drop)
-    };
-    sentences.iter().try_for_each(insert)
+    let rows = sentences.values().map(|text| params![text].to_vec());
+    session
+        .execute_many("INSERT INTO hazards SELECT writer, ? FROM state", rows)
+        .map(drop)
 }
 
 /// Returns a sentence for each file that the active host cannot copy safely, from a session on `DATABASE`.

@@ -18,6 +18,7 @@
 //! | `store`, `gate` | the database; where commits wait |
 //! | `chunks`, `order` | the rows of a content; where the mount waits |
 //! | `patch`, `turns` | decide what a cut sends, and when it is made, without I/O |
+//! | `batch`, `suspects` | send a transaction as one request; decide which closed files need the mount |
 //! | `selection` | chooses paths |
 //! | `kinds`, `node_files` | recognize databases' files and process ids; the files of data directories |
 //! | `holders`, `volumes` | find a file's writers; file systems in the folder |
@@ -27,6 +28,7 @@
 #![forbid(unsafe_code)]
 
 mod active;
+mod batch;
 mod checkpoint;
 mod chunks;
 mod cut;
@@ -51,6 +53,7 @@ mod round;
 mod selection;
 mod service;
 mod store;
+mod suspects;
 mod tree;
 mod turns;
 mod upload;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use dqlitepy::{Connection as Session, Node, ReadMode};
+use dqlitepy::{Connection as Session, Node};
 use dqlitepy_base::failure::{Cause, Failure, Result};
 use dqlitepy_folder::protocol::stamp;
 use dqlitepy_folder::{Databases, Host, Rule};
@@ -22,7 +22,7 @@ use crate::kinds::{accompanies_database, is_placeholder, is_sqlite};
 use crate::selection::{Selection, is_wanted};
 use crate::store::{self, DATABASE, FORMAT, State};
 use crate::tree::{Directory, Place};
-use crate::volumes::mount_points;
+use crate::volumes::{mount_points, mounted_on_top};
 use crate::watcher::{Look, Paths, Watcher, mark};
 
 /// Why the work on one path has failed.
@@ -68,15 +68,11 @@ pub(crate) struct Replica {
     /// The database had format 2 when its changes were last applied.
     pub(crate) is_mutable: bool,
     pub(crate) is_mounted: bool,
+    /// A volume that lies on top of the mount, so that this host sees none of its files.
+    pub(crate) unseen_volume: Option<PathBuf>,
     /// When this process began to change the folder, in nanoseconds since 1970.
     pub(crate) started: i64,
     pub(crate) checkpoints: Checkpoints,
-}
-
-pub(crate) fn open_session(node: &Node) -> Result<Session> {
-    let session = node.open(DATABASE)?;
-    session.set_read_mode(ReadMode::Linearizable)?;
-    Ok(session)
 }
 
 impl Replica {
@@ -109,6 +105,7 @@ impl Replica {
             // The clock of file times may lag by a tick.
             started: now() - SECOND / 100,
             is_mounted: rule.root != rule.shown,
+            unseen_volume: None,
             checkpoints: Checkpoints::default(),
         })
     }
@@ -204,6 +201,10 @@ impl Replica {
 
     /// Examines what is at the present and the former mount points. The files that a volume hides or takes along stay stored.
     fn watch_volumes(&mut self) {
+        if self.is_mounted {
+            let mut volumes = mounted_on_top(&self.selection.root).into_iter();
+            self.unseen_volume = volumes.find(|path| path.as_os_str().is_empty() || !self.selection.excludes(path));
+        }
         let is_file = |path: &Path| matches!(self.root.find(path), Ok(Some((_, found))) if found.is_file());
         let points = mount_points(&self.selection.root).into_iter();
         let points = points

@@ -4,15 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use dqlitepy_base::failure::Result;
 
 use crate::cut::Cut;
 use crate::entry::{Content, Entry, Known, SECOND, changed, now};
 use crate::kinds::{companions, is_sqlite};
-use crate::order::{Pause, file_id};
+use crate::order::{Pause, file_id, shape};
 use crate::patch::CHUNK;
 use crate::replica::{Attempt, Fault, Replica};
+use crate::suspects::Suspects;
 use crate::tree::{Place, parent, parents};
 use crate::upload::{Base, Upload};
 use crate::watcher::{Look, Paths, mark};
@@ -30,6 +32,8 @@ pub(crate) struct Round<'a> {
     background: &'a mut Option<(PathBuf, Upload)>,
     /// Is set if the mount is paused during the round.
     pub(crate) cut: Option<&'a mut Cut>,
+    /// Is set if the program runs without that pause.
+    pub(crate) suspects: Option<&'a mut Suspects>,
     staged: BTreeMap<PathBuf, Option<Known>>,
     /// What has been sent of the files that may turn up under another name, by their inodes.
     sent: BTreeMap<u64, Content>,
@@ -64,6 +68,7 @@ impl<'a> Round<'a> {
             writer,
             background,
             cut: None,
+            suspects: None,
             staged: BTreeMap::new(),
             sent: BTreeMap::new(),
             missed: BTreeSet::new(),
@@ -362,11 +367,32 @@ impl<'a> Round<'a> {
         }
     }
 
+    /// Compares the stored files with the former ones and the present ones. An append or a rename cannot tear a file.
+    fn note_suspects(&mut self, patched: &BTreeSet<i64>) {
+        let Some(suspects) = &mut self.suspects else { return };
+        for (path, known) in &self.staged {
+            let before = self.replica.index.get(path);
+            let is_changed = |it: &Known| !it.entry.is_directory() && before.is_none_or(|old| old.entry != it.entry);
+            let Some(Known { entry, inode, .. }) = known.filter(is_changed) else {
+                continue;
+            };
+            suspects.note_change(path);
+            let Content { id, size, .. } = entry.content;
+            if before.is_some_and(|it| it.inode == inode && (it.entry.content.id != id || patched.contains(&id)))
+                && let Ok(Some((_, found))) = self.replica.root.find(path)
+            {
+                let is_exact = found.ino() != inode || shape(&found) == (size, entry.modified);
+                suspects.note_overwrite(path, is_exact, Instant::now());
+            }
+        }
+    }
+
     /// Ends the mount's pause as soon as the folder has been read.
     pub(crate) fn publish(&mut self, pause: Option<Pause<'_>>) -> Result<()> {
         self.complete_tree();
         drop(pause);
         self.complete_patches();
+        let patched: BTreeSet<_> = self.writer.patches.keys().copied().collect();
         let (index, mut has_changes) = (&mut self.replica.index, false);
         let deletions = self.staged.iter().rev().filter(|(_, known)| known.is_none());
         for (path, known) in deletions.chain(self.staged.iter().filter(|(_, known)| known.is_some())) {
@@ -376,10 +402,12 @@ impl<'a> Round<'a> {
                 has_changes = true;
             }
         }
-        if has_changes || !self.writer.patches.is_empty() {
+        if has_changes || !patched.is_empty() {
             index.position = self.writer.publish()?;
         }
+        self.note_suspects(&patched);
         if !self.staged.is_empty() {
+            let index = &mut self.replica.index;
             std::mem::take(&mut self.staged)
                 .into_iter()
                 .for_each(|(path, known)| index.set(&path, known));

@@ -20,10 +20,10 @@ use crate::mirror::{follow, update};
 use crate::node_files;
 use crate::order::Edited;
 use crate::recorder::Recorder;
-use crate::replica::{Replica, open_session};
+use crate::replica::Replica;
 use crate::rescue::rescue;
 use crate::selection::{Selection, is_wanted};
-use crate::store;
+use crate::store::{self, open_session};
 use crate::tree::Directory;
 use crate::turns::{Flow, Turns};
 use crate::writer::Writer;
@@ -40,7 +40,7 @@ pub struct Files {
     older_member: OlderMember,
     gate: Arc<Gate>,
     replica: Arc<Mutex<Replica>>,
-    worker: Mutex<Option<(JoinHandle<()>, InterruptHandle)>>,
+    worker: Mutex<Option<(JoinHandle<()>, Vec<InterruptHandle>)>>,
 }
 
 impl Files {
@@ -54,10 +54,15 @@ impl Files {
         older_member: OlderMember,
     ) -> Result<Self> {
         host.report(Event::Examining);
-        let mut waiting = Waiting::new(&**host);
-        let session = waiting.until_done(|| open_session(node))?;
+        let session = Waiting::new(&**host).until_done(|| Ok(open_session(node)?))?;
         let mut replica = Replica::new(Arc::clone(host), node, session, databases.rule(), selection)?;
         replica.databases = Some(databases);
+        Self::join(replica, first_start, older_member)
+    }
+
+    fn join(mut replica: Replica, first_start: &FirstStart<'_>, older_member: OlderMember) -> Result<Self> {
+        let host = Arc::clone(&replica.host);
+        let mut waiting = Waiting::new(&*host);
         adopt_options(&mut replica);
         while let Some(other) = waiting.until_done(|| first_start.advance(&mut replica))? {
             waiting.pause(&format!(
@@ -69,7 +74,7 @@ impl Files {
             Err(error) if error.cause == Cause::Internal => log::warn!("{error}"),
             done => done?,
         }
-        let (gate, node) = (Arc::downgrade(&replica.gate), Arc::clone(node));
+        let (gate, node) = (Arc::downgrade(&replica.gate), Arc::clone(&replica.node));
         spawn("run-files-news", move || listen(&node, &gate))?;
         let files = Self {
             recorder: Recorder {
@@ -95,7 +100,7 @@ impl Files {
         let writer = self.take_over(&mut lock(&self.replica), fence)?;
         self.gate.is_finishing.store(false, Ordering::SeqCst);
         self.gate.set_open(true);
-        self.work(writer.session.get_interrupt_handle(), move |replica| {
+        self.work(writer.interrupt_handles(), move |replica| {
             Active::new(replica, writer).run();
         })?;
         if self.gate.order.is_on() {
@@ -107,7 +112,7 @@ impl Files {
 
     fn take_over(&self, replica: &mut Replica, fence: &str) -> Result<Writer> {
         replica.state()?;
-        let (mut writer, before) = Writer::claim(open_session(&replica.node)?, &self.gate, &replica.host, fence)?;
+        let (mut writer, before) = Writer::claim(&replica.node, &self.gate, &replica.host, fence)?;
         // This host stays the last active one, also if one of the next steps fails.
         if replica.index.writer == before.writer {
             replica.index.writer = writer.state.writer;
@@ -183,7 +188,7 @@ impl Files {
         self.gate.order.set_flow(Flow::Off);
         *lock(&self.gate.order.edited) = Edited::default();
         let interrupt = lock(&self.replica).session.get_interrupt_handle();
-        self.work(interrupt, follow)
+        self.work(vec![interrupt], follow)
     }
 
     /// Returns true if the program has to start again, because its files were replaced. `Event::MustStop` announces it.
@@ -201,7 +206,7 @@ impl Files {
         self.gate.unsafe_files.load(Ordering::SeqCst)
     }
 
-    fn work(&self, interrupt: InterruptHandle, body: impl FnOnce(&mut Replica) + Send + 'static) -> Result<()> {
+    fn work(&self, interrupts: Vec<InterruptHandle>, body: impl FnOnce(&mut Replica) + Send + 'static) -> Result<()> {
         /// No commit may wait for a thread that has panicked, or has never started.
         struct Closing(Arc<Gate>);
         impl Drop for Closing {
@@ -215,18 +220,18 @@ impl Files {
             body(&mut lock(&replica));
             drop(closing);
         })?;
-        *lock(&self.worker) = Some((thread, interrupt));
+        *lock(&self.worker) = Some((thread, interrupts));
         Ok(())
     }
 
     fn halt(&self) {
         let began = Instant::now();
         self.gate.is_halted.store(true, Ordering::SeqCst);
-        if let Some((thread, interrupt)) = lock(&self.worker).take() {
+        if let Some((thread, interrupts)) = lock(&self.worker).take() {
             while !thread.is_finished() {
                 self.gate.wake();
                 if began.elapsed() > GRACE {
-                    interrupt.interrupt();
+                    interrupts.iter().for_each(InterruptHandle::interrupt);
                 }
                 thread::sleep(Duration::from_millis(2));
             }
@@ -370,3 +375,6 @@ pub fn local_files(selection: &Selection, databases: &Databases, most: usize) ->
     }
     files
 }
+
+#[cfg(test)]
+mod tests;

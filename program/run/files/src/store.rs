@@ -5,8 +5,9 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dqlitepy::{Connection as Session, OptionalExtension, Result, Row, params};
+use dqlitepy::{Connection as Session, Node, OptionalExtension, ReadMode, Result, Row, params};
 
+use crate::batch::{self, Call};
 use crate::entry::{Content, Entry, now};
 use crate::tree::parents;
 
@@ -80,6 +81,12 @@ pub(crate) struct Change {
     pub(crate) entry: Option<Entry>,
     /// The beginning of a small file, which spares it a query.
     pub(crate) beginning: Vec<u8>,
+}
+
+pub(crate) fn open_session(node: &Node) -> Result<Session> {
+    let session = node.open(DATABASE)?;
+    session.set_read_mode(ReadMode::Linearizable)?;
+    Ok(session)
 }
 
 /// Returns None if the database is empty.
@@ -193,21 +200,17 @@ pub(crate) fn mode(session: &Session, path: &Path) -> Result<Option<u32>> {
         .optional()
 }
 
-/// Makes the entries after the head visible, in place of the earlier ones of their paths.
-pub(crate) fn publish(session: &Session) -> Result<()> {
+/// Returns the calls that make the entries after the head visible, in place of the earlier ones of their paths.
+pub(crate) fn publishing() -> [Call; 3] {
     let superseded = "DELETE FROM entries WHERE id IN (SELECT earlier.id FROM entries later CROSS JOIN entries earlier \
                       ON earlier.path = later.path AND earlier.id < later.id WHERE later.id > (SELECT head FROM state))";
-    session.execute(superseded, &[])?;
-    session.execute(
-        "UPDATE state SET head = max(head, coalesce((SELECT max(id) FROM entries), 0))",
-        &[],
-    )?;
-    session
-        .execute(
-            "INSERT OR IGNORE INTO rounds SELECT head, stamp, ? FROM state",
-            params![now()],
-        )
-        .map(drop)
+    let head = "UPDATE state SET head = max(head, coalesce((SELECT max(id) FROM entries), 0))";
+    let round = "INSERT OR IGNORE INTO rounds SELECT head, stamp, ?1 FROM state";
+    [
+        (superseded, Vec::new()),
+        (head, Vec::new()),
+        (round, params![now()].to_vec()),
+    ]
 }
 
 /// Returns the old and the new path of the directory with databases that the program is renaming.
@@ -236,7 +239,7 @@ pub(crate) fn rename(session: &Session, [from, to]: &[String; 2]) -> Result<()> 
          SELECT {COLUMNS}, created, ?3 {moved} UNION ALL SELECT {renamed}, ?3, NULL {moved}"
     );
     session.execute(&sql, params![from.as_bytes(), to.as_bytes(), now()])?;
-    publish(session)
+    batch::run(session, &publishing())
 }
 
 /// Completes a restore of `DATABASE`: brings back the files that were created before one time and deleted after another, both

@@ -58,25 +58,28 @@ pub(crate) fn mount_points(root: &Path) -> BTreeSet<PathBuf> {
     table.split(|byte| *byte == b'\n').filter_map(point).collect()
 }
 
-/// Returns the mount points that lie on top of the last mount at `root`, relative to it. Their writes bypass that mount.
+/// Returns the other file systems that lie on top of the FUSE mount at `root`, relative to it. Their writes bypass that mount.
 pub(crate) fn mounted_on_top(root: &Path) -> Vec<PathBuf> {
-    let table = fs::read(TABLE).unwrap_or_default();
+    on_top(&fs::read(TABLE).unwrap_or_default(), root)
+}
+
+fn on_top(table: &[u8], root: &Path) -> Vec<PathBuf> {
     let (mut top, mut points) = (None, Vec::new());
     for line in table.split(|byte| *byte == b'\n') {
         let fields: Vec<_> = line.split(|byte| *byte == b' ').collect();
-        if let [id, parent, _, _, point, ..] = fields[..]
+        if let [id, parent, device, _, point, .., kind, _, _] = fields[..]
             && let Some(point) = unescape(point)
             && let Ok(inner) = point.strip_prefix(root)
         {
-            if point == root {
-                top = Some(id);
+            if point == root && kind.starts_with(b"fuse") {
+                top = Some((id, device));
             } else {
-                points.push((parent, inner.to_owned()));
+                points.push((parent, device, inner.to_owned()));
             }
         }
     }
-    points.retain(|(parent, _)| Some(*parent) == top);
-    points.into_iter().map(|(_, path)| path).collect()
+    points.retain(|(parent, device, _)| top.is_some_and(|top| top.0 == *parent && top.1 != *device));
+    points.into_iter().map(|(.., path)| path).collect()
 }
 
 /// The table has a backslash and three octal digits for white space and for the backslash.
@@ -89,4 +92,25 @@ fn unescape(field: &[u8]) -> Option<PathBuf> {
         path.extend(rest);
     }
     Some(OsString::from_vec(path).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_other_file_systems_above_the_mount_bypass_it() {
+        let lines = [
+            "2 1 8:2 / /app rw - ext4 /dev/b rw",
+            "3 2 8:3 / /app/early rw - ext4 /dev/c rw",
+            "4 2 0:4 / /app rw shared:1 - fuse dqlitepy rw",
+            "5 4 0:4 /a /app/alias rw - fuse dqlitepy rw",
+            "6 1 0:6 / /apple rw - tmpfs none rw",
+            r"7 4 0:7 / /app/my\040media rw - tmpfs none rw",
+            "8 4 0:8 / /app rw - tmpfs none rw",
+        ];
+        let found = |count: usize| on_top(lines[..count].join("\n").as_bytes(), Path::new("/app"));
+        assert!((0..=5).all(|count| found(count).is_empty()));
+        assert_eq!(found(7), ["my media", ""].map(PathBuf::from));
+    }
 }

@@ -4,20 +4,21 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-use dqlitepy::{Connection as Session, OptionalExtension, Value, params};
+use dqlitepy::{Connection as Session, InterruptHandle, Node, OptionalExtension, Value, params};
 use dqlitepy_base::failure::{Cause, Failure, Result};
 use dqlitepy_folder::{Host, fence};
 
+use crate::batch::{self, Call, Procedures};
 use crate::chunks;
 use crate::entry::{Entry, now};
 use crate::gate::Gate;
 use crate::hash::is_zero;
 use crate::patch::{CHUNK, Patch};
-use crate::store::{self, COLUMNS, DISCARD_UNPUBLISHED, Position, State};
+use crate::store::{self, COLUMNS, DISCARD_UNPUBLISHED, Position, State, open_session};
 
 /// The patches of a round are in memory, and in one transaction.
 const MOST_PATCHED: usize = 8 << 20;
@@ -30,14 +31,28 @@ const BATCH_TIME: Duration = Duration::from_millis(300);
 const ROW: usize = 200;
 /// How long commits wait for a cluster without a leader.
 const PATIENCE: Duration = Duration::from_secs(25);
+const NEXT_STAMP: &str = "UPDATE state SET stamp = ?1 WHERE stamp = ?2";
+const REQUIRE_STATE: &str =
+    "SELECT RAISE(ABORT, 'unexpected state') WHERE NOT EXISTS (SELECT 1 FROM state WHERE stamp = ?1 AND head = ?2)";
+static INSERT_ENTRY: LazyLock<String> = LazyLock::new(|| {
+    format!(
+        "INSERT INTO entries({COLUMNS}, created, deleted) VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, \
+         coalesce((SELECT created FROM entries WHERE path = ?1 AND deleted IS NULL), ?10), CASE WHEN ?11 THEN ?10 END)"
+    )
+});
+
+type Body<'a> = &'a dyn Fn(&Session) -> dqlitepy::Result<()>;
 
 pub(crate) struct Writer {
     pub(crate) session: Session,
+    procedures: Procedures,
     gate: Arc<Gate>,
     host: Arc<dyn Host>,
     pub(crate) fence: String,
     /// The state after the last transaction.
     pub(crate) state: State,
+    /// The stamp of the present transaction. None is used twice, because a failed one may still be on its way.
+    stamp: i64,
     last_content: i64,
     chunks: Vec<Vec<Value>>,
     /// By their contents. Readers would see them at once, so they wait for the transaction that publishes.
@@ -54,12 +69,8 @@ pub(crate) struct Writer {
 impl Writer {
     /// Shuts earlier writers out, and returns the state that they have left. Without a fence it serves the first start, and
     /// fails once that is over.
-    pub(crate) fn claim(
-        mut session: Session,
-        gate: &Arc<Gate>,
-        host: &Arc<dyn Host>,
-        fence: &str,
-    ) -> Result<(Self, State)> {
+    pub(crate) fn claim(node: &Node, gate: &Arc<Gate>, host: &Arc<dyn Host>, fence: &str) -> Result<(Self, State)> {
+        let (mut session, procedures) = (open_session(node)?, Procedures::new(open_session(node)?));
         let (before, state) = session.run_transaction(|session| {
             fence::require(session, fence)?;
             let before = store::state(session)?;
@@ -74,10 +85,12 @@ impl Writer {
         gate.is_superseded.store(false, Ordering::SeqCst);
         let writer = Self {
             session,
+            procedures,
             gate: Arc::clone(gate),
             host: Arc::clone(host),
             fence: fence.to_owned(),
             state,
+            stamp: state.stamp,
             last_content: state.claims << 36,
             chunks: Vec::new(),
             patches: BTreeMap::new(),
@@ -88,6 +101,12 @@ impl Writer {
             has_leftovers: true,
         };
         Ok((writer, before))
+    }
+
+    pub(crate) fn interrupt_handles(&self) -> Vec<InterruptHandle> {
+        [&self.session, &self.procedures.session]
+            .map(Session::get_interrupt_handle)
+            .into()
     }
 
     pub(crate) fn new_content(&mut self) -> i64 {
@@ -189,33 +208,49 @@ impl Writer {
     }
 
     fn flush(&mut self, publishes: bool) -> Result<()> {
-        let (chunks, entries) = (std::mem::take(&mut self.chunks), std::mem::take(&mut self.entries));
         self.bytes = 0;
-        let patches = if publishes {
-            std::mem::take(&mut self.patches)
-        } else {
-            BTreeMap::new()
-        };
-        let version = self.version();
         let add = if self.state.is_mutable {
             chunks::INSERT
         } else {
-            "INSERT INTO chunks VALUES (?, ?, ?)"
+            "INSERT INTO chunks VALUES (?1, ?2, ?3)"
         };
-        let insert = format!(
-            "INSERT INTO entries({COLUMNS}, created, deleted) VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, \
-             coalesce((SELECT created FROM entries WHERE path = ?1 AND deleted IS NULL), ?10), CASE WHEN ?11 THEN ?10 END)"
-        );
-        self.write(&|session| {
-            if !chunks.is_empty() {
-                session.execute_many(add, &chunks)?;
+        let head = self.state.position.head + self.entries.len() as i64;
+        let mut calls: Vec<Call> = self.chunks.drain(..).map(|row| (add, row)).collect();
+        calls.extend(self.entries.drain(..).map(|row| (INSERT_ENTRY.as_str(), row)));
+        if publishes {
+            calls.extend(chunks::patching(
+                std::mem::take(&mut self.patches).into_values(),
+                self.version(),
+            ));
+            calls.extend(store::publishing());
+        }
+        let mut is_single = publishes && !self.has_leftovers && !self.fence.is_empty() && batch::is_small(&calls);
+        self.retry(|writer| {
+            if std::mem::take(&mut is_single) {
+                match writer.commit_in_one_request(&calls, head) {
+                    // The transaction tells a wrong guess from a lost connection, another writer and a refusal.
+                    Err(error) if !error.is_transient() && error.cause != Cause::Interrupted => {}
+                    done => return done,
+                }
             }
-            if !entries.is_empty() {
-                session.execute_many(&insert, &entries)?;
-            }
-            chunks::apply(session, patches.values(), version)?;
-            if publishes { store::publish(session) } else { Ok(()) }
+            writer.commit(&|session| batch::run(session, &calls))
         })
+    }
+
+    /// Reading the new state would take a second request. So the caller guesses the head, and a wrong guess changes nothing.
+    fn commit_in_one_request(&mut self, calls: &[Call], head: i64) -> Result<State> {
+        let (mut state, next) = (self.state, self.stamp);
+        let before = [
+            (REQUIRE_STATE, params![state.stamp, state.position.head].to_vec()),
+            (NEXT_STAMP, params![next, state.stamp].to_vec()),
+            (fence::REQUIRE, params![self.fence].to_vec()),
+        ];
+        let after = [(REQUIRE_STATE, params![next, head].to_vec())];
+        self.procedures.commit(&[&before[..], calls, &after[..]].concat())?;
+        if head != state.position.head {
+            (state.position.head, state.position.stamp) = (head, next);
+        }
+        Ok(State { stamp: next, ..state })
     }
 
     /// Forgets the files that were deleted longer ago than `keep`.
@@ -284,21 +319,30 @@ impl Writer {
     }
 
     /// Commits `body` exactly once, however long the cluster lacks a leader.
-    pub(crate) fn write(&mut self, body: &dyn Fn(&Session) -> dqlitepy::Result<()>) -> Result<()> {
-        let (began, last, next) = (Instant::now(), self.state.stamp, self.state.stamp.wrapping_add(1));
-        while !self.gate.is_halted.load(Ordering::SeqCst) && !self.host.is_stopping() {
-            let written = self.session.run_transaction(|session| {
-                fence::require(session, &self.fence)?;
-                if session.execute("UPDATE state SET stamp = ? WHERE stamp = ?", params![next, last])? == 1 {
-                    if self.has_leftovers {
-                        session.execute(DISCARD_UNPUBLISHED, &[])?;
-                    }
-                    body(session)?;
+    pub(crate) fn write(&mut self, body: Body<'_>) -> Result<()> {
+        self.retry(|writer| writer.commit(body))
+    }
+
+    /// Returns the state after the transaction. Leaves `body` out if the stamp has changed, as by an earlier attempt.
+    fn commit(&mut self, body: Body<'_>) -> Result<State> {
+        Ok(self.session.run_transaction(|session| {
+            fence::require(session, &self.fence)?;
+            if session.execute(NEXT_STAMP, params![self.stamp, self.state.stamp])? == 1 {
+                if self.has_leftovers {
+                    session.execute(DISCARD_UNPUBLISHED, &[])?;
                 }
-                store::state(session)
-            });
-            match written.map_err(Failure::from) {
-                Ok(state) if state.stamp == next => {
+                body(session)?;
+            }
+            store::state(session)
+        })?)
+    }
+
+    fn retry(&mut self, mut attempt: impl FnMut(&mut Self) -> Result<State>) -> Result<()> {
+        let began = Instant::now();
+        self.stamp = self.stamp.wrapping_add(1);
+        while !self.gate.is_halted.load(Ordering::SeqCst) && !self.host.is_stopping() {
+            match attempt(self) {
+                Ok(state) if state.stamp == self.stamp => {
                     (self.state, self.has_leftovers) = (state, false);
                     self.gate.order.update(|turns| turns.set_stuck(false));
                     return Ok(());

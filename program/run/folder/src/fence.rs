@@ -10,6 +10,8 @@ use dqlitepy::{Connection as Session, params};
 pub const LEASES: &str = "dqlitepy-instance";
 /// The fence of a waiting host. No lease has this token.
 pub const WAITING: &str = "dqlitepy-instance/2/1/0=waiting";
+/// The statement of `require`.
+pub const REQUIRE: &str = "SELECT dqlitepy_fence(?1)";
 
 thread_local! {
     static CURRENT: RefCell<String> = const { RefCell::new(String::new()) };
@@ -41,7 +43,5 @@ pub fn require(session: &Session, fence: &str) -> dqlitepy::Result<()> {
     if fence.is_empty() {
         return Ok(());
     }
-    session.query_row("SELECT dqlitepy_fence(?)", params![fence], |row| {
-        row.get(0).map(|_: i64| ())
-    })
+    session.query_row(REQUIRE, params![fence], |row| row.get(0).map(|_: i64| ()))
 }
