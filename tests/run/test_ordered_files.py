@@ -12,6 +12,7 @@ from support import PROGRAM, ROOT, wait_until
 
 from .file_hosts import ANNOUNCED, active, after_boot, script, set_aside, start, stored, stored_paths, switch, tree, wait_for_tree
 from .hosts import execute, need, unmount_below
+from .soak import transfer
 
 both_ways = pytest.mark.parametrize("way", [(), ("--mount",)], ids=["watched", "mounted"])
 MOUNTED = ("--one-instance", "--mount", "--lease", "6s", "--files", "*")
@@ -157,6 +158,22 @@ def test_a_boot_reads_no_resting_file(host, namespaces, tmp_path):
     # The search for databases reads the first bytes of each file.
     assert busy >= 1 << 20 and resting < 4096
     assert tree(host.folder) == expected and set_aside(host) == {"busy": damage}
+
+
+@pytest.mark.long
+def test_syncs_continue_through_changes_of_the_leader(hosts):
+    cluster = hosts(3)
+    first = active(*[host.ready() for host in [start(host, "--mount") for host in cluster.nodes]])
+    other = next(host for host in cluster.nodes if host is not first)
+    for _ in range(3):
+        cluster.settle()
+        transfer(cluster, other)
+        first.attach("sh", "-ec", "for n in 1 2 3; do echo $n >> a; sync a; done")
+        assert stored(first, "SELECT size FROM entries") == [str((first.folder / "a").stat().st_size)]
+    for host in cluster.nodes:
+        wait_for_tree(host, tree(first.folder))
+    assert "this node is the leader" in other.log()
+    assert "cannot be stored" not in first.log() and first.log().count("the instance runs") == 1
 
 
 WITHOUT_A_LEADER = """
