@@ -11,6 +11,7 @@ use parking_lot::{FairMutex, Mutex};
 
 use super::handover::Handover;
 use super::keeper::Keeper;
+use super::openers::Openers;
 use super::rehearsal::Rehearsal;
 use super::settings::Settings;
 use crate::db::{PagedSession, Reads, Wait};
@@ -46,6 +47,7 @@ pub(super) struct Database {
     /// Held by the thread that waits in the leader's queue (see `one_by_one`).
     asking: FairMutex<()>,
     pub(super) cache: Mutex<Cache>,
+    pub(super) openers: Mutex<Openers>,
     pub(super) rehearsal: Mutex<Rehearsed>,
 }
 
@@ -96,6 +98,7 @@ impl Database {
             has_looked_for_older: AtomicBool::new(false),
             asking: FairMutex::new(()),
             cache: Mutex::default(),
+            openers: Mutex::default(),
             rehearsal: Mutex::default(),
         })
     }

@@ -130,7 +130,7 @@ impl File {
     }
 
     fn begin(&mut self, host: &dyn Host) -> Result<()> {
-        let running = host.running();
+        let running = self.locking.running(host);
         let intent = Intent::of(running, host);
         // VACUUM attaches its target, so no other attached file takes its first lock during a VACUUM.
         self.is_vacuum_target
@@ -139,6 +139,9 @@ impl File {
         let mut repeats = 0..limits::REPEATS;
         loop {
             let mut snapshot = self.locking.begin(&self.database, running, intent, host)?;
+            if snapshot.was_requested {
+                self.locking.note_request();
+            }
             let Err(error) = self.show(&mut snapshot) else {
                 self.snapshot = Some(snapshot);
                 return Ok(());
@@ -179,6 +182,7 @@ impl File {
 
     fn upgrade(&mut self, host: &dyn Host) -> Result<()> {
         let snapshot = self.snapshot.as_mut().ok_or_else(unlocked)?;
+        self.locking.note_write();
         if !self.unplaced.pages.is_empty() {
             return Err(Error::sql(
                 BUSY_SNAPSHOT,
@@ -213,6 +217,9 @@ impl File {
         let drops_commit = self.is_prepared() || self.first_page_of_commit().is_some();
         if drops_commit || matches!(self.phase, Phase::Failed | Phase::Undoing) {
             self.cached = None;
+        }
+        if level == Level::None {
+            self.locking.end(&self.database);
         }
         self.level = self.level.min(level);
         self.written.clear();

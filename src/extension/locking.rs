@@ -3,6 +3,9 @@
 //! SQLite asks for a read lock before the write lock, even for BEGIN IMMEDIATE. If a writer took its snapshot first, the snapshot
 //! would be outdated after every wait for the write lock. So a statement that is expected to write takes the write lock as soon
 //! as SQLite asks for the read lock. A statement that only reads must neither wait for the write lock nor hold it.
+//!
+//! Two guesses refine this. A transaction that reads first is expected to write if one with the same first statement has failed to
+//! (`Openers`). And a connection that keeps reading an unchanged database is expected to read again (`Locking::running`).
 
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
@@ -27,6 +30,9 @@ const LONGEST_WAIT: Duration = Duration::from_secs(1);
 const LONGEST_ROUND_TRIP: Duration = Duration::from_millis(500);
 /// If getting the write lock takes longer than this, other writers were probably queued for it.
 const QUEUED: Duration = Duration::from_micros(200);
+/// So many transactions still search for their statement after a request to a node, and after meeting another writer.
+const SEARCHES_AFTER_REQUEST: u32 = 8;
+const SEARCHES_AFTER_WAIT: u32 = 1000;
 
 /// The locking state of one connection.
 pub(super) struct Locking {
@@ -38,6 +44,12 @@ pub(super) struct Locking {
     /// When a transaction fails with BUSY_SNAPSHOT, this stores the checksum of the SQL statement that began it. If the same
     /// statement begins another transaction, that transaction counts as a retry and takes the write lock at its start.
     outrun: Option<u32>,
+    /// The current transaction's `opener`, if that is among the process's `Openers` and SQLite has not asked to write yet.
+    unproven: Option<u32>,
+    /// The number of transactions until `running` stops searching.
+    searches: u32,
+    /// Whether the current transaction has begun without that search.
+    presumes_read: bool,
     turn: Option<Turn>,
     patience: Patience,
     pub(super) behind: WriteBehind,
@@ -50,10 +62,35 @@ impl Locking {
             reads_may_be_stale: matches!(read_mode, ReadMode::Bounded(_)),
             opener: None,
             outrun: None,
+            unproven: None,
+            searches: SEARCHES_AFTER_REQUEST,
+            presumes_read: false,
             turn: None,
             patience: Patience::default(),
             behind: WriteBehind::default(),
         }
+    }
+
+    /// Returns the statement that begins a transaction, or None if it is presumed to read. The search visits all prepared
+    /// statements, which can take longer than a cached read. A wrong guess costs nothing unless another writer is at work.
+    pub(super) fn running<'a>(&mut self, host: &'a dyn Host) -> Option<Running<'a>> {
+        // A stale snapshot would fail a writer that is alone, and an explicit transaction needs its `opener`.
+        self.presumes_read = self.searches == 0
+            && !self.reads_may_be_stale
+            && !host.is_in_transaction()
+            && host.declared_intent().is_none();
+        self.searches = self.searches.saturating_sub(1);
+        if self.presumes_read { None } else { host.running() }
+    }
+
+    pub(super) fn note_request(&mut self) {
+        self.searches = self.searches.max(SEARCHES_AFTER_REQUEST);
+    }
+
+    /// Call it when SQLite asks for the write lock, even if the snapshot has it.
+    pub(super) fn note_write(&mut self) {
+        self.unproven = None;
+        self.note_request();
     }
 
     /// Takes the snapshot of a new transaction, with the write lock if the transaction is expected to write.
@@ -68,9 +105,13 @@ impl Locking {
         self.opener = running.filter(may_write).map(Running::fingerprint);
         // Both the program and SQLite's busy handler retry with the same statement. Without this, writers on followers would starve.
         let is_retry = self.opener.is_some() && self.outrun.take() == self.opener;
+        self.unproven = (self.opener).filter(|opener| {
+            !self.is_read_only && host.is_in_transaction() && database.openers.lock().contains(*opener)
+        });
         let mut with_lock = |wait: Wait| -> Result<Snapshot> {
             if !(wait.so_far + wait.more).is_zero() {
                 self.behind.note_wait();
+                self.searches = SEARCHES_AFTER_WAIT;
             }
             let behind = match running {
                 Some(running) if intent == Intent::Write => self.behind.allows(database, running, host)?,
@@ -87,7 +128,7 @@ impl Locking {
         let hoped = match intent {
             _ if self.is_read_only => return Snapshot::take(database, None),
             Intent::Write => return self.patience.run(host, &mut with_lock),
-            _ if is_retry => self.patience.run(host, &mut with_lock),
+            _ if is_retry || self.unproven.is_some() => self.patience.run(host, &mut with_lock),
             // The lock brings the newest state, which a writer needs.
             Intent::Unknown | Intent::Vacuum if self.reads_may_be_stale => {
                 Snapshot::take(database, Some(Wait::default())).map(|mut newest| {
@@ -103,10 +144,10 @@ impl Locking {
         }
     }
 
-    /// Upgrades a read transaction to a write transaction by taking the write lock. If that fails with BUSY_SNAPSHOT, a retry of
-    /// the transaction takes the lock at its start.
+    /// Upgrades a read transaction to a write transaction by taking the write lock. If that fails with BUSY_SNAPSHOT, later
+    /// transactions with the same first statement take the lock at their start.
     pub(super) fn upgrade(&mut self, database: &Database, snapshot: &mut Snapshot, host: &dyn Host) -> Result<()> {
-        let locked = self.patience.run(host, |wait| {
+        let mut attempt = |wait: Wait| -> Result<()> {
             // It has had the lock, and lost it with the node.
             if self.turn.is_some() {
                 return snapshot.lock(database, wait);
@@ -115,8 +156,26 @@ impl Locking {
             let take = |wait| snapshot.borrow_mut().lock(database, wait);
             ((), self.turn) = in_turn(database, wait, take, |()| snapshot.borrow_mut().unlock(database))?;
             Ok(())
-        });
-        locked.inspect_err(|error| self.outrun = self.opener.filter(|_| error.sqlite_code() == BUSY_SNAPSHOT))
+        };
+        let locked = match std::mem::take(&mut self.presumes_read) {
+            // A wait would outdate the snapshot. SQLite calls the busy handler and begins again, as it does for a locked file.
+            true => attempt(Wait::default()),
+            false => self.patience.run(host, attempt),
+        };
+        locked.inspect_err(|error| {
+            self.searches = SEARCHES_AFTER_WAIT;
+            self.outrun = self.opener.filter(|_| error.sqlite_code() == BUSY_SNAPSHOT);
+            if let Some(opener) = self.outrun.filter(|_| host.is_in_transaction()) {
+                database.openers.lock().remember(opener);
+            }
+        })
+    }
+
+    /// Call it when a transaction ends. If it was expected to write and has not, the next one of its kind blocks nobody.
+    pub(super) fn end(&mut self, database: &Database) {
+        if let Some(opener) = self.unproven.take() {
+            database.openers.lock().forget(opener);
+        }
     }
 
     /// Tells the other processes on this host that this connection's write transaction has ended (see `Turn`). Call it after

@@ -10,6 +10,7 @@ mod journal;
 mod keeper;
 mod locking;
 mod lookup;
+mod openers;
 mod page_map;
 mod pager;
 mod pragmas;

@@ -45,13 +45,27 @@ impl Rehearsal {
             .is_some_and(|verb| verb.is("insert") || verb.is("replace"))
             && !tokens.any(|token| token.is("select") || token.is("in"));
         let mut program = self.0.query(&format!("EXPLAIN {sql}"))?;
+        // For a key that is a literal NULL, SQLite chooses an unused rowid and still checks it. These are the cursor and the
+        // register of that rowid, and the address of the error that the check always skips.
+        let (mut unused_rowid, mut unreachable) = (None, None);
+        let mut previous = String::new();
         while program.step()? {
-            let is_safe = match program.text(1)?.as_str() {
+            let opcode = program.text(1)?;
+            let is_safe = match opcode.as_str() {
+                "NewRowid" => {
+                    // NotNull skips this instruction if the statement brings a key of its own.
+                    unused_rowid = (previous != "NotNull").then_some((program.integer(2)?, program.integer(3)?));
+                    true
+                }
+                "NotExists" if unused_rowid.take() == Some((program.integer(2)?, program.integer(4)?)) => {
+                    unreachable = Some(program.integer(0)? + 1);
+                    true
+                }
                 "NoConflict" | "NotExists" => {
                     is_blind = false;
                     true
                 }
-                "Halt" => program.integer(2)? & 0xff != CONSTRAINT,
+                "Halt" => program.integer(2)? & 0xff != CONSTRAINT || unreachable == Some(program.integer(0)?),
                 "HaltIfNull" | "TypeCheck" => is_blind,
                 "MustBeInt" => is_blind || program.integer(3)? != 0,
                 "Function" | "PureFunc" | "AggStep" => {
@@ -66,6 +80,7 @@ impl Rehearsal {
             if !is_safe {
                 return Ok(false);
             }
+            previous = opcode;
         }
         Ok(true)
     }

@@ -9,7 +9,8 @@ The comparison allows these differences, which docs/using/extension.md explains:
 * An attached replicated database fails while the whole connection has locking_mode=EXCLUSIVE.
 * Figures about pages and the WAL are not compared.
 * A commit that leaves all pages as they were outdates readers of the file only. So such commits get a real change.
-* The retry of a transaction that got SQLITE_BUSY_SNAPSHOT takes the write lock early. So no text is repeated after that error.
+* After SQLITE_BUSY_SNAPSHOT, a process's transactions with the same first statement take the write lock early. So no text is
+  repeated after that error, except in `requests`, where the file gets BEGIN IMMEDIATE.
 * A deletion, a restore or a new leader may end open reads, so these are closed before.
 * A transaction fails if a new leader has let another writer come first.
 """
@@ -45,6 +46,7 @@ STATEMENTS = {
 OPERATIONS = {
     "read_all": 6, "cursor": 6, "layout": 1, "auto_vacuum": 2, "journal_mode": 2, "locking_mode": 1, "copy_out": 2, "save": 1,
     "restore_by_backup": 1, "session": 4, "restore": 0.5, "recreate": 1, "new_leader": 1, "reconnect": 1, "rest": 3, "race": 0.2,
+    "many_reads": 4, "requests": 1,
 }  # fmt: skip
 
 
@@ -92,7 +94,6 @@ class Pair:
     is_in_transaction: bool = False
     is_exclusive: bool = False
     has_undone: bool = False
-    conflicts: int = 0
 
     @property
     def schema(self):
@@ -110,7 +111,7 @@ class Round:
         self.file, self.saved = str(folder / "plain.db"), str(folder / "saved.db")
         self.plain = connect(self.file)
         self.plain.executescript("PRAGMA journal_mode = WAL; PRAGMA synchronous = OFF")
-        self.database, self.sessions = f"db{seed}", []
+        self.database, self.sessions, self.conflicts = f"db{seed}", [], 0
         # Each round leaves some kinds of operations out and prefers others, so that rare sequences become common in some rounds.
         self.weights = {name: weight * chance.choice([0, 0, 1, 1, 4]) for name, weight in {**STATEMENTS, **OPERATIONS}.items()}
         self.weights.update(select=STATEMENTS["select"], insert=STATEMENTS["insert"])
@@ -182,12 +183,12 @@ class Round:
         else:
             ours, files = self.run_on(BOTH, pair, *operation)
         assert ours == files, f"{operation!r:.300} {self.call(pair, 'cause')}"
-        pair.conflicts += ours[0] == "SQLITE_BUSY_SNAPSHOT"
+        self.conflicts += ours[0] == "SQLITE_BUSY_SNAPSHOT"
         self.counts[ours[0]] += 1
         return ours[0] == "ok"
 
     def text(self, pair, sql):
-        return f"{sql.replace('{s}', pair.schema)} /* {pair.conflicts} */"
+        return f"{sql.replace('{s}', pair.schema)} /* {self.conflicts} */"
 
     def sql(self, pair, sql):
         if sql.startswith(("COMMIT", "RELEASE")) and pair.has_undone and pair.is_in_transaction:
@@ -240,6 +241,32 @@ class Round:
     def read_all(self, pair):
         self.run(pair, "succeeds", self.text(pair, "SELECT 1 FROM {s}.counter"))
         self.run(pair, "content")
+
+    def many_reads(self, pair):
+        """Makes the extension presume that the next statement reads too."""
+        self.run(pair, "repeat", self.text(pair, "SELECT value FROM {s}.counter"), 12)
+        if self.chance.random() < 0.3:
+            self.session(pair)
+        self.sql(pair, getattr(self.statements, self.chance.choice(list(STATEMENTS)))())
+
+    def requests(self, pair):
+        """Runs transactions that read first, each on a new connection, while another connection may try to write."""
+        self.rest_all()
+        other = self.chance.choice([it for it in self.pairs if it is not pair])
+        self.reconnect(other)
+        first, locks_early = f"SELECT value, {len(self.history)} FROM {pair.schema}.counter", False
+        for _ in range(5):
+            self.reconnect(pair)
+            self.run_on([REPLICATED], pair, "sql", "BEGIN")
+            self.run_on([PLAIN], pair, "sql", "BEGIN IMMEDIATE" if locks_early else "BEGIN")
+            has_read = self.run(pair, "sql", first)
+            is_outrun = self.chance.random() < 0.7 and self.sql(other, self.statements.set_version())
+            writes = self.chance.random() < 0.7
+            if writes:
+                self.sql(pair, self.statements.set_version())
+            self.sql(pair, self.chance.choice(["COMMIT", "ROLLBACK"]))
+            self.counts["early locks"] += locks_early
+            locks_early = has_read and writes and (locks_early or is_outrun)
 
     def cursor(self, pair):
         number, query = self.chance.randrange(2), self.text(pair, self.statements.select())

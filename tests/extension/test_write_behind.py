@@ -20,6 +20,8 @@ SCHEMA = "CREATE TABLE t(name UNIQUE, tag, seen, filler); CREATE TABLE counter(n
 INSERT = (
     "INSERT {} INTO t VALUES (?, ?, (SELECT (ifnull(seen, 0) * 31 + name) % 1000003 FROM t ORDER BY rowid DESC), zeroblob(?))"
 )
+# A table as an ORM creates it.
+KEYED = "CREATE TABLE keyed(id INTEGER PRIMARY KEY AUTOINCREMENT, tag NOT NULL); CREATE INDEX by_tag ON keyed(tag)"
 
 
 def write(db, seed, goes_on, outcomes):
@@ -34,6 +36,8 @@ def write(db, seed, goes_on, outcomes):
             sql += " RETURNING rowid"
         elif chance.random() < 0.2:
             sql, values = "UPDATE counter SET n = n + 1", ()
+        elif chance.random() < 0.3:
+            sql, values = f"INSERT INTO keyed VALUES ({1 if is_duplicate else 'NULL'}, ?)", values[1:2]
         # These errors say that nothing was changed, which the comparison checks.
         with suppress(sqlite3.OperationalError):
             outcomes.append((sql, values, result_of(db, sql, values)))
@@ -56,7 +60,7 @@ def test_concurrent_writers_get_the_results_of_a_file(tmp_path, faults):
         paths = [marker(tmp_path / it.label, database="db", cluster=cluster.list, local_node=it.address) for it in cluster.nodes]
         writers = [connect(path, timeout=600) for path in paths * 3] + [cluster.connect("db") for _ in range(3)]
         for db in (writers[0], plain):
-            db.executescript(f"PRAGMA synchronous = OFF; {SCHEMA}")
+            db.executescript(f"PRAGMA synchronous = OFF; {SCHEMA}; {KEYED}")
         outcomes, ends = [], threading.Event()
         jobs = [pool.submit(write, db, f"{SEED} {at}", lambda: not ends.is_set(), outcomes) for at, db in enumerate(writers)]
         try:
@@ -75,7 +79,7 @@ def test_concurrent_writers_get_the_results_of_a_file(tmp_path, faults):
         for sql, values, result in sorted(outcomes, key=lambda it: it[2] if isinstance(it[2], int) else float("inf")):
             assert result_of(plain, sql, values) == result, (sql, values)
         for db in writers[:3]:
-            for query in ("SELECT rowid, * FROM t", "SELECT * FROM counter", "PRAGMA integrity_check"):
+            for query in ("SELECT rowid, * FROM t", "SELECT * FROM keyed", "SELECT * FROM counter", "PRAGMA integrity_check"):
                 assert db.execute(query).fetchall() == plain.execute(query).fetchall()
         for db in writers:
             db.close()

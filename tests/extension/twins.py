@@ -51,6 +51,9 @@ class Side:
         """For statements whose rows depend on the layout of pages."""
         self.db.execute(text).fetchall()
 
+    def repeat(self, text, times):
+        return [self.sql(text) for _ in range(times)]
+
     def open(self, number, text):
         self.close(number)
         self.cursors[number] = self.db.execute(text)

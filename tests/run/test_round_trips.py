@@ -83,6 +83,17 @@ def test_opens_and_reads_on_a_follower_ask_no_other_host(scene):
     assert [counts[it] for it in (VERSION, FETCH)] == [0, 0], counts
 
 
+@pytest.mark.needs("strace")
+def test_statements_do_not_look_for_a_plain_database_at_the_placeholder(scene, tmp_path):
+    def looks(count):
+        script = count * "SELECT 1 FROM t LIMIT 1; INSERT INTO t VALUES (1);"
+        scene.leader.attach("strace", "-o", tmp_path / "calls", "-e", "newfstatat", "sqlite3", scene.path, script)
+        # The check whether the placeholder was replaced follows no links.
+        return sum(scene.path in it and "NOFOLLOW" not in it for it in (tmp_path / "calls").read_text().splitlines())
+
+    assert looks(10) == looks(1)
+
+
 def test_a_write_on_a_follower_takes_two_requests_whatever_it_reads(scene):
     far = scene.program(scene.follower)
     far.sql("INSERT INTO t VALUES (1)")
@@ -273,6 +284,9 @@ def test_only_statements_that_show_no_rows_ask_to_run_behind_others(scene):
         "INSERT INTO t(a) VALUES (hex(1))",
         "DELETE FROM t WHERE rowid IN (1, 2)",
         "INSERT INTO events(name) VALUES (json('1'))",
+        "INSERT INTO events VALUES (NULL, 'a', 1)",
+        "INSERT OR FAIL INTO t(a, rowid) VALUES (1, NULL)",
+        "INSERT INTO typed(rowid, n) VALUES (NULL, 1)",
         "INSERT OR IGNORE INTO w5 VALUES (1)",
         "INSERT INTO hits VALUES ('a', 1) ON CONFLICT DO UPDATE SET n = n + 1",
         "UPDATE hits SET n = n + 1 WHERE page = 'a'",
@@ -282,6 +296,11 @@ def test_only_statements_that_show_no_rows_ask_to_run_behind_others(scene):
         # Stored rows decide whether these fail.
         "INSERT INTO w5 VALUES (2)",
         "INSERT INTO t(rowid) VALUES (1000)",
+        "INSERT INTO t(rowid) VALUES (NULL), (2000)",
+        "INSERT INTO t(rowid) VALUES (coalesce(NULL, 3000))",
+        "INSERT INTO w5(rowid, a) VALUES (NULL, 3)",
+        "INSERT INTO stock(rowid, n) VALUES (NULL, 3)",
+        "INSERT INTO hits(rowid, page) VALUES (NULL, 'a') ON CONFLICT(page) DO UPDATE SET rowid = 7",
         "INSERT INTO events(name) SELECT max(page) FROM hits",
         "INSERT OR IGNORE INTO child VALUES (1)",
         "DELETE FROM parent",

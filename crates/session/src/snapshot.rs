@@ -56,6 +56,8 @@ pub struct Snapshot<Database: Shared> {
     pub is_provisional: bool,
     /// Whether the transaction is one statement that shows the program nothing before its end.
     may_run_again: bool,
+    /// Whether a node was asked for `state`, because its shared memory did not confirm the cached one.
+    pub was_requested: bool,
 }
 
 impl<Database: Shared> Snapshot<Database> {
@@ -75,8 +77,9 @@ impl<Database: Shared> Snapshot<Database> {
         let deadline = database.deadline();
         let mut session = database.take_session(deadline)?;
         let known = database.cache().state();
-        let (mut state, mut pending) = (known, Vec::new());
+        let (mut state, mut pending, mut was_requested) = (known, Vec::new(), false);
         let mut learn = |source, update: &Update<'_>| {
+            was_requested = true;
             state = database.cache().learn(&known, source, update);
             let numbers = update.pending.0.iter().map(|word| u64::from_le_bytes(*word) as u32);
             pending = numbers.zip(update.pending.1.iter().copied()).collect();
@@ -100,6 +103,7 @@ impl<Database: Shared> Snapshot<Database> {
             fetched: (0, Vec::new()),
             is_provisional: !pending.is_empty(),
             may_run_again: behind,
+            was_requested,
             pending,
         })
     }

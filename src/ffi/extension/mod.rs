@@ -226,7 +226,8 @@ unsafe extern "C" fn open(
             {
                 let settings = check_locks(api, name).and(settings);
                 let connection = Connection::new(api, flags & SHARED_CACHE != 0);
-                let names = Names::new(path, api.filename_journal(name), api.filename_wal(name));
+                let is_placeholder = api.uri_boolean(name, c"_dqlitepy_placeholder".as_ptr(), 0) != 0;
+                let names = Names::new(path, api.filename_journal(name), api.filename_wal(name), is_placeholder);
                 file.cast::<Database>()
                     .write(Database::new(settings, flags & READONLY != 0, connection, names));
             }

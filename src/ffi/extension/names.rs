@@ -3,10 +3,11 @@
 //! SQLite passes the same pointer for a given name each time, so names are matched by pointer address. A VFS stacked above ours
 //! may pass a copy of the name. Such a copy is matched by its text instead. There is one exception: a replicated database that is
 //! opened by URI may have the same path as an ordinary database on disk. A copied name then never matches, because it may refer
-//! to the ordinary database's journal.
+//! to the ordinary database's journal. The preloaded library of `dqlitepy run` copies the names too, but declares the path a
+//! placeholder, which is never an ordinary database. That saves a system call for each use of a name.
 
 use std::collections::BTreeMap;
-use std::ffi::{CStr, CString, OsStr, c_char};
+use std::ffi::{CStr, CString, OsStr, OsString, c_char};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -21,8 +22,14 @@ struct Registry {
     /// The pointer addresses of the registered journal and WAL names. The value is true once SQLite has passed that pointer to
     /// the VFS.
     addresses: BTreeMap<usize, bool>,
-    /// The number of open replicated databases at each path.
-    paths: BTreeMap<PathBuf, usize>,
+    paths: BTreeMap<OsString, Users>,
+}
+
+/// The numbers of open replicated databases at a path.
+#[derive(Clone, Copy, Default)]
+struct Users {
+    all: usize,
+    placeholders: usize,
 }
 
 static REGISTRY: PerProcess<Mutex<Registry>> = PerProcess::new();
@@ -32,18 +39,22 @@ pub(super) struct Names {
     path: PathBuf,
     journal: usize,
     wal: usize,
+    is_placeholder: bool,
 }
 
 impl Names {
-    pub(super) fn new(path: &Path, journal: *const c_char, wal: *const c_char) -> Self {
+    pub(super) fn new(path: &Path, journal: *const c_char, wal: *const c_char, is_placeholder: bool) -> Self {
         let (journal, wal) = (journal.addr(), wal.addr());
         let mut registry = REGISTRY.get().lock();
         registry.addresses.extend([(journal, false), (wal, false)]);
-        *registry.paths.entry(path.to_owned()).or_default() += 1;
+        let users = registry.paths.entry(path.into()).or_default();
+        users.all += 1;
+        users.placeholders += usize::from(is_placeholder);
         Self {
             path: path.to_owned(),
             journal,
             wal,
+            is_placeholder,
         }
     }
 
@@ -57,7 +68,7 @@ impl Names {
     /// are copied.
     pub(super) fn is_ambiguous(&self) -> bool {
         let is_passed_by_address = REGISTRY.get().lock().addresses.get(&self.journal) == Some(&true);
-        !is_passed_by_address && is_plain_database(&self.path)
+        !is_passed_by_address && !self.is_placeholder && is_plain_database(&self.path)
     }
 }
 
@@ -66,8 +77,14 @@ impl Drop for Names {
         let mut registry = REGISTRY.get().lock();
         registry.addresses.remove(&self.journal);
         registry.addresses.remove(&self.wal);
-        if let Some(count) = registry.paths.remove(&self.path).filter(|count| *count > 1) {
-            registry.paths.insert(std::mem::take(&mut self.path), count - 1);
+        if let Some(mut users) = registry
+            .paths
+            .remove(self.path.as_os_str())
+            .filter(|users| users.all > 1)
+        {
+            users.all -= 1;
+            users.placeholders -= usize::from(self.is_placeholder);
+            registry.paths.insert(std::mem::take(&mut self.path).into(), users);
         }
     }
 }
@@ -105,8 +122,10 @@ pub(super) unsafe fn is_ours(name: *const c_char) -> bool {
     // SAFETY: the caller's promise.
     let name = unsafe { text(name) }.unwrap_or_default().to_bytes();
     let database = name.strip_suffix(b"-journal").or_else(|| name.strip_suffix(b"-wal"));
-    let database = database.map(|database| Path::new(OsStr::from_bytes(database)));
-    let replicated = database.filter(|database| registry.paths.contains_key(*database));
+    let Some(database) = database.map(OsStr::from_bytes) else {
+        return false;
+    };
+    let users = registry.paths.get(database).copied();
     drop(registry);
-    replicated.is_some_and(|database| !is_plain_database(database))
+    users.is_some_and(|users| users.placeholders > 0 || !is_plain_database(Path::new(database)))
 }

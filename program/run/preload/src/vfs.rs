@@ -305,6 +305,8 @@ unsafe fn decide(
     }
     identity.awaits_files = parameters.pop_if(|last| *last == AWAITS_FILES).is_some();
     identity.database = parameters.get(1).cloned().ok_or_else(unexpected)?;
+    // The extension then need not check whether a journal belongs to a plain database at this path.
+    parameters.extend(["_dqlitepy_placeholder", "1"].map(str::to_owned));
     let parameters = parameters.into_iter().map(CString::new).collect::<Result<_, _>>();
     Ok(Some((identity, parameters.map_err(|_| unexpected())?, flags)))
 }
