@@ -5,7 +5,7 @@ CARGO := scripts/cargo
 .NOTPARALLEL:
 .PHONY: all lib static header docs demo check test test-long asan cluster-test simulate storm soak power-loss peer-test setup fmt clean distclean help
 .PHONY: bench bench-peer bench-micro bench-instructions bench-growth bench-reads bench-extension bench-tls bench-failover bench-network bench-counts hot-functions
-.PHONY: cures leave-one-out fuzz-short fuzz kill9 valgrind tsan
+.PHONY: bench-wagtail cures leave-one-out fuzz-short fuzz kill9 valgrind tsan
 .PHONY: shell wheel manylinux crate dist python-test install uninstall deb arm64 check-install upgrade lint
 
 all: lib ## the shared library (default)
@@ -133,9 +133,9 @@ bench-reads: lib ## reads on every member against reads through the leader
 	mkdir build/bench/reads-nodes
 	build/bench/reads build/bench/reads-nodes
 
-bench-extension: shell ## the SQLite extension and the mount against a plain file
-	build/venv/bin/python benches/extension.py
-	build/venv/bin/python benches/mount.py || [ $$? = 77 ]
+bench-extension: shell ## the SQLite extension and the mount against a plain file, with targets; EXTENSION="--parts run leases"
+	build/venv/bin/python benches/extension.py $(EXTENSION); missed=$$?; \
+	  { build/venv/bin/python benches/mount.py || [ $$? = 77 ]; } && exit $$missed
 
 bench-tls: shell ## what TLS costs against plain TCP, also when the leader is lost
 	build/venv/bin/python benches/tls.py
@@ -144,8 +144,12 @@ bench-tls: shell ## what TLS costs against plain TCP, also when the leader is lo
 bench-failover: shell ## time until the next write or the program's takeover after each kind of fault, against its target (root only); FAILOVER="--rounds 50"
 	build/venv/bin/python benches/failover.py $(FAILOVER)
 
-bench-network: shell ## round trips and bytes between hosts with delayed links, beside PostgreSQL (root only); NETWORK="--rtt 40"
+bench-network: shell ## round trips and bytes between hosts with delayed links, beside PostgreSQL and targets (root only); NETWORK="--parts commits"
 	build/venv/bin/python benches/network.py $(NETWORK)
+
+bench-wagtail: shell ## a Django site's requests under run, on a plain file and on PostgreSQL (root only); WAGTAIL="--rtt 5"
+	scripts/fetch-run-programs wagtail
+	build/venv/bin/python benches/wagtail_site.py $(WAGTAIL)
 
 bench-counts: lib ## system calls, wake-ups and short delays of statements, writes and idle nodes, on a quiet machine
 	CHECK_BENCHMARKS=1 JOBS=1 tests-c/run reads replication turn writers

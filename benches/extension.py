@@ -1,8 +1,8 @@
 """What `run` and the SQLite extension cost through Python's sqlite3, against a plain file in WAL mode with synchronous=FULL.
 
-The third row compares a session's BEGIN READ ONLY on a follower with that on the leader's node. Both sides of a row take turns,
-and the ratios are medians of the rounds. CPU time includes all processes of the row. TMPDIR chooses the disk, and
-DQLITEPY_LIBRARY the library.
+The parts `sessions` and `leases` compare sessions with each other instead. Both sides of a row take turns, and the ratios are
+medians of the rounds. CPU time includes all processes of the row. TMPDIR chooses the disk, and DQLITEPY_LIBRARY the library.
+A missed target gives the exit code 1.
 """
 
 import argparse
@@ -19,8 +19,10 @@ from functools import partial
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
+from orm import orm_table
 from support import free_address, wait_until
 from support.paths import PROGRAM
+from targets import Figure, check
 
 # isort: split
 import libdqlitepy  # support has made it importable
@@ -29,10 +31,14 @@ ROWS = 100_000
 WORKERS = 16
 INSERTS_OF_WORKER = 50
 TEXT = "a value of the usual length"
+PREPARED = 1000
+TABLES = "; ".join(orm_table(table, owner="integer", created="datetime", name="text") for table in ("items", "added"))
+INSERT = "INSERT INTO {}(owner, created, name) VALUES (7, CURRENT_TIMESTAMP, ?)"
 # Does some work, and returns the number of operations.
 Work = Callable[[], int]
 Process = subprocess.Popen[bytes]
-Compare = Callable[[str, Work, Work, Sequence[Process]], None]
+# Prints a row, and returns its ratio of wall times.
+Compare = Callable[[str, Work, Work, Sequence[Process]], float]
 
 
 def marker(path: Path, address: str, **more: str) -> Path:
@@ -44,10 +50,7 @@ def marker(path: Path, address: str, **more: str) -> Path:
 
 def open_filled(path: Path) -> sqlite3.Connection:
     db = sqlite3.connect(path, isolation_level=None, timeout=60)
-    db.executescript(
-        "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;"
-        "CREATE TABLE items(id INTEGER PRIMARY KEY, name TEXT); CREATE TABLE added(id INTEGER PRIMARY KEY, name TEXT)"
-    )
+    db.executescript(f"PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; {TABLES}")
     insert_many(db, "items")
     return db
 
@@ -64,15 +67,15 @@ def fetch_all(db: sqlite3.Connection) -> int:
     return 1
 
 
-def insert_singly(db: sqlite3.Connection, count: int = 200) -> int:
+def insert_singly(db: sqlite3.Connection | libdqlitepy.Connection, count: int = 200) -> int:
     for _ in range(count):
-        db.execute("INSERT INTO added(name) VALUES (?)", (TEXT,))
+        db.execute(INSERT.format("added"), (TEXT,))
     return count
 
 
 def insert_many(db: sqlite3.Connection, table: str = "added") -> int:
     db.execute("BEGIN IMMEDIATE")
-    db.executemany(f"INSERT INTO {table}(name) VALUES (?)", [(TEXT,)] * ROWS)
+    db.executemany(INSERT.format(table), [(TEXT,)] * ROWS)
     db.execute("COMMIT")
     return 1
 
@@ -100,11 +103,12 @@ def other_processes(*markers: Path, under: Sequence[str] = ()) -> Iterator[list[
 
 def hold(path: Path) -> None:
     """Keeps the database open, and does the work that each line of its input names."""
-    db = sqlite3.connect(path, isolation_level=None, timeout=60)
+    db = sqlite3.connect(path, isolation_level=None, timeout=60, cached_statements=2 * PREPARED)
     db.executescript("PRAGMA synchronous = FULL; PRAGMA schema_version")
     print("running", flush=True)
     works: dict[str, Work] = {
         "fill": lambda: open_filled(path).total_changes,
+        "prepare": lambda: sum(len(db.execute(f"SELECT {number}").fetchall()) for number in range(PREPARED)),
         "select": partial(select_by_key, db),
         "insert": partial(insert_singly, db, INSERTS_OF_WORKER),
     }
@@ -138,13 +142,14 @@ def measure(work: Work, others: Sequence[Process]) -> tuple[float, float]:
     return (time.perf_counter() - wall_before) / count, (cpu() - cpu_before) / count
 
 
-def compare(rounds: int, name: str, work: Work, baseline: Work, others: Sequence[Process]) -> None:
+def compare(rounds: int, name: str, work: Work, baseline: Work, others: Sequence[Process]) -> float:
     work()  # fills the caches
     baseline()
     pairs = [(measure(work, others), measure(baseline, others)) for _ in range(rounds)]
     wall, cpu = (statistics.median(ours[at] / theirs[at] for ours, theirs in pairs) for at in (0, 1))
     ours_us, theirs_us = (statistics.median(pair[side][0] for pair in pairs) * 1e6 for side in (0, 1))
     print(f"| {name} | {ours_us:,.1f} | {theirs_us:,.1f} | {wall:.2f} | {cpu:.2f} |", flush=True)
+    return wall
 
 
 def wait_for_voters(addresses: list[str]) -> str:
@@ -185,38 +190,71 @@ def files(folder: Path, row: Compare) -> None:
         row("SELECT by key, bounded on a follower", partial(select_by_key, db), partial(select_by_key, plain), others)
 
 
-def under_run(folder: Path, row: Compare) -> None:
+def under_run(folder: Path, row: Compare) -> list[Figure]:
     run = [str(PROGRAM), "run", "--databases", str(folder / "run"), "--address", free_address(), "--"]
     with other_processes(folder / "run/bench.db", under=run) as ours, other_processes(folder / "unreplicated.db") as theirs:
         ask("fill", ours + theirs)
-        for name, work in [("SELECT by key under run", "select"), ("one INSERT under run", "insert")]:
-            row(name, partial(ask, work, ours), partial(ask, work, theirs), ours + theirs)
+        selects, inserts = ((partial(ask, it, ours), partial(ask, it, theirs), ours + theirs) for it in ("select", "insert"))
+        alone = row("SELECT by key under run", *selects)
+        row("one INSERT under run", *inserts)
+        ask("prepare", ours + theirs)
+        beside = row(f"SELECT by key under run, beside {PREPARED:,} prepared statements", *selects)
+    return [
+        Figure("SELECT by key under `run` / plain file", alone, "<=", 0.7),
+        Figure(f"the same beside {PREPARED:,} prepared statements", beside, "<=", 1),
+    ]
 
 
-def sessions(folder: Path, row: Compare) -> None:
+@contextmanager
+def three_sessions(folder: Path) -> Iterator[list[libdqlitepy.Connection]]:
+    """Yields a session on each node of a new cluster, the leader's first."""
     three = [free_address() for _ in range(3)]
+    folder.mkdir()
     with ExitStack() as stack:
         nodes = {
             address: stack.enter_context(libdqlitepy.Node(address, folder / f"node{at}", cluster=three))
             for at, address in enumerate(three)
         }
         leader = nodes.pop(wait_for_voters(three))
-        on_leader, on_follower = (
-            libdqlitepy.connect(node, "bench.db", autocommit=True, read_mode="linearizable")
-            for node in (leader, nodes.popitem()[1])
-        )
-        on_leader.execute("CREATE TABLE items(id INTEGER PRIMARY KEY)")
-        row(
-            "BEGIN READ ONLY, SELECT, COMMIT: follower against leader",
-            partial(read_only, on_follower),
-            partial(read_only, on_leader),
-            (),
-        )
+        connect = partial(libdqlitepy.connect, database="bench.db", autocommit=True, read_mode="linearizable")
+        connections = [connect(node) for node in (leader, *nodes.values())]
+        connections[0].executescript(TABLES)
+        yield connections
 
 
-def main() -> None:
+def sessions(folder: Path, row: Compare) -> None:
+    with three_sessions(folder / "sessions") as (on_leader, on_follower, _):
+        name = "BEGIN READ ONLY, SELECT, COMMIT: follower against leader"
+        row(name, partial(read_only, on_follower), partial(read_only, on_leader), ())
+
+
+def leases(folder: Path, row: Compare) -> list[Figure]:
+    """Takes two clusters, because a follower renews its lease for 10 s after a read."""
+
+    def write(writer: libdqlitepy.Connection, *readers: libdqlitepy.Connection) -> int:
+        for reader in readers:
+            read_only(reader, 1)
+        return insert_singly(writer, 500)
+
+    with three_sessions(folder / "leased") as leased, three_sessions(folder / "unleased") as (unleased, *_):
+        name = "INSERT on three nodes: followers with leases against none"
+        ratio = row(name, partial(write, *leased), partial(write, unleased), ())
+    return [Figure("write rate while followers hold leases / without", 1 / ratio, ">=", 0.93)]
+
+
+# The nodes of `files` stay until the process ends, so it comes last.
+PARTS: dict[str, Callable[[Path, Compare], list[Figure] | None]] = {
+    "run": under_run,
+    "sessions": sessions,
+    "leases": leases,
+    "files": files,
+}
+
+
+def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=9)
+    parser.add_argument("--parts", nargs="+", choices=PARTS, default=PARTS)
     parser.add_argument("--hold", type=Path, help=argparse.SUPPRESS)
     options = parser.parse_args()
     # The worker of under_run stands for an unmodified program.
@@ -224,14 +262,12 @@ def main() -> None:
         libdqlitepy.register_vfs()
     if options.hold:
         hold(options.hold)
-        return
+        return 0
     print("| | µs | baseline, µs | wall ratio | CPU ratio |\n| --- | --- | --- | --- | --- |")
     with tempfile.TemporaryDirectory(prefix="dqlitepy-bench-", ignore_cleanup_errors=True) as folder:
-        under_run(Path(folder), partial(compare, options.rounds))
-        # The extension's nodes stay until the process ends, so they come last.
-        sessions(Path(folder), partial(compare, options.rounds))
-        files(Path(folder), partial(compare, options.rounds))
+        results = [part(Path(folder), partial(compare, options.rounds)) for name, part in PARTS.items() if name in options.parts]
+    return check([figure for figures in results for figure in figures or ()])
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())

@@ -16,6 +16,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
 from leases import LEASES
+from orm import orm_table
 from support.harness import OK, Cluster, Node
 from support.network import Namespaces
 from support.waiting import wait_until
@@ -73,7 +74,7 @@ CASES = {
 
 
 def write(node: Node) -> None:
-    wait_until(lambda: node.worker.call("exec", sql="INSERT INTO t VALUES (1)").code == OK, 30, "a write")
+    wait_until(lambda: node.worker.call("exec", sql="INSERT INTO t(a) VALUES (1)").code == OK, 30, "a write")
 
 
 def one_round(three: Cluster, case: Case, number: int) -> float:
@@ -109,7 +110,7 @@ def measure(case: Case, rounds: int) -> list[float]:
     options = {"snapshot_params": [512, 512, 0]}
     with tempfile.TemporaryDirectory() as folder, Cluster(folder, 3, options, network=Namespaces) as three:
         leader = three.start().settle().open_db()
-        leader.exec("CREATE TABLE t(a); CREATE TABLE large(a)")
+        leader.exec(f"{orm_table('t', a='integer')}; CREATE TABLE large(a)")
         if case.amid_large_transaction:
             leader.exec(f"INSERT INTO large SELECT zeroblob(1000000) FROM ({ROWS})")
             for node in three.nodes:

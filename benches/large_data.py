@@ -22,6 +22,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from orm import orm_table
+
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
 import support
 
@@ -217,6 +219,10 @@ def large_database(cluster: Cluster, megabytes: int, found: Figures) -> None:
         before = node("written")
         count, longest = node("run_until_snapshot", INSERT, 64)
         found["written"], found["snapshot"] = f"{(node('written') - before) / count / 1000:.1f} KB", f"{longest * 1000:,.0f} ms"
+        node("run", orm_table("notes", owner="integer", created="datetime", name="text"))
+        before = node("written")
+        count, _ = node("run_until_snapshot", "INSERT INTO notes VALUES (NULL, 7, CURRENT_TIMESTAMP, 'name')", 64)
+        found["written by ORM"] = f"{(node('written') - before) / count / 1000:.1f} KB"
     with cluster.node(0) as node:
         peak = restart(node, "start")
         node("force_snapshot")
@@ -267,6 +273,7 @@ LARGE = {
     "join": ("peak memory during a join: leader; new member", MEMORY),
     "restart": ("peak memory at a restart", MEMORY),
     "written": ("bytes written for a small INSERT", "25 KB"),
+    "written by ORM": ("the same with a key and three indexes", "25 KB for each of its five pages"),
     "start": ("start after a snapshot: time; processor time", "the earlier release"),
     "late start": ("the same when a snapshot is nearly due", "the earlier release"),
     "snapshot": ("longest write during a snapshot", "50 ms"),

@@ -13,8 +13,10 @@ from collections import defaultdict
 from collections.abc import Callable
 from pathlib import Path
 
+from orm import orm_table
+
 ROUNDS = 3
-TABLE = "CREATE TABLE t(id INTEGER PRIMARY KEY, a TEXT, b REAL, c INTEGER)"
+TABLE = orm_table("t", a="text", b="real", c="integer")
 
 
 def checked(code: int) -> None:
@@ -57,7 +59,7 @@ def main(library_path: str, folder: Path, count: int) -> None:
     for number in range(ROUNDS):
         file = folder / f"file-{number}.db"
         seconds["file", "sqlite"].append(
-            plain(file, lambda db: db.execute(TABLE).executemany("INSERT INTO t VALUES (?, ?, ?, ?)", rows))
+            plain(file, lambda db: db.executescript(TABLE).executemany("INSERT INTO t VALUES (?, ?, ?, ?)", rows))
         )
         seconds["file", "library"].append(replicated(file.name, library.dqlitepy_session_load_file, bytes(file)))
         name = f"script-{number}.db"

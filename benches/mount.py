@@ -19,6 +19,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
+from orm import orm_table
 from run.hosts import PROGRAMS
 from run.recipes import Recipe
 from support import PROGRAM, free_address, wait_until
@@ -129,6 +130,10 @@ def statements(folder: Path, rounds: int) -> Iterator[Row]:
         yield "repeated scan of 8 MB, wall ratio", ratio, 2
         db.execute("PRAGMA synchronous = NORMAL")
         yield f"{INSERT} with synchronous=NORMAL", requests_of(http, partial(db.execute, "INSERT INTO added VALUES (1)")), 6
+        db.executescript(f"PRAGMA synchronous = FULL; {orm_table('notes', owner='integer', created='datetime', name='text')}")
+        insert = partial(db.execute, "INSERT INTO notes VALUES (NULL, 7, CURRENT_TIMESTAMP, 'name')")
+        # SQLite writes each of the four further pages and its header to the WAL.
+        yield f"{INSERT} with a key and three indexes", requests_of(http, insert), REACHED[INSERT] + 4 * 2
         db.close()
         yield OPEN, requests_of(http, partial(open_and_select, path)), 30
 

@@ -18,15 +18,16 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from file_mode import Rows, cgroup
+from orm import orm_table
 
 FILES = ("--one-instance", "--files", "*")
-COMMITS = """
+COMMITS = f"""
 import sqlite3, statistics, sys, time
 db = sqlite3.connect("app.db", isolation_level=None, timeout=60)
-db.execute("CREATE TABLE IF NOT EXISTS t(a)")
+db.executescript({orm_table("t", a="integer")!r})
 def commit():
     began = time.perf_counter()
-    db.execute("INSERT INTO t VALUES (1)")
+    db.execute("INSERT INTO t(a) VALUES (1)")
     return time.perf_counter() - began
 print(statistics.median(commit() for _ in range(int(sys.argv[1]))))
 """

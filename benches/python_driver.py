@@ -16,9 +16,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from orm import orm_table
+
 TOP = Path(__file__).resolve().parent.parent
 RELEASE_0_4, TARGET, CALLS = "815d2fb8", 1.05, 100
-INSERT, SELECT = "INSERT INTO log VALUES (?, ?)", "SELECT id, name FROM t WHERE id = ?"
+INSERT, SELECT = "INSERT INTO log(n, line) VALUES (?, ?)", "SELECT id, name FROM t WHERE id = ?"
 
 STATEMENTS: dict[str, Callable[[Any], object]] = {
     "SELECT 1": lambda connection: connection.execute("SELECT 1").fetchall(),
@@ -58,7 +60,7 @@ def microseconds(statement: Callable[[Any], object], connection: Any) -> float:
 def compare(old: Any, new: Any, rounds: int) -> float:
     """Prints the medians, and returns the highest ratio."""
     with new:
-        new.executescript("CREATE TABLE t (id INTEGER PRIMARY KEY, name); CREATE TABLE log (n, line)")
+        new.executescript(f"{orm_table('t', name='text')}; {orm_table('log', n='integer', line='text')}")
         new.executemany("INSERT INTO t VALUES (?, 'name')", [[n] for n in range(50)])
     ratios = []
     for name, statement in STATEMENTS.items():

@@ -304,7 +304,8 @@ int main(int argc, char **argv)
 	for (int i = 0; i < count; i++) {
 		hear(i);
 	}
-	tell(0, "CREATE TABLE t(id INTEGER PRIMARY KEY, v INTEGER); INSERT INTO t WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 "
+	tell(0, "CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, v INTEGER); CREATE INDEX t_v ON t(v);"
+		"INSERT INTO t WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 "
 		"FROM n WHERE i < 1000) SELECT i, i FROM n");
 	hear(0);
 	int leader = find_leader(count);

@@ -36,6 +36,7 @@ ROWS = [
     call("SELECT 1, one thread", "select1", "tmpfs", 1.10, 3, sqlite_target=2),
     call("INSERT, one thread, tmpfs", "insert", "tmpfs", 1.10, 1.8, sqlite_target=1.5),
     call("INSERT, one thread, disk", "insert", "disk", 1.05, 1.2, sqlite_target=1.1),
+    call("INSERT with a key and three indexes, disk", "insert_orm", "disk", None, None),
     call("INSERT of 1 MB, disk", "insert_1mb", "disk", None, None, unit="ms", scale=1e-3, sqlite_target=1.1),
     call("INSERT inside a transaction, tmpfs", "insert_inside", "tmpfs", None, None),
     call("10 rows to JSON", "rows_10", "tmpfs", 1.3, 3),

@@ -12,6 +12,7 @@ import tempfile
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
+from orm import orm_table
 from support import PROGRAM, free_address
 
 
@@ -19,7 +20,7 @@ def write_script(path: Path, megabytes: int, line_end: str) -> int:
     """Writes the script and returns its number of rows."""
     rows = size = 0
     with path.open("w") as script:
-        script.write("BEGIN;\nCREATE TABLE t(id INTEGER PRIMARY KEY, name TEXT, mail TEXT, score REAL);\n")
+        script.write(f"BEGIN;\n{orm_table('t', name='text', mail='text', score='real')};\n")
         while size < megabytes * 1_000_000:
             rows += 1
             size += script.write(f"INSERT INTO t VALUES({rows},'Person {rows}','p{rows}@example.com',{rows % 997}.5);{line_end}")

@@ -17,6 +17,7 @@ import time
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
+from orm import orm_table
 from support import LIBRARY, PROGRAM, harness, host_and_port, wait_until
 from support.network import Loopback
 from support.program import Server
@@ -25,7 +26,7 @@ HOSTS = ["10.9.0.1", "10.9.0.2", "10.9.0.3"]  # one for each node, because clien
 NAMESPACE = "ip link set lo up && " + "".join(f"ip addr add {host}/32 dev lo && " for host in HOSTS) + 'exec "$@"'
 UNKNOWN, RETRY = 101, 103  # DQLITEPY_UNKNOWN, DQLITEPY_RETRY
 # Name: (nodes, statement, calls in a round)
-CASES = {"SELECT 1": (1, b"SELECT 1", 3000), "INSERT, 3 nodes": (3, b"INSERT INTO t VALUES (1)", 400)}
+CASES = {"SELECT 1": (1, b"SELECT 1", 3000), "INSERT, 3 nodes": (3, b"INSERT INTO t(a) VALUES (1)", 400)}
 
 
 class Hosts(Loopback):
@@ -65,7 +66,7 @@ class Session:
         else:
             code = library.dqlitepy_session_open_addresses(addresses, b"app.db", ctypes.byref(self.handle))
         self.check(code)
-        self.execute(b"CREATE TABLE IF NOT EXISTS t(a)")
+        self.execute(orm_table("t", a="integer").encode())
 
     def check(self, code: int) -> None:
         if code:
@@ -104,10 +105,10 @@ def measure_calls(program: Path, library: ctypes.CDLL, folder: Path, certificate
 def failover_ms(cluster: Cluster, session: Session) -> float:
     """From the leader's death to the next acknowledged write."""
     leader = wait_until(cluster.settled_leader)
-    session.execute(b"INSERT INTO t VALUES (1)")
+    session.execute(b"INSERT INTO t(a) VALUES (1)")
     start = time.perf_counter_ns()
     leader.worker.process.kill()
-    session.execute(b"INSERT INTO t VALUES (2)", repeat_on=(UNKNOWN, RETRY))
+    session.execute(b"INSERT INTO t(a) VALUES (2)", repeat_on=(UNKNOWN, RETRY))
     end = time.perf_counter_ns()
     leader.wait_for_exit()
     leader.serve(program=cluster.program, **cluster.variables)

@@ -14,7 +14,7 @@ int mode_batch(const struct library *library, const char *dir, long rows)
 	for (long i = 0; i < rows; i++) {
 		snprintf(texts[i], sizeof *texts, "text number %ld", i);
 	}
-	run(library, node, "CREATE TABLE t(id INTEGER PRIMARY KEY, a TEXT, b REAL, c INTEGER)");
+	run(library, node, ORM_TABLE);
 	must(library, "session", library->session_open(node, "bench.db", &session));
 	must(library, "prepare", library->session_prepare(session, "INSERT INTO t VALUES (?, ?, ?, ?)", -1, &insert, NULL));
 	double began = now();

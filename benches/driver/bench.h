@@ -8,6 +8,11 @@
 #include <stddef.h>
 #include <stdint.h>
 
+/* A table as benches/orm.py defines it. */
+#define ORM_TABLE                                                                                                      \
+	"CREATE TABLE t(id INTEGER NOT NULL PRIMARY KEY AUTOINCREMENT, a TEXT NOT NULL, b REAL NOT NULL, c INTEGER NOT NULL);" \
+	"CREATE INDEX t_a ON t(a); CREATE INDEX t_b ON t(b); CREATE INDEX t_c ON t(c)"
+
 /* --- stats.c --- */
 
 /* The calls of one kind of one subject: how long each took, and what all of them together cost. */

@@ -106,7 +106,7 @@ int mode_growth(const struct library *library, const char *dir, int count, char 
 	snapshots_watch(&snapshots, dir);
 	be_patient(library, node);
 	run(library, node, "CREATE TABLE big (id INTEGER PRIMARY KEY, b BLOB)");
-	run(library, node, "CREATE TABLE small (id INTEGER PRIMARY KEY, n INTEGER)");
+	run(library, node, "CREATE TABLE small (id INTEGER PRIMARY KEY AUTOINCREMENT, n INTEGER); CREATE INDEX small_n ON small(n)");
 	int filled = 0;
 	for (int i = 0; i < count; i++) {
 		struct timing fill = { 0 }, insert = { 0 };
@@ -145,7 +145,7 @@ int mode_cluster(const struct library *library, const char *dir, int count, char
 	handle nodes[MOST_NODES];
 	int size = 1;
 	nodes[0] = node_up(library, dir, address);
-	run(library, nodes[0], "CREATE TABLE small (id INTEGER PRIMARY KEY, n INTEGER)");
+	run(library, nodes[0], "CREATE TABLE small (id INTEGER PRIMARY KEY AUTOINCREMENT, n INTEGER); CREATE INDEX small_n ON small(n)");
 	for (int i = 0; i < count; i++) {
 		double joining = now();
 		int before = size;

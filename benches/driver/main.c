@@ -39,6 +39,7 @@ struct kind {
 static const struct kind kinds[] = {
 	{ "select1", QUERY_SQL, "SELECT 1", 200, 500, false, true },
 	{ "insert", EXEC_SQL, INSERT, 20, 100, false, true },
+	{ "insert_orm", EXEC_SQL, "INSERT INTO t(a, b, c) VALUES ('text value 1-22', 3.25, 1)", 20, 100, false, true },
 	{ "insert_inside", EXEC_SQL, INSERT, 50, 200, true, true },
 	{ "insert_1mb", EXEC_SQL, "REPLACE INTO large VALUES (1, randomblob(1000000))", 2, 2, false, true },
 	{ "rows_10", QUERY_SQL, "SELECT id, a, b, c, d FROM wide LIMIT 10", 50, 50, false, false },
@@ -223,6 +224,7 @@ static int mode_calls(const struct library *library, const char *dir)
 	struct subjects all = { library, node, wire_connect_local(&connection) ? &connection : NULL, NULL };
 	run(library, node, "CREATE TABLE bench " TABLE);
 	run(library, node, "CREATE TABLE large (id INTEGER PRIMARY KEY, a BLOB)");
+	run(library, node, ORM_TABLE);
 	run_in_log(library, node);
 	if (all.wire != NULL) {
 		wire_open(all.wire, "bench.db");
@@ -231,6 +233,7 @@ static int mode_calls(const struct library *library, const char *dir)
 		plain_open(&sqlite, getenv("BENCH_SQLITE"), dir);
 		plain_run(&sqlite, "CREATE TABLE bench " TABLE);
 		plain_run(&sqlite, "CREATE TABLE large (id INTEGER PRIMARY KEY, a BLOB)");
+		plain_run(&sqlite, ORM_TABLE);
 		all.plain = &sqlite;
 	}
 	for (const struct kind *kind = kinds; kind->name != NULL; kind++) {

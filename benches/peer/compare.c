@@ -239,6 +239,10 @@ int main(int argc, char **argv)
 			sql_state(address);
 		} else if (!strcmp(word, "count")) {
 			sql_count(session);
+		} else if (!strcmp(word, "index")) {
+			CHECK(!dqlitepy_session_exec(session, "CREATE INDEX by_a ON bench(a); CREATE INDEX by_b ON bench(b)", -1, NULL,
+						     NULL));
+			puts("done");
 		} else if (!strcmp(word, "setup")) {
 			CHECK(!dqlitepy_session_exec(session,
 						     "CREATE TABLE bench(id INTEGER PRIMARY KEY, a INTEGER, b TEXT);"

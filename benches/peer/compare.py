@@ -272,6 +272,7 @@ def main() -> None:
     parser.add_argument("--peers", nargs="*", choices=["hiqlite", "etcd"], default=["hiqlite", "etcd"])
     parser.add_argument("--hiqlite", help="the built program of benches/peer/hiqlite (default: build it, which takes minutes)")
     parser.add_argument("--etcd", default="etcd", help="the program (default: etcd in PATH)")
+    parser.add_argument("--indexes", action="store_true", help="give the table two indexes, as an ORM would; etcd has none")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=2, help="for each system and kind of work in each round")
     parser.add_argument("--dir", default=TOP / "build/bench", type=Path, help="for the data; it has to be on a disk")
@@ -284,6 +285,8 @@ def main() -> None:
         systems = start(given, folder)
         for system in systems:
             system.fill()
+            if given.indexes and not isinstance(system, Etcd):
+                ask(system.drivers[system.leader()], "index")
             system.settle()
             system.measure(CASES[1], min(given.seconds, 0.2))
         results: dict[tuple[Case, System], list[Result]] = {}

@@ -30,7 +30,7 @@ def writes(db):
 
 
 def request(path, other, first=READ, then=writes):
-    """Returns whether `other` could write after the first statement of a new connection's transaction, and the result of `then`."""
+    """Returns whether `other` could write after a new connection's BEGIN and `first`, and the result of `then`."""
     with closing(connect(path, uri=True)) as db, db:
         db.execute("BEGIN")
         one(db, first)
