@@ -83,6 +83,10 @@ extern "C" fn restored(_: *mut c_void, _: u64) {}
 
 extern "C" fn changed(_: *mut c_void) {}
 
+extern "C" fn yields_to(_: *mut c_void, _: u64) -> bool {
+    false
+}
+
 extern "C" fn database_version(_: *mut c_void, _: *const c_char) -> u64 {
     0
 }
@@ -134,6 +138,7 @@ fn main() {
         restored: Some(restored),
         database_version: Some(database_version),
         changed: Some(changed),
+        yields_to: Some(yields_to),
         snapshot_failed: Some(snapshot_failed),
         profile: Some(profile),
         answered: Some(answered),

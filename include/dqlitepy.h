@@ -1422,7 +1422,7 @@ int dqlitepy_node_release_clients(dqlitepy_handle handle);
 /**
  * Makes the node take the leadership from any leader with a lower priority. Commits are quickest on the leader's host.
  *
- * The node does so only while it is a voter and has caught up. A transfer ends the open transactions of sessions.
+ * The node does so only while it is a voter and has caught up. Open transactions are treated as in dqlitepy_client_transfer.
  * dqlitepy_node_handover suspends the priority until it is set again or the node restarts.
  *
  * @param handle a node, which may be running
@@ -1431,7 +1431,23 @@ int dqlitepy_node_release_clients(dqlitepy_handle handle);
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is starting)
  * @since 0.4.0
  */
-int dqlitepy_node_set_leader_priority(dqlitepy_handle handle, int priority);
+int dqlitepy_node_set_leader_priority(dqlitepy_handle handle,
+                                      int priority);
+
+/**
+ * Keeps the leadership from following the host that writes. Use the same value on every member.
+ *
+ * By default, a leader of normal priority hands over to a voter whose host has made nearly all commits for 30 s, through the SQLite
+ * extension. This setting does not affect elections, priorities or dqlitepy_client_transfer.
+ *
+ * @param handle a node that is not running
+ * @param enabled not 0: as the leader, this node does not hand over for that reason; default: 0
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
+ * @since 0.5.0
+ */
+int dqlitepy_node_set_sticky_leader(dqlitepy_handle handle,
+                                    int enabled);
 
 /* ======== Clients: the members of a cluster and their roles ======== */
 
@@ -1570,8 +1586,8 @@ int dqlitepy_client_assign(dqlitepy_handle handle,
  *
  * @param handle the client
  * @param id the voter's id; 0: any other voter
- * @note Blocks until the leader changes, for the client's timeout at most. Statements that run on the old leader may
- *   fail.
+ * @note Blocks until the leader changes, for the client's timeout at most. The old leader first waits up to 1 s for open
+ *   reads and up to 1 s for write transactions. Those that take longer may fail.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND (unknown handle or member), DQLITEPY_INVALID, DQLITEPY_MISUSE (not a voter),
  *   DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN, DQLITEPY_RETRY (no other voter answers) or DQLITEPY_INTERNAL (the
  *   node could not take over, and the old leader continues)

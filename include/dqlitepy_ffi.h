@@ -136,6 +136,7 @@ int dqlitepy_node_set_reader_extensions(dqlitepy_handle handle, int enabled);
 int dqlitepy_node_hold_clients(dqlitepy_handle handle, const char *exception);
 int dqlitepy_node_release_clients(dqlitepy_handle handle);
 int dqlitepy_node_set_leader_priority(dqlitepy_handle handle, int priority);
+int dqlitepy_node_set_sticky_leader(dqlitepy_handle handle, int enabled);
 int dqlitepy_client_create(const char *addresses_csv, dqlitepy_handle *handle_out);
 int dqlitepy_client_set_timeout(dqlitepy_handle handle, unsigned int msecs);
 int dqlitepy_client_interrupt(dqlitepy_handle handle);

@@ -150,6 +150,7 @@ static const struct callee {
 	CALLEE(node_set_memory_limit, "inU"),
 	CALLEE(node_set_storage, "ini"),
 	CALLEE(node_set_leader_priority, "ini"),
+	CALLEE(node_set_sticky_leader, "ini"),
 	CALLEE(node_set_bootstrap, "ini"),
 	CALLEE(node_set_idle_transaction_timeout, "inu"),
 	CALLEE(node_set_slow_statement_threshold, "inu"),

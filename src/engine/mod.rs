@@ -44,6 +44,7 @@ use std::time::Duration;
 use once_cell::race::OnceBox;
 use parking_lot::{Mutex, RwLock};
 
+use crate::consensus::LONGEST_DRAIN_MS;
 use crate::error::{Error, Kind, Result};
 use crate::sessions::Monitor;
 use callbacks::{Callbacks, forget_if_lost};
@@ -115,6 +116,7 @@ impl Engine {
             restored: Some(callbacks::restored),
             database_version: Some(callbacks::database_version),
             changed: Some(callbacks::changed),
+            yields_to: Some(callbacks::yields_to),
             snapshot_failed: Some(snapshots::failed),
             fetches_pages: options.fetches_pages,
             extensions: match options.extensions.all.is_empty() {
@@ -202,6 +204,7 @@ impl Engine {
             leads: status.leads,
             blank: status.blank,
             lone: status.lone,
+            drain_ms: if status.has_transactions { LONGEST_DRAIN_MS } else { 0 },
             leader: status.leader,
             heir: status.heir,
             heir_lacks: status.heir_lacks,

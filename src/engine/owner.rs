@@ -105,6 +105,10 @@ pub(crate) trait Owner: Send + Sync {
     }
     /// Reports that the leader, the members or their roles have changed.
     fn changed(&self);
+    /// Decides whether this leader hands over to the voter whose host makes nearly all commits.
+    fn yields_to(&self, _voter: u64) -> bool {
+        false
+    }
     /// Returns the node's encoded self-description for clients (`wire::Profile`), or an empty vector if it has none.
     fn profile(&self) -> Vec<u8> {
         Vec::new()

@@ -12,6 +12,8 @@ pub(crate) struct Status {
     pub(crate) blank: bool,
     /// True if this node founded the cluster and no other member has ever joined.
     pub(crate) lone: bool,
+    /// How long a transfer of the leadership may wait for the open transactions. 0 if there are none.
+    pub(crate) drain_ms: u64,
     /// The leader's id, 0 if none is known.
     pub(crate) leader: u64,
     /// The id of the best voter to transfer leadership to: the one that has replicated most of this leader's log. 0 if there is

@@ -67,7 +67,7 @@ impl Keeper {
         {
             return Err(Error::invalid(format!(
                 "this process already uses the directory {} with another address, cluster, bind, bootstrap, storage, limit, \
-                 preferred_leader or certificate",
+                 preferred_leader, sticky_leader or certificate",
                 ours.display()
             )));
         }
@@ -294,6 +294,7 @@ fn make_node(settings: &NodeSettings, cluster: &Cluster, tls: Option<Arc<Tls>>) 
         config.options.storage = settings.storage;
         config.options.sessions = settings.sessions;
         config.options.leader_priority = settings.leader_priority;
+        config.options.sticky_leader = settings.sticky_leader;
         config.tls = tls;
         Ok(())
     })?;

@@ -15,7 +15,7 @@ use crate::tls;
 use crate::wire::LeaderPriority;
 
 /// The settings of the local node.
-const NODE_KEYS: [&str; 9] = [
+const NODE_KEYS: [&str; 10] = [
     "address",
     "dir",
     "bind",
@@ -25,6 +25,7 @@ const NODE_KEYS: [&str; 9] = [
     "idle_transaction_timeout_ms",
     "slow_statement_ms",
     "preferred_leader",
+    "sticky_leader",
 ];
 /// The keys of the settings that apply to every process, even one that runs no node and is only a client.
 const CLIENT_KEYS: [&str; 11] = [
@@ -56,6 +57,7 @@ pub(super) struct NodeSettings {
     pub(super) storage: Option<StorageMode>,
     pub(super) sessions: Limits,
     pub(super) leader_priority: LeaderPriority,
+    pub(super) sticky_leader: bool,
 }
 
 /// The settings for reaching a cluster: this host's node, the members' addresses and the TLS settings.
@@ -238,6 +240,11 @@ fn node(get: Get, beside: &dyn Fn(&str) -> PathBuf) -> Result<Option<NodeSetting
             "yes" => LeaderPriority::Preferred,
             "no" => LeaderPriority::Normal,
             _ => return Err(Error::invalid("preferred_leader is yes or no")),
+        },
+        sticky_leader: match get("sticky_leader").unwrap_or("no") {
+            "yes" => true,
+            "no" => false,
+            _ => return Err(Error::invalid("sticky_leader is yes or no")),
         },
     }))
 }

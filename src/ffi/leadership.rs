@@ -1,9 +1,10 @@
-//! Exports the function that makes a node the preferred leader.
+//! Exports the functions that influence which node leads.
 
 use std::ffi::c_int;
 
 use crate::error::Error;
 use crate::ffi::guard::guard_on;
+use crate::ffi::options::configure;
 use crate::ffi::{dqlitepy_handle, object};
 use crate::node::{LeaderPriority, Node};
 
@@ -16,7 +17,7 @@ pub const DQLITEPY_PRIORITY_URGENT: c_int = 2;
 
 /// Makes the node take the leadership from any leader with a lower priority. Commits are quickest on the leader's host.
 ///
-/// The node does so only while it is a voter and has caught up. A transfer ends the open transactions of sessions.
+/// The node does so only while it is a voter and has caught up. Open transactions are treated as in dqlitepy_client_transfer.
 /// dqlitepy_node_handover suspends the priority until it is set again or the node restarts.
 ///
 /// @param handle a node, which may be running
@@ -37,5 +38,23 @@ pub extern "C" fn dqlitepy_node_set_leader_priority(handle: dqlitepy_handle, pri
                 )));
             }
         })
+    })
+}
+
+/// Keeps the leadership from following the host that writes. Use the same value on every member.
+///
+/// By default, a leader of normal priority hands over to a voter whose host has made nearly all commits for 30 s, through the SQLite
+/// extension. This setting does not affect elections, priorities or dqlitepy_client_transfer.
+///
+/// @param handle a node that is not running
+/// @param enabled not 0: as the leader, this node does not hand over for that reason; default: 0
+/// @note Does not block.
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
+/// @since 0.5.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_node_set_sticky_leader(handle: dqlitepy_handle, enabled: c_int) -> c_int {
+    configure(handle, |config| {
+        config.options.sticky_leader = enabled != 0;
+        Ok(())
     })
 }

@@ -49,6 +49,7 @@ pub(crate) struct Options {
     pub(crate) failure_domain: u64,
     pub(crate) weight: u64,
     pub(crate) leader_priority: LeaderPriority,
+    pub(crate) sticky_leader: bool,
     /// The memory limit in bytes. None selects the cgroup's limit.
     pub(crate) memory_limit: Option<u64>,
     /// The storage mode: memory or file. None keeps the data directory's current mode, or selects memory mode for a new
@@ -80,6 +81,7 @@ impl Default for Options {
             failure_domain: 0,
             weight: 0,
             leader_priority: LeaderPriority::Normal,
+            sticky_leader: false,
             memory_limit: None,
             storage: None,
             scrub_interval: None,

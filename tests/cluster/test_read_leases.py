@@ -10,6 +10,15 @@ from support.harness import SLOW_TIMERS
 from .own_copy import connect, fresh_index, question, with_table
 from .test_paused import EARLIER, needs_earlier
 
+NOTICE = "note 10"
+WRITE = "UPDATE t SET a = a + 1"
+
+
+def subscribe(link, node):
+    link.call(
+        wire.INDEX, wire.word(node.id) + wire.word(-1) + wire.word(60_000), wire.INDEX
+    )
+
 
 def reads_without_messages(node):
     """The node takes a connection's requests one by one, so without a lease each would cost a message."""
@@ -28,16 +37,66 @@ def expect_each_write(nodes):
 
 @pytest.mark.parametrize(
     ("size", "voters", "rtt"),
-    [(3, 3, 20), *(pytest.param(*case, marks=pytest.mark.long) for case in [(3, 3, 150), (5, 5, 60), (4, 3, 20)])],
+    [
+        (3, 3, 20),
+        *(
+            pytest.param(*case, marks=pytest.mark.long)
+            for case in [(3, 3, 150), (5, 5, 60), (4, 3, 20)]
+        ),
+    ],
 )
 def test_followers_read_without_messages_and_miss_no_write(distant, size, voters, rtt):
-    nodes = with_table(cluster := distant(size, options={**SLOW_TIMERS, "voters": voters}))
+    nodes = with_table(
+        cluster := distant(size, options={**SLOW_TIMERS, "voters": voters})
+    )
     cluster.net.shape(rtt=rtt)
     for node in nodes[1:]:
-        wait_until(lambda node=node: reads_without_messages(node), 5, f"{node} has a lease")
+        wait_until(
+            lambda node=node: reads_without_messages(node), 5, f"{node} has a lease"
+        )
     # The others alone would commit before this one has an entry.
     cluster.net.shape(size, rtt=rtt + 100)
     expect_each_write(nodes)
+
+
+@pytest.mark.parametrize("way", ["lease", "subscription"])
+def test_a_follower_does_not_answer_the_notice_of_a_commit(distant, way):
+    leader, follower, _ = with_table(three := distant(3, options=SLOW_TIMERS))
+    with connect(leader).open() as link, connect(follower) as reader:
+        if way == "subscription":
+            subscribe(link, follower)
+        with (
+            three.net.counting(follower.number) as answers,
+            three.net.counting(leader.number) as sent,
+        ):
+            for _ in range(40):
+                assert way != "lease" or wait_until(lambda: fresh_index(reader))
+                link.execute(WRITE)
+    assert sent[NOTICE] > 0 and 0 < answers["acknowledgements"] < 50, (sent, answers)
+
+
+@pytest.mark.long
+@pytest.mark.alone
+def test_entries_that_follow_closely_carry_the_commit_index(distant):
+    leader, follower, _ = with_table(three := distant(3, options=SLOW_TIMERS))
+
+    def notices_of_40_commits():
+        with connect(leader).open() as link, three.net.counting(leader.number) as sent:
+            subscribe(link, follower)
+            link.execute(40 * f"{WRITE};")
+            wait_until(
+                lambda: (
+                    three.status(follower)["applied_index"]
+                    == three.status(leader)["applied_index"]
+                )
+            )
+        return sent[NOTICE]
+
+    wait_until(
+        lambda: 0 < notices_of_40_commits() < 40,
+        60,
+        "a series of commits without pauses of the leader",
+    )
 
 
 def test_writes_continue_without_a_holder_and_it_answers_only_bounded_reads(cluster):

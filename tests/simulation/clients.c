@@ -184,8 +184,12 @@ static void transfer_ended(struct raft_transfer *transfer)
 
 static void begin_transfer(void *data, uint64_t to)
 {
+	if (settings.has_pages && chance(300)) {
+		glue_offer_leadership(raft_of(here), to);
+		return;
+	}
 	struct raft_transfer *transfer = allocate(sizeof *transfer);
-	if (raft_transfer(raft_of(here), transfer, to, transfer_ended) == 0) {
+	if (glue_transfer(raft_of(here), transfer, to, transfer_ended) == 0) {
 		trace_milestone(here, "begins to transfer its leadership to %" PRIu64, transfer->id);
 	} else {
 		free(transfer);

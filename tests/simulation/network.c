@@ -109,7 +109,7 @@ static struct packet *pack(const struct node *from, const struct raft_message *m
 	} else if (copy->type == RAFT_IO_APPEND_ENTRIES_RESULT && from->release != CURRENT) {
 		copy->append_entries_result.features = 0;
 	} else if (copy->type == RAFT_IO_APPEND_ENTRIES_RESULT && from->lacks_read_leases) {
-		copy->append_entries_result.features &= ~GLUE_TAKES_LEASE_MESSAGES;
+		copy->append_entries_result.features &= ~(GLUE_TAKES_LEASE_MESSAGES | GLUE_TAKES_NOTICES);
 	}
 	return packet;
 }

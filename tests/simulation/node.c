@@ -92,6 +92,11 @@ static bool is_whole(void *data, const struct glue_piece *piece)
 	return true;
 }
 
+static bool yields_to(void *data, uint64_t voter)
+{
+	return true;
+}
+
 static void left_out(void *data, uint64_t peer, const char *what)
 {
 	/* The answer to a request for votes may arrive after the node has forgotten that request. */
@@ -119,6 +124,7 @@ void boot(void *data, uint64_t number)
 		.progress = ignore_progress,
 		.whole = is_whole,
 		.left_out = left_out,
+		.yields_to = yields_to,
 		.snapshot_threshold = settings.snapshot_threshold,
 	};
 	engine->raft_io = (struct raft_io){
@@ -143,6 +149,8 @@ void boot(void *data, uint64_t number)
 	raft_set_max_catch_up_rounds(raft, 100);
 	raft_set_max_catch_up_round_duration(raft, 50 * 1000);
 	glue_applying_open(glue);
+	queue_init(&engine->conns);
+	glue_drain_open(glue);
 	glue_voters_open(glue);
 	glue_outgoing_open(glue);
 	glue_election_open(&glue->election, raft, &engine->loop);

@@ -101,6 +101,10 @@ void trace_message(const struct raft_message *message)
 	const struct raft_request_vote *request = &message->request_vote;
 	const struct raft_request_vote_result *vote = &message->request_vote_result;
 	struct glue_note note = glue_note_in(message);
+	if (note.kind == GLUE_COMMITTED) {
+		trace(here, GETS "notice of commit %" PRIu64, from, note.first, note.second);
+		return;
+	}
 	if (note.kind == GLUE_LEASE_ASK || note.kind == GLUE_LEASE_GRANT) {
 		trace(here, GETS "%s read lease %" PRIu32 " of %" PRIu64 " ms, index %" PRIu64, from, note.first,
 		      note.kind == GLUE_LEASE_ASK ? "request for" : "grant of", (uint32_t)note.third, note.third >> 34, note.second);

@@ -307,6 +307,7 @@ bool has_recovered(micros since);
 	X(BOUNDED_VERSION, "version read in bounded mode") \
 	X(FOLLOWER_READ, "version read from a follower") \
 	X(STATEMENTS_DONE, "transaction of a session acknowledged") \
+	X(WRITER_HELD, "statement held before a transfer") \
 	X(ENTRY_SHARED, "entry shared by several transactions") \
 	X(CHECKPOINT_TAKEN, "checkpoint taken in file mode") \
 	X(DISK_NEEDED, "block was not cached") \

@@ -155,6 +155,7 @@ _NEWER_SIGNATURES: dict[str, list[Any]] = {
     "node_set_idle_transaction_timeout": [Handle, c_uint],
     "node_set_slow_statement_threshold": [Handle, c_uint],
     "node_set_leader_priority": [Handle, c_int],
+    "node_set_sticky_leader": [Handle, c_int],
     "client_sessions": [Handle, _TEXT_OUT],
     "client_end_session": [Handle, c_ulonglong],
     "client_cancel_statement": [Handle, c_ulonglong],

@@ -99,6 +99,7 @@ class Node:
         idle_transaction_timeout_ms: int | None = None,
         slow_statement_ms: int | None = None,
         preferred_leader: bool = False,
+        sticky_leader: bool = False,
         extensions: Iterable[str | os.PathLike[str] | tuple[str | os.PathLike[str], str]] = (),
         reader_extensions: bool | None = None,
     ) -> None:
@@ -151,6 +152,8 @@ class Node:
         _add_extensions(self._handle, extensions, reader_extensions)
         if preferred_leader:
             check(lib.dqlitepy_node_set_leader_priority(self._handle, _PRIORITY_PREFERRED))
+        if sticky_leader:
+            check(lib.dqlitepy_node_set_sticky_leader(self._handle, 1))
         if tls:
             check(lib.dqlitepy_node_set_tls(self._handle, *tls.encode()))
 

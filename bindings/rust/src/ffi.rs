@@ -175,6 +175,7 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_node_hold_clients(handle: u64, exception: *const c_char) -> c_int;
     pub(crate) fn dqlitepy_node_release_clients(handle: u64) -> c_int;
     pub(crate) fn dqlitepy_node_set_leader_priority(handle: u64, priority: c_int) -> c_int;
+    pub(crate) fn dqlitepy_node_set_sticky_leader(handle: u64, enabled: c_int) -> c_int;
     pub(crate) fn dqlitepy_client_create(addresses_csv: *const c_char, handle_out: *mut u64) -> c_int;
     pub(crate) fn dqlitepy_client_set_timeout(handle: u64, msecs: c_uint) -> c_int;
     pub(crate) fn dqlitepy_client_interrupt(handle: u64) -> c_int;

@@ -108,6 +108,12 @@ impl Node {
         check(unsafe { ffi::dqlitepy_node_set_leader_priority(self.handle, priority as c_int) })
     }
 
+    /// Keeps the leadership from following the host that writes. Use the same value on every member. Since 0.5.
+    pub fn set_sticky_leader(&self, enabled: bool) -> Result<()> {
+        // SAFETY: no pointers.
+        check(unsafe { ffi::dqlitepy_node_set_sticky_leader(self.handle, enabled.into()) })
+    }
+
     /// Sets the one-way latency from which raft's timers are derived. Use the same value on every member.
     pub fn set_network_latency(&self, latency: Duration) -> Result<()> {
         // SAFETY: the function takes any numbers.

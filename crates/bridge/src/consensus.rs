@@ -4,7 +4,7 @@
 //! pointers that are valid during the call. It is therefore sound to declare these parameters as references.
 
 use std::alloc::{Layout, alloc};
-use std::ffi::{c_char, c_int};
+use std::ffi::{CStr, c_char, c_int};
 use std::panic::resume_unwind;
 use std::ptr::NonNull;
 use std::slice;
@@ -13,7 +13,10 @@ use std::sync::{Mutex, MutexGuard};
 use crate::boundary::{or_default, or_fail_node};
 use dqlitepy_core::consensus::{Beat, Doubt, Greeting, LogEnd, Question, Role, Rules, STORED_SIZE, Standing};
 use dqlitepy_core::consensus::{Candidacy, CatchUp, Freshness, LogState, Message, Read, Sighting, Step, VoteRequest};
-use dqlitepy_core::consensus::{first_term, has_lost, is_lease_request, is_question, kept_log_bytes};
+use dqlitepy_core::consensus::{
+    DrainStep, OpenTransactions, first_term, has_lost, is_lease_request, is_question, kept_log_bytes,
+};
+use dqlitepy_core::wire::host_mark;
 
 /// The consensus rules, shared by the event loop and the heartbeat thread.
 type Shared = Mutex<Rules>;
@@ -143,6 +146,17 @@ extern "C" fn glue_rules_kept_log_bytes(catches_up: bool, data: u64, spare_memor
     or_fail_node(|| kept_log_bytes(catches_up, data, spare_memory))
 }
 
+/// Returns true if the last field of a client's OPEN names the node at `address` as that of its host.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_rules_names_host(announcement: *const c_char, address: *const c_char) -> bool {
+    or_fail_node(|| {
+        // SAFETY: the glue passes two strings.
+        let [announcement, address] = [announcement, address].map(|text| unsafe { CStr::from_ptr(text) }.to_bytes());
+        announcement.ends_with(&host_mark(address))
+    })
+}
+
 /// Defines functions for C to call. The first argument of each function is the mutex that guards the consensus state (`Shared`).
 /// Each body runs with the mutex locked. A panic in a body marks the node as failed.
 macro_rules! with_rules {
@@ -213,6 +227,30 @@ with_rules! {
         let ms = rules.current_for(&view.log, now);
         *current_at = rules.read_lease.shared_time(now);
         ms
+    }
+
+    fn glue_rules_begin_drain(rules, is_optional: bool, now: u64) {
+        rules.begin_drain(is_optional, now);
+    }
+    fn glue_rules_drain(rules, open: &OpenTransactions, successor_lags: bool, now: u64) -> DrainStep {
+        rules.drain.step(*open, successor_lags, now)
+    }
+    // Returns the voter that should lead, or 0.
+    fn glue_rules_count_commit(rules, member: u64, now: u64) -> u64 {
+        rules.count_commit(member, now).unwrap_or(0)
+    }
+    fn glue_rules_note_handover(rules, from: u64, now: u64) {
+        rules.writing_host.note_handover(from, now);
+    }
+
+    fn glue_rules_notice_delay(rules, now: u64) -> u64 {
+        rules.notices.note_commit(now)
+    }
+    fn glue_rules_entry_follows_commit(rules, now: u64) {
+        rules.notices.note_entry(now);
+    }
+    fn glue_rules_notice_timed_out(rules) {
+        rules.notices.note_timeout();
     }
 
     fn glue_rules_put_message(rules, to: u64, message: &Message) -> bool {

@@ -107,7 +107,7 @@ pub const PROBES: usize = 10;
 pub const CHANGE: Duration = Duration::from_secs(5);
 
 /// The timeout for transferring leadership when a leader stops. Writes are blocked during the transfer, so if it takes longer,
-/// the leader stops anyway and lets the others hold an election.
+/// the leader stops anyway and lets the others hold an election. The wait for open transactions comes on top.
 pub const GIVE_LEAD: Duration = Duration::from_millis(500);
 
 /// The maximum replication lag of a leader's successor, in bytes. A leader that stops transfers leadership to another voter, but

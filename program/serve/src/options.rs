@@ -58,6 +58,9 @@ pub struct ServerOptions {
     /// Take the leadership whenever another member has led for a minute
     #[arg(long, env = "DQLITEPY_PREFERRED_LEADER", value_parser = clap::builder::BoolishValueParser::new())]
     pub preferred_leader: bool,
+    /// Do not move the leadership to the host that does the writing; the same for each member
+    #[arg(long, env = "DQLITEPY_STICKY_LEADER", value_parser = clap::builder::BoolishValueParser::new())]
+    pub sticky_leader: bool,
     /// Memory limit of the node, in MiB or as a size such as 2G [default: that of the cgroup]
     #[arg(long, value_name = "MIB", env = "DQLITEPY_MEMORY_LIMIT_MB")]
     pub memory_limit_mb: Option<u64>,

@@ -202,6 +202,7 @@ fn create(directory: &str, options: &ServerOptions, address: &str) -> Result<Nod
     if let Some(standbys) = options.standbys {
         node.set_standbys(standbys)?;
     }
+    node.set_sticky_leader(options.sticky_leader)?;
     if options.preferred_leader {
         node.set_leader_priority(LeaderPriority::Preferred)?;
     }

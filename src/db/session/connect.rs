@@ -9,7 +9,7 @@ use crate::db::session::failure::{Failed, code, failure};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::sessions;
-use crate::wire::{Params, Request, Response};
+use crate::wire::{Params, Request, Response, host_mark};
 
 /// The OPEN flag for a connection that reads the node's local replica, even on a follower. [protocol 5]
 const OPEN_LOCAL: u64 = 1;
@@ -47,6 +47,10 @@ impl Session {
             ));
         }
         let (mut repeats, mut pause) = (0, RETRY_PAUSE);
+        let mut process = sessions::own_process().announcement();
+        if let Some(address) = self.connector.own_node() {
+            process.extend(host_mark(address.as_bytes()).map(char::from));
+        }
         let opening = Arc::new(Opening {
             database: self.database.clone(),
             flags: if self.role == Role::Copy {
@@ -54,7 +58,7 @@ impl Session {
             } else {
                 OPEN_WRITER
             },
-            process: sessions::own_process().announcement(),
+            process,
         });
         loop {
             self.wake.check()?;

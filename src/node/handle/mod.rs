@@ -440,11 +440,13 @@ impl Running {
 
     /// Tries to transfer leadership before the node stops, to avoid an election timeout. A failure is only logged.
     fn give_lead_away(&self, deadline: Instant) {
-        let (me, deadline) = (self.instance.me(), deadline.min(Instant::now() + limits::GIVE_LEAD));
-        let (heir, lacks) = self
-            .instance
-            .status()
-            .map_or((0, 0), |status| (status.heir, status.heir_lacks));
+        let (me, began) = (self.instance.me(), Instant::now());
+        let status = self.instance.status().unwrap_or_default();
+        let (heir, lacks) = (status.heir, status.heir_lacks);
+        let drain = Duration::from_millis(status.drain_ms);
+        // The stop itself needs time too.
+        let half = deadline.saturating_duration_since(began) / 2;
+        let deadline = deadline.min(began + limits::GIVE_LEAD.max(half.min(limits::GIVE_LEAD + drain)));
         let given = if lacks > limits::HEIR_LACKS {
             Err(Error::internal(format!("node {heir} lacks {lacks} bytes of the log")))
         } else {

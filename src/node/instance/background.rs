@@ -35,6 +35,7 @@ pub(crate) struct Background {
     /// while the role is being reclaimed or given up.
     returns: Mutex<bool>,
     leader_priority: Mutex<LeaderPriority>,
+    is_sticky_leader: bool,
 }
 
 struct State {
@@ -52,7 +53,7 @@ struct State {
 }
 
 impl Background {
-    pub(crate) fn new(joins: bool) -> Self {
+    pub(crate) fn new(joins: bool, is_sticky_leader: bool) -> Self {
         Self {
             state: Mutex::new(State {
                 threads: Vec::new(),
@@ -66,6 +67,7 @@ impl Background {
             calls: WakeSlot::default(),
             returns: Mutex::default(),
             leader_priority: Mutex::default(),
+            is_sticky_leader,
         }
     }
 
@@ -108,6 +110,11 @@ impl Background {
 
     pub(crate) fn leader_priority(&self) -> LeaderPriority {
         *self.leader_priority.lock()
+    }
+
+    /// Returns true if the node remains the leader although another host does the writing.
+    pub(crate) fn keeps_leadership(&self) -> bool {
+        self.is_sticky_leader || self.leader_priority() > LeaderPriority::Normal
     }
 
     pub(crate) fn set_leader_priority(&self, priority: LeaderPriority) {

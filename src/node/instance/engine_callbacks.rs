@@ -541,6 +541,17 @@ impl engine::Owner for EngineCallbacks {
         self.background.expect_news();
     }
 
+    fn yields_to(&self, voter: u64) -> bool {
+        let yields = !self.background.keeps_leadership();
+        if yields {
+            let me = self.me.id;
+            log::info(format_args!(
+                "node {me} offers the leadership to node {voter}, whose host makes nearly all commits"
+            ));
+        }
+        yields
+    }
+
     fn profile(&self) -> Vec<u8> {
         let tls = self.tls.as_deref();
         let profile = Profile {

@@ -103,7 +103,7 @@ impl Instance {
             }
             files::remove_lone_metadata(&dir).map_err(early)?;
         }
-        let background = Arc::new(Background::new(plan.joins()));
+        let background = Arc::new(Background::new(plan.joins(), config.options.sticky_leader));
         background.set_leader_priority(config.options.leader_priority);
         let tls = config.tls.clone();
         let callbacks = Arc::new(EngineCallbacks::new(

@@ -51,6 +51,7 @@ bool open_link(struct link *link, bool with_database)
 	link->term = raft_of(here)->current_term;
 	link->next = server->links;
 	server->links = link;
+	queue_insert_tail(&here->process->engine.conns, &link->conn.queue);
 	gateway->raft = raft_of(here);
 	if (link->is_on_host) {
 		glue_shared_locate(&here->process->glue, (uint8_t *)(uint64_t[4]){ 0 });
@@ -192,6 +193,7 @@ int gateway__handle(struct gateway *gateway, struct handle *req, int type, int s
 		exec->sql = req->cursor.p + sizeof(uint64_t);
 		gateway->req = req;
 		glue_exec_quick(gateway->leader, exec, run_on_pool, end_statement);
+		report->reached[WRITER_HELD] += !queue_empty(&here->process->glue.drain.held);
 	}
 	return 0;
 }

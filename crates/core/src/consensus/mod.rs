@@ -4,17 +4,20 @@
 //! `lease` and `promise` prevent stale reads (docs/internals/adr/0015). `heartbeat` and `silence` only decide how soon a failed
 //! leader is replaced. `doubt` and `starts` keep a member that has lost data from voting (adr/0020). `grants` and
 //! `read_lease` let followers answer reads (adr/0022). `election` and `catch_up` replace Raft's fixed timeouts.
+//! `drain` and `writing_host` plan changes of the leader, and `notices` saves messages about commits.
 //!
 //! Times are in milliseconds, from a clock that keeps running while the process is stopped or the machine is suspended.
 
 mod catch_up;
 mod cluster;
 mod doubt;
+mod drain;
 mod election;
 mod grants;
 mod heartbeat;
 mod lease;
 mod messages;
+mod notices;
 mod promise;
 mod read_lease;
 mod silence;
@@ -24,22 +27,26 @@ mod tests;
 #[cfg(test)]
 mod timer_tests;
 mod timing;
+mod writing_host;
 
 use crate::variation::keeps;
 pub use catch_up::{CatchUp, Sighting, Stage, kept_log_bytes};
 pub use cluster::{Cluster, LogState, Standing};
 pub use doubt::{Doubt, LogEnd, Question, Role, first_term, has_lost, is_question, leap};
+pub use drain::{Drain, DrainStep, LONGEST_DRAIN_MS, OpenTransactions};
 pub use election::{Candidacy, Election, Step, VoteRequest};
 pub use grants::Grants;
 pub use heartbeat::{Beat, Heartbeat};
 pub use lease::{Lease, is_lease_request};
 use messages::{GRANT, PROMISE, REQUEST};
 pub use messages::{Message, Outbox};
+pub use notices::Notices;
 pub use promise::Promise;
 pub use read_lease::{Freshness, Read, ReadLease};
 pub use silence::Silence;
 pub use starts::{Greeting, STORED_SIZE, Starts};
 use timing::{LEASE_MS, covering, longest_lease};
+pub use writing_host::WritingHost;
 
 /// The state of the rules that this library adds to Raft on one node, such as leader leases and heartbeats. Its methods handle
 /// the events that affect several of these rules.
@@ -57,6 +64,9 @@ pub struct Rules {
     /// The recovery state of this member after a possible loss of log entries. Unused at other times.
     pub doubt: Doubt,
     pub starts: Starts,
+    pub drain: Drain,
+    pub writing_host: WritingHost,
+    pub notices: Notices,
 }
 
 impl Rules {
@@ -84,6 +94,7 @@ impl Rules {
         if new_voters || before.term != standing.term {
             self.lease.update(&self.cluster);
             self.outbox.update(&self.cluster);
+            self.writing_host.restart(&self.cluster);
         }
         if before.term != standing.term {
             self.grants = Grants::default();
@@ -163,6 +174,22 @@ impl Rules {
             true if log.applied < log.committed => 0,
             true => self.lease.shared_for(&self.cluster, now),
             false => self.read_lease.current_for(&self.cluster, log, now),
+        }
+    }
+
+    /// Counts a commit from the host of `member`. Returns the voter that should lead instead of this node.
+    pub fn count_commit(&mut self, member: u64, now: u64) -> Option<u64> {
+        // A voter of 0.3 or of go-dqlite would serve the writers worse, or not at all.
+        self.writing_host
+            .count(&self.cluster, member, now)
+            .filter(|voter| self.outbox.is_understood_by(*voter))
+    }
+
+    /// An optional transfer is one that `count_commit` has proposed.
+    pub fn begin_drain(&mut self, is_optional: bool, now: u64) {
+        self.drain = Drain::begin(is_optional, now);
+        if is_optional {
+            self.writing_host.note_attempt(now);
         }
     }
 

@@ -52,7 +52,7 @@ pub use refused::Refused;
 pub use request::{When, encode_empty, encode_failure};
 pub use response::{Response, Role, Update, Writer};
 pub use rows::{End, Rows};
-pub use sessions::{Follower, Process, SESSION_ENDED, SessionInfo, State};
+pub use sessions::{Follower, Process, SESSION_ENDED, SessionInfo, State, host_mark};
 pub use store::StoreReport;
 pub use table::Request;
 pub use value::Value;

@@ -89,6 +89,15 @@ impl Process {
     }
 }
 
+/// Returns the characters with which a client ends its announcement, to name the node on its host. They are a hash of the node's
+/// address, in punctuation that every release strips from the name of a process.
+pub fn host_mark(address: &[u8]) -> [u8; 11] {
+    let hash = address.iter().fold(0x811c_9dc5_u32, |hash, byte| {
+        (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193)
+    });
+    std::array::from_fn(|digit| b'!' + ((hash >> (3 * digit)) & 7) as u8)
+}
+
 /// A snapshot of the state of one client connection (session).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SessionInfo {
@@ -250,6 +259,8 @@ mod tests {
     #[test]
     fn an_announced_name_is_plain_and_short() {
         let process = Process::new(12, "gunicorn: worker");
+        let marked = process.announcement() + &String::from_utf8_lossy(&host_mark(b"10.0.0.1:9001"));
+        assert_eq!(Process::announced(&marked).as_ref(), Some(&process));
         assert_eq!(Process::announced(&process.announcement()), Some(process));
         assert_eq!(Process::announced("process 1 a\n\x1b[0m").unwrap().name, "a0m");
         assert_eq!(Process::new(1, &"ä".repeat(99)).name.chars().count(), LONGEST_NAME);

@@ -150,11 +150,16 @@ impl Connector {
             .is_some_and(|node| self.remembered.lock().as_ref() == Some(&node.address))
     }
 
+    /// Returns the address of the node of this process or host.
+    pub fn own_node(&self) -> Option<&str> {
+        let in_process = self.dialer.local.as_ref().map(|local| local.address());
+        in_process.or_else(|| self.host_node().map(|node| node.address.as_str()))
+    }
+
     /// Returns true if this host has a node, and another one is the last known leader.
     pub fn is_beside_follower(&self) -> bool {
-        let in_process = self.dialer.local.as_ref().map(|local| local.address());
-        let own = in_process.or_else(|| self.host_node().map(|node| node.address.as_str()));
-        own.is_some_and(|own| self.remembered.lock().as_ref().is_some_and(|leader| leader != own))
+        self.own_node()
+            .is_some_and(|own| self.remembered.lock().as_ref().is_some_and(|leader| leader != own))
     }
 
     /// Sleeps for `time`. Fails early if the call is interrupted.

@@ -11,6 +11,7 @@ use crate::client::membership::change::{self, Outcome};
 use crate::client::membership::probe::probe;
 use crate::client::membership::roles::{self, Change, Peer, Targets};
 use crate::error::{Error, Kind, Result};
+use crate::limits;
 use crate::wire::Role;
 
 /// Promotes the newly added node `me` if the cluster has too few online voters or stand-bys (non-voting replicas). `targets`
@@ -152,7 +153,11 @@ pub fn give_lead_away(connector: &Connector, me: u64, address: &str, heir: u64, 
         return Ok(());
     }
     // One that does not answer must not take the time in which another one could be given the lead.
-    let half = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
+    let half = Instant::now()
+        + deadline
+            .saturating_duration_since(Instant::now())
+            .min(limits::GIVE_LEAD)
+            / 2;
     let peers = probe(connector, &present, half);
     let mut heirs = roles::next_leaders(&peers, me);
     heirs.sort_by_key(|id| *id != heir);

@@ -30,6 +30,9 @@ pub(crate) struct MarkerOptions {
     /// This host's node leads the cluster whenever it can
     #[arg(long, requires = "address", conflicts_with = "local_node")]
     preferred_leader: bool,
+    /// Do not move the leadership to the host that does the writing; the same for each member
+    #[arg(long, requires = "address", conflicts_with = "local_node")]
+    sticky_leader: bool,
     /// Where the node listens, if not at its address
     #[arg(long, value_name = "ADDRESS", requires = "address")]
     bind: Option<String>,
@@ -90,6 +93,7 @@ impl MarkerOptions {
             ("cluster", self.cluster.clone()),
             ("local_node", self.local_node.clone()),
             ("preferred_leader", self.preferred_leader.then(|| "yes".to_owned())),
+            ("sticky_leader", self.sticky_leader.then(|| "yes".to_owned())),
             ("bind", self.bind.clone()),
             ("bootstrap", self.bootstrap.clone()),
             ("memory_limit_mb", self.memory_limit_mb.map(|it| it.to_string())),

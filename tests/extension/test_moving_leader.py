@@ -1,0 +1,174 @@
+"""Programs keep writing while the leader changes: at an operator's request, at a stop, and towards the only host that writes."""
+
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+
+import libdqlitepy
+import pytest
+from support import free_address, program, wait_until
+from support.harness import SLOW_TIMERS, Cluster, voters
+
+from .hosts import Host, connect, marker, one
+
+OFFERS = "offers the leadership"
+# The leader's 30 s last 6 s.
+QUICK = {"network_latency_ms": 40}
+WAIT = 6
+
+
+@contextmanager
+def writers(open_db, count=6, begin="BEGIN IMMEDIATE"):
+    """Yields a function that waits for more commits. No statement may fail, and each commit must be stored once."""
+    is_done, commits, errors = threading.Event(), [], []
+
+    def write():
+        with closing(open_db()) as db:
+            while not is_done.is_set():
+                try:
+                    db.execute(begin)
+                    db.execute("INSERT INTO t VALUES (1)")
+                    is_done.wait(0.02)
+                    db.execute("COMMIT")
+                    commits.append(1)
+                except db.Error as error:
+                    errors.append(error)
+                    db.rollback()
+
+    def await_commits():
+        before = len(commits)
+        wait_until(lambda: len(commits) >= before + count, 60)
+
+    with closing(open_db()) as db:
+        db.execute("CREATE TABLE t(a)")
+        with ThreadPoolExecutor(count) as pool:
+            threads = [pool.submit(write) for _ in range(count)]
+            try:
+                await_commits()
+                yield await_commits
+            finally:
+                is_done.set()
+        for thread in threads:
+            thread.result()
+        assert errors == []
+        assert one(db, "SELECT count(*) FROM t") == len(commits)
+
+
+def through_extension(cluster, **settings):
+    path = marker(cluster.work / "app.db", cluster=cluster.list, **settings)
+    return lambda: connect(path, timeout=60)
+
+
+@pytest.mark.parametrize("transfers", [3, pytest.param(19, marks=pytest.mark.long)])
+@pytest.mark.parametrize("way", ["extension", "session"])
+def test_transfers_under_load_fail_no_transaction(steady, way, transfers):
+    load = (
+        writers(through_extension(steady))
+        if way == "extension"
+        else writers(lambda: steady.connect(timeout=60), begin="BEGIN")
+    )
+    with load as await_commits:
+        for _ in range(transfers):
+            steady.watch("transfer", id=steady.followers()[0].id).ok()
+            await_commits()
+
+
+def test_an_orderly_stop_fails_no_transaction(steady):
+    with writers(lambda: steady.connect(timeout=60)) as await_commits:
+        steady.leader().stop()
+        await_commits()
+
+
+def wait_until_it_leads(node, seconds):
+    wait_until(
+        lambda: threading.Event().wait(0.5) or node.cluster.find_leader() is node,
+        seconds,
+        f"{node} leads",
+    )
+
+
+@contextmanager
+def quick_leader(work):
+    """Yields the founder, which leads, and a follower. The followers have slow timers, so a busy machine causes no election."""
+    with Cluster(work, 3, SLOW_TIMERS) as three:
+        leader, follower, _ = three.nodes
+        leader.options |= QUICK
+        three.start().make_leader(leader)
+        yield leader, follower
+
+
+@pytest.mark.alone
+def test_the_leadership_follows_the_writing_host(tmp_path):
+    with (
+        quick_leader(tmp_path) as (leader, follower),
+        writers(through_extension(leader.cluster, local_node=follower.address), 2),
+    ):
+        wait_until_it_leads(follower, 60)
+        assert OFFERS in leader.log()
+
+
+@pytest.mark.long
+@pytest.mark.alone
+def test_it_does_not_undo_a_transfer(tmp_path):
+    with voters(tmp_path, **QUICK) as three:
+        former, chosen = three.settle(), three.followers()[0]
+        with writers(through_extension(three, local_node=former.address), 2):
+            three.watch("transfer", id=chosen.id).ok()
+            threading.Event().wait(2 * WAIT)
+            assert OFFERS not in chosen.log()
+
+
+@pytest.mark.long
+@pytest.mark.alone
+def test_it_ends_no_long_transaction(tmp_path):
+    with (
+        quick_leader(tmp_path) as (leader, follower),
+        closing(leader.cluster.connect("other")) as slow,
+    ):
+        slow.execute("BEGIN IMMEDIATE")
+        slow.execute("CREATE TABLE t(a)")
+        with writers(through_extension(leader.cluster, local_node=follower.address), 2):
+            wait_until(lambda: leader.log().count(OFFERS) == 2, 90, "a second attempt")
+            slow.execute("COMMIT")
+
+
+@pytest.mark.long
+@pytest.mark.alone
+@pytest.mark.parametrize("option", ["sticky_leader", "preferred_leader"])
+def test_an_option_keeps_the_leader(tmp_path, option):
+    addresses = [free_address() for _ in range(3)]
+    options = [{option: True, **QUICK}, SLOW_TIMERS, SLOW_TIMERS]
+    with ExitStack() as stack, ThreadPoolExecutor(3) as pool:
+        nodes = [
+            libdqlitepy.Node(it, tmp_path / str(at), cluster=addresses, **options[at])
+            for at, it in enumerate(addresses)
+        ]
+        list(pool.map(stack.enter_context, nodes))
+        client = stack.enter_context(libdqlitepy.Client(addresses))
+        wait_until(lambda: [member.role for member in client.cluster()] == [0] * 3, 30)
+        client.transfer(nodes[0].id)
+        path = marker(
+            tmp_path / "app.db", cluster=",".join(addresses), local_node=addresses[1]
+        )
+        with writers(lambda: connect(path, timeout=60), 2):
+            threading.Event().wait(2 * WAIT)
+            assert client.leader() == addresses[0]
+
+
+def test_the_option_of_markers(tmp_path):
+    path = tmp_path / "app.db"
+    assert (
+        program.run(
+            "marker",
+            path,
+            "--address",
+            free_address(),
+            "--dir",
+            tmp_path / "node",
+            "--sticky-leader",
+        ).returncode
+        == 0
+    )
+    assert "sticky_leader = yes\n" in path.read_text()
+    with Host(path) as host:
+        assert host.sql("SELECT * FROM sqlite_schema") == []
