@@ -49,6 +49,8 @@ mod requests;
 mod restoring;
 mod spool;
 mod table;
+#[cfg(test)]
+mod tests;
 mod tree;
 mod tripwire;
 mod warden;

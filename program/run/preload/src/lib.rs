@@ -33,6 +33,8 @@ mod sqlite;
 mod status;
 mod superseded;
 mod symbols;
+#[cfg(test)]
+mod tests;
 mod vfs;
 
 use dqlitepy_run_protocol as protocol;

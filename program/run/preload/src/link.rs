@@ -28,16 +28,26 @@ pub(crate) struct Settings {
     pub(crate) extension: CString,
     /// The device and the inode of the data directory, if it is in the folder.
     pub(crate) inner_directory: Option<(u64, u64)>,
-    socket: SocketAddr,
-    user: libc::uid_t,
-    token: String,
-    is_attached: bool,
+    pub(crate) socket: SocketAddr,
+    pub(crate) user: libc::uid_t,
+    pub(crate) token: String,
+    pub(crate) is_attached: bool,
 }
 
 static SETTINGS: OnceLock<Option<Settings>> = OnceLock::new();
 
+#[cfg(test)]
+thread_local! {
+    /// Puts only the thread of one test under `run`.
+    pub(crate) static OF_TEST: std::cell::Cell<Option<&'static Settings>> = const { std::cell::Cell::new(None) };
+}
+
 /// Returns the settings if they have been read. An allocator that is still starting may call this.
 pub(crate) fn loaded() -> Option<&'static Settings> {
+    #[cfg(test)]
+    if let Some(settings) = OF_TEST.get() {
+        return Some(settings);
+    }
     SETTINGS.get()?.as_ref()
 }
 
@@ -61,7 +71,7 @@ pub(crate) fn settings() -> Option<&'static Settings> {
             is_attached: env::var_os(variable::ATTACHED).is_some(),
         })
     };
-    SETTINGS.get_or_init(read).as_ref()
+    loaded().or_else(|| SETTINGS.get_or_init(read).as_ref())
 }
 
 /// The `errno` of a call that failed. Its cause has been reported.
