@@ -3,6 +3,7 @@
 import os
 import re
 import subprocess
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -16,6 +17,20 @@ def simulate(*arguments, without=None, bug=None, rule=None):
     done = subprocess.run([RUN, *map(str, arguments)], env=environment, text=True, capture_output=True, check=False)
     assert done.returncode == 0 or "FAIL seed" in done.stdout, done.stderr
     return done.stdout
+
+
+def find(violation, *options, **change):
+    """Searches the seeds for this violation. A fault can break other checks too, and any change of the code reorders the runs."""
+    seed = 0
+    for _ in range(10):
+        output = simulate("--seed", seed + 1, "--runs", 200_000, "--seconds", 850, "--safety-only", *options, **change)
+        failed = re.search(r"^FAIL seed (\d+)", output, re.MULTILINE)
+        assert failed, output[-2000:]
+        seed = int(failed[1])
+        if re.search(f"^VIOLATION: ({violation})", output, re.MULTILINE):
+            print(f"found with seed {seed}")
+            return
+    pytest.fail(output[-2000:])
 
 
 @pytest.mark.long
@@ -32,9 +47,14 @@ def test_programs_with_several_databases():
 
 
 def test_the_first_seeds_pass_and_reach_every_transition():
-    output = simulate("--seconds", 800, "--runs", 1000)
-    assert "passed: 1000 runs" in output, output[-6000:]
-    counts = {name: int(count) for count, name in re.findall(r"^ *(\d+)  (.+)$", output, re.MULTILINE)}
+    counts = Counter()
+    # A rare transition may need more seeds.
+    for first in range(1, 5000, 1000):
+        output = simulate("--seed", first, "--seconds", 800, "--runs", 1000)
+        assert "passed: 1000 runs" in output, output[-6000:]
+        counts.update({name: int(count) for count, name in re.findall(r"^ *(\d+)  (.+)$", output, re.MULTILINE)})
+        if all(counts.values()):
+            break
     assert len(counts) > 20
     assert not [name for name, count in counts.items() if count == 0]
 
@@ -60,8 +80,7 @@ def test_a_seed_repeats_its_run(seed):
     ],
 )
 def test_it_finds_the_fault_that_a_fix_prevents(fix, violation):
-    output = simulate("--runs", 50_000, "--seconds", 400, "--safety-only", without=fix)
-    assert re.search(f"^VIOLATION: ({violation})", output, re.MULTILINE), output[-2000:]
+    find(violation, without=fix)
 
 
 CONSENSUS = RUN.parents[2] / "crates/core/src/consensus"
@@ -71,22 +90,19 @@ RULES = sorted({rule for file in CONSENSUS.glob("*.rs") for rule in re.findall(r
 @pytest.mark.long
 @pytest.mark.parametrize("rule", RULES)
 def test_it_finds_the_removal_of_a_rule_for_leases(rule):
-    output = simulate("--runs", 50_000, "--seconds", 400, "--safety-only", "--readers", rule=rule)
-    assert re.search("^VIOLATION: (stale read|unprotected lease)", output, re.MULTILINE), output[-2000:]
+    find("stale read|unprotected lease", "--readers", rule=rule)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("rule", re.findall(r'keeps\("(\w+)"\)', CONSENSUS.with_name("freshness.rs").read_text()))
 def test_it_finds_the_removal_of_a_rule_for_local_reads(rule):
-    output = simulate("--runs", 50_000, "--seconds", 400, "--safety-only", "--databases", rule=rule)
-    assert re.search("^VIOLATION: stale pages", output, re.MULTILINE), output[-2000:]
+    find("stale pages", "--databases", rule=rule)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("rule", ["sync_vote", "sync_new_file", "sync_prepared_name", "sync_finished_file"])
 def test_it_finds_a_missing_sync_of_the_log_store(rule):
-    output = simulate("--runs", 50_000, "--seconds", 400, "--safety-only", "--files", rule=rule)
-    assert re.search("^VIOLATION: the log store", output, re.MULTILINE), output[-2000:]
+    find("the log store", "--files", rule=rule)
 
 
 @pytest.mark.long
@@ -95,8 +111,7 @@ def test_it_finds_a_missing_sync_of_the_log_store(rule):
     [("final_expiry", "two instances"), ("renewal_restarts_timer", "two instances"), ("session_fence", "former instance")],
 )
 def test_it_finds_a_bug_in_the_timer_or_the_fence_of_a_lease(rule, violation):
-    output = simulate("--runs", 50_000, "--seconds", 400, "--safety-only", "--leases", rule=rule)
-    assert f"VIOLATION: {violation}" in output, output[-2000:]
+    find(violation, "--leases", rule=rule)
 
 
 BUGS = {
@@ -125,5 +140,4 @@ def test_each_bug_can_be_planted(patch):
 @pytest.mark.long
 @pytest.mark.parametrize(("bug", "violation"), BUGS.items())
 def test_it_finds_a_planted_bug(bug, violation):
-    output = simulate("--runs", 200_000, "--seconds", 900, "--safety-only", bug=bug)
-    assert re.search(f"^VIOLATION: ({violation})", output, re.MULTILINE), output[-2000:]
+    find(violation, *(["--leases"] if "instance" in violation else []), bug=bug)
