@@ -165,3 +165,21 @@ fn no_crate_includes_a_source_by_its_path() {
         }
     }
 }
+
+#[test]
+fn the_program_does_not_search_messages() {
+    let folders = crate_sources().into_iter().filter(|it| it.starts_with("program/"));
+    for folder in folders.chain(["program/cli/src".to_owned()]) {
+        for (name, code) in code_in(&folder) {
+            let code: String = code.split_whitespace().collect();
+            for text in ["message", "error.to_string()", "failure.to_string()"] {
+                for search in [".contains(", ".starts_with(", ".ends_with(", "==\""] {
+                    assert!(
+                        !code.contains(&format!("{text}{search}")),
+                        "{folder}/{name}: give it a `Cause`"
+                    );
+                }
+            }
+        }
+    }
+}

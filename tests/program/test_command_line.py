@@ -90,9 +90,14 @@ def test_a_missing_or_foreign_certificate_is_not_waited_for(tmp_path):
         "$0" --create $(tls ours) 10.9.0.1:9001 app.db 'SELECT 7'
         "$0" 10.9.0.1:9001 app.db 'SELECT 1'; echo $?
         "$0" $(tls other) 10.9.0.1:9001 app.db 'SELECT 1'; echo $?
+        # A directory's certificate is used if a member refuses plain connections, even if the others are down.
+        cp node/cluster.yaml ours/10.9.0.1
+        "$0" --create ours/10.9.0.1 app.db 'SELECT 8'
+        printf -- '- ID: %s\\n  Address: 10.9.0.1:900%s\\n  Role: 0\\n' 2 2 3 3 >> ours/10.9.0.1/cluster.yaml
+        "$0" --create ours/10.9.0.1 app.db 'SELECT 9'
         kill $!; wait
     """
     command = ["unshare", "-rn", "sh", "-c", script, PROGRAM]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False)
-    assert done.stdout == "7\n1\n1\n", done.stderr
+    assert done.stdout == "7\n1\n1\n8\n9\n", done.stderr
     assert done.stderr.count("--cert, --key and --ca") == 2

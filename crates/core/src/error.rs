@@ -69,10 +69,21 @@ impl Kind {
     ];
 }
 
+/// A cause that the library itself acts on, and that has no return code of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Detail {
+    None,
+    /// A node accepts connections but does not answer.
+    Stalled,
+    /// The leader has answered that it could not finish the statement.
+    LeaderAnswered,
+}
+
 /// The library's error type: a kind, a human-readable message, and SQLite's extended result code (0 = none).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error {
     kind: Kind,
+    detail: Detail,
     message: String,
     sqlite_code: i32,
 }
@@ -83,6 +94,7 @@ impl Error {
     pub fn new(kind: Kind, message: impl Into<String>) -> Self {
         Self {
             kind,
+            detail: Detail::None,
             message: message.into(),
             sqlite_code: 0,
         }
@@ -92,6 +104,7 @@ impl Error {
     pub fn sql(code: i32, message: impl Into<String>) -> Self {
         Self {
             kind: Kind::Sql,
+            detail: Detail::None,
             message: message.into(),
             sqlite_code: code,
         }
@@ -122,6 +135,14 @@ impl Error {
     pub fn with(mut self, rest: impl fmt::Display) -> Self {
         self.message = format!("{}; {rest}", self.message);
         self
+    }
+
+    pub fn with_detail(self, detail: Detail) -> Self {
+        Self { detail, ..self }
+    }
+
+    pub fn detail(&self) -> Detail {
+        self.detail
     }
 
     pub fn kind(&self) -> Kind {

@@ -1,7 +1,7 @@
 //! Classifies a failed attempt: whether the statement ran, and whether it may run again.
 
 use crate::broken::{Broken, Cause};
-use crate::error::{Error, Kind};
+use crate::error::{Detail, Error, Kind};
 use crate::pages::LEASE_LOST;
 use crate::wire::Response;
 
@@ -128,7 +128,7 @@ pub fn ended(statement: &impl Classified, broken: Broken) -> Failed {
     let changes = may_change(statement);
     let (kind, outcome) = match broken.cause {
         Cause::Woken => return Failed::Woken { unknown: changes },
-        Cause::Closed | Cause::Other if changes => return unknown(&broken.reason, false),
+        Cause::Closed | Cause::Other if changes => return unknown(&broken.reason, Detail::None, false),
         _ if changes => (Kind::Unknown, "it is not known whether the statement was applied"),
         Cause::TooLong => return Failed::Ended(Error::sql(TOO_BIG, broken.reason)),
         Cause::TimedOut => (Kind::Timeout, "nothing was changed, a retry is safe"),
@@ -164,27 +164,27 @@ pub fn refused(statement: &impl Classified, code: u64, message: &[u8]) -> Failed
     }
 }
 
-/// The prefix of the error message when the leader replies that it could not finish a statement (see `undecided`).
-const ANSWER: &str = "the leader says: ";
-
 /// Returns true if `error` means that the leader replied but could not finish the statement (see the function `undecided`). Returns
 /// false for other errors, such as a lost connection.
 pub fn is_answer(error: &Error) -> bool {
-    error.message().starts_with(ANSWER)
+    error.detail() == Detail::LeaderAnswered
 }
 
 /// Builds the failure for a statement that the leader began but could not finish, for example because it lost leadership. For a
 /// write, the outcome is unknown, because the other members may still commit it. For a read, the error says that a retry is safe.
 pub fn undecided(statement: &impl Classified, text: &str) -> Failed {
-    let reason = format!("{ANSWER}{text}");
+    let reason = format!("the leader says: {text}");
     if may_change(statement) {
-        return unknown(&reason, text == LIKELY_REASONS);
+        return unknown(&reason, Detail::LeaderAnswered, text == LIKELY_REASONS);
     }
-    Failed::Ended(Error::new(Kind::Retry, reason).with("nothing was changed, a retry is safe"))
+    let error = Error::new(Kind::Retry, reason).with_detail(Detail::LeaderAnswered);
+    Failed::Ended(error.with("nothing was changed, a retry is safe"))
 }
 
-fn unknown(reason: &str, is_disk_failure: bool) -> Failed {
-    let error = Error::new(Kind::Unknown, reason).with("it is not known whether the statement was applied");
+fn unknown(reason: &str, detail: Detail, is_disk_failure: bool) -> Failed {
+    let error = Error::new(Kind::Unknown, reason)
+        .with_detail(detail)
+        .with("it is not known whether the statement was applied");
     Failed::Undecided { error, is_disk_failure }
 }
 

@@ -25,8 +25,8 @@ pub enum Cause {
     BadLine,
     /// Nobody reads the output any more.
     OutputClosed,
-    /// The leader lacks an SQL function.
-    MissingFunction,
+    /// The leader runs a release that lacks what the call needs.
+    OldLeader,
     NoLeader,
     Timeout,
     Retry,
@@ -38,8 +38,8 @@ pub enum Cause {
 }
 
 impl Cause {
-    fn of(error: &dqlitepy::Error) -> Self {
-        match error.kind() {
+    fn of(kind: ErrorKind) -> Self {
+        match kind {
             ErrorKind::Invalid => Self::Invalid,
             ErrorKind::NoLeader => Self::NoLeader,
             ErrorKind::Timeout => Self::Timeout,
@@ -47,8 +47,6 @@ impl Cause {
             ErrorKind::Unknown => Self::Unknown,
             ErrorKind::Interrupted => Self::Interrupted,
             ErrorKind::Internal => Self::Internal,
-            // SQLite has no code for this, only its fixed text.
-            ErrorKind::Sqlite(1) if error.to_string().contains("no such function") => Self::MissingFunction,
             kind => Self::Library(kind),
         }
     }
@@ -150,7 +148,7 @@ impl Failure {
 impl From<dqlitepy::Error> for Failure {
     fn from(error: dqlitepy::Error) -> Self {
         Self {
-            cause: Cause::of(&error),
+            cause: Cause::of(error.kind()),
             message: without_api_hints(&error.to_string()),
         }
     }

@@ -5,13 +5,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dqlitepy::{Connection as Session, OptionalExtension, ReadMode, params};
-use dqlitepy_base::failure::Result;
+use dqlitepy::{Connection as Session, ErrorKind, OptionalExtension, ReadMode, params};
+use dqlitepy_base::failure::{Cause, Failure, Result};
 use dqlitepy_connect as connect;
 use dqlitepy_folder::fence::LEASES;
 pub use dqlitepy_instance::RESTORER;
 use dqlitepy_instance::{Lease, SCHEMA, Stage};
 use serde::Serialize;
+
+/// SQLite's one code for most faults of a statement.
+const SQL_ERROR: ErrorKind = ErrorKind::Sqlite(1);
 
 /// Is created after `leases`, so it tells that both exist.
 const HOSTS: &str =
@@ -93,10 +96,20 @@ impl Leases {
         Ok(self.0.query_row(sql, params![name], |row| row.get(0))?)
     }
 
-    /// Fails with `Cause::MissingFunction` if the leader is older than 0.5.
+    /// Fails with `Cause::OldLeader` if the leader is older than 0.5.
     pub fn check_leader(&self) -> Result<()> {
-        let sql = "SELECT dqlitepy_lease_remaining_in_term('', 0)";
-        Ok(self.0.query_row(sql, &[], |_| Ok(()))?)
+        self.require_timer("dqlitepy_lease_remaining_in_term", "0.5")
+    }
+
+    /// Runs a statement whose only possible fault is that the leader lacks `function`.
+    fn require_timer(&self, function: &str, since: &str) -> Result<()> {
+        match self.0.query_row(&format!("SELECT {function}('', 0)"), &[], |_| Ok(())) {
+            Err(error) if error.kind() == SQL_ERROR => {
+                let message = format!("the leader is older than {since}. What to do: upgrade it");
+                Err(Failure::with_cause(Cause::OldLeader, message))
+            }
+            done => Ok(done?),
+        }
     }
 
     pub fn is_one_instance(&self) -> Result<bool> {
@@ -129,6 +142,9 @@ impl Leases {
                 is_accepted: row.get(5)?,
             })
         });
+        if lease.as_ref().is_err_and(|error| error.kind() == SQL_ERROR) {
+            self.require_timer("dqlitepy_lease_remaining", "0.4")?;
+        }
         Ok(lease.optional()?)
     }
 

@@ -1,9 +1,9 @@
 //! Chooses the certificate that the program's connections use.
 
-use std::env;
 use std::path::Path;
+use std::{env, thread};
 
-use dqlitepy::Tls;
+use dqlitepy::{ErrorKind, Tls};
 use dqlitepy_base::failure::{Failure, Result};
 
 use super::arguments::Connect;
@@ -31,16 +31,29 @@ pub(super) fn choose_certificate(options: &Connect, dir: Option<&Path>, addresse
         return Ok(());
     }
     // While a cluster moves to TLS, some members do not speak it yet, and all accept connections without it.
-    if !dir.join("tls-only").exists() {
-        let plain = client(addresses, PROBE_MS)?.leader();
-        if !plain.is_err_and(|error| error.to_string().contains("TLS")) {
-            return Ok(());
-        }
+    if !dir.join("tls-only").exists() && !needs_tls(addresses)? {
+        return Ok(());
     }
     set_tls(&certificate.to_string_lossy(), &key.to_string_lossy(), None).map_err(|failure| {
         Failure::new(format!(
             "{failure}. What to do: run this as the node's user, or give it --tls-secret, or else --cert and --key"
         ))
+    })
+}
+
+/// Returns true if no leader is found without TLS, and a member refuses such connections.
+fn needs_tls(addresses: &str) -> Result<bool> {
+    let fault = |addresses| client(addresses, PROBE_MS).map(|it| it.leader().err().map(|error| error.kind()));
+    Ok(match fault(addresses)? {
+        None => false,
+        Some(ErrorKind::Invalid) => true,
+        // A search reports only the refusal of a majority, so each member gets one of its own.
+        Some(_) => thread::scope(|scope| {
+            let searches: Vec<_> = addresses.split(',').map(|it| scope.spawn(move || fault(it))).collect();
+            searches
+                .into_iter()
+                .any(|it| matches!(it.join(), Ok(Ok(Some(ErrorKind::Invalid)))))
+        }),
     })
 }
 

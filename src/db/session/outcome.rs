@@ -166,7 +166,7 @@ impl Session {
                     true => cause_of(&error),
                     false => "the connection to the leader was lost before the commit",
                 };
-                let error = Error::new(Kind::Retry, cause);
+                let error = Error::new(Kind::Retry, cause).with_detail(error.detail());
                 Err(match self.in_transaction() {
                     true => Failed::NotRun(error),
                     false => Failed::Ended(error.with("nothing was changed, a retry is safe")),

@@ -100,13 +100,7 @@ pub(super) fn persist<T>(
             Err(failure) if !failure.needs_operator() => {
                 if logged.is_none_or(|at| at.elapsed() >= REPEAT) {
                     logged = Some(Instant::now());
-                    let is_older = failure.cause == Cause::MissingFunction;
-                    let reason = if is_older {
-                        "the leader is older than 0.4. What to do: upgrade it"
-                    } else {
-                        &failure.message
-                    };
-                    log::warn!("the program cannot start yet: {reason}");
+                    log::warn!("the program cannot start yet: {failure}");
                     notify("READY=1\nSTATUS=waiting for the other members");
                 }
                 supervisor.pause(RETRY, || service.is_stopping());

@@ -73,8 +73,7 @@ impl Leaving<'_> {
                         );
                     }
                 }
-                // The leader is older than 0.4.
-                Err(failure) if failure.cause == Cause::MissingFunction => break,
+                Err(failure) if failure.cause == Cause::OldLeader => break,
                 Err(_) => {}
             }
             thread::sleep(PAUSE);

@@ -170,7 +170,7 @@ impl Tenant {
     /// hands over. The wait is limited, since this node may be unable to lead.
     pub(super) fn replace_older_leader(&self) {
         let checked = self.leases.check_leader();
-        if checked.is_err_and(|failure| failure.cause == Cause::MissingFunction) {
+        if checked.is_err_and(|failure| failure.cause == Cause::OldLeader) {
             let began = Instant::now();
             self.member.want_leadership(true);
             while self.leases.check_leader().is_err() && began.elapsed() < LONGEST_TRANSFER {

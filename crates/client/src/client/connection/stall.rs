@@ -8,7 +8,7 @@ use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 use crate::client::connection::Conn;
-use crate::error::{Error, Kind, Result};
+use crate::error::{Detail, Error, Kind, Result};
 use crate::net::{self, Address, Stream};
 use crate::tls::Tls;
 
@@ -16,8 +16,6 @@ use crate::tls::Tls;
 const ANSWER: Duration = Duration::from_secs(2);
 /// The timeout for opening a TCP connection. The kernel accepts connections even while the node's process is suspended.
 const CONNECT: Duration = Duration::from_millis(500);
-
-const STALLED: &str = "accepts connections but does not answer";
 
 /// Returns true if the cause of `error` is that the node at `address` is stalled: it accepts connections but does not answer.
 pub fn is_stalled(address: &str, error: &Error) -> bool {
@@ -31,15 +29,16 @@ pub fn stall(address: impl Display) -> Error {
     Error::new(
         Kind::NoLeader,
         format!(
-            "{address} {STALLED}, so its node may be suspended or still starting. What to do: wait for it, end its \
-             process, or block its port"
+            "{address} accepts connections but does not answer, so its node may be suspended or still starting. \
+             What to do: wait for it, end its process, or block its port"
         ),
     )
+    .with_detail(Detail::Stalled)
 }
 
 /// Returns true if `error` reports a node that accepts connections but does not answer (see `stall`).
 pub fn is_stall(error: &Error) -> bool {
-    error.kind() == Kind::NoLeader && error.message().contains(STALLED)
+    error.detail() == Detail::Stalled
 }
 
 /// Sends a request to the node at `address`. Returns None if no node is there. Fails if the node accepts connections but does not
