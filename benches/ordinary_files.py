@@ -55,6 +55,8 @@ class Host:
             self.process.wait()
             wait([], lambda: not group or not Path(group, "cgroup.procs").read_text())
             for _ in ("the mount", "its cover") if "--mount" in options else ():
+                # This waits for the warden, which may still change the folder.
+                subprocess.run(["stat", "--file-system", self.folder], check=False, capture_output=True)
                 subprocess.run(["fusermount3", "-uzq", self.folder], check=False)
 
     def starts(self) -> int:

@@ -48,11 +48,14 @@ def is_placeholder(path):
 
 
 def unmount_below(folder):
-    """Removes the mounts and covers of killed `run`s at a folder and below it. Their wardens may come first."""
+    """Removes the mounts, covers and locks of killed `run`s at a folder and below it. Their wardens may come first."""
     with open("/proc/self/mounts") as mounts:
         for source, path, kind, *_ in reversed([line.split() for line in mounts]):
             if (kind.startswith("fuse") or source.startswith("dqlitepy-cover")) and f"{path}/".startswith(f"{folder}/"):
+                # This waits until the warden has locked the folder, or has found its cover.
+                execute("stat", "--file-system", path, check=False)
                 execute("fusermount3", "-uz", path, check=False)
+    execute("find", folder, "-maxdepth", "1", "-type", "d", "-perm", "0", "-exec", "chmod", "755", "{}", ";", check=False)
 
 
 class Host(Server):

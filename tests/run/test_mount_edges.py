@@ -239,14 +239,24 @@ def test_read_only_connections_begin_beside_writers(mounted, path, tmp_path, pag
 
 @pytest.mark.long
 def test_the_name_of_a_database_may_end_like_that_of_a_journal(host):
-    script = f"""for name in travel-journal nar-wal a-shm; do
+    script = f"""for name in travel-journal nar-wal; do
         sqlite3 $name 'CREATE TABLE IF NOT EXISTS t(a); {INSERT}'; mv $name b$name; cp b$name $name; sqlite3 $name '{COUNT}'
     done"""
     for rows in "12":
         active(host.start("--mount", "--one-instance", "--files", "*", program=ANNOUNCED))
-        assert shell(host, script).stdout.split() == [rows] * 3
+        assert shell(host, script).stdout.split() == [rows] * 2
         host.stop()
     assert is_placeholder(host.folder / "travel-journal")
+
+
+@pytest.mark.parametrize("suffix", ["-journal", "-wal", "-shm"])
+def test_a_new_database_deletes_none_that_is_named_like_its_side_file(program, path, suffix):
+    created = program.do("once", f"{path}{suffix}", CREATE, INSERT)
+    assert program.do("once", path, CREATE, INSERT) == []
+    if suffix == "-shm":
+        assert created == PERM
+    else:
+        assert program.do("once", f"{path}{suffix}", COUNT) == [[1]]
 
 
 def test_open_files_leave_descriptors_to_the_node(host):

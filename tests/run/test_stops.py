@@ -239,6 +239,6 @@ def test_a_container_that_gets_a_cover_as_its_volume_does_not_start():
     script = f"""
         ./dqlitepy run --mount --address {free_address()} --databases app -- sh -c 'umount -l app; exec sleep 100' || echo $?
         mkdir inner; mount --bind app inner
-        ./dqlitepy run --mount --databases inner -- true || echo $?
-        ls -A inner"""
-    assert in_own_mounts(script) == ["70", "70"]
+        for attempt in 1 2; do ./dqlitepy run --mount --databases inner -- true || echo $?; done
+        umount inner || true; ls -A inner"""
+    assert in_own_mounts(script) == ["70"] * 3

@@ -22,9 +22,13 @@ fn source(folder: &Metadata) -> String {
     format!("{COVER}{}-{}", folder.dev(), folder.ino())
 }
 
+pub(crate) fn lay(folder: &Path) -> io::Result<()> {
+    lay_named(folder, source(&folder.metadata()?))
+}
+
 /// The cover has the folder's mode and owner, or systemd would try to correct them.
 #[expect(unsafe_code, reason = "rustix's feature for this call would lengthen the build")]
-pub(crate) fn lay(folder: &Path) -> io::Result<()> {
+fn lay_named(folder: &Path, source: String) -> io::Result<()> {
     let found = folder.metadata()?;
     let options = format!(
         "mode={:o},uid={},gid={}",
@@ -32,7 +36,7 @@ pub(crate) fn lay(folder: &Path) -> io::Result<()> {
         found.uid(),
         found.gid()
     );
-    let (source, options) = (CString::new(source(&found))?, CString::new(options)?);
+    let (source, options) = (CString::new(source)?, CString::new(options)?);
     let path = CString::new(folder.as_os_str().as_bytes())?;
     // SAFETY: all pointers are strings, as tmpfs expects of its options.
     match unsafe {
@@ -55,8 +59,10 @@ pub fn uncover(folder: &Path) -> io::Result<()> {
         cover.unmount()?;
         // A container may have got the cover as its volume, and would now keep its data in its own image.
         if source(&cover.path.metadata()?) != cover.source {
+            // The supervisor's next attempt has to fail too.
+            lay_named(&cover.path, cover.source)?;
             return Err(io::Error::other(format!(
-                "{} shows only the cover that a killed `run --mount` has left elsewhere. What to do: unmount it there",
+                "{} shows only the cover that a killed `run --mount` has left elsewhere. What to do: unmount it there and here",
                 folder.display()
             )));
         }

@@ -191,9 +191,11 @@ impl Tree {
         }
     }
 
-    /// Returns whether SQLite would take a file at this place for a part of another one that exists.
+    /// Returns whether SQLite would take a file at this place for a part of another one that exists. A `-shm` file always
+    /// counts, because here a later database would delete it in every journal mode.
     pub(crate) fn is_side_file(&self, place: &Place) -> bool {
-        side_file(place).is_some_and(|(main, _)| self.examine(&main).is_ok_and(|it| it.1.is_file()))
+        side_file(place)
+            .is_some_and(|(main, suffix)| suffix == "-shm" || self.examine(&main).is_ok_and(|it| it.1.is_file()))
     }
 
     /// Returns the inode of a view's side file. SQLite uses a WAL whenever it finds one, and fails if it cannot, as with `nolock=1`.
