@@ -11,6 +11,7 @@ type Target = fn(&[u8]);
 const TARGETS: &[(&str, Target)] = &[
     ("reply", crate::wire::fuzz::reply),
     ("rows", crate::wire::fuzz::rows),
+    ("deltas", crate::wire::link::codec::fuzz::deltas),
     ("json", crate::render::fuzz::json),
     ("address", address::address),
     ("yaml", crate::node::fuzz::yaml),

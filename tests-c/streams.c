@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 #include "glue/connections/connections_glue.h"
+#include "glue/raft/raft_glue.h"
 
 /* The engine has one of its own, which ends nothing. */
 #undef CHECK
@@ -25,6 +26,11 @@ void *raft_malloc(size_t size)
 void raft_free(void *block)
 {
 	free(block);
+}
+
+void glue_deltas_forget(const uv_handle_t *stream)
+{
+	(void)stream;
 }
 
 /* Used only for connections that a node dials. */

@@ -99,7 +99,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("consensus", &["variation"]),
     ("net", &["tls"]),
     ("tls", &[]),
-    ("wire", &["pages", "receipts"]),
+    ("wire", &["pages", "receipts", "variation"]),
     ("receipts", &[]),
     ("metrics", &[]),
     ("memory", &[]),

@@ -457,7 +457,7 @@ def test_a_wiped_node_does_not_vote_away_what_it_acknowledged(cluster, delay):
     three.net.unplug(2)
     first.exec("CREATE TABLE kept(a, b)")
     for number in range(50):
-        first.exec(f"INSERT INTO kept VALUES({number}, zeroblob(40000))")
+        first.exec(f"INSERT INTO kept VALUES({number}, randomblob(40000))")
     third.kill()
     third.wipe()
     # It takes longer to send them again than node 1 has.

@@ -148,6 +148,23 @@ def stage(wire, first, data):
     wire.call(STAGE, word(len(numbers)) + numbers + word(len(data)) + data, EMPTY)
 
 
+def test_deltas_that_give_no_page_change_nothing_and_keep_the_lock(three, db, request):
+    copy = Copy(db)
+    copy.update()
+    has_deltas, wrong_hash, beyond_the_page = 4, b"\1" + bytes(10), struct.pack("<BHH", 0, 2, 511) + bytes(26)
+    commits = [([number], wrong_hash) for number in (0, 2, 2**32 + 2, 2**31)]
+    commits += [([2], b""), ([], wrong_hash), ([2], beyond_the_page), ([2], bytes(2 * PAGE)), (range(1, 66), 65 * wrong_hash)]
+    with Wire(three.leader().address).open(request.function.__name__) as wire:
+        wire.execute("BEGIN IMMEDIATE")
+        for numbers, deltas in commits:
+            blobs = [word(len(it)) + it + bytes(-len(it) % 8) for it in (b"".join(map(word, numbers)), deltas)]
+            with pytest.raises(Failure, match="^20.*send whole pages"):
+                wire.call(COMMIT_PAGES, word(has_deltas) + b"".join(blobs), RESULT)
+        stage(wire, 2, bytes(copy.data[PAGE : 2 * PAGE]))
+        wire.call(COMMIT_PAGES, word(0) * 3, RESULT)
+    assert copy.is_current()
+
+
 def test_no_commit_stops_the_followers(three, db, request):
     copy = Copy(db)
     copy.update()

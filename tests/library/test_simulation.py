@@ -114,6 +114,13 @@ def test_it_finds_a_bug_in_the_timer_or_the_fence_of_a_lease(rule, violation):
     find(violation, "--leases", rule=rule)
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("rule", ["own_token", "unsent_deltas", "closed_connection"])
+def test_it_finds_a_bug_in_the_codec_of_raft_connections(rule):
+    output = simulate("--runs", 50_000, "--seconds", 400, "--safety-only", "--databases", rule=rule)
+    assert "VIOLATION: wrong deltas" in output, output[-2000:]
+
+
 BUGS = {
     "cut_off_pages": "lost update|wrong pages",
     "ended_publisher": "stale pages",

@@ -19,6 +19,8 @@ enum { MOST_PENDING = 3 };
 struct packet {
 	struct packet *next;
 	struct raft_message message; /* as its receiver sees it */
+	uv_buf_t encoded;	     /* only for a message that keeps its place in the connection */
+	uint64_t connection;	     /* its number */
 	micros arrives_at;
 	struct raft_io_send *req;
 };
@@ -34,7 +36,8 @@ struct connection {
 	bool receiver_has_it;
 	bool is_broken;
 	uint64_t number; /* tells the connections between the same nodes apart */
-	struct packets pending, in_flight;
+	uint64_t read_from; /* the number of the one that the receiver has read last */
+	struct packets pending, in_flight, arrived;
 };
 
 static struct connection connections[MOST_NODES + 1][MOST_NODES + 1];
@@ -127,6 +130,9 @@ static void receive(void *data, uint64_t number)
 		return;
 	}
 	trace_message(&packet->message);
+	if (packet->encoded.base != NULL) {
+		receive_deltas(&packet->message, packet->encoded);
+	}
 	if (note == GLUE_LEASE_GRANT) {
 		aim_at_promise(chance(500) ? here : &nodes[packet->message.server_id]);
 	}
@@ -140,6 +146,18 @@ static void receive(void *data, uint64_t number)
 		reach(VOTE_HELD);
 	}
 	free(packet);
+}
+
+/* Overlapping pauses can reorder the events of a node, but not the bytes in its sockets. */
+static void receive_next(void *data, uint64_t number)
+{
+	struct connection *connection = data;
+	struct packet *packet = take(&connection->arrived);
+	if (packet->connection != connection->read_from) {
+		connection->read_from = packet->connection;
+		forget_deltas(connection->from, here);
+	}
+	receive(packet, 0);
 }
 
 static void accept_connection(void *data, uint64_t number)
@@ -209,6 +227,7 @@ void end_connections_of(struct node *node)
 		connection_of(node, other)->sender = UNUSED;
 		connection_of(node, other)->pending.count = 0;
 		connection_of(other, node)->receiver_has_it = false;
+		connection_of(other, node)->arrived.count = 0;
 	}
 }
 
@@ -230,7 +249,8 @@ static void transmit(void *data, uint64_t number)
 		return;
 	}
 	while (packets->count > 0 && packets->first->arrives_at <= now) {
-		on_loop(connection->to, 0, receive, take(packets), 0);
+		add(&connection->arrived, take(packets));
+		on_loop(connection->to, 0, receive_next, connection, 0);
 	}
 	if (packets->count > 0) {
 		in_world(packets->first->arrives_at - now, transmit, connection, number);
@@ -258,7 +278,10 @@ static void write_packet(struct connection *connection, struct packet *packet)
 		on_loop(connection->to, between(100, 8 * SECONDS), receive, packet, 0);
 	} else if (chance(settings.loss)) {
 		reach(LOST);
+		raft_free(send_deltas(connection->to, &packet->message, false).base);
 	} else {
+		packet->encoded = send_deltas(connection->to, &packet->message, true);
+		packet->connection = connection->number;
 		packet->arrives_at = now + latency();
 		add(&connection->in_flight, packet);
 		if (connection->in_flight.count == 1) {
@@ -285,6 +308,7 @@ static void dial(void *data, uint64_t number)
 	trace(here, "connects to %" PRIu64, to->id);
 	connection->sender = CONNECTED;
 	connection->is_broken = false;
+	forget_deltas(here, to);
 	connection->in_flight.count = 0;
 	on_loop(to, 0, accept_connection, connection, ++connection->number);
 	while (connection->pending.count > 0) {

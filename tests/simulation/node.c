@@ -159,8 +159,10 @@ void boot(void *data, uint64_t number)
 	glue_promises_open(&glue->promises, raft, &engine->loop);
 	glue_install_open(&glue->install, raft, &engine->loop);
 	glue->transfers = glue_transfers_open(glue);
+	glue->codec = glue_codec_new();
 	if (settings.has_pages) {
 		serve_pages();
+		here->process->knows_deltas = here->release == CURRENT && !here->lacks_read_leases && chance(850);
 	}
 	if (raft_start(raft) != 0) {
 		violation("node %" PRIu64 " does not start: %s", here->id, raft->errmsg);

@@ -68,6 +68,7 @@ struct process {
 	raft_index proving_index;
 	uint64_t proving_since, proven_at, beat_proven_at[MOST_NODES + 1];
 	bool has_beaten;
+	bool knows_deltas; /* drawn at each start, as if the node was upgraded or downgraded */
 };
 
 struct node {
@@ -217,6 +218,13 @@ int apply_pages(const struct raft_buffer *bytes);
 void watch_log_writes(void);
 /* Does what the release of the loop lock does, and checks that no node shares an older state. */
 void publish_state(void);
+/* Returns what the codec writes before any whole entries, or nothing if the message does not concern it. */
+uv_buf_t send_deltas(const struct node *to, const struct raft_message *message, bool is_written);
+void receive_deltas(const struct raft_message *message, uv_buf_t head);
+/* This node's end of a connection is replaced. */
+void forget_deltas(const struct node *from, const struct node *to);
+/* The bytes that the entry stands for, until the next call. */
+struct raft_buffer with_whole_pages(const struct raft_entry *entry);
 
 /* ---- faults.c ---- */
 
@@ -298,6 +306,9 @@ bool has_recovered(micros since);
 	X(FENCED_OFF, "commit of a former instance refused") \
 	X(PAGES_READ, "transaction of the extension has only read") \
 	X(PAGES_COMMITTED, "pages committed") \
+	X(DELTAS_DECODED, "entries computed from deltas") \
+	X(DELTAS_COMMITTED, "pages committed as deltas") \
+	X(DELTAS_REFUSED, "damaged deltas of a commit refused") \
 	X(NOTHING_COMMITTED, "commit without pages") \
 	X(COMMIT_REPEATED, "commit lost with its connection") \
 	X(SNAPSHOT_OUTRUN, "write lock refused for an old snapshot") \

@@ -21,6 +21,7 @@ SYN, ACK = 0x02, 0x10
 MEMBER_REQUESTS = (11, 203)
 # The type and size of a result of AppendEntries, and its four words. Notes have the same form.
 RAFT_RESULT = re.compile(re.escape(struct.pack("<2Q", 2, 32)) + b"(.{32})", re.DOTALL)
+LONGEST_CONTROL = 200  # bytes; heartbeats and messages about leases are shorter
 LONGEST_QUEUE = 0.1  # seconds; a link drops the frames that would wait longer
 
 
@@ -43,47 +44,30 @@ class Link:
         self.counts["sent" if is_sent else "received"] += len(frame)
         if frame[23] != socket.IPPROTO_TCP:
             return
-        source, target, sequence, _, words, flags = struct.unpack_from(
-            "!HHIIBB", frame, 34
-        )
+        source, target, sequence, _, words, flags = struct.unpack_from("!HHIIBB", frame, 34)
         payload = frame[34 + (words >> 4) * 4 :]
-        key = (
-            (frame[30:34], source, target)
-            if is_sent
-            else (frame[26:30], target, source)
-        )
+        key = (frame[30:34], source, target) if is_sent else (frame[26:30], target, source)
         if is_sent and flags & (SYN | ACK) == SYN:
             self.counts["dials"] += 1
             self.streams[key] = Stream(sequence + 9 if target == NODE_PORT else None)
         if not payload:
             return
         self.counts["packets"] += is_sent
+        self.counts["long sent" if is_sent else "long received"] += len(frame) * (len(payload) > LONGEST_CONTROL)
         stream = self.streams.get(key)
         if is_sent and stream is not None and stream.is_of_members:
             for result in RAFT_RESULT.findall(payload):
                 rejected, note = struct.unpack("<8xQ14xBx", result)
-                self.counts[
-                    f"note {note}"
-                    if note
-                    else "rejections"
-                    if rejected
-                    else "acknowledgements"
-                ] += 1
+                self.counts[f"note {note}" if note else "rejections" if rejected else "acknowledgements"] += 1
         if stream is None or stream.is_of_members:
             return
         self.counts["exchanges"] += is_sent and stream.is_answered
         stream.is_answered = not is_sent
-        while (
-            is_sent
-            and stream.next_header is not None
-            and (at := (stream.next_header - sequence) % 2**32) + 8 <= len(payload)
-        ):
+        while is_sent and stream.next_header is not None and (at := (stream.next_header - sequence) % 2**32) + 8 <= len(payload):
             size, kind = struct.unpack_from("<IB", payload, at)
             self.counts[f"request {kind}"] += 1
             stream.is_of_members = kind in MEMBER_REQUESTS
-            stream.next_header = (
-                None if stream.is_of_members else stream.next_header + 8 + 8 * size
-            )
+            stream.next_header = None if stream.is_of_members else stream.next_header + 8 + 8 * size
 
 
 @dataclass
@@ -101,16 +85,12 @@ class Lane:
         if frame[12:15] != b"\x08\x00\x45":
             return now
         self.link.count(frame, self.is_outgoing)
-        rtt, jitter, loss, mbit = (
-            self.link.shape.get(name, 0) for name in ("rtt", "jitter", "loss", "mbit")
-        )
+        rtt, jitter, loss, mbit = (self.link.shape.get(name, 0) for name in ("rtt", "jitter", "loss", "mbit"))
         begins = max(now, self.free_at)
         if begins - now > LONGEST_QUEUE or random.random() >= (1 - loss) ** 0.5:
             return None
         self.free_at = begins + (len(frame) * 8e-6 / mbit if mbit else 0)
-        self.last_arrival = max(
-            self.last_arrival, self.free_at + rtt / 4e3 + random.random() * jitter / 2e3
-        )
+        self.last_arrival = max(self.last_arrival, self.free_at + rtt / 4e3 + random.random() * jitter / 2e3)
         return self.last_arrival
 
 
@@ -128,9 +108,7 @@ def relay(control: socket.socket) -> None:
                     for _ in range(64):
                         frame = os.read(ready, 2048)
                         if arrival := lane.arrival(frame, time.monotonic()):
-                            heapq.heappush(
-                                under_way, (arrival, next(serial), lane.exit, frame)
-                            )
+                            heapq.heappush(under_way, (arrival, next(serial), lane.exit, frame))
                 continue
             command, devices, _, _ = socket.recv_fds(control, 4096, 2)
             if not command:

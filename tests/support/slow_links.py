@@ -101,6 +101,7 @@ class SlowLinks(Namespaces):
         """Returns the sums for these hosts, or for all.
 
         sent, received  bytes, with all headers
+        long sent, long received  the same for packets with more than 200 bytes of data, which timers hardly cause
         packets         TCP packets with data that the host has sent
         dials           TCP connections that it has begun
         exchanges       times that it has begun to send on one of those; without raft's messages and heartbeats

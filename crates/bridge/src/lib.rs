@@ -2,6 +2,7 @@
 //! functions. Those that need a running node are in src/engine.
 
 pub mod boundary;
+mod codec;
 mod consensus;
 pub mod lz4;
 mod receipts;

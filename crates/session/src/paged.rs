@@ -16,6 +16,12 @@ use crate::wire::{Request, Response, SESSION_ENDED, Update};
 const WANTS_VERSION: u64 = 2;
 /// The flag of a COMMIT_FENCED request that makes the leader only check the commit and reserve its room.
 const PREPARES: u64 = 3;
+/// Added to these flags if deltas take the place of the pages.
+const HAS_DELTAS: u64 = 4;
+/// The error code with which the leader asks for whole pages instead. The write lock stays.
+const NEEDS_PAGES: i32 = 20;
+/// The flag of LOCK that leaves the changed pages out of the answer.
+const HAS_OWN_COPY: u64 = 1;
 /// The maximum number of pages per request (1 MiB).
 const PAGES_OF_REQUEST: usize = 256;
 /// The error code of a FETCH request for a database version whose pages the node no longer has.
@@ -45,6 +51,10 @@ pub struct PagedSession<Session: Transport> {
     pub fences: String,
     /// Whether the leader has received the commit's pages under the present write lock.
     is_prepared: bool,
+    /// Whether the leader that has granted the last lock is on another host and takes deltas.
+    pub(crate) sends_deltas: bool,
+    /// Whether this host's node has answered the last FETCH.
+    has_own_copy: bool,
 }
 
 impl<Session: Transport> PagedSession<Session> {
@@ -59,6 +69,8 @@ impl<Session: Transport> PagedSession<Session> {
             connector,
             fences: String::new(),
             is_prepared: false,
+            sends_deltas: false,
+            has_own_copy: false,
         })
     }
 
@@ -112,13 +124,21 @@ impl<Session: Transport> PagedSession<Session> {
         self.session.run(begin, deadline, |session| {
             let cluster = cluster_of(session, &known, deadline)?;
             let [lineage, index, term] = known.words_for(cluster);
-            let request = match behind && session.conn()?.locks_behind() {
+            let conn = session.conn()?;
+            self.sends_deltas = conn.wants_deltas();
+            let flags = if self.has_own_copy && self.sends_deltas {
+                HAS_OWN_COPY
+            } else {
+                0
+            };
+            let request = match behind && conn.locks_behind() {
                 true => Request::LockBehind {
                     lineage,
                     index,
                     term,
                     wait_ms,
                     waited_ms,
+                    flags,
                 },
                 false => Request::Lock {
                     lineage,
@@ -126,6 +146,7 @@ impl<Session: Transport> PagedSession<Session> {
                     term,
                     wait_ms,
                     waited_ms,
+                    flags,
                 },
             };
             ask(session, &request, cluster, begin, learn, deadline)
@@ -167,7 +188,8 @@ impl<Session: Transport> PagedSession<Session> {
             }
             Ok(())
         };
-        if self.session.try_own_copy(read, deadline, &mut attempt) {
+        self.has_own_copy = self.session.try_own_copy(read, deadline, &mut attempt);
+        if self.has_own_copy {
             return Ok(());
         }
         let mut fetched = self
@@ -197,21 +219,35 @@ impl<Session: Transport> PagedSession<Session> {
 
     /// Sends the pages of the next `commit` in advance. The leader makes its checks, and reserves room until the write lock ends.
     /// A leader of 0.3 can do neither.
-    pub fn prepare(&mut self, pages: &[(u32, &impl PageSource)], deadline: Instant) -> Result<()> {
+    pub fn prepare(
+        &mut self,
+        pages: &[(u32, &impl PageSource)],
+        deltas: Option<&[u8]>,
+        deadline: Instant,
+    ) -> Result<()> {
         let read = &self.read;
         let prepared = self.session.attempts(read, deadline, |session| {
             if !session.conn()?.checks_fences() {
                 read_fences::<Session>(&self.connector, &self.fences, deadline).map_err(Failed::Refused)?;
                 return Ok(false);
             }
-            let (numbers, bytes) = stage_all_but_last(session, pages, read, deadline)?;
-            let request = Request::CommitFenced {
-                flags: PREPARES,
-                fences: self.fences.as_bytes(),
-                numbers: &numbers,
-                pages: &bytes,
-            };
-            stage(session, &request, read, deadline).map(|()| true)
+            send_pages(
+                session,
+                pages,
+                deltas,
+                read,
+                deadline,
+                |session, flags, numbers, pages| {
+                    let request = Request::CommitFenced {
+                        flags: flags | PREPARES,
+                        fences: self.fences.as_bytes(),
+                        numbers,
+                        pages,
+                    };
+                    stage(session, &request, read, deadline)
+                },
+            )?;
+            Ok(true)
         });
         self.is_prepared = prepared
             .inspect_err(|_| self.unlock(deadline))
@@ -222,26 +258,42 @@ impl<Session: Transport> PagedSession<Session> {
     /// Commits `pages`, which must be in ascending order, and releases the write lock. Passes the database's new Raft log
     /// position to `learn`, unless the leader's response was lost. The error `Kind::TransactionLost` means that nothing was
     /// committed, and `Kind::Unknown` means that the commit may have succeeded.
-    pub fn commit(&mut self, pages: &[(u32, &impl PageSource)], learn: Learn<'_>, deadline: Instant) -> Result<()> {
+    ///
+    /// `deltas` holds the same pages as deltas against the state under the lock.
+    pub fn commit(
+        &mut self,
+        pages: &[(u32, &impl PageSource)],
+        deltas: Option<&[u8]>,
+        learn: Learn<'_>,
+        deadline: Instant,
+    ) -> Result<()> {
         let (commit, is_prepared) = (&self.commit, std::mem::take(&mut self.is_prepared));
+        let (pages, deltas) = if is_prepared { (&[][..], None) } else { (pages, deltas) };
         let committed = self.session.run(commit, deadline, |session| {
             let cluster = cluster_of(session, &Position::default(), deadline)?;
-            let (numbers, bytes) =
-                stage_all_but_last(session, if is_prepared { &[] } else { pages }, commit, deadline)?;
-            let (flags, fences, numbers, pages) = (WANTS_VERSION, self.fences.as_bytes(), &*numbers, &*bytes);
-            let request = if !fences.is_empty() && session.conn()?.checks_fences() {
-                Request::CommitFenced {
-                    flags,
-                    fences,
-                    numbers,
-                    pages,
-                }
-            } else {
-                read_fences::<Session>(&self.connector, &self.fences, deadline).map_err(Failed::Refused)?;
-                Request::CommitPages { flags, numbers, pages }
-            };
-            ask(session, &request, cluster, commit, learn, deadline)
-                .or_else(|failed| session.resolve(commit, failed, deadline))
+            send_pages(
+                session,
+                pages,
+                deltas,
+                commit,
+                deadline,
+                |session, flags, numbers, pages| {
+                    let (flags, fences) = (flags | WANTS_VERSION, self.fences.as_bytes());
+                    let request = if !fences.is_empty() && session.conn()?.checks_fences() {
+                        Request::CommitFenced {
+                            flags,
+                            fences,
+                            numbers,
+                            pages,
+                        }
+                    } else {
+                        read_fences::<Session>(&self.connector, &self.fences, deadline).map_err(Failed::Refused)?;
+                        Request::CommitPages { flags, numbers, pages }
+                    };
+                    ask(session, &request, cluster, commit, learn, deadline)
+                        .or_else(|failed| session.resolve(commit, failed, deadline))
+                },
+            )
         });
         self.unlock(deadline);
         committed.map_err(final_if_ended)
@@ -302,14 +354,26 @@ fn read_fences<Session: Transport>(connector: &Arc<Session::Connector>, fences: 
     Ok(())
 }
 
-/// Sends the pages that do not fit into a commit's last request. Returns the numbers and the bytes of the others.
-fn stage_all_but_last<Session: Transport>(
+/// Sends the pages of a commit, as `deltas` if the leader takes them. `last` sends the last request, and gets its further flags,
+/// its page numbers and their content.
+fn send_pages<Session: Transport>(
     session: &mut Session,
     pages: &[(u32, &impl PageSource)],
+    deltas: Option<&[u8]>,
     statement: &Session::Statement,
     deadline: Instant,
-) -> Attempt<(Vec<u8>, Vec<u8>)> {
+    mut last: impl FnMut(&mut Session, u64, &[u8], &[u8]) -> Attempt<()>,
+) -> Attempt<()> {
     let (mut numbers, mut bytes) = (Vec::new(), Vec::new());
+    if let Some(deltas) = deltas
+        && session.conn()?.wants_deltas()
+    {
+        numbers.extend(pages.iter().flat_map(|(number, _)| u64::from(*number).to_le_bytes()));
+        match last(session, HAS_DELTAS, &numbers, deltas) {
+            Err(Failed::Refused(error)) if error.sqlite_code() == NEEDS_PAGES => {}
+            sent => return sent,
+        }
+    }
     let mut parts = pages.chunks(PAGES_OF_REQUEST).peekable();
     while let Some(part) = parts.next() {
         join(part, &mut numbers, &mut bytes).map_err(Failed::Refused)?;
@@ -318,7 +382,7 @@ fn stage_all_but_last<Session: Transport>(
             stage(session, &Request::Stage { numbers, pages }, statement, deadline)?;
         }
     }
-    Ok((numbers, bytes))
+    last(session, 0, &numbers, &bytes)
 }
 
 fn join(pages: &[(u32, &impl PageSource)], numbers: &mut Vec<u8>, bytes: &mut Vec<u8>) -> Result<()> {

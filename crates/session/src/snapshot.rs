@@ -9,7 +9,7 @@ use crate::limits;
 use crate::memory;
 use crate::page_cache::{Cache, State};
 use crate::paged::{PagedSession, Wait};
-use crate::pages::{Field, MOST_BEHIND, MOST_FETCHED, PAGE_SIZE, Page, PageSource};
+use crate::pages::{Field, MOST_BEHIND, MOST_FETCHED, PAGE_SIZE, Page, PageSource, delta};
 use crate::transport::Transport;
 use crate::wire::Update;
 
@@ -242,6 +242,7 @@ impl<Database: Shared> Snapshot<Database> {
         if is_behind && (pages.len() > MOST_BEHIND || size < self.size(database)?) {
             self.confirm(database)?;
         }
+        let deltas = self.deltas(database, pages);
         self.with_lock(database, pages.len(), |session, base, deadline| {
             // Behind other commits, the entry may hold later transactions too.
             let mut learn = |_, update: &Update<'_>| {
@@ -249,7 +250,7 @@ impl<Database: Shared> Snapshot<Database> {
             };
             match pages {
                 [] => session.commit_nothing(base.position, deadline),
-                _ => session.commit(pages, &mut learn, deadline),
+                _ => session.commit(pages, deltas.as_deref(), &mut learn, deadline),
             }
         })?;
         if let Some(state) = next {
@@ -261,9 +262,28 @@ impl<Database: Shared> Snapshot<Database> {
 
     /// Lets the leader check the `commit` of these pages in advance, and reserve its room.
     pub fn prepare(&mut self, database: &Database, pages: &[(u32, &impl PageSource)]) -> Result<()> {
+        let deltas = self.deltas(database, pages);
         self.with_lock(database, pages.len(), |session, _, deadline| {
-            session.prepare(pages, deadline)
+            session.prepare(pages, deltas.as_deref(), deadline)
         })
+    }
+
+    /// Encodes `pages` against those of the snapshot that this process has. Returns None if whole pages are to be sent.
+    fn deltas(&self, database: &Database, pages: &[(u32, &impl PageSource)]) -> Option<Vec<u8>> {
+        if !self.session.sends_deltas || pages.len() > delta::MOST_PAGES {
+            return None;
+        }
+        let mut deltas = Vec::new();
+        deltas.try_reserve_exact(pages.len() * delta::LARGEST).ok()?;
+        let cache = database.cache();
+        for (number, page) in pages {
+            let pending = self.pending.iter().find(|(pending, _)| pending == number);
+            let base = pending
+                .map(|(_, base)| base)
+                .or_else(|| cache.get(*number, &self.state));
+            delta::encode(base, page.in_memory()?, &mut deltas);
+        }
+        Some(deltas)
     }
 
     /// Runs `send`, which sends so many pages, and repeats it if the write lock is lost with the leader.

@@ -16,6 +16,8 @@ pub trait Connection {
     fn unchanged_version(&self, needs_lease: bool) -> Option<u64>;
     fn checks_fences(&self) -> bool;
     fn locks_behind(&self) -> bool;
+    /// Returns true if the node takes deltas and is on another host. Within a host, whole pages are cheaper.
+    fn wants_deltas(&self) -> bool;
 }
 
 /// Connects, repeats requests and tracks the transaction. The library's `Session` documents the methods.

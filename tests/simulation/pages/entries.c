@@ -75,6 +75,11 @@ static struct raft_buffer expand(const struct page_command *command)
 	return (struct raft_buffer){ words, (size_t)(end - words) * sizeof(uint64_t) };
 }
 
+struct raft_buffer with_whole_pages(const struct raft_entry *entry)
+{
+	return entry->type == RAFT_COMMAND && glue_changed_by(&entry->buf) != NULL ? expand(entry->buf.base) : entry->buf;
+}
+
 /* The store's entries may wait for it, so one that is long lets the log run ahead of the databases. */
 static void run_checkpoint(void *data, uint64_t has_begun)
 {

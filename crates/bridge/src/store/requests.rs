@@ -271,6 +271,27 @@ extern "C" fn glue_file_pending(file: &File) -> Option<Box<Answer>> {
     or_default(|| file.connection.pending_pages().map(Box::new))
 }
 
+/// The job that turns the body of a commit with deltas into one with `count` whole pages. NULL: the request is too large.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_expand_deltas(
+    file: &File,
+    head: *const u8,
+    head_size: usize,
+    count: usize,
+    deltas: *const u8,
+    size: usize,
+) -> Option<Box<Answer>> {
+    // SAFETY: the glue passes two parts of the request with their sizes.
+    let (head, deltas) = unsafe {
+        (
+            slice::from_raw_parts(head, head_size),
+            slice::from_raw_parts(deltas, size),
+        )
+    };
+    or_default(|| file.connection.expand_deltas(head, count, deltas).map(Box::new))
+}
+
 /// Records the log index as of which the extension reads on this connection.
 // SAFETY: as above.
 #[unsafe(no_mangle)]

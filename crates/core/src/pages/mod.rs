@@ -1,6 +1,7 @@
 //! Defines pages and the formats around them, without I/O: the database header, commit validation and log positions.
 
 mod commit;
+pub mod delta;
 mod empty;
 mod fence;
 mod formats;

@@ -1,6 +1,7 @@
 //! Gives one SQLite connection its view of a database and a private WAL. Turns each SQLite commit into a transaction for Raft to
 //! replicate.
 
+mod deltas;
 mod pending;
 
 use std::cmp::Ordering;

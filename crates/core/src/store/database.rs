@@ -79,6 +79,7 @@ pub enum Busy {
 }
 
 /// A reader's immutable snapshot of one database.
+#[derive(Clone)]
 pub(super) struct View {
     state: Arc<State>,
     /// The transactions on top of `state` that raft has not committed yet. Only a writer may see them.

@@ -40,6 +40,27 @@ impl<'a> Field<'a> for Word {
     }
 }
 
+/// A field type for a last word that is left out if it is 0. Nodes that do not know it ignore it.
+pub(crate) struct OptionalWord;
+
+impl<'a> Field<'a> for OptionalWord {
+    type Value = u64;
+
+    fn put(value: u64, _: u8, out: &mut Vec<u8>) {
+        if value != 0 {
+            put_u64(value, out);
+        }
+    }
+
+    fn get(from: &mut Cursor<'a>, schema: u8) -> Result<u64, Refused> {
+        if from.is_empty() {
+            Ok(0)
+        } else {
+            Word::get(from, schema)
+        }
+    }
+}
+
 /// A field type for any 32-bit integer. These fields come in pairs, to keep the message aligned to 8 bytes.
 pub(crate) struct Half;
 

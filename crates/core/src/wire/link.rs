@@ -6,7 +6,7 @@
 
 use super::cursor::{Cursor, Malformed};
 use super::fields::ENDINGS;
-use crate::pages::{FRAMES, LAST_PART, PART, offer_in};
+use crate::pages::{FRAMES, LAST_PART, PART, Page, offer_in};
 
 type Result<T = ()> = std::result::Result<T, Malformed>;
 
@@ -175,15 +175,24 @@ fn check_command(bytes: &[u8]) -> Result {
         return from.malformed("the command's type");
     }
     match kind {
-        FRAMES | PART | LAST_PART => check_frames(from),
+        FRAMES | PART | LAST_PART => frames(from).map(drop),
         // They do nothing.
         OPEN | CHECKPOINT => from.text("a database's name").map(drop),
         _ => from.u64("the transaction's number").map(drop),
     }
 }
 
-fn check_frames(from: &mut Cursor<'_>) -> Result {
-    database(from)?;
+/// The pages of a log entry.
+#[derive(Default)]
+struct Frames<'a> {
+    database: &'a [u8],
+    numbers: &'a [[u8; 8]],
+    pages: &'a [Page],
+}
+
+/// Reads and checks an entry from its second word to the end of its pages.
+fn frames<'a>(from: &mut Cursor<'a>) -> Result<Frames<'a>> {
+    let database = database(from)?;
     from.u64("the transaction's number")?;
     from.u32("the truncation")?;
     if from.u32("the end of the transaction")?.to_le_bytes()[0] == 0 {
@@ -206,10 +215,14 @@ fn check_frames(from: &mut Cursor<'_>) -> Result {
             return from.malformed("the pages' numbers");
         }
     }
-    Ok(())
+    Ok(Frames {
+        database,
+        numbers,
+        pages,
+    })
 }
 
-fn database(from: &mut Cursor<'_>) -> Result {
+fn database<'a>(from: &mut Cursor<'a>) -> Result<&'a [u8]> {
     /// The maximum length of a database name, in bytes. dqlite's C code appends a suffix to the name, and allows 511 bytes for
     /// both together. This limit leaves room for the suffix. [C src/vfs.c]
     const LONGEST: usize = 500;
@@ -217,7 +230,7 @@ fn database(from: &mut Cursor<'_>) -> Result {
     if name.is_empty() || name.len() > LONGEST || ENDINGS.iter().any(|ending| name.ends_with(ending.as_bytes())) {
         return from.malformed("a database's name");
     }
-    Ok(())
+    Ok(name)
 }
 
 /// Checks an uncompressed snapshot: a format number and the number of databases, then each database's name, file length, WAL
@@ -269,6 +282,7 @@ fn check_wal(wal: &[u8]) -> Result {
     }
 }
 
+pub mod codec;
 pub mod samples;
 #[cfg(test)]
 mod tests;

@@ -12,7 +12,7 @@
 //! | `response`, `rows`, `files` | decoding answers |
 //! | `profile` | the self-description that a node can append to its answer to LEADER |
 //! | `sessions` | the lists of a node's sessions and followers |
-//! | `link` | checking raft's messages between nodes |
+//! | `link` | checking raft's messages between nodes, and sending their pages as deltas |
 //! | `value`, `cursor` | SQL values, and the primitive fields that encode them |
 //!
 //! All input is untrusted. A decoder never reads past the body it was given, never panics and never allocates more than a small

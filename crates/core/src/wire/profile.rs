@@ -20,6 +20,7 @@ const TLS: u64 = 4;
 const PLAIN: u64 = 8;
 const FENCES: u64 = 16;
 const HOLDS: u64 = 1 << 20;
+const DELTAS: u64 = 1 << 18;
 const LEASES: u64 = 32;
 const LOCK_BEHIND: u64 = 64;
 /// A list of extensions ends the profile.
@@ -110,6 +111,7 @@ impl Profile {
             (self.accepts_plain, PLAIN),
             (true, FENCES),
             (true, HOLDS),
+            (true, DELTAS),
             (self.serves_leases, LEASES),
             (self.orders_files, ORDERED_FILES),
             (true, LOCK_BEHIND),
@@ -140,6 +142,11 @@ impl Profile {
     /// The same for SNAPSHOT_AT.
     pub fn offers_holds(body: &[u8]) -> bool {
         Self::has_flag(body, HOLDS)
+    }
+
+    /// The same for commits with deltas.
+    pub fn offers_deltas(body: &[u8]) -> bool {
+        Self::has_flag(body, DELTAS)
     }
 
     /// The same for LOCK_BEHIND.

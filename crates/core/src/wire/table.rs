@@ -5,7 +5,8 @@
 
 use super::cursor::Cursor;
 use super::fields::{
-    Address, Blob, ClusterFormat, Database, DescribeFormat, Field, Half, NodeId, RoleNumber, Script, Text, Tuple, Word,
+    Address, Blob, ClusterFormat, Database, DescribeFormat, Field, Half, NodeId, OptionalWord, RoleNumber, Script,
+    Text, Tuple, Word,
 };
 use super::params::Params;
 use super::refused::Refused;
@@ -207,11 +208,13 @@ requests! {
     211 FETCH, schemas 0..=0 else 1005, served by any, sent by client
         => Fetch { lineage: u64 as Word, index: u64 as Word, term: u64 as Word, first: u64 as Word, count: u64 as Word };
     212 LOCK, schemas 0..=0 else 1005, served by leader, sent by client
-        => Lock { lineage: u64 as Word, index: u64 as Word, term: u64 as Word, wait_ms: u64 as Word, waited_ms: u64 as Word };
+        => Lock { lineage: u64 as Word, index: u64 as Word, term: u64 as Word, wait_ms: u64 as Word, waited_ms: u64 as Word,
+            flags: u64 as OptionalWord };
     213 COMMIT_FENCED, schemas 0..=0 else 1005, served by leader, sent by client
         => CommitFenced { flags: u64 as Word, fences: &'a [u8] as Text, numbers: &'a [u8] as Blob, pages: &'a [u8] as Blob };
     214 LOCK_BEHIND, schemas 0..=0 else 1005, served by leader, sent by client
-        => LockBehind { lineage: u64 as Word, index: u64 as Word, term: u64 as Word, wait_ms: u64 as Word, waited_ms: u64 as Word };
+        => LockBehind { lineage: u64 as Word, index: u64 as Word, term: u64 as Word, wait_ms: u64 as Word, waited_ms: u64 as Word,
+            flags: u64 as OptionalWord };
     215 SNAPSHOT_AT, schemas 0..=0 else 1005, served by leader, sent by client
         => SnapshotAt { lineage: u64 as Word, index: u64 as Word, at: u64 as Word };
     220 SESSIONS, schemas 0..=0 else 1005, served by any, sent by client

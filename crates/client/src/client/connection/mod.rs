@@ -59,6 +59,8 @@ pub struct Conn {
     pub checks_fences: bool,
     /// The same for LOCK_BEHIND.
     pub locks_behind: bool,
+    /// Whether the node takes commits with deltas. Set by `read_profile`.
+    takes_deltas: bool,
     /// The same for SNAPSHOT_AT.
     pub holds: bool,
     /// Whether the leader can answer instead. A call then gives up early enough to ask it.
@@ -133,6 +135,7 @@ impl Conn {
             cluster: None,
             checks_fences: false,
             locks_behind: false,
+            takes_deltas: false,
             holds: false,
             has_fallback: false,
             is_distant: OnceLock::new(),

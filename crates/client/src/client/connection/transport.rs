@@ -37,4 +37,9 @@ impl Connection for Conn {
     fn locks_behind(&self) -> bool {
         self.locks_behind
     }
+
+    #[inline]
+    fn wants_deltas(&self) -> bool {
+        self.takes_deltas && self.is_distant()
+    }
 }

@@ -10,6 +10,7 @@ pub const TIMEOUT_NOW: u64 = 6;
 pub const COMMAND: u64 = 1;
 pub const BARRIER: u64 = 2;
 pub const CHANGE: u64 = 3;
+pub const WITH_DELTAS: u64 = 200;
 
 pub fn words(words: &[u64]) -> Vec<u8> {
     words.iter().flat_map(|word| word.to_le_bytes()).collect()
@@ -92,6 +93,10 @@ pub fn members() -> Vec<u8> {
 pub fn torn(term: u64, last: u64) -> Vec<(&'static str, Vec<u8>)> {
     let next = term + 1;
     let with = |kind, content: Vec<u8>| entries(next, (last, term), &[(next, kind, content)]);
+    let with_deltas = |size: u64, rest: &[u64]| {
+        let header = [next, last, term, last, 1, next, COMMAND | size << 32, 0];
+        message(WITH_DELTAS, &words(&[&header, rest].concat()))
+    };
     let counted = |count: u64| message(APPEND_ENTRIES, &words(&[next, last, term, last, count, next, COMMAND]));
     let header = |kind: u64, sizes: &[u64]| {
         let mut all = words(&[next, last, term, last, sizes.len() as u64]);
@@ -103,6 +108,13 @@ pub fn torn(term: u64, last: u64) -> Vec<(&'static str, Vec<u8>)> {
     let sent = |data: &[u8]| snapshot(next, (last + 50, term), (1, &members()), data);
     let of = |configuration: &[u8]| snapshot(next, (last + 50, term), (1, configuration), &database(4096, 0, 4096));
     vec![
+        (
+            "deltas without entries",
+            message(WITH_DELTAS, &words(&[next, last, term, last, 0, 0])),
+        ),
+        ("deltas that are not there", with_deltas(4096, &[])),
+        ("deltas for all memory", with_deltas(1 << 31, &[])),
+        ("a delta with a wrong hash", with_deltas(4096, &[1 << 32, 0, 7])),
         ("more entries than 32 bits count", counted((1 << 32) + 1)),
         ("entries for all memory", counted(u64::from(u32::MAX))),
         ("entries that are not there", counted(1000)),

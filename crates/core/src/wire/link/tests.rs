@@ -1,6 +1,7 @@
 //! Tests the validation of incoming Raft messages, with valid and malformed ones. `node::tests::link` sends the same messages to
 //! dqlite's C code.
 
+use super::codec::Codec;
 use super::samples::*;
 use super::{check_entry, check_message, check_snapshot};
 
@@ -22,6 +23,7 @@ fn is_whole(message: &[u8]) -> bool {
                 check_entry(kind.into(), &payload[from - length as usize..from]).is_ok()
             })
         }
+        WITH_DELTAS => Codec::default().decode(0, &message[16..], &mut [0; 4096]).is_some(),
         INSTALL_SNAPSHOT => check_snapshot(payload).is_ok(),
         _ => true,
     }
