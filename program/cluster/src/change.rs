@@ -159,7 +159,7 @@ pub fn transfer(cluster: &Cluster, member: Option<&str>, yes: &Confirm) -> Resul
         format!("Node {} at {}", it.id, it.address)
     });
     let explanation = format!(
-        "{next} leads the cluster instead of {}. Transactions that stay open for more than a second may be rolled back.",
+        "{next} will lead the cluster instead of {}. Transactions that stay open for more than a second may be rolled back.",
         now.leader
     );
     let status = now.client.status(&now.leader).unwrap_or_default();

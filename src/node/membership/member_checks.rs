@@ -78,6 +78,8 @@ pub(crate) struct MemberChecks {
     surveyed: Option<Instant>,
     /// The (leader id, term) last logged, so that each new leader is logged once.
     leader: (u64, u64),
+    /// The term at the last check.
+    term: u64,
     /// The number of consecutive status requests that each member has left unanswered, by address. Used only on the leader.
     missed: HashMap<String, u32>,
 }
@@ -133,7 +135,12 @@ impl MemberChecks {
     }
 
     fn log_leader(&mut self, node: &Instance, status: &Status) {
+        let is_new_term = std::mem::replace(&mut self.term, status.term) != status.term;
         if status.leader == 0 || self.leader == (status.leader, status.term) {
+            return;
+        }
+        // A follower that has just voted in a new term still names the old leader.
+        if is_new_term && !status.leads && self.leader.0 == status.leader {
             return;
         }
         self.leader = (status.leader, status.term);

@@ -49,7 +49,7 @@ impl Suspects {
         let repositories = self.repositories.iter();
         restless
             .map(|(path, _)| (path, "is overwritten while it is copied"))
-            .chain(repositories.map(|path| (path, "is a Git repository whose changes have no order")))
+            .chain(repositories.map(|path| (path, "is a Git repository whose files are copied in any order")))
             .collect()
     }
 }
