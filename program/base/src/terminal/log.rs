@@ -19,8 +19,19 @@ pub fn rename_in_log(internal: &str, shown: &str) {
 pub fn renamed(message: &str) -> String {
     RENAMED.get().map_or_else(
         || message.to_owned(),
-        |[internal, shown]| message.replace(internal, shown),
+        |[internal, shown]| replace_path(message, internal, shown),
     )
+}
+
+/// Leaves longer names alone, such as /proc/self/fd/38 for /proc/self/fd/3.
+fn replace_path(message: &str, internal: &str, shown: &str) -> String {
+    let mut parts = message.split(internal);
+    let mut text = parts.next().unwrap_or_default().to_owned();
+    for rest in parts {
+        let is_longer = rest.starts_with(char::is_alphanumeric);
+        text.extend([if is_longer { internal } else { shown }, rest]);
+    }
+    text
 }
 
 /// Sends the messages of the crate `log` to stderr.
@@ -66,4 +77,18 @@ fn write(level: Level, message: &str) {
         format!("{now} {level}: {message}\n")
     };
     stderr::write(line);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_whole_names_are_renamed() {
+        let message = "/fd/3/a, /fd/38/a, /fd/3: /fd/30 and /fd/3";
+        assert_eq!(
+            replace_path(message, "/fd/3", "/app"),
+            "/app/a, /fd/38/a, /app: /fd/30 and /app"
+        );
+    }
 }
