@@ -26,6 +26,7 @@ PAUSE = float(os.environ.get("DQLITEPY_TEST_PAUSE", 0))
 # The methods of `Steps` with their weights. `basics` always runs.
 OPERATIONS = {"basics": 40, "connections": 25, "backups": 8, "restores": 8, "bad_names": 4, "names": 15, "directories": 8}
 OPERATIONS |= {"journals": 3, "locks": 3, "descriptors": 3, "sessions": 2, "purges": 1, "permissions": 5 * (os.geteuid() == 0)}
+OPERATIONS |= {"side_names": 3}
 FAULTS = {"crashes": 3, "outages": 0.7, "partitions": 1, "read_only": 3}
 FEATURES = OPERATIONS | FAULTS
 CHOSEN = ["basics", *filter(None, os.environ.get("RUN_ONLY", ",".join(list(FEATURES)[1:])).split(","))]
@@ -154,6 +155,21 @@ class Steps:
         self.model.step(self.chance.choice([it for it in self.model.healthy if it is not host]), "remove", path)
         self.copy_in(host, path)
         self.model.step(self.anyone(), "rows", path)
+
+    def side_names(self, host):
+        """A database has the name of another one's -shm file. The twin's SQLite would delete a -wal or a -journal."""
+        path = self.path_that_is(host, self.chance.choice(["missing", "imported", "used"]))
+        side = f"{path}-shm"
+        if self.chance.random() < 0.5:
+            self.copy_in(host, side)
+        else:
+            self.model.step(host, "rename", self.new_file(host), side)
+        if self.chance.random() < 0.5:
+            self.model.step(self.anyone(), "insert", side, next(self.values))
+        self.model.step(self.anyone(), "insert", path, next(self.values))
+        self.model.wait_for_names()
+        self.model.step(self.anyone(), "rows", side)
+        self.model.step(self.anyone(), "remove", side)
 
     def locks(self, host):
         """A lock on the file lasts while SQLite uses the database, and while that is overwritten or renamed."""

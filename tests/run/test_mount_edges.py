@@ -3,6 +3,7 @@
 import errno
 import os
 import random
+import shutil
 import sys
 from contextlib import ExitStack
 
@@ -251,12 +252,29 @@ def test_the_name_of_a_database_may_end_like_that_of_a_journal(host):
 
 @pytest.mark.parametrize("suffix", ["-journal", "-wal", "-shm"])
 def test_a_new_database_deletes_none_that_is_named_like_its_side_file(program, path, suffix):
-    created = program.do("once", f"{path}{suffix}", CREATE, INSERT)
+    assert program.do("once", f"{path}{suffix}", CREATE, INSERT) == []
     assert program.do("once", path, CREATE, INSERT) == []
-    if suffix == "-shm":
-        assert created == PERM
-    else:
-        assert program.do("once", f"{path}{suffix}", COUNT) == [[1]]
+    assert program.do("once", f"{path}{suffix}", COUNT) == [[1]]
+
+
+@pytest.mark.parametrize("options", [(), ("--mount",)], ids=str)
+@pytest.mark.parametrize("suffix", ["-journal", "-wal", "-shm"])
+def test_a_database_that_arrives_under_the_name_of_a_side_file_stays(host, tmp_path, options, suffix):
+    seed = plain_database(tmp_path / "seed", 1)
+    for name in ("first", f"first{suffix}"):
+        shutil.copy(seed, host.folder / name)
+    host.start(*options).ready()
+    script = f"""set -e; cd {host.folder}
+        cp {seed} copied; cp {seed} copied{suffix}
+        sqlite3 new 'CREATE TABLE t(a); INSERT INTO t VALUES (1)'; mv new renamed{suffix}
+        for name in first copied renamed; do
+            sqlite3 $name 'CREATE TABLE u(a)'
+            sqlite3 $name 'PRAGMA journal_mode = DELETE; INSERT INTO u VALUES (1)' >/dev/null
+            sqlite3 $name{suffix} 'SELECT count(*) FROM t'
+            rm $name{suffix}
+        done"""
+    assert execute(PROGRAM, "run", "--attach", host.dir, "--", "sh", "-c", script).stdout.split() == ["1"] * 3
+    assert not list(host.folder.glob("*.original-*")) and (host.folder / f"first{suffix}.original").exists()
 
 
 def test_open_files_leave_descriptors_to_the_node(host):

@@ -49,9 +49,19 @@ impl PlainFile {
 /// Returns the files that hold the content, by their suffixes. An empty WAL, which a mere read creates, is left out.
 pub(crate) fn parts(path: &Path) -> impl Iterator<Item = (&'static str, Metadata)> {
     PARTS.into_iter().filter_map(move |suffix| {
-        let found = fs::symlink_metadata(with_suffix(path, suffix)).ok()?;
-        (found.is_file() && (suffix.is_empty() || found.len() > 0)).then_some((suffix, found))
+        let found = match suffix {
+            "" => fs::symlink_metadata(path).ok(),
+            _ => side_file(&with_suffix(path, suffix)).filter(|it| it.len() > 0),
+        };
+        Some((suffix, found.filter(Metadata::is_file)?))
     })
+}
+
+/// Examines the path of a WAL, its index or a journal. Returns None for a database or a directory that only has such a name.
+fn side_file(path: &Path) -> Option<Metadata> {
+    let found = fs::symlink_metadata(path).ok()?;
+    let is_database = found.len() == protocol::PLACEHOLDER_SIZE || sqlite_header(path, &found).is_some();
+    (!is_database && !found.is_dir()).then_some(found)
 }
 
 pub(crate) fn header(path: &Path) -> Option<[u8; 100]> {
@@ -171,7 +181,7 @@ pub(crate) fn keep(path: &Path) -> Result<PathBuf> {
 pub(crate) fn remove_parts(path: &Path, is_kept: bool) -> Result<()> {
     for suffix in ["-wal", "-journal", "-shm"] {
         let part = with_suffix(path, suffix);
-        if fs::symlink_metadata(&part).is_ok_and(|it| is_kept || suffix == "-shm" || it.len() == 0 || it.nlink() > 1) {
+        if side_file(&part).is_some_and(|it| is_kept || suffix == "-shm" || it.len() == 0 || it.nlink() > 1) {
             sync_parent(path)
                 .and_then(|()| fs::remove_file(&part))
                 .map_err(file_failed(&part))?;

@@ -154,6 +154,11 @@ impl Connection {
         !folder.knows(path) && folder.rule().root.join(path).symlink_metadata().is_err()
     }
 
+    pub(crate) fn may_delete_index(&self, thread: u32) -> bool {
+        let state = self.state.lock();
+        state.view.may_delete_index() && state.process == process_of(thread)
+    }
+
     pub(crate) fn shown(&self) -> (u32, u64) {
         *self.shown.lock()
     }

@@ -81,7 +81,7 @@ impl Tree {
                 None => "its name is not UTF-8",
                 Some(_) if size > 0 && announced_size(&open.file).is_none() => "it is encrypted or no database",
                 Some(path) if SIDE_SUFFIXES.iter().any(|it| path.ends_with(it)) => {
-                    "its name ends in -shm, or is that of another file's journal"
+                    "its name is that of another file's journal or index"
                 }
                 Some(_) => {
                     "this SQLite is older than 3.31, or has a VFS of its own, and can only use a database that exists"

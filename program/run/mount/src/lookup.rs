@@ -191,11 +191,24 @@ impl Tree {
         }
     }
 
-    /// Returns whether SQLite would take a file at this place for a part of another one that exists. A `-shm` file always
-    /// counts, because here a later database would delete it in every journal mode.
+    /// Returns whether SQLite would take a file at this place for a part of another one that exists.
     pub(crate) fn is_side_file(&self, place: &Place) -> bool {
-        side_file(place)
-            .is_some_and(|(main, suffix)| suffix == "-shm" || self.examine(&main).is_ok_and(|it| it.1.is_file()))
+        side_file(place).is_some_and(|(main, _)| self.examine(&main).is_ok_and(|it| it.1.is_file()))
+    }
+
+    /// Returns whether a removal is meant for a view's private `-shm` file, and not for a real file of that name.
+    pub(crate) fn deletes_private_index(&self, place: &Place, thread: u32) -> bool {
+        let Some((database, "-shm")) = side_file(place) else {
+            return false;
+        };
+        let all: Vec<_> = self
+            .nodes
+            .lock()
+            .opened()
+            .filter_map(|(_, it)| it.connection.clone())
+            .collect();
+        all.iter()
+            .any(|it| it.target.place == database && it.may_delete_index(thread))
     }
 
     /// Returns the inode of a view's side file. SQLite uses a WAL whenever it finds one, and fails if it cannot, as with `nolock=1`.

@@ -89,7 +89,7 @@ impl Tree {
 
     pub(crate) fn remove(&self, place: &Place, thread: u32) -> io::Result<()> {
         // SQLite accepts this error, and the kernel keeps the directory's attributes.
-        if self.private_side_file(place, thread).is_some() {
+        if self.private_side_file(place, thread).is_some() || self.deletes_private_index(place, thread) {
             return fail(libc::ENOENT);
         }
         let (directory, (file, found)) = (self.changeable(place.parent)?, self.examine(place)?);

@@ -121,6 +121,11 @@ impl<D: Database, S: Spool> View<D, S> {
         self.awaits_wal() || (self.has_wal && self.index.is_none() && !self.is_exclusive())
     }
 
+    /// Returns whether SQLite has the lock under which it deletes its `-shm` file.
+    pub fn may_delete_index(&self) -> bool {
+        self.level == Lock::Exclusive && self.index.is_some()
+    }
+
     pub fn has_wal(&self) -> bool {
         self.has_wal
     }
