@@ -582,7 +582,8 @@ static void block_the_first(void)
 		pair.had[i] = rename(pair.names[i], pair.kept[i]) == 0;
 		CHECK(mkfifo(pair.names[i], 0600) == 0);
 	}
-	CHECK_OK(dqlitepy_client_set_timeout(pair.client, 2000));
+	/* The transfer first waits up to 2 s for open transactions. */
+	CHECK_OK(dqlitepy_client_set_timeout(pair.client, 3500));
 	CHECK(dqlitepy_client_transfer(pair.client, 2) != DQLITEPY_NOTFOUND);
 	/* From now on nothing is to succeed. */
 	CHECK_OK(dqlitepy_set_default_timeout(DQLITEPY_FOR_CALLS, 1000));
@@ -640,7 +641,8 @@ static dqlitepy_handle session_of_the_first(const char *sql)
 /* Everything that a session can be asked for, each with a session of its own that was well before. */
 static void every_call_on_a_loop_that_blocks(void)
 {
-	enum { PREPARE, EXECUTE, COMMIT, ROLLBACK, STEP, CLOSE_ROWS, DUMP, LOAD, BATCH, OPEN, CALLS };
+	/* The writes come first: after 5 s a session would renew its token, and so never send the write. */
+	enum { EXECUTE, COMMIT, BATCH, PREPARE, ROLLBACK, STEP, CLOSE_ROWS, DUMP, LOAD, OPEN, CALLS };
 	static const int codes[CALLS] = {
 		[PREPARE] = DQLITEPY_TIMEOUT,	  [EXECUTE] = DQLITEPY_UNKNOWN,	  [COMMIT] = DQLITEPY_UNKNOWN,
 		[ROLLBACK] = DQLITEPY_TRANSACTION_LOST, [STEP] = DQLITEPY_TIMEOUT, [CLOSE_ROWS] = DQLITEPY_OK,

@@ -9,7 +9,8 @@ use std::time::Instant;
 use dqlitepy_session::snapshot::{self, Shared};
 use parking_lot::{FairMutex, Mutex};
 
-use super::handover::Handover;
+use super::guessed_locks::GuessedLocks;
+use super::handover::{Handover, Turn};
 use super::keeper::Keeper;
 use super::openers::Openers;
 use super::rehearsal::Rehearsal;
@@ -48,6 +49,7 @@ pub(super) struct Database {
     asking: FairMutex<()>,
     pub(super) cache: Mutex<Cache>,
     pub(super) openers: Mutex<Openers>,
+    pub(super) guessed_locks: Mutex<GuessedLocks<(Session, Option<Turn>)>>,
     pub(super) rehearsal: Mutex<Rehearsed>,
 }
 
@@ -99,6 +101,7 @@ impl Database {
             asking: FairMutex::new(()),
             cache: Mutex::default(),
             openers: Mutex::default(),
+            guessed_locks: Mutex::default(),
             rehearsal: Mutex::default(),
         })
     }

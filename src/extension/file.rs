@@ -147,6 +147,7 @@ impl File {
                 return Ok(());
             };
             snapshot.release(&self.database);
+            self.locking.end(&self.database);
             self.locking.end_turn();
             // The state may have ended with its node. The host has seen nothing of it, so a newer one will do.
             if error.kind() != Kind::Stale || repeats.next().is_none() {
@@ -182,7 +183,7 @@ impl File {
 
     fn upgrade(&mut self, host: &dyn Host) -> Result<()> {
         let snapshot = self.snapshot.as_mut().ok_or_else(unlocked)?;
-        self.locking.note_write();
+        self.locking.note_write(&self.database, snapshot);
         if !self.unplaced.pages.is_empty() {
             return Err(Error::sql(
                 BUSY_SNAPSHOT,

@@ -10,10 +10,10 @@
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
-use super::database::{Database, Snapshot};
+use super::database::{Database, Session, Snapshot};
 use super::handover::Turn;
 use super::host::{Host, Intent, Running};
-use super::snapshot::BUSY_SNAPSHOT;
+use super::snapshot::{BUSY_SNAPSHOT, Shared};
 use super::write_behind::WriteBehind;
 use crate::db::{ReadMode, Wait};
 use crate::error::{Error, Result};
@@ -30,6 +30,8 @@ const LONGEST_WAIT: Duration = Duration::from_secs(1);
 const LONGEST_ROUND_TRIP: Duration = Duration::from_millis(500);
 /// If getting the write lock takes longer than this, other writers were probably queued for it.
 const QUEUED: Duration = Duration::from_micros(200);
+/// A transaction that may only read waits no longer for the write lock. Its own thread may be the holder.
+const LONGEST_GUESSED_WAIT: Duration = Duration::from_secs(2);
 /// So many transactions still search for their statement after a request to a node, and after meeting another writer.
 const SEARCHES_AFTER_REQUEST: u32 = 8;
 const SEARCHES_AFTER_WAIT: u32 = 1000;
@@ -46,6 +48,8 @@ pub(super) struct Locking {
     outrun: Option<u32>,
     /// The current transaction's `opener`, if that is among the process's `Openers` and SQLite has not asked to write yet.
     unproven: Option<u32>,
+    /// The ticket of that transaction's write lock in `GuessedLocks`.
+    ticket: Option<u64>,
     /// The number of transactions until `running` stops searching.
     searches: u32,
     /// Whether the current transaction has begun without that search.
@@ -63,6 +67,7 @@ impl Locking {
             opener: None,
             outrun: None,
             unproven: None,
+            ticket: None,
             searches: SEARCHES_AFTER_REQUEST,
             presumes_read: false,
             turn: None,
@@ -88,9 +93,25 @@ impl Locking {
     }
 
     /// Call it when SQLite asks for the write lock, even if the snapshot has it.
-    pub(super) fn note_write(&mut self) {
+    pub(super) fn note_write(&mut self, database: &Database, snapshot: &mut Snapshot) {
         self.unproven = None;
         self.note_request();
+        if let Some((session, turn)) = self.take_guessed_lock(database) {
+            database.keep_session(snapshot.replace_session(session));
+            self.turn = turn;
+        }
+    }
+
+    fn keep_guessed_lock(&mut self, database: &Database, mut snapshot: Snapshot) -> Result<Snapshot> {
+        let turn = self.turn.take();
+        let session = snapshot.replace_session(database.take_session(database.deadline())?);
+        self.ticket = Some(database.guessed_locks.lock().keep((session, turn)));
+        Ok(snapshot)
+    }
+
+    fn take_guessed_lock(&mut self, database: &Database) -> Option<(Session, Option<Turn>)> {
+        let ticket = self.ticket.take()?;
+        database.guessed_locks.lock().take(ticket)
     }
 
     /// Takes the snapshot of a new transaction, with the write lock if the transaction is expected to write.
@@ -127,8 +148,12 @@ impl Locking {
         };
         let hoped = match intent {
             _ if self.is_read_only => return Snapshot::take(database, None),
-            Intent::Write => return self.patience.run(host, &mut with_lock),
-            _ if is_retry || self.unproven.is_some() => self.patience.run(host, &mut with_lock),
+            Intent::Write => return self.patience.run(host, Duration::MAX, &mut with_lock),
+            _ if is_retry => self.patience.run(host, Duration::MAX, &mut with_lock),
+            _ if self.unproven.is_some() => {
+                let locked = self.patience.run(host, LONGEST_GUESSED_WAIT, &mut with_lock);
+                locked.and_then(|snapshot| self.keep_guessed_lock(database, snapshot))
+            }
             // The lock brings the newest state, which a writer needs.
             Intent::Unknown | Intent::Vacuum if self.reads_may_be_stale => {
                 Snapshot::take(database, Some(Wait::default())).map(|mut newest| {
@@ -160,7 +185,7 @@ impl Locking {
         let locked = match std::mem::take(&mut self.presumes_read) {
             // A wait would outdate the snapshot. SQLite calls the busy handler and begins again, as it does for a locked file.
             true => attempt(Wait::default()),
-            false => self.patience.run(host, attempt),
+            false => self.patience.run(host, Duration::MAX, attempt),
         };
         locked.inspect_err(|error| {
             self.searches = SEARCHES_AFTER_WAIT;
@@ -176,12 +201,20 @@ impl Locking {
         if let Some(opener) = self.unproven.take() {
             database.openers.lock().forget(opener);
         }
+        release_guessed(database, self.take_guessed_lock(database));
     }
 
     /// Tells the other processes on this host that this connection's write transaction has ended (see `Turn`). Call it after
     /// releasing the write lock.
     pub(super) fn end_turn(&mut self) {
         self.turn = None;
+    }
+}
+
+fn release_guessed(database: &Database, lock: Option<(Session, Option<Turn>)>) {
+    if let Some((mut session, _turn)) = lock {
+        session.unlock(database.deadline());
+        database.keep_session(session);
     }
 }
 
@@ -194,6 +227,8 @@ fn in_turn<T>(
     take: impl Fn(Wait) -> Result<T>,
     release: impl Fn(T),
 ) -> Result<(T, Option<Turn>)> {
+    let own = database.guessed_locks.lock().take_of_this_thread();
+    release_guessed(database, own);
     let Some(handover) = database.handover() else {
         return Ok((take(wait)?, None));
     };
@@ -232,7 +267,8 @@ impl Patience {
 
     /// Retries `attempt` while the write lock is busy. When SQLite's busy handler asks to sleep, the connection instead waits that
     /// long in the leader's lock queue. The application's busy timeout thus applies, and writers get the lock in arrival order.
-    fn run<T>(&mut self, host: &dyn Host, mut attempt: impl FnMut(Wait) -> Result<T>) -> Result<T> {
+    /// No attempt begins after `limit`.
+    fn run<T>(&mut self, host: &dyn Host, limit: Duration, mut attempt: impl FnMut(Wait) -> Result<T>) -> Result<T> {
         let mut wait = Wait::default();
         if self.expects_queue {
             wait.more = next_waits(host, self.step()).unwrap_or_default();
@@ -241,7 +277,7 @@ impl Patience {
         loop {
             let asked = Instant::now();
             match attempt(wait) {
-                Err(error) if error.sqlite_code() == BUSY => {
+                Err(error) if error.sqlite_code() == BUSY && began.elapsed() < limit => {
                     self.round_trip = asked.elapsed().saturating_sub(wait.more).min(LONGEST_ROUND_TRIP);
                     // The time on the network has used up some of the handler's next sleeps.
                     let sleeps = next_waits(host, self.round_trip + self.step()).ok_or(error)?;

@@ -3,6 +3,7 @@
 
 mod database;
 mod file;
+mod guessed_locks;
 mod handover;
 mod holder;
 mod host;

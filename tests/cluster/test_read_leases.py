@@ -1,6 +1,8 @@
 """Followers answer linearizable reads under leases. The simulator checks the rules; these tests check the real connections."""
 
+import subprocess
 import threading
+import time
 from pathlib import Path
 
 import pytest
@@ -15,9 +17,7 @@ WRITE = "UPDATE t SET a = a + 1"
 
 
 def subscribe(link, node):
-    link.call(
-        wire.INDEX, wire.word(node.id) + wire.word(-1) + wire.word(60_000), wire.INDEX
-    )
+    link.call(wire.INDEX, wire.word(node.id) + wire.word(-1) + wire.word(60_000), wire.INDEX)
 
 
 def reads_without_messages(node):
@@ -37,23 +37,13 @@ def expect_each_write(nodes):
 
 @pytest.mark.parametrize(
     ("size", "voters", "rtt"),
-    [
-        (3, 3, 20),
-        *(
-            pytest.param(*case, marks=pytest.mark.long)
-            for case in [(3, 3, 150), (5, 5, 60), (4, 3, 20)]
-        ),
-    ],
+    [(3, 3, 20), *(pytest.param(*case, marks=pytest.mark.long) for case in [(3, 3, 150), (5, 5, 60), (4, 3, 20)])],
 )
 def test_followers_read_without_messages_and_miss_no_write(distant, size, voters, rtt):
-    nodes = with_table(
-        cluster := distant(size, options={**SLOW_TIMERS, "voters": voters})
-    )
+    nodes = with_table(cluster := distant(size, options={**SLOW_TIMERS, "voters": voters}))
     cluster.net.shape(rtt=rtt)
     for node in nodes[1:]:
-        wait_until(
-            lambda node=node: reads_without_messages(node), 5, f"{node} has a lease"
-        )
+        wait_until(lambda node=node: reads_without_messages(node), 5, f"{node} has a lease")
     # The others alone would commit before this one has an entry.
     cluster.net.shape(size, rtt=rtt + 100)
     expect_each_write(nodes)
@@ -65,38 +55,46 @@ def test_a_follower_does_not_answer_the_notice_of_a_commit(distant, way):
     with connect(leader).open() as link, connect(follower) as reader:
         if way == "subscription":
             subscribe(link, follower)
-        with (
-            three.net.counting(follower.number) as answers,
-            three.net.counting(leader.number) as sent,
-        ):
+        with three.net.counting(follower.number) as answers, three.net.counting(leader.number) as sent:
             for _ in range(40):
                 assert way != "lease" or wait_until(lambda: fresh_index(reader))
                 link.execute(WRITE)
     assert sent[NOTICE] > 0 and 0 < answers["acknowledgements"] < 50, (sent, answers)
 
 
-@pytest.mark.long
-@pytest.mark.alone
-def test_entries_that_follow_closely_carry_the_commit_index(distant):
-    leader, follower, _ = with_table(three := distant(3, options=SLOW_TIMERS))
+def test_entries_that_follow_closely_carry_the_commit_index(distant, tmp_path, monkeypatch):
+    """While the nodes' clocks stand, every entry is prompt and no timer fires."""
+    library, stopped_at = tmp_path / "stopped_clock.so", tmp_path / "stopped"
+    source = Path(__file__).with_name("stopped_clock.c")
+    subprocess.run(["cc", "-shared", "-fPIC", f'-DSTOPPED_AT="{stopped_at}"', source, "-o", library], check=True)
+    three = distant(3, options=SLOW_TIMERS)
+    monkeypatch.setenv("LD_PRELOAD", str(library))
+    leader, follower, _ = with_table(three)
 
-    def notices_of_40_commits():
-        with connect(leader).open() as link, three.net.counting(leader.number) as sent:
-            subscribe(link, follower)
-            link.execute(40 * f"{WRITE};")
-            wait_until(
-                lambda: (
-                    three.status(follower)["applied_index"]
-                    == three.status(leader)["applied_index"]
-                )
-            )
-        return sent[NOTICE]
+    def notices():
+        return three.net.counts(leader.number)[NOTICE]
 
-    wait_until(
-        lambda: 0 < notices_of_40_commits() < 40,
-        60,
-        "a series of commits without pauses of the leader",
-    )
+    def commit(count):
+        """Returns the number of notices so far. The last entry tells the follower of the commit before it."""
+        link.execute(count * f"{WRITE};")
+        last = three.status(leader)["last_index"]
+        wait_until(lambda: three.status(follower)["last_index"] == last)
+        wait_until(lambda: three.status(follower)["applied_index"] >= last - 1)
+        return notices()
+
+    with connect(leader).open() as link:
+        subscribe(link, follower)
+        wait_until(lambda: commit(1))
+        # The clocks stop in the future, so that none runs backwards.
+        ends = [time.clock_gettime_ns(it) + 500_000_000 for it in (time.CLOCK_MONOTONIC, time.CLOCK_BOOTTIME)]
+        stopped_at.symlink_to(" ".join(map(str, ends)))
+        try:
+            wait_until(lambda: time.clock_gettime_ns(time.CLOCK_BOOTTIME) > ends[1])
+            before = commit(12)
+            assert commit(40) == before
+        finally:
+            stopped_at.unlink()
+        wait_until(lambda: notices() == before + 1, 10, "the notice of the last commit")
 
 
 def test_writes_continue_without_a_holder_and_it_answers_only_bounded_reads(cluster):

@@ -246,6 +246,8 @@ class Round:
         """Makes the extension presume that the next statement reads too."""
         self.run(pair, "repeat", self.text(pair, "SELECT value FROM {s}.counter"), 12)
         if self.chance.random() < 0.3:
+            self.cursor(pair)
+        if self.chance.random() < 0.5:
             self.session(pair)
         self.sql(pair, getattr(self.statements, self.chance.choice(list(STATEMENTS)))())
 

@@ -31,10 +31,10 @@ def writes(db):
 
 def request(path, other, first=READ, then=writes):
     """Returns whether `other` could write after a new connection's BEGIN and `first`, and the result of `then`."""
-    with closing(connect(path, uri=True)) as db, db:
+    with closing(connect(path, uri=True)) as db, db, ThreadPoolExecutor(1) as pool:
         db.execute("BEGIN")
         one(db, first)
-        return writes(other), then and then(db)
+        return pool.submit(writes, other).result(), then and then(db)
 
 
 def test_new_connections_lock_early_after_a_failure_until_one_only_reads(path, other):
@@ -51,10 +51,22 @@ def test_other_readers_neither_lock_early_nor_end_that(path, other):
     assert request(path, other) == (False, True)
 
 
-def test_a_transaction_that_cannot_lock_early_still_reads(path, other):
+def test_a_thread_can_write_beside_its_own_reader(path, other):
+    request(path, other)
+    assert request(path, other, then=lambda db: (writes(other), one(db, READ), writes(db))) == (False, (True, 1, False))
+    assert one(other, READ) == 2
+
+
+def test_a_thread_can_nest_transactions_that_lock_early(path, other):
+    request(path, other)
+    assert request(path, other, then=lambda _: request(path, other)) == (False, (False, True))
+
+
+@pytest.mark.parametrize("timeout", [0, 86400])
+def test_a_transaction_that_cannot_lock_early_still_reads(path, other, timeout):
     request(path, other)
     other.execute("BEGIN IMMEDIATE")
-    with closing(connect(path, timeout=0)) as db:
+    with closing(connect(path, timeout=timeout)) as db:
         db.execute("BEGIN")
         assert one(db, READ) == 1
 
@@ -74,4 +86,14 @@ def test_a_write_after_many_reads_waits_for_another_writer(node, path, other, sc
         wait_until(lambda: job.done() or any(it.state == "waiting" for it in client.sessions().sessions))
         other.execute("COMMIT")
         job.result()
+        assert one(db, READ) == 2
+
+
+def test_a_presumed_reader_sees_new_commits_and_overwrites_none(path, other):
+    with closing(connect(path)) as db:
+        assert [one(db, READ) for _ in range(50)] == [0] * 50
+        other.execute(WRITE)
+        assert [one(db, READ) for _ in range(50)] == [1] * 50
+        with closing(db.execute(f"{READ} UNION ALL {READ}")):
+            assert writes(other) and not writes(db)
         assert one(db, READ) == 2

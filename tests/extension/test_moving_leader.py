@@ -63,9 +63,7 @@ def through_extension(cluster, **settings):
 @pytest.mark.parametrize("way", ["extension", "session"])
 def test_transfers_under_load_fail_no_transaction(steady, way, transfers):
     load = (
-        writers(through_extension(steady))
-        if way == "extension"
-        else writers(lambda: steady.connect(timeout=60), begin="BEGIN")
+        writers(through_extension(steady)) if way == "extension" else writers(lambda: steady.connect(timeout=60), begin="BEGIN")
     )
     with load as await_commits:
         for _ in range(transfers):
@@ -80,11 +78,7 @@ def test_an_orderly_stop_fails_no_transaction(steady):
 
 
 def wait_until_it_leads(node, seconds):
-    wait_until(
-        lambda: threading.Event().wait(0.5) or node.cluster.find_leader() is node,
-        seconds,
-        f"{node} leads",
-    )
+    wait_until(lambda: threading.Event().wait(0.5) or node.cluster.find_leader() is node, seconds, f"{node} leads")
 
 
 @contextmanager
@@ -99,10 +93,7 @@ def quick_leader(work):
 
 @pytest.mark.alone
 def test_the_leadership_follows_the_writing_host(tmp_path):
-    with (
-        quick_leader(tmp_path) as (leader, follower),
-        writers(through_extension(leader.cluster, local_node=follower.address), 2),
-    ):
+    with quick_leader(tmp_path) as (leader, follower), writers(through_extension(leader.cluster, local_node=follower.address), 2):
         wait_until_it_leads(follower, 60)
         assert OFFERS in leader.log()
 
@@ -121,10 +112,7 @@ def test_it_does_not_undo_a_transfer(tmp_path):
 @pytest.mark.long
 @pytest.mark.alone
 def test_it_ends_no_long_transaction(tmp_path):
-    with (
-        quick_leader(tmp_path) as (leader, follower),
-        closing(leader.cluster.connect("other")) as slow,
-    ):
+    with quick_leader(tmp_path) as (leader, follower), closing(leader.cluster.connect("other")) as slow:
         slow.execute("BEGIN IMMEDIATE")
         slow.execute("CREATE TABLE t(a)")
         with writers(through_extension(leader.cluster, local_node=follower.address), 2):
@@ -134,22 +122,63 @@ def test_it_ends_no_long_transaction(tmp_path):
 
 @pytest.mark.long
 @pytest.mark.alone
+@pytest.mark.parametrize("script", ["CREATE TABLE temp.own(a)", "ATTACH '' AS more; CREATE TABLE more.own(a)"])
+def test_it_waits_for_the_end_of_a_session_with_objects_of_its_own(tmp_path, script):
+    with quick_leader(tmp_path) as (leader, follower), ExitStack() as stack:
+        session, harmless = leader.cluster.connect("other"), stack.enter_context(closing(leader.cluster.connect("other")))
+        harmless.executescript("CREATE TABLE t(a); VACUUM; CREATE TEMP VIEW dqlitepy_calls AS SELECT 1")
+        session.executescript(script)
+        with writers(through_extension(leader.cluster, local_node=follower.address), 2):
+            threading.Event().wait(2 * WAIT)
+            session.execute("INSERT INTO own VALUES (1)")
+            session.close()
+            wait_until_it_leads(follower, 60)
+
+
+@pytest.mark.long
+@pytest.mark.alone
+def test_it_breaks_no_restore(tmp_path):
+    with closing(connect(tmp_path / "plain.db")) as plain:
+        plain.execute("CREATE TABLE t AS SELECT zeroblob(12000000)")
+
+    def write_after_the_first_part(done, total):
+        if OFFERS not in leader.log() and total / 2 < done < total:
+            stack.enter_context(writers(through_extension(leader.cluster, local_node=follower.address), 2))
+            wait_until(lambda: OFFERS in leader.log(), 60)
+
+    with quick_leader(tmp_path) as (leader, follower), closing(leader.cluster.connect("other")) as db, ExitStack() as stack:
+        db.restore(tmp_path / "plain.db", write_after_the_first_part)
+        assert OFFERS in leader.log()
+        assert one(db, "SELECT * FROM t") == bytes(12000000)
+
+
+@pytest.mark.long
+@pytest.mark.alone
+def test_it_ends_no_read_of_a_host_without_a_node(tmp_path):
+    with quick_leader(tmp_path) as (leader, follower), closing(leader.cluster.connect("app")) as session:
+        session.executescript("CREATE TABLE large AS SELECT zeroblob(1000000) a")
+        path = marker(tmp_path / "reader.db", database="app", cluster=leader.cluster.list)
+        with closing(connect(path)) as reader:
+            with writers(through_extension(leader.cluster, database="app", local_node=follower.address), 2) as await_commits:
+                reader.executescript("BEGIN; SELECT count(*) FROM t")
+                wait_until_it_leads(follower, 60)
+                await_commits()
+            assert one(reader, "SELECT a FROM large") == bytes(1000000)
+
+
+@pytest.mark.long
+@pytest.mark.alone
 @pytest.mark.parametrize("option", ["sticky_leader", "preferred_leader"])
 def test_an_option_keeps_the_leader(tmp_path, option):
     addresses = [free_address() for _ in range(3)]
     options = [{option: True, **QUICK}, SLOW_TIMERS, SLOW_TIMERS]
     with ExitStack() as stack, ThreadPoolExecutor(3) as pool:
-        nodes = [
-            libdqlitepy.Node(it, tmp_path / str(at), cluster=addresses, **options[at])
-            for at, it in enumerate(addresses)
-        ]
+        nodes = [libdqlitepy.Node(it, tmp_path / str(at), cluster=addresses, **options[at]) for at, it in enumerate(addresses)]
         list(pool.map(stack.enter_context, nodes))
         client = stack.enter_context(libdqlitepy.Client(addresses))
         wait_until(lambda: [member.role for member in client.cluster()] == [0] * 3, 30)
         client.transfer(nodes[0].id)
-        path = marker(
-            tmp_path / "app.db", cluster=",".join(addresses), local_node=addresses[1]
-        )
+        path = marker(tmp_path / "app.db", cluster=",".join(addresses), local_node=addresses[1])
         with writers(lambda: connect(path, timeout=60), 2):
             threading.Event().wait(2 * WAIT)
             assert client.leader() == addresses[0]
@@ -157,18 +186,7 @@ def test_an_option_keeps_the_leader(tmp_path, option):
 
 def test_the_option_of_markers(tmp_path):
     path = tmp_path / "app.db"
-    assert (
-        program.run(
-            "marker",
-            path,
-            "--address",
-            free_address(),
-            "--dir",
-            tmp_path / "node",
-            "--sticky-leader",
-        ).returncode
-        == 0
-    )
+    assert program.run("marker", path, "--address", free_address(), "--dir", tmp_path / "node", "--sticky-leader").returncode == 0
     assert "sticky_leader = yes\n" in path.read_text()
     with Host(path) as host:
         assert host.sql("SELECT * FROM sqlite_schema") == []

@@ -49,12 +49,7 @@ def count_rows(node):
 
 @pytest.mark.parametrize("begin", ["BEGIN IMMEDIATE", "BEGIN", "SAVEPOINT s"])
 def test_a_transfer_waits_for_an_open_transaction(steady, connect, begin):
-    leader, operator, early, late = (
-        steady.leader(),
-        connect(),
-        connect(),
-        connect("other.db"),
-    )
+    leader, operator, early, late = (steady.leader(), connect(), connect(), connect("other.db"))
     early.execute(begin)
     begin_transfer(operator, early)
     send(late, begin)
@@ -76,10 +71,7 @@ def test_the_holder_of_a_lock_can_write_to_a_second_database(steady, connect):
 
 
 def test_idle_and_vanished_clients_do_not_prevent_a_transfer(steady, connect):
-    leader, (operator, reader, writer, held) = (
-        steady.leader(),
-        [connect() for _ in range(4)],
-    )
+    leader, (operator, reader, writer, held) = (steady.leader(), [connect() for _ in range(4)])
     reader.execute("BEGIN")
     writer.execute(f"BEGIN IMMEDIATE; {INSERT}")
     begin_transfer(operator, reader)

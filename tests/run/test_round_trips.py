@@ -36,12 +36,7 @@ class Scene:
     """A new database with a table of 100 pages, and `near`, a program on the leader's host."""
 
     def __init__(self, cluster, name, stack):
-        self.cluster, self.net, self.path, self.stack = (
-            cluster,
-            cluster.net,
-            f"{name}.db",
-            stack,
-        )
+        self.cluster, self.net, self.path, self.stack = (cluster, cluster.net, f"{name}.db", stack)
         self.leader, self.follower, self.other = leader_first(cluster)
         self.near = self.program(self.leader)
         self.near.sql("CREATE TABLE t(a)")
@@ -56,32 +51,15 @@ class Scene:
     def linger_after_answers(self, host):
         """Makes the node's event loop pause after each answer, so that its clients act before its next step."""
         threads = Path(f"/proc/{host.worker.process.pid}/task").iterdir()
-        loop = next(
-            it.name for it in threads if (it / "comm").read_text() == "dqlite-loop\n"
-        )
-        command = [
-            "strace",
-            "-p",
-            loop,
-            "-o",
-            os.devnull,
-            "-e",
-            "inject=write,writev,sendmsg,sendto:delay_exit=5000",
-        ]
-        tracer = self.stack.enter_context(
-            subprocess.Popen(command, stderr=subprocess.PIPE, text=True)
-        )
+        loop = next(it.name for it in threads if (it / "comm").read_text() == "dqlite-loop\n")
+        command = ["strace", "-p", loop, "-o", os.devnull, "-e", "inject=write,writev,sendmsg,sendto:delay_exit=5000"]
+        tracer = self.stack.enter_context(subprocess.Popen(command, stderr=subprocess.PIPE, text=True))
         self.stack.callback(tracer.terminate)
         assert "attached" in tracer.stderr.readline()
 
     def transfer(self):
         self.cluster.watch(
-            "transfer",
-            id=next(
-                id
-                for id, it in self.cluster.members().items()
-                if it[0] == self.other.address
-            ),
+            "transfer", id=next(id for id, it in self.cluster.members().items() if it[0] == self.other.address)
         ).ok()
 
     def counting(self):
@@ -100,9 +78,7 @@ def test_opens_and_reads_on_a_follower_ask_no_other_host(scene):
     far = scene.program(scene.follower)
     with scene.counting() as counts:
         for count in range(100, 110):
-            assert far(
-                "result = connect(PATH).execute('SELECT count(a) FROM t').fetchall()"
-            ) == [[count]]
+            assert far("result = connect(PATH).execute('SELECT count(a) FROM t').fetchall()") == [[count]]
             scene.near.sql("INSERT INTO t VALUES (1)")
     assert [counts[it] for it in (VERSION, FETCH)] == [0, 0], counts
 
@@ -124,16 +100,8 @@ def test_a_write_on_a_follower_takes_two_requests_whatever_it_reads(scene):
     scene.near.sql(FILL)
     with scene.counting() as counts:
         far.sql("UPDATE t SET a = 2 WHERE a = 1")
-        far(
-            "db.executescript('BEGIN; SELECT count(*) FROM t; UPDATE t SET a = 3 WHERE a = 2; COMMIT')"
-        )
-    assert [counts[it] for it in (LOCK, COMMIT, WRITER, VERSION, FETCH)] == [
-        2,
-        2,
-        0,
-        0,
-        0,
-    ], counts
+        far("db.executescript('BEGIN; SELECT count(*) FROM t; UPDATE t SET a = 3 WHERE a = 2; COMMIT')")
+    assert [counts[it] for it in (LOCK, COMMIT, WRITER, VERSION, FETCH)] == [2, 2, 0, 0, 0], counts
 
 
 @pytest.mark.long
@@ -145,9 +113,7 @@ def test_bounded_reads_continue_on_a_host_that_is_cut_off(scene):
     strict.sql("SELECT max(rowid) FROM t")
     scene.net.unplug(scene.follower.number)
     scene.near.sql("INSERT INTO t VALUES (2)")
-    strict.send(
-        "time.sleep(0.002); result = db.execute('SELECT count(a) FROM t').fetchall()"
-    )
+    strict.send("time.sleep(0.002); result = db.execute('SELECT count(a) FROM t').fetchall()")
     assert far.sql("SELECT count(a) FROM t") == [[101]]
     scene.net.heal()
     assert strict.receive() == [[102]]
@@ -155,9 +121,7 @@ def test_bounded_reads_continue_on_a_host_that_is_cut_off(scene):
 
 @pytest.mark.needs("strace")
 @pytest.mark.parametrize("steps", [25, pytest.param(400, marks=pytest.mark.long)])
-def test_programs_in_different_read_modes_miss_no_write_that_they_must_see(
-    scene, steps
-):
+def test_programs_in_different_read_modes_miss_no_write_that_they_must_see(scene, steps):
     chance, newest, seen = random.Random(SEED), 100, 100
     bounded = scene.program(scene.follower, DQLITEPY_READ_MODE="bounded:600000")
     others = [scene.program(scene.follower), scene.program(scene.other), scene.near]
@@ -170,15 +134,11 @@ def test_programs_in_different_read_modes_miss_no_write_that_they_must_see(
         for reader in chance.sample([bounded, *others], 4):
             [[found]] = reader.sql("SELECT max(rowid) FROM t")
             may_be_older = reader is bounded and writer is not bounded
-            assert (seen if may_be_older else newest) <= found <= newest, (
-                f"seed {SEED}, step {step}"
-            )
+            assert (seen if may_be_older else newest) <= found <= newest, f"seed {SEED}, step {step}"
             seen = found if reader is bounded else seen
 
 
-@pytest.mark.parametrize(
-    "place", ["follower", pytest.param("leader", marks=pytest.mark.long)]
-)
+@pytest.mark.parametrize("place", ["follower", pytest.param("leader", marks=pytest.mark.long)])
 def test_an_open_read_survives_a_write_and_a_new_leader(scene, place):
     reader = scene.program(getattr(scene, place))
     reader("db.executescript('BEGIN; SELECT * FROM t LIMIT 1')")
@@ -195,12 +155,8 @@ def test_a_transfer_between_distant_hosts_ends_no_transaction(scene, way):
     if way == "session":
         scene.near = scene.stack.enter_context(Program(scene.leader, attached=False))
         arguments = f"addresses={scene.cluster.list!r}, database=name, autocommit=True"
-        scene.near(
-            f"import libdqlitepy as sqlite3; connect = lambda name: sqlite3.connect({arguments})"
-        )
-        scene.near(
-            f"PATH = 'transfer'; db = connect(PATH); db.executescript('CREATE TABLE t(a); {FILL}')"
-        )
+        scene.near(f"import libdqlitepy as sqlite3; connect = lambda name: sqlite3.connect({arguments})")
+        scene.near(f"PATH = 'transfer'; db = connect(PATH); db.executescript('CREATE TABLE t(a); {FILL}')")
     scene.net.shape(rtt=100)
     scene.near("""
 ends, errors = threading.Event(), []
@@ -250,10 +206,7 @@ def test_a_host_that_vanishes_loses_the_lock_within_the_usual_busy_timeout(scene
 @pytest.mark.long
 def test_a_session_that_vanishes_loses_the_lock_as_soon(scene):
     connect = f"import libdqlitepy; db = libdqlitepy.connect(addresses={scene.cluster.list!r}, database='gone', autocommit=True)"
-    with (
-        Program(scene.leader, attached=False) as near,
-        Program(scene.follower, attached=False) as far,
-    ):
+    with Program(scene.leader, attached=False) as near, Program(scene.follower, attached=False) as far:
         near(f"{connect}; db.execute('PRAGMA busy_timeout = 4000')")
         far(f"{connect}; db.execute('BEGIN IMMEDIATE')")
         scene.net.unplug(scene.follower.number)
@@ -267,9 +220,7 @@ def test_one_attempt_without_a_busy_timeout_frees_the_lock_of_a_vanished_host(sc
     scene.net.unplug(scene.follower.number)
     # The host has to be silent for half a second first, and the probes take two seconds.
     with pytest.raises(ProgramError, match="locked"):
-        scene.near(
-            "time.sleep(0.6); db.executescript('PRAGMA busy_timeout = 0; BEGIN IMMEDIATE')"
-        )
+        scene.near("time.sleep(0.6); db.executescript('PRAGMA busy_timeout = 0; BEGIN IMMEDIATE')")
     scene.near("time.sleep(4); db.execute('INSERT INTO t VALUES (1)')")
 
 
@@ -287,19 +238,12 @@ def test_a_waiting_writer_counts_its_round_trips_and_dials_no_other_host(scene):
 @pytest.mark.long
 def test_a_late_answer_is_read_while_another_host_is_silent(scene):
     with Program(scene.follower, attached=False) as far:
-        far(
-            f"import libdqlitepy; db = libdqlitepy.connect(addresses={scene.cluster.list!r}, database='late', autocommit=True)"
-        )
+        far(f"import libdqlitepy; db = libdqlitepy.connect(addresses={scene.cluster.list!r}, database='late', autocommit=True)")
         scene.net.unplug(scene.other.number)
         scene.net.shape(scene.follower.number, rtt=300)
 
         def is_read_before_the_probe_ends():
-            return (
-                far(
-                    "began = time.monotonic(); db.execute('SELECT 1').fetchall(); result = time.monotonic() - began"
-                )
-                < 0.35
-            )
+            return far("began = time.monotonic(); db.execute('SELECT 1').fetchall(); result = time.monotonic() - began") < 0.35
 
         # The probe begins after 100 ms, and waits for 300 ms.
         wait_until(is_read_before_the_probe_ends, 2)
@@ -311,12 +255,8 @@ def test_a_session_connects_and_reads_in_three_round_trips(scene):
     with Program(host, attached=False) as far:
         far("import libdqlitepy")
         with scene.net.counting(host.number) as counts:
-            far(
-                f"db = libdqlitepy.connect(addresses={scene.leader.address!r}, database='session', autocommit=True)"
-            )
-            assert far(
-                "result = db.execute('SELECT :a + :b + :a', {'a': 1, 'b': 2}).fetchall()"
-            ) == [[4]]
+            far(f"db = libdqlitepy.connect(addresses={scene.leader.address!r}, database='session', autocommit=True)")
+            assert far("result = db.execute('SELECT :a + :b + :a', {'a': 1, 'b': 2}).fetchall()") == [[4]]
         assert (counts["dials"], counts["exchanges"]) == (1, 2), counts
         with pytest.raises(ProgramError, match="no such table"):
             far.sql("SELECT * FROM missing")
@@ -326,9 +266,7 @@ def test_a_session_connects_and_reads_in_three_round_trips(scene):
 
 def test_only_statements_that_show_no_rows_ask_to_run_behind_others(scene):
     # The long definitions need overflow pages and an interior page.
-    wide = "".join(
-        f"CREATE TABLE w{n}(a /* {'x' * 1500 * n} */ UNIQUE);" for n in range(1, 6)
-    )
+    wide = "".join(f"CREATE TABLE w{n}(a /* {'x' * 1500 * n} */ UNIQUE);" for n in range(1, 6))
     scene.near(f"db.executescript({f'BEGIN; {wide} {CONSTRAINED} COMMIT'!r})")
     far = scene.program(scene.follower)
     far("db.create_function('mine', 1, str); db.execute('PRAGMA busy_timeout = 500')")

@@ -8,9 +8,7 @@ from .distant import Program, leader_first, three_hosts
 
 @pytest.mark.long
 @pytest.mark.alone
-@pytest.mark.parametrize(
-    "options", [[], ["--sticky-leader"]], ids=["default", "sticky"]
-)
+@pytest.mark.parametrize("options", [[], ["--sticky-leader"]], ids=["default", "sticky"])
 def test_the_only_writing_host_leads_unless_the_leader_is_sticky(tmp_path, options):
     if reason := why_no_slow_links():
         pytest.skip(reason)

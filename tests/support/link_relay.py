@@ -118,10 +118,7 @@ def relay(control: socket.socket) -> None:
             link.shape.update(shape)
             if devices:
                 host, switch = devices
-                lanes |= {
-                    host: Lane(link, True, switch),
-                    switch: Lane(link, False, host),
-                }
+                lanes |= {host: Lane(link, True, switch), switch: Lane(link, False, host)}
             control.send(json.dumps(link.counts).encode())
         while under_way and under_way[0][0] <= time.monotonic():
             _, _, device, frame = heapq.heappop(under_way)

@@ -136,6 +136,11 @@ impl<Database: Shared> Snapshot<Database> {
         database.keep_session(self.session);
     }
 
+    /// Continues with another session. The write lock stays with the session that has taken it.
+    pub fn replace_session(&mut self, session: Database::Session) -> Database::Session {
+        std::mem::replace(&mut self.session, session)
+    }
+
     pub fn has_lock(&self) -> bool {
         self.session.has_lock()
     }

@@ -546,7 +546,7 @@ impl engine::Owner for EngineCallbacks {
         if yields {
             let me = self.me.id;
             log::info(format_args!(
-                "node {me} offers the leadership to node {voter}, whose host makes nearly all commits"
+                "node {me} offers the leadership to node {voter}, whose host makes nearly all commits (--sticky-leader prevents this)"
             ));
         }
         yields

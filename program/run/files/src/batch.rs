@@ -66,7 +66,8 @@ impl Procedures {
             row[1..=values.len()].clone_from_slice(values);
         }
         let row = format!("({})", ["?"; WIDTH].join(","));
-        let sql = format!("INSERT INTO calls VALUES {}", vec![row; rows].join(","));
+        // Temporary objects with this prefix do not keep the leadership from following the writing host.
+        let sql = format!("INSERT INTO dqlitepy_calls VALUES {}", vec![row; rows].join(","));
         self.session.execute(&sql, &all).map(drop)
     }
 
@@ -79,12 +80,13 @@ impl Procedures {
         if number == 0 {
             let columns: Vec<_> = (0..WIDTH).map(|column| format!("NULL AS v{column}")).collect();
             self.session.execute_batch(&format!(
-                "DROP VIEW IF EXISTS temp.calls; CREATE TEMP VIEW calls AS SELECT {}",
+                "DROP VIEW IF EXISTS temp.dqlitepy_calls; CREATE TEMP VIEW dqlitepy_calls AS SELECT {}",
                 columns.join(", ")
             ))?;
         }
         self.session.execute_batch(&format!(
-            "CREATE TEMP TRIGGER call{number} INSTEAD OF INSERT ON calls WHEN new.v0 = {number} BEGIN {body}; END"
+            "CREATE TEMP TRIGGER dqlitepy_call{number} INSTEAD OF INSERT ON dqlitepy_calls \
+             WHEN new.v0 = {number} BEGIN {body}; END"
         ))?;
         self.defined.push(sql);
         Ok(number)
