@@ -46,13 +46,15 @@ class Site:
         program("db.create_function('noise', 1, lambda length: chance.randbytes(length).hex()[:length])")
         return program
 
-    def cost(self, sql, *writers, hosts=()):
+    def cost(self, sql, *writers, hosts=(), readers=()):
         """Returns the mean counts for one commit, once the writers are connected."""
         for writer in writers:
             writer.sql(sql)
         with self.cluster.net.counting(*(host.number for host in hosts)) as counts:
             for row in range(ROWS):
                 writers[row % len(writers)].sql(sql)
+                for reader in readers:
+                    reader.sql("SELECT max(id) FROM post")
         return {name: counts[name] / ROWS for name in ("long sent", "long received", FETCH, COMMIT)}
 
     def make_leader(self, host):
@@ -89,9 +91,24 @@ def test_an_indexed_row_from_the_leaders_host_takes_4_kb(site):
 
 @pytest.mark.parametrize("writers", [1, 2], ids=["alone", "in_turns"])
 def test_an_orms_insert_from_a_follower_takes_8_kb(site, writers):
-    cost = site.cost(POST, *[site.far, site.other][:writers])
+    # A writer gets whole pages while its node lags. These readers wait for the nodes, and fill no writer's cache.
+    readers = [site.program(host) for host in site.hosts[1:] if writers > 1]
+    cost = site.cost(POST, *[site.far, site.other][:writers], readers=readers)
     assert cost["long sent"] + SHORT_ON_FOLLOWER <= 8000 and (cost[COMMIT], cost[FETCH]) == (1, 0), cost
     site.check_copies(site.far, site.other)
+
+
+def test_a_writer_does_not_wait_for_its_lagging_node_under_the_lock(site):
+    follower, count = site.hosts[1], "UPDATE counter SET n = n + 1 RETURNING n"
+    site.near.sql("CREATE TABLE counter AS SELECT 0 AS n")
+    site.cluster.settle()
+    site.far.sql(count)
+    follower.worker.pause()
+    site.stack.callback(follower.worker.resume)
+    site.near.sql(count)
+    with site.cluster.net.counting(follower.number) as counts:
+        assert site.far.sql(count) == [[3]]
+    assert counts[FETCH] == 0, counts
 
 
 def test_a_commit_to_two_databases_sends_no_whole_page(site):
