@@ -7,6 +7,7 @@ quiet one. `make test` looks at a few with more --slack, for other processors an
 """
 import argparse
 import json
+import os
 import re
 import shutil
 import subprocess
@@ -21,6 +22,9 @@ LIMITS = Path(__file__).with_name("instructions.json")
 KINDS = {"select1": (200, 1200), "insert": (100, 400), "rows_10": (200, 700), "rows_10000": (2, 6)}
 # What a count may grow: threads meet in different ways in each run, which the client's part hardly feels.
 SLACK = {"client": 1.03, "all": 1.10}
+# The node would move these statements to another thread whenever valgrind makes them too slow.
+QUICK = ("select1", "insert")
+SLOW_CLOCK = run.BUILD / "slow_clock.so"
 
 
 def count(library, kind, calls, only_client):
@@ -30,7 +34,8 @@ def count(library, kind, calls, only_client):
         if only_client:
             command += ["--toggle-collect=dqlitepy_node_query", "--toggle-collect=dqlitepy_node_exec"]
         command += [run.BUILD / "driver", "count", library, f"{folder}/node", kind, str(calls)]
-        done = subprocess.run(command, stderr=subprocess.PIPE, text=True, timeout=600)
+        environment = {**os.environ, "LD_PRELOAD": str(SLOW_CLOCK)} if kind in QUICK else None
+        done = subprocess.run(command, env=environment, stderr=subprocess.PIPE, text=True, timeout=600)
         said = done.stderr
         if done.returncode:
             sys.exit(f"instructions: the calls failed:\n{said}")
@@ -62,6 +67,7 @@ def main():
         print("instructions: skipped, valgrind is not installed. What to do: apt-get install valgrind")
         return 77
     run.build_driver()
+    subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-o", SLOW_CLOCK, Path(__file__).with_name("slow_clock.c")], check=True)
     found = measure(given.library, given.kinds or KINDS)
     limits = json.loads(LIMITS.read_text())
 
