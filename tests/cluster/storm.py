@@ -227,8 +227,12 @@ class Storm:
             return (self.databases[(node.number + kind.startswith(SQLITE)) % len(self.databases)],)
         return self.databases if kind.removeprefix(SQLITE) in IN_EACH_DATABASE else self.databases[:1]
 
-    def blow(self, faults):
+    def blow(self, faults, seconds):
+        # The plan does not know how long restarts take, which adds up in a long storm. A short one gets all its faults.
+        end = time.monotonic() + max(seconds, 600)
         for fault in faults:
+            if time.monotonic() > end:
+                return
             self.wait(fault.after)
             rng = random.Random(fault.dice)
             victims = self.choose(fault.name, rng)
@@ -555,7 +559,7 @@ def storm(seed, seconds, nodes, work, load=LOAD, faults=None, say=print, members
             cluster.net.shape(node.number, rtt=members.rtt * (node.number % 3), jitter=members.rtt / 4)
             if run.has_extension:
                 run.start_neighbour(node)
-        run.blow(plan(seed, seconds, faults))
+        run.blow(plan(seed, seconds, faults), seconds)
         run.calm()
         return run.check()
 
