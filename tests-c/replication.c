@@ -123,6 +123,18 @@ ssize_t writev(int fd, const struct iovec *parts, int n)
 	return REAL(writev)(fd, less, 2);
 }
 
+/* An entry with deltas is a single buffer, which begins with the message's type. */
+ssize_t write(int fd, const void *bytes, size_t size)
+{
+	static const uint64_t with_deltas = 200;
+	static unsigned cuts;
+	bool is_entry = size > 16 && memcmp(bytes, &with_deltas, 2) == 0;
+	if (is_caller && is_entry)
+		has_sent = true;
+	const size_t less[] = { 15, 16, size - 1 };
+	return REAL(write)(fd, bytes, is_entry && strikes(SHORT_WRITE) ? less[cuts++ % 3] : size);
+}
+
 int fdatasync(int fd)
 {
 	if (is_caller)
