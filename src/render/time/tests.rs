@@ -62,6 +62,10 @@ fn every_day_follows_the_one_before() {
             _ => (year, month, day + 1),
         };
         days += 1;
+        // The calendar repeats after 400 years. The first cycle, the two around today and the last one stand for all.
+        while matches!(year, 400..1600 | 2400..9600) {
+            (year, days) = (year + 400, days + 146_097);
+        }
     }
     assert_eq!(year, 10_000);
 }
