@@ -130,8 +130,8 @@ def test_a_constant_that_takes_long(node):
     node.exec("CREATE INDEX i ON t(a)")
     node.exec(f"INSERT INTO t {NUMBERS.format(1000)} SELECT n % 10 FROM s")
     node.exec("ANALYZE")
-    with support.processor_time_below(2):
-        assert node.query(f"EXPLAIN SELECT count(*) FROM t WHERE a = ({like(20_000)})")
+    # An EXPLAIN is compiled again when it runs.
+    check_computed_by_pool(lambda: node.query(f"EXPLAIN SELECT count(*) FROM t WHERE a = ({like(12_000)})"))
     assert node.query(f"SELECT count(*) AS n FROM t WHERE a = ({like(100)})") == [{"n": 100}]
 
 

@@ -225,6 +225,11 @@ def test_a_member_is_not_ready_while_its_databases_are_replaced(tmp_path):
         # The repair needs the majority, and then lasts for as long as the disk is full.
         follower.fault("is-full").touch()
         other.start()
+        # If it catches up by a snapshot, it has no checksum for the last change before that snapshot.
+        last = cluster.status(cluster.leader())["applied_index"]
+        wait_until(lambda: cluster.status(other)["applied_index"] >= last, 60)
+        with closing(cluster.connect()) as connection:
+            connection.execute("PRAGMA user_version = 0")
         follower.wait_for_log("repairing its databases from")
         wait_until(lambda: "are being replaced" in (follower.worker.call("probe").error or ""), 60)
         done = check(cluster)
