@@ -8,6 +8,11 @@
 #include <time.h>
 #include <unistd.h>
 
+/* The test defines its own path. clang-tidy compiles the file without one. */
+#ifndef STOPPED_AT
+#define STOPPED_AT "stopped"
+#endif
+
 enum { SECOND = 1000 * 1000 * 1000 };
 
 int stopped_clock_gettime(clockid_t clock, struct timespec *time) __asm__("clock_gettime");
