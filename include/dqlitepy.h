@@ -1813,7 +1813,8 @@ int dqlitepy_session_open_addresses(const char *addresses_csv,
  * Closes a session. An open transaction is rolled back.
  *
  * Calls of other threads end with DQLITEPY_SHUTDOWN, or DQLITEPY_UNKNOWN if they may have changed something. The
- * caller still has to finalize the session's statements and close its rows; other calls on them fail.
+ * caller still has to finalize the session's statements and close its rows. Rows that have arrived can still be read,
+ * but every call that needs a node fails.
  *
  * @param session the session
  * @note Blocks until the interrupted calls have returned, except in a callback of such a call.
