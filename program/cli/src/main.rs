@@ -11,6 +11,8 @@
 //! | `diff`, `undo`, `changes` | program/changes |
 //! | `backup`, `restore`, `databases`, `delete` | `commands::backup`, on top of program/backup |
 //! | `init`, `join`, `invite` | `setup` |
+//! | `completions` | `cli::manual` |
+//! | `move` | `commands::relocate` |
 //! | all others | `commands` |
 
 #![deny(unsafe_code)]
