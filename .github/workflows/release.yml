@@ -17,7 +17,6 @@ jobs:
       - uses: ./.github/actions/tools
       - name: The tag names the version
         run: test "$GITHUB_REF_NAME" = "v$(packaging/version)"
-      - run: apt-get update && apt-get install -y --no-install-recommends debhelper doxygen fakeroot
       - run: make deb dist
       - run: packaging/publish pypi
       - uses: actions/upload-artifact@v5

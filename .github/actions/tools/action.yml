@@ -13,3 +13,4 @@ runs:
       run: |
         git config --system --add safe.directory '*' # the runner's user owns the checkout
         rustup component add clippy rustfmt rust-src
+        apt-get update && apt-get install -y --no-install-recommends debhelper doxygen fakeroot
