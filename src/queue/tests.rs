@@ -34,7 +34,11 @@ impl Fixture {
     fn session(&self, queue: &Queue) -> Arc<SharedSession> {
         submit(queue, 0, Work::OpenOnNode(Arc::clone(&self.node), "test.db".to_owned()));
         match next(queue).outcome.unwrap() {
-            Outcome::Session(session) => Arc::from(session),
+            Outcome::Session(session) => {
+                // On a busy machine, the default would end an endless statement before its test does.
+                session.set_timeout(3_600_000).unwrap();
+                Arc::from(session)
+            }
             _ => panic!("no session"),
         }
     }
