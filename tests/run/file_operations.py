@@ -78,6 +78,8 @@ def operate(chance, db):
         separate,
         rotate,
         database,
+        # The plain folder's SQLite would delete a -wal or a -journal.
+        lambda: Path("app.db-shm").write_bytes(b"no index" + data),
     ]
     with suppress(OSError):
         chance.choice(operations)()

@@ -1,7 +1,9 @@
 """`run --files`: files that resemble databases or the files of `run`, hard links, and hosts that are lost at a bad moment."""
 
 import shutil
+import sqlite3
 import time
+from contextlib import closing
 from pathlib import Path
 from urllib.request import urlopen
 
@@ -225,3 +227,19 @@ commit()
 """
     script(active(start(host)), code)
     assert stored_paths(host) == []
+
+
+@pytest.mark.parametrize("options", [(), ("--mount",)], ids=str)
+def test_a_host_takes_over_after_a_wal_has_become_part_of_a_database(hosts, tmp_path, options):
+    nodes = hosts(3).nodes
+    first = active(*[host.ready() for host in [start(host, *options) for host in nodes]])
+    others = [host for host in nodes if host is not first]
+    with closing(sqlite3.connect(tmp_path / "seed", isolation_level=None)) as seed:
+        seed.executescript("PRAGMA journal_mode = WAL; CREATE TABLE t(a); INSERT INTO t VALUES ('in the WAL')")
+        script(first, f"import shutil; shutil.copyfile('{tmp_path}/seed-wal', 'copy.db-wal'); commit()")
+        for host in others:
+            wait_until((host.folder / "copy.db-wal").exists, 30, "the waiting host has written the WAL")
+        script(first, f"import shutil; shutil.copyfile('{tmp_path}/seed', 'copy.db'); Path('app.db-shm').write_text('own'); commit()")
+    successor = switch(others[0])
+    assert successor.rows("copy.db") == ["in the WAL"]
+    assert not (successor.folder / "copy.db-wal").exists() and (successor.folder / "app.db-shm").read_text() == "own"

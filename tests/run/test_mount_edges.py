@@ -277,6 +277,50 @@ def test_a_database_that_arrives_under_the_name_of_a_side_file_stays(host, tmp_p
     assert not list(host.folder.glob("*.original-*")) and (host.folder / f"first{suffix}.original").exists()
 
 
+@pytest.mark.parametrize("options", [(), ("--mount",)], ids=str)
+def test_an_ordinary_file_under_the_name_of_a_side_file_stays(host, tmp_path, options):
+    seed, suffixes = plain_database(tmp_path / "seed", 1), ["-journal", "-wal", "-shm"]
+    script = f"""set -e; cd {host.folder}
+        for suffix in {" ".join(suffixes)}; do
+            sqlite3 new$suffix.db 'CREATE TABLE t(a)'; cp {seed} used$suffix.db; cp {seed} replaced$suffix.db
+            for name in new used replaced; do echo own > $name$suffix.db$suffix; done
+            sqlite3 used$suffix.db 'SELECT * FROM t'
+            cp {seed} draft; mv draft replaced$suffix.db
+        done"""
+    host.start(*options).ready()
+    execute(PROGRAM, "run", "--attach", host.dir, "--", "sh", "-c", script)
+    host.stop()
+    host.start(*options).ready()
+    expected = {f"{name}{suffix}.db{suffix}": "own\n" for name in ("new", "used", "replaced") for suffix in suffixes}
+    assert {file.name: file.read_text() for file in host.folder.glob("*.db-*")} == expected
+
+
+@pytest.mark.parametrize("suffix", ["-wal", "-shm"])
+def test_a_thread_that_reads_the_name_of_a_side_file_takes_nothing_from_sqlite(path, suffix):
+    script = """
+    import threading
+    path, side = sys.argv[1], sys.argv[1] + sys.argv[2]
+    sqlite3.connect(path).executescript("CREATE TABLE own AS SELECT 1").connection.close()
+    with open(side, "w") as file:
+        file.write("own")
+    results, seen = [], set()
+    def connect():
+        for _ in range(100):
+            db = sqlite3.connect(path)
+            results.extend(db.execute("SELECT * FROM own"))
+            db.close()
+    thread = threading.Thread(target=connect)
+    thread.start()
+    while thread.is_alive():
+        try:
+            with open(side, "rb") as file:
+                seen.add(file.read(16))
+        except FileNotFoundError:
+            pass
+    print(len(results), seen <= {b"own"}, open(side, "rb").read(16))"""
+    assert python(script, path, suffix) == "100 True b'own'\n"
+
+
 def test_open_files_leave_descriptors_to_the_node(host):
     host.spawn_command("prlimit", "--nofile=512", *host.run_words(["--mount"], IDLE))
     host.ready()

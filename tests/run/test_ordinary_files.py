@@ -107,7 +107,8 @@ def test_what_is_always_left_out(host):
 import socket
 socket.socket(socket.AF_UNIX).bind("socket")
 os.mkfifo("fifo")
-for name in "app.db-shm a.tmp app.db.original app.db-wal.2.original a.pid a.log".split():
+Path("app.db-shm").write_bytes((3007000).to_bytes(4, sys.byteorder))
+for name in "a.tmp app.db.original app.db-wal.2.original a.pid a.log".split():
     Path(name).write_text("7")
 Path("like-a-placeholder").write_text("x" * 1499)
 commit()

@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use dqlitepy_folder::Databases;
-use dqlitepy_folder::protocol::{PLACEHOLDER_SIZE, SQLITE_HEADER};
+use dqlitepy_folder::protocol::{PLACEHOLDER_SIZE, SQLITE_HEADER, begins_like_side_file};
 
 use crate::tree::{Directory, Place};
 
@@ -50,16 +50,22 @@ pub(crate) fn accompanies_database(
     let name = path.as_os_str().as_bytes();
     let kept = name.strip_suffix(b".original");
     let numbered = kept.and_then(|name| name[..=name.iter().rposition(|it| !it.is_ascii_digit())?].strip_suffix(b"."));
-    let originals = kept
+    let mut originals = kept
         .into_iter()
         .chain(numbered)
         .map(|name| without_side(name).unwrap_or(name));
-    originals.chain(without_side(name)).any(|owner| {
+    let is_database = |owner: &[u8]| {
         let owner = Path::new(OsStr::from_bytes(owner));
         matches!(root.find(owner), Ok(Some((place, found)))
             if (is_sqlite(&place, &found) && !is_rejected(owner, &found))
                 || is_placeholder(databases, owner, &place, &found))
-    })
+    };
+    let has_own_content = || {
+        matches!(root.find(path), Ok(Some((place, found)))
+            if !is_placeholder(databases, path, &place, &found)
+                && beginning(&place).is_some_and(|bytes| !begins_like_side_file(&bytes)))
+    };
+    originals.any(is_database) || (without_side(name).is_some_and(is_database) && !has_own_content())
 }
 
 /// Returns the existing files whose replication depends on whether this path is a database.

@@ -135,7 +135,13 @@ impl<'a> Placing<'a> {
 
     /// Frees a name.
     fn evict(&mut self, path: &Path, place: &Place, found: &Metadata) -> Attempt<()> {
-        if self.replica.selection.leads_to_private(path) || self.replica.belongs_to_database(path, place, found) {
+        let replica = &*self.replica;
+        // This host may have written a stored WAL before its database arrived, and became one with it.
+        let is_stored_companion =
+            || replica.index.get(path).is_some_and(|it| it.is_unchanged(found)) && replica.is_companion(path);
+        if replica.selection.leads_to_private(path)
+            || (replica.belongs_to_database(path, place, found) && !is_stored_companion())
+        {
             return Err(io::Error::other("a database or a file of the node is in the way").into());
         }
         if found.is_dir() {

@@ -1,7 +1,7 @@
 //! Handles the plain SQLite files in the folder: hashes them, copies them for an import, and keeps them as originals.
 
 use std::fs::{self, File, Metadata};
-use std::io::{self, BufRead, BufReader};
+use std::io::{self, BufRead, BufReader, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -57,11 +57,19 @@ pub(crate) fn parts(path: &Path) -> impl Iterator<Item = (&'static str, Metadata
     })
 }
 
-/// Examines the path of a WAL, its index or a journal. Returns None for a database or a directory that only has such a name.
+/// Examines the path of a WAL, its index or a journal. Returns None for a database, another file or a directory that only has such
+/// a name. A file that cannot be read counts, because SQLite might apply it.
 fn side_file(path: &Path) -> Option<Metadata> {
     let found = fs::symlink_metadata(path).ok()?;
-    let is_database = found.len() == protocol::PLACEHOLDER_SIZE || sqlite_header(path, &found).is_some();
-    (!is_database && !found.is_dir()).then_some(found)
+    let has_other_content = || {
+        let mut start = Vec::new();
+        untouched::open(path, libc::O_NOFOLLOW | libc::O_NONBLOCK)
+            .and_then(|file| file.take(8).read_to_end(&mut start))
+            .is_ok_and(|_| !protocol::begins_like_side_file(&start))
+    };
+    let is_other =
+        found.is_dir() || found.len() == protocol::PLACEHOLDER_SIZE || (found.is_file() && has_other_content());
+    (!is_other).then_some(found)
 }
 
 pub(crate) fn header(path: &Path) -> Option<[u8; 100]> {

@@ -84,6 +84,10 @@ impl Gate {
         }
     }
 
+    pub(crate) fn has_entered(&self, node: u64, thread: u32) -> bool {
+        (self.views.lock().get(&node)).is_some_and(|it| it.stage == Stage::Inside(thread))
+    }
+
     pub(crate) fn leave(&self, node: u64) {
         self.views.lock().remove(&node);
         self.opened.notify_all();

@@ -36,7 +36,7 @@ pub(crate) type Opened = (u64, FopenFlags);
 impl Tree {
     pub(crate) fn open(&self, id: u64, flags: i32, thread: u32) -> io::Result<Opened> {
         if id & (WAL | INDEX) != 0 {
-            return self.open_side_file(id, thread);
+            return self.open_side_file(id, flags, thread);
         }
         self.admit_open()?;
         let reserved = self.nodes.lock().reservations.remove(&thread);
@@ -116,8 +116,12 @@ impl Tree {
         Ok((handle, UNCACHED))
     }
 
-    fn open_side_file(&self, id: u64, thread: u32) -> io::Result<Opened> {
-        let Some(connection) = self.connection(id & !(WAL | INDEX)) else {
+    fn open_side_file(&self, id: u64, flags: i32, thread: u32) -> io::Result<Opened> {
+        let node = id & !(WAL | INDEX);
+        // Another thread that merely reads or copies this name would take the file from SQLite, which would then overwrite a real
+        // one. But Go may move SQLite itself to another thread.
+        let is_sqlite = is_like_sqlite(flags) || self.context.gate.has_entered(node, thread);
+        let Some(connection) = self.connection(node).filter(|_| is_sqlite) else {
             return fail(libc::ENOENT);
         };
         connection.open_side(id & (WAL | INDEX), thread)?;

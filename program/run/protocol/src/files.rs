@@ -8,6 +8,8 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
+use crate::PLACEHOLDER_SIZE;
+
 /// The name of a file that replaces a database when it is closed, without its id.
 pub const REPLACEMENT_PREFIX: &str = ".dqlitepy-run-replacement-";
 const SNAPSHOT_PREFIX: &str = ".dqlitepy-run-snapshot-";
@@ -22,10 +24,28 @@ pub fn journal_database(path: &str) -> Option<&str> {
     path.strip_suffix("-wal").or_else(|| path.strip_suffix("-journal"))
 }
 
+/// Returns whether SQLite could have written a WAL, its index or a journal that begins with these bytes. Any other file under
+/// such a name is the program's own.
+pub fn begins_like_side_file(bytes: &[u8]) -> bool {
+    const INDEX_VERSION: u32 = 3_007_000;
+    const BEGINNINGS: [&[u8]; 6] = [
+        &[0x37, 0x7f, 0x06, 0x82],
+        &[0x37, 0x7f, 0x06, 0x83],
+        &INDEX_VERSION.to_le_bytes(),
+        &INDEX_VERSION.to_be_bytes(),
+        &[0xd9, 0xd5, 0x05, 0xf9],
+        // A header is written last, and that of a persistent journal is erased.
+        &[0; 8],
+    ];
+    BEGINNINGS.iter().any(|it| it.iter().zip(bytes).all(|(a, b)| a == b))
+}
+
 /// Returns whether the file is a WAL with more than its header, or the journal of an interrupted transaction.
 pub fn is_hot_journal(path: &Path) -> bool {
     let mut start = [0; 33];
-    path.symlink_metadata().is_ok_and(|found| found.is_file())
+    // Reading a placeholder raises an alarm. No WAL or journal has its odd size.
+    path.symlink_metadata()
+        .is_ok_and(|found| found.is_file() && found.len() != PLACEHOLDER_SIZE)
         && File::open(path)
             .and_then(|file| file.read_exact_at(&mut start, 0))
             .is_ok()

@@ -10,7 +10,8 @@ mod files;
 use std::io::{self, ErrorKind, Read, Write};
 
 pub use files::{
-    JOURNAL_REFUSAL, RECORD_LOCKS, REPLACEMENT_PREFIX, Snapshot, is_hot_journal, is_same_file, journal_database, stamp,
+    JOURNAL_REFUSAL, RECORD_LOCKS, REPLACEMENT_PREFIX, Snapshot, begins_like_side_file, is_hot_journal, is_same_file,
+    journal_database, stamp,
 };
 
 /// The size of every placeholder in bytes. It is no multiple of 512, so no SQLite file has it, and `unlink` needs only a `stat`
