@@ -3,6 +3,7 @@
  * aborts, and when there is memory again everything works and each acknowledged row is there once. And what single calls do
  * for which there is no memory, or no thread.
  *   MEMORY_STEPS="STEPS SECONDS" memory     how many limits and how long under each; MEMORY_REPORT names a file for figures
+ * The heap keeps the room of each step, and later steps fill all of it again. So a long run needs more seconds, not more steps.
  */
 #include "check.h"
 
