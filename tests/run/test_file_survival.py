@@ -239,7 +239,8 @@ def test_a_host_takes_over_after_a_wal_has_become_part_of_a_database(hosts, tmp_
         script(first, f"import shutil; shutil.copyfile('{tmp_path}/seed-wal', 'copy.db-wal'); commit()")
         for host in others:
             wait_until((host.folder / "copy.db-wal").exists, 30, "the waiting host has written the WAL")
-        script(first, f"import shutil; shutil.copyfile('{tmp_path}/seed', 'copy.db'); Path('app.db-shm').write_text('own'); commit()")
+        script(first, f"import shutil; shutil.copyfile('{tmp_path}/seed', 'copy.db'); commit()")
+    script(first, "Path('app.db-shm').write_text('own'); commit()")
     successor = switch(others[0])
     assert successor.rows("copy.db") == ["in the WAL"]
     assert not (successor.folder / "copy.db-wal").exists() and (successor.folder / "app.db-shm").read_text() == "own"
