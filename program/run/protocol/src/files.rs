@@ -8,8 +8,9 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-use crate::PLACEHOLDER_SIZE;
-
+/// The size of every placeholder in bytes. It is no multiple of 512, so no SQLite file has it, and `unlink` needs only a `stat`
+/// to pass on other files.
+pub const PLACEHOLDER_SIZE: u64 = 1499;
 /// The name of a file that replaces a database when it is closed, without its id.
 pub const REPLACEMENT_PREFIX: &str = ".dqlitepy-run-replacement-";
 const SNAPSHOT_PREFIX: &str = ".dqlitepy-run-snapshot-";

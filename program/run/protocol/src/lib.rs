@@ -10,13 +10,10 @@ mod files;
 use std::io::{self, ErrorKind, Read, Write};
 
 pub use files::{
-    JOURNAL_REFUSAL, RECORD_LOCKS, REPLACEMENT_PREFIX, Snapshot, begins_like_side_file, is_hot_journal, is_same_file,
-    journal_database, stamp,
+    JOURNAL_REFUSAL, PLACEHOLDER_SIZE, RECORD_LOCKS, REPLACEMENT_PREFIX, Snapshot, begins_like_side_file,
+    is_hot_journal, is_same_file, journal_database, stamp,
 };
 
-/// The size of every placeholder in bytes. It is no multiple of 512, so no SQLite file has it, and `unlink` needs only a `stat`
-/// to pass on other files.
-pub const PLACEHOLDER_SIZE: u64 = 1499;
 pub const SQLITE_HEADER: &[u8; 16] = b"SQLite format 3\0";
 /// The beginning of the names of temporary files. `run` ignores them, and removes them at its start.
 pub const TEMPORARY_PREFIX: &str = ".dqlitepy-run-";
