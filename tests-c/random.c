@@ -826,19 +826,19 @@ static void cycles(void)
 		dqlitepy_node_destroy(node);
 		if (i == rounds / 4) { /* what is allocated once is there by then */
 			threads = status_number("Threads:");
-			kilobytes = memory();
+			kilobytes = status_number("VmRSS:");
 			open = descriptors();
 		}
 	}
 	WAIT_UNTIL(20, no_more_descriptors, &open);
 	WAIT_UNTIL(20, no_more_threads, &threads);
-	more = memory() - kilobytes;
+	more = status_number("VmRSS:") - kilobytes;
 	for (long i = 0; i < 10 * rounds; i++) {
 		dqlitepy_handle node = 0;
 		CHECK_OK(dqlitepy_node_create(1, address, dir, &node));
 		dqlitepy_node_destroy(node);
 	}
-	long most = memory() - kilobytes - more;
+	long most = status_number("VmRSS:") - kilobytes - more;
 	tell("%ld cycles: %ld threads, %d descriptors, %ld kB more; %ld handles: %ld kB more\n", rounds, threads, open, more, 10 * rounds, most);
 	handles_of_every_kind();
 #if !defined(__SANITIZE_ADDRESS__) && !defined(__SANITIZE_THREAD__) /* they hold back freed memory */
