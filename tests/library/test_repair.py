@@ -105,8 +105,13 @@ def test_the_scrub_finds_damage_that_nobody_reads(tmp_path, mode):
     with stored(tmp_path, [mode] * 3, SCRUB, snapshot_params=OFTEN) as cluster:
         fill_and_save(cluster)
         follower = cluster.followers()[0]
-        assert flip_in_memory(follower) if mode == "memory" else flip_in_file(follower.dir / "pages", lambda block: ROW in block)
+        if mode == "file":
+            # Only the repair may cause the next snapshot. One that has begun earlier would still refer to the damaged block.
+            follower.options["snapshot_params"] = [1024, 1024, 0]
+            follower.restart()
+            cluster.settle()
         before = follower.snapshots()
+        assert flip_in_memory(follower) if mode == "memory" else flip_in_file(follower.dir / "pages", lambda block: ROW in block)
         follower.wait_for_log("It was replaced by another member's copy")
         if mode == "file":
             wait_until(lambda: follower.snapshots()[-1] not in before, 30, "the repair is stored")
