@@ -173,6 +173,28 @@ def test_the_first_start_unites_files_and_a_returning_host_keeps_its_own(hosts):
 
 
 @pytest.mark.long
+def test_a_returning_host_does_not_bring_back_the_mode_of_a_directory(hosts):
+    cluster = hosts(3)
+    for host in cluster.nodes:
+        start(host)
+    first = active(*[host.ready() for host in cluster.nodes])
+    cluster.wait_for_voters()
+    absent = next(host for host in cluster.nodes if host is not first)
+    script(first, "os.mkdir('d', 0o700); commit()")
+    wait_for_tree(absent, tree(first.folder, False), False)
+    absent.kill()
+    database = "sqlite3.connect('d/{}.db').execute('CREATE TABLE t(a)'); commit()"
+    script(first, "os.chmod('d', 0o750); " + database.format("one"))
+    expected = tree(first.folder, False)
+    start(absent).ready()
+    # A new database makes the active host follow the catalog first.
+    script(first, database.format("two"))
+    assert tree(first.folder, False) == expected
+    for host in cluster.nodes:
+        wait_for_tree(host, expected, False)
+
+
+@pytest.mark.long
 def test_a_returning_host_sets_its_part_of_an_uploaded_database_aside(hosts, tmp_path):
     cluster = hosts(3)
     for host in cluster.nodes:

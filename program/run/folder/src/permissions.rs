@@ -269,11 +269,13 @@ impl Change<'_> {
             && let Some(local) = folder.local(path)
             && let Ok(top) = fs::metadata(&folder.rule.root)
         {
-            local.set(
-                local
-                    .access
-                    .merge(row, self.notes.access_seen.unwrap_or(i64::MAX), [top.uid(), top.gid()]),
-            );
+            let seen = self.notes.access_seen.unwrap_or(i64::MAX);
+            let mut wanted = local.access.merge(row, seen, [top.uid(), top.gid()]);
+            // `--files` knows every change of such a mode, whereas the row may have that of a host that was absent.
+            if path.strip_suffix('/').is_some_and(|it| folder.rule.is_among_files(it)) {
+                wanted.mode = local.access.mode;
+            }
+            local.set(wanted);
             folder.note_access(path);
         }
     }

@@ -22,6 +22,8 @@ pub struct Rule {
     /// The folder as programs name it. Under `--mount`, the two others lead beneath the mount instead.
     pub shown: PathBuf,
     except: Patterns,
+    /// The patterns of `--files`.
+    files: Patterns,
 }
 
 /// The patterns of `--except` or `--files`. One that matches a directory matches everything below it.
@@ -89,10 +91,22 @@ impl Rule {
         }
         Ok(Self {
             except: Patterns::new("--except", &root, except)?,
+            files: Patterns::new("--files", &root, &[])?,
             shown: root.clone(),
             root,
             directory,
         })
+    }
+
+    /// Names the paths that are also replicated as ordinary files and directories.
+    pub fn with_files(mut self, files: &[String]) -> Result<Self> {
+        self.files = Patterns::new("--files", &self.root, files)?;
+        Ok(self)
+    }
+
+    /// Returns whether `--files` replicates this directory, and with it its mode.
+    pub(crate) fn is_among_files(&self, directory: &str) -> bool {
+        self.files.matches(Path::new(directory))
     }
 
     pub(crate) fn path(&self, relative: &str) -> PathBuf {

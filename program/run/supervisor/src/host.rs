@@ -268,7 +268,7 @@ fn create_folders(options: &Run) -> Result<Rule> {
         .mode(0o700)
         .create(&directory)
         .map_err(|error| failed(&directory, option, error))?;
-    Rule::new(root, &directory, &options.except)
+    Rule::new(root, &directory, &options.except)?.with_files(&options.files)
 }
 
 /// The image sets `DQLITEPY_BIND`, which must not open a lone program's databases to the network.
