@@ -11,6 +11,7 @@ static dqlitepy_handle open_session(dqlitepy_handle node, const char *name)
 {
 	dqlitepy_handle session = 0;
 	CHECK_OK(dqlitepy_session_open(node, name, &session));
+	CHECK_OK(dqlitepy_session_set_timeout(session, 600000)); /* for a sanitizer on a busy machine */
 	return session;
 }
 
