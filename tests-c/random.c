@@ -819,6 +819,8 @@ static void cycles(void)
 	const char *dir = path_in_test_dir("node"), *address = free_address();
 	long threads = 0, kilobytes = 0, more;
 	int open = 0;
+	/* Each start reads a longer log. Of glibc's heaps, only the first gives all that memory back when it is trimmed. */
+	mallopt(M_ARENA_MAX, 1);
 	for (long i = 0; i < rounds; i++) {
 		dqlitepy_handle node = running_node(dir, address);
 		CHECK_EXEC(node, "CREATE TABLE IF NOT EXISTS t(a); INSERT INTO t VALUES(1); DELETE FROM t");
@@ -826,19 +828,19 @@ static void cycles(void)
 		dqlitepy_node_destroy(node);
 		if (i == rounds / 4) { /* what is allocated once is there by then */
 			threads = status_number("Threads:");
-			kilobytes = status_number("VmRSS:");
+			kilobytes = memory();
 			open = descriptors();
 		}
 	}
 	WAIT_UNTIL(20, no_more_descriptors, &open);
 	WAIT_UNTIL(20, no_more_threads, &threads);
-	more = status_number("VmRSS:") - kilobytes;
+	more = memory() - kilobytes;
 	for (long i = 0; i < 10 * rounds; i++) {
 		dqlitepy_handle node = 0;
 		CHECK_OK(dqlitepy_node_create(1, address, dir, &node));
 		dqlitepy_node_destroy(node);
 	}
-	long most = status_number("VmRSS:") - kilobytes - more;
+	long most = memory() - kilobytes - more;
 	tell("%ld cycles: %ld threads, %d descriptors, %ld kB more; %ld handles: %ld kB more\n", rounds, threads, open, more, 10 * rounds, most);
 	handles_of_every_kind();
 #if !defined(__SANITIZE_ADDRESS__) && !defined(__SANITIZE_THREAD__) /* they hold back freed memory */
