@@ -270,7 +270,8 @@ static void small_stacks_are_spared(void)
 
 static void *run_job_nicely(void *arg)
 {
-	CHECK_INT(setpriority(PRIO_PROCESS, (id_t)syscall(SYS_gettid), 19), 0);
+	/* One step is enough. With the lowest priority, the thread would hardly run on a busy machine. */
+	CHECK_INT(setpriority(PRIO_PROCESS, (id_t)syscall(SYS_gettid), getpriority(PRIO_PROCESS, 0) + 1), 0);
 	return run_job(arg);
 }
 
