@@ -50,20 +50,24 @@ pub(crate) fn check(node: &Instance) -> Result<()> {
         return Ok(());
     };
     let address = Address::parse_peer(&me.address, "address")?;
-    if !check.has_seen() {
-        look(check.word, &me.address, &address, node.tls());
-    }
-    if check.has_seen() {
-        return Ok(());
-    }
-    let answer = ask_unless_absent(&address, node.tls(), members);
-    // If this node's listener was only slow, it has seen the test connection by now.
-    if check.has_seen()
-        || answer
-            .map_err(|error| error.at("another node may have this address"))?
-            .is_none()
-    {
-        return Ok(());
+    // The address can begin to lead here between the test connection and the question, as the name of a new container does. This
+    // node has then answered itself, which only a second test connection shows.
+    for _ in 0..2 {
+        if !check.has_seen() {
+            look(check.word, &me.address, &address, node.tls());
+        }
+        if check.has_seen() {
+            return Ok(());
+        }
+        let answer = ask_unless_absent(&address, node.tls(), members);
+        // If this node's listener was only slow, it has seen the test connection by now.
+        if check.has_seen()
+            || answer
+                .map_err(|error| error.at("another node may have this address"))?
+                .is_none()
+        {
+            return Ok(());
+        }
     }
     Err(Error::invalid(format!(
         "node {} cannot have the address {}: another node answers there, while this one listens at {bind}. Stop that one, \
