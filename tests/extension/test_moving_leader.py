@@ -1,5 +1,6 @@
 """Programs keep writing while the leader changes: at an operator's request, at a stop, and towards the only host that writes."""
 
+import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
@@ -152,14 +153,27 @@ def test_it_breaks_no_restore(tmp_path):
         assert one(db, "SELECT * FROM t") == bytes(12000000)
 
 
+def reads_locally(open_db):
+    def local_reads():
+        return re.search(r"^dqlitepy_linearizable_reads_total (\d+)", libdqlitepy.metrics(), re.MULTILINE)[1]
+
+    before = local_reads()
+    with closing(open_db()) as db:
+        one(db, "SELECT count(*) FROM sqlite_schema")
+    return local_reads() != before
+
+
 @pytest.mark.long
 @pytest.mark.alone
 def test_it_ends_no_read_of_a_host_without_a_node(tmp_path):
     with quick_leader(tmp_path) as (leader, follower), closing(leader.cluster.connect("app")) as session:
         session.executescript("CREATE TABLE large AS SELECT zeroblob(1000000) a")
         path = marker(tmp_path / "reader.db", database="app", cluster=leader.cluster.list)
+        open_db = through_extension(leader.cluster, database="app", local_node=follower.address)
+        # Only a node that has answered a read keeps earlier versions, and a new follower leaves its first reads to the leader.
+        wait_until(lambda: reads_locally(open_db), 60)
         with closing(connect(path)) as reader:
-            with writers(through_extension(leader.cluster, database="app", local_node=follower.address), 2) as await_commits:
+            with writers(open_db, 2) as await_commits:
                 reader.executescript("BEGIN; SELECT count(*) FROM t")
                 wait_until_it_leads(follower, 60)
                 await_commits()
