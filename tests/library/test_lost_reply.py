@@ -154,8 +154,10 @@ class LateForwarder(Forwarder):
         if first[12:13] == bytes([wire.CONNECT]) and not self.done.is_set():
             self.done.set()
             end(client, server)
-        else:
-            super().forward(client, server)
+            return
+        # Unparsed in both directions, because a follower also gets heartbeats, in a format of their own.
+        threading.Thread(target=self.answers, args=[server, client, threading.Event()], daemon=True).start()
+        self.answers(client, server, threading.Event())
 
 
 def test_a_node_whose_address_begins_to_work_does_not_take_itself_for_another(tmp_path, address, node):
