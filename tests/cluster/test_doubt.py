@@ -188,7 +188,8 @@ def test_all_members_in_doubt_start_by_themselves(three):
         (node.dir / "in-doubt").write_text("may have lost: entries\na torn write\n")
         node.serve()
     assert_healed(three, rows=10)
-    assert all("no longer in doubt" in node.log() for node in three.nodes)
+    for node in three.nodes:
+        node.wait_for_log("no longer in doubt")
 
 
 def test_a_damaged_follower_catches_up_under_the_same_leader(steady):

@@ -33,7 +33,7 @@ def test_it_heals_under_a_leader_of_theirs(place):
     flip_bit(directory, b"acknowledged")
     ours = place.start("ours", ours.address, join=[leader.address])
     wait_until(lambda: is_sure(place, ours), 60, "the end of the doubt")
-    assert "no longer in doubt" in ours.worker.log.read_text()
+    wait_until(lambda: "no longer in doubt" in ours.worker.log.read_text(), 30, ours.worker.log.read_text)
     place.lead(ours.address)
     assert ours.get("key") == "acknowledged"
 
