@@ -133,7 +133,8 @@ fn tell_warning(handle: dqlitepy_handle, node: &Node) {
 ///
 /// @param handle a node that is not running. For later starts, use dqlitepy_node_start
 /// @note Blocks as dqlitepy_node_start.
-/// @return as dqlitepy_node_start; DQLITEPY_MISUSE also if the directory holds no data or the cluster has a leader
+/// @return as dqlitepy_node_start; DQLITEPY_MISUSE also if the directory holds no data or the cluster has a leader,
+///   or if a node with other TLS settings runs at a member's address
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_recover(handle: dqlitepy_handle) -> c_int {

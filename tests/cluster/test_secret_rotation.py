@@ -1,5 +1,9 @@
-"""Three hosts move to a TLS secret and replace it, one restart at a time."""
+"""Three hosts move to a TLS secret and replace it, one restart at a time. A host without the secret makes no second cluster."""
 
+import json
+
+import pytest
+from support import wait_until
 from support.program import addresses, run
 
 
@@ -37,3 +41,48 @@ def test_a_cluster_serves_while_it_gets_a_secret_and_rotates_it(site, monkeypatc
     assert "TLS" in insert("--timeout=3").stderr
     assert "does not accept the certificate" in insert("--timeout=3", *old).stderr
     assert insert("--tls-secret=secret").stdout == "13\n"
+
+
+def test_a_member_that_missed_a_rotation_is_not_recovered_beside_its_cluster(site):
+    """The others refuse its certificate, so they cannot tell it that they have a leader."""
+    secret = site.work / "secret"
+    assert run("secret", secret).returncode == 0
+    stopped, *others = hosts = site.add("db1", "db2", "db3")
+    for host in hosts:
+        host.serve(hosts, f"--tls-secret={secret}")
+    for host in hosts:
+        host.wait_for("/readyz")
+    wait_until(lambda: all((host.dir / "cluster.yaml").read_text().count("Role: 0") == 3 for host in hosts), 60)
+    for host in hosts:
+        host.kill()
+    for step in ("add", "switch", "finish"):
+        assert run("secret", secret, "--rotate", step, "--offline").returncode == 0
+    for host in others:
+        host.serve(hosts, f"--tls-secret={secret}")
+    for host in others:
+        host.wait_for("/readyz")
+    before = json.loads(run("doctor", "--json", stopped.dir).stdout)["members"]
+    done = stopped.run("recover", "--yes", stopped.dir)
+    assert done.returncode == 1, done.stdout
+    assert "cannot be asked with this node's TLS settings" in done.stderr
+    assert json.loads(run("doctor", "--json", stopped.dir).stdout)["members"] == before
+    for host in others:
+        host.kill()
+    assert stopped.run("recover", "--yes", stopped.dir).returncode == 0
+
+
+@pytest.mark.parametrize("wrong", [(), ("--tls-secret=other",)], ids=["no secret", "another secret"])
+def test_an_empty_first_node_founds_no_cluster_beside_members_that_refuse_it(site, monkeypatch, wrong):
+    monkeypatch.chdir(site.work)
+    for name in ("secret", "other"):
+        assert run("secret", name).returncode == 0
+    first, member = hosts = site.add("db1", "db2")
+    member.serve([member], "--tls-secret=secret")
+    member.wait_for("/readyz")
+    first.serve(hosts, *wrong)
+    wait_until(lambda: "has other TLS settings" in first.log() or " serves " in first.log(), 30, first.log)
+    assert "in a new cluster" not in first.log()
+    first.kill()
+    first.serve(hosts, "--tls-secret=secret")
+    first.wait_for("/readyz")
+    assert len(site.status([member], "--tls-secret=secret")["members"]) == 2

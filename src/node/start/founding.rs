@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use crate::client::{Connector, Report, is_stalled, stall};
 use crate::error::{Error, Kind, Result};
 use crate::log;
+use crate::net::is_tls_mismatch;
 use crate::node::config::Bootstrap;
 use crate::node::config::Config;
 use crate::node::start::Plan;
@@ -50,9 +51,9 @@ pub(crate) fn decide(config: &Config, address: &str) -> Result<Plan> {
         return Ok(Plan::Join);
     }
     if mode == Bootstrap::Auto
-        && let Some((other, _)) = survey.silent.iter().find(|(other, why)| is_stalled(other, why))
+        && let Some(error) = survey.silent.iter().find_map(|(other, why)| runs_unasked(other, why))
     {
-        return Err(stall(other).at(format!(
+        return Err(error.at(format!(
             "the node at {address} is empty, and founds no cluster while a listed node may belong to one"
         )));
     }
@@ -76,4 +77,15 @@ pub(crate) fn decide(config: &Config, address: &str) -> Result<Plan> {
         Bootstrap::Force | Bootstrap::Never => {}
     }
     Ok(Plan::Bootstrap)
+}
+
+/// Returns the error to wait with if a node runs at `address`, although the request to it has failed with `why`.
+fn runs_unasked(address: &str, why: &Error) -> Option<Error> {
+    if is_tls_mismatch(why) {
+        return Some(Error::new(
+            Kind::NoLeader,
+            format!("{address} has other TLS settings ({why}). What to do: give both the same secret or certificates"),
+        ));
+    }
+    is_stalled(address, why).then(|| stall(address))
 }

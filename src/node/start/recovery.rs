@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use crate::client::{Conn, Member, Role, ask_unless_absent, is_in_doubt, members, who_leads};
 use crate::error::{Error, Result};
-use crate::net::Address;
+use crate::net::{Address, is_tls_mismatch};
 use crate::node::config::Config;
 use crate::node::directory::files::{self, Join};
 
@@ -17,7 +17,8 @@ struct Answer {
 }
 
 /// Checks that this node, at `address`, may be recovered as the only member. Fails if the directory has no log, or if the other
-/// members have a leader or can elect one. Also fails if a request to a member times out, because that member may be the leader.
+/// members have a leader or can elect one. Also fails if a member is stalled or refuses this node's TLS settings, because that
+/// member may be the leader.
 pub(crate) fn check(config: &Config, address: &str) -> Result<()> {
     let dir = &config.dir;
     // A node that was added has a log, also before it has heard that it is a member.
@@ -38,7 +39,8 @@ pub(crate) fn check(config: &Config, address: &str) -> Result<()> {
 
 fn check_others(config: &Config, others: &[String]) -> Result<()> {
     let ask = |address: &str| match Address::parse_peer(address, "address") {
-        Ok(address) => ask_unless_absent(&address, config.tls.as_deref(), question),
+        Ok(address) => ask_unless_absent(&address, config.tls.as_deref(), question)
+            .map_err(|error| explain_mismatch(&address, error)),
         Err(_) => Ok(None),
     };
     let mut running = Vec::new();
@@ -65,6 +67,17 @@ fn check_others(config: &Config, others: &[String]) -> Result<()> {
         }
     }
     Ok(())
+}
+
+fn explain_mismatch(address: &Address, error: Error) -> Error {
+    if !is_tls_mismatch(&error) {
+        return error;
+    }
+    Error::misuse(format!(
+        "a node runs at {address} and may lead the cluster, but cannot be asked with this node's TLS settings ({error}). \
+         What to do: if the cluster works, start this node with its present secret or certificates. \
+         Otherwise stop that node, or block its port"
+    ))
 }
 
 fn question(conn: &mut Conn, deadline: Instant) -> Result<Answer> {

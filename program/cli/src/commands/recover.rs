@@ -273,10 +273,13 @@ fn plan(options: &Recover, mut found: Vec<Directory>) -> Result<Plan> {
     let kept = found.iter().filter_map(Directory::id).collect();
     let others = found.iter().map(absolute).collect::<Result<Vec<_>>>()?;
     let path = absolute(&base)?;
-    let copy = |path: &PathBuf| {
+    let named = |path: &PathBuf, time: u64| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        path.with_file_name(format!("{name}.before-recover-{now}"))
+        path.with_file_name(format!("{name}.before-recover-{time}"))
     };
+    // A recovery that was refused in this second has left its copy.
+    let time = (now..now + 60).find(|time| !named(&path, *time).exists());
+    let copy = |path: &PathBuf| named(path, time.unwrap_or(now));
     let Identity { id, address: before } = base.node.clone().unwrap_or_default();
     Ok(Plan {
         copies: std::iter::once(&path).chain(&others).map(copy).collect(),

@@ -8,6 +8,7 @@ use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 use crate::client::connection::Conn;
+use crate::client::connection::queries::{Member, members};
 use crate::error::{Detail, Error, Kind, Result};
 use crate::net::{self, Address, Stream};
 use crate::tls::Tls;
@@ -42,7 +43,7 @@ pub fn is_stall(error: &Error) -> bool {
 }
 
 /// Sends a request to the node at `address`. Returns None if no node is there. Fails if the node accepts connections but does not
-/// answer.
+/// answer, or if its TLS settings do not match `tls`: it may be a member that has a newer secret or an expired certificate.
 pub fn ask_unless_absent<T>(
     address: &Address,
     tls: Option<&Tls>,
@@ -51,6 +52,16 @@ pub fn ask_unless_absent<T>(
     let deadline = Instant::now() + ANSWER;
     match Stream::connect(address, tls, deadline).and_then(|stream| question(&mut Conn::new(stream), deadline)) {
         Err(error) if is_stalled(&address.to_string(), &error) => Err(stall(address)),
+        Err(error) if net::is_tls_mismatch(&error) => Err(error),
         answer => Ok(answer.ok()),
+    }
+}
+
+/// Asks the node at `address` for its member list, like `ask_unless_absent`. A node with other TLS settings counts as absent here,
+/// because the former address of a container often passes to an unrelated node.
+pub fn members_unless_absent(address: &Address, tls: Option<&Tls>) -> Result<Option<Vec<Member>>> {
+    match ask_unless_absent(address, tls, members) {
+        Err(error) if net::is_tls_mismatch(&error) => Ok(None),
+        listed => listed,
     }
 }
