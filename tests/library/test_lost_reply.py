@@ -1,4 +1,4 @@
-"""A node joins although a message is lost: the leader's answer, or the node's test of its own address."""
+"""The leader has taken a node in, and its answer never arrives."""
 
 import socket
 import struct
@@ -144,31 +144,3 @@ def test_the_next_start_goes_on(tmp_path, address, leader):
         node.exec("CREATE TABLE t(a)")
     finally:
         support.end(node)
-
-
-class LateForwarder(Forwarder):
-    """Drops the first Raft connection, as if the address had not led to the node yet."""
-
-    def forward(self, client, server):
-        first = client.recv(16, socket.MSG_PEEK | socket.MSG_WAITALL)
-        if first[12:13] == bytes([wire.CONNECT]) and not self.done.is_set():
-            self.done.set()
-            end(client, server)
-            return
-        # Unparsed in both directions, because a follower also gets heartbeats, in a format of their own.
-        threading.Thread(target=self.answers, args=[server, client, threading.Event()], daemon=True).start()
-        self.answers(client, server, threading.Event())
-
-
-def test_a_node_whose_address_begins_to_work_does_not_take_itself_for_another(tmp_path, address, node):
-    advertised, bind = support.free_address(), support.free_address()
-    joining = Node(advertised, tmp_path / "joining", node_id=2, bind_address=bind, cluster=[address])
-    forwarder = LateForwarder(advertised, bind)
-    try:
-        joining.start()
-        assert forwarder.done.is_set()
-        with Client([address]) as client:
-            assert [member.address for member in client.cluster()] == [address, advertised]
-    finally:
-        support.end(joining)
-        forwarder.listener.close()

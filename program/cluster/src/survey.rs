@@ -257,6 +257,11 @@ impl Member {
         self.role == Some(dqlitepy::Role::Spare.name())
     }
 
+    /// Returns the id of the node that has answered at its address.
+    pub fn answering_id(&self) -> Option<u64> {
+        self.answer.as_ref()?.id
+    }
+
     pub fn applied_index(&self) -> Option<u64> {
         self.answer.as_ref()?.applied_index
     }

@@ -23,6 +23,8 @@ pub enum Fault {
     InDoubt(String),
     /// Holds that cluster's id.
     OtherCluster(String),
+    /// Holds the id of the node that answers at the member's address.
+    OtherNode(u64),
     NoData,
     /// Holds the number of log entries that it has not applied.
     Lags(u64),
@@ -43,6 +45,7 @@ impl fmt::Display for Fault {
             Self::PagesMissing => f.write_str("has lost its file `pages`"),
             Self::InDoubt(text) => f.write_str(text),
             Self::OtherCluster(id) => write!(f, "belongs to another cluster, {id}"),
+            Self::OtherNode(id) => write!(f, "leads to another node, {id}"),
             Self::NoData => f.write_str("has no data"),
             Self::Lags(entries) => write!(f, "has not applied {entries} log entries"),
             Self::Repairing => f.write_str("does not serve while its databases are being repaired"),
@@ -64,6 +67,7 @@ impl Fault {
             Self::DiskFailing | Self::PagesMissing => "disk fault",
             Self::InDoubt(_) => "in doubt",
             Self::OtherCluster(_) => "other cluster",
+            Self::OtherNode(_) => "other node",
             Self::NoData | Self::Lags(_) => "catching up",
             Self::Repairing => "repairing",
             Self::Damaged(_) => "damaged",
@@ -85,6 +89,10 @@ impl Fault {
             }
             Self::InDoubt(_) => "It may have lost writes, so it does not vote. Start the members that it waits for.",
             Self::OtherCluster(_) => "Start the node that has the wrong data with an empty data directory.",
+            Self::OtherNode(_) => {
+                "Correct the name or the forwarding of this address. If the member is gone for good, use \
+                 `dqlitepy remove CLUSTER MEMBER`."
+            }
             Self::NoData | Self::Lags(_) => {
                 "It catches up by itself. If this lasts, check its log, its disk and the network."
             }
@@ -303,6 +311,9 @@ pub fn member_fault(member: &Member, members: &[Member]) -> Option<Fault> {
         && its != ours
     {
         return Some(Fault::OtherCluster(its.to_owned()));
+    }
+    if let Some(id) = member.answering_id().filter(|id| member.id != Some(*id)) {
+        return Some(Fault::OtherNode(id));
     }
     let lag = leader?.applied_index()?.saturating_sub(member.applied_index()?);
     match member.applied_index()? {

@@ -4,16 +4,18 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::client::{ask_unless_absent, members};
-use crate::error::{Error, Result};
+use crate::client::members_unless_absent;
+use crate::error::{Error, Kind, Result};
 use crate::fork;
 use crate::net::{Address, Stream};
 use crate::node::instance::Instance;
 use crate::tls::Tls;
 use crate::wire::{Request, VERSION};
 
-/// The time limit of the test connection, which may pass through several hosts.
-const LOOK: Duration = Duration::from_millis(500);
+/// The time limit of the first test connection. It is short, because an address that only other hosts reach may drop packets.
+const FIRST_LOOK: Duration = Duration::from_millis(500);
+/// The time limit of the second test connection. It is longer than that of a question, so it covers a slow lookup of the name.
+const SECOND_LOOK: Duration = Duration::from_millis(2500);
 
 /// Detects the arrival of the test connection that the node opens to its own advertised address.
 pub(crate) struct AddressCheck {
@@ -50,24 +52,36 @@ pub(crate) fn check(node: &Instance) -> Result<()> {
         return Ok(());
     };
     let address = Address::parse_peer(&me.address, "address")?;
+    let mut is_proven = false;
     // The address can begin to lead here between the test connection and the question, as the name of a new container does. This
     // node has then answered itself, which only a second test connection shows.
-    for _ in 0..2 {
-        if !check.has_seen() {
-            look(check.word, &me.address, &address, node.tls());
-        }
+    for limit in [FIRST_LOOK, SECOND_LOOK] {
+        let is_sent = !check.has_seen() && look(check.word, &me.address, &address, node.tls(), limit);
         if check.has_seen() {
             return Ok(());
         }
-        let answer = ask_unless_absent(&address, node.tls(), members);
+        let answer = members_unless_absent(&address, node.tls());
         // If this node's listener was only slow, it has seen the test connection by now.
-        if check.has_seen()
-            || answer
-                .map_err(|error| error.at("another node may have this address"))?
-                .is_none()
-        {
+        if check.has_seen() {
             return Ok(());
         }
+        let is_answered = answer
+            .map_err(|error| error.at("another node may have this address"))?
+            .is_some();
+        // Once a node has answered, only the arrival of the test connection clears the address.
+        if !is_answered && limit == FIRST_LOOK {
+            return Ok(());
+        }
+        is_proven = is_sent && is_answered;
+    }
+    if !is_proven {
+        return Err(Error::new(
+            Kind::Retry,
+            format!(
+                "another node may have the address {}: a node has answered there, but a later connection failed",
+                me.address
+            ),
+        ));
     }
     Err(Error::invalid(format!(
         "node {} cannot have the address {}: another node answers there, while this one listens at {bind}. Stop that one, \
@@ -77,19 +91,21 @@ pub(crate) fn check(node: &Instance) -> Result<()> {
 }
 
 /// Opens a Raft connection to `address`, to test whether that address leads back to this node. Sends `word` as the node id and
-/// `name` as the sender's address. Waits up to `LOOK` for the other side to close the connection.
-fn look(word: u64, name: &str, address: &Address, tls: Option<&Tls>) {
-    let deadline = Instant::now() + LOOK;
+/// `name` as the sender's address. Waits up to `limit` for the other side to close the connection. Returns true if the request was
+/// sent.
+fn look(word: u64, name: &str, address: &Address, tls: Option<&Tls>, limit: Duration) -> bool {
+    let deadline = Instant::now() + limit;
     let mut bytes = VERSION.to_le_bytes().to_vec();
     Request::Connect {
         id: word,
         address: name.as_bytes(),
     }
     .encode(&mut bytes);
-    // What goes wrong is no answer either.
     if let Ok(stream) = Stream::connect(address, tls, deadline)
         && stream.write_all(&bytes, deadline).is_ok()
     {
         let _ = stream.read_some(&mut [0; 8], deadline);
+        return true;
     }
+    false
 }

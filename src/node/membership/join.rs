@@ -112,7 +112,7 @@ fn leave_for(node: &Instance, leader: &Address) -> Result<()> {
 
 /// Handles the most recent unknown peer that tried to open a Raft connection. There are two cases:
 ///
-/// - This node has no data and no other members. It joins the peer's cluster if the peer lists this node as a member.
+/// - This node has no data and no other members. It joins the peer's cluster if that cluster lists both as members.
 /// - Otherwise, this node admits the peer if the leader lists the peer as a member.
 pub(crate) fn confirm_newcomer(node: &Arc<Instance>, slot: &Arc<WakeSlot>) -> Result<()> {
     let newcomers = node.callbacks().newcomers();
@@ -123,7 +123,9 @@ pub(crate) fn confirm_newcomer(node: &Arc<Instance>, slot: &Arc<WakeSlot>) -> Re
         let me = node.me();
         let place = Address::parse_peer(&address, "address")?;
         let is_me = |member: &Member| member.id == me.id && member.address == me.address;
-        return match members_of(&place, node.tls(), ANSWER).iter().any(is_me) {
+        let listed = members_of(&place, node.tls(), ANSWER);
+        // The peer's address may lead to this node by mistake. The list is then this node's own, and lacks the peer.
+        return match listed.iter().any(is_me) && listed.iter().any(|member| member.id == id) {
             true => follow(node, me.id, &address),
             false => Ok(()),
         };

@@ -1,0 +1,107 @@
+"""A node with a bind address joins if its advertised address leads to it, and is refused if that leads to another node."""
+
+import contextlib
+import itertools
+import json
+import socket
+import threading
+import time
+
+import pytest
+from support import PROGRAM, free_address, host_and_port, wait_until
+from support.program import Server, run, servers
+
+
+def copy(source, target):
+    with contextlib.suppress(OSError):
+        while data := source.recv(1 << 16):
+            target.sendall(data)
+    with contextlib.suppress(OSError):
+        target.shutdown(socket.SHUT_RDWR)
+
+
+@contextlib.contextmanager
+def proxy(target, dropped=(), delay=0.0):
+    """Yields an address that leads to `target` after `delay` seconds, except for the connections with the `dropped` numbers."""
+    address = free_address()
+
+    def forward(client, number):
+        with client, contextlib.suppress(OSError):
+            if number not in dropped:
+                time.sleep(delay)
+                with socket.create_connection(host_and_port(target)) as server:
+                    threading.Thread(target=copy, args=[client, server], daemon=True).start()
+                    copy(server, client)
+
+    def accept():
+        with contextlib.suppress(OSError):
+            for number in itertools.count(1):
+                threading.Thread(target=forward, args=[listener.accept()[0], number], daemon=True).start()
+
+    with socket.create_server(host_and_port(address)) as listener:
+        threading.Thread(target=accept, daemon=True).start()
+        try:
+            yield address
+        finally:
+            listener.shutdown(socket.SHUT_RDWR)
+
+
+def join(cluster, joining, address):
+    """Returns the log of the node, once it serves or has exited."""
+    where = ("--address", address, "--bind", joining.address, "--cluster", cluster[1].address)
+    joining.spawn_command(PROGRAM, "serve", joining.dir, *where)
+    wait_until(lambda: " serves " in joining.log() or not joining.alive, 30, joining.log)
+    return joining.log()
+
+
+def members(cluster):
+    return [it["address"] for it in json.loads(run("status", "--json", cluster[1].address).stdout)["members"]]
+
+
+def test_a_node_whose_address_begins_to_work_does_not_take_itself_for_another(node):
+    joining = Server(node, node.net.grow())
+    with proxy(joining.address, dropped={1}) as address:
+        assert " serves " in join(node, joining, address)
+        assert members(node) == [node[1].address, address]
+
+
+def test_a_node_whose_address_is_slow_does_not_take_itself_for_another(tmp_path, monkeypatch):
+    """The TLS handshake waits for the proxy, as a connection waits for a slow lookup of a name."""
+    assert run("secret", tmp_path / "secret").returncode == 0
+    monkeypatch.setenv("DQLITEPY_TLS_SECRET", (tmp_path / "secret").read_text())
+    with servers(tmp_path, 1) as cluster:
+        joining = Server(cluster, cluster.net.grow())
+        with proxy(joining.address, delay=0.6) as address:
+            assert " serves " in join(cluster, joining, address)
+            assert members(cluster) == [cluster[1].address, address]
+
+
+def expect_refusal(cluster, dropped=()):
+    joining = Server(cluster, cluster.net.grow())
+    with proxy(cluster[1].address, dropped) as address:
+        assert "another node answers there" in join(cluster, joining, address)
+    assert joining.wait_for_exit() == 1
+    assert members(cluster) == [cluster[1].address]
+
+
+@pytest.mark.parametrize("dropped", [(), (1,), (3,), (4,), (3, 4)], ids=str)
+def test_an_address_at_which_another_node_has_answered_is_refused(node, dropped):
+    """Each of the two checks has two connections. A node with data adds none of its own."""
+    assert run("--create", node.list, "app.db", "CREATE TABLE t(a)").returncode == 0
+    expect_refusal(node, dropped)
+
+
+def test_an_empty_node_keeps_its_cluster_if_the_address_of_a_newcomer_leads_to_it(node):
+    """It asks the newcomer for the members, and gets its own answer."""
+    expect_refusal(node)
+    assert run("--create", node.list, "app.db", "CREATE TABLE t(a)").returncode == 0
+
+
+def test_the_check_reports_an_address_that_leads_to_another_member(node):
+    """The address leads nowhere while the node joins, so the node cannot notice the mistake."""
+    joining = Server(node, node.net.grow())
+    with proxy(node[1].address, dropped={1, 2}) as address:
+        assert " serves " in join(node, joining, address)
+        done = run("status", "--check", node[1].address)
+    assert done.returncode == 1
+    assert f"{address} leads to another node" in done.stdout + done.stderr
