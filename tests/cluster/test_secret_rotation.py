@@ -86,3 +86,18 @@ def test_an_empty_first_node_founds_no_cluster_beside_members_that_refuse_it(sit
     first.serve(hosts, "--tls-secret=secret")
     first.wait_for("/readyz")
     assert len(site.status([member], "--tls-secret=secret")["members"]) == 2
+
+
+def test_a_recovery_ignores_a_node_with_another_secret_at_its_former_address(site, monkeypatch):
+    monkeypatch.chdir(site.work)
+    for name in ("secret", "other"):
+        assert run("secret", name).returncode == 0
+    former, new = site.add("db1", "db2")
+    former.serve([former], "--tls-secret=secret")
+    former.wait_for("/readyz")
+    former.kill()
+    former.dir.rename(site.work / "moved")
+    former.serve([former], "--tls-secret=other")
+    former.wait_for("/readyz")
+    done = new.run("recover", "--yes", "--address", new.address, site.work / "moved")
+    assert done.returncode == 0, done.stderr

@@ -4,7 +4,8 @@ directions, with a certificate that is made by go-dqlite's own instructions."""
 import subprocess
 
 import pytest
-from support import godqlite
+from support import PROGRAM, godqlite
+from support.program import run
 
 from . import newer_godqlite, test_mixed
 from .test_mixed import test_each_leads_in_turn, test_the_shell_on_a_mixed_cluster  # noqa: F401
@@ -41,3 +42,30 @@ def secured(certificate, monkeypatch):
 @pytest.mark.parametrize("end", ["stop", "kill"])
 def test_upgrade_in_place_and_back(place, end, capsys):
     test_mixed.test_upgrade_in_place_and_back(place, end, capsys)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("encrypting", ["theirs", "ours"])
+def test_no_second_cluster_begins_beside_members_with_other_tls_settings(request, certificate, monkeypatch, tmp_path, encrypting):
+    """go-dqlite closes such connections without an answer."""
+
+    def configure(side):
+        for name, path in certificate.items():
+            monkeypatch.setenv(f"DQLITEPY_TLS_{name}", str(path))
+            if side != encrypting:
+                monkeypatch.delenv(f"DQLITEPY_TLS_{name}")
+
+    configure("theirs")
+    place = request.getfixturevalue("place")
+    first, *_ = test_mixed.start(place, "theirs theirs theirs")
+    first.kill()
+    configure("ours")
+    if encrypting == "ours":
+        monkeypatch.setenv("DQLITEPY_TLS_PLAIN", "0")
+    done = run("recover", "--yes", place.path / first.address)
+    assert "cannot be asked with this node's TLS settings" in done.stderr
+    command = [PROGRAM, "serve", tmp_path / "empty", "--address", first.address, "--cluster", ",".join(place.addresses)]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
+        decision = next(line for line in process.stderr if "other TLS settings" in line or " serves " in line)
+        process.kill()
+    assert "founds no cluster" in decision

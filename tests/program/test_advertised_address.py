@@ -84,7 +84,7 @@ def expect_refusal(cluster, dropped=()):
     assert members(cluster) == [cluster[1].address]
 
 
-@pytest.mark.parametrize("dropped", [(), (1,), (3,), (4,), (3, 4)], ids=str)
+@pytest.mark.parametrize("dropped", [(), (1,), (3,), (4,), (3, 4), (3, 4, 5, 6)], ids=str)
 def test_an_address_at_which_another_node_has_answered_is_refused(node, dropped):
     """Each of the two checks has two connections. A node with data adds none of its own."""
     assert run("--create", node.list, "app.db", "CREATE TABLE t(a)").returncode == 0

@@ -77,6 +77,15 @@ def test_a_cluster_is_not_recovered_while_its_majority_elects_a_leader(three):
     assert "can elect a leader" in done.stderr or "still has a leader" in done.stderr
 
 
+def test_a_recovery_asks_the_members_that_only_the_log_names(three):
+    stopped = three.followers()[0]
+    stopped.kill()
+    for path in stopped.dir.glob("cluster.yaml*"):
+        path.unlink()
+    done = run("recover", "--yes", stopped.dir)
+    assert "can elect a leader" in done.stderr or "still has a leader" in done.stderr
+
+
 def test_a_copy_does_not_start_elsewhere_while_its_original_is_stalled(node):
     fill(node.list)
     original, copy = node[1], Server(node, node.net.grow())

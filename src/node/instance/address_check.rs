@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::client::members_unless_absent;
+use crate::client::{ask_unless_absent, members};
 use crate::error::{Error, Kind, Result};
 use crate::fork;
 use crate::net::{Address, Stream};
@@ -22,6 +22,8 @@ pub(crate) struct AddressCheck {
     /// A random node id. The node sends it when it connects to its own advertised address, to recognize that connection.
     word: u64,
     seen: AtomicBool,
+    /// Whether a node has answered at the address, in any attempt to join.
+    answered: AtomicBool,
 }
 
 impl AddressCheck {
@@ -29,6 +31,7 @@ impl AddressCheck {
         Self {
             word: fork::random(),
             seen: AtomicBool::new(false),
+            answered: AtomicBool::new(false),
         }
     }
 
@@ -60,7 +63,7 @@ pub(crate) fn check(node: &Instance) -> Result<()> {
         if check.has_seen() {
             return Ok(());
         }
-        let answer = members_unless_absent(&address, node.tls());
+        let answer = ask_unless_absent(&address, node.tls(), members);
         // If this node's listener was only slow, it has seen the test connection by now.
         if check.has_seen() {
             return Ok(());
@@ -69,7 +72,8 @@ pub(crate) fn check(node: &Instance) -> Result<()> {
             .map_err(|error| error.at("another node may have this address"))?
             .is_some();
         // Once a node has answered, only the arrival of the test connection clears the address.
-        if !is_answered && limit == FIRST_LOOK {
+        let had_answered = check.answered.fetch_or(is_answered, Ordering::AcqRel);
+        if !is_answered && !had_answered {
             return Ok(());
         }
         is_proven = is_sent && is_answered;

@@ -9,7 +9,7 @@
 //! the directory is an outdated copy, because the node cannot vote until it has caught up. go-dqlite's leaders support all these
 //! steps.
 
-use crate::client::{Client, Member, members_unless_absent};
+use crate::client::{Client, Member, ask_unless_absent, members};
 use crate::error::{Error, Kind, Result};
 use crate::net::Address;
 use crate::node::config::Config;
@@ -75,7 +75,7 @@ pub(crate) fn plan(config: &Config, me: &Entry, former: &Entry) -> Result<Option
 fn is_listed_elsewhere(config: &Config, me: &Entry) -> Result<bool> {
     let others = config.cluster.iter().filter(|listed| listed.to_string() != me.address);
     for other in others {
-        let theirs = members_unless_absent(other, config.tls.as_deref())
+        let theirs = ask_unless_absent(other, config.tls.as_deref(), members)
             .map_err(|error| error.at("cannot tell whether this node is the only member of its cluster"))?
             .unwrap_or_default();
         if theirs.iter().any(|member| member.id == me.id) {
@@ -168,7 +168,7 @@ fn check_gone(config: &Config, former: &Entry) -> Result<()> {
     let Ok(address) = Address::parse_peer(&former.address, "address") else {
         return Ok(());
     };
-    let listed = members_unless_absent(&address, config.tls.as_deref())
+    let listed = ask_unless_absent(&address, config.tls.as_deref(), members)
         .map_err(|error| error.at(format!("node {} may still run at its former address", former.id)))?;
     let is_former = |member: &Member| (member.id, &member.address) == (former.id, &former.address);
     if !listed.iter().flatten().any(is_former) {

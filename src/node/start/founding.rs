@@ -2,10 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::client::{Connector, Report, is_stalled, stall};
+use crate::client::{Connector, Report, has_other_tls, is_stalled, stall};
 use crate::error::{Error, Kind, Result};
 use crate::log;
-use crate::net::is_tls_mismatch;
 use crate::node::config::Bootstrap;
 use crate::node::config::Config;
 use crate::node::start::Plan;
@@ -51,7 +50,10 @@ pub(crate) fn decide(config: &Config, address: &str) -> Result<Plan> {
         return Ok(Plan::Join);
     }
     if mode == Bootstrap::Auto
-        && let Some(error) = survey.silent.iter().find_map(|(other, why)| runs_unasked(other, why))
+        && let Some(error) = survey
+            .silent
+            .iter()
+            .find_map(|(other, why)| reason_to_wait(config, other, why))
     {
         return Err(error.at(format!(
             "the node at {address} is empty, and founds no cluster while a listed node may belong to one"
@@ -79,13 +81,15 @@ pub(crate) fn decide(config: &Config, address: &str) -> Result<Plan> {
     Ok(Plan::Bootstrap)
 }
 
-/// Returns the error to wait with if a node runs at `address`, although the request to it has failed with `why`.
-fn runs_unasked(address: &str, why: &Error) -> Option<Error> {
-    if is_tls_mismatch(why) {
-        return Some(Error::new(
+/// Returns an error if a node runs at `address`, although the request to it has failed with `why`.
+fn reason_to_wait(config: &Config, address: &str, why: &Error) -> Option<Error> {
+    if why.kind() == Kind::Timeout {
+        return is_stalled(address, why).then(|| stall(address));
+    }
+    has_other_tls(address, config.tls.as_deref()).then(|| {
+        Error::new(
             Kind::NoLeader,
             format!("{address} has other TLS settings ({why}). What to do: give both the same secret or certificates"),
-        ));
-    }
-    is_stalled(address, why).then(|| stall(address))
+        )
+    })
 }

@@ -8,7 +8,7 @@ use std::os::unix::net::{SocketAddr, UnixStream};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::client::{Conn, Member, members, members_unless_absent, stall};
+use crate::client::{Conn, Member, ask_unless_absent, members, stall};
 use crate::error::{Error, Kind, Result};
 use crate::net::{Address, Stream};
 use crate::node::config::Config;
@@ -72,6 +72,6 @@ fn answers(known: &Entry, config: &Config) -> Result<bool> {
     let Ok(address) = Address::parse_peer(&known.address, "address") else {
         return Ok(false);
     };
-    let listed = members_unless_absent(&address, config.tls.as_deref())?;
+    let listed = ask_unless_absent(&address, config.tls.as_deref(), members)?;
     Ok(listed.iter().flatten().any(is_known))
 }

@@ -24,7 +24,7 @@ impl Plan {
     pub(crate) fn make(config: &Config, me: &Entry, known: Option<&Entry>) -> Result<Self> {
         let address = me.address.as_str();
         if config.goal == Goal::Recover {
-            return recovery::check(config, address).map(|()| Self::Recover);
+            return recovery::check(config, address, known).map(|()| Self::Recover);
         }
         if let Some(former) = address_change::former(config, me, known)
             && let Some(plan) = address_change::plan(config, me, &former)?

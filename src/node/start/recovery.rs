@@ -2,11 +2,12 @@
 
 use std::time::Instant;
 
-use crate::client::{Conn, Member, Role, ask_unless_absent, is_in_doubt, members, who_leads};
+use crate::client::{Conn, Member, Role, ask_unless_absent, has_other_tls, is_in_doubt, members, who_leads};
 use crate::error::{Error, Result};
-use crate::net::{Address, is_tls_mismatch};
+use crate::net::Address;
 use crate::node::config::Config;
-use crate::node::directory::files::{self, Join};
+use crate::node::directory::files::{self, Entry, Join};
+use crate::node::directory::inspect::inspect;
 
 /// The state that another node reports: its leader, its member list, and whether that node may vote.
 struct Answer {
@@ -17,9 +18,9 @@ struct Answer {
 }
 
 /// Checks that this node, at `address`, may be recovered as the only member. Fails if the directory has no log, or if the other
-/// members have a leader or can elect one. Also fails if a member is stalled or refuses this node's TLS settings, because that
-/// member may be the leader.
-pub(crate) fn check(config: &Config, address: &str) -> Result<()> {
+/// members have a leader or can elect one. Also fails if a member is stalled or has other TLS settings, because that member
+/// may be the leader. `former` is the content of info.yaml.
+pub(crate) fn check(config: &Config, address: &str, former: Option<&Entry>) -> Result<()> {
     let dir = &config.dir;
     // A node that was added has a log, also before it has heard that it is a member.
     if !dir.exists() || files::load_join(dir)? == Some(Join::Reset) || !files::has_raft_log(dir)? {
@@ -30,22 +31,35 @@ pub(crate) fn check(config: &Config, address: &str) -> Result<()> {
     }
     let known = files::load_cluster(dir);
     let mut others: Vec<String> = known.iter().map(|member| member.address.clone()).collect();
+    // cluster.yaml can be older than the log, or missing. The start reports a log that cannot be read.
+    let in_log = inspect(dir).map(|found| found.members).unwrap_or_default();
+    others.extend(in_log.into_iter().map(|member| member.address));
     others.extend(config.cluster.iter().map(ToString::to_string));
     others.retain(|other| other != address);
     others.sort();
     others.dedup();
-    check_others(config, &others).map_err(|error| error.at("nothing was changed"))
+    check_others(config, &others, former).map_err(|error| error.at("nothing was changed"))
 }
 
-fn check_others(config: &Config, others: &[String]) -> Result<()> {
+fn check_others(config: &Config, others: &[String], former: Option<&Entry>) -> Result<()> {
     let ask = |address: &str| match Address::parse_peer(address, "address") {
-        Ok(address) => ask_unless_absent(&address, config.tls.as_deref(), question)
-            .map_err(|error| explain_mismatch(&address, error)),
+        Ok(address) => ask_unless_absent(&address, config.tls.as_deref(), question),
         Err(_) => Ok(None),
     };
     let mut running = Vec::new();
     for other in others {
-        let Some(answer) = ask(other)? else { continue };
+        let Some(answer) = ask(other)? else {
+            // The former address of a container often passes to an unrelated node.
+            let is_former = former.is_some_and(|former| former.address == *other);
+            if !is_former && has_other_tls(other, config.tls.as_deref()) {
+                return Err(Error::misuse(format!(
+                    "a node runs at {other} and may lead the cluster, but cannot be asked with this node's TLS settings. \
+                     What to do: if the cluster works, start this node with its present secret or certificates. \
+                     Otherwise stop that node, or block its port"
+                )));
+            }
+            continue;
+        };
         let leader = &answer.leader;
         if ask(leader)?.is_some_and(|named| named.leader == *leader) {
             return Err(Error::misuse(format!(
@@ -67,17 +81,6 @@ fn check_others(config: &Config, others: &[String]) -> Result<()> {
         }
     }
     Ok(())
-}
-
-fn explain_mismatch(address: &Address, error: Error) -> Error {
-    if !is_tls_mismatch(&error) {
-        return error;
-    }
-    Error::misuse(format!(
-        "a node runs at {address} and may lead the cluster, but cannot be asked with this node's TLS settings ({error}). \
-         What to do: if the cluster works, start this node with its present secret or certificates. \
-         Otherwise stop that node, or block its port"
-    ))
 }
 
 fn question(conn: &mut Conn, deadline: Instant) -> Result<Answer> {

@@ -8,7 +8,7 @@ use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 use crate::client::connection::Conn;
-use crate::client::connection::queries::{Member, members};
+use crate::client::connection::queries::members_of;
 use crate::error::{Detail, Error, Kind, Result};
 use crate::net::{self, Address, Stream};
 use crate::tls::Tls;
@@ -22,6 +22,18 @@ const CONNECT: Duration = Duration::from_millis(500);
 pub fn is_stalled(address: &str, error: &Error) -> bool {
     let accepts = |address: Address| net::dial(&address, Instant::now() + CONNECT).is_ok();
     error.kind() == Kind::Timeout && Address::parse_peer(address, "address").is_ok_and(accepts)
+}
+
+/// Returns true if a node with other TLS settings runs at `address`, to which a request with `tls` has failed. Such a node is not
+/// absent either. The request's error cannot show this, because go-dqlite just closes the connection, like a proxy without a node.
+pub fn has_other_tls(address: &str, tls: Option<&Tls>) -> bool {
+    let Ok(address) = Address::parse_peer(address, "address") else {
+        return false;
+    };
+    // A host that drops packets costs only the first, short wait.
+    net::dial(&address, Instant::now() + CONNECT).is_ok()
+        && (net::expects_tls(&address, Instant::now() + ANSWER)
+            || (tls.is_some() && !members_of(&address, None, ANSWER).is_empty()))
 }
 
 /// Creates the error which reports that the node at `address` accepts connections but does not answer. Node startup retries after
@@ -43,7 +55,7 @@ pub fn is_stall(error: &Error) -> bool {
 }
 
 /// Sends a request to the node at `address`. Returns None if no node is there. Fails if the node accepts connections but does not
-/// answer, or if its TLS settings do not match `tls`: it may be a member that has a newer secret or an expired certificate.
+/// answer.
 pub fn ask_unless_absent<T>(
     address: &Address,
     tls: Option<&Tls>,
@@ -52,16 +64,6 @@ pub fn ask_unless_absent<T>(
     let deadline = Instant::now() + ANSWER;
     match Stream::connect(address, tls, deadline).and_then(|stream| question(&mut Conn::new(stream), deadline)) {
         Err(error) if is_stalled(&address.to_string(), &error) => Err(stall(address)),
-        Err(error) if net::is_tls_mismatch(&error) => Err(error),
         answer => Ok(answer.ok()),
-    }
-}
-
-/// Asks the node at `address` for its member list, like `ask_unless_absent`. A node with other TLS settings counts as absent here,
-/// because the former address of a container often passes to an unrelated node.
-pub fn members_unless_absent(address: &Address, tls: Option<&Tls>) -> Result<Option<Vec<Member>>> {
-    match ask_unless_absent(address, tls, members) {
-        Err(error) if net::is_tls_mismatch(&error) => Ok(None),
-        listed => listed,
     }
 }
