@@ -1,13 +1,14 @@
 """A store that changes or fails between two requests of a backup."""
 
+import json
 import re
 import time
 
 import pytest
-from mock_store import MockStore, error
+from mock_store import MockStore, as_json, error
 from stores import KEYS, ok
 from support import PROGRAM, wait_until
-from support.program import servers
+from support.program import Server, servers, status
 
 pytestmark = pytest.mark.usefixtures("isolated")
 
@@ -72,3 +73,30 @@ def test_a_node_that_cannot_claim_the_store_gets_ready_only_after_its_predecesso
         new.spawn_command(PROGRAM, "serve", tmp_path / "empty", "--address", new.address, *both, AWS_ACCESS_KEY_ID="new")
         outcome = wait_until(lambda: re.search("does not get ready| serves ", new.log()), 60, new.log)
         assert outcome[0] == ("does not get ready" if overlaps else " serves ")
+
+
+def test_a_host_that_has_left_its_commits_to_the_backup_ignores_the_last_upload(tmp_path, mock):
+    """The host reads the store through a second server. There the backup lags, and begins to stop after the host's look."""
+
+    def is_lease(request):
+        return request.method == "GET" and request.path.endswith("/.lease.json")
+
+    def lease(request):
+        if not is_lease(request):
+            return None
+        # A periodic look begins with other requests, so this is the second look of the stop.
+        is_late = all(map(is_lease, second.requests[-3:]))
+        stored = json.loads(mock.serve(request).body)
+        return as_json(**stored | {"index": 0, "confirmed": 0, "stopping": is_late})
+
+    with servers(tmp_path, 2, "--backup", STORE) as cluster, MockStore() as second:
+        second.objects, second.lock, second.override = mock.objects, mock.lock, lease
+        wait_until(lambda: any("this member runs the backup" in it.log() for it in cluster.nodes), 30)
+        host = Server(cluster, cluster.net.grow())
+        where = ("--dir", host.dir, "--address", host.address, "--cluster", cluster.list, "--databases", tmp_path / "folder")
+        options = ("--import-from", host.address, "--backup", STORE)
+        host.spawn_command(PROGRAM, "run", *where, *options, "--", "sleep", "600", AWS_ENDPOINT_URL=second.url)
+        host.wait_for_log(" serves ")
+        wait_until(lambda: [it["role"] for it in status(cluster)["members"]] == ["voter"] * 3, 30)
+        wait_until(lambda: any(map(is_lease, second.requests)), 30)
+        assert host.stop() == 143, host.log()

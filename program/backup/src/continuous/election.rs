@@ -69,8 +69,15 @@ pub fn run(job: &Arc<Job>, address: String, stop: &Stop) {
 }
 
 /// Whether the commits of the member at `address` need no more work from it: they are in the store, or another member
-/// continues the backup.
+/// continues the backup. The answer stays true, because a later look could fall into the other member's last upload.
 pub fn is_covered(job: &Job, address: &str) -> Result<bool> {
+    if job.covered.get().is_none() && is_covered_now(job, address)? {
+        job.covered.get_or_init(|| ());
+    }
+    Ok(job.covered.get().is_some())
+}
+
+fn is_covered_now(job: &Job, address: &str) -> Result<bool> {
     let client = connection::client(address, ANSWER_WITHIN)?;
     let members = client.members().unwrap_or_default();
     // The last member to stop has no leader.

@@ -48,6 +48,8 @@ pub struct Job {
     pub lone_start: OnceLock<(Moment, u64)>,
     /// The index of the last change when the member began to stop. Later ones come from other hosts.
     pub last_commit: OnceLock<u64>,
+    /// The stopping member has found its commits in the store, or has left them to the member that runs the backup.
+    pub covered: OnceLock<()>,
     pub files: FilesFirst,
     claimant: Mutex<Claimant>,
     /// The standing that was last logged, and when.
@@ -65,6 +67,7 @@ impl Job {
             expects_successor: false,
             lone_start: OnceLock::new(),
             last_commit: OnceLock::new(),
+            covered: OnceLock::new(),
             files: FilesFirst::default(),
             claimant: Mutex::default(),
             logged: Mutex::default(),
