@@ -158,6 +158,10 @@ fn compile(root: &Path, engine: &Path, flags: &[String]) -> Result<()> {
             .flag(format!("-ffile-prefix-map={}/=", root.display()))
             // Its result would be cut to an int.
             .flag("-Werror=implicit-function-declaration");
+        // The engine does not link unless the compiler removes its dead calls.
+        if env::var("OPT_LEVEL").is_ok_and(|level| level == "0") {
+            cc.opt_level(1);
+        }
         if env::var_os("CARGO_CFG_SANITIZED").is_some() {
             cc.define("DQLITEPY_SANITIZED", None);
         }
