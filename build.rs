@@ -4,6 +4,8 @@
 
 #[path = "tools/build-steps/linker.rs"]
 mod linker;
+#[path = "tools/build-steps/sources.rs"]
+mod sources;
 
 use std::env;
 use std::error::Error;
@@ -103,13 +105,7 @@ fn build() -> Result<()> {
 /// vendor/dqlite, or a copy that lacks the patches of `without`.
 fn engine_source(root: &Path, out: &Path, without: &[String]) -> Result<PathBuf> {
     let engine = root.join("vendor/dqlite");
-    if !Command::new(root.join("vendor/fetch"))
-        .arg("--check")
-        .status()?
-        .success()
-    {
-        return Err("the engine's source is not as it should be (see above)".into());
-    }
+    sources::fetch(&root.join("vendor/fetch"), &engine)?;
     let stamp = fs::read_to_string(engine.join(".fetched"))?;
     if let Some(origin) = stamp.lines().find(|line| line.contains("differs from the pinned")) {
         println!("cargo:warning=the engine is {origin}");

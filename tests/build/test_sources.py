@@ -340,3 +340,30 @@ def test_sqlite_is_the_pinned_one_or_the_build_fails(checkout):
     assert "vendor/sqlite is not" in checkout.run("fetch", "--check", code=1)
     checkout.run("fetch-sqlite")
     assert source.read_bytes() == wanted
+
+
+def test_cargo_fetches_a_missing_source_once_unless_it_is_offline(checkout):
+    """A small package with the build step of the real ones. packaging/checks/newcomer builds those."""
+    checkout.serve("dqlite", pinned_files("dqlite"))
+    checkout.serve("sqlite3", pinned_files("sqlite3"))
+    checkout.run("fetch-sqlite")
+    package = checkout.top / "package"
+    (package / ".cargo").mkdir(parents=True)
+    (package / "Cargo.toml").write_text('package = { name = "small", edition = "2024" }\nlib.path = "lib.rs"\nworkspace = {}')
+    (package / "lib.rs").touch()
+    (package / "build.rs").write_text(f"""
+        #[path = "{ROOT}/tools/build-steps/sources.rs"] mod sources;
+        fn main() -> std::io::Result<()> {{
+            println!("cargo:rerun-if-changed=../vendor/dqlite");
+            sources::fetch("../vendor/fetch".as_ref(), "../vendor/dqlite".as_ref())
+        }}""")
+
+    def build(*options, config="", **variables):
+        (package / ".cargo/config.toml").write_text(config)
+        command = [ROOT / "scripts/cargo", "build", *options]
+        return subprocess.run(command, cwd=package, env=checkout.environment | variables, capture_output=True, text=True).stderr
+
+    for said in build("--offline"), build("--frozen"), build(CARGO_NET_OFFLINE="true"), build(config="[net]\noffline = true"):
+        assert "told to stay offline" in said
+    assert "Finished" in build() and checkout.engine() == pinned_files("dqlite")
+    assert "Compiling" not in build()
