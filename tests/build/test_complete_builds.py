@@ -1,11 +1,14 @@
 """What is packaged or linked into a program has all fixes: those of the engine, and the table of locks that survives a fork."""
 
+import json
 import os
 import subprocess
-import tomllib
+import sys
 
 import pytest
 from support import ROOT
+
+tomllib = pytest.importorskip("tomllib" if sys.version_info >= (3, 11) else "tomli")
 
 # vendor/parking-table has the part of parking_lot_core that this version uses. Review it again for another one.
 REVIEWED_PARKING_LOT = "0.12.5"
@@ -36,3 +39,16 @@ def test_cargo_uses_our_parking_lot_core(workspace):
     assert [it.get("source") for it in packages if it["name"] == "parking_lot_core"] == [None]
     patch = tomllib.loads((ROOT / workspace / "Cargo.toml").read_text())["patch"]["crates-io"]["parking_lot_core"]
     assert (ROOT / workspace / patch["path"]).resolve() == ROOT / "vendor/parking-table"
+
+
+def test_published_packages_optimize_every_crate():
+    def levels(optimize):
+        packages = ["--package=libdqlitepy", "--package=dqlitepy-shell", "--package=dqlitepy-preload"]
+        target = f"--target={os.uname().machine}-unknown-linux-gnu"  # tells the product from the tools of its build
+        command = ["scripts/cargo", "build", "--release", "--offline", *packages, target, "--unit-graph", "-Zunstable-options"]
+        plan = subprocess.check_output(
+            command, cwd=ROOT, env=os.environ | {"RUSTC_BOOTSTRAP": "1", "DQLITEPY_OPTIMIZE": optimize}
+        )
+        return {unit["profile"]["opt_level"] for unit in json.loads(plan)["units"] if unit["platform"]}
+
+    assert "0" in levels("hot") and levels("all") <= {"2", "3"}
