@@ -1,4 +1,4 @@
-# `make help` lists the targets. Cargo does the building; the recipes only put its calls in order.
+# `make help` lists the main targets, and `make help-all` all. Cargo does the building; the recipes only put its calls in order.
 CARGO := scripts/cargo
 
 # Recipes of one run share target/ and ports, so they follow one another; cargo and cc use all processors by themselves.
@@ -6,11 +6,12 @@ CARGO := scripts/cargo
 .PHONY: all lib static header docs demo check test test-long asan cluster-test simulate storm soak power-loss peer-test setup fmt clean distclean help
 .PHONY: bench bench-peer bench-micro bench-instructions bench-growth bench-reads bench-extension bench-tls bench-failover bench-network bench-counts hot-functions
 .PHONY: bench-wagtail cures leave-one-out fuzz-short fuzz kill9 valgrind tsan
-.PHONY: shell wheel manylinux crate dist python-test install uninstall deb arm64 check-install upgrade lint
+.PHONY: shell wheel manylinux crate dist python-test install uninstall deb arm64 check-install upgrade lint demo-run test-full help-all
 
 all: lib ## the shared library (default)
 
-lib: setup ## target/release/libdqlitepy.so
+lib: ## target/release/libdqlitepy.so
+	@scripts/setup library
 	$(CARGO) build --release --locked --lib
 
 static: lib ## build/libdqlitepy.a: one object that exports only dqlitepy_*
@@ -53,21 +54,31 @@ header: setup ## write the C headers and the declarations of the Rust crate anew
 	scripts/header
 
 docs: shell ## build/docs/html: the manual as a site, with the references for C, Python and the commands
+	@scripts/setup demo
 	tools/docs/build
 
-demo: lib ## load real data, kill -9, and find all of it; a cluster that loses its leader; the same for an unmodified program; a takeover
-	examples/demo/run
+demo: ## load real data, kill -9, and find all of it; then a cluster loses its leader
+	@scripts/setup demo
+	@scripts/setup demo-venv & $(CARGO) build --release --locked --lib; built=$$?; wait $$! && exit $$built
+	@examples/demo/run
+
+demo-run: shell ## an unmodified program survives the loss of its host under `dqlitepy run`
+	@scripts/setup demo-venv
+	@examples/demo/run-program
 
 check: setup ## format, lints, packaging, set-up, unit tests and a short test of each area
 	scripts/test check
 
-test: setup ## a test of every feature: Rust, C, Python
+test: setup ## quick cases of every feature; needs no privileges and no optional tools
+	scripts/test quick
+
+test-full: setup ## also the costly cases, and those that need the tools of scripts/fetch-tools
 	scripts/test
 
-test-long: setup ## what `make test` leaves out: the other cluster tests, public suites, storms, go-dqlite 2.0, mixed versions, old Rust and glibc, sanitizers (root only)
+test-long: setup ## what `make test-full` leaves out: the other cluster tests, public suites, storms, go-dqlite 2.0, mixed versions, old Rust and glibc, sanitizers (root only)
 	scripts/test long
 
-python-test: lib ## the Python package, with SQLAlchemy's own test suite
+python-test: setup lib ## the Python package, with SQLAlchemy's own test suite
 	bindings/python/test --all
 
 asan: setup ## build with the address sanitizer and that of undefined behaviour, and run the C and Rust tests on it
@@ -96,31 +107,31 @@ valgrind: setup ## the C tests that are not about time under valgrind (an hour)
 kill9: lib ## kill -9 of one node, a thousand times, with a count of what it kept; KILL9="100 7" for rounds and seed
 	scripts/kill9 $(KILL9)
 
-cluster-test: shell ## clusters in network namespaces: joins, failover, faults, 600 MB (root only, some twenty minutes)
+cluster-test: setup shell ## clusters in network namespaces: joins, failover, faults, 600 MB (root only, some twenty minutes)
 	build/venv/bin/python -m pytest -q -n 3 tests/cluster
 
-storm: lib ## writers under kills, pauses and partitions, with checkers; STORM="--seconds 3600 --seed 7"
+storm: setup lib ## writers under kills, pauses and partitions, with checkers; STORM="--seconds 3600 --seed 7"
 	build/venv/bin/python tests/cluster/storm.py $(STORM)
 
-soak: shell ## three hosts under `run` with churn, backups and restarts; fails if their use of resources keeps growing; SOAK="--seconds 3600 --seed 7"
+soak: setup shell ## three hosts under `run` with churn, backups and restarts; fails if their use of resources keeps growing; SOAK="--seconds 3600 --seed 7"
 	PYTHONPATH=tests build/venv/bin/python -m run.soak $(SOAK)
 
 simulate: lib ## raft and the lease in a deterministic simulation; SIMULATE="--seconds 3600 --seed 7"
 	tests/simulation/run $(SIMULATE)
 
-power-loss: lib ## power losses with a disk that forgets unflushed writes (root only); ROUNDS=200 SEED=7
+power-loss: setup lib ## power losses with a disk that forgets unflushed writes (root only); ROUNDS=200 SEED=7
 	CLUSTER_TEST_SECONDS=86400 build/venv/bin/python -m pytest -q -s -rs tests/cluster/test_power_loss.py
 
-peer-test: shell ## against go-dqlite 2.0 in a Debian 13 chroot (root only, minutes to set up the first time)
+peer-test: setup shell ## against go-dqlite 2.0 in a Debian 13 chroot (root only, minutes to set up the first time)
 	tests/interop/peer-test
 
-bench: lib ## speed against the bare engine, into build/bench; BENCH="--rounds 15 --seconds 1"
+bench: setup lib ## speed against the bare engine, into build/bench; BENCH="--rounds 15 --seconds 1"
 	build/venv/bin/python benches/run.py $(BENCH)
 
-bench-peer: lib ## the same, and against the stand-in for the Go shim in its chroot (root only)
+bench-peer: setup lib ## the same, and against the stand-in for the Go shim in its chroot (root only)
 	build/venv/bin/python benches/run.py --peer $(BENCH)
 
-bench-growth: lib shell ## cost against size and connections, into build/bench, minutes; GROWTH="--megabytes 10,100 --tmpfs"
+bench-growth: setup lib shell ## cost against size and connections, into build/bench, minutes; GROWTH="--megabytes 10,100 --tmpfs"
 	build/venv/bin/python benches/growth.py $(GROWTH)
 
 bench-micro: setup ## single steps of a call
@@ -133,31 +144,31 @@ bench-reads: lib ## reads on every member against reads through the leader
 	mkdir build/bench/reads-nodes
 	build/bench/reads build/bench/reads-nodes
 
-bench-extension: shell ## the SQLite extension and the mount against a plain file, with targets; EXTENSION="--parts run leases"
+bench-extension: setup shell ## the SQLite extension and the mount against a plain file, with targets; EXTENSION="--parts run leases"
 	build/venv/bin/python benches/extension.py $(EXTENSION); missed=$$?; \
 	  { build/venv/bin/python benches/mount.py || [ $$? = 77 ]; } && exit $$missed
 
-bench-tls: shell ## what TLS costs against plain TCP, also when the leader is lost
+bench-tls: setup shell ## what TLS costs against plain TCP, also when the leader is lost
 	build/venv/bin/python benches/tls.py
 	build/venv/bin/python benches/tls.py --failovers 40
 
-bench-failover: shell ## time until the next write or the program's takeover after each kind of fault, against its target (root only); FAILOVER="--rounds 50"
+bench-failover: setup shell ## time until the next write or the program's takeover after each kind of fault, against its target (root only); FAILOVER="--rounds 50"
 	build/venv/bin/python benches/failover.py $(FAILOVER)
 
-bench-network: shell ## round trips and bytes between hosts with delayed links, beside PostgreSQL and targets (root only); NETWORK="--parts commits"
+bench-network: setup shell ## round trips and bytes between hosts with delayed links, beside PostgreSQL and targets (root only); NETWORK="--parts commits"
 	build/venv/bin/python benches/network.py $(NETWORK)
 
-bench-wagtail: shell ## a Django site's requests under run, on a plain file and on PostgreSQL (root only); WAGTAIL="--rtt 5"
+bench-wagtail: setup shell ## a Django site's requests under run, on a plain file and on PostgreSQL (root only); WAGTAIL="--rtt 5"
 	scripts/fetch-run-programs wagtail
 	build/venv/bin/python benches/wagtail_site.py $(WAGTAIL)
 
-bench-counts: lib ## system calls, wake-ups and short delays of statements, writes and idle nodes, on a quiet machine
+bench-counts: setup lib ## system calls, wake-ups and short delays of statements, writes and idle nodes, on a quiet machine
 	CHECK_BENCHMARKS=1 JOBS=1 tests-c/run reads replication turn writers
 	CHECK_BENCHMARKS=1 RUST_MIN_STACK=8388608 DQLITEPY_TEST_OPTIMIZED=1 $(CARGO) test --release --locked --lib \
 	  --package=libdqlitepy --package=dqlitepy-client -- --test-threads=1 ::timed_
 	build/venv/bin/python benches/idle.py
 
-bench-instructions: lib ## instructions per call against benches/instructions.json; WRITE=--write renews it
+bench-instructions: setup lib ## instructions per call against benches/instructions.json; WRITE=--write renews it
 	build/venv/bin/python benches/instructions.py $(WRITE) || [ $$? = 77 ]
 
 hot-functions: ## does nothing: the linker no longer orders functions
@@ -175,5 +186,10 @@ clean: ## remove what was built
 distclean: clean ## also what was downloaded
 	rm -rf build vendor/dqlite vendor/sqlite vendor/.fetch
 
-help: ## this list
-	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+list = awk -F ':.*\#\# ' '/^($(1)):.*\#\# / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+
+help: ## the main targets
+	@$(call list,lib|shell|install|docs|demo|demo-run|test|test-full|clean|help-all)
+
+help-all: ## all targets
+	@$(call list,[a-z0-9-]+)

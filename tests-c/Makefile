@@ -1,4 +1,4 @@
-# Builds the C tests, and only what has changed. tests-c/run calls it in the output folder, and sets ROOT, STATIC and ENGINE_BUILD.
+# Builds the C tests, and only what has changed. tests-c/run calls it in the output folder, and sets ROOT, STATIC, ENGINE and ENGINE_BUILD.
 here := $(ROOT)/tests-c
 strict := -Wall -Wextra -Wpedantic -Werror
 flags := -O1 -g $(strict) -I$(ROOT)/include
@@ -34,15 +34,13 @@ elf:
 
 # These programs contain parts of the patched engine that the library was built from.
 ifdef ENGINE_BUILD
-engine := $(file < $(ENGINE_BUILD)/engine)
 newest = $(shell ls -t $(ENGINE_BUILD)/../../$(1)-*/out/$(2) | head -n 1)
 libraries := $(call newest,libuv-sys2,libuv.a) $(call newest,lz4-sys,liblz4.a) -lpthread -ldl
-compile := $(CC) -std=gnu11 -fno-strict-aliasing -DCHECK_WITHOUT_LIBRARY -O1 -g -MMD -MP $(CFLAGS) -I$(ROOT)/include \
-  $(shell cat $(ENGINE_BUILD)/flags)
-raft_sources := lib/sm tracing $(filter-out raft/fixture raft/uv%,$(patsubst $(engine)/src/%.c,%,$(wildcard $(engine)/src/raft/*.c)))
+compile := $(CC) -std=gnu11 -fno-strict-aliasing -DCHECK_WITHOUT_LIBRARY -O1 -g -MMD -MP $(CFLAGS) -I$(ROOT)/include @engine-flags
+raft_sources := lib/sm tracing $(filter-out raft/fixture raft/uv%,$(patsubst $(ENGINE)/src/%.c,%,$(wildcard $(ENGINE)/src/raft/*.c)))
 raft_objects := $(raft_sources:%=engine/%.o) alone/engine.o alone/check.o
 
-engine/%.o: $(engine)/src/%.c settings
+engine/%.o: $(ENGINE)/src/%.c settings
 	mkdir -p $(@D) && $(compile) -w -c $< -o $@
 
 glue/%.o: $(ROOT)/vendor/glue/%.c settings

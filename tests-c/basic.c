@@ -182,7 +182,7 @@ static void ipv6(void)
 	int fd = socket(AF_INET6, SOCK_STREAM | SOCK_CLOEXEC, 0), port = 20000 + (int)(getpid() % 10000);
 	in.sin6_port = htons((uint16_t)port);
 	if (fd < 0 || bind(fd, (struct sockaddr *)&in, sizeof in) != 0)
-		check_skip("[::1]:%d cannot be bound here: %s", port, strerror(errno));
+		check_skip("needs IPv6: [::1]:%d cannot be bound here: %s", port, strerror(errno));
 	close(fd);
 	snprintf(address, sizeof address, "[::1]:%d", port);
 	CHECK_OK(dqlitepy_node_create(1, address, path_in_test_dir("node"), &node));

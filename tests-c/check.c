@@ -171,7 +171,7 @@ static int run_test(const struct test *test, const char *base)
 			code = EXIT_FAILED;
 	}
 	if (code == 0)
-		printf("ok %s (%.1f s, processor %.1f s)\n", test->name, now() - start, computed);
+		printf("ok %s (%.1f s, processor %.2f s)\n", test->name, now() - start, computed);
 	else
 		printf("%s %s: %s\n", code == EXIT_SKIPPED ? "skip" : "FAIL", test->name, reason);
 	fflush(stdout);
@@ -187,11 +187,20 @@ static int is_wanted(const struct test *test, int argc, char **argv)
 	return argc <= 1;
 }
 
+/* tests-c/run lists cases in CHECK_WITHOUT, each between blanks. */
+static int is_left_out(const struct test *test)
+{
+	const char *names = getenv("CHECK_WITHOUT");
+	char word[300];
+	snprintf(word, sizeof word, " %s ", test->name);
+	return names && strstr(names, word);
+}
+
 int check_main(int argc, char **argv, const struct test *tests)
 {
 	const char *tmp = getenv("TMPDIR");
 	char base[2000];
-	int passed = 0, failed = 0, skipped = 0;
+	int passed = 0, failed = 0, skipped = 0, wanted = 0;
 	if (argc == 5 && strcmp(argv[1], "--test") == 0)
 		return run_one(tests, argv + 2);
 	snprintf(base, sizeof base, "%s/dqlitepy-test-XXXXXX", tmp && *tmp ? tmp : "/tmp");
@@ -202,6 +211,9 @@ int check_main(int argc, char **argv, const struct test *tests)
 	fflush(stdout);
 	for (const struct test *test = tests; test->name; test++) {
 		if (!is_wanted(test, argc, argv))
+			continue;
+		wanted++;
+		if (is_left_out(test))
 			continue;
 		switch (run_test(test, base)) {
 		case 0:
@@ -216,7 +228,7 @@ int check_main(int argc, char **argv, const struct test *tests)
 	}
 	remove_tree(base);
 	printf("%d passed, %d failed, %d skipped\n", passed, failed, skipped);
-	return failed > 0 || passed + skipped == 0;
+	return failed > 0 || wanted == 0;
 }
 
 /* ---- checks ---- */

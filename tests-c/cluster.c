@@ -604,7 +604,7 @@ static int free_port(int family)
 		((struct sockaddr_in *)&any)->sin_addr.s_addr = htonl(INADDR_LOOPBACK);
 	((struct sockaddr_in *)&any)->sin_port = htons((uint16_t)port);
 	if (fd < 0 || bind(fd, (struct sockaddr *)&any, length) != 0)
-		check_skip("no port at the loopback address of family %d: %s", family, strerror(errno));
+		check_skip("needs IPv%d: %s", family == AF_INET6 ? 6 : 4, strerror(errno));
 	close(fd);
 	return port;
 }
@@ -653,7 +653,7 @@ static void a_name_moves(void)
 	write_hosts(hosts, host, host);
 	if (unshare(CLONE_NEWNS) != 0 || mount(NULL, "/", NULL, MS_REC | MS_PRIVATE, NULL) != 0 ||
 	    mount(hosts, "/etc/hosts", NULL, MS_BIND, NULL) != 0)
-		check_skip("no mount namespace here: %s", strerror(errno));
+		check_skip("needs namespaces: %s", strerror(errno));
 	for (int i = 0; i < 3; i++)
 		cluster.addresses[i] = text_of("%s:%d", names[i], atoi(strchr(free_address(), ':') + 1));
 	start_all(3, NULL);

@@ -26,7 +26,7 @@ static void write_file(const char *path, const char *text)
 {
 	int fd = open(path, O_WRONLY | O_CLOEXEC);
 	if (fd < 0 || write(fd, text, strlen(text)) != (ssize_t)strlen(text))
-		check_skip("%s: %s", path, strerror(errno));
+		check_skip("needs namespaces: %s: %s", path, strerror(errno));
 	close(fd);
 }
 
@@ -46,12 +46,12 @@ static void make_disk(void)
 	disk = path_in_test_dir("disk"), dir = path_in_test_dir("disk/node"), address = free_address();
 	CHECK(mkdir(disk, 0700) == 0);
 	if (unshare(CLONE_NEWUSER | CLONE_NEWNS) != 0)
-		check_skip("no namespaces here: %s", strerror(errno));
+		check_skip("needs namespaces: %s", strerror(errno));
 	write_file("/proc/self/setgroups", "deny");
 	write_file("/proc/self/uid_map", users);
 	write_file("/proc/self/gid_map", groups);
 	if (mount("none", "/", NULL, MS_REC | MS_PRIVATE, NULL) != 0 || mount("none", disk, "tmpfs", 0, size) != 0)
-		check_skip("no mount here: %s", strerror(errno));
+		check_skip("needs mounts: %s", strerror(errno));
 }
 
 /* Not a byte is left. */

@@ -360,14 +360,14 @@ static void run(const char *format, ...)
 	vsnprintf(command, sizeof command, format, arguments);
 	va_end(arguments);
 	if (system(command) != 0)
-		check_skip("cannot: %s", command);
+		check_skip("needs namespaces: %s", command);
 }
 
 static void write_file(const char *path, const char *text)
 {
 	int fd = open(path, O_WRONLY | O_CLOEXEC);
 	if (fd < 0 || write(fd, text, strlen(text)) != (ssize_t)strlen(text))
-		check_skip("%s: %s", path, strerror(errno));
+		check_skip("needs namespaces: %s: %s", path, strerror(errno));
 	close(fd);
 }
 
@@ -413,7 +413,7 @@ static void vanishing_host(int amid_rows)
 	int ready[2], go[2];
 	snprintf(map, sizeof map, "0 %u 1", (unsigned)getuid());
 	if (unshare(CLONE_NEWUSER | CLONE_NEWNET) != 0)
-		check_skip("no namespaces here: %s", strerror(errno));
+		check_skip("needs namespaces: %s", strerror(errno));
 	write_file("/proc/self/setgroups", "deny");
 	write_file("/proc/self/uid_map", map);
 	CHECK(pipe2(ready, O_CLOEXEC) == 0 && pipe2(go, O_CLOEXEC) == 0);

@@ -25,3 +25,30 @@ jobs:
         with:
           name: logs
           path: build/logs
+  # The README's commands on other distributions, as a user who is not root.
+  newcomer:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - image: ubuntu:22.04
+            install: >-
+              apt-get update && apt-get install -y --no-install-recommends
+              ca-certificates curl git make g++ patch xz-utils libclang-dev python3-venv sqlite3 fuse3 iproute2
+          - image: fedora:latest
+            install: >-
+              dnf install -y
+              git make gcc-c++ patch diffutils gawk xz clang-devel python3 sqlite fuse3 iproute iproute-tc util-linux
+    container: ${{ matrix.image }}
+    env:
+      DEBIAN_FRONTEND: noninteractive
+    steps:
+      - run: ${{ matrix.install }}
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: useradd --create-home user && cp -r . ~user/libdqlitepy && chown -R user ~user
+      - run: runuser --login user -c 'curl --proto =https -sSf https://sh.rustup.rs | sh -s -- -y --profile minimal'
+      - run: runuser --login user -c 'cd libdqlitepy && make demo && make test'

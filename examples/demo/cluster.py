@@ -69,7 +69,7 @@ def serve(number, directory, addresses):
 
 
 def say(text):
-    print(f"demo: cluster: {text}", flush=True)
+    print(f"demo:   {text}", flush=True)
 
 
 class Process:
@@ -157,10 +157,7 @@ class Cluster:
             killed = self.running.pop(leader)
             killed.process.kill()
             ends = [process.next_write(moment) - moment for process in self.running.values()]
-            say(
-                f"node {leader}, the leader, killed with kill -9; next acknowledged write after {min(ends):.3f} s, on both "
-                f"survivors after {max(ends):.3f} s; {client.leader()} leads now"
-            )
+            say(f"kill -9 of the leader, node {leader}: both others write again after {max(ends):.2f} s")
         killed.process.wait()
         self.start(leader)
 
@@ -175,7 +172,7 @@ class Cluster:
             if lost or doubled:
                 raise SystemExit(f"demo: FAILED: through node {number}: {len(lost)} rows lost, {len(doubled)} doubled")
         unknown = len(there) - len(acknowledged)
-        say(f"all {len(acknowledged)} acknowledged rows are there, each once, and {unknown} whose outcome nobody knew")
+        say(f"all {len(acknowledged)} acknowledged rows are there once, and {unknown} unacknowledged")
 
     def stop(self):
         for process in self.running.values():
@@ -194,7 +191,7 @@ def story(directory, host, rounds):
     cluster = Cluster(directory, host)
     try:
         cluster.start(1, 2, 3)
-        say(f"three processes are one cluster after {time.monotonic() - began:.2f} s: {', '.join(cluster.addresses)}")
+        say(f"three processes are one cluster after {time.monotonic() - began:.2f} s")
         for _ in range(rounds):
             cluster.lose_leader()
         cluster.compare()

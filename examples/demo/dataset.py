@@ -28,7 +28,7 @@ def other_files():
             path = os.path.join(folder, name)
             if os.path.isfile(path) and os.access(path, os.R_OK):
                 with open(path, "rb") as f:
-                    yield folder.split("/")[2], path, hashlib.file_digest(f, "md5").hexdigest()
+                    yield path.split("/")[2], path, hashlib.md5(f.read(), usedforsecurity=False).hexdigest()
 
 
 def row(number, package, path, checksum):

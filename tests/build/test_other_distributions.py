@@ -33,7 +33,7 @@ def check(tmp_path):
         environment = os.environ | {"WORK": str(tmp_path)}
         result = subprocess.run(command, capture_output=True, text=True, timeout=240, cwd=ROOT, env=environment)
         if result.returncode == 77 or result.stderr.startswith("unshare"):
-            pytest.skip(f"this system allows no mounts of its own: {result.stderr.strip()}")
+            pytest.skip(f"needs mounts: {result.stderr.strip()}")
         assert result.returncode == (1 if result.stderr else 0), result.stderr
         return result.stderr
 
@@ -73,3 +73,16 @@ def test_ubuntu_is_not_told_to_install_debians_rust(check):
         mkdir $WORK/copy; cp -r scripts $WORK/copy; cd $WORK/copy; echo 'rust-version = "9.0"' > Cargo.toml"""
     )
     assert "Rust 9.0 or newer is needed" in said and "install Rust with rustup" in said and "rustc-web" not in said
+
+
+@pytest.mark.parametrize(
+    ("manager", "line"), [("dnf", "dnf install -y clang-devel xz"), ("pacman", "pacman -S --needed clang xz")]
+)
+def test_missing_packages_have_the_names_of_the_system(check, manager, line):
+    assert line in check(f"remove_libclang; rm -f $(type -aP apt-get xz); ln -s true /usr/bin/{manager}")
+
+
+def test_the_library_needs_none_of_the_tools_of_the_tests(check):
+    remove = "rm -f /usr/bin/{apt-get,g++,c++,sqlite3,fusermount3}; export PYTHON=false"
+    assert check(f"{remove}; scripts/setup library") == ""
+    assert "PYTHON=false is no Python 3.10" in check(f"{remove}; scripts/setup demo")

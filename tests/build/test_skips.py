@@ -7,7 +7,7 @@ import sys
 
 import pytest
 from support import ROOT
-from support.selection import sample
+from support.sampling import sample
 
 
 def judge(log, strict):

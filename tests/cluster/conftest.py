@@ -11,6 +11,7 @@ import pytest
 from support import harness
 from support.network import Namespaces
 from support.slow_links import SlowLinks, why_no_slow_links
+from support.tools import need
 
 from . import hosts, lossy_disk
 
@@ -43,6 +44,7 @@ def distant(cluster):
 
 @pytest.fixture(scope="session")
 def disk_program(tmp_path_factory):
+    need("pkg-config", "fuse", "mounts")
     try:
         return lossy_disk.build(tmp_path_factory.mktemp("program"))
     except lossy_disk.Missing as reason:

@@ -110,7 +110,7 @@ class StatefulSet:
 @pytest.fixture
 def stateful_set(site):
     if subprocess.run(["chroot", f"--userspec={USER}", "/", "true"], capture_output=True).returncode:
-        pytest.skip("this test needs root, to run the program as another user")
+        pytest.skip("needs root")
     made = StatefulSet(site)
     site.resolve([])
     made.create(*made.pods[: SET["replicas"]])

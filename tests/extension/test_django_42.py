@@ -10,7 +10,7 @@ from support import ROOT
 DJANGO = ROOT / "build/recipes/django-4.2"
 
 
-@pytest.mark.skipif(not DJANGO.exists(), reason="Django 4.2 is missing; `scripts/fetch-recipe-tools python` installs it")
+@pytest.mark.needs(DJANGO)
 @pytest.mark.parametrize("tests", ["write_lock or options", pytest.param("not write_lock", marks=pytest.mark.long)])
 def test_the_backend_works(tmp_path, tests):
     env = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}

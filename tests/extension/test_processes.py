@@ -38,7 +38,7 @@ def run(path, sql, user=None):
 def folder():
     """A folder of root that other users can reach."""
     if os.geteuid() != 0:
-        pytest.skip("only root can run processes of other users")
+        pytest.skip("needs root")
     with tempfile.TemporaryDirectory() as name:
         Path(name).chmod(0o755)
         yield Path(name)

@@ -19,6 +19,7 @@ from .django_sites import database, environment, manage
 pytestmark = pytest.mark.long
 
 VERSION = "2.0.31"
+pytestmark = pytest.mark.needs("registries")
 
 
 @pytest.fixture(scope="module")

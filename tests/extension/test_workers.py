@@ -64,7 +64,7 @@ def test_a_worker_sends_requests_only_after_a_change(pair):
 
 def test_a_worker_of_another_user_does_so_with_tls(tmp_path):
     if os.geteuid() != 0:
-        pytest.skip("only root can run processes of other users")
+        pytest.skip("needs root")
     address = support.free_address()
     assert run("certs", tmp_path / "tls", support.host_and_port(address)[0]).returncode == 0
     (certificate,) = tmp_path.glob("tls/*/cluster.crt")

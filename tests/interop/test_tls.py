@@ -6,6 +6,7 @@ import subprocess
 import pytest
 from support import PROGRAM, godqlite
 from support.program import run
+from support.tools import need
 
 from . import newer_godqlite, test_mixed
 from .test_mixed import test_each_leads_in_turn, test_the_shell_on_a_mixed_cluster  # noqa: F401
@@ -14,6 +15,7 @@ from .test_mixed import test_each_leads_in_turn, test_the_shell_on_a_mixed_clust
 @pytest.fixture(scope="module")
 def go():
     """This system's go-dqlite, if it can encrypt its connections, else a newer one."""
+    need("registries")
     try:
         programs = godqlite.GoDqlite()
         usage = godqlite.run(*programs.command("dqlite-demo"), "--help", env=programs.environment)

@@ -508,7 +508,7 @@ def test_a_file_in_wal_mode_whose_program_was_killed(empty, tmp_path):
     assert empty.execute("SELECT * FROM t").fetchall() == [(1,)]
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root may mount")
+@pytest.mark.needs("root")
 def test_a_file_in_wal_mode_where_nothing_can_be_written(server, tmp_path):
     with sqlite3.connect(tmp_path / "source.db") as file:
         file.execute("PRAGMA journal_mode = WAL")

@@ -50,7 +50,7 @@ def run(tmp_path):
         command = [*unshare, "sh", "-c", SANDBOX, "sh", tmp_path, sys.executable, "-c", PRELUDE + program, tmp_path, address]
         result = subprocess.run(command, capture_output=True, text=True, timeout=240, env=environment)
         if result.returncode == 77 or result.stderr.startswith("unshare"):
-            pytest.skip(f"this system allows no mounts of its own: {result.stderr.strip()}")
+            pytest.skip(f"needs mounts: {result.stderr.strip()}")
         assert (result.returncode, result.stderr) == (0, "")
 
     return run

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 RUN = Path(__file__).resolve().parents[1] / "simulation/run"
+pytestmark = pytest.mark.needs("cargo")
 
 
 def simulate(*arguments, without=None, bug=None, rule=None):

@@ -9,13 +9,14 @@ import os
 import re
 import subprocess
 import sys
-import tomllib
 
 import pytest
 import support
 from support import LIBRARY, ROOT
 
 import libdqlitepy as db
+
+tomllib = pytest.importorskip("tomllib" if sys.version_info >= (3, 11) else "tomli")
 
 DOCUMENTS = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*/*.md"))]
 
@@ -58,7 +59,7 @@ def run(tmp_path):
             command, check=False, capture_output=True, text=True, timeout=240, cwd=tmp_path, env=environment
         )
         if result.returncode == 77 or "unshare" in result.stderr:
-            pytest.skip(f"this system allows no network and file system of its own: {result.stderr.strip()}")
+            pytest.skip(f"needs namespaces: {result.stderr.strip()}")
         assert (result.returncode, result.stderr) == (0, "")
         return result.stdout
 

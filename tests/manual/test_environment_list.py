@@ -1,14 +1,13 @@
 """docs/reference/environment.md lists exactly the DQLITEPY_ variables that the product and its build read."""
 
 import re
-import subprocess
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 SOURCES = (
     "src crates program tools bindings vendor packaging build.rs Makefile scripts/setup scripts/static-lib scripts/rustc"
 ).split()
-NOT_THE_PRODUCT = re.compile(r"(^|/|_)test(s|ing)?(/|\.rs$|$)|^packaging/check|\.md$")
+NOT_THE_PRODUCT = re.compile(r"(^|/|_)test(s|ing)?(/|\.rs$|$)|^packaging/check|\.(md|pyc)$|^vendor/(dqlite|sqlite|\.fetch)/")
 # A variable is read by its name in quotes, or by a shell's expansion.
 READ = re.compile(r"""["'](DQLITEPY_[A-Z0-9_]+)["']|\$[{(]?(DQLITEPY_[A-Z0-9_]+)""")
 # Macros that the build defines for the C compiler.
@@ -20,11 +19,8 @@ def variables_in(text):
 
 
 def variables_that_are_read():
-    tracked = subprocess.run(["git", "ls-files", "--", *SOURCES], cwd=ROOT, capture_output=True, text=True, check=False)
-    # A source archive has no git; it also has no build products among its sources.
-    names = tracked.stdout.splitlines() or [
-        str(path.relative_to(ROOT)) for source in SOURCES for path in (ROOT / source, *(ROOT / source).rglob("*"))
-    ]
+    found = (path for source in SOURCES for path in (ROOT / source, *(ROOT / source).rglob("*")))
+    names = [str(path.relative_to(ROOT)) for path in found]
     files = [ROOT / name for name in names if not NOT_THE_PRODUCT.search(name) and (ROOT / name).is_file()]
     constants = set(re.findall(r"#define (DQLITEPY_\w+)", (ROOT / "include/dqlitepy.h").read_text()))
     return {name for file in files for name in variables_in(file.read_text(errors="replace"))} - constants - MACROS

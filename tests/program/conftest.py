@@ -12,6 +12,7 @@ from stores import KEYS, WEED, Bucket, Folder, Seaweed
 from support import wait_until
 from support.harness import Cluster
 from support.program import servers
+from support.tools import need
 
 ACCOUNTS = ("AWS_", "AZURE_", "GOOGLE_", "DQLITEPY_METADATA_SERVICE", "SSL_CERT_FILE")
 
@@ -40,8 +41,7 @@ def alone(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 @pytest.fixture(scope="session")
 def seaweed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Seaweed]:
     """One server for all tests."""
-    if not WEED:
-        pytest.skip("SeaweedFS is missing; scripts/fetch-seaweedfs installs it")
+    need(WEED or "weed")
     server = Seaweed(tmp_path_factory.mktemp("seaweed"))
     try:
         wait_until(server.is_ready, 120, "the start of SeaweedFS")

@@ -13,7 +13,7 @@ import time
 import urllib.request
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from datetime import UTC, datetime
+from datetime import datetime, timezone
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -197,7 +197,7 @@ def sql(cluster: Cluster, statements: str, database: str = "app.db") -> str:
 
 def rfc3339(seconds: float) -> str:
     """A time as --time takes it."""
-    return datetime.fromtimestamp(seconds, UTC).isoformat()
+    return datetime.fromtimestamp(seconds, timezone.utc).isoformat()
 
 
 def seconds(text: str) -> float:

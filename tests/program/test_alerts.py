@@ -17,7 +17,7 @@ from support.program import Server, run
 
 RULES = ROOT / "packaging/prometheus/dqlitepy-alerts.yml"
 PROMTOOL = shutil.which("promtool") or shutil.which(ROOT / "build/promtool")
-needs_promtool = pytest.mark.skipif(not PROMTOOL, reason="promtool is missing; scripts/fetch-promtool unpacks it")
+needs_promtool = pytest.mark.needs(PROMTOOL or "promtool")
 
 DAY, MINUTES = 86400, 20
 NODE = 'job="d",instance="a:9090",id="1",address="a:9001"'

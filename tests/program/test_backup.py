@@ -213,7 +213,7 @@ def test_a_full_disk_gives_an_error_and_changes_nothing(node: Cluster, tmp_path:
     with subprocess.Popen(mount, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
         assert holder.stdout
         if not holder.stdout.readline():
-            pytest.skip("this machine does not let a user mount a small file system")
+            pytest.skip("needs mounts")
         small = Path(f"/proc/{holder.pid}/root{tmp_path}/small")
         store = Folder(small / "store")
         sql(node, TABLE)

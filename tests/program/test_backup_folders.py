@@ -9,7 +9,7 @@ from support import wait_until
 pytestmark = pytest.mark.usefixtures("isolated")
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@pytest.mark.needs("root")
 def test_root_gives_its_files_to_the_owner_of_the_store(node, folder):
     os.chown(folder.root, 1234, 5678)
     sql(node, "CREATE TABLE t(a)")

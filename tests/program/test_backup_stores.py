@@ -458,7 +458,7 @@ def test_a_node_needs_no_writable_folder_but_its_own(node: Cluster, mock: MockSt
     mounts = f'mount --bind "{tmp_path}/volume" "{tmp_path}/volume" && mount --rbind /tmp /tmp && mount -o remount,bind,ro /tmp'
     confined = ["unshare", "-rm", "sh", "-c", f'{mounts} && cd / && exec env -u TMPDIR "$@"', "sh"]
     if subprocess.run([*confined, sys.executable, "-c", ""], check=False).returncode != 0:
-        pytest.skip("this machine does not let a user mount /tmp read-only")
+        pytest.skip("needs mounts")
     address = free_address()
     options = ["--address", address, "--restore-from", STORE, "--backup", "s3://backups/new"]
     with subprocess.Popen([*confined, PROGRAM, "serve", tmp_path / "volume/node", *options]) as pod:

@@ -7,6 +7,7 @@ import subprocess
 from contextlib import closing
 
 from support import BUSY, PROGRAM, ROOT, wait_until
+from support.mounts import mounts_below, unmount
 from support.program import Server
 from support.tools import need as need
 
@@ -49,12 +50,9 @@ def is_placeholder(path):
 
 def unmount_below(folder):
     """Removes the mounts, covers and locks of killed `run`s at a folder and below it. Their wardens may come first."""
-    with open("/proc/self/mounts") as mounts:
-        for source, path, kind, *_ in reversed([line.split() for line in mounts]):
-            if (kind.startswith("fuse") or source.startswith("dqlitepy-cover")) and f"{path}/".startswith(f"{folder}/"):
-                # This waits until the warden has locked the folder, or has found its cover.
-                execute("stat", "--file-system", path, check=False)
-                execute("fusermount3", "-uz", path, check=False)
+    for source, path, kind in mounts_below(folder):
+        if kind.startswith("fuse") or source.startswith("dqlitepy-cover"):
+            unmount(path)
     execute("find", folder, "-maxdepth", "1", "-type", "d", "-perm", "0", "-exec", "chmod", "755", "{}", ";", check=False)
 
 

@@ -8,7 +8,7 @@ import shutil
 import signal
 import urllib.error
 import urllib.request
-from datetime import UTC, datetime
+from datetime import datetime, timezone
 from pathlib import Path
 
 import pytest
@@ -147,7 +147,7 @@ def test_the_commands_know_the_folder(hosts, store):
     host.attach(*insert(1))
     host.attach(*insert(7, "sub/gone.db"))
     assert "sub/gone.db was stored" in ok("backup", host.address, store)
-    before = datetime.now(UTC).isoformat()
+    before = datetime.now(timezone.utc).isoformat()
     assert "sub/gone.db was stored" in ok("backup", host.address, "other", "--database", "sub/gone.db")
     assert "sub/gone.db" in ok("databases", host.address)
     listed = json.loads(ok("backup", "--list", "--json", store, "--database", "sub/gone.db"))
@@ -199,7 +199,7 @@ def test_a_backup_of_one_path_restores_that_path_and_leaves_the_others(host, sto
         assert stored_rows(store) == rows
         host.attach("sh", "-c", REPLACE)
         host.attach(*insert(2))
-    execute(PROGRAM, "restore", host.address, store, "--time", datetime.now(UTC).isoformat(), "--yes")
+    execute(PROGRAM, "restore", host.address, store, "--time", datetime.now(timezone.utc).isoformat(), "--yes")
     assert (host.rows("app.db"), host.rows("other.db")) == (["1", "2"], ["7"])
 
 
@@ -312,7 +312,7 @@ def test_a_restore_refuses_the_paths_of_other_files(host, store):
 def test_a_restore_names_the_paths_that_it_leaves_out(host, store):
     host.start().ready().attach(*insert(1))
     back_up(host, store)
-    before = datetime.now(UTC).isoformat()
+    before = datetime.now(timezone.utc).isoformat()
     host.attach(*insert(2, "later.db"))
     host.attach("sh", "-c", REPLACE)
     back_up(host, store)

@@ -1,4 +1,4 @@
-"""The takeover of `make demo`."""
+"""The takeover of `make demo-run`."""
 
 import sys
 

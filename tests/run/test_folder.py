@@ -183,7 +183,7 @@ def test_an_exception_for_a_replicated_database_is_refused(host):
     assert done.returncode == 78 and "--except matches app.db" in done.stderr
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can change the user")
+@pytest.mark.needs("root")
 def test_another_user_needs_the_right_to_the_folder(host):
     host.start().ready()
     code = """

@@ -20,7 +20,7 @@ from .hosts import Host, execute, is_placeholder, plain_database, plain_rows, un
 from .mounts import CANTOPEN, DRIVERS, IOERR_LOCK, IOERR_WRITE, LOCKED, PERM, Connections, mount_all, with_equal_checksums
 
 pytestmark = pytest.mark.needs("fuse", "sqlite3")
-as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+as_root = pytest.mark.needs("root")
 
 CREATE, INSERT, COUNT = ("CREATE TABLE t(a)", "INSERT INTO t VALUES (1)", "SELECT count(*) FROM t")
 FILL = "WITH r(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM r LIMIT 400) INSERT INTO t SELECT zeroblob(3000) FROM r"

@@ -102,7 +102,7 @@ def test_a_failed_call_changes_nothing(shared):
         assert shared.listed() == before and python("rows('b.db') + rows('full/a.db')") == "[(1,), (1,)]"
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can change the user")
+@pytest.mark.needs("root")
 def test_a_call_that_the_kernel_refuses_is_reverted():
     with tempfile.TemporaryDirectory() as work, Cluster(Path(work), 1, node=Host) as cluster:
         os.chmod(work, 0o755)

@@ -12,7 +12,7 @@ from .hosts import IDLE, execute
 
 OWNER, STRANGER = 12345, 12346
 CREATE = "CREATE TABLE t(a); INSERT INTO t VALUES ('secret')"
-as_root = pytest.mark.skipif(os.geteuid() != 0, reason="changing the user needs root")
+as_root = pytest.mark.needs("root")
 
 
 def as_user(user):

@@ -7,7 +7,7 @@ import shutil
 import subprocess
 import sys
 import time
-from datetime import UTC, datetime
+from datetime import datetime, timezone
 
 import pytest
 from support import PROGRAM, wait_until
@@ -16,7 +16,7 @@ from support.harness import Cluster
 from .file_hosts import ANNOUNCED, PRELUDE, active, script, set_aside, start, stored, stored_paths, switch, tree, wait_for_tree
 from .hosts import Host, execute, need, plain_database, plain_rows
 
-as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+as_root = pytest.mark.needs("root")
 
 
 @pytest.fixture(scope="module")
@@ -347,7 +347,7 @@ def test_a_kill_amid_renames_loses_no_file(host, delay):
 
 
 def now():
-    return datetime.now(UTC).isoformat(timespec="milliseconds")
+    return datetime.now(timezone.utc).isoformat(timespec="milliseconds")
 
 
 def test_a_restore_to_a_time_restarts_the_program_with_its_files(host, tmp_path):

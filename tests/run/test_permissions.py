@@ -13,7 +13,7 @@ from support.harness import Cluster
 from .hosts import IDLE, Host, execute, unmount_below
 from .test_upgrade import EARLIER
 
-pytestmark = [pytest.mark.needs("fuse", "sqlite3"), pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
+pytestmark = [pytest.mark.needs("fuse", "sqlite3"), pytest.mark.needs("root")]
 CREATE = "'CREATE TABLE t AS SELECT 1 a'"
 
 

@@ -97,7 +97,7 @@ while True:
 @pytest.mark.parametrize("case", ["setuid", "shell", "process group", "attached"])
 def test_all_processes_end_when_run_is_killed(host, case):
     if case == "setuid" and os.geteuid():
-        pytest.skip("changing the user needs root")
+        pytest.skip("needs root")
     program = [*([] if case == "setuid" else ["sh", "-c", '"$@"; true', "sh"]), sys.executable, "-c", STUBBORN, case]
     words = host.run_words([], program)
     if case == "attached":

@@ -5,7 +5,7 @@ import os
 import shutil
 import subprocess
 import time
-from datetime import UTC, datetime
+from datetime import datetime, timezone
 
 import pytest
 from support import PROGRAM, wait_until
@@ -66,7 +66,7 @@ def test_a_restore_to_a_time_has_no_deleted_file_and_no_later_directory(host, tm
     store = tmp_path / "store"
     script(active(start(host)), "Path('kept').touch(); Path('gone').touch(); commit(); os.remove('gone'); commit()")
     execute(PROGRAM, "backup", host.dir, store)
-    then = datetime.now(UTC).isoformat(timespec="milliseconds")
+    then = datetime.now(timezone.utc).isoformat(timespec="milliseconds")
     script(host, "os.makedirs('later/in'); sqlite3.connect('later/in/new.db').execute('CREATE TABLE t(a)'); commit()")
     execute(PROGRAM, "backup", host.dir, store)
     done = execute(PROGRAM, "restore", host.dir, store, "--time", then, "--yes", "--json", cwd=tmp_path)

@@ -13,7 +13,7 @@ from support import PROGRAM, free_address, wait_until
 from .file_hosts import ANNOUNCED, active, script, start, stored_paths
 from .hosts import execute
 
-as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+as_root = pytest.mark.needs("root")
 
 
 def committing(host, code):

@@ -14,9 +14,12 @@
     wire.py          a raw client of the wire protocol
     godqlite.py      go-dqlite's programs
     mptest.py        SQLite's test of several processes
-    tools.py         optional tools, without which a test is skipped
+    tools.py         optional tools and rights, without which a test is skipped; rights.py tries the rights
+    requirements.py  checks both for each command that a test starts
+    mounts.py        the mounts that tests leave
     plugin.py        fixtures and time limits; selection.py chooses and orders the tests
     records.py       the times of each case, from which a run resumes
+    durations.py     the committed times, which choose the cases of `make test`; sampling.py chooses long ones for CI
 
 Tests run side by side. Each one takes its addresses from `free_address` or a `Cluster`, and keeps its files in `tmp_path`.
 Importing this package makes `libdqlitepy` importable, also in child processes.

@@ -11,12 +11,13 @@ from pathlib import Path
 
 import pytest
 
-from . import LIBRARY, free_address, network
+from . import LIBRARY, free_address
 from .godqlite import GoDqlite, Missing
 from .harness import SLOW_TIMERS, Cluster, voters
+from .mounts import mounts_below, unmount
 from .tools import need
 
-pytest_plugins = ["support.records", "support.selection"]
+pytest_plugins = ["support.selection", "support.records", "support.requirements"]
 
 # Longer than any test's own deadlines. A hang in Python fails its test; one in C ends the process a minute later.
 TEST_SECONDS = int(float(os.environ.get("CLUSTER_TEST_SECONDS", "900")) + float(os.environ.get("CLUSTER_SOAK", "0")))
@@ -36,11 +37,6 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_report_header() -> str:
     return f"library: {LIBRARY}"
-
-
-def pytest_runtest_setup(item: pytest.Item) -> None:
-    for marker in item.iter_markers("needs"):
-        need(*marker.args)
 
 
 def pytest_collection_finish() -> None:
@@ -92,6 +88,14 @@ def pytest_runtest_teardown(item: pytest.Function) -> Generator[None, None, None
         folder.mkdir(exist_ok=True)
 
 
+@pytest.fixture(scope="session", autouse=True)
+def no_mount_remains(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Also after a case whose own clean-up failed."""
+    yield
+    for _, path, _ in mounts_below(tmp_path_factory.getbasetemp()):
+        unmount(path)
+
+
 @pytest.fixture
 def address() -> str:
     return free_address()
@@ -114,13 +118,13 @@ def steady(tmp_path: Path) -> Iterator[Cluster]:
 @pytest.fixture(scope="session")
 def namespaces() -> None:
     """Skips the test where network namespaces cannot be made."""
-    if reason := network.why_no_namespaces():
-        pytest.skip(reason)
+    need("networks")
 
 
 @pytest.fixture(scope="session")
 def go() -> GoDqlite:
     """go-dqlite's programs."""
+    need("registries")
     try:
         return GoDqlite()
     except Missing as reason:

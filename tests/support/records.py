@@ -6,9 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from .selection import NAME
+
 BEGAN = pytest.StashKey[os.times_result]()
 HAS_PASSED = pytest.StashKey[bool]()
-NAME = pytest.StashKey[str]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -26,10 +27,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     passed = recorded_cases(config.getoption("record"))
     config.hook.pytest_deselected(items=[item for item in items if item.stash[NAME] in passed])
     items[:] = [item for item in items if item.stash[NAME] not in passed]
-
-
-def pytest_itemcollected(item: pytest.Item) -> None:
-    item.stash[NAME] = item.nodeid  # before xdist appends the group
 
 
 @pytest.hookimpl(wrapper=True)

@@ -1,25 +1,25 @@
 """Chooses the tests of a run and puts them in order: the longest first, so that the workers end together."""
 
 import fcntl
-import hashlib
 import re
-import time
 from collections import Counter
 from collections.abc import Callable, Generator
 from pathlib import Path
 
 import pytest
 
+from . import durations
 from .paths import ROOT
+from .sampling import changed_files, sample
+from .tools import is_optional
 
-DURATIONS = Path(__file__).with_name("durations.txt")
-SHORTEST_LISTED = 3.0
-UNKNOWN_LONG = 20.0  # the estimate for a long test that is not listed
-SAMPLE_SECONDS = 400.0  # five minutes with three workers, beside the patches' tests in CI
+UNKNOWN_LONG = durations.Times(wall=20.0, processor=10.0)
+SAMPLE_SECONDS = 150.0  # of processor time
+WAITING_CASES = 4  # so many cases can wait in the time that one computes
 # scripts/test sets them for each build of scripts/build-released.
 RELEASED_BUILD = re.compile("CLUSTER_EARLIER_LIBRARY|DQLITEPY_EARLIER_PROGRAM|DQLITEPY_OLD_PROGRAM")
-BEGAN = time.monotonic()
-measured: dict[str, float] = {}
+RECORDED = durations.read()
+NAME = pytest.StashKey[str]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -27,16 +27,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--patches", choices=["only", "without"], help="the tests that the engine's fixes name, or all others")
     group.addoption("--mixed-versions", choices=["only", "without"], help="the tests that need a released build, or all others")
     group.addoption("--release", metavar="VERSION", help="only the tests that apply to a released build of this version")
-    group.addoption("--sample", metavar="SEED", help="five minutes of the tests, chosen by this text")
-    group.addoption("--budget", type=float, metavar="SECONDS", help="skip the tests that would end later; shortest first")
-    group.addoption("--write-durations", action="store_true", help=f"update {DURATIONS.name} from this run")
+    group.addoption("--sample", metavar="SEED", help="of the long tests, only those of the fixes and a sample by this text")
+    group.addoption("--quick", action="store_true", help="only the cases of `make test`")
 
 
-def read_durations() -> dict[str, float]:
-    return {name: float(seconds) for seconds, name in (line.split(" ", 1) for line in DURATIONS.read_text().splitlines())}
-
-
-durations = read_durations()
+def pytest_itemcollected(item: pytest.Item) -> None:
+    item.stash[NAME] = item.nodeid  # before xdist appends the group
 
 
 def function_of(node_id: str) -> str:
@@ -44,8 +40,8 @@ def function_of(node_id: str) -> str:
     return re.split(r"[\[@]", node_id)[0]
 
 
-def seconds_of(item: pytest.Item) -> float:
-    return durations.get(function_of(item.nodeid), UNKNOWN_LONG if item.get_closest_marker("long") else 0.0)
+def times_of(item: pytest.Item) -> durations.Times:
+    return RECORDED.get(item.stash[NAME], UNKNOWN_LONG if item.get_closest_marker("long") else durations.Times(0, 0))
 
 
 def tests_of_fixes() -> set[str]:
@@ -87,17 +83,26 @@ def choose(config: pytest.Config, items: list[pytest.Item], choice: str, is_mean
 
 def seconds_in_sample(item: pytest.Item) -> float | None:
     """Returns None for a test that CI cannot run. A test that is longer than a sample gets one for itself."""
-    return None if item.get_closest_marker("downloads") else min(seconds_of(item), SAMPLE_SECONDS)
+    wall, processor = times_of(item)
+    return None if item.get_closest_marker("downloads") else min(max(processor, wall / WAITING_CASES), SAMPLE_SECONDS)
 
 
-def sample(seconds: dict[str, float], seed: str, total: float) -> set[str]:
-    """Chooses tests that take `total` seconds together. No clock takes part, so a seed always chooses the same ones."""
-    chosen = set()
-    for name in sorted(seconds, key=lambda name: hashlib.sha256(f"{seed} {name}".encode()).digest()):
-        if seconds[name] <= total:
-            chosen.add(name)
-            total -= seconds[name]
-    return chosen
+def choose_sample(config: pytest.Config, items: list[pytest.Item], seed: str) -> None:
+    named = tests_of_fixes()
+    long = {item for item in items if item.get_closest_marker("long") and not is_test_of_a_fix(item, named)}
+    seconds = {item.stash[NAME]: estimate for item in long if (estimate := seconds_in_sample(item)) is not None}
+    chosen = sample(seconds, seed, SAMPLE_SECONDS, changed_files(seed))
+    choose(config, items, "only", lambda item: item not in long or item.stash[NAME] in chosen)
+
+
+def choose_quick(config: pytest.Config, items: list[pytest.Item]) -> None:
+    def needs_more(item: pytest.Item) -> bool:
+        tools = [tool for mark in item.iter_markers("needs") for tool in mark.args]
+        return bool(item.get_closest_marker("long")) or needs_released_build(item) or any(map(is_optional, tools))
+
+    choose(config, items, "without", needs_more)
+    costly = durations.costly((item.stash[NAME] for item in items), RECORDED)
+    choose(config, items, "without", lambda item: item.stash[NAME] in costly and not item.get_closest_marker("smoke"))
 
 
 def group_of(item: pytest.Item) -> str:
@@ -118,32 +123,22 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         choose(config, items, choice, needs_released_build)
     if release := config.getoption("release"):
         choose(config, items, "only", lambda item: applies_to(item, release))
+    if config.getoption("quick"):
+        choose_quick(config, items)
+    if (seed := config.getoption("sample")) is not None:
+        choose_sample(config, items, seed)
     is_worker = hasattr(config, "workerinput")
-    names = {item: item.nodeid for item in items}  # before xdist appends the groups
     groups = {item: group_of(item) for item in items}
     for item, group in groups.items():
         if is_worker and group != item.nodeid and not item.get_closest_marker("xdist_group"):
             item.add_marker(pytest.mark.xdist_group(group.replace("/", ".")))
     yield
-    if (seed := config.getoption("sample")) is not None:
-        seconds = {names[item]: estimate for item in items if (estimate := seconds_in_sample(item)) is not None}
-        chosen = sample(seconds, seed, SAMPLE_SECONDS)
-        choose(config, items, "only", lambda item: names[item] in chosen)
-    has_budget = config.getoption("budget") is not None
-    if is_worker or has_budget:
+    if is_worker:
         totals: Counter[str] = Counter()
         for item in items:
-            totals[groups[item]] += round(10 * seconds_of(item)) or 2
-        direction = 1 if has_budget else -1
+            totals[groups[item]] += round(10 * times_of(item).wall) or 2
         # The sort is stable, and a group's key is unique: its tests keep their order.
-        items.sort(key=lambda item: (bool(item.get_closest_marker("alone")), direction * totals[groups[item]], groups[item]))
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_runtest_setup(item: pytest.Item) -> None:
-    budget = item.config.getoption("budget")
-    if budget is not None and time.monotonic() - BEGAN + seconds_of(item) > budget:
-        pytest.skip(f"it does not fit into --budget {budget:g}")
+        items.sort(key=lambda item: (bool(item.get_closest_marker("alone")), -totals[groups[item]], groups[item]))
 
 
 @pytest.hookimpl(wrapper=True)
@@ -160,15 +155,3 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
             return (yield)
         finally:
             fcntl.flock(machine, fcntl.LOCK_UN)  # a forked child may still have the file open
-
-
-def pytest_runtest_logreport(report: pytest.TestReport) -> None:
-    if report.when == "call" and report.passed:
-        name = function_of(report.nodeid)
-        measured[name] = max(measured.get(name, 0.0), report.duration, SHORTEST_LISTED if "long" in report.keywords else 0.0)
-
-
-def pytest_sessionfinish(session: pytest.Session) -> None:
-    if session.config.getoption("write_durations") and not hasattr(session.config, "workerinput"):
-        known = sorted({**durations, **measured}.items())
-        DURATIONS.write_text("".join(f"{seconds:.0f} {name}\n" for name, seconds in known if seconds >= SHORTEST_LISTED))

@@ -27,7 +27,8 @@ TUNSETIFF, IFF_TAP_NO_PI = 0x400454CA, 0x1002
 
 def why_no_slow_links() -> str | None:
     """Returns the reason why these links cannot be made here, or None."""
-    return why_no_namespaces() if os.access("/dev/net/tun", os.R_OK | os.W_OK) else "no access to /dev/net/tun"
+    reason = why_no_namespaces() if os.access("/dev/net/tun", os.R_OK | os.W_OK) else "no access to /dev/net/tun"
+    return reason and f"needs namespaces: {reason}"
 
 
 def open_tap(namespace: str, name: str) -> int:

@@ -61,7 +61,7 @@ def test_a_node_speaks_tls(certificate, tmp_path):
         assert run_python(CONNECT, address, certificate.certificate, certificate.key) == (0, "[(1,)]\n", "")
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can become the user nobody")
+@pytest.mark.needs("root")
 def test_the_user_nobody_reaches_its_own_node(certificate):
     """The node does not trust that user on its Unix socket, so the client has to use the port."""
     assert run_python(AS_NOBODY, free_address(), certificate.certificate, certificate.key) == (0, "[(1,)]\n", "")
