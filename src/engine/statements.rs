@@ -12,6 +12,7 @@ use std::ffi::{CStr, c_char, c_int};
 use std::ptr::{self, NonNull};
 use std::slice;
 
+use dqlitepy_common::sql::ANNOUNCED_WRITE;
 use dqlitepy_core::upkeep::old_readers::{self, AfterEnd};
 use libsqlite3_sys as ffi;
 
@@ -20,6 +21,7 @@ use crate::engine::boundary::{caught, or_default, or_fail_node};
 use crate::statements::authorizer::{self, Action, Verdict};
 use crate::statements::bounds::Bounds;
 use crate::statements::cache::{self, Cache};
+use crate::statements::nested_writes::NestedWrites;
 use crate::statements::program::{self, Connection, Extent, Instruction, Listing};
 use crate::statements::{hash, text};
 
@@ -394,6 +396,16 @@ unsafe extern "C" fn glue_statements_extent(state: &Statements, stmt: Statement)
     .unwrap_or(Extent::Tables)
 }
 
+/// The statement is certain to write only to temporary or attached databases.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_statements_writes_only_own(state: &Statements, stmt: Statement) -> bool {
+    or_default(|| {
+        // SAFETY: the glue passes a statement of this connection.
+        program::writes_only_own(&state.conn, unsafe { text_of(stmt) })
+    })
+}
+
 /// The connection has temporary objects or attached databases.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
@@ -492,7 +504,7 @@ unsafe extern "C" fn glue_statement_renew_plan(stmt: Statement) {
     });
 }
 
-/// sqlite3_stmt_readonly, but false for PRAGMA optimize and true for every EXPLAIN.
+/// sqlite3_stmt_readonly, but false for PRAGMA optimize and for an announced write, and true for every EXPLAIN.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_stmt_readonly(stmt: Statement) -> bool {
@@ -504,6 +516,31 @@ unsafe extern "C" fn glue_stmt_readonly(stmt: Statement) -> bool {
                 _ => !authorizer::writes_unannounced(text_of(stmt).to_bytes()),
             }
         }
+    })
+}
+
+/// The client has said that the functions of this SELECT write.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_announces_write(stmt: Statement) -> bool {
+    or_fail_node(|| {
+        // SAFETY: the glue passes NULL or a statement, whose text lasts as long as it.
+        unsafe {
+            let sql = ffi::sqlite3_sql(stmt);
+            !sql.is_null() && head(sql, ANNOUNCED_WRITE.len()) == ANNOUNCED_WRITE.as_bytes()
+        }
+    })
+}
+
+/// Returns SQLITE_OK, or the code with which the SELECT has to fail. Then `message` receives a static text.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_judge_nested_writes(writes: &NestedWrites, message: &mut *const c_char) -> c_int {
+    or_fail_node(|| {
+        writes.refusal().map_or(ffi::SQLITE_OK, |refusal| {
+            *message = refusal.message.as_ptr();
+            refusal.code
+        })
     })
 }
 

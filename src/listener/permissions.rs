@@ -54,6 +54,7 @@ const WITH_ARGUMENT: &[&str] = &[
     "defer_foreign_keys",
     "dqlitepy_busy_timeout",
     "dqlitepy_column_info",
+    "dqlitepy_foreign_keys",
     "dqlitepy_nothing",
     "dqlitepy_spare",
     "foreign_key_check",

@@ -10,6 +10,8 @@
 //! only a temporary database, because any other name could give access to a file on the machine, or let a client change a node's
 //! database without going through the Raft log.
 
+use dqlitepy_common::sql::ANNOUNCED_WRITE;
+
 use super::text;
 
 const PROCESS_WIDE: [&str; 3] = ["hard_heap_limit", "soft_heap_limit", "temp_store_directory"];
@@ -46,6 +48,8 @@ pub(crate) enum Verdict {
     SetsBusyLimit,
     /// `PRAGMA dqlitepy_column_info = 0 or 1`, which decides whether rows come with the descriptions of their columns.
     SetsColumnInfo,
+    /// `PRAGMA dqlitepy_foreign_keys = 0 or 1`, which unlike `PRAGMA foreign_keys` also works inside a transaction.
+    SetsForeignKeys,
 }
 
 pub(crate) fn judge(action: Action<'_>) -> Verdict {
@@ -57,6 +61,7 @@ pub(crate) fn judge(action: Action<'_>) -> Verdict {
             _ if has_argument && (is_in(name, &PROCESS_WIDE) || is_in(name, &FIXED)) => Verdict::Refused,
             _ if has_argument && is_in(name, &["dqlitepy_busy_timeout"]) => Verdict::SetsBusyLimit,
             _ if has_argument && is_in(name, &["dqlitepy_column_info"]) => Verdict::SetsColumnInfo,
+            _ if has_argument && is_in(name, &["dqlitepy_foreign_keys"]) => Verdict::SetsForeignKeys,
             _ => Verdict::Allowed,
         },
         Action::Function { name } if is_in(name, &["optimize"]) => Verdict::Refused,
@@ -72,7 +77,7 @@ pub(crate) fn judge(action: Action<'_>) -> Verdict {
 
 /// Returns true if the statement may write even though SQLite reports it as read-only.
 pub(crate) fn writes_unannounced(sql: &[u8]) -> bool {
-    text::is_pragma(sql, b"optimize")
+    text::is_pragma(sql, b"optimize") || sql.starts_with(ANNOUNCED_WRITE.as_bytes())
 }
 
 fn is_in(name: &[u8], names: &[&str]) -> bool {

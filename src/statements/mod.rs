@@ -11,6 +11,7 @@
 //! | `bounds` | whether a statement is certain to finish quickly on a given connection, whatever the database contains |
 //! | `cache` | which compiled statements are kept |
 //! | `authorizer` | which statements are refused while they are compiled |
+//! | `nested_writes` | whether a SELECT fails because of what its functions write |
 //! | `functions` | the results of `trim`, `instr`, `replace` and `unhex` |
 
 pub(crate) mod authorizer;
@@ -18,6 +19,7 @@ pub(crate) mod bounds;
 pub(crate) mod cache;
 pub(crate) mod functions;
 pub(crate) mod hash;
+pub(crate) mod nested_writes;
 pub(crate) mod program;
 #[cfg(test)]
 mod tests;

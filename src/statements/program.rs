@@ -7,12 +7,16 @@
 
 use std::ffi::CStr;
 
+use super::text;
+
 /// The maximum number of insert instructions in a statement that is still assumed to finish quickly. It is enough for a table
 /// with many indexes.
 const MOST_INSERTS: u32 = 64;
 /// The bit in an insert instruction's operand P5 that is set for a table row and clear for an index entry.
 const IS_ROW: i32 = 1;
 const FEW_PAGES: i64 = 256;
+/// The length in bytes up to which a statement is compiled a second time to find out which databases it writes.
+const LONGEST_EXAMINED: usize = 16 << 10;
 
 /// The query for the root page of `sqlite_sequence`, the table behind AUTOINCREMENT. An INSERT with AUTOINCREMENT scans that
 /// table, and so is quick only while the table is small. The query therefore returns no row if the table has more than 100 rows.
@@ -107,6 +111,21 @@ pub(crate) fn extent(conn: &impl Connection, sql: &CStr) -> Extent {
     } else {
         extent
     }
+}
+
+/// Returns true if the statement is certain to write only to temporary or attached databases.
+pub(crate) fn writes_only_own(conn: &impl Connection, sql: &CStr) -> bool {
+    // Many PRAGMAs take effect when they are compiled.
+    if sql.count_bytes() > LONGEST_EXAMINED || text::begins_with(sql.to_bytes(), b"PRAGMA") {
+        return false;
+    }
+    let mut writes = false;
+    let listing = conn.explain(sql, &mut |it| {
+        let locks = it.opcode == b"Transaction" && it.p2 != 0;
+        writes |= locks;
+        !locks || it.p1 != 0
+    });
+    writes && listing == Listing::Complete
 }
 
 /// Returns true if the database is so small that counting a table's rows is as fast as looking up one row.

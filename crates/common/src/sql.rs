@@ -6,6 +6,13 @@ use std::ops::{Index, Range};
 
 use memchr::{memchr, memchr_iter, memmem};
 
+/// The comment with which a client begins a SELECT whose functions write. The leader then runs it as a write.
+pub const ANNOUNCED_WRITE: &str = "/* dqlitepy: write */ ";
+
+/// The leader's message for a SELECT that lacks `ANNOUNCED_WRITE`, and was stopped before its first write.
+pub const UNANNOUNCED_WRITE: &std::ffi::CStr =
+    c"a function of this SELECT writes; nothing was changed. Run it between BEGIN IMMEDIATE and COMMIT";
+
 /// The kind of a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {

@@ -45,6 +45,14 @@ pub(super) struct WalIndex {
     /// Whether SQLite is about to release and retake its read lock, because `begin_read` has changed the WAL index header to make
     /// SQLite drop its page cache.
     retries: bool,
+    /// Whether the connection keeps its locks after a commit, so that several commits become one transaction.
+    joins_commits: bool,
+    /// Whether it has kept them.
+    pub(super) has_joined_commits: bool,
+    /// Whether SQLite has a read lock, from its own point of view.
+    is_reading: bool,
+    /// The same for the write lock.
+    is_writing: bool,
 }
 
 impl WalIndex {
@@ -83,17 +91,22 @@ impl WalIndex {
             flags & ffi::SQLITE_SHM_LOCK != 0,
             flags & ffi::SQLITE_SHM_EXCLUSIVE != 0,
         );
-        let Some((last_frame, pages)) = self.first().map(|first| (first[word::LAST_FRAME], first[word::PAGES])) else {
+        let Some((last_frame, pages)) = self.last_commit() else {
             return ffi::SQLITE_IOERR_SHMLOCK;
         };
+        if !is_exclusive {
+            self.is_reading = takes;
+        }
         match (slot, takes) {
+            (WRITE_LOCK, true) if self.has_joined_commits => self.is_writing = true,
             (WRITE_LOCK, true) => match connection.lock() {
-                Ok(()) => {}
+                Ok(()) => self.is_writing = true,
                 Err(Busy::Locked) => return ffi::SQLITE_BUSY,
                 Err(Busy::Outdated) => return ffi::SQLITE_BUSY_SNAPSHOT,
             },
             (WRITE_LOCK, false) => {
-                connection.unlock(last_frame.saturating_sub(self.backfilled) as usize, pages, deletes());
+                self.is_writing = false;
+                self.unlock(connection, (last_frame, pages), deletes());
             }
             // All read locks at once: SQLite wants to begin the WAL again.
             (_, true) if is_exclusive && count > 1 => match last_frame < FRAMES_BEFORE_RESTART {
@@ -107,6 +120,37 @@ impl WalIndex {
             (_, false) => self.end_read(connection, last_frame),
         }
         ffi::SQLITE_OK
+    }
+
+    /// Returns the last frame that SQLite has committed, and the database's page count after it.
+    fn last_commit(&mut self) -> Option<(u32, u32)> {
+        self.first().map(|first| (first[word::LAST_FRAME], first[word::PAGES]))
+    }
+
+    fn unlock(&mut self, connection: &mut Connection, (last_frame, pages): (u32, u32), deletes: bool) {
+        let frames = last_frame.saturating_sub(self.backfilled) as usize;
+        if self.joins_commits && frames > connection.committed_frames() {
+            self.has_joined_commits = true;
+            return;
+        }
+        connection.unlock(frames, pages, deletes);
+        if std::mem::take(&mut self.has_joined_commits) {
+            connection.drop_superseded_pages();
+        }
+    }
+
+    /// Begins or ends a period whose commits become one transaction. Its end releases the locks that SQLite has released meanwhile.
+    pub(super) fn join_commits(&mut self, connection: &mut Connection, begins: bool) {
+        self.joins_commits = begins;
+        if begins || !self.has_joined_commits || self.is_writing {
+            return;
+        }
+        if let Some(commit) = self.last_commit() {
+            self.unlock(connection, commit, false);
+            if !self.is_reading {
+                self.end_read(connection, commit.0);
+            }
+        }
     }
 
     fn begin_read(&mut self, connection: &mut Connection) {

@@ -183,6 +183,20 @@ extern "C" fn glue_file_hide(file: &mut File, is_hidden: bool) {
     or_fail_node(|| file.connection.hide(is_hidden));
 }
 
+/// Begins or ends a period whose commits become one transaction.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_join_commits(file: &mut File, begins: bool) {
+    or_fail_node(|| file.index.join_commits(&mut file.connection, begins));
+}
+
+/// SQLite has committed changes in the present such period.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_has_joined_commits(file: &File) -> bool {
+    or_fail_node(|| file.index.has_joined_commits)
+}
+
 /// Lets the next transaction run on top of those that are not applied yet, or ends that. False: it has to wait for them.
 // SAFETY: as above.
 #[unsafe(no_mangle)]

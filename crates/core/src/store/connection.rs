@@ -4,7 +4,7 @@
 mod deltas;
 mod pending;
 
-use std::cmp::Ordering;
+use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
@@ -241,6 +241,11 @@ impl Connection {
         self.wal.items.len() - self.committed_frames
     }
 
+    /// Returns the number of frames in the WAL that belong to earlier transactions.
+    pub fn committed_frames(&self) -> usize {
+        self.committed_frames
+    }
+
     /// Returns the page number of the WAL's last frame, or 0 if it has none.
     pub fn last_frame_number(&self) -> u32 {
         self.wal.items.last().map_or(0, |item| item.number)
@@ -359,6 +364,17 @@ impl Connection {
             self.database.inner.lock().has_writer = false;
         }
         self.unstage();
+    }
+
+    /// Leaves only the last version of each page in a committed transaction that consists of several of SQLite's.
+    pub fn drop_superseded_pages(&mut self) {
+        if let Some(Ok(Transaction { pages, sizes, .. })) = &mut self.committed {
+            pages.items.retain(|item| item.number <= sizes.1);
+            pages
+                .items
+                .sort_unstable_by_key(|item| (item.number, Reverse(item.slot)));
+            pages.items.dedup_by_key(|item| item.number);
+        }
     }
 
     /// Updates `first_page` if the frames that SQLite has just committed include page 1.

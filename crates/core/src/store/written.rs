@@ -34,7 +34,7 @@ pub(super) struct Item {
     /// The page's content. None if the page was written to the transaction's temporary file instead, at position `slot`,
     /// or would have been if it did not consist of zeros.
     pub(super) frame: Option<Frame>,
-    slot: u32,
+    pub(super) slot: u32,
 }
 
 /// A guard for `COUNTED_AT_ONCE` pages that were added to the store's counter of uncommitted pages. Dropping the guard subtracts
