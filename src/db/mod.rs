@@ -27,6 +27,7 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::client::{Connector, WakeSlot, interrupted};
 use crate::db::group_commit::{Assignment, Group};
 use crate::db::session::Sink;
+use crate::db::session::variants::is_unannounced_write;
 use crate::db::sql::{Kind as Sql, Statement};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
@@ -42,6 +43,7 @@ pub(crate) use crate::db::lease::Lease;
 pub(crate) use crate::db::like_indexes::LikeIndexes;
 pub(crate) use crate::db::session::columns::Column;
 pub(crate) use crate::db::session::failure::without_rows;
+pub(crate) use crate::db::session::foreign_keys::ForeignKeyMode;
 pub(crate) use crate::db::session::local_reads::{ReadMode, Reads};
 pub(crate) use crate::db::session::{Changes, Session};
 pub(crate) use crate::db::sql::value::check_size;
@@ -112,9 +114,9 @@ impl Database {
 
     /// Returns true if the main session has no transaction, settings or temporary objects that a new one would lack.
     pub(crate) fn is_stateless(&self) -> bool {
-        self.session
-            .try_lock()
-            .is_some_and(|session| !session.in_transaction() && !session.is_tainted())
+        self.session.try_lock().is_some_and(|session| {
+            !session.in_transaction() && !session.is_tainted() && !session.foreign_keys.keep_rows()
+        })
     }
 
     /// Runs all statements of `sql`. Returns the rowid and row count of the last INSERT, UPDATE or DELETE.
@@ -213,8 +215,14 @@ impl Database {
             return self.fetch_on(&mut session, statement, sink, deadline);
         }
         if statement.spare && !self.private.load(Ordering::Acquire) && !self.tainted.load(Ordering::Acquire) {
-            let fetched = self.fetch_beside(statement, sink, deadline);
-            if !fetched.as_ref().is_err_and(is_own_to_connection) {
+            let mut has_rows = false;
+            let mut take = |rows: &mut Rows<'_>| {
+                has_rows = true;
+                sink(rows)
+            };
+            let fetched = self.fetch_beside(statement, &mut take, deadline);
+            let needs_main = |error: &Error| is_own_to_connection(error) || is_unannounced_write(error);
+            if has_rows || !fetched.as_ref().is_err_and(needs_main) {
                 return fetched;
             }
         }

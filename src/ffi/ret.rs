@@ -117,6 +117,13 @@ pub const DQLITEPY_READ_BOUNDED: c_int = 2;
 /// DQLITEPY_STALE. Since 0.2.0.
 pub const DQLITEPY_READ_LOCAL_ONLY: c_int = 256;
 
+/// Foreign key mode: DROP TABLE keeps other tables' rows while the latest PRAGMA foreign_keys has said OFF (default). Since 0.6.0.
+pub const DQLITEPY_FOREIGN_KEYS_DEFAULT: c_int = 0;
+/// Foreign key mode: DROP TABLE keeps other tables' rows unless PRAGMA foreign_keys has switched them on. Since 0.6.0.
+pub const DQLITEPY_FOREIGN_KEYS_KEEP_ROWS: c_int = 1;
+/// Foreign key mode: all statements run without foreign keys. Since 0.6.0.
+pub const DQLITEPY_FOREIGN_KEYS_OFF: c_int = 2;
+
 /// Metrics format: JSON. Since 0.2.0.
 pub const DQLITEPY_METRICS_JSON: c_int = 0;
 /// Metrics format: Prometheus' text format. Since 0.2.0.

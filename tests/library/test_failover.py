@@ -41,6 +41,16 @@ def test_a_killed_leader(steady):
         connection.close()
 
 
+def test_rollback_as_the_first_call_after_a_killed_leader(steady):
+    connection = steady.connect()
+    for sql in ("CREATE TABLE t (a)", "BEGIN", "INSERT INTO t VALUES (1)"):
+        connection.execute(sql)
+    steady.settle().kill()
+    connection.execute("ROLLBACK")
+    assert not connection.in_transaction and connection.execute("SELECT * FROM t").fetchall() == []
+    connection.close()
+
+
 def test_prepared_pragmas_outlast_the_leader(steady):
     """Python's execute prepares a statement first, which must not count as state that cannot be restored."""
     connection = steady.connect()

@@ -129,6 +129,7 @@ def run_prepared(connection, sql):
 @pytest.mark.parametrize("run", [run_at_once, run_prepared])
 @pytest.mark.parametrize("around", ["{}", "BEGIN; {}; COMMIT"])
 def test_a_rebuilt_table_takes_child_rows_along_and_a_warning_says_so(connection, warnings, run, around):
+    connection.execute("PRAGMA foreign_keys = ON")
     connection.executescript("DROP TABLE IF EXISTS c; DROP TABLE IF EXISTS n; DROP TABLE IF EXISTS p;" + FAMILY)
     run(connection, around.format(REBUILD))
     assert rows(connection, "SELECT * FROM c") == [] and rows(connection, "SELECT * FROM n") == [(None,)]

@@ -45,6 +45,8 @@ class Proxy:
         self.always, self.is_deposed = None, False
         # For each type of request, the code with which the next one fails.
         self.failures = {}
+        # A word that the node must not understand, as if it were older.
+        self.unknown = None
         self.listener = socket.create_server(support.host_and_port(address))
         threading.Thread(target=self.accept, daemon=True).start()
 
@@ -67,6 +69,8 @@ class Proxy:
                     header = client.recv(8, socket.MSG_WAITALL)
                     words, kind = struct.unpack_from("<IB", header)
                     body = client.recv(words * 8, socket.MSG_WAITALL)
+                    if self.unknown:
+                        body = body.replace(self.unknown, b"x" * len(self.unknown))
                     if kind in (wire.CONNECT, PULSE):
                         server.send(header + body)
                         threading.Thread(target=forward, args=[server.socket, client], daemon=True).start()
@@ -141,6 +145,20 @@ def metric(name):
 
 
 lost = pytest.mark.parametrize("what", ["request", "answer"])
+
+
+@lost
+@pytest.mark.parametrize("begin", ["BEGIN; INSERT INTO t VALUES (1)", "SAVEPOINT s; INSERT INTO t VALUES (1)", "BEGIN READ ONLY"])
+@pytest.mark.parametrize("call", ["statement", "function"])
+def test_a_rollback_that_loses_its_connection_succeeds(db, proxy, what, begin, call):
+    for sql in begin.split(";"):
+        db.execute(sql)
+    proxy.lose(what, "ROLLBACK")
+    if call == "statement":
+        db.execute("ROLLBACK")
+    else:
+        assert libdqlitepy._library.lib.dqlitepy_session_rollback(ctypes.c_uint64(db._session)) == 0
+    assert not db.in_transaction and value(db, "SELECT count(*) FROM t") == 0
 
 
 @pytest.mark.smoke

@@ -20,6 +20,19 @@ pub struct Connection {
     pub(crate) session: u64,
 }
 
+/// Says which statements run without foreign keys (docs/using/sql.md). Since 0.6.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+#[repr(i32)]
+pub enum ForeignKeys {
+    /// DROP TABLE keeps the rows of other tables while the latest `PRAGMA foreign_keys` has said OFF.
+    Default = ffi::FOREIGN_KEYS_DEFAULT,
+    /// DROP TABLE keeps the rows of other tables unless that PRAGMA has switched foreign keys on.
+    KeepRows = ffi::FOREIGN_KEYS_KEEP_ROWS,
+    /// All statements run without foreign keys.
+    Off = ffi::FOREIGN_KEYS_OFF,
+}
+
 /// Says who answers a connection's reads (docs/using/reads.md). Without a node in this process it is always the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -176,6 +189,12 @@ impl Connection {
     pub fn set_deferred_prepare(&self, is_deferred: bool) -> Result<()> {
         // SAFETY: the function takes any numbers.
         check(unsafe { ffi::dqlitepy_session_set_deferred_prepare(self.session, is_deferred.into()) })
+    }
+
+    /// Chooses which later statements run without foreign keys, also inside a transaction. Since 0.6.
+    pub fn set_foreign_keys(&self, mode: ForeignKeys) -> Result<()> {
+        // SAFETY: the function takes any numbers.
+        check(unsafe { ffi::dqlitepy_session_set_foreign_keys(self.session, mode as i32) })
     }
 
     /// Limits the bytes of one statement's rows; 0, the default, means no limit. A larger result fails with SQLite's code 18.

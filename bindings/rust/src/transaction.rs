@@ -112,7 +112,7 @@ impl Deref for Transaction<'_> {
 
 impl Drop for Transaction<'_> {
     fn drop(&mut self) {
-        // If it fails, the transaction is lost with its connection anyway.
+        // It fails only if no transaction is open any more.
         let _ = self.undo();
     }
 }

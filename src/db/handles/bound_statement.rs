@@ -111,7 +111,7 @@ pub(crate) fn exec_batch(session: &SharedSession, sql: &OwnedStatement, sets: &[
     session.call(|core, deadline| {
         let (inside, mut repeats) = (core.in_transaction(), 0);
         loop {
-            match run_batch(core, &statement, sets, deadline) {
+            match core.or_variant(&statement, |core, statement| run_batch(core, statement, sets, deadline)) {
                 // The transaction was the batch's own, and nothing of it was kept.
                 Err(error) if !inside && error.kind() == Kind::TransactionLost => {
                     repeats += 1;

@@ -77,14 +77,18 @@ fn next_number() -> u64 {
 /// Runs a statement and returns a cursor over its result, once the first rows have arrived.
 pub(crate) fn start(
     session: &Arc<SharedSession>,
-    sql: Arc<OwnedStatement>,
+    mut sql: Arc<OwnedStatement>,
     values: &[Value<'_>],
     keep: Keep,
 ) -> Result<ResultRows> {
     let number = next_number();
     let mut part = Part::empty();
     let conn = session.lend(number, |core, deadline| {
-        core.start(&sql.get(), Params::new(values), keep, &mut part, deadline)
+        let conn = core.start(&sql.get(), Params::new(values), keep, &mut part, deadline)?;
+        if core.select_wrote {
+            sql = Arc::new(sql.to_write());
+        }
+        Ok(conn)
     })?;
     Ok(ResultRows {
         number,

@@ -6,7 +6,7 @@ use crate::client::interrupted;
 use crate::db::handles::session::SharedSession;
 use crate::db::session::Session;
 use crate::db::session::bulk;
-use crate::db::session::failure::{behind_kept, may_change};
+use crate::db::session::failure::behind_kept;
 use crate::db::sql::{Statement, statements};
 use crate::error::Result;
 use crate::limits;
@@ -76,7 +76,7 @@ impl Script<'_> {
                 core.exec_some(first, others, session.deadline())
             } else {
                 let result = core.exec(first, session.deadline()).map(drop);
-                self.kept |= result.is_ok() && may_change(first) && !core.in_transaction();
+                self.kept |= result.is_ok() && core.has_committed(first);
                 (usize::from(result.is_ok()), result)
             };
             for statement in waiting.drain(..count) {

@@ -9,6 +9,7 @@ use parking_lot::{Mutex, MutexGuard, ReentrantMutex};
 use crate::client::{Cancel, Change, Changed, Conn, Connector, ReadIndex, WakeSlot};
 use crate::db::lease::{Keeper, Lease};
 use crate::db::session::failure::Failed;
+use crate::db::session::foreign_keys::ForeignKeyMode;
 use crate::db::session::local_reads::{ReadMode, Reads};
 use crate::db::session::{Changes, Session};
 use crate::db::sql::Statement;
@@ -72,6 +73,7 @@ pub(crate) struct SharedSession {
     in_transaction: AtomicBool,
     closed: AtomicBool,
     defers_prepare: AtomicBool,
+    foreign_keys: Mutex<ForeignKeyMode>,
     reads: Arc<Reads>,
     /// The `ReadIndex` that reports the database's version and signals changes. If this process has a node, the index belongs to
     /// that node. Otherwise the field `remote` owns it.
@@ -114,6 +116,7 @@ impl SharedSession {
             in_transaction: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             defers_prepare: AtomicBool::new(false),
+            foreign_keys: Mutex::default(),
             reads,
             local,
             remote,
@@ -179,6 +182,12 @@ impl SharedSession {
     pub(crate) fn set_deferred_prepare(&self, is_deferred: bool) -> Result<()> {
         self.check_open()?;
         self.defers_prepare.store(is_deferred, Ordering::Relaxed);
+        Ok(())
+    }
+
+    pub(crate) fn set_foreign_keys(&self, mode: ForeignKeyMode) -> Result<()> {
+        self.check_open()?;
+        *self.foreign_keys.lock() = mode;
         Ok(())
     }
 
@@ -364,6 +373,7 @@ impl SharedSession {
             ms => core.set_busy(Duration::from_millis(ms)),
         }
         core.defers_prepare = self.defers_prepare.load(Ordering::Relaxed);
+        core.foreign_keys.mode = *self.foreign_keys.lock();
         core.set_most(self.max_result());
         core.set_cached(limits::CACHED_STATEMENTS + self.statements.load(Ordering::Relaxed));
         let done = body(&mut core, deadline);

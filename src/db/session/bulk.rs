@@ -106,6 +106,13 @@ impl Session {
         for _ in usize::from(result.is_ok())..done {
             self.metrics().call(Call::Write, Duration::ZERO, None);
         }
+        let failed = done.checked_sub(1).map_or(Some(first), |at| others.get(at));
+        if let (Err(error), Some(failed)) = (&result, failed)
+            && let Some(variant) = self.variant_after(failed, error)
+        {
+            let result = self.exec(&variant, deadline).map(drop);
+            return (done + usize::from(result.is_ok()), result);
+        }
         (done, result)
     }
 

@@ -1,30 +1,44 @@
-//! Warns when DROP TABLE deletes or changes rows of other tables.
+//! Notices when DROP TABLE deletes or changes rows of other tables, and warns or undoes it.
 //!
 //! With foreign keys enforced, DROP TABLE first deletes the table's rows, which cascades to their child rows. Plain SQLite
 //! enforces no foreign keys by default, so migrations written for it can silently lose the child rows here.
 
 use std::time::Instant;
 
-use crate::db::session::Session;
-use crate::db::session::attempt::take_rows;
+use crate::db::session::failure::{Failed, misreported};
+use crate::db::session::{Attempt, Session};
 use crate::db::sql::Statement;
+use crate::error::Error;
 use crate::log;
-use crate::wire::{Params, Request, Rows, Value};
+
+/// Only total_changes() includes the rows that foreign key actions have changed.
+const CHANGED_ROWS: &str = "SELECT total_changes(), changes()";
+
+const CONSTRAINT_FOREIGNKEY: i32 = 787;
 
 /// If a DROP TABLE changes other tables, a warning quotes at most this many characters of the statement.
 const EXCERPT: usize = 60;
 
 /// The connection's total_changes() before a DROP TABLE.
+#[derive(Clone, Copy)]
 pub(crate) struct Dropping(i64);
+
+impl Dropping {
+    /// Takes the result of `CHANGED_ROWS` after the DROP TABLE, and returns the number of other rows that it has changed.
+    fn others(self, [after, own]: [i64; 2]) -> i64 {
+        // If nothing refers to the table its rows are not deleted one by one, and not counted.
+        after.saturating_sub(self.0).saturating_sub(own).max(0)
+    }
+}
 
 impl Session {
     pub(super) fn before_drop(&mut self, statement: &Statement<'_>, deadline: Instant) -> Option<Dropping> {
-        if !statement.drops_table() {
+        if !statement.drops_table() || self.foreign_keys.keep_rows() {
             return None;
         }
         // A connection that has yet to be made has changed nothing.
         let changed = if self.conn.is_some() {
-            self.changed_rows(deadline)?.0
+            self.changed_rows(deadline)?[0]
         } else {
             0
         };
@@ -32,12 +46,8 @@ impl Session {
     }
 
     pub(super) fn after_drop(&mut self, statement: &Statement<'_>, before: Option<Dropping>, deadline: Instant) {
-        let Some(Dropping(before)) = before else { return };
-        let Some((after, own)) = self.changed_rows(deadline) else {
-            return;
-        };
-        // If nothing refers to the table its rows are not deleted one by one, and not counted.
-        let others = if after > before { after - before - own } else { 0 };
+        let Some(before) = before else { return };
+        let others = self.changed_rows(deadline).map_or(0, |after| before.others(after));
         if others > 0 {
             let text: String = statement.text.chars().take(EXCERPT).collect();
             log::warn(format_args!(
@@ -48,26 +58,48 @@ impl Session {
         }
     }
 
-    /// Returns the connection's (total_changes(), changes()). Only total_changes() includes rows changed by foreign key actions.
-    fn changed_rows(&mut self, deadline: Instant) -> Option<(i64, i64)> {
-        let request = Request::QuerySql {
-            db: 0,
-            sql: b"SELECT total_changes(), changes()",
-            params: Params::NONE,
-        };
-        let read = crate::db::sql::statements("SELECT 1").next()?;
-        let mut found = None;
-        let mut take = |rows: &mut Rows<'_>| {
-            while rows.next_row().is_ok_and(|there| there) {
-                if let (Ok(Value::Integer(all)), Ok(Value::Integer(last))) = (rows.next_value(), rows.next_value()) {
-                    found = Some((all, last));
-                }
-            }
-            Ok(())
-        };
-        let conn = self.conn.as_mut()?;
-        let asked = conn.send(&request, deadline).is_ok() && take_rows(conn, &read, &mut take, deadline).is_ok();
-        if !asked {
+    /// Runs a DROP TABLE inside a transaction whose foreign keys cannot be switched off, and undoes it if it changes other rows.
+    pub(super) fn drop_unless_cascading<T>(
+        &mut self,
+        statement: &Statement<'_>,
+        deadline: Instant,
+        attempt: &mut impl FnMut(&mut Self) -> Attempt<T>,
+    ) -> Attempt<T> {
+        self.send_setting("SAVEPOINT dqlitepy_drop", &[], statement, deadline)?;
+        let [before, _] = self.integers(CHANGED_ROWS, deadline)?;
+        // After an error the savepoint may be gone already. Otherwise it ends with the transaction.
+        let done = attempt(self)?;
+        match self.undo_cascade(statement, Dropping(before), deadline) {
+            Ok(0) => Ok(done),
+            Ok(others) => Err(Failed::Refused(Error::sql(
+                CONSTRAINT_FOREIGNKEY,
+                format!(
+                    "DROP TABLE would delete or change {others} rows that refer to the table, because a leader that runs \
+                     go-dqlite or a libdqlitepy before 0.6 cannot switch foreign keys off inside a transaction; nothing was \
+                     changed. Run PRAGMA foreign_keys = OFF before the transaction"
+                ),
+            ))),
+            // Rows may be missing, so the transaction must not be committed.
+            Err(Failed::Refused(error)) => Err(Failed::Ended(error)),
+            Err(Failed::Misreported) => Err(Failed::Ended(misreported())),
+            Err(failed) => Err(failed),
+        }
+    }
+
+    /// Ends the savepoint of a DROP TABLE, and returns the number of other rows that it had changed.
+    fn undo_cascade(&mut self, statement: &Statement<'_>, before: Dropping, deadline: Instant) -> Attempt<i64> {
+        let others = before.others(self.integers(CHANGED_ROWS, deadline)?);
+        if others > 0 {
+            self.send_setting("ROLLBACK TO dqlitepy_drop", &[], statement, deadline)?;
+        }
+        self.send_setting("RELEASE dqlitepy_drop", &[], statement, deadline)?;
+        Ok(others)
+    }
+
+    fn changed_rows(&mut self, deadline: Instant) -> Option<[i64; 2]> {
+        self.conn.as_ref()?;
+        let found = self.integers(CHANGED_ROWS, deadline).ok();
+        if found.is_none() {
             // The answer may still come, and must not be taken for that of the next statement.
             self.drop_connection("the number of changed rows could not be read");
         }

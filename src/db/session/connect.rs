@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::{Attempt, Features, RETRY_PAUSE, Role, Session, Token};
+use super::{Attempt, Features, RETRY_PAUSE, Role, Session, Switch, Token};
 use crate::client::{Broken, Conn, Opening};
 use crate::db::session::failure::{Failed, code, failure};
 use crate::error::{Error, Kind, Result};
@@ -84,6 +84,7 @@ impl Session {
                     self.token = writer.map(Token::new);
                     self.state.move_on();
                     self.sent_features = Features::default();
+                    self.switch = Switch::default();
                     self.conn = Some(conn);
                     self.address = address;
                     return self.mark_spare(deadline);

@@ -226,7 +226,7 @@ impl Session {
 const BEGIN_SNAPSHOT: &str = "BEGIN; SELECT 1 FROM sqlite_schema LIMIT 1";
 
 /// SQLite's code for a write where only reads are allowed.
-const READ_ONLY: i32 = 8;
+pub(super) const READ_ONLY: i32 = 8;
 /// SQLite's code for an interrupted statement.
 const INTERRUPT: i32 = 9;
 

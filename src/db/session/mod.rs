@@ -12,6 +12,7 @@ pub(super) mod cascade;
 pub(super) mod columns;
 mod connect;
 pub(super) mod describe;
+pub(super) mod foreign_keys;
 pub(super) mod local_reads;
 mod losses;
 mod lost_leaders;
@@ -22,6 +23,7 @@ pub(super) mod settings;
 mod state;
 pub(super) mod texts;
 pub(super) mod transaction;
+pub(super) mod variants;
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -39,11 +41,12 @@ use crate::db::session::part::Part;
 use crate::db::session::settings::{Busy, Features};
 use crate::db::session::transaction::Transaction;
 use crate::db::sql::value::check_text;
-use crate::db::sql::{Kind as Sql, Statement, parameters, statements};
+use crate::db::sql::{Kind as Sql, Statement, Variant, parameters, statements};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::metrics::{Call, Count, Metrics};
 use crate::wire::{Params, Rows, Value, Writer};
+use foreign_keys::{ForeignKeys, Switch};
 use lost_leaders::LostLeaders;
 use outcome::Token;
 use state::ConnectionState;
@@ -109,6 +112,10 @@ pub(crate) struct Session {
     pub(super) read_only: bool,
     /// Whether preparing a read may leave its errors to the query.
     pub(super) defers_prepare: bool,
+    pub(super) foreign_keys: ForeignKeys,
+    switch: Switch,
+    /// Whether the last statement was a SELECT that ran as a write.
+    pub(super) select_wrote: bool,
 }
 
 /// The purpose of a session's connections.
@@ -157,6 +164,9 @@ impl Session {
             copy_answered: false,
             read_only: false,
             defers_prepare: false,
+            foreign_keys: ForeignKeys::default(),
+            switch: Switch::default(),
+            select_wrote: false,
         }
     }
 
@@ -317,13 +327,20 @@ impl Session {
         if statement.kind == Sql::BeginReadOnly {
             return self.counted(Call::Transaction, |session| session.begin_read_only(deadline));
         }
-        self.run(statement, deadline, |session| {
-            if statement.rows {
-                session.exec_prepared(statement, Params::NONE, deadline)
-            } else {
-                session.exec_sql(statement, deadline)
-            }
+        self.or_variant(statement, |session, statement| {
+            session.run(statement, deadline, |session| {
+                if statement.rows {
+                    session.exec_prepared(statement, Params::NONE, deadline)
+                } else {
+                    session.exec_sql(statement, deadline)
+                }
+            })
         })
+    }
+
+    /// Returns true if `statement`, which has just succeeded, may have committed a change.
+    pub(super) fn has_committed(&self, statement: &Statement<'_>) -> bool {
+        (failure::may_change(statement) || self.select_wrote) && !self.in_transaction()
     }
 
     /// Runs all statements of `sql`, and calls `ran` after each. Returns the changes of the last INSERT, UPDATE or DELETE.
@@ -338,7 +355,7 @@ impl Session {
             let done = self.exec(&statement, deadline);
             ran(self, &statement);
             let done = done.map_err(|error| if kept { self.behind_kept(error) } else { error })?;
-            kept |= failure::may_change(&statement) && !self.in_transaction();
+            kept |= self.has_committed(&statement);
             if matches!(statement.kind, Sql::Insert | Sql::Change) {
                 changes = done;
             }
@@ -363,9 +380,11 @@ impl Session {
         if statement.controls_transaction() {
             return self.exec(statement, deadline);
         }
-        self.run(statement, deadline, |session| {
-            session.check_count(statement, params, deadline)?;
-            session.exec_prepared(statement, params, deadline)
+        self.or_variant(statement, |session, statement| {
+            session.run(statement, deadline, |session| {
+                session.check_count(statement, params, deadline)?;
+                session.exec_prepared(statement, params, deadline)
+            })
         })
     }
 
@@ -379,20 +398,28 @@ impl Session {
             taken.set(true);
             sink(rows)
         };
-        self.run_until_taken(statement, deadline, &taken, |session| {
-            let fetched = match statement.kind {
-                Sql::Read => match session.fetch_direct(statement, &mut sink, deadline) {
-                    // It is one statement, so the text hides another reason; the prepared way tells.
-                    Err(Failed::Misreported) if !taken.get() => session.fetch_prepared(statement, &mut sink, deadline),
-                    fetched => fetched,
-                },
-                _ if statement.rows => session.fetch_prepared(statement, &mut sink, deadline),
-                _ => session.exec_sql(statement, deadline).map(|_| ()),
-            };
-            fetched.map_err(|failed| match taken.get() {
-                true => failure::behind_rows(statement, failed),
-                false => failed,
+        let mut run = |session: &mut Self, statement: &Statement<'_>| {
+            session.run_until_taken(statement, deadline, &taken, |session| {
+                let fetched = match statement.kind {
+                    Sql::Read => match session.fetch_direct(statement, &mut sink, deadline) {
+                        // It is one statement, so the text hides another reason; the prepared way tells.
+                        Err(Failed::Misreported) if !taken.get() => {
+                            session.fetch_prepared(statement, &mut sink, deadline)
+                        }
+                        fetched => fetched,
+                    },
+                    _ if statement.rows => session.fetch_prepared(statement, &mut sink, deadline),
+                    _ => session.exec_sql(statement, deadline).map(|_| ()),
+                };
+                fetched.map_err(|failed| match taken.get() {
+                    true => failure::behind_rows(statement, failed),
+                    false => failed,
+                })
             })
+        };
+        run(self, statement).or_else(|error| match self.variant_after(statement, &error) {
+            Some(variant) if !taken.get() => run(self, &variant),
+            _ => Err(error),
         })
     }
 
@@ -411,13 +438,15 @@ impl Session {
             return self.exec(statement, deadline).map(|_| None);
         }
         let keep = if self.skips_prepare(statement) { Keep::No } else { keep };
-        let started = self.run(statement, deadline, |session| {
-            if keep == Keep::Yes && !statement.controls_transaction() {
-                session.check_count(statement, params, deadline)?;
-            }
-            let most = session.most;
-            session.conn()?.take_at_most(most);
-            session.first_part(statement, params, keep, part, deadline)
+        let started = self.or_variant(statement, |session, statement| {
+            session.run(statement, deadline, |session| {
+                if keep == Keep::Yes && !statement.controls_transaction() {
+                    session.check_count(statement, params, deadline)?;
+                }
+                let most = session.most;
+                session.conn()?.take_at_most(most);
+                session.first_part(statement, params, keep, part, deadline)
+            })
         });
         let session = self.answering();
         if started.is_ok() && !part.is_last() {
@@ -475,6 +504,15 @@ impl Session {
         if self.skips_prepare(statement) {
             return Ok(parameters(statement.text).len() as u64);
         }
+        if self.foreign_keys.are_off_for(statement) {
+            return self.ask_parameters(&statement.without_foreign_keys(), deadline);
+        }
+        self.or_variant(statement, |session, statement| {
+            session.ask_parameters(statement, deadline)
+        })
+    }
+
+    fn ask_parameters(&mut self, statement: &Statement<'_>, deadline: Instant) -> Result<u64> {
         // To prepare is to read: it changes nothing, whatever the statement is.
         self.counted(Call::Prepare, |session| {
             let mut attempt = |session: &mut Self| Ok(session.prepared(statement, deadline)?.parameters);
@@ -517,6 +555,7 @@ impl Session {
         taken: &Cell<bool>,
         mut attempt: impl FnMut(&mut Self) -> Attempt<T>,
     ) -> Result<T> {
+        self.select_wrote = statement.variant == Variant::AnnouncedWrite;
         let dropping = self.before_drop(statement, deadline);
         let done = self.counted(about(statement), |session| {
             session.check_read_only(statement)?;
@@ -559,13 +598,25 @@ impl Session {
         statement: &Statement<'_>,
         deadline: Instant,
         taken: &Cell<bool>,
+        attempt: impl FnMut(&mut Self) -> Attempt<T>,
+    ) -> Result<T> {
+        let done = self.retry(statement, deadline, taken, attempt);
+        // A transaction ends with its connection, so ROLLBACK has its effect even if it is the call that notices the loss.
+        if statement.kind == Sql::Rollback && matches!(self.transaction, Transaction::Lost { .. }) {
+            self.transaction = Transaction::None;
+            return Ok(T::default());
+        }
+        done
+    }
+
+    fn retry<T>(
+        &mut self,
+        statement: &Statement<'_>,
+        deadline: Instant,
+        taken: &Cell<bool>,
         mut attempt: impl FnMut(&mut Self) -> Attempt<T>,
     ) -> Result<T> {
         if let Transaction::Lost { reason, unknown } = &self.transaction {
-            if statement.kind == Sql::Rollback {
-                self.transaction = Transaction::None;
-                return Ok(T::default());
-            }
             return Err(match unknown {
                 true => Error::new(
                     Kind::Unknown,
@@ -591,10 +642,11 @@ impl Session {
             lost_leaders.check(&self.address, term)?;
             let failed = match self
                 .prepare_connection(statement, deadline)
-                .and_then(|()| attempt(self))
+                .and_then(|()| self.with_foreign_keys(statement, deadline, &mut attempt))
             {
                 Ok(done) => {
                     self.state.note(statement, inside);
+                    self.foreign_keys.note(statement, inside);
                     self.transaction.advance(&statement.kind);
                     self.note_setting(statement);
                     return Ok(done);

@@ -5,9 +5,11 @@
 use std::borrow::Cow;
 use std::time::{Duration, Instant};
 
+use dqlitepy_common::sql::ANNOUNCED_WRITE;
+
 use crate::db::session::failure::{not_run, refused};
 use crate::db::session::{Attempt, Session};
-use crate::db::sql::{Setting, Statement};
+use crate::db::sql::{Setting, Statement, Variant};
 use crate::wire::{Params, Request, Response, Value};
 
 /// What a connection has to be told before its first statement.
@@ -50,9 +52,10 @@ impl Busy {
 }
 
 impl Session {
-    /// Returns the SQL to send to the leader: the statement's own text, or the replacement for an emulated PRAGMA.
+    /// Returns the SQL to send to the leader: the statement's own text, an announced write, or an emulated PRAGMA's replacement.
     pub(super) fn text_for_leader<'a>(&self, statement: &Statement<'a>) -> Cow<'a, str> {
         match statement.setting() {
+            None if statement.variant == Variant::AnnouncedWrite => [ANNOUNCED_WRITE, statement.text].concat().into(),
             None => statement.text.into(),
             // SQLite, too, returns the mode that stays if it cannot change it.
             Some(Setting::SetJournalMode) => "SELECT 'wal' AS journal_mode".into(),
@@ -117,7 +120,7 @@ impl Session {
         Ok(())
     }
 
-    fn send_setting(
+    pub(super) fn send_setting(
         &mut self,
         sql: &str,
         values: &[Value<'_>],

@@ -1,8 +1,9 @@
-//! Runs the library's internal queries and returns their results as strings.
+//! Runs the library's internal queries and returns their results as strings or integers.
 
 use std::time::Instant;
 
-use crate::db::session::Session;
+use crate::db::session::failure::Failed;
+use crate::db::session::{Attempt, Session};
 use crate::db::sql::statements;
 use crate::error::{Error, Result};
 use crate::wire::{Rows, Value};
@@ -16,6 +17,27 @@ impl Session {
             self.query(&statement, &mut take, deadline)?;
         }
         Ok(texts)
+    }
+
+    /// Runs a query once on the present connection, and returns its only row.
+    pub(super) fn integers<const N: usize>(&mut self, sql: &str, deadline: Instant) -> Attempt<[i64; N]> {
+        let garbled = |fault: crate::wire::Malformed| Error::internal(fault.to_string());
+        let mut found = Vec::new();
+        let mut take = |rows: &mut Rows<'_>| {
+            while rows.next_row().map_err(garbled)? {
+                for _ in 0..rows.columns() {
+                    if let Value::Integer(number) = rows.next_value().map_err(garbled)? {
+                        found.push(number);
+                    }
+                }
+            }
+            Ok(())
+        };
+        if let Some(statement) = statements(sql).next() {
+            self.fetch_direct(&statement.as_read(), &mut take, deadline)?;
+        }
+        let unexpected = |_| Failed::Ended(Error::internal(format!("the answer to {sql} makes no sense")));
+        found.try_into().map_err(unexpected)
     }
 }
 

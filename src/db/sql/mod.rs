@@ -29,6 +29,16 @@ pub(crate) struct Statement<'a> {
     /// Whether the statement is a SELECT that uses no per-connection state, so that any connection to the database may run it.
     pub(crate) spare: bool,
     taints: bool,
+    pub(in crate::db) variant: Variant,
+}
+
+/// A way to run a statement that its text does not show (`session::variants`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::db) enum Variant {
+    Plain,
+    /// The statement is a SELECT whose functions write.
+    AnnouncedWrite,
+    WithoutForeignKeys,
 }
 
 impl Statement<'_> {
@@ -87,6 +97,37 @@ impl Statement<'_> {
         words.next().is_some_and(|word| word.is("DROP")) && words.next().is_some_and(|word| word.is("TABLE"))
     }
 
+    pub(super) fn renames(&self) -> bool {
+        let mut words = Tokens::new(self.text);
+        matches!(self.kind, Kind::Other)
+            && words.next().is_some_and(|word| word.is("ALTER"))
+            && words.any(|word| word.is("RENAME"))
+    }
+
+    /// Returns the value if the statement is `PRAGMA foreign_keys = value`.
+    pub(super) fn requests_foreign_keys(&self) -> Option<bool> {
+        let mut words = Tokens::new(self.text);
+        words.next().filter(|word| word.is("PRAGMA"))?;
+        pragma::foreign_keys(words)
+    }
+
+    /// Returns a copy of a SELECT that is classified as a write with rows.
+    pub(super) fn as_write(&self) -> Self {
+        Self {
+            kind: Kind::Other,
+            spare: false,
+            variant: Variant::AnnouncedWrite,
+            ..self.clone()
+        }
+    }
+
+    pub(super) fn without_foreign_keys(&self) -> Self {
+        Self {
+            variant: Variant::WithoutForeignKeys,
+            ..self.clone()
+        }
+    }
+
     /// Returns a copy of the statement that is classified as a read, which leaves no state on the connection.
     pub(super) fn as_read(&self) -> Self {
         Self {
@@ -117,6 +158,7 @@ impl Statement<'_> {
             rows: self.rows,
             spare: self.spare,
             taints: self.taints,
+            variant: self.variant,
         })
     }
 }
@@ -150,6 +192,14 @@ impl OwnedStatement {
         })
     }
 
+    /// Returns the classification of a SELECT that has begun as a write. It has no text, so making it cannot fail.
+    pub(super) fn to_write(&self) -> Self {
+        Self {
+            text: String::new(),
+            detached: self.get().as_write().detached(),
+        }
+    }
+
     pub(super) fn text(&self) -> &str {
         &self.text
     }
@@ -173,6 +223,7 @@ const NOTHING: Statement<'static> = Statement {
     rows: true,
     spare: false,
     taints: false,
+    variant: Variant::Plain,
 };
 
 /// Returns the names of a statement's parameters in index order. Numbered parameters and a bare `?` have no name.
@@ -314,6 +365,7 @@ impl<'a> Iterator for Statements<'a> {
                 _ => false,
             },
             kind: kind(verb, rest),
+            variant: Variant::Plain,
         })
     }
 }

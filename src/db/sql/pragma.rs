@@ -70,6 +70,18 @@ pub(super) fn lifetime<'a>(rest: impl Iterator<Item = Token<&'a str>>, in_transa
     }
 }
 
+/// Returns the value that a PRAGMA gives to `foreign_keys`, if any. As in SQLite, a value that is not understood means OFF.
+pub(super) fn foreign_keys<'a>(mut rest: impl Iterator<Item = Token<&'a str>>) -> Option<bool> {
+    let names = rest
+        .by_ref()
+        .take_while(|token| !matches!(token.text, "(" | "=" | "=="));
+    names.last().filter(|name| Name(name.text) == Name("foreign_keys"))?;
+    let value = Name(rest.find(|token| !matches!(token.text, "=" | "+"))?.text).key();
+    let (digits, radix) = value.strip_prefix("0x").map_or((&*value, 10), |digits| (digits, 16));
+    let digits = digits.split(|it: char| !it.is_digit(radix)).next()?;
+    Some(matches!(&*value, "on" | "yes" | "true") || i32::from_str_radix(digits, radix).is_ok_and(|it| it != 0))
+}
+
 /// A PRAGMA that the session emulates, because the server refuses it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::db) enum Setting {

@@ -363,7 +363,8 @@ fn transaction(session: &Arc<SharedSession>, dice: &mut Dice, record: &Record) {
     }
     record.note(inside, ended);
     while is_inside(session) {
-        let _ = session.rollback();
+        let refused = session.rollback().err();
+        assert_ne!(refused.map(|error| error.kind()), Some(Kind::TransactionLost));
     }
 }
 

@@ -197,3 +197,30 @@ fn columns_are_described_before_and_with_their_rows() -> TestResult {
     assert_eq!(one.db.query(sql, &[])?.columns()?, described.columns);
     Ok(())
 }
+
+#[test]
+fn dropping_a_transaction_after_a_lost_leader_ends_it() -> TestResult {
+    let single = single()?;
+    let mut db = dqlitepy::Connection::open(&[&single.address], "test.db")?;
+    let transaction = db.transaction()?;
+    transaction.execute_batch("INSERT INTO t VALUES (1)")?;
+    single.node.stop()?;
+    drop(transaction);
+    let _node = dqlitepy::Node::start(1, &single.address, single.directory.path().join("node"))?;
+    db.execute_batch("INSERT INTO t VALUES (2)")?;
+    assert_eq!(content(&db)?, "2");
+    Ok(())
+}
+
+#[test]
+fn a_dropped_table_can_keep_its_child_rows() -> TestResult {
+    let single = single()?;
+    let db = &single.db;
+    db.set_foreign_keys(dqlitepy::ForeignKeys::KeepRows)?;
+    db.execute_batch(
+        "CREATE TABLE p (id PRIMARY KEY); ALTER TABLE t ADD p REFERENCES p ON DELETE CASCADE;
+         BEGIN; INSERT INTO p VALUES (1); INSERT INTO t VALUES (7, 1); DROP TABLE p; COMMIT",
+    )?;
+    assert_eq!(content(db)?, "7");
+    Ok(())
+}

@@ -1,0 +1,135 @@
+//! Switches foreign keys off for the statements of a migration.
+//!
+//! SQLite ignores `PRAGMA foreign_keys` inside a transaction, and DROP TABLE then deletes the rows that refer to the table. So the
+//! session remembers what its caller has asked for, and switches foreign keys off before such a statement and on before the next
+//! one. Leaders before 0.6 can switch only outside a transaction; inside one, `cascade` protects the rows.
+
+use std::time::Instant;
+
+use crate::db::session::{Attempt, Session};
+use crate::db::sql::{Kind as Sql, Statement, Variant};
+
+/// The statements that a session runs without foreign keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum ForeignKeyMode {
+    /// DROP TABLE, while the latest PRAGMA has said OFF.
+    #[default]
+    Default,
+    /// DROP TABLE, unless a PRAGMA has switched foreign keys on.
+    KeepRows,
+    /// All statements.
+    Off,
+}
+
+/// What the caller wants. It outlasts the connection.
+#[derive(Default)]
+pub(in crate::db) struct ForeignKeys {
+    pub(in crate::db) mode: ForeignKeyMode,
+    /// Whether the latest PRAGMA has said OFF, even if SQLite has ignored it.
+    is_requested_off: bool,
+    /// Whether the latest PRAGMA that took effect has said ON.
+    is_switched_on: bool,
+}
+
+/// What the session has done to the foreign keys of its present connection.
+#[derive(Default)]
+pub(super) struct Switch {
+    is_known_off: bool,
+    must_restore: bool,
+    /// Whether the leader has ignored a switch inside a transaction.
+    has_old_leader: bool,
+}
+
+impl ForeignKeys {
+    /// Returns true if DROP TABLE must leave the rows of other tables alone.
+    pub(in crate::db) fn keep_rows(&self) -> bool {
+        match self.mode {
+            ForeignKeyMode::Default => self.is_requested_off,
+            ForeignKeyMode::KeepRows => self.is_requested_off || !self.is_switched_on,
+            ForeignKeyMode::Off => true,
+        }
+    }
+
+    /// Records a successful statement.
+    pub(super) fn note(&mut self, statement: &Statement<'_>, in_transaction: bool) {
+        if statement.kind == Sql::Pragma
+            && let Some(is_on) = statement.requests_foreign_keys()
+        {
+            self.is_requested_off = !is_on;
+            if !in_transaction {
+                self.is_switched_on = is_on;
+            }
+        }
+    }
+
+    pub(super) fn are_off_for(&self, statement: &Statement<'_>) -> bool {
+        match self.mode {
+            // The caller's PRAGMA sets the state that is restored later.
+            ForeignKeyMode::Off => statement.requests_foreign_keys().is_none(),
+            _ if !self.keep_rows() => false,
+            // With foreign keys, references follow a table that is moved aside, in spite of PRAGMA legacy_alter_table.
+            ForeignKeyMode::KeepRows if statement.renames() => true,
+            _ => statement.variant == Variant::WithoutForeignKeys || statement.drops_table(),
+        }
+    }
+}
+
+impl Session {
+    /// Runs `attempt` with the foreign keys that `statement` needs.
+    pub(super) fn with_foreign_keys<T>(
+        &mut self,
+        statement: &Statement<'_>,
+        deadline: Instant,
+        attempt: &mut impl FnMut(&mut Self) -> Attempt<T>,
+    ) -> Attempt<T> {
+        if matches!(statement.kind, Sql::Commit | Sql::Rollback) {
+            return attempt(self);
+        }
+        if !self.foreign_keys.are_off_for(statement) {
+            self.switch.is_known_off = false;
+            if self.switch.must_restore && self.can_switch() {
+                self.switch.must_restore = !self.switch_to(true, statement, deadline)?;
+            }
+            return attempt(self);
+        }
+        if !self.switch.is_known_off && self.can_switch() {
+            self.switch_off(statement, deadline)?;
+        }
+        if !self.switch.is_known_off && statement.drops_table() {
+            return self.drop_unless_cascading(statement, deadline, attempt);
+        }
+        attempt(self)
+    }
+
+    fn can_switch(&self) -> bool {
+        !(self.switch.has_old_leader && self.is_inside())
+    }
+
+    /// Asks for the present state first, because a PRAGMA takes effect even if it is only prepared.
+    fn switch_off(&mut self, next: &Statement<'_>, deadline: Instant) -> Attempt<()> {
+        if self.enforces_foreign_keys(deadline)? {
+            // The switch may take effect even if it fails.
+            self.switch.must_restore = true;
+            if !self.switch_to(false, next, deadline)? {
+                self.switch.must_restore = false;
+                return Ok(());
+            }
+        }
+        self.switch.is_known_off = true;
+        Ok(())
+    }
+
+    /// Returns false if the leader has ignored the switch.
+    fn switch_to(&mut self, is_on: bool, next: &Statement<'_>, deadline: Instant) -> Attempt<bool> {
+        let prefix = if self.is_inside() { "dqlitepy_" } else { "" };
+        let sql = format!("PRAGMA {prefix}foreign_keys = {}", u8::from(is_on));
+        self.send_setting(&sql, &[], next, deadline)?;
+        let has_switched = !self.is_inside() || self.enforces_foreign_keys(deadline)? == is_on;
+        self.switch.has_old_leader |= !has_switched;
+        Ok(has_switched)
+    }
+
+    fn enforces_foreign_keys(&mut self, deadline: Instant) -> Attempt<bool> {
+        Ok(self.integers("PRAGMA foreign_keys", deadline)? != [0])
+    }
+}

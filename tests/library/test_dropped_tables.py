@@ -1,0 +1,164 @@
+"""DROP TABLE keeps the rows that refer to the table whenever the session has asked for that, or it fails."""
+
+import ctypes
+import itertools
+import os
+import sqlite3
+from contextlib import closing
+
+import libdqlitepy as db
+import pytest
+import support
+from support import godqlite
+from support.harness import Cluster
+
+from .test_foreign_keys import FAMILY, REBUILD, rows
+from .test_receipts import Proxy
+
+DEFAULT, KEEP_ROWS, OFF = range(3)
+CHILDREN = "SELECT count(*) FROM c UNION ALL SELECT p FROM n"
+KEPT, LOST = [(3,), (3,)], [(0,), (None,)]
+names = (f"dropped{number}.db" for number in itertools.count())
+
+
+@pytest.fixture(scope="module")
+def leader(tmp_path_factory):
+    address, bind = support.free_address(), support.free_address()
+    with db.Node(address, tmp_path_factory.mktemp("node"), bind_address=bind) as node:
+        node.proxy = Proxy(address, bind)
+        with node.proxy.listener:
+            yield node
+
+
+def set_mode(connection, mode):
+    return db._library.lib.dqlitepy_session_set_foreign_keys(ctypes.c_uint64(connection._session), mode)
+
+
+def family_at(address):
+    connection = db.connect(addresses=[address], database=next(names), autocommit=True)
+    set_mode(connection, DEFAULT)
+    connection.executescript(FAMILY)
+    return closing(connection)
+
+
+@pytest.fixture
+def connection(leader):
+    with family_at(leader.address) as connection:
+        yield connection
+
+
+def run(connection, script):
+    for sql in script.format(on="PRAGMA foreign_keys = ON", off="PRAGMA foreign_keys = OFF", rebuild=REBUILD).split(";"):
+        connection.execute(sql)
+
+
+@pytest.mark.parametrize(("mode", "script", "children", "enforces"), [
+    (DEFAULT, "{rebuild}", LOST, 1),
+    (DEFAULT, "BEGIN; {off}; {rebuild}; COMMIT", KEPT, 1),
+    (DEFAULT, "SAVEPOINT s; {off}; DROP TABLE p; RELEASE s", KEPT, 1),
+    (DEFAULT, "BEGIN; {off}; ROLLBACK; {rebuild}", KEPT, 1),
+    (DEFAULT, "BEGIN; {off}; {on}; {rebuild}; COMMIT", LOST, 1),
+    (DEFAULT, "BEGIN; {off}; {rebuild}; DELETE FROM p; COMMIT", LOST, 1),
+    (DEFAULT, "{off}; {rebuild}", KEPT, 0),
+    (KEEP_ROWS, "{rebuild}", KEPT, 1),
+    (KEEP_ROWS, "CREATE TABLE r(p REFERENCES p ON DELETE RESTRICT); INSERT INTO r VALUES (1); BEGIN; {rebuild}; COMMIT", KEPT, 1),
+    (KEEP_ROWS, "{on}; {rebuild}", LOST, 1),
+    (KEEP_ROWS, "BEGIN; {on}; {rebuild}; COMMIT", KEPT, 1),
+    (KEEP_ROWS, "{on}; BEGIN; {off}; {rebuild}; COMMIT", KEPT, 1),
+    (KEEP_ROWS, "DROP TABLE p; {off}", KEPT, 0),
+    (OFF, "{on}; BEGIN; {on}; {rebuild}; DELETE FROM p; COMMIT", KEPT, 1),
+    (OFF, "{rebuild}; {off}", KEPT, 0),
+])  # fmt: skip
+def test_requests_and_modes(connection, mode, script, children, enforces):
+    assert set_mode(connection, mode) == 0 != set_mode(connection, 3)
+    run(connection, script)
+    set_mode(connection, DEFAULT)
+    assert (rows(connection, CHILDREN), rows(connection, "PRAGMA foreign_keys")) == (children, [(enforces,)])
+
+
+def test_a_request_means_what_it_means_to_sqlite(connection):
+    values = "0 1 -1 +1 00 2 0.5 1.5 0x0 0x1 4294967297 no 'OFF' [on] yes TRUE false full nonsense ''"
+    requests = [f"foreign_keys={value}" for value in values.split()]
+    for request in [*requests, 'main."FOREIGN_KEYS"(0)', "foreign_keys == 0", "foreign_keys == 1", "defer_foreign_keys=0"]:
+        with closing(sqlite3.connect(":memory:")) as plain:
+            run(plain, f"{{on}}; PRAGMA {request}")
+            [(is_on,)] = rows(plain, "PRAGMA foreign_keys")
+        run(connection, f"{{on}}; BEGIN; PRAGMA {request}; DROP TABLE p")
+        assert rows(connection, CHILDREN) == (LOST if is_on else KEPT), request
+        connection.execute("ROLLBACK")
+
+
+def test_dqlitepy_keeps_the_rows_after_an_ignored_request(node):
+    node.exec(f"{FAMILY} BEGIN; PRAGMA foreign_keys = OFF; {REBUILD}; COMMIT")
+    assert node.query("SELECT count(*) AS n FROM c") == [{"n": 3}]
+
+
+@pytest.mark.parametrize("what", ["request", "answer"])
+@pytest.mark.parametrize("marker", ["foreign_keys = 0", "DROP TABLE", "foreign_keys = 1"])
+def test_a_request_outlasts_the_connection(leader, connection, what, marker):
+    run(connection, "BEGIN; {off}; COMMIT")
+    leader.proxy.lose(what, marker)
+    run(connection, REBUILD)
+    assert (leader.proxy.fault, rows(connection, CHILDREN), rows(connection, "PRAGMA foreign_keys")) == (None, KEPT, [(1,)])
+
+
+def test_references_do_not_follow_a_table_that_is_moved_aside(connection):
+    set_mode(connection, KEEP_ROWS)
+    run(connection, "PRAGMA legacy_alter_table = ON; BEGIN; {off}; ALTER TABLE p RENAME TO old; COMMIT")
+    assert rows(connection, "SELECT [table] FROM pragma_foreign_key_list('c')") == [("p",)]
+
+
+def test_a_foreign_key_to_a_column_that_is_not_unique(connection):
+    run(connection, "CREATE TABLE old(p REFERENCES c(p)); CREATE TABLE plain(a)")
+    copy = "INSERT INTO old SELECT p FROM c"
+    with pytest.raises(db.OperationalError, match="mismatch"):
+        connection.execute(copy)
+    plain = "INSERT INTO plain VALUES (1)"
+    connection.executescript(f"BEGIN; PRAGMA foreign_keys = OFF; {plain}; {copy}; {plain}; {copy}; {plain}; COMMIT")
+    connection.execute(copy)
+    for count in (2, 100):
+        connection.executemany("INSERT INTO old VALUES (?)", [(1,)] * count)
+    assert rows(connection, "INSERT INTO old VALUES (7) RETURNING p") == [(7,)]
+    with pytest.raises(db.IntegrityError):
+        connection.execute("INSERT INTO n VALUES (9)")
+    run(connection, "BEGIN; {rebuild}; DROP TABLE c; COMMIT")
+    assert rows(connection, "SELECT count(*) FROM old UNION ALL SELECT count(*) FROM plain") == [(112,), (3,)]
+
+
+def check_older_leader(address):
+    with family_at(address) as connection:
+        run(connection, "BEGIN; {off}; INSERT INTO p VALUES (4)")
+        for _ in range(2):
+            with pytest.raises(db.IntegrityError, match=r"4 rows.*before the transaction"):
+                connection.execute("DROP TABLE p")
+        run(connection, "CREATE TABLE a(id PRIMARY KEY); CREATE TABLE b(a REFERENCES a); INSERT INTO a VALUES (1); DROP TABLE a")
+        run(connection, "COMMIT; {rebuild}")
+        set_mode(connection, OFF)
+        run(connection, "BEGIN; {rebuild}")
+        set_mode(connection, DEFAULT)
+        run(connection, "{rebuild}; COMMIT")
+        assert (rows(connection, CHILDREN), rows(connection, "SELECT count(*) FROM p")) == (KEPT, [(4,)])
+        assert rows(connection, "PRAGMA foreign_keys") == [(1,)]
+
+
+def test_a_leader_that_cannot_switch_inside_a_transaction(leader, monkeypatch):
+    monkeypatch.setattr(leader.proxy, "unknown", b"dqlitepy_foreign_keys")
+    check_older_leader(leader.address)
+
+
+@pytest.mark.long
+@pytest.mark.release(until="0.5")
+@pytest.mark.skipif("CLUSTER_EARLIER_LIBRARY" not in os.environ, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
+def test_a_leader_of_an_earlier_release(tmp_path):
+    with Cluster(tmp_path, 1, listed=False) as cluster:
+        cluster[1].library = os.environ["CLUSTER_EARLIER_LIBRARY"]
+        check_older_leader(cluster[1].start().address)
+
+
+@pytest.mark.long
+def test_a_leader_of_go_dqlite(go, tmp_path):
+    demo = godqlite.Demo(go, tmp_path, support.free_address())
+    try:
+        check_older_leader(demo.address)
+    finally:
+        demo.end()

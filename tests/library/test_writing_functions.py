@@ -1,0 +1,238 @@
+"""A SELECT whose functions write is applied once and completely, or not at all."""
+
+import itertools
+import random
+import sqlite3
+import subprocess
+import sysconfig
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+
+import libdqlitepy as db
+import pytest
+import sqlite_vec
+import support
+from support.paths import ROOT
+
+from .test_foreign_keys import rows
+from .test_receipts import Proxy
+
+SPATIALITE = Path(f"/usr/lib/{sysconfig.get_config_var('MULTIARCH')}/mod_spatialite.so")
+INSERT = "'INSERT INTO t VALUES (1)'"
+TWICE = f"SELECT run({INSERT}, {INSERT}) AS done"
+NUMBERS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {})"
+names = (f"functions{number}.db" for number in itertools.count())
+
+
+@pytest.fixture(scope="module")
+def extension(tmp_path_factory):
+    folder, sqlite = tmp_path_factory.mktemp("extension"), ROOT / "vendor/sqlite"
+    # The system may lack SQLite's headers, but the amalgamation contains them.
+    source = (sqlite / "sqlite3.c").read_bytes()
+    start, end = (source.index(b"/************** %s sqlite3ext.h" % words) for words in (b"Begin file", b"End of"))
+    (folder / "sqlite3ext.h").write_bytes(source[start:end])
+    code, library = Path(__file__).with_name("writing_extension.c"), folder / "writing.so"
+    subprocess.run(["cc", "-shared", "-fPIC", "-I", folder, "-I", sqlite, code, "-o", library], check=True)
+    return library
+
+
+@pytest.fixture(scope="module")
+def leader(tmp_path_factory, extension):
+    address, bind = support.free_address(), support.free_address()
+    extensions = [extension, sqlite_vec.loadable_path()]
+    with db.Node(address, tmp_path_factory.mktemp("node"), bind_address=bind, extensions=extensions) as node:
+        node.proxy = Proxy(address, bind)
+        with node.proxy.listener:
+            yield node
+
+
+@pytest.fixture
+def name():
+    return next(names)
+
+
+@pytest.fixture
+def one(leader, name):
+    with closing(db.connect(addresses=[leader.address], database=name, autocommit=True)) as connection:
+        connection.execute("CREATE TABLE t(a)")
+        yield connection
+
+
+@pytest.fixture
+def other(leader, name):
+    with closing(db.connect(leader, name, autocommit=True)) as connection:
+        yield connection
+
+
+def count(connection):
+    """Takes the write lock, which shows that nobody has kept it."""
+    return connection.execute("UPDATE t SET a = a").rowcount
+
+
+def test_all_writes_of_a_function_are_applied(leader, name, one, other):
+    assert rows(one, TWICE) == [(2,)]
+    one.executescript(TWICE)
+    leader.open_db(name)
+    assert leader.query(TWICE) == [{"done": 2}]
+    leader.exec(TWICE)
+    assert count(other) == 8
+
+
+@pytest.mark.parametrize("storage", ["memory", "file"])
+def test_random_functions_do_what_they_do_on_a_file(extension, address, tmp_path, storage):
+    numbers = random.Random(1)
+    changes = ["INSERT INTO t VALUES (zeroblob({}))"] * 4 + [
+        "DELETE FROM t WHERE length(a) < {}",
+        "INSERT INTO u VALUES ({} % 3)",
+    ]
+    changes += ["CREATE TABLE u(a UNIQUE)", "DROP TABLE u", "BEGIN", "COMMIT", "ROLLBACK", "SAVEPOINT s", "ROLLBACK TO s"]
+    content = "SELECT length(a) FROM t UNION ALL SELECT name FROM sqlite_master"
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as plain:
+        plain.execute("CREATE TABLE t(a)")
+        for _ in range(2):
+            with db.Node(address, tmp_path, extensions=[extension], storage=storage) as node:
+                one, other = (db.connect(node, autocommit=True) for _ in range(2))
+                one.executescript("PRAGMA auto_vacuum = 1; VACUUM; PRAGMA cache_size = 5; CREATE TABLE IF NOT EXISTS t(a)")
+                for _ in range(15):
+                    script = [sql.format(numbers.randrange(40_000)) for sql in numbers.choices(changes, k=12)] + ["COMMIT"]
+                    done = 0
+                    for sql in script:
+                        with suppress(sqlite3.Error):
+                            plain.execute(sql)
+                            done += 1
+                    assert one.execute(f"SELECT run(?{', ?' * 12})", script).fetchall() == [(done,)], script
+                    assert rows(one, content) == rows(other, content) == rows(plain, content), script
+                assert rows(other, "PRAGMA integrity_check") == [("ok",)]
+
+
+@pytest.mark.parametrize(("sql", "reason"), [
+    (f"SELECT json('[' || run({INSERT}, 'CREATE TABLE u(a)'))", "malformed JSON"),
+    (f"SELECT run({INSERT}, 'BEGIN', {INSERT})", "left a transaction open"),
+    (f"{NUMBERS.format(300)} SELECT zeroblob(4000), iif(i = 300, run({INSERT}), 0) FROM n", "BEGIN IMMEDIATE"),
+    (f"{NUMBERS.format(300)} SELECT zeroblob(4000), run({INSERT}), json(iif(i = 300, '[', 0)) FROM n", "malformed JSON"),
+])  # fmt: skip
+def test_a_failed_select_changes_nothing(one, other, sql, reason):
+    with pytest.raises(db.DatabaseError, match=reason):
+        rows(one, sql)
+    one.execute("CREATE TABLE u(a)")
+    assert count(other) == count(one) == 0
+
+
+def test_a_long_result_that_is_left(leader, name, one, other):
+    sql = f"{NUMBERS.format(100)} SELECT zeroblob(200000), run({INSERT}) FROM n"
+    one.execute(sql).close()
+    assert count(other) == 100
+    with closing(db.connect(leader, name, autocommit=True)) as third:
+        cursor = third.execute(sql)
+        cursor.fetchone()
+    assert count(other) in (100, 200)
+
+
+def test_a_function_that_ignores_its_interruption(leader, name, one, other):
+    with closing(db.connect(leader, name, autocommit=True)) as third:
+        db._library.lib.dqlitepy_session_set_timeout(third._session, 300)
+        with pytest.raises(db.OperationalError):
+            third.execute(f"SELECT run({INSERT}, '{NUMBERS.format(-1)} SELECT count(*) FROM n')")
+    assert count(other) == 0
+
+
+@pytest.mark.parametrize("what", ["request", "answer"])
+@pytest.mark.parametrize("marker", ["SELECT run", "dqlitepy: write"])
+def test_a_lost_answer_does_not_repeat_the_write(leader, one, other, what, marker):
+    leader.proxy.lose(what, marker)
+    assert rows(one, f"SELECT run({INSERT})") == [(1,)]
+    assert (count(other), leader.proxy.fault) == (1, None)
+
+
+def test_concurrent_functions_wait_for_each_other(leader, name, one):
+    leader.open_db(name)
+    with ThreadPoolExecutor(3) as pool:
+        results = [pool.submit(leader.query, TWICE) for _ in range(10)]
+        assert [rows(one, TWICE) for _ in range(10)] == [[(2,)]] * 10
+    assert ([result.result() for result in results], count(one)) == ([[{"done": 2}]] * 10, 40)
+
+
+@pytest.mark.parametrize("begin", ["BEGIN", "BEGIN IMMEDIATE", "BEGIN; CREATE TEMP TABLE IF NOT EXISTS own(a)"])
+def test_a_transaction_decides_about_the_writes(one, other, begin):
+    for end, expected in (("ROLLBACK", 0), ("COMMIT", 2)):
+        for sql in (*begin.split(";"), TWICE, end):
+            one.execute(sql)
+        assert count(other) == expected
+
+
+@pytest.mark.parametrize("end", ["COMMIT", "COMMIT; BEGIN", "ROLLBACK"])
+def test_a_function_cannot_commit_its_callers_transaction(one, other, end):
+    one.execute("BEGIN IMMEDIATE")
+    with pytest.raises(db.DatabaseError, match="nothing of it was kept"):
+        one.execute(f"SELECT run({INSERT}, '{end}')")
+    assert (one.in_transaction, count(other)) == (False, 0)
+
+
+def test_a_read_only_transaction_refuses_the_write(one, other):
+    one.execute("BEGIN READ ONLY")
+    with pytest.raises(db.DatabaseError, match="READ ONLY"):
+        one.execute(TWICE)
+    assert rows(one, "SELECT run('SELECT * FROM t')") == [(1,)]
+    one.execute("COMMIT")
+    assert count(other) == count(one) == 0
+
+
+@pytest.mark.parametrize(("module", "insert", "match"), [
+    ("vec0(a float[1], b text)", "(a, b) VALUES ('[1]', 'longer than its prefix')", "a MATCH '[2]' AND k = 1 AND b > 'a'"),
+    ("fts5(a)", "VALUES ('word')", "a MATCH 'word'"),
+    ("rtree(id, low, high)", "VALUES (1, 2, 3)", "low < 5"),
+])  # fmt: skip
+@pytest.mark.parametrize("schema", ["main", "temp"])
+def test_reading_a_virtual_table_is_no_write(one, module, insert, match, schema):
+    one.execute(f"CREATE VIRTUAL TABLE {schema}.v USING {module}")
+    for script in (f"BEGIN; INSERT INTO v {insert}", "COMMIT", "BEGIN READ ONLY"):
+        for sql in script.split(";"):
+            one.execute(sql)
+        assert len(rows(one, f"SELECT * FROM v WHERE {match}")) == 1
+
+
+def test_query_only_stays_on(one, other):
+    one.execute("PRAGMA query_only = 1")
+    assert (rows(one, TWICE), rows(one, "PRAGMA query_only"), count(other)) == ([(0,)], [(1,)], 0)
+
+
+def test_temporary_tables_and_blobs_are_written_once(one):
+    one.executescript("CREATE TEMP TABLE own(a); INSERT INTO t VALUES (x'00'); SELECT increment(), increment()")
+    one.execute(f"SELECT run('INSERT INTO own VALUES (7)', {INSERT})")
+    one.execute("BEGIN READ ONLY")
+    with pytest.raises(db.DatabaseError, match="rolled back"):
+        one.execute("SELECT increment()")
+    assert rows(one, "SELECT * FROM t UNION ALL SELECT * FROM own") == [(b"\2",), (1,), (7,)]
+
+
+def test_a_follower_leaves_the_write_to_the_leader(extension, tmp_path):
+    addresses = [support.free_address() for _ in range(3)]
+    with ExitStack() as stack:
+        nodes = [
+            stack.enter_context(db.Node(address, tmp_path / str(at), cluster=addresses[:at] or None, extensions=[extension]))
+            for at, address in enumerate(addresses)
+        ]
+        client = stack.enter_context(db.Client(addresses))
+        support.wait_until(lambda: [member.role for member in client.cluster()] == [0, 0, 0], 60)
+        connections = [db.connect(node, autocommit=True, read_mode="linearizable") for node in nodes]
+        connections[0].execute("CREATE TABLE t(a)")
+        assert [rows(connection, TWICE) for connection in connections] == [[(2,)]] * 3
+        assert [rows(connection, "SELECT count(*) FROM t") for connection in connections] == [[(6,)]] * 3
+
+
+@pytest.mark.long
+@pytest.mark.needs(SPATIALITE)
+@pytest.mark.parametrize("arguments", ["'WGS84'", "1, 'WGS84'"])
+def test_spatialite(address, tmp_path, arguments):
+    with db.Node(address, tmp_path, extensions=[SPATIALITE]) as node:
+        one, other = (db.connect(node, autocommit=True) for _ in range(2))
+        one.execute("CREATE TABLE place(id INTEGER PRIMARY KEY)")
+        for call in (
+            f"InitSpatialMetadata({arguments})",
+            "AddGeometryColumn('place', 'at', 4326, 'POINT', 'XY')",
+            "CreateSpatialIndex('place', 'at')",
+        ):
+            assert rows(one, f"SELECT {call}") == [(1,)]
+        other.execute("INSERT INTO place VALUES (1, MakePoint(1, 2, 4326))")
+        assert rows(other, "SELECT pkid FROM idx_place_at") == [(1,)]
