@@ -13,23 +13,25 @@ from typing import Any, NoReturn, Protocol, TypeVar
 
 from libdqlitepy import errors
 from libdqlitepy._columns import Conversion, column_of, conversion_for, converters
+from libdqlitepy._inquiries import Orphans
 from libdqlitepy._library import Closer, Handle, check, lib, text
+from libdqlitepy._porting import NO_LASTROWID, UNPROTECTED_READ, CommitWatch, ForeignKeysWatch, warn
 from libdqlitepy._row import Description, Row
-from libdqlitepy._statement import Cache, Statement
+from libdqlitepy._spool import ROWS_LOST, Spool
+from libdqlitepy._statement import TEMPORARY, Cache, Statement
 from libdqlitepy._values import PARSE_COLNAMES, PARSE_DECLTYPES, Page, Values, parse_time
 from libdqlitepy.node import Node, addresses_csv, pin
 
 MODES = ("DEFERRED", "IMMEDIATE", "EXCLUSIVE", "READ ONLY")
 READ_MODES = {"leader": 0, "linearizable": 1, "bounded": 2}
-FOREIGN_KEYS_OFF, FOREIGN_KEYS_ON = "PRAGMA foreign_keys = OFF", "PRAGMA foreign_keys = ON"
-COUNT_ORPHANS = "SELECT count(*) FROM pragma_foreign_key_check"
 TYPE_CODE = "ANY"
 
 T = TypeVar("T")
 RowFactory = Callable[[Any, Values], Any]
 
 _DEFAULT_TIMEOUT_MS = 30_000
-_LEGACY_TRANSACTION_CONTROL = -1  # sqlite3's value of autocommit for "isolation_level decides"
+_FOREIGN_KEYS_KEEP_ROWS, _FOREIGN_KEYS_OFF = 1, 2
+LEGACY_TRANSACTION_CONTROL = -1  # sqlite3's value of autocommit for "isolation_level decides"
 _TYPED_NAME = re.compile(r"(.*?) ?\[([^]]*)].*", re.DOTALL)
 
 _NO_CALLBACKS = (
@@ -122,15 +124,8 @@ def check_wait(since: int, timeout: float | None) -> None:
         milliseconds(timeout, "timeout")
 
 
-def orphans_error(count: int) -> errors.IntegrityError:
-    return errors.IntegrityError(
-        f"after the transaction more foreign keys would refer to nothing ({count}); PRAGMA foreign_key_check lists them. "
-        "Delete or correct them before the commit, or roll back."
-    )
-
-
 def _is_autocommit(value: object) -> bool:
-    return bool(value) and value != _LEGACY_TRANSACTION_CONTROL
+    return bool(value) and value != LEGACY_TRANSACTION_CONTROL
 
 
 class Options:
@@ -145,7 +140,7 @@ class Options:
         cluster_id: str | None,
         timeout: float | None,
         busy_timeout: float | None,
-        autocommit: bool,
+        autocommit: bool | int,
         detect_types: int,
         read_mode: str | None,
         isolation_level: str | None,
@@ -173,6 +168,7 @@ class Options:
         self.pragma = None if busy_timeout is None else f"PRAGMA busy_timeout = {milliseconds(busy_timeout, 'busy_timeout')}"
         self.reads = parse_read_mode(read_mode) if read_mode else None
         self.autocommit = _is_autocommit(autocommit) or isolation_level is None
+        self.expects_open_transaction = autocommit is False
         self.level = "" if isolation_level is None else parse_isolation_level(isolation_level)
         self.detect_types = detect_types
 
@@ -199,7 +195,12 @@ class BaseConnection:
         self._page = Page()
         self._lease: object = None  # which would expire if nobody held it
         self._statements = Cache()
-        self._orphans: int | None = None  # in a transaction without foreign keys: how many there were at its begin
+        self._orphans: Orphans | None = None  # in a transaction without foreign keys: those at its begin
+        self._has_temporary = False  # whether it may have made temporary objects
+        self._watch: CommitWatch | None = None  # of the open transaction
+        self._keys_watch = ForeignKeysWatch()
+        self._expects_open_transaction, self._has_unprotected_read = options.expects_open_transaction, False
+        self._switch_foreign_keys(off=False)
         if options.timeout_ms is not None:
             check(lib.dqlitepy_session_set_timeout(session, options.timeout_ms))
         if hasattr(lib, "dqlitepy_session_set_deferred_prepare"):
@@ -257,6 +258,7 @@ class BaseConnection:
 
     def _close(self, end_requests: Callable[[], None]) -> None:
         """Closes the connection. An exception from a signal handler leaves it either untouched or without its locks."""
+        is_discarding = bool(self._watch and self._session) and not self._is_inherited and self.in_transaction
         try:
             self._session = 0
             end_requests()
@@ -267,18 +269,86 @@ class BaseConnection:
             end_requests()
             raise
         self._statements.clear()
-        self._lease = None
+        self._lease = self._node = None
+        self._end_watch(by_close=is_discarding)
 
     def _commit_for_autocommit(self) -> None:
         """Ends an open transaction, which later statements would otherwise join without ever being committed."""
         raise NotImplementedError
 
+    def _is_reading(self) -> bool:
+        """Whether the rows of the latest statement may still occupy the session."""
+        raise NotImplementedError
+
+    def _may_be_temporary(self, statement: Statement) -> bool:
+        """Whether `_mode_for` needs to know if the statement changes only temporary tables."""
+        kind, statement.is_temporary = statement.kind, False
+        if kind.names_temporary:
+            self._has_temporary = True
+        is_candidate = self._has_temporary and kind.begins and kind.verb != "SAVEPOINT"
+        return is_candidate and not self._autocommit and not self.in_transaction
+
     def _mode_for(self, statement: Statement) -> str | None:
         """Returns the mode of the transaction that has to begin before a statement, if any."""
-        if statement.kind.begins and not self._autocommit and not self.in_transaction:
-            # Immediate: it waits for other transactions here, where waiting is safe, and not in the middle.
-            return self._level or "IMMEDIATE"
-        return None
+        kind = statement.kind
+        if self._keys_watch.is_ignored and kind.changes:
+            self._keys_watch.note(statement.sql, self._watch)
+        if not kind.begins or self._autocommit or self.in_transaction:
+            return None
+        if statement.is_temporary and not kind.changes:
+            return None  # as in sqlite3. Even a deferred transaction would freeze what later queries see
+        if self._has_unprotected_read:
+            self._has_unprotected_read = False
+            warn(UNPROTECTED_READ)
+        self._end_watch()
+        if not kind.begins_in_sqlite3:
+            self._watch = CommitWatch(is_wanted=self._expects_open_transaction)
+        # Immediate: it waits for other transactions here, where waiting is safe, and not in the middle.
+        return self._level or ("DEFERRED" if statement.is_temporary else "IMMEDIATE")
+
+    def _note_statement(self, statement: Statement) -> None:
+        """Follows a statement that has run, for the warnings about differences from sqlite3."""
+        if self._expects_open_transaction and statement.kind.reads and not self._autocommit:
+            self._has_unprotected_read = not self.in_transaction
+        if self._watch:
+            self._check_watch(by_rollback=statement.kind.verb == "ROLLBACK")
+        if watch := self._watch:
+            watch.note_statement(statement)
+        if statement.kind.verb == "PRAGMA":
+            self._keys_watch.note(statement.sql, watch)
+
+    def _note_script(self, script: str) -> None:
+        """Follows a script that is about to run."""
+        if not isinstance(script, str):
+            return  # running it raises the error
+        if not self._has_temporary and TEMPORARY.search(script):
+            self._has_temporary = True
+        if self.in_transaction:
+            watch = self._watch = self._watch or CommitWatch(is_wanted=self._expects_open_transaction)
+            watch.note_script()
+        self._keys_watch.note(script, self._watch)
+
+    def _want_transaction(self) -> None:
+        """Notes that the program knows the extent of the open transaction."""
+        self._end_watch()
+        self._watch = CommitWatch(is_wanted=True)
+
+    def _check_watch(self, *, by_rollback: bool = False) -> None:
+        """Ends the watch if its transaction has ended."""
+        if self._watch and self._session and not self._is_inherited and not self.in_transaction:
+            self._end_watch(by_rollback=by_rollback)
+
+    def _end_watch(self, **cause: bool) -> None:
+        if watch := self._watch:
+            self._watch = None
+            watch.end(**cause)
+
+    def _switch_foreign_keys(self, *, off: bool) -> str:
+        """Suspends foreign keys, or restores the program's setting. Returns the SQL that an older library needs instead."""
+        if not hasattr(lib, "dqlitepy_session_set_foreign_keys"):
+            return f"PRAGMA foreign_keys = {'OFF' if off else 'ON'}"
+        check(lib.dqlitepy_session_set_foreign_keys(self._open(), _FOREIGN_KEYS_OFF if off else _FOREIGN_KEYS_KEEP_ROWS))
+        return ""
 
     def _lacks_foreign_keys(self) -> bool:
         """Whether a transaction without foreign keys has ended, in whatever way, and they are still off."""
@@ -288,9 +358,6 @@ class BaseConnection:
         version = c_uint64()
         check(lib.dqlitepy_session_database_version(self._open(), byref(version)))
         return version.value
-
-
-_ROWS_LOST = "reading the rows was interrupted; run the statement again"
 
 
 class BaseCursor:
@@ -304,13 +371,26 @@ class BaseCursor:
         self.row_factory = connection.row_factory
         self.description: Description | None = None
         self.rowcount = -1
-        self.lastrowid: int | None = None
+        self._lastrowid: int | None = None
+        self._has_id_in_sqlite3 = False
         self._fetched: deque[Values] = deque()
+        self._spool: Spool | None = None  # the rows between those that are fetched and those in the library
         self._failure: errors.Error | None = None  # what came instead of further rows
         self._is_taking = False  # stays set if an exception has lost rows on their way from the library
         self._conversions: dict[int, Conversion] = {}  # by the index of their column
         self._parses_times = False  # as the types of the values say, which any leader sends
         self._closed = False
+
+    @property
+    def lastrowid(self) -> int | None:
+        """The id of the row that the latest statement has inserted; None after any other statement, and with RETURNING."""
+        if self._lastrowid is None and self._has_id_in_sqlite3:
+            warn(NO_LASTROWID)
+        return self._lastrowid
+
+    @lastrowid.setter
+    def lastrowid(self, value: int | None) -> None:
+        self._lastrowid, self._has_id_in_sqlite3 = value, False
 
     def _open(self) -> None:
         if self._closed:
@@ -323,13 +403,14 @@ class BaseCursor:
             raise errors.ProgrammingError("there are no rows to fetch: no statement was run, or the last one yields none")
 
     def _forget_result(self) -> None:
-        self.description, self.rowcount, self.lastrowid = None, -1, None
+        self.description, self.rowcount, self._lastrowid = None, -1, None
         self._fetched.clear()
-        self._failure, self._is_taking = None, False
+        self._spool, self._failure, self._is_taking = None, None, False
 
-    def _note_changes(self, statement: Statement, last_insert_id: int, count: int) -> None:
+    def _note_changes(self, statement: Statement, last_insert_id: int | None, count: int) -> None:
         self.rowcount = count
-        self.lastrowid = last_insert_id if statement.kind.inserts and count else None
+        if statement.kind.inserts:
+            self._lastrowid, self._has_id_in_sqlite3 = last_insert_id if count else None, bool(count)
 
     def _describe(self) -> None:
         """Sets the description of new rows; None for a statement that yields no rows."""
@@ -356,24 +437,63 @@ class BaseCursor:
             self._conversions[column] = conversion
         return title
 
-    def _take_page(self) -> int:
-        """Moves rows from the library into the cursor, as many as have come. Returns ROW, DONE or MORE."""
+    def _take_page(self, for_other: bool) -> int:
+        """Takes the next rows, as many as have come. Returns ROW, DONE or MORE.
+
+        `for_other` means that the caller only needs the session, so the rows go to the spool.
+        """
+        if self._spool and not for_other:
+            self._use_spool(self._spool.move_page, self._fetched)
+            self._spool = self._spool or None  # frees its file
+            return errors.ROW
         if self._is_taking or not self.description:
-            raise errors.OperationalError(_ROWS_LOST)
+            raise errors.OperationalError(ROWS_LOST)
         self._is_taking = True
         code, rows = self._owner._page.fetch(self._rows.value, len(self.description), self._parses_times)
-        self._fetched.extend(rows)
+        if for_other and rows:
+            self._spool = self._spool or Spool()
+            self._use_spool(self._spool.append, rows)
+        else:
+            self._fetched.extend(rows)
         self._is_taking = False
         return code
 
+    def _use_spool(self, call: Callable[[T], None], rows: T) -> None:
+        """Discards the spool if it fails, because it may have filled the disk."""
+        try:
+            call(rows)
+            return
+        except OSError as error:
+            if error.errno is None:  # a TimeoutError of a signal handler
+                raise
+            cause = f"the temporary file of the cursor's unread rows failed ({error}): set TMPDIR to a folder with room"
+        except errors.Error as error:
+            cause = str(error)
+        del call  # the traceback would keep the file
+        self._failure, self._is_taking = errors.OperationalError(cause), True
+        self._spool = None
+        raise self._failure
+
+    def _has_more(self) -> bool:
+        """Returns whether rows may follow those that are fetched."""
+        return bool(self._rows.value or self._spool)
+
+    def _discard(self) -> None:
+        self._closed, self._spool = True, None
+        self._fetched.clear()
+
     def _has_row(self) -> bool:
         """Returns whether a row is here. Raises the error that came instead of one."""
-        if not self._fetched and self._failure:
+        if self._fetched:
+            return True
+        self._open()  # another thread or task may have discarded the rows while this one waited
+        if self._failure:
             raise self._failure
-        return bool(self._fetched)
+        return False
 
     def _all_values(self) -> list[Values]:
         """Hands over the rest, all of which has been read."""
+        self._open()
         if self._failure:
             raise self._failure
         rows = list(self._fetched)

@@ -10,13 +10,16 @@ Python can run a finalizer or a signal handler between any two bytecodes. It may
 
 from __future__ import annotations
 
+import _thread
 import threading
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from ctypes import byref, c_int64, c_uint64
+from functools import partial
+from operator import methodcaller
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from libdqlitepy._base import FOREIGN_KEYS_ON, BaseConnection, Options
+from libdqlitepy._base import BaseConnection, Options
 from libdqlitepy._calls import choose_calls
 from libdqlitepy._library import Handle, check, lib, taken
 from libdqlitepy._statement import Statement, prepared, sql_bytes
@@ -27,6 +30,8 @@ if TYPE_CHECKING:
     from libdqlitepy._cursor import Cursor
 
 T = TypeVar("T")
+
+_call = methodcaller("__call__")
 
 
 def has_run(guard: Handle, code: int) -> bool:
@@ -50,6 +55,24 @@ def _revoke(guard: Handle) -> None:
     guard.value = 0
 
 
+class Reader:
+    """Rows that may occupy the session."""
+
+    __slots__ = ("_steps", "cursor", "rows")
+
+    def __init__(self, cursor: Cursor) -> None:
+        self.cursor, self.rows = weakref.ref(cursor), cursor._rows
+        lock = _thread.RLock()
+        self._steps = (lock.acquire, partial(lib.dqlitepy_rows_close, self.rows), lock.release)
+
+    def closing(self) -> Iterator[object]:
+        """Returns an iterator that closes the rows of a dropped cursor without running Python code.
+
+        A thread that drops a cursor lacks the connection's lock. So a second one waits here until the session is free.
+        """
+        return map(_call, self._steps)
+
+
 class Batch:
     """The state of one executemany."""
 
@@ -68,7 +91,7 @@ class BlockingConnection(BaseConnection):
         self._calls = choose_calls()
         self._lock: Any = threading.RLock()  # every kind has _is_owned, for threading.Condition
         self._guard = Handle()
-        self._readers: dict[int, tuple[weakref.ref[Cursor], Handle]] = {}  # rows that may occupy the session, by their id()
+        self._readers: dict[int, Reader] = {}  # by the id() of their rows
         self._batch: Batch | None = None  # of an executemany that is reading its iterator
 
     def _locked(self, call: Callable[..., T], *arguments: object) -> T:
@@ -110,23 +133,29 @@ class BlockingConnection(BaseConnection):
         guard = self._guard = Handle(handle)
         if self._readers:
             self._buffer_rows()
-        if self._orphans is not None and self._lacks_foreign_keys() and self._try_sql(Handle(self._open()), FOREIGN_KEYS_ON):
-            self._orphans = None
+        if self._orphans is not None and self._lacks_foreign_keys():
+            sql = self._switch_foreign_keys(off=False)
+            if not sql or self._try_sql(Handle(self._open()), sql):
+                self._orphans = None
         return guard
+
+    def _is_reading(self) -> bool:
+        return any(reader.rows.value for reader in self._readers.copy().values())
 
     def _buffer_rows(self) -> None:
         """Reads the rest of the cursors' rows, so that the session can do something else."""
-        for reference, rows in self._readers.copy().values():
-            if not rows.value:
+        for key, reader in self._readers.copy().items():
+            if not reader.rows.value:
                 continue
-            if (cursor := reference()) is None:
-                lib.dqlitepy_rows_close(rows)  # the collector may not have reached them yet
-                self._readers.pop(id(rows), None)
+            if (cursor := reader.cursor()) is None:
+                if not self._is_inherited:  # a thread of the parent may have been closing them
+                    list(reader.closing())
+                self._readers.pop(key, None)
             elif not cursor._is_in_use:
-                cursor._use(cursor._buffer_all)
+                cursor._use(cursor._spool_all)
             elif hasattr(lib, "dqlitepy_rows_buffer"):
                 # The outer call may hold pointers into the rows. It gets a failure when it reads on.
-                lib.dqlitepy_rows_buffer(rows)
+                lib.dqlitepy_rows_buffer(reader.rows)
 
     def _try_sql(self, guard: Handle, sql: str) -> bool:
         encoded = sql_bytes(sql)
@@ -143,6 +172,7 @@ class BlockingConnection(BaseConnection):
                 return
 
     def _end_transaction(self, function: Callable[[Handle], int]) -> None:
+        self._has_unprotected_read = False
         if self._batch:
             self._send_early()
         while True:
@@ -183,6 +213,7 @@ class BlockingConnection(BaseConnection):
         finally:
             lib.dqlitepy_statement_reset(batch.statement.handle)
         batch.rowcount += count.value
+        self._note_statement(batch.statement)
 
     def _send_early(self) -> None:
         """Sends the rows that the iterator of an executemany has given so far, because a nested call must come after them."""

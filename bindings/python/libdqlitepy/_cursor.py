@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import itertools
-import weakref
 from collections.abc import Callable, Iterable, Iterator
 from ctypes import c_int64
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from libdqlitepy._base import BaseCursor
-from libdqlitepy._blocking import Batch
+from libdqlitepy._blocking import Batch, Reader
+from libdqlitepy._inquiries import is_temporary
 from libdqlitepy._library import Closer, check, lib
 from libdqlitepy._statement import Parameters, Statement
 from libdqlitepy._values import Values
@@ -53,6 +53,8 @@ class Cursor(BaseCursor):
         if statement := connection._statements.take(sql) or connection._prepare(sql):
             try:
                 statement.bind(statement.values(parameters))
+                if connection._may_be_temporary(statement):
+                    statement.is_temporary = connection._ask(is_temporary(statement))
                 if statement.kind.counts:
                     last_id, count = c_int64(), c_int64()
                     connection._run_statement(statement, connection._calls.change, last_id, count)
@@ -62,9 +64,11 @@ class Cursor(BaseCursor):
             except BaseException:
                 self._forget_result()
                 self._release_rows()  # those of a change hold the write lock
+                connection._check_watch()
                 raise
             finally:
                 connection._statements.keep(statement)
+            connection._note_statement(statement)
 
     def executemany(self, sql: str, sets: Iterable[Parameters]) -> Cursor:
         """Runs a statement for all sets of parameters in one call to the cluster: for all of them, or for none.
@@ -78,6 +82,8 @@ class Cursor(BaseCursor):
         connection = self.connection
         self._use(self._reset)
         if statement := connection._statements.take(sql) or connection._prepare(sql):
+            if connection._may_be_temporary(statement):
+                statement.is_temporary = connection._ask(is_temporary(statement))
             batch = Batch(statement)
             if type(sets) in (list, tuple):
                 batch.unsent = [statement.values(parameters) for parameters in sets]
@@ -106,9 +112,16 @@ class Cursor(BaseCursor):
 
     def executescript(self, script: str) -> Cursor:
         """As executescript() of the connection."""
-        self.connection._locked(self._use, self._reset)
-        self.connection._locked(self.connection._run, script)
+        self.connection._locked(self._execute_script, script)
         return self
+
+    def _execute_script(self, script: str) -> None:
+        self._use(self._reset)
+        self.connection._note_script(script)
+        try:
+            self.connection._run(script)
+        finally:
+            self.connection._check_watch()
 
     def _reset(self) -> None:
         self._open()
@@ -117,9 +130,9 @@ class Cursor(BaseCursor):
             self._close_rows()
 
     def _query(self, statement: Statement) -> None:
-        connection, rows = self.connection, self._rows
-        self._closer = Closer(lib.dqlitepy_rows_close, rows)
-        connection._readers[id(rows)] = (weakref.ref(self), rows)
+        connection, rows, reader = self.connection, self._rows, Reader(self)
+        self._closer = Closer(list, reader.closing())
+        connection._readers[id(rows)] = reader
         connection._run_statement(
             statement, lib.dqlitepy_statement_query if statement.kind.reads else connection._calls.query, rows
         )
@@ -130,7 +143,7 @@ class Cursor(BaseCursor):
             self._buffer_all()
             if self._failure:
                 raise self._failure
-            self.rowcount = len(self._fetched)
+            self._note_changes(statement, None, len(self._fetched))
         else:
             self._fetch()
             self._has_row()
@@ -166,26 +179,32 @@ class Cursor(BaseCursor):
         return self._convert(row)
 
     def _next_row(self) -> Values | None:
-        if self._rows.value and not self._fetched:
+        if not self._fetched and self._has_more():
             self._fetch()
         return self._fetched.popleft() if self._has_row() else None
 
-    def _fetch(self) -> None:
+    def _fetch(self, *, for_other: bool = False) -> None:
         """Takes the next rows. A failure is raised when those rows are fetched, and not by whoever else needs the session."""
         try:
-            if self._take_page() == DONE:
+            if self._take_page(for_other) == DONE:
                 self._close_rows()
         except Error as error:
             self._failure = error
             self._release_rows()
 
     def _buffer_all(self) -> None:
-        while self._rows.value:
+        while self._has_more():
             self._fetch()
+
+    def _spool_all(self) -> None:
+        while self._rows.value:
+            self._fetch(for_other=True)
 
     def _release_rows(self) -> int:
         """Closes the rows if they are open, and returns the library's code. It can be called again after any exception."""
-        code = self._closer() if self._closer else 0
+        code: int = lib.dqlitepy_rows_close(self._rows) if self._rows.value else 0
+        if self._closer:
+            self._closer.disarm()
         self._rows.value = 0
         self.connection._readers.pop(id(self._rows), None)
         self._closer = None
@@ -200,8 +219,7 @@ class Cursor(BaseCursor):
         self.connection._locked(self._use, self._close)
 
     def _close(self) -> None:
-        self._closed = True
-        self._fetched.clear()
+        self._discard()
         self._close_rows()
 
     def setinputsizes(self, sizes: object) -> None:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import re
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from ctypes import byref, c_int, c_int64, c_void_p
+from operator import itemgetter
 
 from libdqlitepy import errors
 from libdqlitepy._library import Closer, Value, check, lib, taken, text
@@ -17,15 +18,20 @@ Parameters = Sequence[object] | Mapping[str, object]
 _TOKEN = re.compile(r"""--[^\n]*|/\*.*?(?:\*/|\Z)|'[^']*'|"[^"]*"|`[^`]*`|\[[^]]*]|[()]|[:@$]?[^\W\d][\w$]*""", re.DOTALL)
 _CHANGES = {"INSERT", "REPLACE", "UPDATE", "DELETE"}
 _BEGINS = _CHANGES | {"CREATE", "DROP", "ALTER", "REINDEX", "SAVEPOINT"}
+# It may match too much, which only costs a question to the leader.
+TEMPORARY = re.compile(r"""\b(?:ATTACH\b|TEMP(?:ORARY)?(?:\s*(?:TABLE|VIEW|TRIGGER|--|/\*)|["'`\]]?\s*\.))""", re.IGNORECASE)
 
 
 class Kind:
     """What a statement does."""
 
-    __slots__ = ("begins", "changes", "counts", "inserts", "reads")
+    __slots__ = ("begins", "begins_in_sqlite3", "changes", "counts", "inserts", "names_temporary", "reads", "verb")
 
     def __init__(self, sql: str) -> None:
-        verb, returns = _verb_and_returning(sql)
+        first, verb, returns = _verb_and_returning(sql)
+        self.verb = verb
+        self.begins_in_sqlite3 = first in _CHANGES
+        self.names_temporary = verb in ("CREATE", "DROP", "ATTACH") and bool(TEMPORARY.search(sql))
         self.begins = verb in _BEGINS
         """A transaction is begun for it, unless there is one or the connection commits by itself."""
         self.changes = verb in _CHANGES
@@ -36,24 +42,37 @@ class Kind:
         self.reads = verb in ("SELECT", "VALUES")
 
 
-def _verb_and_returning(sql: str) -> tuple[str, bool]:
-    """The word that says what the statement does, and whether it has a RETURNING clause."""
-    verb, depth = "", 0
-    for found in _TOKEN.finditer(sql):
-        token = found.group()
-        if token == "(":
-            depth += 1
-        elif token == ")":
-            depth -= 1
-        elif depth == 0 and token[0] not in "-/'\"`[":
+def outer_tokens(sql: str) -> Iterator[str]:
+    """The words, quoted names and strings outside of parentheses."""
+    depth = 0
+
+    def is_outer(token: str) -> bool:
+        nonlocal depth
+        depth += (token == "(") - (token == ")")
+        return depth == 0 and token[0] not in "()-/"
+
+    # No generator: Python discards a KeyboardInterrupt that arrives while it closes an unfinished one.
+    return filter(is_outer, map(itemgetter(0), _TOKEN.finditer(sql)))
+
+
+def words_of(sql: str) -> list[str]:
+    """The words and names outside of parentheses, in capitals and without quotes."""
+    return [token.strip("'\"`[]").upper() for token in outer_tokens(sql)]
+
+
+def _verb_and_returning(sql: str) -> tuple[str, str, bool]:
+    """The first word, the word that says what the statement does, and whether it has a RETURNING clause."""
+    first = verb = ""
+    for token in outer_tokens(sql):
+        if token[0] not in "'\"`[":
             word = token.upper()
             if not verb or (verb == "WITH" and (word in _CHANGES or word in ("SELECT", "VALUES"))):
-                verb = word
+                first, verb = first or word, word
                 if verb != "WITH" and verb not in _CHANGES:
                     break
             elif word == "RETURNING":
-                return verb, True
-    return verb, False
+                return first, verb, True
+    return first, verb, False
 
 
 class Statement:
@@ -62,29 +81,33 @@ class Statement:
     def __init__(self, handle: int, sql: str) -> None:
         self.handle, self.sql = handle, sql
         self.kind = Kind(sql)
+        self.is_temporary = False
+        """Whether its next run changes only temporary tables. Known only where that run would begin a transaction."""
         self._names: list[str | None] | None = None
         count = c_int()
         self._finalize = Closer(lib.dqlitepy_statement_finalize, handle)
         check(lib.dqlitepy_statement_parameter_count(handle, byref(count)))
-        self._count = count.value
+        self.parameter_count = count.value
 
     def values(self, parameters: Parameters) -> list[Stored]:
         """Returns a copy of the parameters as they are now, in the order of the statement."""
         if type(parameters) is tuple or type(parameters) is list:
             pass  # the checks for abstract classes are slow
         elif isinstance(parameters, Mapping):
-            parameters = [self._named(index, parameters) for index in range(self._count)]
+            parameters = [self._named(index, parameters) for index in range(self.parameter_count)]
         elif isinstance(parameters, str | bytes) or not isinstance(parameters, Sequence):
             raise errors.ProgrammingError(f"the parameters must be a sequence or a mapping, not {type(parameters).__name__!r}")
-        if len(parameters) != self._count:
-            raise errors.ProgrammingError(f"the statement has {self._count} parameters, and {len(parameters)} were given")
+        if len(parameters) != self.parameter_count:
+            raise errors.ProgrammingError(
+                f"the statement has {self.parameter_count} parameters, and {len(parameters)} were given"
+            )
         return [storable(value) for value in parameters]
 
     def bind(self, values: Sequence[Stored]) -> None:
-        if self._count:
-            array = (Value * self._count)()
+        if self.parameter_count:
+            array = (Value * self.parameter_count)()
             encode(values, array)
-            check(lib.dqlitepy_statement_bind_values(self.handle, array, self._count))
+            check(lib.dqlitepy_statement_bind_values(self.handle, array, self.parameter_count))
 
     def add_batch(self, sets: Iterable[Sequence[Stored]]) -> None:
         """Keeps all sets of values for a run as a batch; none if one of them is wrong."""
@@ -99,7 +122,7 @@ class Statement:
 
     def _named(self, index: int, parameters: Mapping[str, object]) -> object:
         if self._names is None:
-            self._names = [self._name(each) for each in range(1, self._count + 1)]
+            self._names = [self._name(each) for each in range(1, self.parameter_count + 1)]
         name = self._names[index]
         if name is None:
             raise errors.ProgrammingError("a mapping needs named placeholders such as :name, and the statement has a '?'")

@@ -104,7 +104,8 @@ def with_progress(call: Callable[[object], int], progress: Callable[[int, int], 
 
 def interruptible(call: Callable[[], T], stop: Callable[[], object]) -> T:
     """Makes a call that no queue offers. If a signal handler raises meanwhile, `stop` ends the call first."""
-    if threading.current_thread() is not threading.main_thread():
+    # Before Python 3.12, starting a thread at the interpreter's exit waits for ever.
+    if sys.is_finalizing() or threading.current_thread() is not threading.main_thread():
         return call()
     results: list[T] = []
     raised: list[BaseException] = []

@@ -16,24 +16,22 @@ import asyncio
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from libdqlitepy import errors
 from libdqlitepy._aio_lease import Lease
 from libdqlitepy._aio_queue import OTHER_LOOP, Queue
 from libdqlitepy._base import (
-    COUNT_ORPHANS,
-    FOREIGN_KEYS_OFF,
-    FOREIGN_KEYS_ON,
+    LEGACY_TRANSACTION_CONTROL,
     AnyNode,
     BaseConnection,
     BaseCursor,
     Options,
     check_wait,
-    orphans_error,
     parse_mode,
 )
 from libdqlitepy._columns import StatementInfo, describe, register_converter
+from libdqlitepy._inquiries import Inquiry, count_orphans, is_temporary, refuse_new_orphans
 from libdqlitepy._lease import BaseLease, fence
 from libdqlitepy._library import check, lib
 from libdqlitepy._repeat import Repeats
@@ -81,7 +79,7 @@ class connect:  # noqa: N801 (it is called like a function)
         cluster_id: str | None = None,
         timeout: float | None = None,
         busy_timeout: float | None = None,
-        autocommit: bool = False,
+        autocommit: bool | int = LEGACY_TRANSACTION_CONTROL,
         detect_types: int = 0,
         read_mode: str | None = None,
         isolation_level: str | None = "",
@@ -188,6 +186,8 @@ class Connection(BaseConnection):
                     with suppress(Error):  # then the transaction has ended with its connection
                         await self._shielded(self._rollback)
                 raise
+            finally:
+                self._check_watch()
 
     async def _shielded(self, work: Callable[[], Awaitable[None]]) -> None:
         """Runs `work` to its end, and raises a cancellation only then. anyio cancels a task again at each await."""
@@ -248,29 +248,45 @@ class Connection(BaseConnection):
         await self._make_ready()
         if foreign_keys:
             await self._run(sql)
-            return
+        else:
+            await self._begin_without_foreign_keys(sql)
+        self._want_transaction()
+
+    async def _begin_without_foreign_keys(self, sql: str) -> None:
         if self.in_transaction:
             raise ProgrammingError("foreign keys cannot be switched off inside a transaction")
-        self._orphans = 0
+        self._orphans = {}
         try:
-            await self._run(FOREIGN_KEYS_OFF)
+            await self._run(self._switch_foreign_keys(off=True))
             await self._run(sql)
-            self._orphans = await self._count_orphans()
+            self._orphans = await self._ask(count_orphans())
         except Exception:
             await self._rollback()
             raise
 
-    async def _count_orphans(self) -> int:
+    async def _ask(self, inquiry: Inquiry[T]) -> T:
         cursor = self.cursor()
-        await cursor._execute(COUNT_ORPHANS, ())
-        return int((await cursor._all_rows())[0][0])
+        try:
+            query = next(inquiry)
+            while True:
+                try:
+                    await cursor._execute(*query)
+                    rows = await cursor._all_rows()
+                except Error as error:
+                    query = inquiry.throw(error)
+                else:
+                    query = inquiry.send(rows)
+        except StopIteration as end:
+            return cast("T", end.value)
 
     async def commit(self) -> None:
         """Commits the transaction, if one is open."""
         async with self._turn():
+            self._has_unprotected_read = False
+            self._end_watch()  # the program does not rely on an implicit commit
             if self.in_transaction:
-                if self._orphans is not None and (orphans := await self._count_orphans()) > self._orphans:
-                    raise orphans_error(orphans - self._orphans)
+                if self._orphans is not None:
+                    await self._ask(refuse_new_orphans(self._orphans))
                 await self._run("COMMIT")
 
     def _commit_for_autocommit(self) -> None:
@@ -279,6 +295,7 @@ class Connection(BaseConnection):
 
     async def rollback(self) -> None:
         """Rolls the transaction back, if one is open. A cancellation takes effect only afterwards."""
+        self._has_unprotected_read = False
         if self._turn().locked() or self.in_transaction:
             await self._shielded(self._rollback_in_turn)
 
@@ -288,7 +305,11 @@ class Connection(BaseConnection):
 
     async def _rollback(self) -> None:
         if self.in_transaction:
-            await self._run("ROLLBACK")
+            try:
+                await self._run("ROLLBACK")
+            except errors.TransactionLostError:  # from a library before 0.6
+                await self._run("ROLLBACK")
+            self._end_watch(by_rollback=True)
 
     async def run_transaction(self, function: Callable[[Connection], Awaitable[T]], *, timeout: float = 30) -> T:
         """Runs function(connection) in a transaction that begins IMMEDIATE, commits, and returns the function's result.
@@ -382,12 +403,16 @@ class Connection(BaseConnection):
         """Prepares the session for the next statement."""
         await self._buffer_rows()
         if self._lacks_foreign_keys():
-            await self._run(FOREIGN_KEYS_ON)
+            await self._run(self._switch_foreign_keys(off=False))
             self._orphans = None
+
+    def _is_reading(self) -> bool:
+        cursor = self._reading and self._reading()
+        return bool(cursor and cursor._rows.value)
 
     async def _buffer_rows(self) -> None:
         if cursor := self._reading and self._reading():
-            await cursor._buffer_all(for_other=True)
+            await cursor._spool_all()
         self._reading = None
 
     async def _prepare(self, sql: str) -> Statement | None:
@@ -403,6 +428,8 @@ class Connection(BaseConnection):
         return statement
 
     async def _begin_for(self, statement: Statement) -> None:
+        if self._may_be_temporary(statement):
+            statement.is_temporary = await self._ask(is_temporary(statement))
         if mode := self._mode_for(statement):
             await self._run(f"BEGIN {mode}")
 
@@ -432,13 +459,14 @@ class Cursor(BaseCursor):
             if statement.kind.counts:
                 result = await self.connection._queue.request(lib.dqlitepy_queue_statement_exec, statement.handle)
                 self._note_changes(statement, result.last_insert_id, result.rows_affected)
-                return
-            try:
-                await self._query(statement)
-            except BaseException:
-                self._forget_result()
-                self._drop_rows()  # those of a change hold the write lock
-                raise
+            else:
+                try:
+                    await self._query(statement)
+                except BaseException:
+                    self._forget_result()
+                    self._drop_rows()  # those of a change hold the write lock
+                    raise
+            self.connection._note_statement(statement)
 
     async def _query(self, statement: Statement) -> None:
         queue = self.connection._queue
@@ -452,7 +480,7 @@ class Cursor(BaseCursor):
             await self._buffer_all()
             if self._failure:
                 raise self._failure
-            self.rowcount = len(self._fetched)
+            self._note_changes(statement, None, len(self._fetched))
         else:
             await self._fill()
 
@@ -469,6 +497,7 @@ class Cursor(BaseCursor):
             statement.add_batch(batch)
             result = await self.connection._queue.request(lib.dqlitepy_queue_statement_exec_batch, statement.handle)
             self.rowcount = result.rows_affected
+            self.connection._note_statement(statement)
 
     async def executescript(self, script: str) -> Cursor:
         """As executescript() of the connection."""
@@ -477,6 +506,7 @@ class Cursor(BaseCursor):
 
     async def _execute_script(self, script: str) -> None:
         await self._reset()
+        self.connection._note_script(script)
         await self.connection._run(script)
 
     async def _reset(self) -> None:
@@ -493,9 +523,9 @@ class Cursor(BaseCursor):
         """Returns up to `size` further rows; default: `arraysize`."""
         limit = self._limit(size)
         # No row is taken before the last wait, so a cancelled call loses none.
-        if len(self._fetched) < limit and self._rows.value:
+        if len(self._fetched) < limit and self._has_more():
             async with self.connection._turn():
-                while len(self._fetched) < limit and self._rows.value:
+                while len(self._fetched) < limit and self._has_more():
                     await self._fetch()
         if len(self._fetched) < limit:
             return self._convert_all(self._all_values())
@@ -513,14 +543,14 @@ class Cursor(BaseCursor):
 
     async def _has_next(self) -> bool:
         self._readable()
-        if not self._fetched and self._rows.value:
+        if not self._fetched and self._has_more():
             async with self.connection._turn():
                 await self._fill()
         return self._has_row()
 
     async def _fill(self) -> None:
         """Waits for a row, the end or an error."""
-        while self._rows.value and not self._fetched:
+        while not self._fetched and self._has_more():
             await self._fetch()
         self._has_row()
 
@@ -530,7 +560,8 @@ class Cursor(BaseCursor):
         `for_other` means that this task only needs the session, so its cancellation must not end the statement.
         """
         try:
-            code = errors.MORE if self._is_loading else self._take_page()
+            is_pending = self._is_loading and (for_other or not self._spool)
+            code = errors.MORE if is_pending else self._take_page(for_other)
             if code == errors.MORE:
                 self._is_loading = True
                 await self.connection._queue.request(lib.dqlitepy_queue_rows_more, self._rows, runs_on=for_other)
@@ -545,9 +576,13 @@ class Cursor(BaseCursor):
         await self._buffer_all()
         return self._all_values()
 
-    async def _buffer_all(self, *, for_other: bool = False) -> None:
+    async def _buffer_all(self) -> None:
+        while self._has_more():
+            await self._fetch()
+
+    async def _spool_all(self) -> None:
         while self._rows.value:
-            await self._fetch(for_other=for_other)
+            await self._fetch(for_other=True)
 
     def _detach_rows(self) -> int:
         """Returns the handle of the rows, which the caller has to close."""
@@ -563,8 +598,7 @@ class Cursor(BaseCursor):
 
     async def close(self) -> None:
         """Closes the cursor, and discards its unread rows."""
-        self._closed = True
-        self._fetched.clear()
+        self._discard()
         self._drop_rows()
 
     async def __aenter__(self) -> Cursor:

@@ -7,21 +7,20 @@ import math
 import os
 import time
 from collections.abc import Callable, Iterable
-from typing import TypeVar
+from typing import TypeVar, cast
 
 from libdqlitepy._base import (
-    COUNT_ORPHANS,
-    FOREIGN_KEYS_OFF,
+    LEGACY_TRANSACTION_CONTROL,
     TYPE_CODE,
     AnyNode,
     Options,
     check_wait,
-    orphans_error,
     parse_mode,
 )
 from libdqlitepy._blocking import BlockingConnection
 from libdqlitepy._columns import Column, StatementInfo, describe, register_converter
 from libdqlitepy._cursor import Cursor
+from libdqlitepy._inquiries import Inquiry, count_orphans, refuse_new_orphans
 from libdqlitepy._lease import BaseLease, Lease, LeaseStatus, fence
 from libdqlitepy._library import Progress, check, lib, text, text_from
 from libdqlitepy._repeat import Repeats
@@ -42,6 +41,7 @@ from libdqlitepy.errors import (
     NotSupportedError,
     OperationalError,
     OutcomeUnknownError,
+    PortingWarning,
     ProgrammingError,
     RetryError,
     TransactionLostError,
@@ -77,6 +77,7 @@ __all__ = [
     "NotSupportedError",
     "OperationalError",
     "OutcomeUnknownError",
+    "PortingWarning",
     "ProgrammingError",
     "RetryError",
     "Row",
@@ -137,7 +138,7 @@ def connect(
     cluster_id: str | None = None,
     timeout: float | None = None,
     busy_timeout: float | None = None,
-    autocommit: bool = False,
+    autocommit: bool | int = LEGACY_TRANSACTION_CONTROL,
     detect_types: int = 0,
     read_mode: str | None = None,
     isolation_level: str | None = "",
@@ -146,7 +147,7 @@ def connect(
     """Opens a database, and creates it if it does not exist: of a node in this process, or of the cluster at `addresses`.
 
     `timeout` is how many seconds a call may take in all (default: 30, 0: the default), `busy_timeout` how long it waits for
-    the transactions of other connections (default: 10). With `autocommit` each statement is committed by itself; without it
+    the transactions of other connections (default: 10). With `autocommit=True` each statement is committed by itself; else
     the first one that changes something begins a transaction, which commit() or rollback() ends. `read_mode` is where reads
     are answered: by the "leader" (default), or by `node` itself, "linearizable" or "bounded:500" (at most 500 ms old); see
     docs/using/reads.md. `isolation_level` is as in the module sqlite3: None means `autocommit`. With `cluster_id` only that
@@ -221,25 +222,43 @@ class Connection(BlockingConnection):
         Without `foreign_keys` tables can be rebuilt: dropping one leaves the rows that refer to it alone. What refers to
         nothing is looked for at commit(), which refuses (IntegrityError) if there is more of it than at the begin.
         """
-        self._locked(self._run if foreign_keys else self._begin_without_foreign_keys, f"BEGIN {parse_mode(mode)}")
+        self._locked(self._begin, f"BEGIN {parse_mode(mode)}", foreign_keys)
+
+    def _begin(self, sql: str, foreign_keys: bool) -> None:
+        if foreign_keys:
+            self._run(sql)
+        else:
+            self._begin_without_foreign_keys(sql)
+        self._want_transaction()
 
     def _begin_without_foreign_keys(self, begin: str) -> None:
         while True:
             guard = self._ready(self._open())
             if self.in_transaction:
                 raise ProgrammingError("foreign keys cannot be switched off inside a transaction")
-            self._orphans = 0
+            self._orphans = {}
             try:
-                if self._try_sql(guard, FOREIGN_KEYS_OFF) and self._try_sql(guard, begin):
-                    self._orphans = self._count_orphans()
+                if self._try_sql(guard, self._switch_foreign_keys(off=True)) and self._try_sql(guard, begin):
+                    self._orphans = self._ask(count_orphans())
                     return
             except BaseException:
                 self.rollback()
                 raise
 
-    def _count_orphans(self) -> int:
-        cursor = self.execute(COUNT_ORPHANS)
-        return int(cursor._use(cursor._all_rows)[0][0])
+    def _ask(self, inquiry: Inquiry[T]) -> T:
+        cursor = self.cursor()
+        try:
+            query = next(inquiry)
+            while True:
+                try:
+                    cursor._use(cursor._execute, *query)
+                    rows = cursor._use(cursor._all_rows)
+                except Error as error:
+                    query = inquiry.throw(error)
+                else:
+                    query = inquiry.send(rows)
+        except StopIteration as end:
+            return cast("T", end.value)
 
     def commit(self) -> None:
         """Commits the transaction, if one is open."""
@@ -247,15 +266,25 @@ class Connection(BlockingConnection):
 
     def _commit(self) -> None:
         before = self._orphans
-        if before is not None and self.in_transaction and (orphans := self._count_orphans()) > before:
-            raise orphans_error(orphans - before)
-        self._end_transaction(lib.dqlitepy_session_commit)
+        try:
+            if before is not None and self.in_transaction:
+                self._ask(refuse_new_orphans(before))
+            self._end_transaction(lib.dqlitepy_session_commit)
+        finally:
+            self._end_watch()  # the program did not rely on an implicit commit
 
     _commit_for_autocommit = commit
 
     def rollback(self) -> None:
         """Rolls the transaction back, if one is open."""
-        self._locked(self._end_transaction, lib.dqlitepy_session_rollback)
+        self._locked(self._rollback)
+
+    def _rollback(self) -> None:
+        try:
+            self._end_transaction(lib.dqlitepy_session_rollback)
+        except TransactionLostError:  # from a library before 0.6, or from rows of an executemany
+            self._end_transaction(lib.dqlitepy_session_rollback)
+        self._end_watch(by_rollback=True)
 
     def run_transaction(self, function: Callable[[Connection], T], *, timeout: float = 30) -> T:
         """Runs function(connection) in a transaction that begins IMMEDIATE, commits, and returns the function's result.
@@ -273,6 +302,7 @@ class Connection(BlockingConnection):
             try:
                 with self:
                     self._ensure_transaction("IMMEDIATE")
+                    self._want_transaction()
                     return function(self)
             except TransactionLostError:
                 if self._was_interrupted or not repeats.allows_another():

@@ -15,6 +15,10 @@ class Warning(Exception):  # noqa: A001 (PEP 249 names it so)
     """PEP 249 asks for it; nothing raises it."""
 
 
+class PortingWarning(RuntimeWarning):
+    """A difference from the module sqlite3 may have cost data. Since 0.6.0."""
+
+
 class Error(Exception):
     """The base of all errors of this package.
 

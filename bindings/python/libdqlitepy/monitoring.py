@@ -14,6 +14,8 @@ from libdqlitepy._library import check, lib, taken
 _LEVELS = {1: logging.DEBUG, 2: logging.INFO, 3: logging.WARNING, 4: logging.ERROR}
 _Callback = ctypes.CFUNCTYPE(None, c_void_p, c_int, c_char_p)
 _callback: Any = _Callback()  # has to live as long as the library may call it
+_still_running: list[Any] = []  # removed callbacks whose last call had not returned
+_REMOVAL_WAIT_MS = 2000
 
 
 def log_to(logger: logging.Logger | None) -> None:
@@ -25,7 +27,10 @@ def log_to(logger: logging.Logger | None) -> None:
             logger.log(_LEVELS[level], "%s", message.decode("utf-8", "replace"))
 
     callback = _Callback(receive) if logger else _Callback()
-    check(lib.dqlitepy_set_log_callback(callback, None))
+    if logger or not hasattr(lib, "dqlitepy_remove_log_callback"):
+        check(lib.dqlitepy_set_log_callback(callback, None))
+    elif lib.dqlitepy_remove_log_callback(_REMOVAL_WAIT_MS):  # a handler may be waiting for a lock of this thread
+        _still_running.append(_callback)
     _callback = callback
 
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import gc
 import json
 import os
+import weakref
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from ctypes import byref
@@ -11,7 +13,7 @@ from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
 from libdqlitepy import errors
-from libdqlitepy._library import Handle, check, finalizer, lib, text, text_from
+from libdqlitepy._library import Closer, Handle, check, lib, text, text_from
 from libdqlitepy._statement import numbers_of
 from libdqlitepy._waiting import interruptible
 from libdqlitepy.sessions import SessionList, parse_sessions
@@ -58,7 +60,20 @@ def _add_extensions(node: int, extensions: Iterable[Any], serve_readers: bool | 
         check(lib.dqlitepy_node_set_reader_extensions(node, bool(serve_readers)))
 
 
-_running: set[Node] = set()
+class _Started(NamedTuple):
+    """A started handle. Those of one process and directory share a node, which runs until the last one is destroyed."""
+
+    place: tuple[int, str]
+    owner: weakref.ref[Node]
+
+
+# Neither the collector nor the interpreter's exit destroys these handles: other members and threads may be using the node.
+_running: dict[int, _Started] = {}
+
+
+def _destroy(handle: int) -> None:
+    lib.dqlitepy_node_destroy(handle)
+    _running.pop(handle, None)
 
 
 class Node:
@@ -111,7 +126,8 @@ class Node:
         else:
             check(lib.dqlitepy_node_create(self.id, encoded, directory, byref(handle)))
         self._handle, self._process, self._tls = handle.value, os.getpid(), tls
-        self._destroy = finalizer(self, lib.dqlitepy_node_destroy, self._handle)
+        self._directory = os.path.realpath(self.data_dir)
+        self._closer = Closer(lib.dqlitepy_node_destroy, self._handle)
         for setter, value in (
             (lib.dqlitepy_node_set_bind_address, bind_address and text(bind_address, "the address")),
             (lib.dqlitepy_node_set_auto_recovery, auto_recovery),
@@ -160,7 +176,7 @@ class Node:
     @property
     def is_running(self) -> bool:
         """Whether this object has started the node, and has not stopped it since."""
-        return self in _running
+        return self._handle in _running
 
     @property
     def handle(self) -> int:
@@ -201,7 +217,10 @@ class Node:
             if not self.is_running:
                 lib.dqlitepy_node_stop(handle)
             raise
-        _running.add(self)
+        _running[handle] = _Started((self._process, self._directory), weakref.ref(self))
+        self._closer.disarm()
+        if self.address.endswith(":0"):  # the kernel has chosen the port
+            self.address = self.metrics()["dqlitepy_node_calls_total"]["samples"][0]["labels"]["address"]
 
     def state(self) -> dict[str, Any]:
         """What the node knows about itself: "state", "error", "founded" and "cluster_id", as dqlitepy_node_state has them."""
@@ -221,21 +240,42 @@ class Node:
         """Stops the node, if it runs; it can be started again."""
         if self.is_running:
             check(lib.dqlitepy_node_stop(self.handle))
-            _running.discard(self)
+            _running.pop(self._handle, None)
+            self._closer = Closer(lib.dqlitepy_node_destroy, self._handle)
 
     def close(self) -> None:
-        """Stops the node for good."""
-        self._handle = 0
-        _running.discard(self)
-        self._destroy()
+        """Makes a handover if the cluster has a leader, and stops the node for good.
+
+        The node continues only if the program still refers to another Node that it has started on the same directory.
+        """
+        if not (handle := self._handle):
+            return
+        try:
+            if not self._is_inherited and self.is_running and self._is_last_owner():
+                with suppress(errors.Error):  # nobody else may be there to lead
+                    # This figure is absent without a leader. A handover would then wait for its whole timeout.
+                    if "dqlitepy_node_members" in self.metrics():
+                        self.handover()
+        finally:
+            _destroy(handle)
+            self._handle = 0
+
+    def _is_last_owner(self) -> bool:
+        """Destroys the node's handles that the program has lost, as by running a cell of a notebook twice."""
+        place = self._process, self._directory
+        others = {handle: it.owner for handle, it in _running.copy().items() if it.place == place and handle != self._handle}
+        if any(owner() for owner in others.values()):
+            gc.collect()
+        lost = [handle for handle, owner in others.items() if owner() is None]
+        for handle in lost:
+            _destroy(handle)
+        return len(lost) == len(others)
 
     def __enter__(self) -> Node:
         self.start()
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        with suppress(errors.Error):  # nobody else may be there to lead
-            self.handover()
         self.close()
 
     def __repr__(self) -> str:
@@ -292,7 +332,7 @@ class Client:
         handle = Handle()
         check(lib.dqlitepy_client_create(addresses_csv(self.cluster_addresses) + pin(cluster_id), byref(handle)))
         self._handle = handle.value
-        self._close = finalizer(self, lib.dqlitepy_client_close, self._handle)
+        self._close = Closer(lib.dqlitepy_client_close, self._handle)
         if timeout_ms is not None:
             check(lib.dqlitepy_client_set_timeout(self._handle, timeout_ms))
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 import sys
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import event, exc, types
@@ -23,8 +23,12 @@ from sqlalchemy.pool import AsyncAdaptedQueuePool, Pool, QueuePool
 from sqlalchemy.util import await_only
 
 from libdqlitepy import aio, dbapi, errors
+from libdqlitepy._aio_queue import Queue
 from libdqlitepy._base import explain_unsupported
-from libdqlitepy._statement import Kind
+from libdqlitepy._statement import Kind, outer_tokens
+from libdqlitepy._undecided import UndecidedWrite
+from libdqlitepy._url import host_address, refuse_drop_database
+from libdqlitepy._waiting import Request
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import URL, Engine
@@ -34,6 +38,12 @@ if TYPE_CHECKING:
 __all__ = ["JSON", "JSONB", "AsyncDialect", "Dialect", "get_registered_node", "register_dqlite_node"]
 
 _nodes: dict[str, AnyNode] = {}
+
+# Finds a foreign key with an action whose parent is named in a statement. It may find too many.
+_ACTIONS = """
+SELECT 1 FROM pragma_table_list AS child, pragma_foreign_key_list(child.name, child.schema) AS reference
+WHERE on_delete NOT IN ('NO ACTION', 'RESTRICT') AND instr(lower(?), lower(replace(reference."table", '"', '""'))) LIMIT 1
+"""
 
 
 def register_dqlite_node(node: AnyNode, name: str = "default") -> None:
@@ -71,6 +81,10 @@ class Dialect(SQLiteDialect):
     supports_statement_cache = True
     returns_native_bytes = True
 
+    def __init__(self, *args: Any, **options: Any) -> None:
+        super().__init__(*args, **options)
+        self._undecided: set[UndecidedWrite] = set()
+
     @classmethod
     def import_dbapi(cls) -> Any:
         return dbapi
@@ -86,12 +100,14 @@ class Dialect(SQLiteDialect):
     @classmethod
     def engine_created(cls, engine: Engine) -> None:
         event.listen(engine, "checkout", _replace_inherited)
+        event.listen(engine, "checkin", _replace_undecided)
 
     def create_connect_args(self, url: URL) -> tuple[list[Any], dict[str, Any]]:
+        refuse_drop_database(url)
         options: dict[str, Any] = {"database": url.database or "db.sqlite"}
         if url.username or url.password:
             raise exc.ArgumentError("a cluster has no users: the URL must not name one")
-        addresses = [f"{url.host}:{url.port or 9001}"] if url.host else []
+        addresses = [host_address(url)] if url.host else []
         for name, value in url.normalized_query.items():
             if name == "host":
                 addresses += value
@@ -146,36 +162,119 @@ class Dialect(SQLiteDialect):
     def do_commit(self, dbapi_connection: Any) -> None:
         try:
             dbapi_connection.commit()
-        except errors.Error:
-            # SQLAlchemy takes the transaction for ended and sends no rollback, so the next one would continue it.
-            with suppress(errors.Error):
-                dbapi_connection.rollback()
+        except BaseException as error:
+            _note_failed_write(dbapi_connection, error)
+            if isinstance(error, errors.Error):
+                # SQLAlchemy takes the transaction for ended and sends no rollback, so the next one would continue it.
+                with suppress(errors.Error):
+                    dbapi_connection.rollback()
             raise
+
+    # -- statements
+
+    def do_execute(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
+        self._run(cursor.connection, cursor.execute, statement, parameters)
+
+    def do_execute_no_params(self, cursor: Any, statement: str, context: Any = None) -> None:
+        self._run(cursor.connection, cursor.execute, statement, ())
+
+    def do_executemany(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
+        self._run(cursor.connection, cursor.executemany, statement, parameters)
+
+    def _run(self, connection: Any, execute: Callable[[str, Any], object], statement: str, parameters: Any) -> None:
+        if self._undecided:
+            self._await_undecided()
+        self._begin_migration(connection, statement)
+        try:
+            if _is_step_of_batch(connection, statement):
+                self._run_step_of_batch(connection, statement, lambda: execute(statement, parameters))
+            else:
+                execute(statement, parameters)
+        except BaseException as error:
+            if not Kind(statement).reads:
+                _note_failed_write(connection, error)
+            raise
+        connection.has_undecided_write = False  # the statement has waited for it
+
+    def do_savepoint(self, connection: Any, name: str) -> None:
+        super().do_savepoint(connection, name)  # type: ignore[no-untyped-call]
+        connection.connection.driver_connection._want_transaction()  # begin_nested() never promises a commit
+
+    # -- writes of unknown outcome
+
+    def do_close(self, dbapi_connection: Any) -> None:
+        driver = self.get_driver_connection(dbapi_connection)
+        # Open rows belong to a statement that has waited for every write before it.
+        if _has_undecided_write(dbapi_connection) and driver._session and not driver._is_reading():
+            self._undecided.add(UndecidedWrite(driver))
+        dbapi_connection.close()
+
+    def _await_undecided(self) -> None:
+        """Otherwise the program could look for such a write, miss it, and make it a second time."""
+        for write in self._undecided.copy():
+            write.wait(self._request)
+            self._undecided.discard(write)
+
+    def _request(self, *arguments: Any) -> None:
+        with Request(*arguments) as request:
+            request.result()
 
     # -- migrations
 
-    def do_execute(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
-        self._begin_migration(cursor.connection, statement)
-        cursor.execute(statement, parameters)
+    def _run_step_of_batch(self, connection: Any, statement: str, execute: Callable[[], object]) -> None:
+        """Suspends foreign keys, except for a DROP TABLE that can change no other rows.
 
-    def do_execute_no_params(self, cursor: Any, statement: str, context: Any = None) -> None:
-        self._begin_migration(cursor.connection, statement)
-        cursor.execute(statement)
-
-    def do_executemany(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
-        self._begin_migration(cursor.connection, statement)
-        cursor.executemany(statement, parameters)
+        If the program has switched them on, that statement may fail as it does on a file. Alembic's tests demand this.
+        """
+        driver = self.get_driver_connection(connection)
+        are_suspended = driver._orphans is not None and driver.in_transaction
+        if are_suspended or (Kind(statement).verb == "DROP" and not connection.execute(_ACTIONS, [statement]).fetchall()):
+            execute()
+            return
+        try:
+            driver._switch_foreign_keys(off=True)
+            execute()
+        finally:
+            driver._switch_foreign_keys(off=False)
 
     def _begin_migration(self, connection: Any, statement: str) -> None:
         """Begins the transactions of Alembic's migrations without foreign keys.
 
-        Its batch mode rebuilds a table and drops the old one, which would delete the rows that refer to it (ON DELETE
-        CASCADE) or fail. Inside a transaction it is too late to switch foreign keys off.
+        Its batch mode drops tables that others refer to. An older leader cannot switch foreign keys off in a transaction.
         """
         if _is_migrated_by_alembic(connection) and not connection.autocommit and not connection.in_transaction:
             begins = Kind(statement).begins
             if begins:
                 connection.begin("IMMEDIATE", foreign_keys=False)
+
+
+def _is_step_of_batch(connection: Any, statement: str) -> bool:
+    """Whether Alembic's batch mode copies or drops a table. Programs use it without `alembic.op`, so only the SQL tells."""
+    if "_alembic_tmp_" in statement and Kind(statement).inserts:
+        target = list(outer_tokens(statement))[2:4]  # INSERT INTO [schema.]table
+        if any(name.lstrip('"').startswith("_alembic_tmp_") for name in target):
+            connection.is_in_batch = True
+            return True
+    if getattr(connection, "is_in_batch", False) and Kind(statement).verb == "DROP":
+        connection.is_in_batch = False
+        return True
+    return False
+
+
+def _note_failed_write(connection: Any, error: BaseException) -> None:
+    if isinstance(error, errors.OutcomeUnknownError | TimeoutError) or not isinstance(error, Exception):
+        # The pool wraps the connection for some calls.
+        getattr(connection, "dbapi_connection", connection).has_undecided_write = True
+
+
+def _has_undecided_write(connection: Any) -> bool:
+    return getattr(connection, "has_undecided_write", False) and not _is_inherited(connection)
+
+
+def _replace_undecided(connection: Any, record: Any) -> None:
+    """Closes a connection with a write of unknown outcome, because the program's check may get another one from the pool."""
+    if _has_undecided_write(connection):
+        record.invalidate()
 
 
 def _is_inherited(connection: Any) -> bool:
@@ -366,3 +465,7 @@ class AsyncDialect(Dialect):
 
     def get_driver_connection(self, connection: Any) -> Any:
         return connection.driver_connection
+
+    def _request(self, *arguments: Any) -> None:
+        with closing(Queue()) as queue:
+            await_only(queue.request(*arguments))

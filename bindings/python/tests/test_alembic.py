@@ -1,10 +1,16 @@
-"""Migrations with Alembic, with the env.py that `alembic init` writes."""
+"""Migrations with Alembic: with the env.py that `alembic init` writes, and in other usual set-ups."""
+
+import asyncio
+from contextlib import nullcontext
 
 import pytest
 from alembic import command
 from alembic.config import Config
-from sqlalchemy import create_engine, text
+from alembic.migration import MigrationContext
+from alembic.operations import Operations
+from sqlalchemy import create_engine, event, text
 from sqlalchemy.exc import IntegrityError
+from sqlalchemy.ext.asyncio import create_async_engine
 
 # Three revisions: tables with rows, a rebuilt table that others refer to (with a change of rows before it), a mistake.
 REVISIONS = {
@@ -75,3 +81,62 @@ def test_up_and_down(migrations, connection):
     assert state() == (["alembic_version"], [], None, [])
     with create_engine(migrations.get_main_option("sqlalchemy.url")).connect() as after:
         assert after.scalar(text("SELECT 1")) == 1
+
+
+SHOP = """
+CREATE TABLE customer (id INTEGER PRIMARY KEY, name TEXT, boss INTEGER REFERENCES customer (id) ON DELETE SET NULL, old TEXT);
+CREATE TABLE invoice (customer INTEGER REFERENCES customer (id) ON DELETE CASCADE);
+INSERT INTO customer VALUES (1, 'Ada', NULL, ''), (2, 'Bob', 1, '');
+INSERT INTO invoice VALUES (1), (2);
+"""
+
+
+def drop_column(connection, table, has_proxy):
+    context = MigrationContext.configure(connection)
+    operations = Operations.context(context) if has_proxy else nullcontext(Operations(context))
+    with operations as op, op.batch_alter_table(table) as batch:
+        batch.drop_column("old")
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("has_proxy", [False, True])
+@pytest.mark.parametrize("set_up", ["READ COMMITTED", "SERIALIZABLE", "AUTOCOMMIT", "create_all"])
+def test_the_batch_mode_keeps_rows_although_foreign_keys_are_on(node, connection, database, *, set_up, has_proxy, is_async):
+    connection.executescript(SHOP)
+    create = create_async_engine if is_async else create_engine
+    engine = create(f"libdqlitepy://{node.address}/{database}", isolation_level=set_up if set_up.isupper() else None)
+    event.listen(engine.pool, "connect", lambda theirs, _: theirs.execute("PRAGMA foreign_keys = ON"))
+
+    def migrate(theirs):
+        if set_up == "create_all":
+            theirs.execute(text("CREATE TABLE other (a)"))
+        drop_column(theirs, "customer", has_proxy)
+        theirs.commit()
+        assert theirs.execute(text("SELECT * FROM customer")).all() == [(1, "Ada", None), (2, "Bob", 1)]
+        theirs.execute(text("DELETE FROM customer WHERE id = 2"))  # the actions work again
+        theirs.commit()
+
+    async def main():
+        async with engine.connect() as theirs:
+            await theirs.run_sync(migrate)
+
+    if is_async:
+        asyncio.run(main())
+    else:
+        with engine.connect() as theirs:
+            migrate(theirs)
+    assert connection.execute("SELECT * FROM invoice").fetchall() == [(1,)]
+
+
+@pytest.mark.parametrize("has_proxy", [False, True])
+def test_a_foreign_key_to_a_column_that_is_not_unique(node, connection, database, has_proxy):
+    letters = "CREATE TABLE letter (name TEXT REFERENCES customer (name), old TEXT); INSERT INTO letter VALUES ('Ada', '')"
+    connection.executescript(f"PRAGMA foreign_keys = OFF; {SHOP} {letters}")
+    with create_engine(f"libdqlitepy://{node.address}/{database}").begin() as theirs:
+        for table in ("letter", "customer"):
+            drop_column(theirs, table, has_proxy)
+    assert connection.execute("SELECT * FROM letter, invoice").fetchall() == [("Ada", 1), ("Ada", 2)]
+    connection.begin(foreign_keys=False)
+    connection.execute("DELETE FROM customer")
+    with pytest.raises(connection.IntegrityError, match=r"refer to nothing \(2\)"):  # the other tables are still checked
+        connection.commit()

@@ -144,7 +144,8 @@ def test_what_a_cursor_tells(connection):
     cursor.execute("INSERT INTO t VALUES (7, 'returning'), (8, 0)")
     assert (cursor.rowcount, cursor.lastrowid, cursor.description) == (2, 8, None)
     cursor.execute("UPDATE t SET a = 1")
-    assert (cursor.rowcount, cursor.lastrowid) == (2, None)
+    with pytest.warns(db.PortingWarning, match="lastrowid"):
+        assert (cursor.rowcount, cursor.lastrowid) == (2, None)
     cursor.execute("SELECT id, a AS b FROM t WHERE 0")
     assert [column[0] for column in cursor.description] == ["id", "b"]
     assert (cursor.rowcount, cursor.fetchall()) == (-1, [])
@@ -363,3 +364,8 @@ def test_reads_by_the_node_itself(node):
     for wrong in ("bounded", "bounded:-1", "bounded:5000000000", "linearizable:5", "local"):
         with pytest.raises(db.ProgrammingError, match="read_mode"):
             db.connect(node, "modes.db", read_mode=wrong)
+
+
+def test_a_started_node_names_the_port_that_the_kernel_chose(tmp_path):
+    with db.Node("127.0.0.1:0", tmp_path) as node:
+        assert db.connect(addresses=node.address).leader == node.address

@@ -37,3 +37,18 @@ def test_metrics(node):
     assert f'address="{node.address}"' in db.metrics()
     # The figures of raft are left out while the node's loop does not answer.
     wait_until(lambda: any("term" in name for name in node.metrics()))
+
+
+def test_logging_ends_while_a_handler_waits_for_the_caller(address, tmp_path):
+    code = """
+import logging, sys, threading
+import libdqlitepy
+logger, is_called, lock = logging.Logger("cluster"), threading.Event(), threading.RLock()
+logger.addFilter(lambda _: is_called.set() or (lock.acquire() and lock.release()))
+with lock:
+    libdqlitepy.log_to(logger)
+    libdqlitepy.Node(sys.argv[1], sys.argv[2]).start()
+    is_called.wait()
+    libdqlitepy.log_to(None)
+"""
+    assert run_python(code, address, tmp_path) == (0, "", "")

@@ -6,16 +6,21 @@ import os
 import random
 import sqlite3
 import sys
+import threading
+import warnings
 from collections import defaultdict
-from contextlib import closing
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
 
 import pytest
+from support.harness import SLOW_TIMERS, voters
 
 import libdqlitepy as db
 from libdqlitepy import aio
 
 SEEDS = range(int(os.environ.get("DQLITEPY_TEST_SEEDS", "6")))
 STEPS = 250
+LOST = "lost with the leader"
 IS_RECENT = sys.version_info >= (3, 11)  # older ones lack sqlite_errorname, and count the rows of RETURNING too early
 
 SCHEMA = """
@@ -87,7 +92,7 @@ class Reference:
 
     def execute(self, sql, parameters):
         connection = self.connection
-        if sql.startswith(("CREATE", "DROP", "SAVEPOINT")):
+        if sql.startswith(("CREATE", "DROP", "ALTER", "SAVEPOINT")) and "scratch" not in sql:
             self._begin()
         began = not connection.in_transaction
         try:
@@ -162,6 +167,7 @@ class Driver:
         self.connection.__exit__(kind, None, None)
 
     def close(self):
+        result_of(self, roll_back)
         self.call(self.connection.close())
 
 
@@ -195,6 +201,10 @@ def run_statement(side, sql, parameters):
     has_id = sql.upper().startswith(("INSERT", "REPLACE")) and cursor.rowcount > 0 and "RETURNING" not in sql
     count = cursor.rowcount if IS_RECENT or "RETURNING" not in sql else None
     return [column[0] for column in cursor.description or ()], plain(rows), count, has_id and cursor.lastrowid
+
+
+def roll_back(side):
+    side.call(side.connection.rollback())
 
 
 def set_factories(side, rows, text):
@@ -238,7 +248,7 @@ def random_step(choose):
         (3, (change, sets), lambda side: side.executemany(change, sets).rowcount),
         (1, script, lambda side: side.executescript(script)),
         (1, "commit", lambda side: side.call(side.connection.commit())),
-        (1, "rollback", lambda side: side.call(side.connection.rollback())),
+        (1, "rollback", roll_back),
         (2, ("with", kind), lambda side: side.leave(kind)),
         (1, ("level", level), lambda side: set_level(side, level)),
         (1, ("factories", rows, text), lambda side: set_factories(side, rows, text)),
@@ -252,16 +262,23 @@ def random_step(choose):
     return choose.choices(steps, [step[0] for step in steps])[0][1:]
 
 
-def outcome(side, step):
+def result_of(side, step):
     try:
-        result = step(side)
+        with warnings.catch_warnings():
+            warnings.filterwarnings("ignore", ".*sqlite3", RuntimeWarning)
+            return step(side)
     except (sqlite3.Error, sqlite3.Warning, db.Error, OverflowError, ValueError) as error:
         name = type(error).__name__
-        result = (name, getattr(error, "sqlite_errorname", None))
+        if getattr(error, "code", 0) in (db.errors.TRANSACTION_LOST, db.errors.SETTINGS_LOST):
+            return LOST
         if not IS_RECENT:
-            result = "ProgrammingError" if name in ("Warning", "InterfaceError") else name
-    connection = side.connection
-    return result, connection.in_transaction, connection.isolation_level, run_statement(side, STATE, ())
+            return "ProgrammingError" if name in ("Warning", "InterfaceError") else name
+        return name, getattr(error, "sqlite_errorname", None)
+
+
+def outcome(side, step, state=STATE):
+    result, connection = result_of(side, step), side.connection
+    return result, connection.in_transaction, connection.isolation_level, run_statement(side, state, ())
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -276,3 +293,154 @@ def test_random_calls(node, database, driver, seed):
             description, step = random_step(choose)
             history.append(description)
             assert outcome(ours, step) == outcome(theirs, step), history[-5:]
+
+
+SHOP = """
+CREATE TABLE parent (id INTEGER PRIMARY KEY, a UNIQUE, b TEXT CHECK (b IS NOT 'bad'));
+CREATE TABLE child (id INTEGER PRIMARY KEY, parent);
+CREATE TABLE customer (id INTEGER PRIMARY KEY);
+CREATE TABLE invoice (id INTEGER PRIMARY KEY, customer REFERENCES customer ON DELETE CASCADE ON UPDATE CASCADE);
+CREATE TABLE note (id INTEGER PRIMARY KEY, customer REFERENCES customer ON DELETE SET NULL ON UPDATE SET DEFAULT)
+"""
+SHOP_STATE = f"""
+SELECT 'k', id, 0, 0 FROM customer UNION ALL SELECT 'i', *, 0 FROM invoice UNION ALL SELECT 'n', *, 0 FROM note
+UNION ALL SELECT 't', name, 0, 0 FROM sqlite_temp_master UNION ALL {STATE}
+"""
+SALE = [
+    "INSERT INTO customer DEFAULT VALUES",
+    *(f"INSERT INTO {table} (customer) SELECT max(id) FROM customer" for table in ("invoice", "note")),
+]
+ACTIONS = ["DELETE FROM customer WHERE id % 3 = 0", "UPDATE customer SET id = id + 1 WHERE id = (SELECT max(id) FROM customer)"]
+REBUILD = [
+    "CREATE TABLE new (id INTEGER PRIMARY KEY)",
+    "INSERT INTO new SELECT id FROM customer",
+    "DROP TABLE customer",
+    "ALTER TABLE new RENAME TO customer",
+]
+MAKE_SCRATCH = "CREATE TEMP TABLE IF NOT EXISTS scratch AS SELECT id FROM customer"
+SCRATCH = [
+    "INSERT INTO scratch SELECT id FROM invoice",
+    "DELETE FROM scratch WHERE id % 2",
+    "SELECT * FROM scratch ORDER BY id",
+    "CREATE INDEX IF NOT EXISTS by_id ON scratch (id)",
+    "DROP TABLE scratch",
+]
+PRAGMAS = ["PRAGMA user_version = 7", "PRAGMA recursive_triggers = ON", "PRAGMA recursive_triggers", "PRAGMA table_info(note)"]
+WIDE = "WITH RECURSIVE n(i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n LIMIT 60) SELECT i, zeroblob(5000) FROM n"
+
+
+def share_between_threads(side):
+    """Threads drop unfinished cursors, and one closes the cursor of another. No loop may end early without an error."""
+    if type(side) is not Driver:
+        run_statement(side, "SELECT count(*) FROM note", ())
+        return
+    connection, has_begun = side.connection, threading.Event()
+    cursor = connection.execute(WIDE)
+
+    def read():
+        with suppress(db.ProgrammingError):
+            assert len([has_begun.set() for _ in cursor]) == 60
+
+    with ThreadPoolExecutor(4) as threads:
+        reading = threads.submit(read)
+        assert has_begun.wait(60)
+        cursor.close()
+        reading.result()
+        assert None not in threads.map(lambda _: connection.execute(WIDE).fetchone(), range(12))
+
+
+class Shop:
+    """A program with migrations and temporary tables. Its reference enforces foreign keys only on request, like any file."""
+
+    def __init__(self, ours, theirs, choose):
+        self.ours, self.theirs, self.choose = ours, theirs, choose
+        self.enforced = self.requested = None  # the latest PRAGMA foreign_keys that took effect, and the latest of all
+        self.may_have_temporary = False
+        theirs.connection.execute("PRAGMA foreign_keys = OFF")
+        for side in (theirs, ours):
+            side.executescript(";".join([SHOP, *SALE]))
+            start_reading(side, 3, 1)
+
+    def run(self, side, statements, is_script):
+        if side is self.theirs and statements is REBUILD and (self.enforced, self.requested) == ("ON", "OFF"):
+            statements = [*REBUILD[:2], "DROP TABLE new"]  # here even an ignored request keeps the rows
+        if is_script:
+            return side.executescript(";".join(statements))
+        return [run_statement(side, sql, ())[:2] for sql in statements][-1]
+
+    def set_foreign_keys(self, side, value, is_script):
+        self.run(side, [f"PRAGMA foreign_keys = {value}"], is_script)
+        self.requested = value
+        if not side.connection.in_transaction:
+            self.enforced = value
+
+    def next_step(self, may_set_foreign_keys):
+        choose = self.choose
+        is_script, value = choose.random() < 0.4, choose.choice(["ON", "OFF"])
+        lists = [SALE, SALE, REBUILD, [MAKE_SCRATCH, choose.choice(SCRATCH)], [choose.choice(PRAGMAS)]]
+        statements = choose.choice([*lists, [choose.choice(ACTIONS)]] if self.enforced else lists)
+        steps = [
+            (10, statements, lambda side: self.run(side, statements, is_script)),
+            (8, *random_step(choose)),
+            (3, "commit", lambda side: side.call(side.connection.commit())),
+            (2, "rollback", roll_back),
+            (1, "ROLLBACK", lambda side: run_statement(side, "ROLLBACK", ())),
+            (3 * may_set_foreign_keys, ("foreign_keys", value), lambda side: self.set_foreign_keys(side, value, is_script)),
+            (0.5, "threads", share_between_threads),
+        ]
+        return choose.choices(steps, [step[0] for step in steps])[0][1:]
+
+    def compare(self, description, step, other):
+        connection = self.theirs.connection
+        is_free = not connection.in_transaction and connection.isolation_level in (None, "", "DEFERRED")
+        assert outcome(self.ours, step, SHOP_STATE) == outcome(self.theirs, step, SHOP_STATE)
+        if MAKE_SCRATCH in description:
+            self.may_have_temporary = True
+            if is_free:
+                other.executescript("BEGIN IMMEDIATE; ROLLBACK")
+
+    def compare_after_leader_change(self, description, step, other):
+        """The call gives the result of sqlite3, or reports a loss and changes nothing. A rollback always succeeds."""
+        was_inside = self.theirs.connection.in_transaction
+        if not was_inside and not self.may_have_temporary:
+            self.compare(description, step, other)
+            return
+        result = result_of(self.ours, step)
+        if result != LOST or (was_inside and description in ("rollback", "ROLLBACK", ("with", KeyError))):
+            assert result == result_of(self.theirs, step)
+        for side in (self.ours, self.theirs):
+            assert result_of(side, roll_back) is None
+        self.theirs.connection.execute("DROP TABLE IF EXISTS temp.scratch")
+        if self.may_have_temporary or MAKE_SCRATCH in description:
+            result_of(self.ours, lambda side: run_statement(side, STATE, ()))  # their loss is reported once
+        self.may_have_temporary = False
+        if description[:1] == ("foreign_keys",):
+            self.compare(description, step, other)  # a failed request may count or not
+        self.compare("rollback", roll_back, other)
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with voters(tmp_path_factory.mktemp("cluster"), 3, **SLOW_TIMERS) as cluster:
+        yield cluster
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in SEEDS[1:])])
+@pytest.mark.parametrize("driver", [Driver, AsyncDriver])
+def test_random_programs_in_a_cluster(cluster, database, driver, seed):
+    choose = random.Random(f"{driver.__name__} {seed}")
+    with (
+        closing(Reference()) as theirs,
+        closing(driver(cluster.nodes[0], database)) as ours,
+        closing(cluster.connect(database)) as other,
+    ):
+        shop = Shop(ours, theirs, choose)
+        for number in range(STEPS):
+            description, step = shop.next_step(may_set_foreign_keys=number > STEPS / 3)
+            loses_leader = choose.random() < (0.2 if description in ("rollback", "ROLLBACK") else 0.04)
+            print(number, description, "after a leader change" * loses_leader)
+            if loses_leader:
+                cluster.make_leader(cluster.followers()[0])
+                shop.compare_after_leader_change(description, step, other)
+            else:
+                shop.compare(description, step, other)

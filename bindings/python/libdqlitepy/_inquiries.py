@@ -1,0 +1,63 @@
+"""Questions that both drivers ask the database. Each is a generator, which yields queries and receives their rows."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Sequence
+from typing import TypeVar
+
+from libdqlitepy import errors
+from libdqlitepy._statement import Statement
+from libdqlitepy._values import Values
+
+T = TypeVar("T")
+Inquiry = Generator[tuple[str, Sequence[object]], list[Values], T]
+Orphans = dict[str, int | None]
+"""For each table, how many of its foreign keys refer to nothing; None if SQLite cannot check them."""
+
+_ORPHANS = 'SELECT "table", count(*) FROM pragma_foreign_key_check{} GROUP BY 1'
+_CHILDREN = "SELECT name FROM sqlite_master WHERE type = 'table' AND sql LIKE '%REFERENCES%'"
+
+
+def count_orphans() -> Inquiry[Orphans]:
+    """One foreign key to a column that is not unique fails the check of all tables, so they are then checked one by one."""
+    if (orphans := (yield from _check_keys(_ORPHANS.format(""), ()))) is not None:
+        return orphans
+    orphans = {}
+    for (table,) in (yield _CHILDREN, ()):
+        found = yield from _check_keys(_ORPHANS.format("(?, 'main')"), (table,))
+        orphans[table] = None if found is None else found.get(table, 0)
+    return orphans
+
+
+def _check_keys(sql: str, parameters: Sequence[object]) -> Inquiry[Orphans | None]:
+    try:
+        return dict((yield sql, parameters))
+    except errors.OperationalError as error:
+        if "foreign key mismatch" not in str(error):
+            raise
+        return None
+
+
+def refuse_new_orphans(before: Orphans) -> Inquiry[None]:
+    """Compares the sums, because tables may have been renamed."""
+    after = yield from count_orphans()
+    unchecked = {table for table, count in (*before.items(), *after.items()) if count is None}
+    old, new = (sum(count or 0 for table, count in each.items() if table not in unchecked) for each in (before, after))
+    if new > old:
+        raise errors.IntegrityError(
+            f"after the transaction more foreign keys would refer to nothing ({new - old}); PRAGMA foreign_key_check lists "
+            "them. Delete or correct them before the commit, or roll back."
+        )
+
+
+def is_temporary(statement: Statement) -> Inquiry[bool]:
+    """Whether a statement, with its triggers, changes only temporary and attached tables."""
+    try:
+        program = yield f"EXPLAIN {statement.sql}", (None,) * statement.parameter_count
+    except errors.Error as error:
+        if error.code != errors.SQL + 1:
+            raise
+        return False  # the statement reports its own faults
+    writes = {schema: bool(mode) for _, opcode, schema, mode, *_ in program if opcode == "Transaction"}
+    # If it only reads schema 0, as DROP TABLE IF EXISTS does, it may write there after another connection's change.
+    return 0 not in writes or (not writes[0] and any(writes.values()))

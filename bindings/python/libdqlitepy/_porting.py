@@ -1,0 +1,119 @@
+"""Warns where a program that was written for sqlite3 would lose data without an error (docs/using/python.md)."""
+
+from __future__ import annotations
+
+import re
+import sys
+import warnings
+from types import FrameType
+
+from libdqlitepy._library import Closer
+from libdqlitepy._statement import Statement, words_of
+from libdqlitepy.errors import PortingWarning
+
+UNPROTECTED_READ = (
+    "unlike in sqlite3, autocommit=False begins a transaction only with its first change, so others may have changed the rows "
+    "that were read before. Call begin('IMMEDIATE') before reading, or leave the argument out"
+)
+NO_LASTROWID = "lastrowid is None where sqlite3 has an id: read it directly after the INSERT, or add the id to its RETURNING"
+
+_FOREIGN_KEYS = re.compile(r"""\bPRAGMA\s+foreign_keys\s*[=(]\s*['"]?(\w+)""", re.IGNORECASE)
+_DELETES = re.compile(r"\b(?:DELETE\s+FROM|REPLACE\s+INTO|OR\s+REPLACE)\b", re.IGNORECASE)
+
+
+def warn(message: str) -> None:
+    """Warns in the name of the first caller outside this package."""
+    frame: FrameType | None = sys._getframe()
+    level = 1
+    while frame and frame.f_globals.get("__package__") == __package__:
+        frame, level = frame.f_back, level + 1
+    warnings.warn(message, PortingWarning, stacklevel=level)
+
+
+class CommitWatch:
+    """Follows one transaction, and warns if it is discarded with changes that sqlite3 would have committed by itself."""
+
+    def __init__(self, *, is_wanted: bool = False) -> None:
+        self._is_wanted = is_wanted  # the program has asked for this transaction in a way that sqlite3 lacks
+        self._is_open_in_sqlite3 = False
+        self._savepoints: list[str] = []
+        self._has_changes = False
+        self._message = ""
+        self._at_collection: Closer | None = None
+        self._warns_of_rollback = False
+
+    @property
+    def is_missing_in_sqlite3(self) -> bool:
+        """Whether sqlite3 would be outside a transaction now."""
+        return not (self._is_wanted or self._is_open_in_sqlite3 or self._savepoints)
+
+    def note_statement(self, statement: Statement) -> None:
+        kind = statement.kind
+        if self._is_wanted or self._is_open_in_sqlite3:
+            return
+        if kind.verb in ("SAVEPOINT", "RELEASE"):
+            self._note_savepoint(kind.verb, words_of(statement.sql)[-1])
+        elif self._savepoints:
+            self._has_changes |= kind.begins
+        elif kind.begins_in_sqlite3:
+            self._is_open_in_sqlite3 = True
+        elif kind.begins and not _creates_empty_table(statement):
+            self._note_commit(f"after its {kind.verb}")
+
+    def _note_savepoint(self, verb: str, name: str) -> None:
+        if verb == "SAVEPOINT":
+            self._savepoints.append(name)
+            return
+        while self._savepoints and self._savepoints.pop() != name:
+            pass
+        if self._has_changes and not self._savepoints:
+            self._note_commit("at RELEASE")
+            self._warns_of_rollback = True
+
+    def note_script(self) -> None:
+        if not self._is_wanted:
+            self._is_open_in_sqlite3, self._savepoints = False, []
+            self._note_commit("in executescript")
+            self._warns_of_rollback = True
+
+    def _note_commit(self, where: str) -> None:
+        if not self._at_collection:
+            self._message = (
+                f"a transaction was rolled back with changes that sqlite3 would have committed {where}. "
+                "Call commit() there to keep them, or start the transaction with begin() if this is intended"
+            )
+            self._at_collection = Closer(warnings.warn, PortingWarning(self._message))
+
+    def end(self, *, by_rollback: bool = False, by_close: bool = False) -> None:
+        """A rollback of a schema change or of a WITH statement does what it says, so it gets no warning."""
+        if self._at_collection:
+            self._at_collection.disarm()
+            if by_close or (by_rollback and self._warns_of_rollback):
+                warn(self._message)
+
+
+class ForeignKeysWatch:
+    """Warns of deletions after a PRAGMA foreign_keys = OFF that only the driver's own transaction has made ineffective."""
+
+    def __init__(self) -> None:
+        self._are_off = self.is_ignored = False
+
+    def note(self, sql: str, transaction: CommitWatch | None) -> None:
+        for position, part in enumerate(_FOREIGN_KEYS.split(sql)):
+            if position % 2:
+                wants_off = part.upper() in ("OFF", "0", "NO", "FALSE")
+                is_hindered = transaction is not None and transaction.is_missing_in_sqlite3
+                self._are_off = self._are_off if is_hindered else wants_off
+                self.is_ignored = wants_off and not self._are_off
+            elif self.is_ignored and _DELETES.search(part):
+                self.is_ignored = False
+                warn(
+                    "deleting rows runs the actions of foreign keys: PRAGMA foreign_keys = OFF had no effect, because unlike "
+                    "in sqlite3 a transaction was open. Call commit() before that PRAGMA"
+                )
+
+
+def _creates_empty_table(statement: Statement) -> bool:
+    """Such a table holds no data, and its next use reports the loss."""
+    words = words_of(statement.sql)
+    return words[0] == "CREATE" and "TABLE" in words and "AS" not in words

@@ -1,0 +1,112 @@
+"""A difference from sqlite3 that can cost data without an error gives a warning."""
+
+import asyncio
+import sqlite3
+import warnings
+from contextlib import closing, contextmanager
+
+import pytest
+from support import run_python
+
+import libdqlitepy as db
+from libdqlitepy import aio
+
+INSERT = "INSERT INTO t VALUES (1)"
+# Texts that end with a semicolon are scripts.
+PROGRAMS = [
+    ["SAVEPOINT a", INSERT, 'RELEASE SAVEPOINT "A"'],
+    ["SAVEPOINT a", "SAVEPOINT b", INSERT, "RELEASE b"],
+    ["SAVEPOINT a", "RELEASE a"],
+    [INSERT, "SAVEPOINT a", INSERT, "RELEASE a"],
+    [INSERT],
+    [INSERT, "SELECT 1;"],
+    [f"{INSERT};", INSERT],
+    ["BEGIN", f"{INSERT};"],
+    ["CREATE TABLE IF NOT EXISTS t (a)", f"{INSERT};"],
+    ["CREATE TABLE IF NOT EXISTS t (a)", INSERT],
+    ["CREATE TABLE copy AS SELECT 1"],
+    ["CREATE UNIQUE INDEX i ON t (a)", INSERT],
+    ["CREATE UNIQUE INDEX i ON t (a)", INSERT, "COMMIT", "DELETE FROM t"],
+    [INSERT, "CREATE UNIQUE INDEX i ON t (a)"],
+    ["WITH n AS (SELECT 1) INSERT INTO t SELECT * FROM n"],
+]
+STATE = "SELECT a FROM t UNION ALL SELECT name FROM sqlite_master"
+
+
+@pytest.fixture(autouse=True)
+def table(connection):
+    connection.executescript("CREATE TABLE t (a)")
+
+
+def run(connection, program):
+    return [(connection.executescript if sql.endswith(";") else connection.execute)(sql) for sql in program]
+
+
+@contextmanager
+def warns_if(condition):
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        yield
+    assert ["sqlite3" in str(each.message) for each in caught if each.category is not ResourceWarning] == [True] * condition()
+
+
+@pytest.mark.parametrize("ending", ["close", "drop", "asyncio"])
+@pytest.mark.parametrize("program", PROGRAMS, ids=" ".join)
+def test_a_warning_comes_exactly_if_sqlite3_keeps_more(node, database, connection, program, ending):
+    with closing(sqlite3.connect(":memory:")) as theirs:
+        run(theirs, ["CREATE TABLE t (a)", *program])
+        theirs.rollback()
+        kept = theirs.execute(STATE).fetchall()
+
+    async def main():
+        async with aio.connect(node, database) as ours:
+            for call in run(ours, program):
+                await call
+
+    with warns_if(lambda: connection.execute(STATE).fetchall() != kept):
+        if ending == "asyncio":
+            asyncio.run(main())
+        elif ending == "drop":
+            run(db.connect(node, database), program)
+        else:
+            with closing(db.connect(node, database)) as ours:
+                run(ours, program)
+
+
+def test_the_warning_is_printed_at_exit(node):
+    code = "import sys, libdqlitepy; c = libdqlitepy.connect(addresses=sys.argv[1]); c.execute('CREATE TABLE t AS SELECT 1')"
+    assert "PortingWarning: a transaction was rolled back" in run_python(code, node.address)[2]
+
+
+@pytest.mark.parametrize("is_intended", [False, True])
+@pytest.mark.parametrize("program", [PROGRAMS[0], [INSERT, f"{INSERT};"]])
+def test_a_rollback_undoes_a_release_or_a_script(connection, program, is_intended):
+    if is_intended:
+        connection.begin()
+    run(connection, program)
+    with warns_if(lambda: not is_intended):
+        connection.rollback()
+
+
+@pytest.mark.parametrize("options", [{}, {"autocommit": False}])
+def test_a_change_after_a_read_that_sqlite3_would_protect(node, database, options):
+    with closing(db.connect(node, database, **options)) as connection:
+        connection.execute(STATE)
+        connection.commit()
+        run(connection, [INSERT, STATE, "COMMIT", INSERT, "COMMIT", STATE])
+        with warns_if(lambda: bool(options)):
+            connection.execute(INSERT)
+
+
+def test_a_missing_lastrowid(connection):
+    assert connection.execute("INSERT INTO t SELECT 1 WHERE 0").lastrowid is None
+    with warns_if(lambda: True):
+        assert connection.execute(f"{INSERT} RETURNING a").lastrowid is None
+
+
+@pytest.mark.parametrize("end", ["", ";"])
+@pytest.mark.parametrize("first", ["SELECT 1", "CREATE TABLE IF NOT EXISTS t (a)"])
+def test_a_deletion_after_an_ignored_pragma(connection, first, end):
+    run(connection, [first, f"PRAGMA foreign_keys=OFF{end}", INSERT])
+    with warns_if(lambda: "CREATE" in first):
+        run(connection, [f"DELETE FROM t{end}", "COMMIT"])
