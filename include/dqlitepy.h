@@ -264,6 +264,21 @@ extern "C" {
 #define DQLITEPY_READ_LOCAL_ONLY 256
 
 /**
+ * Foreign key mode: DROP TABLE keeps other tables' rows while the latest PRAGMA foreign_keys has said OFF (default). Since 0.6.0.
+ */
+#define DQLITEPY_FOREIGN_KEYS_DEFAULT 0
+
+/**
+ * Foreign key mode: DROP TABLE keeps other tables' rows unless PRAGMA foreign_keys has switched them on. Since 0.6.0.
+ */
+#define DQLITEPY_FOREIGN_KEYS_KEEP_ROWS 1
+
+/**
+ * Foreign key mode: all statements run without foreign keys. Since 0.6.0.
+ */
+#define DQLITEPY_FOREIGN_KEYS_OFF 2
+
+/**
  * Metrics format: JSON. Since 0.2.0.
  */
 #define DQLITEPY_METRICS_JSON 0
@@ -723,9 +738,47 @@ int dqlitepy_json_quote_integers(const char *json,
 const char *dqlitepy_code_name(int code);
 
 /**
+ * Returns the message of the last failed call on a handle of any type. It does not matter which thread made the call.
+ *
+ * A call that returns an error code stores the error in each handle that it was given, also if it refused an argument. The
+ * exceptions are the functions that read errors, and DQLITEPY_NOMEM in a thread that has no memory for a message. A successful
+ * call does not clear the error.
+ *
+ * Statements and rows share the error of their session, so ask the session after dqlitepy_rows_close. Every other handle has its
+ * own error, also a lease. A queue stores why it refused a call, but not the results of its requests.
+ *
+ * @param handle a node, client, session, statement, rows, queue, pager or lease
+ * @note Does not block.
+ * @return a copy, which the caller frees with dqlitepy_free; NULL if no call has failed yet or the handle is not valid
+ * @since 0.6.0
+ */
+char *dqlitepy_handle_last_error(dqlitepy_handle handle);
+
+/**
+ * Returns the code of the last failed call on a handle of any type.
+ *
+ * @param handle as for dqlitepy_handle_last_error
+ * @note Does not block.
+ * @return the code; DQLITEPY_OK if no call has failed yet; DQLITEPY_NOTFOUND if the handle is not valid
+ * @since 0.6.0
+ */
+int dqlitepy_handle_error_code(dqlitepy_handle handle);
+
+/**
+ * Returns SQLite's extended result code of the last failed call on a handle of any type, such as 2067 for a UNIQUE constraint.
+ *
+ * @param handle as for dqlitepy_handle_last_error
+ * @note Does not block.
+ * @return the code; 0 if the error did not come from SQLite, no call has failed yet, or the handle is not valid
+ * @since 0.6.0
+ */
+int dqlitepy_handle_sqlite_code(dqlitepy_handle handle);
+
+/**
  * Returns the message of the last failed call on this node handle. It does not matter which thread made the call.
  *
- * dqlitepy_session_open counts, but calls on sessions do not. Like dqlitepy_last_error, it also returns the warning of a start.
+ * Opening a session or a pager counts, but calls on those do not. Like dqlitepy_last_error, it also returns the warning of a
+ * start.
  *
  * @param handle the node
  * @note Does not block.
@@ -1929,7 +1982,7 @@ int dqlitepy_session_begin(dqlitepy_handle session,
 int dqlitepy_session_commit(dqlitepy_handle session);
 
 /**
- * Rolls back the transaction. This also clears a transaction that was lost with its connection, without a round trip.
+ * Rolls back the transaction. It also succeeds if the transaction was lost with its connection, before or during this call.
  *
  * @param session the session
  * @note Blocks as dqlitepy_session_exec.
@@ -2132,6 +2185,23 @@ int dqlitepy_session_set_max_result(dqlitepy_handle session,
  * @since 0.4.0
  */
 int dqlitepy_session_set_deferred_prepare(dqlitepy_handle session, int deferred);
+
+/**
+ * Chooses which statements of a session run without foreign keys, so that a migration keeps the rows that refer to a table.
+ *
+ * The mode applies from the next call, also inside a transaction, and outlasts a change of the leader. When
+ * DQLITEPY_FOREIGN_KEYS_OFF ends, the session has the foreign keys that its PRAGMAs have set. A leader before 0.6 cannot switch
+ * them inside a transaction. There, a DROP TABLE that has to keep other rows and would change them fails with DQLITEPY_SQL + 19.
+ * See docs/using/sql.md.
+ *
+ * @param session the session
+ * @param mode DQLITEPY_FOREIGN_KEYS_DEFAULT, DQLITEPY_FOREIGN_KEYS_KEEP_ROWS or DQLITEPY_FOREIGN_KEYS_OFF
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
+ * @since 0.6.0
+ */
+int dqlitepy_session_set_foreign_keys(dqlitepy_handle session,
+                                      int mode);
 
 /**
  * Returns the address of the leader that the session is connected to. It connects first if necessary.
@@ -3467,12 +3537,28 @@ int dqlitepy_directory_addresses(const char *path,
  *
  * @param callback the function; NULL removes the current one
  * @param data passed to each call; must stay valid until the callback is replaced or removed
- * @note Blocks until a running call of the former callback has returned.
+ * @note Blocks until a running call of the former callback has returned, without a time limit. If that callback needs the calling
+ *   thread, as in Node.js, use dqlitepy_remove_log_callback first.
  * @return DQLITEPY_OK or DQLITEPY_INTERNAL (the logging thread could not be started)
  * @since 0.2.0
  */
 int dqlitepy_set_log_callback(dqlitepy_log_callback callback,
                               void *data);
+
+/**
+ * Removes the log callback, and waits a limited time for its last call. Bindings should use this function instead of
+ * dqlitepy_set_log_callback with NULL, which never returns if the callback needs the calling thread or a lock that it holds.
+ *
+ * The callback receives pending messages during the wait, for one second at most. The rest are dropped. After DQLITEPY_OK the
+ * caller may free the callback and its data. After DQLITEPY_TIMEOUT the callback is removed too, but one last call has not
+ * returned yet. Keep the callback and its data valid, let the event loop run, and repeat this call until it returns DQLITEPY_OK.
+ *
+ * @param wait_ms the longest wait in milliseconds; 0: do not wait
+ * @note Blocks for `wait_ms` at most. A call from the callback itself returns DQLITEPY_TIMEOUT.
+ * @return DQLITEPY_OK (also if no callback was set) or DQLITEPY_TIMEOUT (the callback is still running)
+ * @since 0.6.0
+ */
+int dqlitepy_remove_log_callback(unsigned int wait_ms);
 
 /**
  * Returns the metrics of the whole process. They include totals for all nodes, clients and sessions since the library was

@@ -1,6 +1,7 @@
 /* The log callback: what it is told, and that it is not called once it was removed. */
 #include "check.h"
 
+#include <limits.h>
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdio.h>
@@ -125,6 +126,53 @@ static void removal_waits_for_the_call_in_progress(void)
 	dqlitepy_node_destroy(node);
 }
 
+static pthread_mutex_t main_thread = PTHREAD_MUTEX_INITIALIZER;
+
+static void needs_the_main_thread(void *data, int level, const char *message)
+{
+	listen_to(data, level, message);
+	pthread_mutex_lock(&main_thread);
+	pthread_mutex_unlock(&main_thread);
+}
+
+static void timed_removal_reports_a_running_call(void)
+{
+	static struct heard heard, next;
+	CHECK_OK(dqlitepy_remove_log_callback(0));
+	pthread_mutex_lock(&main_thread);
+	CHECK_OK(dqlitepy_set_log_callback(needs_the_main_thread, &heard));
+	dqlitepy_node_destroy(started("node"));
+	WAIT_UNTIL(5, was_called, &heard);
+	CHECK_RC(dqlitepy_remove_log_callback(20), DQLITEPY_TIMEOUT);
+	CHECK_ERROR_HAS("still running");
+	CHECK_RC(dqlitepy_remove_log_callback(0), DQLITEPY_TIMEOUT);
+	pthread_mutex_unlock(&main_thread);
+	dqlitepy_node_destroy(started("not told"));
+	CHECK_OK(dqlitepy_remove_log_callback(UINT_MAX));
+	CHECK_INT(atomic_load(&heard.calls), 1);
+
+	CHECK_OK(dqlitepy_set_log_callback(listen_to, &next));
+	dqlitepy_node_destroy(started("told again"));
+	WAIT_UNTIL(5, was_called, &next);
+	CHECK_OK(dqlitepy_remove_log_callback(UINT_MAX));
+}
+
+static void times_out_on_itself(void *data, int level, const char *message)
+{
+	CHECK_RC(dqlitepy_remove_log_callback(UINT_MAX), DQLITEPY_TIMEOUT);
+	listen_to(data, level, message);
+}
+
+static void timed_removal_from_inside(void)
+{
+	static struct heard heard;
+	CHECK_OK(dqlitepy_set_log_callback(times_out_on_itself, &heard));
+	dqlitepy_node_destroy(started("node"));
+	WAIT_UNTIL(5, was_called, &heard);
+	CHECK_OK(dqlitepy_remove_log_callback(UINT_MAX));
+	CHECK_INT(atomic_load(&heard.calls), 1);
+}
+
 static atomic_int called_back;
 
 static void calls_the_library(void *data, int level, const char *message)
@@ -191,6 +239,8 @@ int main(int argc, char **argv)
 		{ "another_one_takes_its_place", another_one_takes_its_place, 0 },
 		{ "removal_from_inside", removal_from_inside, 0 },
 		{ "removal_waits_for_the_call_in_progress", removal_waits_for_the_call_in_progress, 0 },
+		{ "timed_removal_reports_a_running_call", timed_removal_reports_a_running_call, 0 },
+		{ "timed_removal_from_inside", timed_removal_from_inside, 0 },
 		{ "the_callback_may_call_the_library", the_callback_may_call_the_library, 0 },
 		{ "set_and_removed_by_threads_while_nodes_live", set_and_removed_by_threads_while_nodes_live, 0 },
 		{ NULL, NULL, 0 },

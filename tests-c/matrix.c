@@ -1,14 +1,15 @@
 /*
  * Every function with odd arguments in every place: wrong, stale and foreign handles, NULL, empty, huge, invalid UTF-8,
  * numbers at and beyond their ends, and all of that in combination. Nothing may crash, take 30 seconds, give a code that
- * does not exist, fail without a message, or leave a node that does not serve. And every function in forked children of
- * a process whose threads are at work, and from every callback.
+ * does not exist, fail without a message in its thread and its handles, or leave a node that does not serve. And every
+ * function in forked children of a process whose threads are at work, and from every callback.
  *   MATRIX="SEED EACH" matrix     at most EACH combinations of each function; the figures are printed in the end
  */
 #include "check.h"
 
 #include <fcntl.h>
 #include <limits.h>
+#include <poll.h>
 #include <pthread.h>
 #include <signal.h>
 #include <stdarg.h>
@@ -22,6 +23,7 @@
 #include <unistd.h>
 
 #define BAD_UTF8 "a\xff\xfe" "b"
+#define HANDLE_KINDS "ncemrqpy"
 #define HANG_SECONDS 70
 
 enum { MOST_ARGUMENTS = 8, ARRAY = 4, TIMEOUT_MS = 300 };
@@ -101,6 +103,7 @@ static const struct callee {
 	CALLEE(version_number, "k"),
 	CALLEE(version_string, "t"),
 	CALLEE(set_log_callback, "iLx"),
+	CALLEE(remove_log_callback, "iu"),
 	CALLEE(set_default_timeout, "iiu"),
 	CALLEE(metrics, "iiT"),
 	CALLEE(node_metrics, "iniT"),
@@ -125,6 +128,9 @@ static const struct callee {
 	CALLEE(node_query, "insT"),
 	CALLEE(node_query_exact, "insT"),
 	CALLEE(json_quote_integers, "iNT"),
+	CALLEE(handle_last_error, "ty"),
+	CALLEE(handle_error_code, "ky"),
+	CALLEE(handle_sqlite_code, "ky"),
 	CALLEE(node_last_error, "tn"),
 	CALLEE(node_error_code, "kn"),
 	CALLEE(node_sqlite_code, "kn"),
@@ -207,6 +213,7 @@ static const struct callee {
 	CALLEE(session_set_timeout, "ieu"),
 	CALLEE(session_set_busy_timeout, "ieu"),
 	CALLEE(session_set_deferred_prepare, "iei"),
+	CALLEE(session_set_foreign_keys, "iei"),
 	CALLEE(session_set_max_result, "ieU"),
 	CALLEE(session_set_read_mode, "ieiu"),
 	CALLEE(session_await_change, "ieUo"),
@@ -551,6 +558,57 @@ static void tidy_up(const struct callee *callee, const uint64_t *arguments, int 
 		short_patience();
 }
 
+/* Gives each handle among the arguments an error that the call cannot cause, so that an outdated one is noticed. */
+static void plant_errors(const struct callee *callee, const uint64_t *arguments)
+{
+	for (int p = 0; callee->signature[p + 1]; p++)
+		if (strchr(HANDLE_KINDS, callee->signature[p + 1]))
+			CHECK_RC(dqlitepy_session_begin(arguments[p], 4711), DQLITEPY_INVALID);
+}
+
+static int is_valid(dqlitepy_handle handle)
+{
+	const dqlitepy_handle all[] = { good.node, good.unused, good.client, good.session, good.statement,
+					good.rows, good.queue, good.pager, good.lease };
+	for (size_t i = 0; i < sizeof all / sizeof *all; i++)
+		if (all[i] == handle)
+			return 1;
+	return 0;
+}
+
+/* After a failed call, each valid handle among the arguments has the same error as this thread. */
+static void check_errors_of_handles(const struct callee *callee, const uint64_t *arguments, int rc)
+{
+	char *expected = dqlitepy_last_error();
+	int sqlite_code = dqlitepy_last_sqlite_code();
+	for (int p = 0; callee->signature[p + 1]; p++) {
+		dqlitepy_handle handle = arguments[p];
+		if (!strchr(HANDLE_KINDS, callee->signature[p + 1]) || !is_valid(handle))
+			continue;
+		int shares = handle == good.session || handle == good.statement || handle == good.rows;
+		char *found = shares ? dqlitepy_session_last_error(good.session) : dqlitepy_handle_last_error(handle);
+		if (!found || strcmp(found, expected) != 0 || dqlitepy_handle_error_code(handle) != rc ||
+		    dqlitepy_handle_sqlite_code(handle) != sqlite_code)
+			check_fail(__FILE__, __LINE__, "%s gave %d (%.200s), but argument %d has: %.200s", current, rc, expected, p,
+				   found ? found : "no error");
+		dqlitepy_free(found);
+	}
+	dqlitepy_free(expected);
+}
+
+/* A request that fails in the background would replace its session's error during the next check. */
+static void await_request(const struct callee *callee, const uint64_t *arguments)
+{
+	struct pollfd results = { .events = POLLIN };
+	if (strncmp(callee->signature, "iqU", 3) != 0 || strcmp(callee->name, "queue_cancel") == 0)
+		return;
+	if (strstr(callee->name, "await_change"))
+		dqlitepy_queue_cancel(good.queue, arguments[1]);
+	CHECK_OK(dqlitepy_queue_fd(good.queue, &results.fd));
+	CHECK_INT(poll(&results, 1, HANG_SECONDS * 1000), 1);
+	empty_queue();
+}
+
 static void call(const struct callee *callee, const int *choice)
 {
 	uint64_t arguments[MOST_ARGUMENTS] = { 0 };
@@ -559,6 +617,7 @@ static void call(const struct callee *callee, const int *choice)
 	for (int p = 0; callee->signature[p + 1]; p++)
 		arguments[p] = argument(callee->signature[p + 1], p, choice[p], &count);
 	describe(callee, choice);
+	plant_errors(callee, arguments);
 	double start = now();
 	atomic_store(&began, start);
 	uint64_t got = make_call(callee, arguments);
@@ -575,7 +634,12 @@ static void call(const struct callee *callee, const int *choice)
 			check_fail(__FILE__, __LINE__, "%s gave %d, which is no code", current, rc);
 		if (rc != 0 && rc < DQLITEPY_ROW && last_error_text()[0] == 0)
 			check_fail(__FILE__, __LINE__, "%s gave %d and no message", current, rc);
-		refused_calls += rc != 0 && (rc < DQLITEPY_ROW || rc > DQLITEPY_MORE);
+		if (rc == 0) {
+			await_request(callee, arguments);
+		} else if (rc < DQLITEPY_ROW || rc > DQLITEPY_MORE) {
+			check_errors_of_handles(callee, arguments, rc);
+			refused_calls++;
+		}
 	} else if (callee->signature[0] == 't') {
 		dqlitepy_free((void *)(uintptr_t)got);
 	}
@@ -648,7 +712,7 @@ static void family(const char *prefix)
 		int is_meant = strncmp(callees[i].name, prefix, strlen(prefix)) == 0;
 		if (!*prefix)
 			is_meant = !strchr("ncsrq", callees[i].name[0]) || strncmp(callees[i].name, "set_", 4) == 0 ||
-				   strcmp(callees[i].name, "code_name") == 0;
+				   strcmp(callees[i].name, "code_name") == 0 || strcmp(callees[i].name, "remove_log_callback") == 0;
 		if (is_meant)
 			combinations(&callees[i]);
 	}
@@ -887,7 +951,7 @@ static void be_a_child(int number, int lives_on, const int *hosts, const int *en
 	for (int i = 0; i < 6; i++)
 		CHECK(fcntl(hosts[i], F_GETFD) >= 0);
 	for (size_t i = 0; i < CALLEES; i++)
-		if (strpbrk(callees[i].signature + 1, "ncemrqpy") != NULL)
+		if (strpbrk(callees[i].signature + 1, HANDLE_KINDS) != NULL)
 			refused_in_a_child(&callees[i]);
 	for (int i = 0; i < living; i++)
 		close(ends[i]);

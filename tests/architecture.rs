@@ -412,6 +412,7 @@ fn every_export_stands_behind_the_guard() {
                 "guard_on(",
                 "guard_always_on(",
                 "guard_code(",
+                "guard_code_on(",
                 "guard_value(",
                 "configure(",
             ]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::db::{Restore, SharedSession};
 use crate::error::{Error, Result};
-use crate::ffi::guard::guard;
+use crate::ffi::guard::guard_on;
 use crate::ffi::{args, dqlitepy_handle, object};
 
 /// Reports the progress of a long operation.
@@ -38,7 +38,7 @@ unsafe fn watched(
         Some(progress) => unsafe { progress(data, done, total) == 0 },
         None => true,
     };
-    call(&session, &mut report).inspect_err(|error| session.note(error))
+    call(&session, &mut report)
 }
 
 /// Writes a copy of the session's database to a file that any SQLite can open.
@@ -67,7 +67,7 @@ pub unsafe extern "C" fn dqlitepy_session_dump(
     progress: dqlitepy_progress_callback,
     data: *mut c_void,
 ) -> c_int {
-    guard(|| {
+    guard_on(session, || {
         // SAFETY: the caller's promise.
         let path = Path::new(unsafe { args::text(path, "path") }?);
         // SAFETY: the caller's promise.
@@ -127,7 +127,7 @@ pub unsafe extern "C" fn dqlitepy_session_restore(
     progress: dqlitepy_progress_callback,
     data: *mut c_void,
 ) -> c_int {
-    guard(|| {
+    guard_on(session, || {
         if flags > DQLITEPY_RESTORE_REPLACE | DQLITEPY_RESTORE_EMPTY_FIRST || flags == DQLITEPY_RESTORE_EMPTY_FIRST {
             return Err(Error::invalid(format!(
                 "{flags} is no valid combination of DQLITEPY_RESTORE_ flags"
@@ -182,7 +182,7 @@ pub unsafe extern "C" fn dqlitepy_session_load_file(
     progress: dqlitepy_progress_callback,
     data: *mut c_void,
 ) -> c_int {
-    guard(|| {
+    guard_on(session, || {
         // SAFETY: the caller's promise.
         let path = Path::new(unsafe { args::text(path, "path") }?);
         // SAFETY: the caller's promise.
@@ -222,7 +222,7 @@ pub unsafe extern "C" fn dqlitepy_session_load_script(
     progress: dqlitepy_progress_callback,
     data: *mut c_void,
 ) -> c_int {
-    guard(|| {
+    guard_on(session, || {
         // SAFETY: the caller's promise.
         let sql = unsafe { args::text_of(sql, sql_size, "sql") }?;
         // SAFETY: the caller's promise.
@@ -260,7 +260,7 @@ pub unsafe extern "C" fn dqlitepy_session_exec_script(
     progress: dqlitepy_progress_callback,
     data: *mut c_void,
 ) -> c_int {
-    guard(|| {
+    guard_on(session, || {
         // SAFETY: the caller's promise.
         let sql = unsafe { args::text_of(sql, sql_size, "sql") }?;
         // SAFETY: the caller's promise.

@@ -3,10 +3,10 @@
 use std::ffi::{CString, c_char, c_int};
 use std::ptr::null;
 
-use crate::db::{Column, ResultRows};
+use crate::db::{Column, ResultRows, SharedSession};
 use crate::error::{Error, Result};
-use crate::ffi::guard::{check_memory, guard, guard_always, with};
-use crate::ffi::{args, dqlitepy_handle, rows, session, statement};
+use crate::ffi::guard::{check_memory, guard_always_on, guard_on, with};
+use crate::ffi::{args, dqlitepy_handle, object, rows, statement};
 
 const UNDESCRIBED: &str = "these rows have no column descriptions: the session must ask for them before the query \
                            (set_column_info), and the leader must run libdqlitepy 0.5 or later";
@@ -68,7 +68,9 @@ fn fill(out: &mut dqlitepy_column, column: &Column) {
 /// @since 0.5.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_set_column_info(session: dqlitepy_handle, enabled: c_int) -> c_int {
-    guard(|| session::session(session, |session| session.set_column_info(enabled != 0)))
+    guard_on(session, || {
+        object::<SharedSession>(session)?.set_column_info(enabled != 0)
+    })
 }
 
 /// Describes a column of rows, as of the schema under which they were read.
@@ -90,15 +92,18 @@ pub unsafe extern "C" fn dqlitepy_rows_column_info(
     column_out: *mut dqlitepy_column,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    guard_always(with(unsafe { cleared(column_out) }, |out| {
-        rows::rows(rows, |rows| {
-            rows.look(|part| {
-                let found = part.descriptions().get(ResultRows::column(part, column.into())?);
-                fill(out, found.ok_or_else(|| Error::misuse(UNDESCRIBED))?);
-                Ok(())
+    guard_always_on(
+        rows,
+        with(unsafe { cleared(column_out) }, |out| {
+            rows::rows(rows, |rows| {
+                rows.look(|part| {
+                    let found = part.descriptions().get(ResultRows::column(part, column.into())?);
+                    fill(out, found.ok_or_else(|| Error::misuse(UNDESCRIBED))?);
+                    Ok(())
+                })
             })
-        })
-    }))
+        }),
+    )
 }
 
 /// Describes a statement under the present schema, without running it. Inside a transaction this counts as a read.
@@ -118,7 +123,7 @@ pub unsafe extern "C" fn dqlitepy_statement_describe(
     columns_out: *mut c_int,
     read_only_out: *mut c_int,
 ) -> c_int {
-    guard_always(|| {
+    guard_always_on(statement, || {
         // SAFETY: the caller's promise. The pointers may be equal, so only one is borrowed at a time.
         let write = |place, value: c_int| args::set(unsafe { args::optional_out(place) }, value);
         write(columns_out, 0);
@@ -149,9 +154,12 @@ pub unsafe extern "C" fn dqlitepy_statement_column_info(
     column_out: *mut dqlitepy_column,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    guard_always(with(unsafe { cleared(column_out) }, |out| {
-        statement::statement(statement, |statement| {
-            statement.column(column.into(), |found| fill(out, found))
-        })
-    }))
+    guard_always_on(
+        statement,
+        with(unsafe { cleared(column_out) }, |out| {
+            statement::statement(statement, |statement| {
+                statement.column(column.into(), |found| fill(out, found))
+            })
+        }),
+    )
 }

@@ -1,22 +1,21 @@
-//! Wraps every exported function: catches panics and stores the error for `dqlitepy_last_error`.
+//! Wraps every exported function: catches panics and stores the error for the calling thread and for the call's handles.
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ffi::{c_char, c_int};
 use std::panic::{self, AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use parking_lot::Mutex;
 
-use crate::client::Client;
 use crate::engine::reserve;
 use crate::error::{Error, Kind, Result};
 use crate::ffi::{alloc, dqlitepy_handle, ret};
 use crate::fork::PerProcess;
 use crate::handle::{self, Object};
-use crate::node::Node;
 use crate::secret;
 
 /// The last error of a thread or a handle: its message, the code that was returned, and SQLite's extended code.
@@ -27,7 +26,35 @@ pub(super) struct Last {
     pub(super) sqlite_code: c_int,
 }
 
-/// The last errors of the nodes and clients that have had one.
+impl From<&Error> for Last {
+    fn from(error: &Error) -> Self {
+        Self {
+            text: message_of(error),
+            code: ret::code(error),
+            sqlite_code: error.sqlite_code(),
+        }
+    }
+}
+
+/// The one or two handles among the arguments of a call.
+pub(super) trait Handles {
+    fn list(&self) -> &[dqlitepy_handle];
+}
+
+impl Handles for dqlitepy_handle {
+    fn list(&self) -> &[dqlitepy_handle] {
+        std::slice::from_ref(self)
+    }
+}
+
+impl Handles for [dqlitepy_handle; 2] {
+    fn list(&self) -> &[dqlitepy_handle] {
+        self
+    }
+}
+
+/// The last errors of the handles that have had one. A session stores its error itself, because its statements, its rows and its
+/// queued requests share that error and do not know the session's handle.
 static LAST_OF_HANDLES: PerProcess<Mutex<BTreeMap<dqlitepy_handle, Last>>> = PerProcess::new();
 
 thread_local! {
@@ -49,57 +76,81 @@ pub(super) fn guard_always(body: impl FnOnce() -> Result<()>) -> c_int {
     guard_code(|| body().map(|()| ret::DQLITEPY_OK))
 }
 
-/// Like `guard`, and also stores a failure as the last error of the node or client `handle`.
-pub(super) fn guard_on(handle: dqlitepy_handle, body: impl FnOnce() -> Result<()>) -> c_int {
-    guard_always_on(handle, || check_memory().and_then(|()| body()))
+/// Like `guard`, and also stores a failure as the last error of `handles`.
+pub(super) fn guard_on(handles: impl Handles, body: impl FnOnce() -> Result<()>) -> c_int {
+    guard_always_on(handles, || check_memory().and_then(|()| body()))
 }
 
-/// Like `guard_always`, and also stores a failure as the last error of the node or client `handle`.
-pub(super) fn guard_always_on(handle: dqlitepy_handle, body: impl FnOnce() -> Result<()>) -> c_int {
-    let code = guard_always(body);
-    if code != ret::DQLITEPY_OK {
-        guard_value((), || {
-            copy_last_to(handle);
+/// Like `guard_always`, and also stores a failure as the last error of `handles`.
+pub(super) fn guard_always_on(handles: impl Handles, body: impl FnOnce() -> Result<()>) -> c_int {
+    guard_code_on(handles, || body().map(|()| ret::DQLITEPY_OK))
+}
+
+/// Like `guard_code`, and also stores a failure as the last error of `handles`.
+pub(super) fn guard_code_on(handles: impl Handles, body: impl FnOnce() -> Result<c_int>) -> c_int {
+    run(handles.list(), body)
+}
+
+/// Stores the error of a failed call for this thread and for those of `handles` that are valid. Returns the C return code.
+#[cold]
+fn fail(handles: &[dqlitepy_handle], error: &Error) -> c_int {
+    for &handle in handles {
+        let _ = caught(|| {
+            match handle::get_any(handle)?.session() {
+                Some(session) => session.note(error),
+                None => keep_for(handle, error.into()),
+            }
             Ok(())
         });
     }
-    code
+    keep(error.into());
+    ret::code(error)
 }
 
-#[cold]
-fn copy_last_to(handle: dqlitepy_handle) {
+fn keep_for(handle: dqlitepy_handle, last: Last) {
     let mut all = LAST_OF_HANDLES.get().lock();
-    // Checked under the lock, so that no entry is added after `forget_last_of`.
-    if handle::get::<Node>(handle).is_ok() || handle::get::<Client>(handle).is_ok() {
-        all.extend(last(|last| (handle, last.clone())));
+    // Checked under the lock, so that no entry is added after `remove_with_error`.
+    let object = handle::get_any(handle);
+    if object.is_ok() {
+        all.insert(handle, last);
     }
+    // Dropping the object's last reference may block.
+    drop(all);
 }
 
-/// Returns the last error of a node or client. Fails if `handle` is not a `T`.
+/// Returns the last error of a handle of any type.
+pub(super) fn last_of_any(handle: dqlitepy_handle) -> Result<Option<Last>> {
+    Ok(match handle::get_any(handle)?.session() {
+        Some(session) => session.last_error().as_ref().map(Last::from),
+        None => LAST_OF_HANDLES.get().lock().get(&handle).cloned(),
+    })
+}
+
+/// Returns the last error of a handle. Fails if `handle` is not a `T`.
 pub(super) fn last_of<T: Object>(handle: dqlitepy_handle) -> Result<Option<Last>> {
     handle::get::<T>(handle)?;
-    Ok(LAST_OF_HANDLES.get().lock().get(&handle).cloned())
+    last_of_any(handle)
 }
 
-/// Frees the last error of a handle that has been removed.
-pub(super) fn forget_last_of(handle: dqlitepy_handle) {
+/// Invalidates a handle, frees its entry in `LAST_OF_HANDLES`, and returns its object.
+pub(super) fn remove_with_error<T: Object>(handle: dqlitepy_handle) -> Result<Arc<T>> {
+    let object = handle::remove(handle)?;
     LAST_OF_HANDLES.get().lock().remove(&handle);
+    Ok(object)
 }
 
 /// Runs the body of an exported function, even if memory is low. Returns the code that `body` returns on success, or else the C
 /// return code for its error.
 pub(super) fn guard_code(body: impl FnOnce() -> Result<c_int>) -> c_int {
+    run(&[], body)
+}
+
+fn run(handles: &[dqlitepy_handle], body: impl FnOnce() -> Result<c_int>) -> c_int {
     // Without memory for the message the code has to be enough.
     if !reserve::thread_is_ready() {
         return ret::DQLITEPY_NOMEM;
     }
-    match caught(body) {
-        Ok(code) => code,
-        Err(error) => {
-            remember(&error);
-            ret::code(&error)
-        }
-    }
+    caught(body).unwrap_or_else(|error| fail(handles, &error))
 }
 
 /// Runs the body of an exported function that returns a value instead of a code, even if memory is low. Returns `otherwise` on
@@ -109,7 +160,7 @@ pub(super) fn guard_value<T>(otherwise: T, body: impl FnOnce() -> Result<T>) -> 
         return otherwise;
     }
     caught(body).unwrap_or_else(|error| {
-        remember(&error);
+        keep(Last::from(&error));
         otherwise
     })
 }
@@ -188,22 +239,15 @@ fn uncancelled<T>(body: impl FnOnce() -> T) -> T {
     done
 }
 
-fn remember(error: &Error) {
-    keep(Last {
-        text: message_of(error),
-        code: ret::code(error),
-        sqlite_code: error.sqlite_code(),
-    });
-}
-
 /// Stores a warning as the last error of this thread and of `handle`, for a call that succeeds.
 pub(super) fn warn(handle: dqlitepy_handle, text: &str) {
-    keep(Last {
+    let last = Last {
         text: format!("warning: {}", secret::redact(text).replace('\0', " ")),
         code: ret::DQLITEPY_OK,
         sqlite_code: 0,
-    });
-    copy_last_to(handle);
+    };
+    keep_for(handle, last.clone());
+    keep(last);
 }
 
 fn keep(last: Last) {

@@ -3,9 +3,9 @@
 use std::ffi::{c_char, c_int};
 use std::time::Duration;
 
-use crate::db::Lease;
-use crate::ffi::guard::{guard, guard_always, with};
-use crate::ffi::{alloc, args, dqlitepy_handle, object, session};
+use crate::db::{Lease, SharedSession};
+use crate::ffi::guard::{guard_always_on, guard_on, remove_with_error, with};
+use crate::ffi::{alloc, args, dqlitepy_handle, object};
 use crate::handle;
 
 /// Creates a candidate for a lease: a named right that one handle in the whole cluster has at a time. See docs/using/leases.md and
@@ -34,15 +34,16 @@ pub unsafe extern "C" fn dqlitepy_lease_open(
     lease_out: *mut dqlitepy_handle,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    guard(with(unsafe { args::out(lease_out, "lease_out") }, |out| {
-        // SAFETY: the caller's promise.
-        let (name, holder) = unsafe { (args::text(name, "name")?, args::text(holder, "holder")?) };
-        let length = Duration::from_millis(length_ms.into());
-        *out = handle::insert(session::session(session, |session| {
-            session.open_lease(name, holder, length)
-        })?)?;
-        Ok(())
-    }))
+    guard_on(
+        session,
+        with(unsafe { args::out(lease_out, "lease_out") }, |out| {
+            // SAFETY: the caller's promise.
+            let (name, holder) = unsafe { (args::text(name, "name")?, args::text(holder, "holder")?) };
+            let length = Duration::from_millis(length_ms.into());
+            *out = handle::insert(object::<SharedSession>(session)?.open_lease(name, holder, length)?)?;
+            Ok(())
+        }),
+    )
 }
 
 /// Acquires the lease, and renews it until it is released, closed or lost. If the handle has it already, nothing changes.
@@ -60,10 +61,13 @@ pub unsafe extern "C" fn dqlitepy_lease_open(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_lease_acquire(lease: dqlitepy_handle, wait_ms: u32, number_out: *mut u64) -> c_int {
     // SAFETY: the caller's promise.
-    guard(with(unsafe { args::out(number_out, "number_out") }, |out| {
-        *out = object::<Lease>(lease)?.acquire(Duration::from_millis(wait_ms.into()))?;
-        Ok(())
-    }))
+    guard_on(
+        lease,
+        with(unsafe { args::out(number_out, "number_out") }, |out| {
+            *out = object::<Lease>(lease)?.acquire(Duration::from_millis(wait_ms.into()))?;
+            Ok(())
+        }),
+    )
 }
 
 /// Returns how long no other holder can get the lease: four fifths of its length, from the sending of the last successful renewal.
@@ -79,10 +83,13 @@ pub unsafe extern "C" fn dqlitepy_lease_acquire(lease: dqlitepy_handle, wait_ms:
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_lease_remaining(lease: dqlitepy_handle, ms_out: *mut u32) -> c_int {
     // SAFETY: the caller's promise.
-    guard_always(with(unsafe { args::out(ms_out, "ms_out") }, |out| {
-        *out = object::<Lease>(lease)?.remaining().as_nanos().div_ceil(1_000_000) as u32;
-        Ok(())
-    }))
+    guard_always_on(
+        lease,
+        with(unsafe { args::out(ms_out, "ms_out") }, |out| {
+            *out = object::<Lease>(lease)?.remaining().as_nanos().div_ceil(1_000_000) as u32;
+            Ok(())
+        }),
+    )
 }
 
 /// Asks the leader who has the lease.
@@ -103,10 +110,13 @@ pub unsafe extern "C" fn dqlitepy_lease_remaining(lease: dqlitepy_handle, ms_out
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_lease_status(lease: dqlitepy_handle, json_out: *mut *mut c_char) -> c_int {
     // SAFETY: the caller's promise.
-    guard(with(unsafe { args::out_text(json_out, "json_out") }, |out| {
-        *out = alloc::handed_over(object::<Lease>(lease)?.status()?.into_json())?;
-        Ok(())
-    }))
+    guard_on(
+        lease,
+        with(unsafe { args::out_text(json_out, "json_out") }, |out| {
+            *out = alloc::handed_over(object::<Lease>(lease)?.status()?.into_json())?;
+            Ok(())
+        }),
+    )
 }
 
 /// Lets another holder have the lease at once. Does nothing if this handle does not have it.
@@ -117,7 +127,7 @@ pub unsafe extern "C" fn dqlitepy_lease_status(lease: dqlitepy_handle, json_out:
 /// @since 0.5.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_lease_release(lease: dqlitepy_handle) -> c_int {
-    guard_always(|| object::<Lease>(lease)?.release())
+    guard_always_on(lease, || object::<Lease>(lease)?.release())
 }
 
 /// Ends the renewals and frees the handle. Without dqlitepy_lease_release before it, others wait until the lease expires.
@@ -128,7 +138,7 @@ pub extern "C" fn dqlitepy_lease_release(lease: dqlitepy_handle) -> c_int {
 /// @since 0.5.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_lease_close(lease: dqlitepy_handle) -> c_int {
-    guard_always(|| handle::remove::<Lease>(lease).map(|lease| lease.close()))
+    guard_always_on(lease, || remove_with_error::<Lease>(lease).map(|lease| lease.close()))
 }
 
 /// Fences a session with the lease's present grant. Once that grant is released or replaced, the leader refuses each of the
@@ -146,10 +156,11 @@ pub extern "C" fn dqlitepy_lease_close(lease: dqlitepy_handle) -> c_int {
 /// @since 0.5.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_set_lease(session: dqlitepy_handle, lease: dqlitepy_handle) -> c_int {
-    guard(|| {
-        session::session(session, |session| match lease {
+    guard_on([session, lease], || {
+        let session = object::<SharedSession>(session)?;
+        match lease {
             0 => session.set_fence(None),
             _ => session.set_fence(Some((lease, object::<Lease>(lease)?.fence()?))),
-        })
+        }
     })
 }

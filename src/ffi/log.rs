@@ -1,6 +1,7 @@
-//! Exports the function that sets the log callback.
+//! Exports the functions that set and remove the log callback.
 
-use std::ffi::{CString, c_char, c_int, c_void};
+use std::ffi::{CString, c_char, c_int, c_uint, c_void};
+use std::time::Duration;
 
 use crate::ffi::guard::{check_memory, guard_always};
 use crate::log::{self, Level};
@@ -43,7 +44,8 @@ unsafe impl Sync for Data {}
 ///
 /// @param callback the function; NULL removes the current one
 /// @param data passed to each call; must stay valid until the callback is replaced or removed
-/// @note Blocks until a running call of the former callback has returned.
+/// @note Blocks until a running call of the former callback has returned, without a time limit. If that callback needs the calling
+///   thread, as in Node.js, use dqlitepy_remove_log_callback first.
 /// @return DQLITEPY_OK or DQLITEPY_INTERNAL (the logging thread could not be started)
 /// @since 0.2.0
 ///
@@ -61,12 +63,28 @@ pub unsafe extern "C" fn dqlitepy_set_log_callback(callback: dqlitepy_log_callba
             Box::new(move |level, message| {
                 let data = &data;
                 let message = CString::new(message.replace('\0', " ")).unwrap_or_default();
-                // SAFETY: the caller's promise; `log::set` returns only after the last call.
+                // SAFETY: the caller's promise; a removal succeeds only after the last call.
                 unsafe { callback(data.0, number(level), message.as_ptr()) };
             })
         });
         log::set(sink, |name, body| sys::spawn(name, body).map(drop))
     })
+}
+
+/// Removes the log callback, and waits a limited time for its last call. Bindings should use this function instead of
+/// dqlitepy_set_log_callback with NULL, which never returns if the callback needs the calling thread or a lock that it holds.
+///
+/// The callback receives pending messages during the wait, for one second at most. The rest are dropped. After DQLITEPY_OK the
+/// caller may free the callback and its data. After DQLITEPY_TIMEOUT the callback is removed too, but one last call has not
+/// returned yet. Keep the callback and its data valid, let the event loop run, and repeat this call until it returns DQLITEPY_OK.
+///
+/// @param wait_ms the longest wait in milliseconds; 0: do not wait
+/// @note Blocks for `wait_ms` at most. A call from the callback itself returns DQLITEPY_TIMEOUT.
+/// @return DQLITEPY_OK (also if no callback was set) or DQLITEPY_TIMEOUT (the callback is still running)
+/// @since 0.6.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_remove_log_callback(wait_ms: c_uint) -> c_int {
+    guard_always(|| log::remove_within(Duration::from_millis(wait_ms.into())))
 }
 
 fn number(level: Level) -> c_int {

@@ -4,7 +4,7 @@ use std::ffi::{c_char, c_int, c_uint};
 
 use crate::db::{may_change, without_rows};
 use crate::error::Result;
-use crate::ffi::guard::{forget_last_of, guard, guard_always, guard_always_on, guard_on, warn, with};
+use crate::ffi::guard::{guard, guard_always, guard_always_on, guard_on, remove_with_error, warn, with};
 use crate::ffi::{alloc, args, dqlitepy_handle, dqlitepy_node_id, object};
 use crate::handle;
 use crate::net::{Address, parse_csv};
@@ -207,8 +207,7 @@ pub extern "C" fn dqlitepy_node_stop(handle: dqlitepy_handle) -> c_int {
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_destroy(handle: dqlitepy_handle) {
     guard_always(|| {
-        handle::remove::<Node>(handle)?.destroy();
-        forget_last_of(handle);
+        remove_with_error::<Node>(handle)?.destroy();
         Ok(())
     });
 }

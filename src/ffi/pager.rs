@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::error::Error;
 use crate::extension::{Level, Pager};
-use crate::ffi::guard::{guard, guard_always, with};
+use crate::ffi::guard::{guard_always_on, guard_on, remove_with_error, with};
 use crate::ffi::{args, dqlitepy_handle, object};
 use crate::handle;
 use crate::node::Node;
@@ -32,13 +32,16 @@ pub unsafe extern "C" fn dqlitepy_pager_open(
     pager_out: *mut dqlitepy_handle,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    guard(with(unsafe { args::out(pager_out, "pager_out") }, |out| {
-        // SAFETY: the caller's promise.
-        let (database, fences) = unsafe { (args::text(database, "database")?, args::text(fences, "fences")?) };
-        let connector = object::<Node>(node)?.connector()?;
-        *out = handle::insert(Pager::open(node, connector, database, fences)?)?;
-        Ok(())
-    }))
+    guard_on(
+        node,
+        with(unsafe { args::out(pager_out, "pager_out") }, |out| {
+            // SAFETY: the caller's promise.
+            let (database, fences) = unsafe { (args::text(database, "database")?, args::text(fences, "fences")?) };
+            let connector = object::<Node>(node)?.connector()?;
+            *out = handle::insert(Pager::open(node, connector, database, fences)?)?;
+            Ok(())
+        }),
+    )
 }
 
 /// Raises or lowers a pager's lock. Raising it from 0 takes a snapshot, and lowering it discards the written pages.
@@ -53,7 +56,7 @@ pub unsafe extern "C" fn dqlitepy_pager_open(
 /// @since 0.4.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_pager_lock(pager: dqlitepy_handle, level: c_int, wait_ms: c_uint) -> c_int {
-    guard_always(|| {
+    guard_always_on(pager, || {
         let level = match (level, wait_ms) {
             (_, 10_001..) => return Err(Error::invalid("wait_ms is at most 10,000")),
             (0, _) => Level::None,
@@ -88,7 +91,7 @@ pub unsafe extern "C" fn dqlitepy_pager_read(
     bytes: *mut c_void,
     size: u64,
 ) -> c_int {
-    guard(|| {
+    guard_on(pager, || {
         let pager = object::<Pager>(pager)?;
         // SAFETY: the caller's promise; the bytes are initialized before they are borrowed as such.
         let into = unsafe {
@@ -120,7 +123,7 @@ pub unsafe extern "C" fn dqlitepy_pager_write(
     bytes: *const c_void,
     size: u64,
 ) -> c_int {
-    guard(|| {
+    guard_on(pager, || {
         // SAFETY: the caller's promise.
         let bytes = unsafe { args::bytes(bytes, size, "bytes") }?;
         object::<Pager>(pager)?.write(first_page, bytes)
@@ -137,7 +140,7 @@ pub unsafe extern "C" fn dqlitepy_pager_write(
 /// @since 0.4.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_pager_commit(pager: dqlitepy_handle, database_pages: u32) -> c_int {
-    guard(|| object::<Pager>(pager)?.commit(database_pages))
+    guard_on(pager, || object::<Pager>(pager)?.commit(database_pages))
 }
 
 /// Closes a pager, and discards its written pages. A call of another thread still runs to its end.
@@ -148,5 +151,5 @@ pub extern "C" fn dqlitepy_pager_commit(pager: dqlitepy_handle, database_pages: 
 /// @since 0.4.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_pager_close(pager: dqlitepy_handle) -> c_int {
-    guard_always(|| handle::remove::<Pager>(pager).map(drop))
+    guard_always_on(pager, || remove_with_error::<Pager>(pager).map(drop))
 }

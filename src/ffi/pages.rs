@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::db::{SharedSession, Snapshot};
 use crate::error::Error;
-use crate::ffi::guard::{guard, with};
+use crate::ffi::guard::{guard_on, with};
 use crate::ffi::{args, dqlitepy_handle, object};
 use crate::pages::{PAGE_SIZE, Version};
 
@@ -75,7 +75,9 @@ pub unsafe extern "C" fn dqlitepy_session_read_pages(
     data: *mut c_void,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    guard(|| unsafe { read_pages(session, Version { lineage, index }, None, take, data) })
+    guard_on(session, || unsafe {
+        read_pages(session, Version { lineage, index }, None, take, data)
+    })
 }
 
 /// Makes the leader keep the present state of all databases, so that dqlitepy_session_read_pages_at can read one after the
@@ -95,11 +97,14 @@ pub unsafe extern "C" fn dqlitepy_session_read_pages(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_session_hold_databases(session: dqlitepy_handle, index_out: *mut u64) -> c_int {
     // SAFETY: the caller's promise.
-    guard(with(unsafe { args::out(index_out, "index_out") }, |out| {
-        let session: Arc<SharedSession> = object(session)?;
-        *out = session.hold_databases().inspect_err(|error| session.note(error))?;
-        Ok(())
-    }))
+    guard_on(
+        session,
+        with(unsafe { args::out(index_out, "index_out") }, |out| {
+            let session: Arc<SharedSession> = object(session)?;
+            *out = session.hold_databases()?;
+            Ok(())
+        }),
+    )
 }
 
 /// Like dqlitepy_session_read_pages, but reads the state that any session holds. A database that did not exist then is empty.
@@ -126,7 +131,9 @@ pub unsafe extern "C" fn dqlitepy_session_read_pages_at(
     data: *mut c_void,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    guard(|| unsafe { read_pages(session, Version { lineage, index }, Some(at), take, data) })
+    guard_on(session, || unsafe {
+        read_pages(session, Version { lineage, index }, Some(at), take, data)
+    })
 }
 
 /// # Safety
@@ -157,6 +164,5 @@ unsafe fn read_pages(
         // SAFETY: the caller's promise; the run and its bytes live through the call.
         unsafe { take(data, &raw const run) == 0 }
     };
-    let read = session.read_pages(since, at, &mut deliver);
-    read.inspect_err(|error| session.note(error))
+    session.read_pages(since, at, &mut deliver)
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::client::Connector;
 use crate::db::{BoundStatement, PreparedStatement, ResultRows, SharedSession};
 use crate::error::{Error, Kind, Result};
-use crate::ffi::guard::{guard, guard_always, message_of, with};
+use crate::ffi::guard::{guard, guard_always_on, guard_on, message_of, remove_with_error, with};
 use crate::ffi::{alloc, args, dqlitepy_completion, dqlitepy_handle, dqlitepy_value, object, ret, rows_handle};
 use crate::handle;
 use crate::memory;
@@ -66,17 +66,20 @@ pub unsafe extern "C" fn dqlitepy_queue_open(capacity: u64, queue_out: *mut dqli
 /// `fd_out` is NULL or writable.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_queue_fd(queue: dqlitepy_handle, fd_out: *mut c_int) -> c_int {
-    guard_always(with(
-        // SAFETY: the caller's promise.
-        unsafe { args::out(fd_out, "fd_out") }.map(|out| {
-            *out = -1;
-            out
-        }),
-        |out| {
-            *out = object::<Queue>(queue)?.fd();
-            Ok(())
-        },
-    ))
+    guard_always_on(
+        queue,
+        with(
+            // SAFETY: the caller's promise.
+            unsafe { args::out(fd_out, "fd_out") }.map(|out| {
+                *out = -1;
+                out
+            }),
+            |out| {
+                *out = object::<Queue>(queue)?.fd();
+                Ok(())
+            },
+        ),
+    )
 }
 
 /// Fetches the results of finished requests, oldest first.
@@ -99,16 +102,19 @@ pub unsafe extern "C" fn dqlitepy_queue_poll(
     count_out: *mut u64,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    guard_always(with(unsafe { args::out(count_out, "count_out") }, |out| {
-        // SAFETY: the caller's promise.
-        let places = unsafe { args::places(completions, max, "completions") }?;
-        let done = object::<Queue>(queue)?.poll(places.len());
-        *out = done.len() as u64;
-        for (completion, place) in done.into_iter().zip(places) {
-            write(completion, place);
-        }
-        Ok(())
-    }))
+    guard_always_on(
+        queue,
+        with(unsafe { args::out(count_out, "count_out") }, |out| {
+            // SAFETY: the caller's promise.
+            let places = unsafe { args::places(completions, max, "completions") }?;
+            let done = object::<Queue>(queue)?.poll(places.len());
+            *out = done.len() as u64;
+            for (completion, place) in done.into_iter().zip(places) {
+                write(completion, place);
+            }
+            Ok(())
+        }),
+    )
 }
 
 /// Cancels the requests with this token that have not ended. A waiting request never runs; a running one is interrupted
@@ -124,7 +130,7 @@ pub unsafe extern "C" fn dqlitepy_queue_poll(
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_queue_cancel(queue: dqlitepy_handle, token: u64) -> c_int {
-    guard_always(|| match object::<Queue>(queue)?.cancel(token) {
+    guard_always_on(queue, || match object::<Queue>(queue)?.cancel(token) {
         true => Ok(()),
         false => Err(Error::new(
             Kind::NotFound,
@@ -144,8 +150,8 @@ pub extern "C" fn dqlitepy_queue_cancel(queue: dqlitepy_handle, token: u64) -> c
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_queue_close(queue: dqlitepy_handle) -> c_int {
-    guard_always(|| {
-        handle::remove::<Queue>(queue)?.close();
+    guard_always_on(queue, || {
+        remove_with_error::<Queue>(queue)?.close();
         Ok(())
     })
 }
@@ -169,7 +175,7 @@ pub unsafe extern "C" fn dqlitepy_queue_session_open(
     node: dqlitepy_handle,
     db_name: *const c_char,
 ) -> c_int {
-    guard(|| {
+    guard_on([queue, node], || {
         // SAFETY: the caller's promise.
         let name = unsafe { args::text(db_name, "db_name") }?;
         submit(queue, token, || {
@@ -197,7 +203,7 @@ pub unsafe extern "C" fn dqlitepy_queue_session_open_addresses(
     addresses_csv: *const c_char,
     db_name: *const c_char,
 ) -> c_int {
-    guard(|| {
+    guard_on(queue, || {
         // SAFETY: the caller's promise.
         let csv = unsafe { args::text(addresses_csv, "addresses_csv") }?;
         // SAFETY: the caller's promise.
@@ -234,7 +240,7 @@ pub unsafe extern "C" fn dqlitepy_queue_session_open_tls(
     key: *const c_char,
     pool: *const c_char,
 ) -> c_int {
-    guard(|| {
+    guard_on(queue, || {
         // SAFETY: the caller's promise.
         let (csv, name, settings) = unsafe {
             (
@@ -260,7 +266,7 @@ pub unsafe extern "C" fn dqlitepy_queue_session_open_tls(
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_queue_session_close(queue: dqlitepy_handle, token: u64, session: dqlitepy_handle) -> c_int {
-    guard_always(|| {
+    guard_always_on([queue, session], || {
         submit(queue, token, || {
             Ok(Work::CloseSession(handle::remove::<SharedSession>(session)?))
         })
@@ -294,7 +300,7 @@ pub unsafe extern "C" fn dqlitepy_queue_session_exec(
     values: *const dqlitepy_value,
     count: u64,
 ) -> c_int {
-    guard(|| {
+    guard_on([queue, session], || {
         submit(queue, token, || {
             let session = object::<SharedSession>(session)?;
             // SAFETY: the caller's promise.
@@ -329,7 +335,7 @@ pub extern "C" fn dqlitepy_queue_session_await_change(
     session: dqlitepy_handle,
     since: u64,
 ) -> c_int {
-    guard(|| {
+    guard_on([queue, session], || {
         let place = object::<Queue>(queue)?.reserve()?;
         place.await_change(token, &*object::<SharedSession>(session)?, since)
     })
@@ -365,7 +371,7 @@ pub unsafe extern "C" fn dqlitepy_queue_session_query(
     values: *const dqlitepy_value,
     count: u64,
 ) -> c_int {
-    guard(|| {
+    guard_on([queue, session], || {
         submit(queue, token, || {
             let session = object::<SharedSession>(session)?;
             // SAFETY: the caller's promise.
@@ -405,7 +411,7 @@ pub unsafe extern "C" fn dqlitepy_queue_session_exec_batch(
     columns: u64,
     sets: u64,
 ) -> c_int {
-    guard(|| {
+    guard_on([queue, session], || {
         submit(queue, token, || {
             let session = object::<SharedSession>(session)?;
             // SAFETY: the caller's promise.
@@ -439,7 +445,7 @@ pub unsafe extern "C" fn dqlitepy_queue_session_prepare(
     sql: *const c_char,
     sql_size: i64,
 ) -> c_int {
-    guard(|| {
+    guard_on([queue, session], || {
         // SAFETY: the caller's promise.
         let sql = unsafe { args::text_of(sql, sql_size, "sql") }?;
         submit(queue, token, || {
@@ -466,7 +472,7 @@ pub extern "C" fn dqlitepy_queue_statement_exec(
     token: u64,
     statement: dqlitepy_handle,
 ) -> c_int {
-    guard(|| {
+    guard_on([queue, statement], || {
         submit(queue, token, || {
             Ok(Work::Exec(object::<PreparedStatement>(statement)?.with_values()?))
         })
@@ -488,7 +494,7 @@ pub extern "C" fn dqlitepy_queue_statement_query(
     token: u64,
     statement: dqlitepy_handle,
 ) -> c_int {
-    guard(|| {
+    guard_on([queue, statement], || {
         submit(queue, token, || {
             Ok(Work::Query(object::<PreparedStatement>(statement)?.with_values()?))
         })
@@ -510,7 +516,7 @@ pub extern "C" fn dqlitepy_queue_statement_exec_batch(
     token: u64,
     statement: dqlitepy_handle,
 ) -> c_int {
-    guard(|| {
+    guard_on([queue, statement], || {
         submit(queue, token, || {
             Ok(Work::Batch(object::<PreparedStatement>(statement)?.with_batch()?))
         })
@@ -530,7 +536,9 @@ pub extern "C" fn dqlitepy_queue_statement_exec_batch(
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_queue_rows_more(queue: dqlitepy_handle, token: u64, rows: dqlitepy_handle) -> c_int {
-    guard(|| submit(queue, token, || Ok(Work::LoadRows(object::<ResultRows>(rows)?))))
+    guard_on([queue, rows], || {
+        submit(queue, token, || Ok(Work::LoadRows(object::<ResultRows>(rows)?)))
+    })
 }
 
 /// Queues an asynchronous dqlitepy_rows_close. Rows that were read to DQLITEPY_DONE can also be closed directly with
@@ -544,7 +552,7 @@ pub extern "C" fn dqlitepy_queue_rows_more(queue: dqlitepy_handle, token: u64, r
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_queue_rows_close(queue: dqlitepy_handle, token: u64, rows: dqlitepy_handle) -> c_int {
-    guard_always(|| {
+    guard_always_on([queue, rows], || {
         submit(queue, token, || {
             Ok(Work::CloseRows(handle::remove::<ResultRows>(rows)?))
         })

@@ -4,13 +4,14 @@ use std::ffi::{c_char, c_double, c_int, c_void};
 
 use crate::db::{Next, ResultRows, Value};
 use crate::error::{Error, Result};
-use crate::ffi::guard::{guard, guard_always, guard_code, with};
+use crate::ffi::guard::{guard_always_on, guard_code_on, guard_on, with};
 use crate::ffi::{args, dqlitepy_handle, dqlitepy_value, object, ret};
 use crate::handle;
 
 /// Runs `call` on the rows behind `handle`, and stores any error as the last error of their session.
 pub(super) fn rows<T>(handle: dqlitepy_handle, call: impl FnOnce(&ResultRows) -> Result<T>) -> Result<T> {
     let rows = object::<ResultRows>(handle)?;
+    // The guard cannot find the session if another thread has closed the rows meanwhile.
     call(&rows).inspect_err(|error| rows.session().note(error))
 }
 
@@ -33,7 +34,7 @@ fn value<T>(handle: dqlitepy_handle, column: c_int, look: impl FnOnce(Value<'_>)
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_rows_step(rows: dqlitepy_handle) -> c_int {
-    guard_code(|| self::rows(rows, ResultRows::step).map(in_code))
+    guard_code_on(rows, || self::rows(rows, ResultRows::step).map(in_code))
 }
 
 /// Returns the number of columns. The number is 0 for a statement that has no result set.
@@ -49,11 +50,14 @@ pub extern "C" fn dqlitepy_rows_step(rows: dqlitepy_handle) -> c_int {
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_rows_column_count(rows: dqlitepy_handle, count_out: *mut c_int) -> c_int {
     // SAFETY: the caller's promise.
-    guard_always(with(unsafe { args::out(count_out, "count_out") }, |out| {
-        let count = self::rows(rows, |rows| rows.look(|part| Ok(part.names().len())))?;
-        *out = c_int::try_from(count).unwrap_or(c_int::MAX);
-        Ok(())
-    }))
+    guard_always_on(
+        rows,
+        with(unsafe { args::out(count_out, "count_out") }, |out| {
+            let count = self::rows(rows, |rows| rows.look(|part| Ok(part.names().len())))?;
+            *out = c_int::try_from(count).unwrap_or(c_int::MAX);
+            Ok(())
+        }),
+    )
 }
 
 /// Returns the name of a column. Several columns may have the same name.
@@ -74,12 +78,15 @@ pub unsafe extern "C" fn dqlitepy_rows_column_name(
     name_out: *mut *const c_char,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    guard_always(with(unsafe { args::out_pointer(name_out, "name_out") }, |out| {
-        *out = self::rows(rows, |rows| {
-            rows.look(|part| Ok(ResultRows::name(part, column.into())?.as_ptr()))
-        })?;
-        Ok(())
-    }))
+    guard_always_on(
+        rows,
+        with(unsafe { args::out_pointer(name_out, "name_out") }, |out| {
+            *out = self::rows(rows, |rows| {
+                rows.look(|part| Ok(ResultRows::name(part, column.into())?.as_ptr()))
+            })?;
+            Ok(())
+        }),
+    )
 }
 
 /// Returns the type of a value in the current row. It may differ from row to row.
@@ -102,10 +109,13 @@ pub unsafe extern "C" fn dqlitepy_rows_column_type(
     type_out: *mut c_int,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    guard_always(with(unsafe { args::out(type_out, "type_out") }, |out| {
-        *out = value(rows, column, |value| Ok(value.code().into()))?;
-        Ok(())
-    }))
+    guard_always_on(
+        rows,
+        with(unsafe { args::out(type_out, "type_out") }, |out| {
+            *out = value(rows, column, |value| Ok(value.code().into()))?;
+            Ok(())
+        }),
+    )
 }
 
 /// Returns a value of the current row as an integer. The value must be an integer, a boolean or a Unix time.
@@ -126,15 +136,18 @@ pub unsafe extern "C" fn dqlitepy_rows_column_int64(
     value_out: *mut i64,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    guard_always(with(unsafe { args::out(value_out, "value_out") }, |out| {
-        *out = value(rows, column, |value| match value {
-            Value::Null => Ok(0),
-            Value::Integer(number) | Value::UnixTime(number) => Ok(number),
-            Value::Boolean(number) => Ok(number.cast_signed()),
-            other => Err(mistaken(column, &other, "an integer")),
-        })?;
-        Ok(())
-    }))
+    guard_always_on(
+        rows,
+        with(unsafe { args::out(value_out, "value_out") }, |out| {
+            *out = value(rows, column, |value| match value {
+                Value::Null => Ok(0),
+                Value::Integer(number) | Value::UnixTime(number) => Ok(number),
+                Value::Boolean(number) => Ok(number.cast_signed()),
+                other => Err(mistaken(column, &other, "an integer")),
+            })?;
+            Ok(())
+        }),
+    )
 }
 
 /// Returns a value of the current row as a double. An integer is converted to the nearest double.
@@ -155,15 +168,18 @@ pub unsafe extern "C" fn dqlitepy_rows_column_double(
     value_out: *mut c_double,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    guard_always(with(unsafe { args::out(value_out, "value_out") }, |out| {
-        *out = value(rows, column, |value| match value {
-            Value::Null => Ok(0.0),
-            Value::Real(number) => Ok(number),
-            Value::Integer(number) => Ok(number as c_double),
-            other => Err(mistaken(column, &other, "a double")),
-        })?;
-        Ok(())
-    }))
+    guard_always_on(
+        rows,
+        with(unsafe { args::out(value_out, "value_out") }, |out| {
+            *out = value(rows, column, |value| match value {
+                Value::Null => Ok(0.0),
+                Value::Real(number) => Ok(number),
+                Value::Integer(number) => Ok(number as c_double),
+                other => Err(mistaken(column, &other, "a double")),
+            })?;
+            Ok(())
+        }),
+    )
 }
 
 /// Returns the bytes of a value in the current row, without copying them. The value must be text, an ISO8601 time or a blob.
@@ -187,7 +203,7 @@ pub unsafe extern "C" fn dqlitepy_rows_column_text(
     size_out: *mut u64,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    guard_always(unsafe { bytes(rows, column, text_out.cast(), size_out) })
+    guard_always_on(rows, unsafe { bytes(rows, column, text_out.cast(), size_out) })
 }
 
 /// Returns the bytes of a value in the current row, like dqlitepy_rows_column_text but as a void pointer.
@@ -210,7 +226,7 @@ pub unsafe extern "C" fn dqlitepy_rows_column_blob(
     size_out: *mut u64,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    guard_always(unsafe { bytes(rows, column, data_out, size_out) })
+    guard_always_on(rows, unsafe { bytes(rows, column, data_out, size_out) })
 }
 
 /// Implements dqlitepy_rows_column_text and dqlitepy_rows_column_blob.
@@ -254,7 +270,7 @@ unsafe fn bytes(
 /// `values` points to `count` writable places, or is NULL.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_rows_row(rows: dqlitepy_handle, values: *mut dqlitepy_value, count: u64) -> c_int {
-    guard_always(|| {
+    guard_always_on(rows, || {
         // SAFETY: the caller's promise.
         let places = unsafe { args::places(values, count, "values") }?;
         self::rows(rows, |rows| {
@@ -291,21 +307,24 @@ pub unsafe extern "C" fn dqlitepy_rows_fetch(
     rows_out: *mut u64,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    guard_code(with(unsafe { args::out(rows_out, "rows_out") }, |out| {
-        let (count, next) = self::rows(rows, |rows| {
-            let columns = rows.look(|part| Ok(part.names().len()))?;
-            // SAFETY: the caller's promise.
-            let places = unsafe { args::places(values, max_rows.saturating_mul(columns as u64), "values") }?;
-            let most = usize::try_from(max_rows).unwrap_or(usize::MAX);
-            rows.fetch(most, &mut |row, column, value| {
-                if let Some(place) = places.get_mut(row * columns + column) {
-                    place.write(in_c(value));
-                }
-            })
-        })?;
-        *out = count as u64;
-        Ok(in_code(next))
-    }))
+    guard_code_on(
+        rows,
+        with(unsafe { args::out(rows_out, "rows_out") }, |out| {
+            let (count, next) = self::rows(rows, |rows| {
+                let columns = rows.look(|part| Ok(part.names().len()))?;
+                // SAFETY: the caller's promise.
+                let places = unsafe { args::places(values, max_rows.saturating_mul(columns as u64), "values") }?;
+                let most = usize::try_from(max_rows).unwrap_or(usize::MAX);
+                rows.fetch(most, &mut |row, column, value| {
+                    if let Some(place) = places.get_mut(row * columns + column) {
+                        place.write(in_c(value));
+                    }
+                })
+            })?;
+            *out = count as u64;
+            Ok(in_code(next))
+        }),
+    )
 }
 
 /// Receives all remaining rows into memory, so that the session can run other statements while they are read.
@@ -319,7 +338,7 @@ pub unsafe extern "C" fn dqlitepy_rows_fetch(
 /// @since 0.5.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_rows_buffer(rows: dqlitepy_handle) -> c_int {
-    guard(|| self::rows(rows, ResultRows::buffer))
+    guard_on(rows, || self::rows(rows, ResultRows::buffer))
 }
 
 /// Closes a query's rows, even if some are unread. Borrowed values become invalid.
@@ -335,7 +354,7 @@ pub extern "C" fn dqlitepy_rows_buffer(rows: dqlitepy_handle) -> c_int {
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_rows_close(rows: dqlitepy_handle) -> c_int {
-    guard_always(|| {
+    guard_always_on(rows, || {
         let rows = handle::remove::<ResultRows>(rows)?;
         rows.close().inspect_err(|error| rows.session().note(error))
     })

@@ -5,20 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::client::{Connector, WakeSlot};
-use crate::db::{Mode, SharedSession};
-use crate::error::{Error, Result};
-use crate::ffi::guard::{guard, guard_always, guard_code, guard_on, guard_value, message_of, with};
+use crate::db::{ForeignKeyMode, Mode, SharedSession};
+use crate::error::Error;
+use crate::ffi::guard::{guard, guard_always_on, guard_code, guard_on, guard_value, last_of, with};
 use crate::ffi::{alloc, args, dqlitepy_handle, object, ret, rows_handle};
 use crate::handle;
 use crate::limits::{self, Timeout};
 use crate::node::Node;
 use crate::tls;
-
-/// Runs `call` on the session behind `handle`, and stores any error as that session's last error.
-pub(super) fn session<T>(handle: dqlitepy_handle, call: impl FnOnce(&Arc<SharedSession>) -> Result<T>) -> Result<T> {
-    let session = object::<SharedSession>(handle)?;
-    call(&session).inspect_err(|error| session.note(error))
-}
 
 /// Opens a session on a running node. A session is a connection to the leader with one database open. The database is created if
 /// it does not exist.
@@ -107,7 +101,7 @@ pub unsafe extern "C" fn dqlitepy_session_open_addresses(
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_close(session: dqlitepy_handle) -> c_int {
-    guard_always(|| {
+    guard_always_on(session, || {
         handle::remove::<SharedSession>(session)?.close();
         Ok(())
     })
@@ -144,15 +138,20 @@ pub unsafe extern "C" fn dqlitepy_session_exec(
     last_insert_id_out: *mut i64,
     rows_affected_out: *mut i64,
 ) -> c_int {
-    guard(with(
-        // SAFETY: the caller's promise.
-        Ok(unsafe { args::Numbers::new(last_insert_id_out, rows_affected_out) }),
-        |out| {
+    guard_on(
+        session,
+        with(
             // SAFETY: the caller's promise.
-            let sql = unsafe { args::text_of(sql, sql_size, "sql") }?;
-            self::session(session, |session| session.exec(sql)).map(|changes| out.set(changes))
-        },
-    ))
+            Ok(unsafe { args::Numbers::new(last_insert_id_out, rows_affected_out) }),
+            |out| {
+                // SAFETY: the caller's promise.
+                let sql = unsafe { args::text_of(sql, sql_size, "sql") }?;
+                object::<SharedSession>(session)?
+                    .exec(sql)
+                    .map(|changes| out.set(changes))
+            },
+        ),
+    )
 }
 
 /// Executes one SQL statement and returns its rows.
@@ -179,12 +178,15 @@ pub unsafe extern "C" fn dqlitepy_session_query(
     rows_out: *mut dqlitepy_handle,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    guard(with(unsafe { args::out(rows_out, "rows_out") }, |out| {
-        // SAFETY: the caller's promise.
-        let sql = unsafe { args::text_of(sql, sql_size, "sql") }?;
-        *out = rows_handle(self::session(session, |session| session.query(sql))?)?;
-        Ok(())
-    }))
+    guard_on(
+        session,
+        with(unsafe { args::out(rows_out, "rows_out") }, |out| {
+            // SAFETY: the caller's promise.
+            let sql = unsafe { args::text_of(sql, sql_size, "sql") }?;
+            *out = rows_handle(object::<SharedSession>(session)?.query(sql)?)?;
+            Ok(())
+        }),
+    )
 }
 
 /// Prepares the first statement in `sql`.
@@ -212,21 +214,24 @@ pub unsafe extern "C" fn dqlitepy_session_prepare(
     statement_out: *mut dqlitepy_handle,
     tail_out: *mut u64,
 ) -> c_int {
-    guard(with(
-        // SAFETY: the caller's promise.
-        unsafe {
-            let tail_out = args::optional_out(tail_out);
-            args::out(statement_out, "statement_out").map(|out| (out, tail_out))
-        },
-        |(out, tail_out)| {
+    guard_on(
+        session,
+        with(
             // SAFETY: the caller's promise.
-            let sql = unsafe { args::text_of(sql, sql_size, "sql") }?;
-            let (statement, tail) = self::session(session, |session| session.prepare(sql))?;
-            *out = statement.map_or(Ok(0), handle::insert)?;
-            args::set(tail_out, tail as u64);
-            Ok(())
-        },
-    ))
+            unsafe {
+                let tail_out = args::optional_out(tail_out);
+                args::out(statement_out, "statement_out").map(|out| (out, tail_out))
+            },
+            |(out, tail_out)| {
+                // SAFETY: the caller's promise.
+                let sql = unsafe { args::text_of(sql, sql_size, "sql") }?;
+                let (statement, tail) = object::<SharedSession>(session)?.prepare(sql)?;
+                *out = statement.map_or(Ok(0), handle::insert)?;
+                args::set(tail_out, tail as u64);
+                Ok(())
+            },
+        ),
+    )
 }
 
 /// Begins a transaction.
@@ -247,7 +252,7 @@ pub unsafe extern "C" fn dqlitepy_session_prepare(
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_begin(session: dqlitepy_handle, mode: c_int) -> c_int {
-    guard(|| {
+    guard_on(session, || {
         let mode = match mode {
             ret::DQLITEPY_DEFERRED => Mode::Deferred,
             ret::DQLITEPY_IMMEDIATE => Mode::Immediate,
@@ -259,7 +264,7 @@ pub extern "C" fn dqlitepy_session_begin(session: dqlitepy_handle, mode: c_int) 
                 )));
             }
         };
-        self::session(session, |session| session.begin(mode))
+        object::<SharedSession>(session)?.begin(mode)
     })
 }
 
@@ -274,10 +279,10 @@ pub extern "C" fn dqlitepy_session_begin(session: dqlitepy_handle, mode: c_int) 
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_commit(session: dqlitepy_handle) -> c_int {
-    guard(|| self::session(session, |session| session.commit()))
+    guard_on(session, || object::<SharedSession>(session)?.commit())
 }
 
-/// Rolls back the transaction. This also clears a transaction that was lost with its connection, without a round trip.
+/// Rolls back the transaction. It also succeeds if the transaction was lost with its connection, before or during this call.
 ///
 /// @param session the session
 /// @note Blocks as dqlitepy_session_exec.
@@ -285,7 +290,7 @@ pub extern "C" fn dqlitepy_session_commit(session: dqlitepy_handle) -> c_int {
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_rollback(session: dqlitepy_handle) -> c_int {
-    guard_always(|| self::session(session, |session| session.rollback()))
+    guard_always_on(session, || object::<SharedSession>(session)?.rollback())
 }
 
 /// Sets a savepoint. Outside a transaction it begins one, which ends when the savepoint is released.
@@ -300,10 +305,10 @@ pub extern "C" fn dqlitepy_session_rollback(session: dqlitepy_handle) -> c_int {
 /// `name` is NULL or a NUL-terminated string.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_session_savepoint(session: dqlitepy_handle, name: *const c_char) -> c_int {
-    guard(|| {
+    guard_on(session, || {
         // SAFETY: the caller's promise.
         let name = unsafe { args::text(name, "name") }?;
-        self::session(session, |session| session.savepoint(name))
+        object::<SharedSession>(session)?.savepoint(name)
     })
 }
 
@@ -320,10 +325,10 @@ pub unsafe extern "C" fn dqlitepy_session_savepoint(session: dqlitepy_handle, na
 /// `name` is NULL or a NUL-terminated string.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_session_release(session: dqlitepy_handle, name: *const c_char) -> c_int {
-    guard(|| {
+    guard_on(session, || {
         // SAFETY: the caller's promise.
         let name = unsafe { args::text(name, "name") }?;
-        self::session(session, |session| session.release(name))
+        object::<SharedSession>(session)?.release(name)
     })
 }
 
@@ -339,10 +344,10 @@ pub unsafe extern "C" fn dqlitepy_session_release(session: dqlitepy_handle, name
 /// `name` is NULL or a NUL-terminated string.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_session_rollback_to(session: dqlitepy_handle, name: *const c_char) -> c_int {
-    guard(|| {
+    guard_on(session, || {
         // SAFETY: the caller's promise.
         let name = unsafe { args::text(name, "name") }?;
-        self::session(session, |session| session.rollback_to(name))
+        object::<SharedSession>(session)?.rollback_to(name)
     })
 }
 
@@ -360,10 +365,13 @@ pub unsafe extern "C" fn dqlitepy_session_rollback_to(session: dqlitepy_handle, 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_session_in_transaction(session: dqlitepy_handle, inside_out: *mut c_int) -> c_int {
     // SAFETY: the caller's promise.
-    guard_always(with(unsafe { args::out(inside_out, "inside_out") }, |out| {
-        *out = self::session(session, |session| session.in_transaction())?.into();
-        Ok(())
-    }))
+    guard_always_on(
+        session,
+        with(unsafe { args::out(inside_out, "inside_out") }, |out| {
+            *out = object::<SharedSession>(session)?.in_transaction()?.into();
+            Ok(())
+        }),
+    )
 }
 
 /// Interrupts another thread's running call on the session. It also interrupts the reading of rows.
@@ -378,7 +386,7 @@ pub unsafe extern "C" fn dqlitepy_session_in_transaction(session: dqlitepy_handl
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_interrupt(session: dqlitepy_handle) -> c_int {
-    guard_always(|| self::session(session, |session| session.interrupt()))
+    guard_always_on(session, || object::<SharedSession>(session)?.interrupt())
 }
 
 /// Sets the timeout of later calls on the session. While reading rows, the timeout applies to each call separately.
@@ -390,7 +398,7 @@ pub extern "C" fn dqlitepy_session_interrupt(session: dqlitepy_handle) -> c_int 
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_set_timeout(session: dqlitepy_handle, msecs: c_uint) -> c_int {
-    guard_always(|| self::session(session, |session| session.set_timeout(msecs)))
+    guard_always_on(session, || object::<SharedSession>(session)?.set_timeout(msecs))
 }
 
 /// Sets how long the session keeps retrying while another session holds the database lock. The session retries BEGIN, and
@@ -407,9 +415,9 @@ pub extern "C" fn dqlitepy_session_set_timeout(session: dqlitepy_handle, msecs: 
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_set_busy_timeout(session: dqlitepy_handle, msecs: c_uint) -> c_int {
-    guard_always(|| {
+    guard_always_on(session, || {
         let time = Duration::from_millis(msecs.into());
-        self::session(session, |session| session.set_busy_timeout(time))
+        object::<SharedSession>(session)?.set_busy_timeout(time)
     })
 }
 
@@ -435,9 +443,9 @@ pub extern "C" fn dqlitepy_session_set_busy_timeout(session: dqlitepy_handle, ms
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_set_read_mode(session: dqlitepy_handle, mode: c_int, max_age_ms: c_uint) -> c_int {
-    guard_always(|| {
+    guard_always_on(session, || {
         let (mode, local_only) = args::read_mode(mode, max_age_ms)?;
-        self::session(session, |session| session.set_read_mode(mode, local_only))
+        object::<SharedSession>(session)?.set_read_mode(mode, local_only)
     })
 }
 
@@ -473,10 +481,13 @@ pub unsafe extern "C" fn dqlitepy_session_await_change(
     version_out: *mut u64,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    guard(with(unsafe { args::out(version_out, "version_out") }, |out| {
-        *out = self::session(session, |session| session.await_change(since))?;
-        Ok(())
-    }))
+    guard_on(
+        session,
+        with(unsafe { args::out(version_out, "version_out") }, |out| {
+            *out = object::<SharedSession>(session)?.await_change(since)?;
+            Ok(())
+        }),
+    )
 }
 
 /// Returns the current version of the session's database, a number that grows with each change (see
@@ -495,10 +506,13 @@ pub unsafe extern "C" fn dqlitepy_session_await_change(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_session_database_version(session: dqlitepy_handle, version_out: *mut u64) -> c_int {
     // SAFETY: the caller's promise.
-    guard(with(unsafe { args::out(version_out, "version_out") }, |out| {
-        *out = self::session(session, |session| session.database_version())?;
-        Ok(())
-    }))
+    guard_on(
+        session,
+        with(unsafe { args::out(version_out, "version_out") }, |out| {
+            *out = object::<SharedSession>(session)?.database_version()?;
+            Ok(())
+        }),
+    )
 }
 
 /// Limits the size of the rows that one statement may return.
@@ -521,7 +535,7 @@ pub unsafe extern "C" fn dqlitepy_session_database_version(session: dqlitepy_han
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_set_max_result(session: dqlitepy_handle, bytes: u64) -> c_int {
-    guard_always(|| self::session(session, |session| session.set_max_result(bytes)))
+    guard_always_on(session, || object::<SharedSession>(session)?.set_max_result(bytes))
 }
 
 /// Lets dqlitepy_session_prepare return a SELECT without asking a leader on another host, which saves a round trip.
@@ -535,7 +549,33 @@ pub extern "C" fn dqlitepy_session_set_max_result(session: dqlitepy_handle, byte
 /// @since 0.4.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_set_deferred_prepare(session: dqlitepy_handle, deferred: c_int) -> c_int {
-    guard_always(|| self::session(session, |session| session.set_deferred_prepare(deferred != 0)))
+    guard_always_on(session, || {
+        object::<SharedSession>(session)?.set_deferred_prepare(deferred != 0)
+    })
+}
+
+/// Chooses which statements of a session run without foreign keys, so that a migration keeps the rows that refer to a table.
+///
+/// The mode applies from the next call, also inside a transaction, and outlasts a change of the leader. When
+/// DQLITEPY_FOREIGN_KEYS_OFF ends, the session has the foreign keys that its PRAGMAs have set. A leader before 0.6 cannot switch
+/// them inside a transaction. There, a DROP TABLE that has to keep other rows and would change them fails with DQLITEPY_SQL + 19.
+/// See docs/using/sql.md.
+///
+/// @param session the session
+/// @param mode DQLITEPY_FOREIGN_KEYS_DEFAULT, DQLITEPY_FOREIGN_KEYS_KEEP_ROWS or DQLITEPY_FOREIGN_KEYS_OFF
+/// @note Does not block.
+/// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
+/// @since 0.6.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_session_set_foreign_keys(session: dqlitepy_handle, mode: c_int) -> c_int {
+    guard_always_on(session, || {
+        object::<SharedSession>(session)?.set_foreign_keys(match mode {
+            ret::DQLITEPY_FOREIGN_KEYS_DEFAULT => ForeignKeyMode::Default,
+            ret::DQLITEPY_FOREIGN_KEYS_KEEP_ROWS => ForeignKeyMode::KeepRows,
+            ret::DQLITEPY_FOREIGN_KEYS_OFF => ForeignKeyMode::Off,
+            _ => return Err(Error::invalid(format!("the foreign key mode is 0, 1 or 2, not {mode}"))),
+        })
+    })
 }
 
 /// Returns the address of the leader that the session is connected to. It connects first if necessary.
@@ -551,10 +591,13 @@ pub extern "C" fn dqlitepy_session_set_deferred_prepare(session: dqlitepy_handle
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_session_leader(session: dqlitepy_handle, address_out: *mut *mut c_char) -> c_int {
     // SAFETY: the caller's promise.
-    guard(with(unsafe { args::out_text(address_out, "address_out") }, |out| {
-        *out = alloc::handed_over(self::session(session, |session| session.leader())?.into_bytes())?;
-        Ok(())
-    }))
+    guard_on(
+        session,
+        with(unsafe { args::out_text(address_out, "address_out") }, |out| {
+            *out = alloc::handed_over(object::<SharedSession>(session)?.leader()?.into_bytes())?;
+            Ok(())
+        }),
+    )
 }
 
 /// Returns the error message of the session's last failed call. Calls on the session's statements and rows count too. It does not
@@ -568,9 +611,9 @@ pub unsafe extern "C" fn dqlitepy_session_leader(session: dqlitepy_handle, addre
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_last_error(session: dqlitepy_handle) -> *mut c_char {
     guard_value(std::ptr::null_mut(), || {
-        let last = object::<SharedSession>(session)?.last_error();
-        Ok(last.map_or(std::ptr::null_mut(), |error| {
-            alloc::into_c_string(message_of(&error).into_bytes())
+        let last = last_of::<SharedSession>(session)?;
+        Ok(last.map_or(std::ptr::null_mut(), |last| {
+            alloc::into_c_string(last.text.into_bytes())
         }))
     })
 }
@@ -585,8 +628,8 @@ pub extern "C" fn dqlitepy_session_last_error(session: dqlitepy_handle) -> *mut 
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_error_code(session: dqlitepy_handle) -> c_int {
     guard_code(|| {
-        let last = object::<SharedSession>(session)?.last_error();
-        Ok(last.map_or(ret::DQLITEPY_OK, |error| ret::code(&error)))
+        let last = last_of::<SharedSession>(session)?;
+        Ok(last.map_or(ret::DQLITEPY_OK, |last| last.code))
     })
 }
 
@@ -599,7 +642,7 @@ pub extern "C" fn dqlitepy_session_error_code(session: dqlitepy_handle) -> c_int
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_sqlite_code(session: dqlitepy_handle) -> c_int {
     guard_value(0, || {
-        let last = object::<SharedSession>(session)?.last_error();
-        Ok(last.map_or(0, |error| error.sqlite_code()))
+        let last = last_of::<SharedSession>(session)?;
+        Ok(last.map_or(0, |last| last.sqlite_code))
     })
 }

@@ -4,13 +4,14 @@ use std::ffi::{c_char, c_double, c_int, c_uint, c_void};
 
 use crate::db::{PreparedStatement, Value};
 use crate::error::Result;
-use crate::ffi::guard::{guard, guard_always, with};
+use crate::ffi::guard::{guard_always_on, guard_on, with};
 use crate::ffi::{alloc, args, dqlitepy_handle, dqlitepy_value, object, rows_handle};
 use crate::handle;
 
 /// Runs `call` on the statement behind `handle`, and stores any error as the last error of its session.
 pub(super) fn statement<T>(handle: dqlitepy_handle, call: impl FnOnce(&PreparedStatement) -> Result<T>) -> Result<T> {
     let statement = object::<PreparedStatement>(handle)?;
+    // The guard cannot find the session if another thread has finalized the statement meanwhile.
     call(&statement).inspect_err(|error| statement.session().note(error))
 }
 
@@ -34,11 +35,14 @@ pub unsafe extern "C" fn dqlitepy_statement_parameter_count(
     count_out: *mut c_int,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    guard(with(unsafe { args::out(count_out, "count_out") }, |out| {
-        let count = self::statement(statement, |statement| Ok(statement.parameter_count()))?;
-        *out = c_int::try_from(count).unwrap_or(c_int::MAX);
-        Ok(())
-    }))
+    guard_on(
+        statement,
+        with(unsafe { args::out(count_out, "count_out") }, |out| {
+            let count = self::statement(statement, |statement| Ok(statement.parameter_count()))?;
+            *out = c_int::try_from(count).unwrap_or(c_int::MAX);
+            Ok(())
+        }),
+    )
 }
 
 /// Returns the index of a named parameter.
@@ -59,13 +63,16 @@ pub unsafe extern "C" fn dqlitepy_statement_parameter_index(
     index_out: *mut c_int,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    guard(with(unsafe { args::out(index_out, "index_out") }, |out| {
-        // SAFETY: the caller's promise.
-        let name = unsafe { args::text(name, "name") }?;
-        let index = self::statement(statement, |statement| statement.parameter_index(name))?;
-        *out = c_int::try_from(index).unwrap_or(c_int::MAX);
-        Ok(())
-    }))
+    guard_on(
+        statement,
+        with(unsafe { args::out(index_out, "index_out") }, |out| {
+            // SAFETY: the caller's promise.
+            let name = unsafe { args::text(name, "name") }?;
+            let index = self::statement(statement, |statement| statement.parameter_index(name))?;
+            *out = c_int::try_from(index).unwrap_or(c_int::MAX);
+            Ok(())
+        }),
+    )
 }
 
 /// Returns the name of a parameter, including its prefix (":", "@" or "$").
@@ -87,14 +94,17 @@ pub unsafe extern "C" fn dqlitepy_statement_parameter_name(
     name_out: *mut *mut c_char,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    guard(with(unsafe { args::out_text(name_out, "name_out") }, |out| {
-        self::statement(statement, |statement| {
-            if let Some(name) = statement.parameter_name(index.into())? {
-                *out = alloc::handed_over(name.as_bytes().to_vec())?;
-            }
-            Ok(())
-        })
-    }))
+    guard_on(
+        statement,
+        with(unsafe { args::out_text(name_out, "name_out") }, |out| {
+            self::statement(statement, |statement| {
+                if let Some(name) = statement.parameter_name(index.into())? {
+                    *out = alloc::handed_over(name.as_bytes().to_vec())?;
+                }
+                Ok(())
+            })
+        }),
+    )
 }
 
 /// Binds NULL to a parameter. A parameter that was never bound is NULL, too.
@@ -109,7 +119,7 @@ pub unsafe extern "C" fn dqlitepy_statement_parameter_name(
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_statement_bind_null(statement: dqlitepy_handle, index: c_int) -> c_int {
-    guard(|| bind(statement, index, Value::Null))
+    guard_on(statement, || bind(statement, index, Value::Null))
 }
 
 /// Binds an integer.
@@ -122,7 +132,7 @@ pub extern "C" fn dqlitepy_statement_bind_null(statement: dqlitepy_handle, index
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_statement_bind_int64(statement: dqlitepy_handle, index: c_int, value: i64) -> c_int {
-    guard(|| bind(statement, index, Value::Integer(value)))
+    guard_on(statement, || bind(statement, index, Value::Integer(value)))
 }
 
 /// Binds a double. Infinities are kept; NaN becomes NULL, as always in SQLite.
@@ -135,7 +145,7 @@ pub extern "C" fn dqlitepy_statement_bind_int64(statement: dqlitepy_handle, inde
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_statement_bind_double(statement: dqlitepy_handle, index: c_int, value: c_double) -> c_int {
-    guard(|| bind(statement, index, Value::Real(value)))
+    guard_on(statement, || bind(statement, index, Value::Real(value)))
 }
 
 /// Binds a boolean, which SQLite stores as the integer 0 or 1.
@@ -148,7 +158,9 @@ pub extern "C" fn dqlitepy_statement_bind_double(statement: dqlitepy_handle, ind
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_statement_bind_bool(statement: dqlitepy_handle, index: c_int, value: c_int) -> c_int {
-    guard(|| bind(statement, index, Value::Boolean(u64::from(value != 0))))
+    guard_on(statement, || {
+        bind(statement, index, Value::Boolean(u64::from(value != 0)))
+    })
 }
 
 /// Binds a text.
@@ -170,7 +182,7 @@ pub unsafe extern "C" fn dqlitepy_statement_bind_text(
     text: *const c_char,
     size: i64,
 ) -> c_int {
-    guard(|| {
+    guard_on(statement, || {
         let text = match u64::try_from(size) {
             // SAFETY: the caller's promise.
             Ok(size) => unsafe { args::parameter(text.cast(), size, index) }?,
@@ -200,7 +212,7 @@ pub unsafe extern "C" fn dqlitepy_statement_bind_blob(
     data: *const c_void,
     size: u64,
 ) -> c_int {
-    guard(|| {
+    guard_on(statement, || {
         // SAFETY: the caller's promise.
         let data = unsafe { args::parameter(data, size, index) }?;
         bind(statement, index, Value::Blob(data))
@@ -224,7 +236,7 @@ pub extern "C" fn dqlitepy_statement_bind_time(
     seconds: i64,
     nanoseconds: c_uint,
 ) -> c_int {
-    guard(|| {
+    guard_on(statement, || {
         self::statement(statement, |statement| {
             statement.bind_time(index.into(), seconds, nanoseconds)
         })
@@ -249,7 +261,7 @@ pub unsafe extern "C" fn dqlitepy_statement_bind_values(
     values: *const dqlitepy_value,
     count: u64,
 ) -> c_int {
-    guard(|| {
+    guard_on(statement, || {
         // SAFETY: the caller's promise.
         let values = unsafe { args::list(values, count, "values") }?;
         // SAFETY: the caller's promise; an index that is no int is refused for the count.
@@ -268,7 +280,9 @@ pub unsafe extern "C" fn dqlitepy_statement_bind_values(
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_statement_clear_bindings(statement: dqlitepy_handle) -> c_int {
-    guard_always(|| self::statement(statement, PreparedStatement::clear_bindings))
+    guard_always_on(statement, || {
+        self::statement(statement, PreparedStatement::clear_bindings)
+    })
 }
 
 /// Discards the parameter sets added with dqlitepy_statement_add_batch. The currently bound values stay bound. A statement needs
@@ -280,7 +294,7 @@ pub extern "C" fn dqlitepy_statement_clear_bindings(statement: dqlitepy_handle) 
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_statement_reset(statement: dqlitepy_handle) -> c_int {
-    guard_always(|| self::statement(statement, PreparedStatement::reset))
+    guard_always_on(statement, || self::statement(statement, PreparedStatement::reset))
 }
 
 /// Releases a statement. Rows that it returned can still be read.
@@ -291,7 +305,7 @@ pub extern "C" fn dqlitepy_statement_reset(statement: dqlitepy_handle) -> c_int 
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_statement_finalize(statement: dqlitepy_handle) -> c_int {
-    guard_always(|| handle::remove::<PreparedStatement>(statement).map(drop))
+    guard_always_on(statement, || handle::remove::<PreparedStatement>(statement).map(drop))
 }
 
 /// Executes the statement with its bound values. Result rows are discarded.
@@ -312,11 +326,14 @@ pub unsafe extern "C" fn dqlitepy_statement_exec(
     last_insert_id_out: *mut i64,
     rows_affected_out: *mut i64,
 ) -> c_int {
-    guard(with(
-        // SAFETY: the caller's promise.
-        Ok(unsafe { args::Numbers::new(last_insert_id_out, rows_affected_out) }),
-        |out| self::statement(statement, PreparedStatement::exec).map(|changes| out.set(changes)),
-    ))
+    guard_on(
+        statement,
+        with(
+            // SAFETY: the caller's promise.
+            Ok(unsafe { args::Numbers::new(last_insert_id_out, rows_affected_out) }),
+            |out| self::statement(statement, PreparedStatement::exec).map(|changes| out.set(changes)),
+        ),
+    )
 }
 
 /// Executes the statement with its bound values and returns its rows, which behave as those of dqlitepy_session_query.
@@ -332,10 +349,13 @@ pub unsafe extern "C" fn dqlitepy_statement_exec(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_statement_query(statement: dqlitepy_handle, rows_out: *mut dqlitepy_handle) -> c_int {
     // SAFETY: the caller's promise.
-    guard(with(unsafe { args::out(rows_out, "rows_out") }, |out| {
-        *out = rows_handle(self::statement(statement, PreparedStatement::query)?)?;
-        Ok(())
-    }))
+    guard_on(
+        statement,
+        with(unsafe { args::out(rows_out, "rows_out") }, |out| {
+            *out = rows_handle(self::statement(statement, PreparedStatement::query)?)?;
+            Ok(())
+        }),
+    )
 }
 
 /// Adds the currently bound values as one parameter set for dqlitepy_statement_exec_batch. The values stay bound.
@@ -346,7 +366,7 @@ pub unsafe extern "C" fn dqlitepy_statement_query(statement: dqlitepy_handle, ro
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_statement_add_batch(statement: dqlitepy_handle) -> c_int {
-    guard(|| self::statement(statement, PreparedStatement::add_batch))
+    guard_on(statement, || self::statement(statement, PreparedStatement::add_batch))
 }
 
 /// Executes the statement once for each set of parameters that dqlitepy_statement_add_batch has added. The batch is atomic. The
@@ -369,9 +389,12 @@ pub unsafe extern "C" fn dqlitepy_statement_exec_batch(
     rows_affected_out: *mut i64,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    guard(with(Ok(unsafe { args::optional_out(rows_affected_out) }), |out| {
-        let rows = self::statement(statement, PreparedStatement::exec_batch)?;
-        args::set(out, rows);
-        Ok(())
-    }))
+    guard_on(
+        statement,
+        with(Ok(unsafe { args::optional_out(rows_affected_out) }), |out| {
+            let rows = self::statement(statement, PreparedStatement::exec_batch)?;
+            args::set(out, rows);
+            Ok(())
+        }),
+    )
 }

@@ -72,6 +72,18 @@ objects! {
     7 Pager "pager";
 }
 
+impl Slot {
+    /// Returns the session if the object is a session, one of its statements, or rows of it.
+    pub(crate) fn session(&self) -> Option<&SharedSession> {
+        match self {
+            Self::SharedSession(session) => Some(session),
+            Self::PreparedStatement(statement) => Some(statement.session()),
+            Self::ResultRows(rows) => Some(rows.session()),
+            Self::Lease(_) | Self::Node(_) | Self::Client(_) | Self::Queue(_) | Self::Pager(_) => None,
+        }
+    }
+}
+
 static TABLE: PerProcess<Table<Slot>> = PerProcess::new();
 
 impl Default for Table<Slot> {
@@ -98,7 +110,12 @@ pub(crate) fn get<T: Object>(handle: u64) -> Result<Arc<T>> {
         .get()
         .get(handle)
         .and_then(T::unwrap)
-        .ok_or_else(|| unknown::<T>(handle))
+        .ok_or_else(|| unknown(handle, &[T::KIND], T::NAME))
+}
+
+/// Returns the object that the handle refers to, whatever its type.
+pub(crate) fn get_any(handle: u64) -> Result<Slot> {
+    TABLE.get().get(handle).ok_or_else(|| unknown(handle, KINDS, "object"))
 }
 
 /// Returns all objects of type `T` that have a handle.
@@ -113,7 +130,7 @@ pub(crate) fn remove<T: Object>(handle: u64) -> Result<Arc<T>> {
         .get()
         .remove(handle)
         .and_then(T::unwrap)
-        .ok_or_else(|| unknown::<T>(handle))
+        .ok_or_else(|| unknown(handle, &[T::KIND], T::NAME))
 }
 
 /// Fails if the handle's type tag belongs to an object type other than `T`.
@@ -129,19 +146,15 @@ fn check_kind<T: Object>(handle: u64) -> Result<()> {
     Ok(())
 }
 
-fn unknown<T: Object>(handle: u64) -> Error {
-    if handle >> KIND_SHIFT == T::KIND && TABLE.get().is_from_predecessor(handle) {
+fn unknown(handle: u64, kinds: &[u64], name: &str) -> Error {
+    if kinds.contains(&(handle >> KIND_SHIFT)) && TABLE.get().is_from_predecessor(handle) {
         return Error::misuse(format!(
-            "this {} belongs to the process from which this one was forked: open a new connection here, by address",
-            T::NAME
+            "this {name} belongs to the process from which this one was forked: open a new connection here, by address"
         ));
     }
     Error::new(
         Kind::NotFound,
-        format!(
-            "invalid {} handle {handle}: it was never given out, or it was destroyed",
-            T::NAME
-        ),
+        format!("invalid {name} handle {handle}: it was never given out, or it was destroyed"),
     )
 }
 

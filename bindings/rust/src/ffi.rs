@@ -42,6 +42,9 @@ pub(crate) const READ_LEADER: c_int = 0;
 pub(crate) const READ_LINEARIZABLE: c_int = 1;
 pub(crate) const READ_BOUNDED: c_int = 2;
 pub(crate) const READ_LOCAL_ONLY: c_int = 256;
+pub(crate) const FOREIGN_KEYS_DEFAULT: c_int = 0;
+pub(crate) const FOREIGN_KEYS_KEEP_ROWS: c_int = 1;
+pub(crate) const FOREIGN_KEYS_OFF: c_int = 2;
 pub(crate) const METRICS_JSON: c_int = 0;
 pub(crate) const METRICS_PROMETHEUS: c_int = 1;
 pub(crate) const VOTER: c_int = 0;
@@ -215,6 +218,7 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_session_database_version(session: u64, version_out: *mut u64) -> c_int;
     pub(crate) fn dqlitepy_session_set_max_result(session: u64, bytes: u64) -> c_int;
     pub(crate) fn dqlitepy_session_set_deferred_prepare(session: u64, deferred: c_int) -> c_int;
+    pub(crate) fn dqlitepy_session_set_foreign_keys(session: u64, mode: c_int) -> c_int;
     pub(crate) fn dqlitepy_session_leader(session: u64, address_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_statement_parameter_count(statement: u64, count_out: *mut c_int) -> c_int;
     pub(crate) fn dqlitepy_statement_parameter_index(statement: u64, name: *const c_char, index_out: *mut c_int) -> c_int;
@@ -288,6 +292,7 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_directory_extract(path: *const c_char, target: *const c_char, json_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_directory_addresses(path: *const c_char, csv_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_set_log_callback(callback: LogCallback, data: *mut c_void) -> c_int;
+    pub(crate) fn dqlitepy_remove_log_callback(wait_ms: c_uint) -> c_int;
     pub(crate) fn dqlitepy_metrics(format: c_int, text_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_node_metrics(handle: u64, format: c_int, text_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_client_metrics(handle: u64, format: c_int, text_out: *mut *mut c_char) -> c_int;

@@ -48,7 +48,7 @@ mod value;
 pub use backup::RestoreMode;
 pub use client::{Client, Member, Placement, Role};
 pub use columns::{Column, Description};
-pub use connection::{Connection, ReadMode};
+pub use connection::{Connection, ForeignKeys, ReadMode};
 pub use convert::{FromSql, ToSql};
 pub use directory::{directory_addresses, extract_directory, inspect_directory, verify_directory};
 pub use error::{Error, ErrorKind, OptionalExtension, Outcome, Result};
@@ -60,8 +60,8 @@ pub use node_options::{Bootstrap, LeaderPriority, Storage, Trailing};
 pub use pager::{Pager, PagerLock};
 pub use pages::{PAGE_SIZE, PageRun, Snapshot, Version};
 pub use process::{
-    DefaultTimeout, LogLevel, MetricsFormat, engine_version, metrics, remove_log_callback, set_default_timeout,
-    set_log_callback, version, version_number,
+    DefaultTimeout, LogLevel, MetricsFormat, engine_version, metrics, remove_log_callback, remove_log_callback_within,
+    set_default_timeout, set_log_callback, version, version_number,
 };
 pub use queue::{Completion, Queue, QueuedRows, Reply, Token};
 pub use rows::{Row, RowIndex, Rows, Step};

@@ -97,6 +97,15 @@ pub fn remove_log_callback() -> Result<()> {
     check(unsafe { ffi::dqlitepy_set_log_callback(None, null_mut()) })
 }
 
+/// Ends logging like [`remove_log_callback`], but blocks for `wait` at most. Use it if the function may be waiting for this thread.
+///
+/// Fails with [`ErrorKind::Timeout`](crate::ErrorKind::Timeout) if the function's last call is still running. It gets no further
+/// message in that case either. Since 0.6.0.
+pub fn remove_log_callback_within(wait: Duration) -> Result<()> {
+    // SAFETY: the function takes no pointer.
+    check(unsafe { ffi::dqlitepy_remove_log_callback(milliseconds(wait)) })
+}
+
 unsafe extern "C" fn pass_on<F: Fn(LogLevel, &str)>(data: *mut c_void, level: c_int, message: *const c_char) {
     // SAFETY: the library passes the data of `set_log_callback`, and a string that lives until this function returns.
     let (log, message) = unsafe { (&*data.cast::<F>(), CStr::from_ptr(message)) };

@@ -37,6 +37,7 @@ fn log_certificate_timeouts_and_metrics() -> Result<(), Box<dyn Error>> {
         }
     }
     dqlitepy::remove_log_callback()?;
+    dqlitepy::remove_log_callback_within(Duration::ZERO)?;
     messages.try_iter().for_each(drop);
 
     // Nothing was written to this cluster yet. The version does not change, so only the timeout ends the wait.

@@ -10,11 +10,11 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Kind, Result};
 use crate::fork::PerProcess;
 use crate::limits;
 use crate::secret;
@@ -54,7 +54,7 @@ struct State {
     dropped: u64,
     /// Whether the log callback is running right now.
     calling: bool,
-    /// The number of threads that are waiting in the function `set` for the old log callback to finish. New messages are
+    /// The number of threads that are waiting in `set` or `remove_within` for the old log callback to finish. New messages are
     /// discarded meanwhile.
     ending: usize,
     /// Whether the thread that delivers messages is running. It exits when the log callback is removed.
@@ -91,14 +91,7 @@ fn write(level: Level, message: fmt::Arguments<'_>) {
 /// thread, and receives the thread's name and body.
 pub fn set(sink: Option<Sink>, spawn: fn(&str, fn()) -> io::Result<()>) -> Result<()> {
     let mut state = STATE.get().lock();
-    if HANDS_OVER.get() {
-        state.queue.clear();
-    } else {
-        wait_for_last_call(&mut state);
-    }
-    WANTED.store(sink.is_some(), Ordering::Relaxed);
-    state.sink = sink.map(Arc::new);
-    CHANGED.get().notify_all();
+    replace(&mut state, sink, None);
     if state.sink.is_some() && !state.has_thread {
         match spawn("dqlite-log", hand_over) {
             Ok(()) => state.has_thread = true,
@@ -114,19 +107,45 @@ pub fn set(sink: Option<Sink>, spawn: fn(&str, fn()) -> io::Result<()>) -> Resul
     Ok(())
 }
 
-/// Waits until the log callback has finished. Queued messages get up to `LOG_DRAIN` to be delivered, and the rest are dropped. A
-/// running call of the callback is awaited without a timeout.
-fn wait_for_last_call(state: &mut MutexGuard<'_, State>) {
-    let deadline = Instant::now() + limits::LOG_DRAIN;
-    state.ending += 1;
-    while state.sink.is_some() && !state.queue.is_empty() {
-        if CHANGED.get().wait_until(state, deadline).timed_out() {
-            break;
-        }
+/// Removes the log callback like `set`, but waits no longer than `wait`. Fails with `Kind::Timeout` if the callback's last call is
+/// still running. The callback is removed in that case too.
+pub fn remove_within(wait: Duration) -> Result<()> {
+    let mut state = STATE.get().lock();
+    replace(&mut state, None, Instant::now().checked_add(wait));
+    if state.calling {
+        return Err(Error::new(
+            Kind::Timeout,
+            "the log callback is removed, but its last call is still running: keep the callback and its data, let it \
+             finish, and call this function again",
+        ));
     }
+    Ok(())
+}
+
+fn replace(state: &mut MutexGuard<'_, State>, sink: Option<Sink>, deadline: Option<Instant>) {
+    if HANDS_OVER.get() {
+        state.queue.clear();
+    } else {
+        wait_for_last_call(state, deadline);
+    }
+    WANTED.store(sink.is_some(), Ordering::Relaxed);
+    state.sink = sink.map(Arc::new);
+    CHANGED.get().notify_all();
+}
+
+/// Waits until the log callback has finished, or until `deadline`. Queued messages get up to `LOG_DRAIN` to be delivered, and the
+/// rest are dropped.
+fn wait_for_last_call(state: &mut MutexGuard<'_, State>, deadline: Option<Instant>) {
+    let changed = CHANGED.get();
+    let drained = Instant::now() + limits::LOG_DRAIN;
+    let drained = deadline.map_or(drained, |deadline| deadline.min(drained));
+    state.ending += 1;
+    changed.wait_while_until(state, |state| state.sink.is_some() && !state.queue.is_empty(), drained);
     state.queue.clear();
-    while state.calling {
-        CHANGED.get().wait(state);
+    if let Some(deadline) = deadline {
+        changed.wait_while_until(state, |state| state.calling, deadline);
+    } else {
+        changed.wait_while(state, |state| state.calling);
     }
     state.dropped = 0;
     state.ending -= 1;
@@ -186,7 +205,6 @@ fn hand_over() {
 mod tests {
     use std::sync::mpsc::{self, Receiver, Sender};
     use std::thread;
-    use std::time::Duration;
 
     use super::*;
 

@@ -23,6 +23,9 @@ const NOT_WRAPPED: &[&str] = &[
     "dqlitepy_node_query_exact",
     // Each call returns its Error, which has the same content.
     "dqlitepy_last_error_code",
+    "dqlitepy_handle_last_error",
+    "dqlitepy_handle_error_code",
+    "dqlitepy_handle_sqlite_code",
     "dqlitepy_node_last_error",
     "dqlitepy_node_error_code",
     "dqlitepy_node_sqlite_code",
