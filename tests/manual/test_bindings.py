@@ -6,17 +6,19 @@ import socket
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from pathlib import Path
 
 import cffi
 import libdqlitepy
 import pytest
 import support
 from support import LIBRARY, ROOT
-from support.tools import need
+from support.tools import RECIPES, need
 
 DECLARATIONS = ROOT / "include/dqlitepy_ffi.h"
 EXAMPLES = ROOT / "examples/bindings"
+JNA = Path("/usr/share/java/jna.jar")
 ENVIRONMENT = {**os.environ, "NODE_PATH": str(ROOT / "build/recipes/koffi/node_modules")}
 
 # The examples' program, with unmodified dqlitepy.
@@ -43,11 +45,29 @@ PROGRAMS = {
 }
 
 
-@pytest.fixture(params=PROGRAMS)
-def program(request):
-    if request.param != "dqlitepy":
-        need(request.param)
-    return PROGRAMS[request.param]
+def build_go(folder):
+    variables = {"GOCACHE": RECIPES / "go", "CGO_ENABLED": "1"}
+    subprocess.run(["go", "build", "-o", folder / "notes", "notes.go"], cwd=EXAMPLES, env=os.environ | variables, check=True)
+    return [folder / "notes"]
+
+
+def build_java(folder):
+    subprocess.run(["javac", "-cp", JNA, "-d", folder, EXAMPLES / "Notes.java"], check=True)
+    # Only Debian's own Java looks for JNA's native part in Debian's folder.
+    native = ":".join(map(str, Path("/usr/lib").glob("*/jni")))
+    return ["java", f"-Djava.library.path={native}", "-cp", f"{folder}:{JNA}", "Notes"]
+
+
+@pytest.fixture(
+    params=[
+        "dqlitepy",
+        *(pytest.param(tool, marks=pytest.mark.needs(tool)) for tool in ("luajit", "ruby-fiddle", "koffi")),
+        pytest.param(build_go, id="go", marks=pytest.mark.needs("go")),
+        pytest.param(build_java, id="java", marks=pytest.mark.needs("java", "javac", JNA)),
+    ]
+)
+def program(request, tmp_path):
+    return request.param(tmp_path) if callable(request.param) else PROGRAMS[request.param]
 
 
 def answer(member):
@@ -102,6 +122,27 @@ def test_a_failed_start_says_why_and_the_next_one_ends_cleanly(program, address,
     assert result.returncode == 1 and "in use" in result.stderr
     result = run()
     assert (result.returncode, result.stdout, result.stderr) == (0, "ok\nok\na\nok\n", "")
+
+
+def run_nodejs(address, folder, lines):
+    command = [*PROGRAMS["koffi"], folder, address, address]
+    return subprocess.run(command, input=lines, capture_output=True, text=True, env=ENVIRONMENT, check=False)
+
+
+@pytest.mark.needs("koffi")
+def test_nodejs_commits_more_concurrent_transactions_than_it_has_threads(address, tmp_path):
+    words = ["", *(letter * 20_000 for letter in "abcdefghijk")]  # their rows need several responses
+    result = run_nodejs(address, tmp_path, f"each {' '.join(words)}\nlist\n")
+    assert (result.returncode, result.stderr) == (0, "")
+    assert sorted(result.stdout.splitlines()) == [*words, "ok", "ok", "ok"]
+
+
+@pytest.mark.needs("koffi")
+def test_nodejs_reports_the_error_of_a_queued_request(address, tmp_path):
+    with libdqlitepy.Node(address, tmp_path) as node, closing(libdqlitepy.connect(node, "notes.db")) as connection, connection:
+        connection.execute("CREATE TABLE note (text UNIQUE)")
+    result = run_nodejs(address, tmp_path, "each a a\n")
+    assert result.returncode == 1 and "code 1019" in result.stderr and "UNIQUE" in result.stderr
 
 
 def test_php_takes_the_declarations():
