@@ -11,7 +11,8 @@ from operator import methodcaller
 from typing import NamedTuple
 
 from libdqlitepy import errors
-from libdqlitepy._library import Closer, Completion, Handle, check, lib, taken
+from libdqlitepy._closer import Closer
+from libdqlitepy._library import Completion, Handle, check, lib, taken
 
 OTHER_LOOP = "the connection is busy in another event loop; open a connection for each event loop that runs at the same time"
 

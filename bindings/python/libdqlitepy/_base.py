@@ -12,9 +12,10 @@ from functools import partial
 from typing import Any, NoReturn, Protocol, TypeVar
 
 from libdqlitepy import errors
+from libdqlitepy._closer import Closer
 from libdqlitepy._columns import Conversion, column_of, conversion_for, converters
 from libdqlitepy._inquiries import Orphans
-from libdqlitepy._library import Closer, Handle, check, lib, text
+from libdqlitepy._library import Handle, check, lib, text
 from libdqlitepy._porting import NO_LASTROWID, UNPROTECTED_READ, CommitWatch, ForeignKeysWatch, warn
 from libdqlitepy._row import Description, Row
 from libdqlitepy._spool import ROWS_LOST, Spool
@@ -281,8 +282,8 @@ class BaseConnection:
         raise NotImplementedError
 
     def _may_be_temporary(self, statement: Statement) -> bool:
-        """Whether `_mode_for` needs to know if the statement changes only temporary tables."""
-        kind, statement.is_temporary = statement.kind, False
+        """Whether `_mode_for` needs to know the statement's target."""
+        kind, statement.target = statement.kind, "main"
         if kind.names_temporary:
             self._has_temporary = True
         is_candidate = self._has_temporary and kind.begins and kind.verb != "SAVEPOINT"
@@ -295,7 +296,7 @@ class BaseConnection:
             self._keys_watch.note(statement.sql, self._watch)
         if not kind.begins or self._autocommit or self.in_transaction:
             return None
-        if statement.is_temporary and not kind.changes:
+        if statement.target == "temp" and not kind.changes:
             return None  # as in sqlite3. Even a deferred transaction would freeze what later queries see
         if self._has_unprotected_read:
             self._has_unprotected_read = False
@@ -304,7 +305,7 @@ class BaseConnection:
         if not kind.begins_in_sqlite3:
             self._watch = CommitWatch(is_wanted=self._expects_open_transaction)
         # Immediate: it waits for other transactions here, where waiting is safe, and not in the middle.
-        return self._level or ("DEFERRED" if statement.is_temporary else "IMMEDIATE")
+        return self._level or ("IMMEDIATE" if statement.target == "main" else "DEFERRED")
 
     def _note_statement(self, statement: Statement) -> None:
         """Follows a statement that has run, for the warnings about differences from sqlite3."""

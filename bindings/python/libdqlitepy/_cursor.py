@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from libdqlitepy._base import BaseCursor
 from libdqlitepy._blocking import Batch, Reader
-from libdqlitepy._inquiries import is_temporary
-from libdqlitepy._library import Closer, check, lib
+from libdqlitepy._closer import Closer
+from libdqlitepy._inquiries import target_of
+from libdqlitepy._library import check, lib
 from libdqlitepy._statement import Parameters, Statement
 from libdqlitepy._values import Values
 from libdqlitepy.errors import DONE, NOTFOUND, Error, ProgrammingError
@@ -54,7 +55,7 @@ class Cursor(BaseCursor):
             try:
                 statement.bind(statement.values(parameters))
                 if connection._may_be_temporary(statement):
-                    statement.is_temporary = connection._ask(is_temporary(statement))
+                    statement.target = connection._ask(target_of(statement))
                 if statement.kind.counts:
                     last_id, count = c_int64(), c_int64()
                     connection._run_statement(statement, connection._calls.change, last_id, count)
@@ -83,7 +84,7 @@ class Cursor(BaseCursor):
         self._use(self._reset)
         if statement := connection._statements.take(sql) or connection._prepare(sql):
             if connection._may_be_temporary(statement):
-                statement.is_temporary = connection._ask(is_temporary(statement))
+                statement.target = connection._ask(target_of(statement))
             batch = Batch(statement)
             if type(sets) in (list, tuple):
                 batch.unsent = [statement.values(parameters) for parameters in sets]

@@ -6,7 +6,7 @@ from collections.abc import Generator, Sequence
 from typing import TypeVar
 
 from libdqlitepy import errors
-from libdqlitepy._statement import Statement
+from libdqlitepy._statement import Statement, Target
 from libdqlitepy._values import Values
 
 T = TypeVar("T")
@@ -50,14 +50,16 @@ def refuse_new_orphans(before: Orphans) -> Inquiry[None]:
         )
 
 
-def is_temporary(statement: Statement) -> Inquiry[bool]:
-    """Whether a statement, with its triggers, changes only temporary and attached tables."""
+def target_of(statement: Statement) -> Inquiry[Target]:
+    """Which database a statement changes, with its triggers. SQLite numbers them: 0 is main, and 1 is temp."""
     try:
         program = yield f"EXPLAIN {statement.sql}", (None,) * statement.parameter_count
     except errors.Error as error:
         if error.code != errors.SQL + 1:
             raise
-        return False  # the statement reports its own faults
+        return "main"  # the statement reports its own faults
     writes = {schema: bool(mode) for _, opcode, schema, mode, *_ in program if opcode == "Transaction"}
-    # If it only reads schema 0, as DROP TABLE IF EXISTS does, it may write there after another connection's change.
-    return 0 not in writes or (not writes[0] and any(writes.values()))
+    # If it only reads main, as DROP TABLE IF EXISTS does, it may write there after another connection's change.
+    if 0 in writes and (writes[0] or not any(writes.values())):
+        return "main"
+    return "attached" if max(writes, default=1) > 1 else "temp"

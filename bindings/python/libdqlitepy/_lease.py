@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from libdqlitepy import errors
 from libdqlitepy._base import BaseConnection, milliseconds
-from libdqlitepy._library import Closer, Handle, check, lib, text, text_from
+from libdqlitepy._closer import Closer
+from libdqlitepy._library import Handle, check, lib, text, text_from
 
 if TYPE_CHECKING:
     from libdqlitepy.dbapi import Connection

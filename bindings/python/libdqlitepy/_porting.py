@@ -7,7 +7,7 @@ import sys
 import warnings
 from types import FrameType
 
-from libdqlitepy._library import Closer
+from libdqlitepy._closer import Closer
 from libdqlitepy._statement import Statement, words_of
 from libdqlitepy.errors import PortingWarning
 

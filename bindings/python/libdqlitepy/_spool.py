@@ -9,7 +9,7 @@ import tempfile
 from collections import deque
 from contextlib import suppress
 
-from libdqlitepy._library import Closer
+from libdqlitepy._closer import Closer
 from libdqlitepy._values import Values
 from libdqlitepy.errors import OperationalError
 

@@ -7,12 +7,15 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from ctypes import byref, c_int, c_int64, c_void_p
 from operator import itemgetter
+from typing import Literal
 
 from libdqlitepy import errors
-from libdqlitepy._library import Closer, Value, check, lib, taken, text
+from libdqlitepy._closer import Closer
+from libdqlitepy._library import Value, check, lib, taken, text
 from libdqlitepy._values import Stored, encode, storable
 
 Parameters = Sequence[object] | Mapping[str, object]
+Target = Literal["main", "temp", "attached"]
 
 # Comments, quoted names and strings are skipped; words and parentheses are looked at.
 _TOKEN = re.compile(r"""--[^\n]*|/\*.*?(?:\*/|\Z)|'[^']*'|"[^"]*"|`[^`]*`|\[[^]]*]|[()]|[:@$]?[^\W\d][\w$]*""", re.DOTALL)
@@ -81,8 +84,8 @@ class Statement:
     def __init__(self, handle: int, sql: str) -> None:
         self.handle, self.sql = handle, sql
         self.kind = Kind(sql)
-        self.is_temporary = False
-        """Whether its next run changes only temporary tables. Known only where that run would begin a transaction."""
+        self.target: Target = "main"
+        """The database that its next run changes. Known only where that run would begin a transaction."""
         self._names: list[str | None] | None = None
         count = c_int()
         self._finalize = Closer(lib.dqlitepy_statement_finalize, handle)

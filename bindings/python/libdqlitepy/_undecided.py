@@ -7,7 +7,8 @@ from ctypes import c_int
 
 from libdqlitepy import errors
 from libdqlitepy._base import BaseConnection
-from libdqlitepy._library import Closer, lib
+from libdqlitepy._closer import Closer
+from libdqlitepy._library import lib
 from libdqlitepy._waiting import Request
 
 # The session has ended with its node, or belongs to the parent of a forked process.

@@ -11,7 +11,8 @@ from ctypes import byref, c_int, c_uint64
 from typing import TypeVar
 
 from libdqlitepy import errors
-from libdqlitepy._library import Closer, Completion, Handle, Progress, check, lib, taken
+from libdqlitepy._closer import Closer
+from libdqlitepy._library import Completion, Handle, Progress, check, lib, taken
 
 T = TypeVar("T")
 
@@ -105,7 +106,7 @@ def with_progress(call: Callable[[object], int], progress: Callable[[int, int], 
 def interruptible(call: Callable[[], T], stop: Callable[[], object]) -> T:
     """Makes a call that no queue offers. If a signal handler raises meanwhile, `stop` ends the call first."""
     # Before Python 3.12, starting a thread at the interpreter's exit waits for ever.
-    if sys.is_finalizing() or threading.current_thread() is not threading.main_thread():
+    if sys.is_finalizing() or threading.get_ident() != threading.main_thread().ident:
         return call()
     results: list[T] = []
     raised: list[BaseException] = []

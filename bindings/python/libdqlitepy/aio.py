@@ -31,7 +31,7 @@ from libdqlitepy._base import (
     parse_mode,
 )
 from libdqlitepy._columns import StatementInfo, describe, register_converter
-from libdqlitepy._inquiries import Inquiry, count_orphans, is_temporary, refuse_new_orphans
+from libdqlitepy._inquiries import Inquiry, count_orphans, refuse_new_orphans, target_of
 from libdqlitepy._lease import BaseLease, fence
 from libdqlitepy._library import check, lib
 from libdqlitepy._repeat import Repeats
@@ -429,7 +429,7 @@ class Connection(BaseConnection):
 
     async def _begin_for(self, statement: Statement) -> None:
         if self._may_be_temporary(statement):
-            statement.is_temporary = await self._ask(is_temporary(statement))
+            statement.target = await self._ask(target_of(statement))
         if mode := self._mode_for(statement):
             await self._run(f"BEGIN {mode}")
 

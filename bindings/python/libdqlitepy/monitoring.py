@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import atexit
 import ctypes
-import logging
 import os
 from ctypes import byref, c_char_p, c_int, c_void_p
-from typing import Any
+from functools import cache, partial
+from typing import TYPE_CHECKING, Any
 
 from libdqlitepy._library import check, lib, taken
 
-_LEVELS = {1: logging.DEBUG, 2: logging.INFO, 3: logging.WARNING, 4: logging.ERROR}
+if TYPE_CHECKING:
+    import logging  # its import has the effect that _closer.py describes, from Python 3.12 on
+
+_LEVELS = {1: 10, 2: 20, 3: 30, 4: 40}  # DEBUG, INFO, WARNING and ERROR
 _Callback = ctypes.CFUNCTYPE(None, c_void_p, c_int, c_char_p)
 _callback: Any = _Callback()  # has to live as long as the library may call it
+_address = c_void_p()  # of that callback
 _still_running: list[Any] = []  # removed callbacks whose last call had not returned
 _REMOVAL_WAIT_MS = 2000
 
@@ -31,16 +35,17 @@ def log_to(logger: logging.Logger | None) -> None:
         check(lib.dqlitepy_set_log_callback(callback, None))
     elif lib.dqlitepy_remove_log_callback(_REMOVAL_WAIT_MS):  # a handler may be waiting for a lock of this thread
         _still_running.append(_callback)
+    _address.value = ctypes.cast(callback, c_void_p).value
     _callback = callback
+    _keep_logging_after_fork()
 
 
-def _keep_logging() -> None:
-    """Sets the callback again in a forked child, where the library begins without one."""
-    if _callback:
-        lib.dqlitepy_set_log_callback(_callback, None)
+@cache
+def _keep_logging_after_fork() -> None:
+    """Has a forked child set the callback again, because the library begins without one there."""
+    # No Python function: the hook would keep this module alive at exit, with the effect that _closer.py describes.
+    os.register_at_fork(after_in_child=partial(lib.dqlitepy_set_log_callback, _address, None))
 
-
-os.register_at_fork(after_in_child=_keep_logging)
 
 # No message may come while the interpreter ends.
 atexit.register(lib.dqlitepy_set_log_callback, _Callback(), None)

@@ -13,7 +13,8 @@ from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
 from libdqlitepy import errors
-from libdqlitepy._library import Closer, Handle, check, lib, text, text_from
+from libdqlitepy._closer import Closer
+from libdqlitepy._library import Handle, check, lib, text, text_from
 from libdqlitepy._statement import numbers_of
 from libdqlitepy._waiting import interruptible
 from libdqlitepy.sessions import SessionList, parse_sessions

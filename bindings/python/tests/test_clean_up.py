@@ -10,7 +10,7 @@ from support.network import host_and_port
 import libdqlitepy as db
 
 ENDINGS = """
-import atexit, gc, sys, threading, weakref
+import atexit, gc, sys, threading, typing, weakref
 atexit.register(lambda: save(early, "atexit"))
 import libdqlitepy as db
 address, database = sys.argv[1:]
@@ -46,6 +46,7 @@ def suspended(name):
     next(cycle[0])
     return cycle
 
+typing.Optional[Store]  # a cache of that module now refers to these globals
 early, local = connect(), threading.local()
 Store(connect(), "last reference"), Store(connect(), "cycle"), suspended("generator")
 gc.collect()

@@ -219,3 +219,15 @@ def test_a_cancelled_fetch_skips_no_rows(node, database, turns):
                 return error.code == 104
 
     assert asyncio.run(main())
+
+
+def test_temporary_and_attached_tables_keep_no_write_lock(node, database, connection):
+    other = db.connect(node, database, autocommit=True, busy_timeout=0)
+    connection.execute("ATTACH '' AS extra")
+    connection.execute("CREATE TEMP TABLE scratch (a)")
+    for change in ("INSERT INTO scratch VALUES (1)", "CREATE TABLE extra.t (a)") * 2:
+        connection.execute(change)
+        connection.executemany("INSERT INTO scratch VALUES (?)", [[2], [3]])
+        other.executescript("BEGIN IMMEDIATE; ROLLBACK")
+        connection.rollback()
+    assert connection.execute("SELECT * FROM scratch").fetchall() == []
