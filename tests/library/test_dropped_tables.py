@@ -4,7 +4,7 @@ import ctypes
 import itertools
 import os
 import sqlite3
-from contextlib import closing
+from contextlib import closing, nullcontext
 
 import libdqlitepy as db
 import pytest
@@ -144,6 +144,23 @@ def check_older_leader(address):
 def test_a_leader_that_cannot_switch_inside_a_transaction(leader, monkeypatch):
     monkeypatch.setattr(leader.proxy, "unknown", b"dqlitepy_foreign_keys")
     check_older_leader(leader.address)
+
+
+@pytest.mark.parametrize(("setup", "reason"), [
+    ("", None),
+    ("CREATE TABLE leaf(id REFERENCES TREE ON DELETE CASCADE); INSERT INTO leaf VALUES (2)", "before the transaction"),
+    ("CREATE TRIGGER g AFTER DELETE ON tree BEGIN DELETE FROM c; END", "before the transaction"),
+    ("CREATE TEMP TRIGGER g AFTER DELETE ON tree BEGIN DELETE FROM c; END", "before the transaction"),
+    ("CREATE TRIGGER g AFTER DELETE ON tree BEGIN DELETE FROM c; SELECT raise(FAIL, 'midway'); END", "midway"),
+])  # fmt: skip
+def test_an_older_leader_drops_a_tree_unless_other_rows_change(leader, monkeypatch, connection, setup, reason):
+    monkeypatch.setattr(leader.proxy, "unknown", b"dqlitepy_foreign_keys")
+    run(connection, "CREATE TABLE tree(id PRIMARY KEY, up REFERENCES tree ON DELETE CASCADE)")
+    connection.executescript(f"INSERT INTO tree VALUES (1, NULL), (2, 1); {setup}")
+    with pytest.raises(db.IntegrityError, match=reason) if reason else nullcontext():
+        run(connection, "BEGIN; {off}; DROP TABLE tree")
+    connection.execute("COMMIT")
+    assert (rows(connection, CHILDREN), bool(rows(connection, "PRAGMA table_info(tree)"))) == (KEPT, bool(reason))
 
 
 @pytest.mark.long

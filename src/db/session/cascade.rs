@@ -5,7 +5,7 @@
 
 use std::time::Instant;
 
-use crate::db::session::failure::{Failed, misreported};
+use crate::db::session::failure::{Failed, code, misreported};
 use crate::db::session::{Attempt, Session};
 use crate::db::sql::Statement;
 use crate::error::Error;
@@ -13,6 +13,14 @@ use crate::log;
 
 /// Only total_changes() includes the rows that foreign key actions have changed.
 const CHANGED_ROWS: &str = "SELECT total_changes(), changes()";
+
+/// Counts the main database's tables, the triggers that can fire on them, and their foreign keys whose parent table is missing.
+const SCHEMA_COUNTS: &str = "WITH t AS (SELECT name FROM main.sqlite_master WHERE type = 'table') \
+    SELECT (SELECT count(*) FROM t), \
+    (SELECT count(*) FROM (SELECT type FROM main.sqlite_master UNION ALL SELECT type FROM sqlite_temp_master) \
+        WHERE type = 'trigger'), \
+    (SELECT count(*) FROM t, pragma_foreign_key_list(t.name, 'main') AS k WHERE lower(k.[table]) NOT IN \
+        (SELECT lower(name) FROM t))";
 
 const CONSTRAINT_FOREIGNKEY: i32 = 787;
 
@@ -67,8 +75,16 @@ impl Session {
     ) -> Attempt<T> {
         self.send_setting("SAVEPOINT dqlitepy_drop", &[], statement, deadline)?;
         let [before, _] = self.integers(CHANGED_ROWS, deadline)?;
-        // After an error the savepoint may be gone already. Otherwise it ends with the transaction.
-        let done = attempt(self)?;
+        let done = attempt(self);
+        if let Err(Failed::Refused(_)) = done {
+            // A trigger's RAISE(FAIL) keeps the changes so far. The savepoint ends with the transaction, which may be over already.
+            match self.send_setting("ROLLBACK TO dqlitepy_drop", &[], statement, deadline) {
+                Err(Failed::Refused(error)) if error.sqlite_code() == code::ERROR as i32 => {}
+                Err(Failed::Refused(error)) => return Err(Failed::Ended(error)),
+                undone => undone?,
+            }
+        }
+        let done = done?;
         match self.undo_cascade(statement, Dropping(before), deadline) {
             Ok(0) => Ok(done),
             Ok(others) => Err(Failed::Refused(Error::sql(
@@ -88,9 +104,15 @@ impl Session {
 
     /// Ends the savepoint of a DROP TABLE, and returns the number of other rows that it had changed.
     fn undo_cascade(&mut self, statement: &Statement<'_>, before: Dropping, deadline: Instant) -> Attempt<i64> {
-        let others = before.others(self.integers(CHANGED_ROWS, deadline)?);
+        let mut others = before.others(self.integers(CHANGED_ROWS, deadline)?);
         if others > 0 {
+            let [tables, triggers, parentless] = self.integers(SCHEMA_COUNTS, deadline)?;
             self.send_setting("ROLLBACK TO dqlitepy_drop", &[], statement, deadline)?;
+            // If the table has no triggers and no other table refers to it, the changed rows were its own.
+            if parentless == 0 && self.integers(SCHEMA_COUNTS, deadline)? == [tables.saturating_add(1), triggers, 0] {
+                self.send_setting(statement.text, &[], statement, deadline)?;
+                others = 0;
+            }
         }
         self.send_setting("RELEASE dqlitepy_drop", &[], statement, deadline)?;
         Ok(others)
