@@ -48,7 +48,7 @@ impl NestedWrites {
         } else if self.was_refused || has_slipped {
             Some((SQLITE_READONLY, UNANNOUNCED_WRITE))
         } else if self.has_ended && self.is_in_transaction && !self.began_in_transaction {
-            abort(c"a function of this SELECT has left a transaction open; nothing was changed")
+            abort(c"a function of this statement has left a transaction open; nothing was changed")
         } else {
             None
         };

@@ -13,6 +13,7 @@ import libdqlitepy as db
 import pytest
 import sqlite_vec
 import support
+from support import program
 from support.paths import ROOT
 
 from .test_foreign_keys import rows
@@ -109,6 +110,9 @@ def test_random_functions_do_what_they_do_on_a_file(extension, address, tmp_path
 @pytest.mark.parametrize(("sql", "reason"), [
     (f"SELECT json('[' || run({INSERT}, 'CREATE TABLE u(a)'))", "malformed JSON"),
     (f"SELECT run({INSERT}, 'BEGIN', {INSERT})", "left a transaction open"),
+    (f"CREATE TABLE u AS SELECT run('BEGIN', {INSERT}, 'COMMIT')", "left a transaction open"),
+    ("INSERT INTO t VALUES (json('[' || run('BEGIN')))", "left a transaction open"),
+    (f"{NUMBERS.format(300)} INSERT INTO t SELECT run('BEGIN') FROM n RETURNING zeroblob(4000)", "left a transaction open"),
     (f"{NUMBERS.format(300)} SELECT zeroblob(4000), iif(i = 300, run({INSERT}), 0) FROM n", "BEGIN IMMEDIATE"),
     (f"{NUMBERS.format(300)} SELECT zeroblob(4000), run({INSERT}), json(iif(i = 300, '[', 0)) FROM n", "malformed JSON"),
 ])  # fmt: skip
@@ -174,6 +178,7 @@ def test_a_read_only_transaction_refuses_the_write(one, other):
     with pytest.raises(db.DatabaseError, match="READ ONLY"):
         one.execute(TWICE)
     assert rows(one, "SELECT run('SELECT * FROM t')") == [(1,)]
+    assert rows(one, "SELECT * FROM pragma_journal_mode") == [("wal",)]
     one.execute("COMMIT")
     assert count(other) == count(one) == 0
 
@@ -190,6 +195,23 @@ def test_reading_a_virtual_table_is_no_write(one, module, insert, match, schema)
         for sql in script.split(";"):
             one.execute(sql)
         assert len(rows(one, f"SELECT * FROM v WHERE {match}")) == 1
+
+
+def test_a_reader_cannot_hold_the_write_lock(extension, address, tmp_path):
+    assert program.run("certs", tmp_path, address, "--reader", "reports").returncode == 0
+    tls = db.Tls(next(tmp_path.glob("reports/*.crt")), next(tmp_path.glob("reports/*.key")))
+    with db.Node(address, next(tmp_path.glob("127.*/")), extensions=[extension], reader_extensions=True) as node:
+        owner = db.connect(node, autocommit=True)
+        owner.execute("CREATE TABLE t(a)")
+        db.set_tls(tls)
+        try:
+            reader = db.connect(addresses=address)
+        finally:
+            db.set_tls(None)
+        with closing(reader):
+            with pytest.raises(db.OperationalError, match="readonly"):
+                reader.execute(TWICE)
+            assert (count(owner), rows(reader, "SELECT run('SELECT 1')")) == (0, [(1,)])
 
 
 def test_query_only_stays_on(one, other):
