@@ -3,6 +3,7 @@
 import ctypes
 import itertools
 import os
+import random
 import sqlite3
 from contextlib import closing, nullcontext
 
@@ -65,6 +66,11 @@ def run(connection, script):
     (KEEP_ROWS, "{on}; {rebuild}", LOST, 1),
     (KEEP_ROWS, "BEGIN; {on}; {rebuild}; COMMIT", KEPT, 1),
     (KEEP_ROWS, "{on}; BEGIN; {off}; {rebuild}; COMMIT", KEPT, 1),
+    (KEEP_ROWS, "{off}; {on}; {rebuild}", LOST, 1),
+    (KEEP_ROWS, "PRAGMA foreign_keys; {off}; {on}; {off}; {on}; {rebuild}", KEPT, 1),
+    (KEEP_ROWS, "PRAGMA foreign_keys; {on}; {off}; {on}; {rebuild}", LOST, 1),
+    (KEEP_ROWS, "{on}; PRAGMA foreign_keys; {off}; {on}; {rebuild}", LOST, 1),
+    (KEEP_ROWS, "{off}; PRAGMA foreign_keys; {on}; {rebuild}", LOST, 1),
     (KEEP_ROWS, "DROP TABLE p; {off}", KEPT, 0),
     (OFF, "{on}; BEGIN; {on}; {rebuild}; DELETE FROM p; COMMIT", KEPT, 1),
     (OFF, "{rebuild}; {off}", KEPT, 0),
@@ -123,6 +129,75 @@ def test_a_foreign_key_to_a_column_that_is_not_unique(connection):
         connection.execute("INSERT INTO n VALUES (9)")
     run(connection, "BEGIN; {rebuild}; DROP TABLE c; COMMIT")
     assert rows(connection, "SELECT count(*) FROM old UNION ALL SELECT count(*) FROM plain") == [(112,), (3,)]
+
+
+@pytest.mark.parametrize("execute", [run, db.Connection.executescript])
+@pytest.mark.parametrize("script", [
+    "DELETE FROM p; DROP TABLE late",
+    "DELETE FROM p; DROP TABLE c; DROP TABLE p; DROP TABLE IF EXISTS main.late",
+])  # fmt: skip
+def test_a_dropped_table_violates_no_deferred_key(connection, execute, script):
+    set_mode(connection, KEEP_ROWS)
+    run(connection, "CREATE TABLE late(p REFERENCES p DEFERRABLE INITIALLY DEFERRED); INSERT INTO late VALUES (1)")
+    run(connection, "CREATE VIEW broken AS SELECT * FROM missing; CREATE VIRTUAL TABLE words USING fts5(a)")
+    execute(connection, f"BEGIN; {script}; COMMIT")
+
+
+@pytest.mark.parametrize("schema", ["main", "temp", "extra"])
+def test_children_are_found_under_any_name(connection, schema):
+    set_mode(connection, KEEP_ROWS)
+    connection.execute("ATTACH '' AS extra")
+    for name, spelling in (("Äb", "ÄB /* c */"), ("[it's]", "'IT''S'"), ('[a"b]', '"a""b" -- c'), ("[]", "``")):
+        run(connection, f"BEGIN; CREATE TABLE {schema}.{name}(id PRIMARY KEY); INSERT INTO {name} VALUES (1)")
+        run(connection, f"CREATE TABLE {schema}.k(a REFERENCES {name} ON DELETE CASCADE); INSERT INTO k VALUES (1)")
+        connection.execute(f"DROP TABLE {schema}.{spelling}")
+        assert rows(connection, "SELECT * FROM k") == [(1,)], name
+        connection.execute("ROLLBACK")
+
+
+def random_tables(choose):
+    """Returns a script for four tables that refer to each other, with triggers that change rows and may then fail."""
+    script = "CREATE TABLE log(a);"
+    for number in range(4):
+        action = choose.choice(["CASCADE", "CASCADE", "SET NULL", "RESTRICT", "NO ACTION"])
+        end = choose.choice(["1", "raise(IGNORE)", *(f"raise({how}, 'no')" for how in ("FAIL", "FAIL", "ABORT", "ROLLBACK"))])
+        script += f"""
+            CREATE TABLE t{number}(id PRIMARY KEY, up REFERENCES t{choose.randint(0, number)} ON DELETE {action});
+            INSERT INTO t{number} VALUES (1, NULL), (2, 1), (3, 2);
+            CREATE TRIGGER g{number} {choose.choice(["BEFORE", "AFTER"])} {choose.choice(["DELETE", "UPDATE"])} ON t{number}
+            BEGIN INSERT INTO log VALUES (old.id); SELECT {end} WHERE old.id = {choose.randint(2, 4)}; END;"""
+    return script
+
+
+def content(connection):
+    tables = rows(connection, "SELECT name FROM sqlite_master WHERE type = 'table'")
+    return {name: rows(connection, f"SELECT * FROM {name}") for (name,) in tables}
+
+
+@pytest.mark.parametrize("is_older", [False, True])
+@pytest.mark.parametrize("seed", range(4))
+def test_random_drops_do_what_they_do_on_a_file_or_nothing(leader, monkeypatch, connection, is_older, seed):
+    if is_older:
+        monkeypatch.setattr(leader.proxy, "unknown", b"dqlitepy_foreign_keys")
+    choose = random.Random(seed)
+    run(connection, "DROP TABLE c; DROP TABLE n; DROP TABLE p")
+    set_mode(connection, KEEP_ROWS)
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as plain:
+        for _ in range(6):
+            script = random_tables(choose)
+            for side in (connection, plain):
+                side.rollback()
+                side.executescript(f"BEGIN; {script}")
+            for number in choose.sample(range(4), 4):
+                try:
+                    for side in (connection, plain):
+                        side.execute(f"DROP TABLE t{number}")
+                except db.IntegrityError:
+                    assert is_older, script
+                if not connection.in_transaction:
+                    assert not content(connection), script
+                    break
+                assert content(connection) == content(plain), (number, script)
 
 
 def check_older_leader(address):

@@ -29,6 +29,10 @@ pub(in crate::db) struct ForeignKeys {
     is_requested_off: bool,
     /// Whether the latest PRAGMA that took effect has said ON.
     is_switched_on: bool,
+    /// Whether the caller has read the setting while it was on only by default. On a file it would have read OFF.
+    has_read_default: bool,
+    /// Whether the open transaction has changed rows, and so may violate a deferred foreign key.
+    may_have_violations: bool,
 }
 
 /// What the session has done to the foreign keys of its present connection.
@@ -52,13 +56,21 @@ impl ForeignKeys {
 
     /// Records a successful statement.
     pub(super) fn note(&mut self, statement: &Statement<'_>, in_transaction: bool) {
-        if statement.kind == Sql::Pragma
-            && let Some(is_on) = statement.requests_foreign_keys()
-        {
+        let changes_rows = matches!(statement.kind, Sql::Insert | Sql::Change);
+        self.may_have_violations = in_transaction && (self.may_have_violations || changes_rows);
+        if statement.kind != Sql::Pragma {
+            return;
+        }
+        if let Some(is_on) = statement.requests_foreign_keys() {
+            // Migration tools read the setting, switch it off, and put back what they have read.
+            let restores_default = self.has_read_default && self.is_requested_off;
             self.is_requested_off = !is_on;
             if !in_transaction {
-                self.is_switched_on = is_on;
+                self.is_switched_on = is_on && !restores_default;
+                self.has_read_default &= !self.is_switched_on;
             }
+        } else if statement.last_name() == "foreign_keys" {
+            self.has_read_default |= !self.is_switched_on && !self.is_requested_off;
         }
     }
 
@@ -86,10 +98,7 @@ impl Session {
             return attempt(self);
         }
         if !self.foreign_keys.are_off_for(statement) {
-            self.switch.is_known_off = false;
-            if self.switch.must_restore && self.can_switch() {
-                self.switch.must_restore = !self.switch_to(true, statement, deadline)?;
-            }
+            self.switch_back(statement, deadline)?;
             return attempt(self);
         }
         if !self.switch.is_known_off && self.can_switch() {
@@ -98,7 +107,38 @@ impl Session {
         if !self.switch.is_known_off && statement.drops_table() {
             return self.drop_unless_cascading(statement, deadline, attempt);
         }
+        if self.may_settle_violations(statement) && !self.is_parent(&statement.last_name(), deadline)? {
+            self.switch_back(statement, deadline)?;
+        }
         attempt(self)
+    }
+
+    /// SQLite counts the violations of deferred foreign keys. DROP TABLE subtracts those of its rows only if it runs with them.
+    fn may_settle_violations(&self, statement: &Statement<'_>) -> bool {
+        self.foreign_keys.may_have_violations
+            && self.foreign_keys.mode != ForeignKeyMode::Off
+            && self.is_inside()
+            && self.switch.must_restore
+            && self.can_switch()
+            && statement.drops_table()
+    }
+
+    /// Returns true if a foreign key in any schema refers to a table of this name.
+    fn is_parent(&mut self, table: &str, deadline: Instant) -> Attempt<bool> {
+        let sql = format!(
+            "SELECT count(*) FROM pragma_table_list AS t, pragma_foreign_key_list(t.name, t.schema) AS k \
+             WHERE k.[table] = '{}' COLLATE NOCASE",
+            table.replace('\'', "''")
+        );
+        Ok(self.integers(&sql, deadline)? != [0])
+    }
+
+    fn switch_back(&mut self, next: &Statement<'_>, deadline: Instant) -> Attempt<()> {
+        self.switch.is_known_off = false;
+        if self.switch.must_restore && self.can_switch() {
+            self.switch.must_restore = !self.switch_to(true, next, deadline)?;
+        }
+        Ok(())
     }
 
     fn can_switch(&self) -> bool {

@@ -97,6 +97,11 @@ impl Statement<'_> {
         words.next().is_some_and(|word| word.is("DROP")) && words.next().is_some_and(|word| word.is("TABLE"))
     }
 
+    /// Returns the `Name::key` of the last token: the table of a DROP TABLE, or the name of a PRAGMA without a value.
+    pub(super) fn last_name(&self) -> String {
+        Name(Tokens::new(self.text).last().map_or("", |token| token.text)).key()
+    }
+
     pub(super) fn renames(&self) -> bool {
         let mut words = Tokens::new(self.text);
         matches!(self.kind, Kind::Other)
