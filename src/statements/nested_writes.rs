@@ -17,6 +17,8 @@ pub(crate) struct NestedWrites {
     may_write: bool,
     began_in_transaction: bool,
     is_in_transaction: bool,
+    /// Whether a statement has begun outside a transaction. It reveals a ROLLBACK that a BEGIN has followed.
+    has_run_outside_transaction: bool,
     has_ended: bool,
     /// Whether a nested write was stopped before it changed anything.
     was_refused: bool,
@@ -39,8 +41,9 @@ impl NestedWrites {
         let abort = |message| Some((SQLITE_ABORT, message));
         // Writing to a blob takes no statement, so nothing has stopped it.
         let has_slipped = !self.may_write && (self.has_committed || self.has_write_lock);
-        let found = if self.began_in_transaction && (self.has_committed || !self.is_in_transaction) {
-            abort(c"the transaction has ended inside a function of this SELECT; nothing of it was kept")
+        let has_left = self.has_committed || self.has_run_outside_transaction || !self.is_in_transaction;
+        let found = if self.began_in_transaction && has_left {
+            abort(c"the transaction has ended inside a function of this statement; nothing of it was kept")
         } else if self.began_in_transaction && (has_slipped || (self.was_refused && self.has_written)) {
             abort(
                 c"a function of this SELECT writes, and the transaction was rolled back. Begin it with BEGIN IMMEDIATE",

@@ -7,6 +7,7 @@ import subprocess
 import sysconfig
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
+from functools import partial
 from pathlib import Path
 
 import libdqlitepy as db
@@ -97,14 +98,63 @@ def test_random_functions_do_what_they_do_on_a_file(extension, address, tmp_path
                 one.executescript("PRAGMA auto_vacuum = 1; VACUUM; PRAGMA cache_size = 5; CREATE TABLE IF NOT EXISTS t(a)")
                 for _ in range(15):
                     script = [sql.format(numbers.randrange(40_000)) for sql in numbers.choices(changes, k=12)] + ["COMMIT"]
-                    done = 0
-                    for sql in script:
-                        with suppress(sqlite3.Error):
-                            plain.execute(sql)
-                            done += 1
+                    done = run_on(plain, *script)
                     assert one.execute(f"SELECT run(?{', ?' * 12})", script).fetchall() == [(done,)], script
                     assert rows(one, content) == rows(other, content) == rows(plain, content), script
                 assert rows(other, "PRAGMA integrity_check") == [("ok",)]
+
+
+CALLERS = [
+    "SELECT {}",
+    "VALUES ({})",
+    "INSERT INTO log VALUES ({})",
+    "INSERT INTO log VALUES (0) RETURNING {}",
+    "INSERT INTO own VALUES ({})",
+    "UPDATE log SET a = {} WHERE rowid = 1",
+    "DELETE FROM log WHERE rowid = 2 AND {}",
+    "CREATE TABLE made{step} AS SELECT {}",
+]
+NESTED = ["INSERT INTO t VALUES ({step})"] * 4 + ["BEGIN", "BEGIN", "COMMIT", "ROLLBACK", "SAVEPOINT s", "DELETE FROM t"]
+
+
+def run_on(plain, *script):
+    """The extension's function, for sqlite3."""
+    done = 0
+    for sql in script:
+        with suppress(sqlite3.Error):
+            plain.execute(sql)
+            done += 1
+    return done
+
+
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.filterwarnings("ignore::libdqlitepy.PortingWarning")
+def test_random_callers_do_what_they_do_on_a_file_or_nothing(one, other, seed):
+    choose = random.Random(seed)
+    content = "SELECT a FROM t UNION ALL SELECT name FROM sqlite_master UNION ALL SELECT a FROM log"
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as plain:
+        plain.create_function("run", -1, partial(run_on, plain))
+        for side in (one, plain):
+            side.executescript("CREATE TABLE IF NOT EXISTS t(a); CREATE TABLE log AS SELECT 0 AS a; CREATE TEMP TABLE own(a)")
+        committed = rows(plain, content)
+        for step in range(60):
+            script = ", ".join(f"'{sql}'" for sql in choose.choices(NESTED, k=choose.randint(1, 3))).format(step=step)
+            sql = choose.choice(CALLERS).format(f"run({script})", step=step)
+            if choose.random() < 0.25:
+                sql = choose.choice(["COMMIT", "ROLLBACK"] if one.in_transaction else ["BEGIN", "BEGIN IMMEDIATE"])
+            print(sql)
+            try:
+                choose.choice([one.execute, one.executescript])(sql).close()
+            except db.DatabaseError:
+                assert any(f"'{word}" in sql for word in ("BEGIN", "COMMIT", "ROLLBACK", "SAVEPOINT"))
+                if not one.in_transaction:
+                    plain.rollback()
+            else:
+                rows(plain, sql)
+            assert (one.in_transaction, rows(one, content)) == (plain.in_transaction, rows(plain, content))
+            if not plain.in_transaction:
+                committed = rows(plain, content)
+            assert rows(other, content) == committed
 
 
 @pytest.mark.parametrize(("sql", "reason"), [
@@ -171,6 +221,21 @@ def test_a_function_cannot_commit_its_callers_transaction(one, other, end):
     with pytest.raises(db.DatabaseError, match="nothing of it was kept"):
         one.execute(f"SELECT run({INSERT}, '{end}')")
     assert (one.in_transaction, count(other)) == (False, 0)
+
+
+@pytest.mark.parametrize("then", ["", "BEGIN"])
+@pytest.mark.parametrize("caller", ["SELECT", "INSERT INTO t VALUES (0) RETURNING", "DELETE FROM t WHERE rowid = 1 AND 0 >"])
+def test_a_rollback_by_a_function_is_noticed(one, other, caller, then):
+    one.begin()
+    one.execute("INSERT INTO t VALUES (5)")
+    with pytest.raises(db.DatabaseError, match="nothing of it was kept"):
+        one.execute(f"{caller} run('ROLLBACK', '{then}', {INSERT})")
+    assert (one.in_transaction, count(other), count(one)) == (False, 0, 0)
+
+
+def test_a_write_that_rolls_back_keeps_its_own_error(one):
+    with pytest.raises(db.IntegrityError):
+        one.executescript("BEGIN; INSERT OR ROLLBACK INTO t(rowid) VALUES (1), (1)")
 
 
 def test_a_read_only_transaction_refuses_the_write(one, other):
