@@ -300,7 +300,7 @@ class BaseConnection:
             return None  # as in sqlite3. Even a deferred transaction would freeze what later queries see
         if self._has_unprotected_read:
             self._has_unprotected_read = False
-            warn(UNPROTECTED_READ)
+            warn(UNPROTECTED_READ, may_raise=True)
         self._end_watch()
         if not kind.begins_in_sqlite3:
             self._watch = CommitWatch(is_wanted=self._expects_open_transaction)

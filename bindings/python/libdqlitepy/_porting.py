@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import sys
 import warnings
-from types import FrameType
 
 from libdqlitepy._closer import Closer
 from libdqlitepy._statement import Statement, words_of
@@ -21,13 +20,21 @@ _FOREIGN_KEYS = re.compile(r"""\bPRAGMA\s+foreign_keys\s*[=(]\s*['"]?(\w+)""", r
 _DELETES = re.compile(r"\b(?:DELETE\s+FROM|REPLACE\s+INTO|OR\s+REPLACE)\b", re.IGNORECASE)
 
 
-def warn(message: str) -> None:
-    """Warns in the name of the first caller outside this package."""
-    frame: FrameType | None = sys._getframe()
-    level = 1
-    while frame and frame.f_globals.get("__package__") == __package__:
+def warn(message: str, *, may_raise: bool = False) -> None:
+    """Warns in the name of the first caller outside this package.
+
+    Only a warning before a statement may raise. A later one would make a committed write look failed, or replace the exception
+    that has caused a rollback.
+    """
+    frame, level = sys._getframe(), 1
+    while frame.f_back and frame.f_globals.get("__package__") == __package__:
         frame, level = frame.f_back, level + 1
-    warnings.warn(message, PortingWarning, stacklevel=level)
+    try:
+        warnings.warn(message, PortingWarning, stacklevel=level)
+    except PortingWarning as warning:
+        if may_raise:
+            raise
+        warnings.showwarning(warning, PortingWarning, frame.f_code.co_filename, frame.f_lineno)
 
 
 class CommitWatch:
@@ -109,7 +116,8 @@ class ForeignKeysWatch:
                 self.is_ignored = False
                 warn(
                     "deleting rows runs the actions of foreign keys: PRAGMA foreign_keys = OFF had no effect, because unlike "
-                    "in sqlite3 a transaction was open. Call commit() before that PRAGMA"
+                    "in sqlite3 a transaction was open. Call commit() before that PRAGMA",
+                    may_raise=True,
                 )
 
 

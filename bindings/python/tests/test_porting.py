@@ -7,6 +7,7 @@ from contextlib import closing, contextmanager
 
 import pytest
 from support import run_python
+from support.tools import RECIPES
 
 import libdqlitepy as db
 from libdqlitepy import aio
@@ -110,3 +111,38 @@ def test_a_deletion_after_an_ignored_pragma(connection, first, end):
     run(connection, [first, f"PRAGMA foreign_keys=OFF{end}", INSERT])
     with warns_if(lambda: "CREATE" in first):
         run(connection, [f"DELETE FROM t{end}", "COMMIT"])
+
+
+def test_a_warning_about_the_past_is_never_raised(node, database):
+    connection = db.connect(node, database, autocommit=True)
+    with warnings.catch_warnings(record=True) as shown:
+        warnings.simplefilter("error", db.PortingWarning)
+        assert connection.execute(f"{INSERT} RETURNING a").lastrowid is None
+        for end in (connection.rollback, connection.close):
+            run(connection, ["BEGIN", f"{INSERT};"])
+            end()
+    assert [each.filename for each in shown if each.category is db.PortingWarning] == [__file__] * 3
+
+
+PANDAS = """
+import sys, warnings
+sys.path.append(sys.argv[3])
+import libdqlitepy, pandas, sqlalchemy
+warnings.filterwarnings("ignore", "pandas only supports")
+address, database = sys.argv[1:3]
+engine = sqlalchemy.create_engine(f"libdqlitepy://{address}/{database}")
+for table, target in (("a", libdqlitepy.connect(addresses=address, database=database)), ("b", engine)):
+    for name in ("Bob", "Eve"):  # after the first time the key is not unique
+        pandas.DataFrame({"id": [1], "name": [name]}).to_sql(table, target, if_exists="replace", index=False)
+"""
+
+
+@pytest.mark.long
+@pytest.mark.needs(RECIPES / "pandas")
+def test_pandas_replaces_a_table_and_keeps_its_children(node, database, connection):
+    for table in "ab":
+        connection.executescript(f"""
+            CREATE TABLE {table} (id INTEGER PRIMARY KEY, name); INSERT INTO {table} VALUES (1, 'Ada');
+            CREATE TABLE of_{table} (id REFERENCES {table} (id) ON DELETE CASCADE); INSERT INTO of_{table} VALUES (1)""")
+    assert run_python(PANDAS, node.address, database, RECIPES / "pandas") == (0, "", "")
+    assert connection.execute("SELECT * FROM a, of_a UNION ALL SELECT * FROM b, of_b").fetchall() == [(1, "Eve", 1)] * 2
