@@ -292,8 +292,8 @@ class BaseConnection:
     def _mode_for(self, statement: Statement) -> str | None:
         """Returns the mode of the transaction that has to begin before a statement, if any."""
         kind = statement.kind
-        if self._keys_watch.is_ignored and kind.changes:
-            self._keys_watch.note(statement.sql, self._watch)
+        if self._keys_watch.difference and (kind.changes or kind.verb == "DROP"):
+            self._watch_keys(statement.sql)
         if not kind.begins or self._autocommit or self.in_transaction:
             return None
         if statement.target == "temp" and not kind.changes:
@@ -315,8 +315,8 @@ class BaseConnection:
             self._check_watch(by_rollback=statement.kind.verb == "ROLLBACK")
         if watch := self._watch:
             watch.note_statement(statement)
-        if statement.kind.verb == "PRAGMA":
-            self._keys_watch.note(statement.sql, watch)
+        if statement.kind.verb == "PRAGMA" and "foreign_keys" in statement.sql.lower():
+            self._watch_keys(statement.sql)
 
     def _note_script(self, script: str) -> None:
         """Follows a script that is about to run."""
@@ -327,7 +327,11 @@ class BaseConnection:
         if self.in_transaction:
             watch = self._watch = self._watch or CommitWatch(is_wanted=self._expects_open_transaction)
             watch.note_script()
-        self._keys_watch.note(script, self._watch)
+        self._watch_keys(script)
+
+    def _watch_keys(self, sql: str) -> None:
+        differs = self._expects_open_transaction and not self._autocommit and not self.in_transaction
+        self._keys_watch.note(sql, self._watch, is_open_only_in_sqlite3=differs)
 
     def _want_transaction(self) -> None:
         """Notes that the program knows the extent of the open transaction."""

@@ -44,9 +44,11 @@ def refuse_new_orphans(before: Orphans) -> Inquiry[None]:
     unchecked = {table for table, count in (*before.items(), *after.items()) if count is None}
     old, new = (sum(count or 0 for table, count in each.items() if table not in unchecked) for each in (before, after))
     if new > old:
+        tables = [table for table, count in after.items() if table not in unchecked and (count or 0) > (before.get(table) or 0)]
         raise errors.IntegrityError(
-            f"after the transaction more foreign keys would refer to nothing ({new - old}); PRAGMA foreign_key_check lists "
-            "them. Delete or correct them before the commit, or roll back."
+            f"after the transaction more foreign keys would refer to nothing ({new - old}), in {', '.join(tables)}. Actions "
+            "such as ON DELETE CASCADE do not run in it, so delete or correct those rows before the commit; "
+            "PRAGMA foreign_key_check lists them."
         )
 
 

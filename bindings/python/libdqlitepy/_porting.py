@@ -17,7 +17,23 @@ UNPROTECTED_READ = (
 NO_LASTROWID = "lastrowid is None where sqlite3 has an id: read it directly after the INSERT, or add the id to its RETURNING"
 
 _FOREIGN_KEYS = re.compile(r"""\bPRAGMA\s+foreign_keys\s*[=(]\s*['"]?(\w+)""", re.IGNORECASE)
-_DELETES = re.compile(r"\b(?:DELETE\s+FROM|REPLACE\s+INTO|OR\s+REPLACE)\b", re.IGNORECASE)
+
+# The statements whose result differs from sqlite3's after such a PRAGMA, and their warning.
+_IGNORED_OFF = (
+    r"\b(?:DELETE\s+FROM|REPLACE\s+INTO|OR\s+REPLACE)\b",
+    "deleting rows runs the actions of foreign keys: PRAGMA foreign_keys = OFF had no effect, because unlike in sqlite3 a "
+    "transaction was open. Call commit() before that PRAGMA",
+)
+_IGNORED_ON = (
+    r"\b(?:INSERT|REPLACE|UPDATE|DELETE)\b",
+    "rows are changed without foreign keys: PRAGMA foreign_keys = ON had no effect, because unlike in sqlite3 a transaction "
+    "was open. Call commit() before that PRAGMA",
+)
+_APPLIED_ON = (
+    r"\bDROP\s+TABLE\b",
+    "DROP TABLE runs the actions of foreign keys: unlike in sqlite3, PRAGMA foreign_keys = ON takes effect with "
+    "autocommit=False. Remove that PRAGMA to keep the rows that refer to the table",
+)
 
 
 def warn(message: str, *, may_raise: bool = False) -> None:
@@ -100,25 +116,27 @@ class CommitWatch:
 
 
 class ForeignKeysWatch:
-    """Warns of deletions after a PRAGMA foreign_keys = OFF that only the driver's own transaction has made ineffective."""
+    """Warns of changes after a PRAGMA foreign_keys that a transaction makes ineffective only here, or only in sqlite3."""
 
     def __init__(self) -> None:
-        self._are_off = self.is_ignored = False
+        self._are_off = False
+        self.difference: tuple[str, str] | None = None
 
-    def note(self, sql: str, transaction: CommitWatch | None) -> None:
+    def note(self, sql: str, transaction: CommitWatch | None, *, is_open_only_in_sqlite3: bool) -> None:
         for position, part in enumerate(_FOREIGN_KEYS.split(sql)):
             if position % 2:
                 wants_off = part.upper() in ("OFF", "0", "NO", "FALSE")
-                is_hindered = transaction is not None and transaction.is_missing_in_sqlite3
-                self._are_off = self._are_off if is_hindered else wants_off
-                self.is_ignored = wants_off and not self._are_off
-            elif self.is_ignored and _DELETES.search(part):
-                self.is_ignored = False
-                warn(
-                    "deleting rows runs the actions of foreign keys: PRAGMA foreign_keys = OFF had no effect, because unlike "
-                    "in sqlite3 a transaction was open. Call commit() before that PRAGMA",
-                    may_raise=True,
-                )
+                if not (transaction and transaction.is_missing_in_sqlite3):
+                    self._are_off = wants_off
+                if wants_off != self._are_off:
+                    self.difference = _IGNORED_OFF if wants_off else _IGNORED_ON
+                else:
+                    self.difference = _APPLIED_ON if is_open_only_in_sqlite3 and not wants_off else None
+            elif self.difference:
+                statements, message = self.difference
+                if re.search(statements, part, re.IGNORECASE):
+                    self.difference = None
+                    warn(message, may_raise=True)
 
 
 def _creates_empty_table(statement: Statement) -> bool:

@@ -138,5 +138,5 @@ def test_a_foreign_key_to_a_column_that_is_not_unique(node, connection, database
     assert connection.execute("SELECT * FROM letter, invoice").fetchall() == [("Ada", 1), ("Ada", 2)]
     connection.begin(foreign_keys=False)
     connection.execute("DELETE FROM customer")
-    with pytest.raises(connection.IntegrityError, match=r"refer to nothing \(2\)"):  # the other tables are still checked
+    with pytest.raises(connection.IntegrityError, match=r"refer to nothing \(2\), in invoice\."):  # others are still checked
         connection.commit()

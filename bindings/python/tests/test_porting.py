@@ -113,6 +113,22 @@ def test_a_deletion_after_an_ignored_pragma(connection, first, end):
         run(connection, [f"DELETE FROM t{end}", "COMMIT"])
 
 
+@pytest.mark.parametrize("end", ["", ";"])
+@pytest.mark.parametrize("before", ["OFF", "ON"])
+def test_a_change_after_foreign_keys_have_stayed_off(connection, before, end):
+    run(connection, [f"PRAGMA foreign_keys={before}", "CREATE INDEX i ON t (a)", f"PRAGMA foreign_keys=ON{end}", "COMMIT"])
+    with warns_if(lambda: before == "OFF"):
+        run(connection, [INSERT + end, INSERT])
+
+
+@pytest.mark.parametrize("options", [{}, {"autocommit": False}])
+def test_a_drop_after_a_pragma_that_sqlite3_would_ignore(node, database, options):
+    with closing(db.connect(node, database, **options)) as connection:
+        run(connection, ["PRAGMA foreign_keys=ON", INSERT])
+        with warns_if(lambda: bool(options)):
+            connection.execute("DROP TABLE t")
+
+
 def test_a_warning_about_the_past_is_never_raised(node, database):
     connection = db.connect(node, database, autocommit=True)
     with warnings.catch_warnings(record=True) as shown:
