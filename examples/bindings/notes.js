@@ -97,7 +97,7 @@ async function remove(client, address) {
   const json = [null];
   await onPool("client_cluster", client, json);
   const member = JSON.parse(output("json_quote_integers", json[0])).find((it) => it.address === address);
-  if (!member) throw new Error("there is no such member");
+  if (!member) return console.error(`${address} is no member`);
   await onPool("client_remove", client, BigInt(member.id));
 }
 

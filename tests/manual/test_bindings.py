@@ -108,6 +108,7 @@ def test_three_members_lose_their_leader_and_no_row(program, tmp_path):
         assert [ask(member, "list") for member in members.values()] == [notes] * 2
         survivor = next(iter(members.values()))
         if program == PROGRAMS["koffi"]:
+            ask(survivor, "remove nobody")
             ask(survivor, f"remove {leader}")
             assert {member.address for member in client.cluster()} == set(members)
 
