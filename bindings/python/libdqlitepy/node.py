@@ -259,6 +259,7 @@ class Node:
                         self.handover()
         finally:
             _destroy(handle)
+            self._closer.disarm()
             self._handle = 0
 
     def _is_last_owner(self) -> bool:
