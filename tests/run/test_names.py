@@ -76,8 +76,9 @@ def test_hosts_agree_on_names_at_once(hosts, tmp_path):
         assert [two("shutil.rmtree('new')"), one("os.path.exists('new')")] == ["None", "False"]
         assert [two("os.mkdir('new')"), one("create('new/b.db')")] == ["None", "None"]
 
-        # Ordinary files need no majority.
+        # Ordinary files need no majority, unless the leader's lease ends in the middle of their call.
         second.kill()
+        first.wait_for_log("has had no leader")
         work = (
             "os.mkdir('d'), open('d/x', 'wb').write(bytes(512)), os.rename('d/x', 'd/y'), os.rename('d', 'e'), shutil.rmtree('e')"
         )
