@@ -157,7 +157,8 @@ class Cluster:
             killed = self.running.pop(leader)
             killed.process.kill()
             ends = [process.next_write(moment) - moment for process in self.running.values()]
-            say(f"kill -9 of the leader, node {leader}: both others write again after {max(ends):.2f} s")
+            heir = self.addresses.index(client.leader()) + 1
+            say(f"kill -9 of node {leader}, the leader: node {heir} leads, writes resume in {max(ends):.2f} s")
         killed.process.wait()
         self.start(leader)
 
@@ -172,7 +173,7 @@ class Cluster:
             if lost or doubled:
                 raise SystemExit(f"demo: FAILED: through node {number}: {len(lost)} rows lost, {len(doubled)} doubled")
         unknown = len(there) - len(acknowledged)
-        say(f"all {len(acknowledged)} acknowledged rows are there once, and {unknown} unacknowledged")
+        say(f"all {len(acknowledged)} acknowledged rows are there, each once; {unknown} others too")
 
     def stop(self):
         for process in self.running.values():

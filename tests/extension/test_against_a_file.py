@@ -399,6 +399,7 @@ def play(workers, folder, seed, counts):
 
 
 @pytest.mark.parametrize("first", [FIRST_SEED, pytest.param(FIRST_SEED + 1000, marks=pytest.mark.long)])
+@pytest.mark.needs("sqlite_errorcode")
 def test_random_operations_give_the_results_of_a_file(tmp_path, first):
     counts, folder = Counter(), Path(tmp_path / "round")
     folder.mkdir()

@@ -91,6 +91,7 @@ def sessions_that_keep_writing(hosts):
 
 
 @pytest.mark.parametrize("begin", ["BEGIN IMMEDIATE", "BEGIN"])
+@pytest.mark.needs("sqlite_errorcode")
 def test_writers_on_followers_do_not_starve(hosts, begin):
     """A snapshot from before the lock is always outdated here. So the retry of a transaction must take the lock first."""
     for host in hosts.values():
@@ -139,6 +140,7 @@ def test_a_follower_keeps_its_cursor_and_its_transaction_when_the_leader_dies(ho
     assert reader.sql("SELECT DISTINCT a FROM t") == [("x",)]
 
 
+@pytest.mark.needs("sqlite_errorcode")
 def test_a_transaction_fails_if_another_writer_came_first_after_a_leader_change(three, outside):
     db, other = connect(outside), connect(outside)
     db.executescript(f"{TABLE}; BEGIN IMMEDIATE; INSERT INTO t VALUES (1, 'first')")

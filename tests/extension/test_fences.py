@@ -41,6 +41,7 @@ def databases(tmp_path):
         yield rules, data, lambda fence: closing(opened("data", f"&fence={fence}"))
 
 
+@pytest.mark.needs("sqlite_errorcode")
 def test_a_fence_holds_exactly_when_select_finds_its_row(databases):
     rules, data, fenced = databases
     chance, accepted = random.Random(1), 0
@@ -63,6 +64,7 @@ def test_a_fence_holds_exactly_when_select_finds_its_row(databases):
 
 
 @pytest.mark.parametrize(("size", "rounds"), [(1, 40), (12 << 20, 3)])
+@pytest.mark.needs("sqlite_errorcode")
 def test_no_commit_follows_the_change_of_its_row(databases, size, rounds):
     """The large commits travel in several entries of the log."""
     rules, data, fenced = databases
@@ -104,6 +106,7 @@ def test_commits_that_share_an_entry_do_not_follow_the_change_of_their_row(tmp_p
             assert versions["data"] < versions["rules"]
 
 
+@pytest.mark.needs("sqlite_errorcode")
 def test_a_fence_without_its_row_refuses_and_a_malformed_one_does_not_open(databases):
     rules, _, fenced = databases
     rules.execute("INSERT INTO rule VALUES (NULL, 'live')")

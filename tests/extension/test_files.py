@@ -79,6 +79,7 @@ def test_functions_and_collations_of_the_program_work_in_a_schema(db, session):
     assert one(db, "SELECT count(*) FROM t") == 1
 
 
+@pytest.mark.needs("sqlite_errorcode")
 def test_a_cursor_keeps_its_state_while_others_and_its_own_connection_commit(path, db, session):
     fill(db, 500)
     db.execute("PRAGMA cache_size = 5")

@@ -78,6 +78,7 @@ def test_other_writers_cannot_take_reserved_room(tmp_path, address):
         other.execute(grow)
 
 
+@pytest.mark.needs("sqlite_errorcode")
 def test_a_partial_commit_is_reported_as_an_unknown_outcome(tmp_path, address):
     """The first part changes the row of the second part's fence, so the second fails only after all checks."""
     db = connect(marker(tmp_path / "first", cluster=address))

@@ -9,7 +9,7 @@ import support
 
 from .hosts import connect, one
 
-apsw = pytest.importorskip("apsw", reason="APSW needs Python 3.11")
+apsw = pytest.importorskip("apsw", reason="needs Python 3.11, for APSW")
 
 SYNC, PHASE_TWO, PRAGMA = apsw.SQLITE_FCNTL_SYNC, apsw.SQLITE_FCNTL_COMMIT_PHASETWO, apsw.SQLITE_FCNTL_PRAGMA
 NAMES = itertools.count()

@@ -65,6 +65,7 @@ def test_reads_after_a_write_in_one_transaction(twins, kind):
 
 
 @pytest.mark.parametrize("seed", range(FIRST_SEED, FIRST_SEED + SEEDS))
+@pytest.mark.needs("sqlite_errorcode")
 def test_random_statements_give_the_results_of_sqlite(twins, seed):
     chance = random.Random(seed)
     for serial in range(1, 300):

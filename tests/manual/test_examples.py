@@ -83,6 +83,6 @@ def test_cluster_of_the_demo(tmp_path):
     assert (result.returncode, result.stderr) == (0, ""), result.stdout
     first, killed, last = result.stdout.splitlines()
     # Node 1 leads at first, but on a busy machine the lead may move before the kill.
-    gone, heir = re.search(rf"node ([123]), the leader, killed.*; {re.escape(host)}:901([123]) leads now", killed).groups()
+    gone, heir = re.search(r"node ([123]), the leader: node ([123]) leads", killed).groups()
     assert gone != heir
     assert "acknowledged rows are there, each once" in last

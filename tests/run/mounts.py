@@ -5,6 +5,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+from support.tools import need
+
 from .model import Program
 
 DRIVERS = ["sqlite3", "apsw"]
@@ -24,6 +26,7 @@ class Connections(Program):
     """Runs connections.py."""
 
     def __init__(self, driver="sqlite3"):
+        need("sqlite_errorcode")
         self.driver = driver
         words = [sys.executable, Path(__file__).with_name("connections.py"), driver]
         self.process = subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1)

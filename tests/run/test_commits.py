@@ -3,6 +3,7 @@
 import subprocess
 import sys
 
+import pytest
 from support import PROGRAM
 
 # The transaction has begun before the other host acts, so no look at the local placeholder can help.
@@ -37,6 +38,7 @@ def commit_after(host, path, action):
         return writer.communicate("\n", timeout=60)[0].strip()
 
 
+@pytest.mark.needs("sqlite_errorcode")
 def test_a_commit_fails_after_another_host_has_replaced_or_deleted_its_database(hosts):
     cluster = hosts(3)
     one, two, _ = (host.ready() for host in [cluster[number].start() for number in (1, 2, 3)])
@@ -48,6 +50,7 @@ def test_a_commit_fails_after_another_host_has_replaced_or_deleted_its_database(
     assert commit_after(one, "moved.db", lambda: two.attach("rm", "moved.db")) == "SQLITE_READONLY_DBMOVED"
 
 
+@pytest.mark.needs("sqlite_errorcode")
 def test_rows_stay_if_the_attached_database_has_no_room_for_them(host):
     done = host.once("--storage", "memory", "--memory-limit-mb", "16", program=(sys.executable, "-c", MOVE_ROWS))
     assert done.stdout.split()[-3:] == ["SQLITE_FULL", "10", "0"]

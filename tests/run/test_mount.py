@@ -38,7 +38,7 @@ def mounted(tmp_path_factory):
 
 @pytest.fixture(scope="module", params=DRIVERS)
 def program(request):
-    pytest.importorskip(request.param)
+    pytest.importorskip(request.param, reason="needs Python 3.11, for APSW")
     with closing(Connections(request.param)) as connections:
         yield connections
 

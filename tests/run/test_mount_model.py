@@ -332,7 +332,7 @@ class Model:
 
 
 def test_three_mounts_behave_like_one_file(hosts):
-    pytest.importorskip("apsw")
+    pytest.importorskip("apsw", reason="needs Python 3.11, for APSW")
     with closing(Model(mount_all(hosts(3)))) as model:
         try:
             model.start()

@@ -17,9 +17,9 @@ class Times(NamedTuple):
     processor: float
 
 
-QUICK = Times(wall=6.0, processor=0.3)
+QUICK = Times(wall=6.0, processor=0.25)
 # A file without a quick case still gives its cheapest one, unless that exceeds these times.
-CHEAPEST = Times(wall=30.0, processor=3.0)
+CHEAPEST = Times(wall=30.0, processor=2.0)
 
 
 def read(record: Path = FILE) -> dict[str, Times]:

@@ -6,7 +6,7 @@ from support import free_address
 
 import libdqlitepy
 
-dqlitepy = pytest.importorskip("dqlitepy", reason="dqlitepy does not work on Python 3.10")
+dqlitepy = pytest.importorskip("dqlitepy")
 pytest.importorskip("dqlitepy.sqlalchemy")
 
 

@@ -53,7 +53,7 @@ def test_a_connection_goes_on_and_loses_nothing_that_was_acknowledged(three):
     assert connection.leader != leader
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="FastAPI asks for Python 3.11")
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="needs Python 3.11, for FastAPI")
 def test_the_web_service_survives_the_loss_of_the_leader(tmp_path, request):
     cluster = Cluster(tmp_path, 3, node=Server)
     request.addfinalizer(cluster.close)

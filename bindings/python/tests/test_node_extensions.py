@@ -120,7 +120,6 @@ def test_what_cannot_be_loaded_says_why(sample, address, tmp_path, monkeypatch):
 
 
 def test_dqlitepy_gets_an_extension_that_another_sqlite_uses_too(address, tmp_path):
-    pytest.importorskip("dqlitepy", reason="it needs Python 3.11")
     assert run_python(BESIDE_APSW, address, tmp_path, variables={"DQLITEPY_NODE_EXTENSIONS": VEC}) == (0, "[{'n': 2}]\n", "")
 
 

@@ -35,7 +35,7 @@ pub(super) const WITHOUT_OPTION: [(&str, Kind); 14] = [
 /// Further variables, without the prefix: of the pager, of extensions, of `run`'s program, of the bindings, of builds and of tests.
 const OTHERS: &str = "PAGER RUN_FOLDER RUN_SOCKET RUN_EXTENSION RUN_ATTACHED RUN_MOUNT LIBRARY STATIC_LIBRARY NO_PKG_CONFIG PREBUILT \
     PREBUILT_SHELL PREBUILT_STATIC RUSTC WITHOUT PROGRAM OLD_PROGRAM EARLIER_PROGRAM SANITIZED UNSHARED DJANGO_SUITE STORE_SEEDS \
-    BACKUP_SEED BACKUP_SEEDS BACKUP_ROUNDS RUN_LEASE NODE_EXTENSIONS READER_EXTENSIONS";
+    BACKUP_SEED BACKUP_SEEDS BACKUP_ROUNDS RUN_LEASE NODE_EXTENSIONS READER_EXTENSIONS OPTIMIZE";
 
 /// Sets a variable, or removes it if the value is empty, because templates write empty values for missing ones.
 #[expect(unsafe_code, reason = "the library and clap read the environment themselves")]
