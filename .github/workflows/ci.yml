@@ -36,11 +36,11 @@ jobs:
           - image: ubuntu:22.04
             install: >-
               apt-get update && apt-get install -y --no-install-recommends
-              ca-certificates curl git make g++ patch xz-utils libclang-dev python3-venv sqlite3 fuse3 iproute2
+              ca-certificates curl git make g++ patch xz-utils libclang-dev python3-venv sqlite3 openssl fuse3 iproute2
           - image: fedora:latest
             install: >-
               dnf install -y
-              git make gcc-c++ patch diffutils gawk xz clang-devel python3 sqlite fuse3 iproute iproute-tc util-linux
+              git make gcc-c++ patch diffutils gawk xz clang-devel python3 sqlite openssl fuse3 iproute iproute-tc util-linux
     container: ${{ matrix.image }}
     env:
       DEBIAN_FRONTEND: noninteractive

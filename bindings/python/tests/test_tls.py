@@ -1,6 +1,5 @@
 """Nodes and connections with certificates."""
 
-import os
 import socket
 import ssl
 import subprocess

@@ -33,7 +33,7 @@ def test_a_node_with_an_ipv6_address(tmp_path):
     try:
         socket.create_server(("::1", 0), family=socket.AF_INET6).close()
     except OSError:
-        pytest.skip("[::1]:0 cannot be bound here")
+        pytest.skip("needs IPv6: [::1]:0 cannot be bound here")
 
     async def query(url):
         async with create_async_engine(url, poolclass=NullPool).connect() as connection:
