@@ -20,13 +20,16 @@ static: lib ## build/libdqlitepy.a: one object that exports only dqlitepy_*
 shell: lib ## target/release/dqlitepy, the command-line program
 	program/cli/build
 
-wheel: setup ## build/dist/libdqlitepy-*.whl, for pip
+wheel: ## build/dist/libdqlitepy-*.whl, for pip
+	@scripts/setup packaging
 	packaging/wheel
 
-manylinux: setup ## the same wheel for every Linux with glibc 2.28 or newer (needs micromamba)
+manylinux: ## the same wheel for every Linux with glibc 2.28 or newer (needs micromamba)
+	@scripts/setup packaging
 	packaging/manylinux
 
-crate: setup ## build/dist/dqlitepy-*.crate: the Rust crate with the library's sources
+crate: ## build/dist/dqlitepy-*.crate: the Rust crate with the library's sources
+	@scripts/setup packaging
 	packaging/crate
 
 dist: ## build/dist: a source archive and an sdist that contain the pinned C sources
@@ -38,10 +41,12 @@ install: ## into PREFIX (/usr/local): libraries, header, pkg-config, CMake, man 
 uninstall: ## remove what install put there, with the same PREFIX, DESTDIR and LIBDIR
 	packaging/install uninstall
 
-deb: setup ## Debian packages in build/dist
+deb: ## Debian packages in build/dist
+	@scripts/setup packaging
 	packaging/deb/build
 
-arm64: setup ## cross-build the library and the wheel for ARM64 (needs micromamba)
+arm64: ## cross-build the library and the wheel for ARM64 (needs micromamba)
+	@scripts/setup packaging
 	packaging/arm64
 
 check-install: setup ## try every way of installing the library, in minimal systems (root only, two hours)
@@ -50,7 +55,8 @@ check-install: setup ## try every way of installing the library, in minimal syst
 upgrade: ## move to another dqlite: VERSION=1.18.8, VERSION=newest, or VERSION=path/of/a/source
 	vendor/upgrade $(VERSION)
 
-header: setup ## write the C headers and the declarations of the Rust crate anew from the sources
+header: ## write the C headers and the declarations of the Rust crate anew from the sources
+	@scripts/setup library
 	scripts/header
 
 docs: shell ## build/docs/html: the manual as a site, with the references for C, Python and the commands

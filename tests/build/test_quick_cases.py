@@ -26,12 +26,12 @@ from support.tools import need
 def test_by_name(): call(["tac", __file__])
 def test_by_path(): call(["/usr/bin/tac", __file__])
 def test_in_a_script(): call(["sh", "-c", "tac < /dev/null"])
-def test_basic(): call(["cat", __file__])
+def test_basic(): call(["sh", "-c", "! printenv DQLITEPY_TLS_SECRET && cat /dev/null"])
 def test_asked_for(): need("tac"); assert False
 @pytest.mark.needs("tac")
 def test_marked(): assert False
 """
-    assert "3 failed, 1 passed, 2 deselected" in run_quickly(tmp_path, cases)
+    assert "3 failed, 1 passed, 2 deselected" in run_quickly(tmp_path, cases, "env", "DQLITEPY_TLS_SECRET=of-the-user")
 
 
 @pytest.mark.needs("mounts")

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 import support
+from support.tools import need
 
 from .hosts import Host, marker
 
@@ -37,8 +38,7 @@ def run(path, sql, user=None):
 @pytest.fixture
 def folder():
     """A folder of root that other users can reach."""
-    if os.geteuid() != 0:
-        pytest.skip("needs root")
+    need("root")
     with tempfile.TemporaryDirectory() as name:
         Path(name).chmod(0o755)
         yield Path(name)

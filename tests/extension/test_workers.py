@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 import support
 from support.program import run
+from support.tools import need
 
 from .hosts import Host, marker
 
@@ -63,8 +64,7 @@ def test_a_worker_sends_requests_only_after_a_change(pair):
 
 
 def test_a_worker_of_another_user_does_so_with_tls(tmp_path):
-    if os.geteuid() != 0:
-        pytest.skip("needs root")
+    need("root")
     address = support.free_address()
     assert run("certs", tmp_path / "tls", support.host_and_port(address)[0]).returncode == 0
     (certificate,) = tmp_path.glob("tls/*/cluster.crt")

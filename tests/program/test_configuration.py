@@ -12,6 +12,7 @@ from stores import fails, ok
 from support import free_address, wait_until
 from support.harness import Cluster
 from support.program import Server, all_vote, run
+from support.tools import works
 
 pytestmark = pytest.mark.usefixtures("isolated")
 QUIET = ("--no-systemd", "--yes")
@@ -152,7 +153,7 @@ def test_init_checks_who_can_use_the_folder_of_the_configuration():
         ok("secret", f"{folder}/a.secret")
         os.chmod(folder, 0o1777)
         assert "other users can write" in fails(*init)
-        if os.geteuid() == 0:
+        if works("root"):
             for mode, path in [(0o700, folder), (0o755, f"{folder}/a.secret")]:
                 os.chmod(folder, mode)
                 assert f"cannot read {path}. " in fails(*init, "--user=nobody")

@@ -65,6 +65,7 @@ def databases(alone: Cluster, tmp_path_factory: pytest.TempPathFactory) -> tuple
     return alone.list, path
 
 
+@pytest.mark.needs("sqlite3 3.40 to 3.46")  # other versions format their output differently
 @pytest.mark.parametrize("commands", COMMANDS, ids=" ".join)
 def test_output_is_the_same(databases: tuple[str, Path], commands: list[str]) -> None:
     cluster, path = databases

@@ -15,6 +15,7 @@ from contextlib import closing
 import pytest
 from support import PROGRAM
 from support.network import Namespaces
+from support.tools import works
 
 from .hosts import execute
 from .model import DIRECTORIES, INSIDE, OUTSIDE, Model, failed
@@ -25,7 +26,7 @@ LEAST_STEPS = 100
 PAUSE = float(os.environ.get("DQLITEPY_TEST_PAUSE", 0))
 # The methods of `Steps` with their weights. `basics` always runs.
 OPERATIONS = {"basics": 40, "connections": 25, "backups": 8, "restores": 8, "bad_names": 4, "names": 15, "directories": 8}
-OPERATIONS |= {"journals": 3, "locks": 3, "descriptors": 3, "sessions": 2, "purges": 1, "permissions": 5 * (os.geteuid() == 0)}
+OPERATIONS |= {"journals": 3, "locks": 3, "descriptors": 3, "sessions": 2, "purges": 1, "permissions": 5 * works("root")}
 OPERATIONS |= {"side_names": 3}
 FAULTS = {"crashes": 3, "outages": 0.7, "partitions": 1, "read_only": 3}
 FEATURES = OPERATIONS | FAULTS

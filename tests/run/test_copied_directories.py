@@ -4,6 +4,7 @@ import os
 
 import pytest
 from support import PROGRAM, wait_until
+from support.tools import works
 
 from .file_hosts import active, script, set_aside, start, stored, stored_paths
 from .hosts import execute
@@ -17,7 +18,7 @@ def query(host, sql):
 def test_the_copy_of_a_recovery_stays_on_its_host(host, name):
     host.dir = host.folder / name
     active(start(host)).stop()
-    if os.geteuid() == 0:
+    if works("root"):
         execute("chown", "-R", "7:8", host.dir)
     execute(PROGRAM, "recover", "--yes", host.dir)
     (copy,) = host.folder.glob("*.before-recover-*")

@@ -9,7 +9,7 @@ from contextlib import closing
 
 import pytest
 from support import PROGRAM, wait_until
-from support.tools import need
+from support.tools import need, works
 
 from .hosts import execute, is_placeholder, plain_database, plain_rows
 
@@ -186,7 +186,7 @@ def test_a_file_gives_way_to_what_a_session_has_written(shared, tmp_path):
 
 
 def test_mode_and_owner_are_kept(host, tmp_path):
-    owner = (65534, 65534) if os.geteuid() == 0 else (os.geteuid(), os.getegid())
+    owner = (65534, 65534) if works("root") else (os.geteuid(), os.getegid())
     for path in (host.folder / "moved.db", host.folder / "exported.db", tmp_path / "incoming.db"):
         plain_database(path, 1).chmod(0o600)
         os.chown(path, *owner)

@@ -17,6 +17,7 @@ import pytest
 from support import BUSY, PROGRAM, free_address, wait_until
 from support.harness import Process
 from support.network import Namespaces
+from support.tools import need
 
 from .hosts import execute
 
@@ -96,8 +97,8 @@ while True:
 
 @pytest.mark.parametrize("case", ["setuid", "shell", "process group", "attached"])
 def test_all_processes_end_when_run_is_killed(host, case):
-    if case == "setuid" and os.geteuid():
-        pytest.skip("needs root")
+    if case == "setuid":
+        need("root")
     program = [*([] if case == "setuid" else ["sh", "-c", '"$@"; true', "sh"]), sys.executable, "-c", STUBBORN, case]
     words = host.run_words([], program)
     if case == "attached":

@@ -3,6 +3,7 @@
 import os
 import re
 import socket
+import sqlite3
 import subprocess
 import sys
 import tempfile
@@ -52,6 +53,7 @@ RIGHTS: dict[str, tuple[str, Callable[[], bool]]] = {
     "mounts": ("mounts", may_mount),
     "networks": ("namespaces", lambda: not why_no_namespaces()),
     "root": ("root", is_root),
+    "sqlite_3.39": ("SQLite 3.39", lambda: sqlite3.sqlite_version_info >= (3, 39)),
     "sqlite_errorcode": ("Python 3.11", lambda: sys.version_info >= (3, 11)),
 }
 

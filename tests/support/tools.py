@@ -14,7 +14,7 @@ from .rights import right_named, succeeds
 RECIPES = ROOT / "build/recipes"
 _PACKAGES = [line.split() for line in (ROOT / "tests/basic-tools.txt").read_text().splitlines() if not line.startswith("#")]
 BASIC = {"python3", *(program for _, *programs in _PACKAGES for program in programs)}
-HAS_ONLY_BASIC = os.path.realpath(os.environ.get("PATH", "")) == os.path.realpath(ROOT / "build/bin")  # scripts/basic-tools
+HAS_ONLY_BASIC = "DQLITEPY_TEST_BASIC_TOOLS" in os.environ  # scripts/basic-tools
 LEFT_OUT = "only in make test-full"
 is_probe = ContextVar("is_probe", default=False)  # the commands that check a right are not checked themselves
 
@@ -40,6 +40,7 @@ PROBES = {
     "ruby": ["ruby", "-rsqlite3", "-e", "SQLite3::Database.new(':memory:')"],
     "ruby-fiddle": ["ruby", "-rfiddle", "-rjson", "-e", "0"],
     "sqlite3": ["sqlite3", ":memory:", "SELECT 1"],
+    "sqlite3 3.40 to 3.46": ["sh", "-c", "sqlite3 --version | grep '^3[.]4[0-6]'"],
     "systemd-analyze": ["systemd-analyze", "--version"],
 }
 

@@ -1,7 +1,6 @@
 """SQLAlchemy's URLs name every node, and never a local file."""
 
 import asyncio
-import socket
 
 import pytest
 from sqlalchemy import URL, create_engine, exc, text
@@ -29,12 +28,8 @@ def test_every_form_of_address_reaches_the_driver_unchanged(host):
         assert engine.dialect.create_connect_args(engine.url)[1]["addresses"] == [address]
 
 
+@pytest.mark.needs("ipv6")
 def test_a_node_with_an_ipv6_address(tmp_path):
-    try:
-        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
-    except OSError:
-        pytest.skip("needs IPv6: [::1]:0 cannot be bound here")
-
     async def query(url):
         async with create_async_engine(url, poolclass=NullPool).connect() as connection:
             return await connection.scalar(text("SELECT count(*) FROM t"))

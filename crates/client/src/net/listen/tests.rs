@@ -43,6 +43,10 @@ fn a_port_that_is_taken_on_one_address_of_the_name_is_in_use() {
 
 #[test]
 fn ipv6_is_itself_or_every_interface() {
+    if std::net::TcpListener::bind("[::1]:0").is_err() {
+        // The harness would hide the output of eprintln from scripts/skips.
+        return std::io::Write::write_all(&mut std::io::stderr(), b"\nlisten: skip ipv6: needs IPv6\n").unwrap();
+    }
     let (one, local) = listen(&at("[::1]:0")).unwrap();
     // What the system's default is must not matter. Who connects by IPv4 may meet another test's listener.
     assert!(one.sockets()[0].only_v6().unwrap());
