@@ -32,8 +32,11 @@ def may_mount() -> bool:
 
 def may_mount_fuse() -> bool:
     """A container can have the device without the right to mount it."""
+    if os.geteuid() != 0 and not os.path.exists("/etc/mtab"):
+        return False  # fusermount3 would mount, but not unmount
     ours, theirs = socket.socketpair()
-    with ours, theirs, tempfile.TemporaryDirectory() as folder:
+    # The sockets hold the device and are closed first: any access to a mount that nobody serves would wait for ever.
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder, ours, theirs:
         command = ["sh", "-c", ': <> /dev/fuse && _FUSE_COMMFD=0 fusermount3 "$1" && fusermount3 -uz "$1"', "sh", folder]
         return subprocess.run(command, stdin=theirs.fileno(), capture_output=True, timeout=120).returncode == 0
 
