@@ -13,9 +13,9 @@ from .paths import ROOT
 from .sampling import changed_files, sample
 from .tools import is_optional
 
-UNKNOWN_LONG = durations.Times(wall=20.0, processor=10.0)
+UNKNOWN_LONG = durations.Times(wall=120.0, processor=100.0)  # it may compile a planted bug
 SAMPLE_SECONDS = 150.0  # of processor time
-WAITING_CASES = 4  # so many cases can wait in the time that one computes
+WAITING_CASES = 6  # so many cases can wait in the time that one computes
 # scripts/test sets them for each build of scripts/build-released.
 RELEASED_BUILD = re.compile("CLUSTER_EARLIER_LIBRARY|DQLITEPY_EARLIER_PROGRAM|DQLITEPY_OLD_PROGRAM")
 RECORDED = durations.read()
