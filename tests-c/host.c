@@ -1,12 +1,14 @@
 /* What a host does around its calls: threads that end or are cancelled, children that are made meanwhile, several handles. */
 #include "check.h"
 
+#include <netinet/in.h>
 #include <pthread.h>
 #include <signal.h>
 #include <stdatomic.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/socket.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -247,6 +249,12 @@ static void a_second_handle_for_another_node(void)
 {
 	const char *dir = path_in_test_dir("node");
 	dqlitepy_handle first, second;
+	struct sockaddr_in6 loopback = { .sin6_family = AF_INET6, .sin6_addr = IN6ADDR_LOOPBACK_INIT };
+	int probe = socket(AF_INET6, SOCK_STREAM, 0);
+	if (bind(probe, (struct sockaddr *)&loopback, sizeof loopback) != 0) {
+		check_skip("needs IPv6");
+	}
+	close(probe);
 	CHECK_OK(dqlitepy_node_create(5, "[::1]:0", dir, &first));
 	CHECK_OK(dqlitepy_node_start(first));
 	CHECK_OK(dqlitepy_node_create(6, "[::1]:0", dir, &second));

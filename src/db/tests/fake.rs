@@ -504,9 +504,11 @@ fn who_closes_rows_of_a_write_that_another_thread_waits_for_hears_what_became_of
         let rows = session.query(sql).unwrap();
         assert_eq!(rows.step().unwrap(), Next::Row);
         thread::scope(|scope| {
-            let step = scope.spawn(|| rows.step().unwrap_err().kind());
+            // A step is refused at the moments when the loop below has the rows.
+            let mut steps = (0..10_000_000).map(|_| rows.step().unwrap_err().kind());
+            let step = scope.spawn(move || steps.find(|kind| *kind != Kind::Misuse).unwrap());
             // From then on it waits: nobody else has the rows.
-            while rows.look(|_| Ok(())).is_ok() {
+            while rows.look(|_| Ok(())).is_ok() && !step.is_finished() {
                 thread::yield_now();
             }
             assert_eq!(rows.close().map_err(|error| error.kind()), closed);
