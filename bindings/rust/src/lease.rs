@@ -1,7 +1,8 @@
 //! Lets one process of a cluster do a job at a time (docs/using/leases.md).
 
 use std::ops::{Deref, DerefMut};
-use std::time::Duration;
+use std::sync::{Condvar, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use crate::call::{c_string, check, milliseconds, output, parse_json, text_output};
 use crate::connection::Connection;
@@ -12,6 +13,33 @@ use crate::ffi;
 #[derive(Debug)]
 pub struct Lease {
     handle: u64,
+    is_reserved: Mutex<bool>,
+    freed: Condvar,
+}
+
+/// The right to call `hold` and to keep its guard. Two guards would share the one grant of their `Lease`.
+#[derive(Debug)]
+struct Reservation<'a>(&'a Lease);
+
+impl<'a> Reservation<'a> {
+    fn within(lease: &'a Lease, wait: Duration) -> Option<Self> {
+        let is_reserved = lease.is_reserved.lock().unwrap_or_else(PoisonError::into_inner);
+        let waited = lease
+            .freed
+            .wait_timeout_while(is_reserved, wait, |is_reserved| *is_reserved);
+        let (mut is_reserved, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        if std::mem::replace(&mut *is_reserved, true) {
+            return None;
+        }
+        Some(Self(lease))
+    }
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        *self.0.is_reserved.lock().unwrap_or_else(PoisonError::into_inner) = false;
+        self.0.freed.notify_all();
+    }
 }
 
 /// Who has a lease, according to the leader.
@@ -37,7 +65,7 @@ pub struct LeaseStatus {
 /// A connection that is fenced by a lease. Dropping it rolls back an open transaction, and releases the lease.
 #[derive(Debug)]
 pub struct LeaseGuard<'a> {
-    lease: &'a Lease,
+    reservation: Reservation<'a>,
     connection: &'a mut Connection,
     number: u64,
 }
@@ -52,7 +80,11 @@ impl Connection {
         let (name, holder, ms) = (name.as_ptr(), holder.as_ptr(), milliseconds(length));
         // SAFETY: the strings live through the call, and `output` passes a writable place.
         let handle = output(|out| unsafe { ffi::dqlitepy_lease_open(self.session, name, holder, ms, out) })?;
-        Ok(Lease { handle })
+        Ok(Lease {
+            handle,
+            is_reserved: Mutex::new(false),
+            freed: Condvar::new(),
+        })
     }
 
     /// Makes later commits fail with [`LeaseLost`](crate::ErrorKind::LeaseLost) once the lease's present grant has ended. `None`
@@ -64,21 +96,28 @@ impl Connection {
 }
 
 impl Lease {
-    /// Acquires the lease and fences `connection` with it. Returns `None` if another holder remains after `wait`.
+    /// Acquires the lease and fences `connection` with it. Returns `None` if another holder remains after `wait`. Another
+    /// guard of this `Lease` counts as a holder.
     pub fn hold<'a>(&'a self, connection: &'a mut Connection, wait: Duration) -> Result<Option<LeaseGuard<'a>>> {
-        let Some(number) = self.acquire(wait)? else {
+        let began = Instant::now();
+        let Some(reservation) = Reservation::within(self, wait) else {
+            return Ok(None);
+        };
+        // A wait of zero would select the longer limit of a single attempt.
+        let least = wait.min(Duration::from_millis(1));
+        let Some(number) = self.acquire(wait.saturating_sub(began.elapsed()).max(least))? else {
             return Ok(None);
         };
         connection.set_lease(Some(self)).inspect_err(|_| drop(self.release()))?;
         Ok(Some(LeaseGuard {
-            lease: self,
+            reservation,
             connection,
             number,
         }))
     }
 
     /// Acquires the lease without fencing a connection. Returns the number of the grant, which exceeds all earlier ones, or `None`
-    /// if another holder remains after `wait`.
+    /// if another holder remains after `wait`. All threads that call this on one `Lease` share its grant.
     pub fn acquire(&self, wait: Duration) -> Result<Option<u64>> {
         // SAFETY: `output` passes a writable place.
         let number = output(|out| unsafe { ffi::dqlitepy_lease_acquire(self.handle, milliseconds(wait), out) })?;
@@ -153,6 +192,6 @@ impl Drop for LeaseGuard<'_> {
             let _ = self.execute_batch("ROLLBACK");
         }
         let _ = self.set_lease(None);
-        let _ = self.lease.release();
+        let _ = self.reservation.0.release();
     }
 }

@@ -31,3 +31,18 @@ fn a_guard_fences_and_releases() -> TestResult {
     assert_eq!(content(&one.db)?, "1,3");
     Ok(())
 }
+
+#[test]
+fn one_lease_has_one_guard_at_a_time() -> TestResult {
+    let mut one = single()?;
+    let mut other = one.node.open("test.db")?;
+    let lease = one.db.lease("job", "a", Duration::from_secs(600))?;
+    let first = lease.hold(&mut one.db, Duration::ZERO)?.ok_or("taken")?;
+    assert!(lease.hold(&mut other, Duration::from_millis(10))?.is_none());
+    let second = std::thread::scope(|scope| {
+        scope.spawn(|| drop(first));
+        lease.hold(&mut other, Duration::MAX)
+    })?;
+    assert_eq!(second.map(|guard| guard.number()), Some(2));
+    Ok(())
+}
