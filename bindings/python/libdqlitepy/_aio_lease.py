@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
+import os
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import TYPE_CHECKING, Any
 
-from libdqlitepy._lease import POLL_SECONDS, BaseLease, LeaseStatus
+from libdqlitepy._aio_shield import on_thread, shielded
+from libdqlitepy._grants import caller
+from libdqlitepy._lease import POLL_SECONDS, BaseLease, LeaseStatus, Wait
 
 if TYPE_CHECKING:
     from libdqlitepy.aio import Connection
@@ -14,48 +18,79 @@ if TYPE_CHECKING:
 class Lease(BaseLease):
     """As libdqlitepy.Lease, with `await` and `async with`."""
 
-    _owner: Connection
+    _owner: Connection | None
 
     async def acquire(self) -> bool:
         """Waits for the lease, and fences the connection with it. Returns False if another holder remains after the timeout."""
-        deadline = self._deadline()
+        return await self._acquire(Wait(self._timeout))
+
+    async def _acquire(self, wait: Wait) -> bool:
+        self._claim()
         try:
             # A cancelled attempt runs to its end, because it could otherwise succeed after the release.
-            while (is_held := await self._owner._on_thread(self._attempt, deadline)) is None:
+            while (is_held := await on_thread(None, self._attempt, wait)) is None:
                 await asyncio.sleep(POLL_SECONDS)
             if is_held:
-                await self._owner.set_lease(self)
+                self._begin_grant()
+                if self._owner:
+                    async with self._owner._turn():
+                        await self._owner._set_lease(self)
+            else:
+                self._unclaim(caller())
         except BaseException:
             await self.release()
             raise
         return is_held
 
-    async def release(self) -> None:
-        """Rolls back an open transaction, removes the fence, and lets another holder have the lease."""
-        await self._owner._shielded(self._release)
+    def release(self) -> Coroutine[Any, Any, None]:
+        """Rolls back an open transaction, removes the fence, and lets another holder have the lease. Use it with `await`."""
+        # In the caller's context, although shield() and wait_for() run the rest in another task.
+        return self._release(self._end_grant())
 
-    async def _release(self) -> None:
+    async def _release(self, user: object) -> None:
+        async def work() -> None:
+            try:
+                await self._on_connection(_remove_fence)
+            finally:
+                await asyncio.to_thread(self._give_up)
+
         try:
-            if self._owner._lease is self:
-                await self._owner.rollback()
-                await self._owner.set_lease(None)
+            await shielded(self._owner, work)
         finally:
-            await asyncio.to_thread(self._give_up)
+            self._forget_grant(user)
+
+    async def _on_connection(self, call: Callable[[Connection], Awaitable[None]]) -> None:
+        if self._owner and self._has_connection():
+            async with self._owner._turn():
+                if self._has_connection():
+                    await call(self._owner)
 
     async def status(self) -> LeaseStatus | None:
         """Asks the leader who has the lease; None if it is free."""
         return await asyncio.to_thread(self._status)
 
     async def __aenter__(self) -> Lease:
-        if not await self.acquire():
+        return await self._enter(Wait(self._timeout))
+
+    async def _enter(self, wait: Wait) -> Lease:
+        if not await self._acquire(wait):
             raise self._taken()
+        self._is_in_block = True
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if self._owner._is_inherited:
+        if self._process != os.getpid():
+            self._end_block()
             return
         try:
-            if kind is None and self._owner._lease is self:
-                await self._owner.commit()
+            if kind is None:
+                self._check_context()
+                await self._on_connection(lambda connection: connection._commit())
         finally:
-            await self.release()
+            await self._release(self._end_block())
+
+
+async def _remove_fence(connection: Connection) -> None:
+    connection._has_unprotected_read = False
+    await connection._rollback()
+    await connection._set_lease(None)

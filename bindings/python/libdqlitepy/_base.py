@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from ctypes import byref, c_char_p, c_int, c_uint64
 from functools import partial
-from typing import Any, NoReturn, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeVar
 
 from libdqlitepy import errors
 from libdqlitepy._closer import Closer
@@ -22,6 +22,10 @@ from libdqlitepy._spool import ROWS_LOST, Spool
 from libdqlitepy._statement import TEMPORARY, Cache, Statement
 from libdqlitepy._values import PARSE_COLNAMES, PARSE_DECLTYPES, Page, Values, parse_time
 from libdqlitepy.node import Node, addresses_csv, pin
+
+if TYPE_CHECKING:
+    from libdqlitepy._grants import Grant, PoolName
+    from libdqlitepy._lease import BaseLease
 
 MODES = ("DEFERRED", "IMMEDIATE", "EXCLUSIVE", "READ ONLY")
 READ_MODES = {"leader": 0, "linearizable": 1, "bounded": 2}
@@ -194,7 +198,10 @@ class BaseConnection:
         self.text_factory: Callable[[bytes], Any] = str
         """Makes what cursors return from the bytes of a text."""
         self._page = Page()
-        self._lease: object = None  # which would expire if nobody held it
+        self._lease: BaseLease | None = None  # which would expire if nobody held it
+        self._fence: Grant | None = None  # that the session has
+        self._pool: PoolName | None = None
+        self._is_lent = False  # whether the pool has given it to another task or thread than the one that acquired its lease
         self._statements = Cache()
         self._orphans: Orphans | None = None  # in a transaction without foreign keys: those at its begin
         self._has_temporary = False  # whether it may have made temporary objects

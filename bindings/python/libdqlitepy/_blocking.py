@@ -21,6 +21,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from libdqlitepy._base import BaseConnection, Options
 from libdqlitepy._calls import choose_calls
+from libdqlitepy._fencing import needed_fence, switch_fence
+from libdqlitepy._grants import grants
 from libdqlitepy._library import Handle, check, lib, taken
 from libdqlitepy._statement import Statement, prepared, sql_bytes
 from libdqlitepy._values import Stored
@@ -126,7 +128,7 @@ class BlockingConnection(BaseConnection):
                 "Give each thread and each log handler a connection of its own",
             )
 
-    def _ready(self, handle: int) -> Handle:
+    def _ready(self, handle: int, only_reads: bool = False) -> Handle:
         """Prepares the session for the next statement. Returns the guard for `handle`."""
         if self._batch:
             self._send_early()
@@ -137,6 +139,9 @@ class BlockingConnection(BaseConnection):
             sql = self._switch_foreign_keys(off=False)
             if not sql or self._try_sql(Handle(self._open()), sql):
                 self._orphans = None
+        if self._fence or grants.get():
+            while (grant := needed_fence(self, only_reads=only_reads)) is not self._fence:
+                switch_fence(self, grant)
         return guard
 
     def _is_reading(self) -> bool:
@@ -187,14 +192,14 @@ class BlockingConnection(BaseConnection):
     def _prepare(self, sql: str) -> Statement | None:
         encoded, handle, tail = sql_bytes(sql), Handle(), c_uint64()
         while True:
-            guard = self._ready(self._open())
+            guard = self._ready(self._open(), only_reads=True)
             if has_run(guard, lib.dqlitepy_session_prepare(guard, encoded, len(encoded), byref(handle), byref(tail))):
                 return prepared(sql, handle.value, tail.value, len(encoded))
 
     def _run_statement(self, statement: Statement, function: Callable[..., int], *outputs: object) -> None:
         """Runs a bound statement, in a transaction if it needs one."""
         while True:
-            guard = self._ready(statement.handle)
+            guard = self._ready(statement.handle, statement.kind.reads)
             if statement.kind.begins and (mode := self._mode_for(statement)):
                 self._ensure_transaction(mode)
             elif not (code := function(guard, *outputs)) or has_run(guard, code):

@@ -21,6 +21,7 @@ from typing import Any, TypeVar, cast
 from libdqlitepy import errors
 from libdqlitepy._aio_lease import Lease
 from libdqlitepy._aio_queue import OTHER_LOOP, Queue
+from libdqlitepy._aio_shield import on_thread, shielded
 from libdqlitepy._base import (
     LEGACY_TRANSACTION_CONTROL,
     AnyNode,
@@ -31,8 +32,10 @@ from libdqlitepy._base import (
     parse_mode,
 )
 from libdqlitepy._columns import StatementInfo, describe, register_converter
+from libdqlitepy._fencing import leave_ended_grants, may_roll_back, needed_fence, refuse_late_work, set_lease, switch_fence
+from libdqlitepy._grants import grants
 from libdqlitepy._inquiries import Inquiry, count_orphans, refuse_new_orphans, target_of
-from libdqlitepy._lease import BaseLease, fence
+from libdqlitepy._lease import BaseLease
 from libdqlitepy._library import check, lib
 from libdqlitepy._repeat import Repeats
 from libdqlitepy._row import Row
@@ -184,29 +187,10 @@ class Connection(BaseConnection):
             except asyncio.CancelledError:
                 if not was_inside and self._session and self.in_transaction:
                     with suppress(Error):  # then the transaction has ended with its connection
-                        await self._shielded(self._rollback)
+                        await shielded(self, self._rollback)
                 raise
             finally:
                 self._check_watch()
-
-    async def _shielded(self, work: Callable[[], Awaitable[None]]) -> None:
-        """Runs `work` to its end, and raises a cancellation only then. anyio cancels a task again at each await."""
-        task = asyncio.ensure_future(work())
-        try:
-            await asyncio.wait([task])
-        except asyncio.CancelledError:
-            # Rows without an end would keep it waiting. An interrupt ends the transaction too.
-            limit = task.get_loop().call_later(self._timeout, lib.dqlitepy_session_interrupt, self._session)
-            while not task.done():
-                with suppress(asyncio.CancelledError):
-                    await asyncio.wait([task])
-            limit.cancel()
-            if task.cancelled():  # asyncio.run cancels all tasks at its end
-                await self._shielded(work)
-            else:
-                task.exception()  # marks it as seen
-            raise
-        task.result()
 
     def cursor(self) -> Cursor:
         """Returns a new cursor; `await` in front of the call is allowed."""
@@ -246,6 +230,7 @@ class Connection(BaseConnection):
 
     async def _begin(self, sql: str, foreign_keys: bool) -> None:
         await self._make_ready()
+        await self._follow_grants()
         if foreign_keys:
             await self._run(sql)
         else:
@@ -282,12 +267,16 @@ class Connection(BaseConnection):
     async def commit(self) -> None:
         """Commits the transaction, if one is open."""
         async with self._turn():
-            self._has_unprotected_read = False
-            self._end_watch()  # the program does not rely on an implicit commit
-            if self.in_transaction:
-                if self._orphans is not None:
-                    await self._ask(refuse_new_orphans(self._orphans))
-                await self._run("COMMIT")
+            await self._commit()
+
+    async def _commit(self) -> None:
+        refuse_late_work(self)
+        self._has_unprotected_read = False
+        self._end_watch()  # the program does not rely on an implicit commit
+        if self.in_transaction:
+            if self._orphans is not None:
+                await self._ask(refuse_new_orphans(self._orphans))
+            await self._run("COMMIT")
 
     def _commit_for_autocommit(self) -> None:
         if self.in_transaction:
@@ -297,11 +286,12 @@ class Connection(BaseConnection):
         """Rolls the transaction back, if one is open. A cancellation takes effect only afterwards."""
         self._has_unprotected_read = False
         if self._turn().locked() or self.in_transaction:
-            await self._shielded(self._rollback_in_turn)
+            await shielded(self, self._rollback_in_turn)
 
     async def _rollback_in_turn(self) -> None:
         async with self._turn():
-            await self._rollback()
+            if may_roll_back(self):
+                await self._rollback()
 
     async def _rollback(self) -> None:
         if self.in_transaction:
@@ -329,22 +319,12 @@ class Connection(BaseConnection):
                 if self._was_interrupted or not repeats.allows_another():
                     raise
 
-    async def _on_thread(self, call: Callable[..., T], *arguments: object) -> T:
-        """Makes a call that no queue offers. A cancellation takes effect only afterwards."""
-        future = asyncio.get_running_loop().run_in_executor(None, call, *arguments)
-
-        async def wait() -> None:
-            await asyncio.shield(future)
-
-        await self._shielded(wait)
-        return future.result()
-
     async def describe(self, sql: str) -> StatementInfo:
         """Returns the columns of a statement, and whether it only reads, without running it."""
         async with self._turn():
             await self._make_ready()
             statement = await self._prepare(sql)
-            return await self._on_thread(describe, statement.handle) if statement else StatementInfo([], read_only=True)
+            return await on_thread(self, describe, statement.handle) if statement else StatementInfo([], read_only=True)
 
     def lease(self, name: str, *, seconds: float = 10, holder: str | None = None, timeout: float | None = None) -> Lease:
         """As lease() of a connection that waits. Use it in `async with`."""
@@ -353,8 +333,17 @@ class Connection(BaseConnection):
     async def set_lease(self, lease: BaseLease | None) -> None:
         """As set_lease() of a connection that waits."""
         async with self._turn():
-            await self._run("")  # waits for the requests that close rows
-            fence(self, lease)
+            await self._set_lease(lease)
+        leave_ended_grants(self)
+
+    async def _set_lease(self, lease: BaseLease | None) -> None:
+        await self._run("")  # waits for the requests that close rows
+        set_lease(self, lease)
+
+    async def _follow_grants(self, *, only_reads: bool = False) -> None:
+        while (grant := needed_fence(self, only_reads=only_reads)) is not self._fence:
+            await self._run("")
+            switch_fence(self, grant)
 
     async def database_version(self) -> int:
         """Returns a number that grows with every change of the database, for wait_for_change."""
@@ -428,6 +417,8 @@ class Connection(BaseConnection):
         return statement
 
     async def _begin_for(self, statement: Statement) -> None:
+        if self._fence or grants.get():
+            await self._follow_grants(only_reads=statement.kind.reads)
         if self._may_be_temporary(statement):
             statement.target = await self._ask(target_of(statement))
         if mode := self._mode_for(statement):
@@ -506,6 +497,7 @@ class Cursor(BaseCursor):
 
     async def _execute_script(self, script: str) -> None:
         await self._reset()
+        await self.connection._follow_grants()
         self.connection._note_script(script)
         await self.connection._run(script)
 

@@ -20,8 +20,9 @@ from libdqlitepy._base import (
 from libdqlitepy._blocking import BlockingConnection
 from libdqlitepy._columns import Column, StatementInfo, describe, register_converter
 from libdqlitepy._cursor import Cursor
+from libdqlitepy._fencing import leave_ended_grants, may_roll_back, refuse_late_work, set_lease
 from libdqlitepy._inquiries import Inquiry, count_orphans, refuse_new_orphans
-from libdqlitepy._lease import BaseLease, Lease, LeaseStatus, fence
+from libdqlitepy._lease import BaseLease, Lease, LeaseStatus
 from libdqlitepy._library import Progress, check, lib, text, text_from
 from libdqlitepy._repeat import Repeats
 from libdqlitepy._row import Row
@@ -265,6 +266,7 @@ class Connection(BlockingConnection):
         self._locked(self._commit)
 
     def _commit(self) -> None:
+        refuse_late_work(self)
         before = self._orphans
         try:
             if before is not None and self.in_transaction:
@@ -273,11 +275,18 @@ class Connection(BlockingConnection):
         finally:
             self._end_watch()  # the program did not rely on an implicit commit
 
-    _commit_for_autocommit = commit
+    def _commit_for_autocommit(self) -> None:
+        # A pool resets the mode of each connection that it takes back, also from work that may no longer commit.
+        if self._pool is None or self.in_transaction:
+            self.commit()
 
     def rollback(self) -> None:
         """Rolls the transaction back, if one is open."""
-        self._locked(self._rollback)
+        self._locked(self._rollback_own)
+
+    def _rollback_own(self) -> None:
+        if may_roll_back(self):
+            self._rollback()
 
     def _rollback(self) -> None:
         try:
@@ -331,10 +340,11 @@ class Connection(BlockingConnection):
     def set_lease(self, lease: BaseLease | None) -> None:
         """Fences this connection with the present grant of another connection's lease; None removes the fence."""
         self._locked(self._set_lease, lease)
+        leave_ended_grants(self)
 
     def _set_lease(self, lease: BaseLease | None) -> None:
-        self._ready(self._open())
-        fence(self, lease)
+        self._ready(self._open(), only_reads=True)
+        set_lease(self, lease)
 
     def database_version(self) -> int:
         """Returns a number that grows with every change of the database, for wait_for_change."""
@@ -407,7 +417,7 @@ class Connection(BlockingConnection):
             return function(self._open(), *arguments, report, None)
 
         def copy() -> None:
-            self._ready(self._open())
+            self._ready(self._open(), only_reads=function is lib.dqlitepy_session_dump)
             if progress:
                 with_progress(call, progress, stop)  # the function expects the caller's thread, and lets signal handlers run
             else:

@@ -14,6 +14,7 @@ import sys
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import closing, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import event, exc, types
@@ -25,6 +26,9 @@ from sqlalchemy.util import await_only
 from libdqlitepy import aio, dbapi, errors
 from libdqlitepy._aio_queue import Queue
 from libdqlitepy._base import explain_unsupported
+from libdqlitepy._engine_lease import async_lease, lease
+from libdqlitepy._fencing import check_out
+from libdqlitepy._grants import PoolName
 from libdqlitepy._statement import Kind, outer_tokens
 from libdqlitepy._undecided import UndecidedWrite
 from libdqlitepy._url import host_address, refuse_drop_database
@@ -35,7 +39,7 @@ if TYPE_CHECKING:
 
     from libdqlitepy._base import AnyNode
 
-__all__ = ["JSON", "JSONB", "AsyncDialect", "Dialect", "get_registered_node", "register_dqlite_node"]
+__all__ = ["JSON", "JSONB", "AsyncDialect", "Dialect", "async_lease", "get_registered_node", "lease", "register_dqlite_node"]
 
 _nodes: dict[str, AnyNode] = {}
 
@@ -84,6 +88,7 @@ class Dialect(SQLiteDialect):
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
         self._undecided: set[UndecidedWrite] = set()
+        self._pool = PoolName()
 
     @classmethod
     def import_dbapi(cls) -> Any:
@@ -99,7 +104,7 @@ class Dialect(SQLiteDialect):
 
     @classmethod
     def engine_created(cls, engine: Engine) -> None:
-        event.listen(engine, "checkout", _replace_inherited)
+        event.listen(engine, "checkout", partial(_check_out, engine.dialect))
         event.listen(engine, "checkin", _replace_undecided)
 
     def create_connect_args(self, url: URL) -> tuple[list[Any], dict[str, Any]]:
@@ -281,10 +286,11 @@ def _is_inherited(connection: Any) -> bool:
     return getattr(connection, "_is_inherited", False)
 
 
-def _replace_inherited(connection: Any, _record: Any, _proxy: Any) -> None:
-    """Makes the pool of a forked child open a connection of its own."""
+def _check_out(dialect: Any, connection: Any, _record: Any, _proxy: Any) -> None:
+    """Makes the pool of a forked child open a connection of its own, and puts the connection under the engine's leases."""
     if _is_inherited(connection):
         raise exc.DisconnectionError("the connection belongs to the process from which this one was forked")
+    check_out(dialect.get_driver_connection(connection), dialect._pool)
 
 
 def _is_serializable(connection: Any) -> bool:

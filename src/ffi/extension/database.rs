@@ -8,6 +8,7 @@ use super::host::{Methods, RawFile, code, text};
 use super::joint_commit;
 use super::journal::IN_MEMORY;
 use super::names::Names;
+use super::session;
 use super::state::Inner;
 use crate::error::{Error, Result};
 use crate::extension::{Answer, File, Level, Pragmas, Settings, warning_about};
@@ -219,6 +220,10 @@ unsafe extern "C" fn control(file: *mut RawFile, operation: c_int, argument: *mu
         PRAGMA => unsafe {
             inner.connection.find_place(file, inner.names.path());
             let [name, value] = [1, 2].map(|at| text(*words.add(at)).map(CStr::to_string_lossy));
+            if name.as_deref() == Some("dqlitepy_session") && inner.generation == fork::generation() {
+                *words = api.copy(&session::open(&inner.file, value.as_deref()));
+                return code::OK;
+            }
             match inner.pragma(&name.unwrap_or_default(), value.as_deref()) {
                 Answer::Pass => return code::NOTFOUND,
                 Answer::PassZero => {

@@ -16,12 +16,16 @@ from urllib.parse import quote, urlencode
 
 import django
 from django.core.exceptions import ImproperlyConfigured
+from django.db.backends.signals import connection_created
 from django.db.backends.sqlite3 import base
+from django.db.transaction import TransactionManagementError
 from django.db.utils import DatabaseErrorWrapper
 
 from libdqlitepy import register_vfs
+from libdqlitepy._grants import Grant, grants
 from libdqlitepy.django.client import DatabaseClient
 from libdqlitepy.django.creation import DatabaseCreation
+from libdqlitepy.django.leases import LeaseLostError, grants_of
 from libdqlitepy.django.options import extension_options
 
 # SQLite's texts for the codes that the extension returns.
@@ -58,13 +62,16 @@ def _cause(connection: sqlite3.Connection) -> str:
 class _ErrorsWithCause(DatabaseErrorWrapper):
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         connection = self.wrapper.connection
+        is_refusal = self.wrapper.fenced_by and isinstance(error, sqlite3.OperationalError) and "readonly" in str(error)
+        if is_refusal and connection and "lost its lease" in (cause := _cause(connection)):
+            raise LeaseLostError(cause) from error
         is_vague = isinstance(error, sqlite3.OperationalError) and str(error) in _VAGUE_ERRORS
         if error and is_vague and connection and (cause := _cause(connection)):
             error.args = (f"{error}: {cause}",)
         super().__exit__(kind, error, trace)
 
 
-def _uri(settings: Mapping[str, Any]) -> str:
+def _uri(settings: Mapping[str, Any], fences: list[str]) -> str:
     if unused := [key for key in ("HOST", "PORT", "USER", "PASSWORD") if settings.get(key)]:
         raise ImproperlyConfigured(f"libdqlitepy.django has no {unused[0]}: set address, dir or cluster in OPTIONS")
     path = os.path.abspath(settings["NAME"])
@@ -80,12 +87,89 @@ def _uri(settings: Mapping[str, Any]) -> str:
         )
     # mode=rw never creates a local file.
     query = {"vfs": "dqlitepy", **options} if options else {"mode": "rw"}
+    if fences:
+        query["fence"] = ",".join(filter(None, [query.get("fence"), *fences]))
     return f"file://{quote(os.fsencode(path))}?{urlencode(query, quote_via=quote)}"
 
 
+class _Cursor(base.SQLiteCursorWrapper):
+    """A cursor stays with its connection, so it must not run the statements of a lease that this connection lacks."""
+
+    alias: str
+    fenced_by: frozenset[Grant]
+
+    def _check_fences(self) -> None:
+        if not grants_of(self.alias) <= self.fenced_by:
+            raise sqlite3.ProgrammingError("the cursor was created outside the lease's block, and is not fenced: use a new one")
+
+    def execute(self, query: str, params: Any = None) -> Any:
+        if grants.get():
+            self._check_fences()
+        return super().execute(query, params)
+
+    def executemany(self, query: str, param_list: Any) -> Any:
+        self._check_fences()
+        return super().executemany(query, param_list)
+
+    def executescript(self, script: str) -> Any:
+        self._check_fences()
+        return super().executescript(script)
+
+
 class DatabaseWrapper(base.DatabaseWrapper):
+    """A connection of the extension gets its fences when it opens. So each set of grants has a connection of its own."""
+
     client_class = DatabaseClient
     creation_class = DatabaseCreation
+    connection: Any
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self.fenced_by: frozenset[Grant] = frozenset()
+        self._set_aside: dict[frozenset[Grant], sqlite3.Connection] = {}
+
+    def ensure_connection(self) -> None:
+        super().ensure_connection()
+        if self.fenced_by or grants.get():
+            self.follow_grants()
+
+    def has_transaction(self) -> bool:
+        return bool(self.in_atomic_block or (self.connection and self.connection.in_transaction))
+
+    def follow_grants(self) -> None:
+        """Switches to the connection that has the caller's fences."""
+        needed = grants_of(self.alias)
+        if needed == self.fenced_by or self.connection is None:
+            return
+        if self.has_transaction():
+            if not needed <= self.fenced_by:
+                raise TransactionManagementError("the transaction began outside the lease's block, which cannot fence it")
+            return
+        self.validate_thread_sharing()
+        known = self._set_aside.pop(needed, None)
+        with self.wrap_database_errors:
+            chosen = known or self.get_new_connection(self.get_connection_params())
+        self._set_aside[self.fenced_by] = self.connection
+        self.connection, self.fenced_by = chosen, needed
+        for ended in [key for key in self._set_aside if any(grant.is_released for grant in key)]:
+            self._set_aside.pop(ended).close()
+        self._set_autocommit(self.autocommit)
+        if not known:
+            connection_created.send(sender=type(self), connection=self)
+
+    def connect(self) -> None:
+        self.fenced_by = grants_of(self.alias)
+        super().connect()
+
+    def _close(self) -> None:
+        while self._set_aside:
+            self._set_aside.popitem()[1].close()
+        super()._close()
+
+    def create_cursor(self, name: str | None = None) -> Any:
+        cursor = self.connection.cursor(factory=_Cursor)
+        cursor.alias, cursor.fenced_by = self.alias, self.fenced_by
+        return cursor
 
     def get_connection_params(self) -> dict[str, Any]:
         parameters = super().get_connection_params()
@@ -100,7 +184,8 @@ class DatabaseWrapper(base.DatabaseWrapper):
             raise ImproperlyConfigured("factory has to be a subclass of libdqlitepy.django.base.ReplicatedConnection")
         for key in extension_options(self.settings_dict):
             del parameters[key]
-        return {**parameters, "database": _uri(self.settings_dict), "factory": factory}
+        fences = sorted(grant.fence for grant in grants_of(self.alias))
+        return {**parameters, "database": _uri(self.settings_dict, fences), "factory": factory}
 
     def _take_new_options(self, parameters: dict[str, Any]) -> None:
         mode = parameters.pop("transaction_mode", None)

@@ -12,6 +12,7 @@ import sys
 import tempfile
 from collections.abc import Mapping
 from contextlib import closing
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -23,7 +24,10 @@ from libdqlitepy.django.options import sqlite_options
 
 
 class _TestNode:
-    """A node with a temporary folder, which also holds the markers of its databases."""
+    """A node with a temporary folder, which also holds the markers of its databases.
+
+    All aliases share it, because a lease fences only the databases of its own cluster.
+    """
 
     def __init__(self) -> None:
         with socket.create_server(("127.0.0.1", 0)) as free:
@@ -31,13 +35,25 @@ class _TestNode:
         self.folder = Path(tempfile.mkdtemp(prefix="dqlitepy-test-"))
         self.node = Node(f"127.0.0.1:{port}", self.folder / "data")
         self.node.start()
+        self._users = self._names = 0
+
+    def add_user(self) -> Path:
+        """Returns the path of a new database."""
+        self._users, self._names = self._users + 1, self._names + 1
+        return self.folder / ("test" if self._names == 1 else f"test-{self._names}")
 
     def create_marker(self, path: str | Path) -> None:
         Path(path).write_text(f"dqlitepy marker 1\ncluster = {self.node.address}\nend\n")
 
-    def remove(self) -> None:
-        self.node.close()
-        shutil.rmtree(self.folder)
+    def remove_user(self) -> None:
+        self._users -= 1
+        if not self._users:
+            _shared_node.cache_clear()
+            self.node.close()
+            shutil.rmtree(self.folder)
+
+
+_shared_node = cache(_TestNode)
 
 
 def _copy(source: str | Path, target: str | Path) -> None:
@@ -63,16 +79,17 @@ class DatabaseCreation(BaseDatabaseCreation):
         if self._kept.resolve() == name.resolve() or (self._kept.exists() and not _is_local_database(self._kept)):
             raise ImproperlyConfigured(f"{self._kept} cannot hold the test database for --keepdb: set another NAME in TEST")
         self._options = settings["OPTIONS"]
-        self._node = _TestNode()
+        self._node = _shared_node()
+        self._path = self._node.add_user()
         try:
             return super().create_test_db(*arguments, **options)
         except BaseException:
             self.connection.close()
-            self._node.remove()
+            self._node.remove_user()
             raise
 
     def _get_test_db_name(self) -> str:
-        return str(self._node.folder / "test")
+        return str(self._path)
 
     def _create_test_db(self, verbosity: int, autoclobber: bool, keepdb: bool = False) -> str:
         name = self._get_test_db_name()
@@ -107,7 +124,7 @@ class DatabaseCreation(BaseDatabaseCreation):
             if keepdb:
                 _copy(self._get_test_db_name(), self._kept)
         finally:
-            self._node.remove()
+            self._node.remove_user()
         if old_database_name is not None:
             self.connection.settings_dict["OPTIONS"] = self._options
 

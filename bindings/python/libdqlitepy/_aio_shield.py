@@ -1,0 +1,47 @@
+"""Runs work to its end although its task is cancelled."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import TypeVar
+
+from libdqlitepy._base import BaseConnection
+from libdqlitepy._library import lib
+
+T = TypeVar("T")
+
+
+async def shielded(connection: BaseConnection | None, work: Callable[[], Awaitable[None]]) -> None:
+    """Runs `work`, which may use `connection`, and raises a cancellation only then. anyio cancels again at each await."""
+    task = asyncio.ensure_future(work())
+    try:
+        await asyncio.wait([task])
+    except asyncio.CancelledError:
+        limit = None
+        if connection:
+            # Rows without an end would keep it waiting. An interrupt ends the transaction too.
+            limit = task.get_loop().call_later(connection._timeout, lib.dqlitepy_session_interrupt, connection._session)
+        while not task.done():
+            with suppress(asyncio.CancelledError):
+                await asyncio.wait([task])
+        if limit:
+            limit.cancel()
+        if task.cancelled():  # asyncio.run cancels all tasks at its end
+            await shielded(connection, work)
+        else:
+            task.exception()  # marks it as seen
+        raise
+    task.result()
+
+
+async def on_thread(connection: BaseConnection | None, call: Callable[..., T], *arguments: object) -> T:
+    """Makes a call that no queue offers. A cancellation takes effect only afterwards."""
+    future = asyncio.get_running_loop().run_in_executor(None, call, *arguments)
+
+    async def wait() -> None:
+        await asyncio.shield(future)
+
+    await shielded(connection, wait)
+    return future.result()
