@@ -17,7 +17,7 @@ from typing import Any
 HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent / "tests"))
 import postgres  # noqa: E402
-from network_targets import INDEXED_ROW, INSERT, MOVE_LEADERSHIP, RETURNING, TARGETS  # noqa: E402
+from network_targets import INDEXED_ROW, INSERT, MOUNTED, MOVE_LEADERSHIP, RETURNING, TARGETS  # noqa: E402
 from orm import POSTGRESQL_KEY, SQLITE_KEY, orm_table  # noqa: E402
 from run.distant import Program, leader_first, three_hosts  # noqa: E402
 from support.slow_links import why_no_slow_links  # noqa: E402
@@ -169,7 +169,8 @@ class Bench:
 def new_bench(system: str, part: str, rtt: float) -> Iterator[Bench]:
     # A preferred leader yields neither to another preferred node nor to the host that writes.
     pinning = () if part in MOVE_LEADERSHIP else ("--preferred-leader",)
-    with tempfile.TemporaryDirectory() as work, three_hosts(work, *pinning) as cluster, ExitStack() as stack:
+    mounting = ("--mount",) if system == "mount" else ()
+    with tempfile.TemporaryDirectory() as work, three_hosts(work, *pinning, *mounting) as cluster, ExitStack() as stack:
         bench = Bench(cluster, system, rtt, stack, has_large_tables=part in COMPARISONS)
         yield bench
         if pinning and cluster.leader() is not bench.hosts[0]:
@@ -204,7 +205,7 @@ def main() -> int:
         compare(options.systems, parts, options.rtt)
     figures: list[Figure] = []
     for part in (part for part in options.parts if part in TARGETS):
-        with new_bench("run", part, options.rtt) as bench:
+        with new_bench("mount" if part in MOUNTED else "run", part, options.rtt) as bench:
             for figure in TARGETS[part](bench):
                 print(f"run: {figure.name}: {figure.value:.3g}", file=sys.stderr)
                 figures.append(figure)

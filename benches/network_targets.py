@@ -56,6 +56,11 @@ def requests(bench: Any) -> Iterator[Figure]:
     yield Figure("% of 450 Django-like requests that fail, 10 a second on three hosts", 100 * failed / 450, "<", 2)
 
 
+def mounted_requests(bench: Any) -> Iterator[Figure]:
+    for figure in requests(bench):
+        yield Figure(f"{figure.name}, with --mount", figure.value, "<", 2)
+
+
 def transfers(bench: Any) -> Iterator[Figure]:
     programs, cluster = bench.on_all_hosts(), bench.cluster
     ids = {address: id for id, (address, _) in cluster.members().items()}
@@ -95,5 +100,6 @@ def commits(bench: Any) -> Iterator[Figure]:
         yield Figure(f"commits in each RT, 16 writers, integer key, {place}", bench.commits(chosen, KEYED), ">=", target)
 
 
-TARGETS = {part.__name__: part for part in (requests, transfers, following, kilobytes, commits)}
+TARGETS = {part.__name__: part for part in (requests, mounted_requests, transfers, following, kilobytes, commits)}
 MOVE_LEADERSHIP = ("transfers", "following")
+MOUNTED = ("mounted_requests",)

@@ -1729,6 +1729,8 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
  * Since 0.4, `leases` is true if the node can serve `dqlitepy run --one-instance`.
  * Since 0.5.0, `ordered_files` is true if the node's release knows format 2 of `dqlitepy run --files`.
  *
+ * Since 0.6.0, `unreached_voter` is null, or the id of a voter to which this voter has no working connection.
+ *
  * @param handle the client
  * @param address NUL-terminated UTF-8 "host:port" of the node
  * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
@@ -3031,7 +3033,8 @@ int dqlitepy_pager_open(dqlitepy_handle node, const char *database, const char *
  * Raises or lowers a pager's lock. Raising it from 0 takes a snapshot, and lowering it discards the written pages.
  *
  * @param pager the pager
- * @param level 0 for no lock, 1 for a snapshot, or 2 for a snapshot with the cluster's write lock
+ * @param level 0 for no lock, 1 for a snapshot, or 2 for a snapshot with the cluster's write lock. Since 0.6.0, 3 raises
+ *   the lock from 0 to 1 and reserves the write lock. After about 250 ms without level 2, the reservation yields to other writers
  * @param wait_ms how long to wait in the leader's queue for the write lock, in milliseconds; at most 10,000
  * @note Blocks for up to `wait_ms` and the default timeout of a node's calls.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_SHUTDOWN, or

@@ -10,16 +10,17 @@ use dqlitepy_session::snapshot::{self, Shared};
 use parking_lot::{FairMutex, Mutex};
 
 use super::guessed_locks::GuessedLocks;
-use super::handover::{Handover, Turn};
+use super::handover::Handover;
 use super::keeper::Keeper;
 use super::openers::Openers;
 use super::rehearsal::Rehearsal;
 use super::settings::Settings;
-use crate::db::{PagedSession, Reads, Wait};
+use crate::db::{PagedSession, Reads, SharedSession, Wait};
 use crate::error::{Error, Result};
 use crate::fork::PerProcess;
 use crate::limits::{self, Timeout};
 use crate::page_cache::Cache;
+use crate::pages::Fence;
 
 /// The maximum number of databases that stay open after their last connection has closed. This keeps the cache warm for web
 /// frameworks that connect once per request.
@@ -41,6 +42,8 @@ pub(super) type Snapshot = snapshot::Snapshot<Database>;
 
 pub(super) struct Database {
     settings: Settings,
+    /// The fences of named leases among the settings.
+    pub(super) leases: Option<String>,
     keeper: Arc<Keeper>,
     reads: Arc<Reads>,
     timeout: Timeout,
@@ -49,7 +52,7 @@ pub(super) struct Database {
     asking: FairMutex<()>,
     pub(super) cache: Mutex<Cache>,
     pub(super) openers: Mutex<Openers>,
-    pub(super) guessed_locks: Mutex<GuessedLocks<(Session, Option<Turn>)>>,
+    pub(super) guessed_locks: Arc<GuessedLocks<Session>>,
     pub(super) rehearsal: Mutex<Rehearsed>,
 }
 
@@ -94,6 +97,7 @@ impl Database {
         timeout.set(settings.timeout_ms);
         Ok(Self {
             keeper: Keeper::of(&settings.cluster)?,
+            leases: Fence::of_named_leases(&settings.fences),
             settings,
             reads: Arc::new(reads),
             timeout,
@@ -101,13 +105,19 @@ impl Database {
             asking: FairMutex::new(()),
             cache: Mutex::default(),
             openers: Mutex::default(),
-            guessed_locks: Mutex::default(),
+            guessed_locks: Arc::default(),
             rehearsal: Mutex::default(),
         })
     }
 
     pub(super) fn name(&self) -> &str {
         &self.settings.database
+    }
+
+    /// Opens a session that runs SQL on the leader, through this database's node and with its certificate.
+    pub(super) fn open_sql_session(&self) -> Result<SharedSession> {
+        let connector = self.keeper.connector(self.deadline())?;
+        SharedSession::open(self.name(), connector, Arc::default(), self.timeout.clone())
     }
 
     pub(super) fn doubt(&self) -> Option<&str> {
@@ -175,6 +185,7 @@ impl Shared for Database {
         let route = self.keeper.changes();
         let mut session = PagedSession::new(self.keeper.connector(deadline)?, self.name(), &self.reads)?;
         session.fences.clone_from(&self.settings.fences);
+        session.leases.clone_from(&self.leases);
         Ok(Session(Box::new(session), route))
     }
 

@@ -103,6 +103,10 @@ impl File {
         self.database.name()
     }
 
+    pub(crate) fn open_sql_session(&self) -> Result<crate::db::SharedSession> {
+        self.database.open_sql_session()
+    }
+
     /// Adds the database's name to `error`. If this host's node did not answer, also adds the likely cause.
     pub(crate) fn explain(&self, error: Error) -> Error {
         self.database.explain(error)
@@ -183,7 +187,7 @@ impl File {
 
     fn upgrade(&mut self, host: &dyn Host) -> Result<()> {
         let snapshot = self.snapshot.as_mut().ok_or_else(unlocked)?;
-        self.locking.note_write(&self.database, snapshot);
+        self.locking.note_write(&self.database, snapshot)?;
         if !self.unplaced.pages.is_empty() {
             return Err(Error::sql(
                 BUSY_SNAPSHOT,

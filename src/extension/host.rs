@@ -56,6 +56,8 @@ pub(crate) enum Intent {
     Read,
     /// The statement is certain to ask for the write lock.
     Write,
+    /// A caller without statements guesses that its transaction will write.
+    Guess,
     /// The statement may or may not write to this database. For example, it may write only to another attached database, or find
     /// nothing to change.
     Unknown,

@@ -5,9 +5,11 @@
 //! as SQLite asks for the read lock. A statement that only reads must neither wait for the write lock nor hold it.
 //!
 //! Two guesses refine this. A transaction that reads first is expected to write if one with the same first statement has failed to
-//! (`Openers`). And a connection that keeps reading an unchanged database is expected to read again (`Locking::running`).
+//! (`Openers`); its lock yields to other writers until it does write. And a connection that keeps reading an unchanged database is
+//! expected to read again (`Locking::running`).
 
 use std::cell::RefCell;
+use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
 use super::database::{Database, Session, Snapshot};
@@ -16,7 +18,7 @@ use super::host::{Host, Intent, Running};
 use super::snapshot::{BUSY_SNAPSHOT, Shared};
 use super::write_behind::WriteBehind;
 use crate::db::{ReadMode, Wait};
-use crate::error::{Error, Result};
+use crate::error::{Error, Kind, Result};
 
 const BUSY: i32 = 5;
 /// The minimum time that one request to the leader should wait for the write lock. `next_waits` adds up the short sleeps that
@@ -48,7 +50,7 @@ pub(super) struct Locking {
     outrun: Option<u32>,
     /// The current transaction's `opener`, if that is among the process's `Openers` and SQLite has not asked to write yet.
     unproven: Option<u32>,
-    /// The ticket of that transaction's write lock in `GuessedLocks`.
+    /// The ticket of the current transaction's write lock in `GuessedLocks`.
     ticket: Option<u64>,
     /// The number of transactions until `running` stops searching.
     searches: u32,
@@ -93,25 +95,49 @@ impl Locking {
     }
 
     /// Call it when SQLite asks for the write lock, even if the snapshot has it.
-    pub(super) fn note_write(&mut self, database: &Database, snapshot: &mut Snapshot) {
+    pub(super) fn note_write(&mut self, database: &Database, snapshot: &mut Snapshot) -> Result<()> {
         self.unproven = None;
         self.note_request();
-        if let Some((session, turn)) = self.take_guessed_lock(database) {
-            database.keep_session(snapshot.replace_session(session));
-            self.turn = turn;
+        if let Some(holder) = self.take_guessed_lock(database) {
+            let turn = database.handover().map(|it| it.announce_writer());
+            snapshot.claim(database, holder)?;
+            self.turn = turn.filter(|_| snapshot.has_lock());
         }
+        Ok(())
     }
 
-    fn keep_guessed_lock(&mut self, database: &Database, mut snapshot: Snapshot) -> Result<Snapshot> {
-        let turn = self.turn.take();
-        let session = snapshot.replace_session(database.take_session(database.deadline())?);
-        self.ticket = Some(database.guessed_locks.lock().keep((session, turn)));
+    /// Takes a snapshot with a guessed lock. No attempt begins after `limit`.
+    fn guess(
+        &mut self,
+        database: &Database,
+        host: &dyn Host,
+        limit: Duration,
+        thread: Option<ThreadId>,
+    ) -> Result<Snapshot> {
+        let release = |(snapshot, holder): (Snapshot, Session)| {
+            release_guessed(database, Some(holder));
+            snapshot.release(database);
+        };
+        let attempt = |wait| in_turn(database, wait, |wait| Snapshot::take_guessing(database, wait), release);
+        // The turn ends here, because the host's writers must not wait for a reader after a restart of the node.
+        let ((snapshot, holder), _) = self
+            .patience
+            .run(host, limit, attempt)
+            .map_err(|error| match error.kind() {
+                // A transaction that may not write can still read.
+                Kind::Sql | Kind::LeaseLost => Error::sql(BUSY, error.message()),
+                _ => error,
+            })?;
+        let is_revocable = holder.is_revocable;
+        let ticket = *self.ticket.insert(database.guessed_locks.keep(holder, thread));
+        if !is_revocable {
+            database.guessed_locks.expire(ticket);
+        }
         Ok(snapshot)
     }
 
-    fn take_guessed_lock(&mut self, database: &Database) -> Option<(Session, Option<Turn>)> {
-        let ticket = self.ticket.take()?;
-        database.guessed_locks.lock().take(ticket)
+    fn take_guessed_lock(&mut self, database: &Database) -> Option<Session> {
+        database.guessed_locks.take(self.ticket.take()?)
     }
 
     /// Takes the snapshot of a new transaction, with the write lock if the transaction is expected to write.
@@ -149,10 +175,13 @@ impl Locking {
         let hoped = match intent {
             _ if self.is_read_only => return Snapshot::take(database, None),
             Intent::Write => return self.patience.run(host, Duration::MAX, &mut with_lock),
-            _ if is_retry => self.patience.run(host, Duration::MAX, &mut with_lock),
-            _ if self.unproven.is_some() => {
-                let locked = self.patience.run(host, LONGEST_GUESSED_WAIT, &mut with_lock);
-                locked.and_then(|snapshot| self.keep_guessed_lock(database, snapshot))
+            // The threads of a file system serve all of its connections.
+            Intent::Guess => return self.guess(database, host, Duration::MAX, None),
+            // This very statement has asked for the write lock before.
+            _ if is_retry && !host.is_in_transaction() => self.patience.run(host, Duration::MAX, &mut with_lock),
+            _ if is_retry || self.unproven.is_some() => {
+                let limit = if is_retry { Duration::MAX } else { LONGEST_GUESSED_WAIT };
+                self.guess(database, host, limit, Some(thread::current().id()))
             }
             // The lock brings the newest state, which a writer needs.
             Intent::Unknown | Intent::Vacuum if self.reads_may_be_stale => {
@@ -211,8 +240,8 @@ impl Locking {
     }
 }
 
-fn release_guessed(database: &Database, lock: Option<(Session, Option<Turn>)>) {
-    if let Some((mut session, _turn)) = lock {
+fn release_guessed(database: &Database, holder: Option<Session>) {
+    if let Some(mut session) = holder {
         session.unlock(database.deadline());
         database.keep_session(session);
     }
@@ -227,19 +256,20 @@ fn in_turn<T>(
     take: impl Fn(Wait) -> Result<T>,
     release: impl Fn(T),
 ) -> Result<(T, Option<Turn>)> {
-    let own = database.guessed_locks.lock().take_of_this_thread();
-    release_guessed(database, own);
+    release_guessed(database, database.guessed_locks.take_of_this_thread());
     let Some(handover) = database.handover() else {
         return Ok((take(wait)?, None));
     };
     let deadline = Instant::now() + wait.more;
     loop {
-        let turn = handover.announce_writer();
+        // The holder of a lease claims no priority, because it would keep that against its successor if it froze.
+        let turn = database.leases.is_none().then(|| handover.announce_writer());
         let taken = take(wait)?;
-        if let Some(turn) = turn.confirm() {
-            return Ok((taken, Some(turn)));
+        match turn.map(Turn::confirm) {
+            Some(Some(turn)) => return Ok((taken, Some(turn))),
+            None if !handover.has_earlier_writer() => return Ok((taken, None)),
+            _ => release(taken),
         }
-        release(taken);
         if !handover.wait_for_earlier_writers(deadline) {
             return Err(Error::sql(
                 BUSY,

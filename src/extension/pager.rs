@@ -55,6 +55,19 @@ impl Pager {
         Ok(())
     }
 
+    /// Takes a snapshot with a guessed write lock, which `lock` claims.
+    pub(crate) fn guess(&self, wait: Duration) -> Result<()> {
+        let state = &mut *self.0.lock();
+        if state.level != Level::None {
+            return Err(Error::invalid(
+                "level 3 takes a new snapshot: lower the lock to 0 first",
+            ));
+        }
+        state.file.lock(Level::Read, &Caller::new(Intent::Guess, wait))?;
+        state.level = Level::Read;
+        Ok(())
+    }
+
     pub(crate) fn read(&self, first: u32, into: &mut [u8]) -> Result<()> {
         let state = &mut *self.0.lock();
         let positions = positions(first, into.len())?;
@@ -87,12 +100,16 @@ impl Pager {
 
 impl State {
     fn raise(&mut self, level: Level, wait: Duration) -> Result<()> {
-        let caller = Caller {
-            writes: level == Level::Write,
-            wait: Cell::new((!wait.is_zero()).then_some(wait)),
-        };
+        let caller = Caller::new(
+            if level == Level::Write {
+                Intent::Write
+            } else {
+                Intent::Read
+            },
+            wait,
+        );
         self.file.lock(Level::Read, &caller)?;
-        if caller.writes {
+        if level == Level::Write {
             self.file.lock(level, &caller)?;
             let mut counter = [0; 4];
             self.file.read(Field::ChangeCounter as u64, &mut counter)?;
@@ -132,7 +149,7 @@ impl State {
         Field::ValidFor.set(&mut first, self.counter.wrapping_add(1));
         Field::Size.set(&mut first, size);
         self.file.write(0, &first)?;
-        self.file.sync(&Caller::default())
+        self.file.sync(&Caller::new(Intent::Read, Duration::ZERO))
     }
 }
 
@@ -145,10 +162,16 @@ fn positions(first: u32, bytes: usize) -> Result<impl Iterator<Item = u64>> {
 }
 
 /// Stands for a connection that begins a transaction, and whose busy handler waits once.
-#[derive(Default)]
 struct Caller {
-    writes: bool,
+    intent: Intent,
     wait: Cell<Option<Duration>>,
+}
+
+impl Caller {
+    fn new(intent: Intent, wait: Duration) -> Self {
+        let wait = Cell::new((!wait.is_zero()).then_some(wait));
+        Self { intent, wait }
+    }
 }
 
 impl Host for Caller {
@@ -157,7 +180,7 @@ impl Host for Caller {
     }
 
     fn declared_intent(&self) -> Option<Intent> {
-        Some(if self.writes { Intent::Write } else { Intent::Read })
+        Some(self.intent)
     }
 
     fn is_in_transaction(&self) -> bool {

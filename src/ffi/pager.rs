@@ -47,7 +47,8 @@ pub unsafe extern "C" fn dqlitepy_pager_open(
 /// Raises or lowers a pager's lock. Raising it from 0 takes a snapshot, and lowering it discards the written pages.
 ///
 /// @param pager the pager
-/// @param level 0 for no lock, 1 for a snapshot, or 2 for a snapshot with the cluster's write lock
+/// @param level 0 for no lock, 1 for a snapshot, or 2 for a snapshot with the cluster's write lock. Since 0.6.0, 3 raises
+///   the lock from 0 to 1 and reserves the write lock. After about 250 ms without level 2, the reservation yields to other writers
 /// @param wait_ms how long to wait in the leader's queue for the write lock, in milliseconds; at most 10,000
 /// @note Blocks for up to `wait_ms` and the default timeout of a node's calls.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_SHUTDOWN, or
@@ -57,14 +58,16 @@ pub unsafe extern "C" fn dqlitepy_pager_open(
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_pager_lock(pager: dqlitepy_handle, level: c_int, wait_ms: c_uint) -> c_int {
     guard_always_on(pager, || {
+        let wait = Duration::from_millis(wait_ms.into());
         let level = match (level, wait_ms) {
             (_, 10_001..) => return Err(Error::invalid("wait_ms is at most 10,000")),
             (0, _) => Level::None,
             (1, _) => Level::Read,
             (2, _) => Level::Write,
-            _ => return Err(Error::invalid("level is 0, 1 or 2")),
+            (3, _) => return object::<Pager>(pager)?.guess(wait),
+            _ => return Err(Error::invalid("level is 0, 1, 2 or 3")),
         };
-        object::<Pager>(pager)?.lock(level, Duration::from_millis(wait_ms.into()))
+        object::<Pager>(pager)?.lock(level, wait)
     })
 }
 

@@ -9,8 +9,8 @@ The comparison allows these differences, which docs/using/extension.md explains:
 * An attached replicated database fails while the whole connection has locking_mode=EXCLUSIVE.
 * Figures about pages and the WAL are not compared.
 * A commit that leaves all pages as they were outdates readers of the file only. So such commits get a real change.
-* After SQLITE_BUSY_SNAPSHOT, a process's transactions with the same first statement take the write lock early. So no text is
-  repeated after that error, except in `requests`, where the file gets BEGIN IMMEDIATE.
+* After SQLITE_BUSY_SNAPSHOT, a process's transactions with the same first statement lock early, and writers wait until they
+  yield. So no text is repeated after that error, except in `requests`.
 * A deletion, a restore or a new leader may end open reads, so these are closed before.
 * A transaction fails if a new leader has let another writer come first.
 """
@@ -259,8 +259,7 @@ class Round:
         first, locks_early = f"SELECT value, {len(self.history)} FROM {pair.schema}.counter", False
         for _ in range(5):
             self.reconnect(pair)
-            self.run_on([REPLICATED], pair, "sql", "BEGIN")
-            self.run_on([PLAIN], pair, "sql", "BEGIN IMMEDIATE" if locks_early else "BEGIN")
+            self.run(pair, "sql", "BEGIN")
             has_read = self.run(pair, "sql", first)
             is_outrun = self.chance.random() < 0.7 and self.sql(other, self.statements.set_version())
             writes = self.chance.random() < 0.7

@@ -85,7 +85,25 @@ def test_it_finds_the_fault_that_a_fix_prevents(fix, violation):
 
 
 CONSENSUS = RUN.parents[2] / "crates/core/src/consensus"
-RULES = sorted({rule for file in CONSENSUS.glob("*.rs") for rule in re.findall(r'keeps\("(\w+)"\)', file.read_text())})
+RULES_FOR_AVAILABILITY = {
+    "inner_transactions": "needless error",
+    "successor_reaches_all": "needless error",
+    "leadership_returns": "misplaced leader",
+}
+MARKED = {rule for file in CONSENSUS.glob("*.rs") for rule in re.findall(r'keeps\("(\w+)"\)', file.read_text())}
+RULES = sorted(MARKED - RULES_FOR_AVAILABILITY.keys())
+
+
+@pytest.mark.long
+def test_planned_operations_cause_no_error():
+    output = simulate("--availability", "--seconds", 800, "--runs", 500)
+    assert "passed: 500 runs" in output, output[-6000:]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("rule", "violation"), RULES_FOR_AVAILABILITY.items())
+def test_it_finds_the_removal_of_a_rule_for_availability(rule, violation):
+    find(violation, "--availability", rule=rule)
 
 
 @pytest.mark.long
@@ -109,7 +127,14 @@ def test_it_finds_a_missing_sync_of_the_log_store(rule):
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("rule", "violation"),
-    [("final_expiry", "two instances"), ("renewal_restarts_timer", "two instances"), ("session_fence", "former instance")],
+    [
+        ("final_expiry", "two instances"),
+        ("renewal_restarts_timer", "two instances"),
+        ("wait_in_each_term", "two instances"),
+        ("unannounced_grant", "two instances"),
+        ("expiry_without_question", "late expiry"),
+        ("session_fence", "former instance"),
+    ],
 )
 def test_it_finds_a_bug_in_the_timer_or_the_fence_of_a_lease(rule, violation):
     find(violation, "--leases", rule=rule)
@@ -120,6 +145,12 @@ def test_it_finds_a_bug_in_the_timer_or_the_fence_of_a_lease(rule, violation):
 def test_it_finds_a_bug_in_the_codec_of_raft_connections(rule):
     output = simulate("--runs", 50_000, "--seconds", 400, "--safety-only", "--databases", rule=rule)
     assert "VIOLATION: wrong deltas" in output, output[-2000:]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("rule", ["guess_yields", "guess_prolongs_wait"])
+def test_it_finds_a_reader_that_blocks_writers(rule):
+    find("blocking reader", rule=rule)
 
 
 BUGS = {

@@ -79,6 +79,7 @@ struct node {
 	struct disk disk;
 	struct process *process; /* NULL: it has crashed */
 	bool lacks_read_leases; /* as 0.3, which is CURRENT otherwise */
+	micros remoteness;	/* added to the latency of each message from or to another host */
 	bool host_is_down;
 	bool was_set_back; /* its directory was replaced by an earlier copy */
 };
@@ -94,6 +95,7 @@ struct settings {
 	bool has_files;	   /* the nodes have the real log store */
 	unsigned refusals; /* per mille of its writes */
 	bool has_databases; /* the programs use several, in all read modes */
+	bool is_calm;	    /* nothing happens that would excuse an error (availability.c) */
 	bool has_pages;
 	bool has_readers; /* on followers */
 	unsigned file_mode; /* per mille of the starts */
@@ -169,6 +171,8 @@ enum route { OPEN, DROPS, RESETS };
 extern enum route routes[MOST_NODES + 1][MOST_NODES + 1];
 
 micros latency(void);
+/* The time that a message between two hosts takes on top of that. */
+micros distance(const struct node *from, const struct node *to);
 enum route route_to(const struct node *from, const struct node *to);
 void reset_connection(struct node *from, struct node *to, bool tell_sender, bool tell_receiver);
 void end_connections_of(struct node *node);
@@ -235,6 +239,12 @@ void aim_at(struct node *node);
 /* The same when a leader has received its promise. That happens all the time, so most of these moments pass. */
 void aim_at_promise(struct node *voter);
 
+/* ---- availability.c ---- */
+
+void draw_calm_settings(void);
+/* Runs the programs and the planned operations until the run's end. */
+void check_availability(void);
+
 /* ---- checks.c ---- */
 
 uint64_t digest_of(uint64_t digest, const struct raft_buffer *bytes);
@@ -298,10 +308,14 @@ bool has_recovered(micros since);
 	X(LOST, "message lost") \
 	X(DUPLICATED, "message duplicated") \
 	X(DELAYED, "message overtaken") \
+	X(GUESS_CLAIMED, "program has claimed a guessed lock") \
+	X(GUESS_YIELDED, "guessed lock has yielded to a writer") \
 	X(COMMITTED_BEHIND, "program has committed behind pending commits") \
 	X(RUN_AGAIN, "program has lost the commits before its own") \
 	X(SHARED_READ, "worker has found a valid shared state") \
 	X(TAKEN_OVER, "lease of a host has expired") \
+	X(EXPIRED_UNASKED, "the same before the leader was first asked") \
+	X(EXPIRED_ON_EARLIER, "the same on a leader of 0.5") \
 	X(INSTANCE_COMMITTED, "instance has committed behind its fence") \
 	X(FENCED_OFF, "commit of a former instance refused") \
 	X(PAGES_READ, "transaction of the extension has only read") \
@@ -319,6 +333,10 @@ bool has_recovered(micros since);
 	X(FOLLOWER_READ, "version read from a follower") \
 	X(STATEMENTS_DONE, "transaction of a session acknowledged") \
 	X(WRITER_HELD, "statement held before a transfer") \
+	X(NESTED_DONE, "transaction over several databases acknowledged") \
+	X(PLANNED_CHANGE, "leader changed or stopped without an error") \
+	X(LEADER_RETURNED, "leadership moved to the writing host and back") \
+	X(LEADER_STAYED, "leadership kept from a host with a broken link") \
 	X(ENTRY_SHARED, "entry shared by several transactions") \
 	X(CHECKPOINT_TAKEN, "checkpoint taken in file mode") \
 	X(DISK_NEEDED, "block was not cached") \

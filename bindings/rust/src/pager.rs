@@ -38,6 +38,14 @@ impl Pager {
         check(unsafe { ffi::dqlitepy_pager_lock(self.0, lock as c_int, milliseconds(wait)) })
     }
 
+    /// Takes a snapshot for a transaction that will probably write, and reserves the write lock for it. After about 250 ms without
+    /// [`PagerLock::Write`], the reservation yields to other writers. Since 0.6.0.
+    pub fn reserve(&self, wait: Duration) -> Result<()> {
+        const RESERVED: c_int = 3;
+        // SAFETY: the call takes only numbers.
+        check(unsafe { ffi::dqlitepy_pager_lock(self.0, RESERVED, milliseconds(wait)) })
+    }
+
     /// Reads whole pages. They are numbered from 1.
     pub fn read(&self, first_page: u32, into: &mut [u8]) -> Result<()> {
         // SAFETY: the slice has that size.

@@ -3,8 +3,8 @@
 //! The glue holds the loop lock and passes only pointers that are valid for the call, which makes the references sound.
 
 use dqlitepy_core::upkeep::growth::{self, Growth, Occasion};
-use dqlitepy_core::upkeep::old_readers;
 use dqlitepy_core::upkeep::silent_clients::{ClientStep, Contact};
+use dqlitepy_core::upkeep::{guessed_locks, old_readers};
 
 use crate::boundary::or_fail_node;
 
@@ -101,6 +101,18 @@ extern "C" fn glue_upkeep_readers_keep_much(kept: u64) -> bool {
 #[unsafe(no_mangle)]
 extern "C" fn glue_upkeep_ends_reader(began: u64, oldest: u64, now: u64) -> bool {
     or_fail_node(|| old_readers::must_end(began, oldest, now))
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_upkeep_guess_is_overdue(age: u64, round_trip: u64) -> bool {
+    or_fail_node(|| guessed_locks::is_overdue(age, round_trip))
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_upkeep_guess_prolongs_wait(holder_guesses: bool, waiter_guesses: bool) -> bool {
+    or_fail_node(|| guessed_locks::prolongs_wait(holder_guesses, waiter_guesses))
 }
 
 // SAFETY: as above.

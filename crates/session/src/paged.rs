@@ -22,6 +22,8 @@ const HAS_DELTAS: u64 = 4;
 const NEEDS_PAGES: i32 = 20;
 /// The flag of LOCK that leaves the changed pages out of the answer.
 const HAS_OWN_COPY: u64 = 1;
+/// The flag of LOCK for `LockKind::Guessed`.
+const IS_GUESS: u64 = 2;
 /// The maximum number of pages per request (1 MiB).
 const PAGES_OF_REQUEST: usize = 256;
 /// The error code of a FETCH request for a database version whose pages the node no longer has.
@@ -33,6 +35,15 @@ pub struct Wait {
     /// The time already spent waiting in earlier attempts. The leader uses it to order the writers that wait for the lock.
     pub so_far: Duration,
     pub more: Duration,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum LockKind {
+    Plain,
+    /// The leader may grant the lock while earlier commits are pending. The update then has their pages.
+    Behind,
+    /// The transaction may only read. Until `PagedSession::claim`, the leader may pass the lock on to a waiting writer.
+    Guessed,
 }
 
 /// A callback that receives the database's newest version and its changed pages. The `Source` argument tells whether the leader or
@@ -49,12 +60,16 @@ pub struct PagedSession<Session: Transport> {
     connector: Arc<Session::Connector>,
     /// The fences of this session's commits, as text.
     pub fences: String,
+    /// The fences of named leases, until the first lock announces them. The leader can then end the lock of a frozen former holder.
+    pub leases: Option<String>,
     /// Whether the leader has received the commit's pages under the present write lock.
     is_prepared: bool,
     /// Whether the leader that has granted the last lock is on another host and takes deltas.
     pub(crate) sends_deltas: bool,
     /// Whether this host's node has answered the last FETCH.
     has_own_copy: bool,
+    /// Whether the leader may revoke the last lock. A leader of 0.5 takes a guessed lock for a plain one.
+    pub is_revocable: bool,
 }
 
 impl<Session: Transport> PagedSession<Session> {
@@ -68,9 +83,11 @@ impl<Session: Transport> PagedSession<Session> {
             commit: statement("COMMIT")?,
             connector,
             fences: String::new(),
+            leases: None,
             is_prepared: false,
             sends_deltas: false,
             has_own_copy: false,
+            is_revocable: false,
         })
     }
 
@@ -106,13 +123,11 @@ impl<Session: Transport> PagedSession<Session> {
 
     /// Takes the database's write lock. Calls `learn` with the database's newest Raft log position and the pages changed since
     /// the position `known`. Fails with SQLITE_BUSY if another writer keeps the lock for too long.
-    ///
-    /// With `behind`, the leader may grant the lock while earlier commits are pending. The update then has their pages.
     pub fn lock(
         &mut self,
         known: Position,
         wait: Wait,
-        behind: bool,
+        kind: LockKind,
         learn: Learn<'_>,
         deadline: Instant,
     ) -> Result<()> {
@@ -121,6 +136,9 @@ impl<Session: Transport> PagedSession<Session> {
         let (begin, deadline) = (&self.begin, deadline + wait.more);
         self.is_prepared = false;
         self.session.take_back(deadline);
+        if let Some(leases) = self.leases.take() {
+            self.session.announce_leases(leases);
+        }
         self.session.run(begin, deadline, |session| {
             let cluster = cluster_of(session, &known, deadline)?;
             let [lineage, index, term] = known.words_for(cluster);
@@ -131,7 +149,9 @@ impl<Session: Transport> PagedSession<Session> {
             } else {
                 0
             };
-            let request = match behind && conn.locks_behind() {
+            self.is_revocable = kind == LockKind::Guessed && conn.revokes_guesses();
+            let flags = flags | if self.is_revocable { IS_GUESS } else { 0 };
+            let request = match kind == LockKind::Behind && conn.locks_behind() {
                 true => Request::LockBehind {
                     lineage,
                     index,
@@ -151,6 +171,26 @@ impl<Session: Transport> PagedSession<Session> {
             };
             ask(session, &request, cluster, begin, learn, deadline)
         })
+    }
+
+    /// Makes a guessed lock a plain one. After an error the session has no lock.
+    ///
+    /// The claim cannot travel with the commit, because SQLite lets only a request for a lock fail with SQLITE_BUSY_SNAPSHOT.
+    pub fn claim(&mut self, deadline: Instant) -> Result<()> {
+        if !std::mem::take(&mut self.is_revocable) {
+            return Ok(());
+        }
+        let (read, request) = (
+            &self.read,
+            Request::Stage {
+                numbers: &[],
+                pages: &[],
+            },
+        );
+        let claimed = self
+            .session
+            .attempts(read, deadline, |session| stage(session, &request, read, deadline));
+        claimed.inspect_err(|_| self.unlock(deadline))
     }
 
     pub fn unlock(&mut self, deadline: Instant) {

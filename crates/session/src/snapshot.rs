@@ -8,7 +8,7 @@ use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::memory;
 use crate::page_cache::{Cache, State};
-use crate::paged::{PagedSession, Wait};
+use crate::paged::{LockKind, PagedSession, Wait};
 use crate::pages::{Field, MOST_BEHIND, MOST_FETCHED, PAGE_SIZE, Page, PageSource, delta};
 use crate::transport::Transport;
 use crate::wire::Update;
@@ -64,16 +64,23 @@ impl<Database: Shared> Snapshot<Database> {
     /// Takes a snapshot of the database for one transaction. If `lock_wait` is Some, also takes the write lock, and the snapshot
     /// has the latest committed data. Otherwise the configured read mode decides how stale the snapshot may be.
     pub fn take(database: &Database, lock_wait: Option<Wait>) -> Result<Self> {
-        Self::new(database, lock_wait, false)
+        Self::new(database, lock_wait, LockKind::Plain)
     }
 
     /// Takes a snapshot with the write lock, perhaps on top of commits that are not durable yet. The program must learn nothing of
     /// it until `commit` or `confirm` has succeeded.
     pub fn take_behind(database: &Database, wait: Wait) -> Result<Self> {
-        Self::new(database, Some(wait), true)
+        Self::new(database, Some(wait), LockKind::Behind)
     }
 
-    fn new(database: &Database, lock_wait: Option<Wait>, behind: bool) -> Result<Self> {
+    /// Takes a snapshot together with a guessed write lock. A second session holds that lock, so that its loss disturbs no read.
+    pub fn take_guessing(database: &Database, wait: Wait) -> Result<(Self, Database::Session)> {
+        let mut snapshot = Self::new(database, Some(wait), LockKind::Guessed)?;
+        let holder = std::mem::replace(&mut snapshot.session, database.take_session(database.deadline())?);
+        Ok((snapshot, holder))
+    }
+
+    fn new(database: &Database, lock_wait: Option<Wait>, kind: LockKind) -> Result<Self> {
         let deadline = database.deadline();
         let mut session = database.take_session(deadline)?;
         let known = database.cache().state();
@@ -88,7 +95,7 @@ impl<Database: Shared> Snapshot<Database> {
             }
         };
         let taken = match lock_wait {
-            Some(wait) => session.lock(known.position, wait, behind, &mut learn, deadline),
+            Some(wait) => session.lock(known.position, wait, kind, &mut learn, deadline),
             None => session.version(known.position, &mut learn, deadline),
         };
         if let Err(error) = taken {
@@ -102,7 +109,7 @@ impl<Database: Shared> Snapshot<Database> {
             read_ahead: (0, 1),
             fetched: (0, Vec::new()),
             is_provisional: !pending.is_empty(),
-            may_run_again: behind,
+            may_run_again: kind == LockKind::Behind,
             was_requested,
             pending,
         })
@@ -136,9 +143,14 @@ impl<Database: Shared> Snapshot<Database> {
         database.keep_session(self.session);
     }
 
-    /// Continues with another session. The write lock stays with the session that has taken it.
-    pub fn replace_session(&mut self, session: Database::Session) -> Database::Session {
-        std::mem::replace(&mut self.session, session)
+    /// Takes over the lock of `take_guessing`. If that lock is lost, the snapshot remains that of a reader, and may call `lock`.
+    pub fn claim(&mut self, database: &Database, mut holder: Database::Session) -> Result<()> {
+        match holder.claim(database.deadline()) {
+            Ok(()) => database.keep_session(std::mem::replace(&mut self.session, holder)),
+            Err(error) if error.kind() == Kind::Timeout => return Err(error),
+            Err(_) => {}
+        }
+        Ok(())
     }
 
     pub fn has_lock(&self) -> bool {
@@ -158,7 +170,7 @@ impl<Database: Shared> Snapshot<Database> {
             granted = update.changed.is_some_and(<[_]>::is_empty).then_some(state);
         };
         self.session
-            .lock(known.position, wait, false, &mut learn, database.deadline())?;
+            .lock(known.position, wait, LockKind::Plain, &mut learn, database.deadline())?;
         let Some(state) = granted else {
             self.unlock(database);
             return Err(Error::sql(

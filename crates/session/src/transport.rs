@@ -16,6 +16,7 @@ pub trait Connection {
     fn unchanged_version(&self, needs_lease: bool) -> Option<u64>;
     fn checks_fences(&self) -> bool;
     fn locks_behind(&self) -> bool;
+    fn revokes_guesses(&self) -> bool;
     /// Returns true if the node takes deltas and is on another host. Within a host, whole pages are cheaper.
     fn wants_deltas(&self) -> bool;
 }
@@ -34,6 +35,8 @@ pub trait Transport: Sized {
     /// Lets `Connection::unchanged_version` use the node's shared memory, if this process can read it.
     fn watch(conn: &mut Self::Conn, deadline: Instant) -> std::result::Result<(), Broken>;
     fn conn(&mut self) -> Attempt<&mut Self::Conn>;
+    /// Tells the leader the fences of leases before the next request, and again on each new connection.
+    fn announce_leases(&mut self, fences: String);
     fn is_inside(&self) -> bool;
     fn is_on_copy(&self) -> bool;
     fn has_current_leader(&self) -> bool;

@@ -56,6 +56,10 @@ impl Connection for Conn {
         true
     }
 
+    fn revokes_guesses(&self) -> bool {
+        true
+    }
+
     fn wants_deltas(&self) -> bool {
         self.wants_deltas
     }

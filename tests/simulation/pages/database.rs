@@ -15,7 +15,7 @@ use crate::error::Result;
 use crate::page_cache::Cache;
 use crate::world::Mutex;
 
-type Session = Box<PagedSession<session::Session>>;
+pub(super) type Session = Box<PagedSession<session::Session>>;
 pub(super) type Snapshot = snapshot::Snapshot<Database>;
 
 pub(super) struct Database {

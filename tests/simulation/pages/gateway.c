@@ -38,6 +38,11 @@ static void close_leader(struct gateway *gateway)
 	}
 }
 
+void glue_gateway_close_leader(struct gateway *gateway)
+{
+	close_leader(gateway);
+}
+
 bool open_link(struct link *link, bool with_database)
 {
 	struct page_server *server = here->process->pages;
@@ -93,16 +98,50 @@ static void change_state(struct raft *raft, unsigned short before, unsigned shor
 	for (unsigned i = 0; before != RAFT_LEADER && after == RAFT_LEADER && i < HISTORIES; i++) {
 		server->served[i].read_index = 0;
 	}
+	if (after == RAFT_LEADER) {
+		note_election((unsigned)here->id, raft->current_term, clock_of(here));
+	}
 }
 
 /* ---- the wait for the write lock ---- */
 
-static void end_wait(void *data, uint64_t number)
+enum { WRITERS_TICK_MS = 50, LONGEST_GUESS_MS = 500 };
+
+static void end_wait(void *data, uint64_t repeat)
 {
 	struct raft_timer *timer = data;
 	if (timer->handle != NULL) {
+		on_loop(here, MS * repeat, end_wait, timer, repeat);
 		timer->cb(timer);
 	}
+}
+
+static int start_wait(struct raft_io *io, struct raft_timer *timer, uint64_t timeout, uint64_t repeat, raft_timer_cb cb)
+{
+	*timer = (struct raft_timer){ .cb = cb, .handle = timer };
+	on_loop(here, MS * timeout, end_wait, timer, repeat);
+	return 0;
+}
+
+static bool only_reads(const struct leader *leader)
+{
+	return leader != NULL && link_of(leader->data)->only_reads;
+}
+
+/* As look_for_writers of silent_clients.c, for one waiting statement. */
+static void look_for_guess(void *data, uint64_t number)
+{
+	const struct exec *exec = data;
+	const struct leader *holder = exec->timer.handle != NULL ? exec->leader->db->active_leader : NULL;
+	if (holder == NULL) {
+		return;
+	}
+	if (glue_guess_yields(holder)) {
+		reach(GUESS_YIELDED);
+	} else if (only_reads(holder) && holder->exec == NULL && clock_of(here) > link_of(holder->data)->answered_ms + LONGEST_GUESS_MS) {
+		violation("blocking reader: node %" PRIu64 " lets a writer wait for a slow reader", here->id);
+	}
+	on_loop(here, MS * WRITERS_TICK_MS, look_for_guess, data, 0);
 }
 
 int glue_wait_for_writer(struct raft *raft, struct raft_timer *timer, uint64_t timeout, uint64_t repeat, raft_timer_cb cb)
@@ -110,9 +149,8 @@ int glue_wait_for_writer(struct raft *raft, struct raft_timer *timer, uint64_t t
 	const struct exec *exec = (const struct exec *)((const char *)timer - offsetof(struct exec, timer));
 	struct glue_connection *connection = glue_connection_of(exec->leader->conn);
 	connection->waiting_since = clock_of(here);
-	*timer = (struct raft_timer){ .cb = cb, .handle = timer };
-	on_loop(here, MS * (connection->has_busy_limit ? connection->busy_limit_ms : timeout), end_wait, timer, 0);
-	return 0;
+	on_loop(here, below(MS * WRITERS_TICK_MS), look_for_guess, (void *)exec, 0);
+	return glue_start_busy_timer(raft, timer, connection->has_busy_limit ? connection->busy_limit_ms : timeout, cb);
 }
 
 static int stop_wait(struct raft_io *io, struct raft_timer *timer)
@@ -133,6 +171,9 @@ static void end_statement(struct exec *exec)
 	struct gateway *gateway = exec->data;
 	struct handle *req = gateway->req;
 	gateway->req = NULL;
+	if (exec->status == RAFT_BUSY && !only_reads(gateway->leader) && only_reads(gateway->leader->db->active_leader)) {
+		violation("blocking reader: node %" PRIu64 " refuses a writer because of a transaction that only reads", here->id);
+	}
 	if (exec->status != RAFT_OK) {
 		glue_file_unstage(gateway->leader->conn->glue.file);
 		glue_take_back(gateway->leader->conn);
@@ -176,7 +217,7 @@ static void run_on_pool(struct exec *exec)
 	gateway->work = (struct raft_io_async_work){ .data = exec, .cb = glue_work_done(gateway, work_done) };
 	gateway->req->parameters_bound = true;
 	int result = glue_step_to_end(exec->stmt);
-	micros time = chance(20) ? between(MS, 3 * MS * settings.election_timeout) : below(MS);
+	micros time = !settings.is_calm && chance(20) ? between(MS, 3 * MS * settings.election_timeout) : below(MS);
 	on_loop(here, time, end_on_pool, &gateway->work, (uint64_t)result);
 }
 
@@ -204,8 +245,8 @@ int gateway__handle(struct gateway *gateway, struct handle *req, int type, int s
 static void check_answer(const struct link *link)
 {
 	const struct conn *conn = &link->conn;
-	enum { FETCH = 211 };
-	if (link->is_local || conn->request.type == FETCH || link->applied_term <= raft_of(here)->current_term) {
+	enum { STAGE = 206, FETCH = 211 };
+	if (link->is_local || conn->request.type == STAGE || conn->request.type == FETCH || link->applied_term <= raft_of(here)->current_term) {
 		return;
 	}
 	if (conn->request.type == DQLITE_REQUEST_EXEC_SQL) {
@@ -227,7 +268,14 @@ static void send_answer(struct handle *req, int status, uint8_t type, uint8_t sc
 	if (type != DQLITE_RESPONSE_FAILURE) {
 		check_answer(link);
 	}
+	link->answered_ms = clock_of(here);
 	link->answered(link);
+}
+
+static bool is_guess(const struct conn *conn)
+{
+	enum { LOCK = 212, FLAGS_AT = 6, IS_GUESS = 2 };
+	return conn->request.type == LOCK && (((const uint64_t *)conn->read.data)[FLAGS_AT] & IS_GUESS) != 0;
 }
 
 void handle_request(struct link *link)
@@ -239,6 +287,7 @@ void handle_request(struct link *link)
 	link->applied_term = applied_term;
 	link->had_write_lock = link->sqlite != NULL && link->sqlite->pager.is_writing;
 	int type = conn->request.type;
+	link->only_reads = is_guess(conn) || (link->only_reads && type == DQLITE_REQUEST_EXEC_SQL);
 	int rv = type == GLUE_REQUEST_INDEX	 ? glue_answer_index(&conn->gateway, &conn->handle, &conn->write, send_answer)
 		 : glue_is_version_request(type) ? glue_answer_version(&conn->gateway, &conn->handle, type, &conn->write, send_answer)
 		 : glue_is_page_request(type)	 ? glue_answer_pages(&conn->gateway, &conn->handle, type, &conn->write, send_answer)
@@ -268,6 +317,7 @@ void serve_pages(void)
 	}
 	restore_store(process->glue.store, process->database.stamps[0], 0, 0);
 	process->engine.raft_io.version = 3;
+	process->engine.raft_io.timer_start = start_wait;
 	process->engine.raft_io.timer_stop = stop_wait;
 	raft_register_state_cb(raft_of(here), change_state);
 }

@@ -47,7 +47,6 @@ struct sqlite3 {
 	bool in_transaction, is_session;
 	bool may_commit; /* the last request has produced pages for the log */
 	int changes;
-	uint64_t opened_ms;
 	struct writes written;
 };
 
@@ -58,6 +57,7 @@ struct link {
 	struct leader leader;
 	struct sqlite3 *sqlite;
 	struct node *node;
+	struct node *home; /* the node on the client's host; the unused first one if there is none */
 	struct process *process;
 	struct link *next;
 	unsigned history;
@@ -69,6 +69,8 @@ struct link {
 	/* When the last request arrived: `applied_term`, and whether the connection had the write lock. */
 	raft_term applied_term;
 	bool had_write_lock;
+	bool only_reads; /* it has asked for a guessed lock, and sent at most ROLLBACK since */
+	uint64_t answered_ms;
 	void (*answered)(struct link *link);
 	struct thread *waiter;
 	uint64_t call; /* the waiter's wait for this answer */
@@ -142,12 +144,17 @@ void model_apply(unsigned history, uint64_t index, const uint64_t *transactions,
 void start_programs(unsigned node_count);
 void start_programs_of_databases(unsigned node_count);
 
+/* ---- availability.rs ---- */
+
+void start_nesting_programs(unsigned node_count);
+void start_writer(unsigned home, unsigned database, micros time, micros rest);
+
 /* ---- instances.rs ---- */
 
 void start_instances(unsigned node_count);
 /* Evaluates the WHERE clause of a transaction's statement on the page with this stamp. */
-bool condition_holds(struct glue_file *file, uint64_t transaction, uint64_t stamp, uint64_t opened_ms, uint64_t now_ms);
-/* Returns when the leader of this term has opened its first connection. */
-uint64_t first_opening(const struct glue_store *store, uint64_t term, uint64_t now_ms);
+bool condition_holds(struct glue_file *file, uint64_t transaction, uint64_t stamp, unsigned node, uint64_t now_ms);
+/* Tells the checks of leases that a node has become the leader. */
+void note_election(unsigned node, uint64_t term, uint64_t now_ms);
 
 #endif

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use dqlitepy_core::pages::{PAGE_SIZE, Page};
 use dqlitepy_session::paged::Wait;
-use dqlitepy_session::snapshot::{BUSY_SNAPSHOT, RUN_AGAIN};
+use dqlitepy_session::snapshot::{BUSY_SNAPSHOT, RUN_AGAIN, Shared as _};
 use dqlitepy_session::transport::Connection as _;
 
-use super::database::{Database, Snapshot};
+use super::database::{Database, Session, Snapshot};
 use crate::client::{Conn, Connector};
 use crate::error::{Error, Kind, Result};
 use crate::model::{HISTORIES, MOST_DATABASE_PAGES, model, page_of, size_in, stamp, stamp_of};
@@ -97,6 +97,8 @@ struct Connection {
     pages: BTreeMap<u32, u64>,
     /// Per mille of the usual share of writes.
     writes: u32,
+    /// The holder of the transaction's guessed lock.
+    guess: Option<Session>,
 }
 
 pub(super) fn any_wait() -> Wait {
@@ -111,6 +113,7 @@ impl Connection {
             cached: None,
             pages: BTreeMap::new(),
             writes,
+            guess: None,
         };
         spawn(move || connection.run(period));
     }
@@ -129,8 +132,7 @@ impl Connection {
             if let Some(age) = self.database.connector.max_age {
                 model().allow_age(id, age, Rc::as_ptr(&self.database).addr());
             }
-            let Ok(mut snapshot) = Snapshot::take(&self.database, locks.then(any_wait)).inspect_err(expect_passing)
-            else {
+            let Ok(mut snapshot) = self.begin(locks).inspect_err(expect_passing) else {
                 continue;
             };
             if !self
@@ -153,8 +155,36 @@ impl Connection {
                     model().fail(id);
                 }
             }
+            if let Some(mut holder) = self.guess.take() {
+                holder.unlock(self.database.deadline());
+                self.database.keep_session(holder);
+            }
             snapshot.release(&self.database);
         }
+    }
+
+    fn begin(&mut self, locks: bool) -> Result<Snapshot> {
+        if locks || !chance(self.writes / 8) {
+            return Snapshot::take(&self.database, locks.then(any_wait));
+        }
+        let (snapshot, holder) = Snapshot::take_guessing(&self.database, any_wait())?;
+        self.guess = Some(holder);
+        // The transaction is a slow report, or its process is frozen.
+        if chance(300) {
+            thread_idle(between(200_000, 1_500_000));
+        }
+        Ok(snapshot)
+    }
+
+    fn lock(&mut self, snapshot: &mut Snapshot) -> Result<()> {
+        if let Some(holder) = self.guess.take() {
+            snapshot.claim(&self.database, holder)?;
+        }
+        if snapshot.has_lock() {
+            reach(c"GUESS_CLAIMED");
+            return Ok(());
+        }
+        snapshot.lock(&self.database, any_wait())
     }
 
     /// Returns true if it has committed, and the snapshot has moved on to that commit.
@@ -171,7 +201,7 @@ impl Connection {
                 reach(c"PAGES_READ");
                 return Ok(false);
             }
-            snapshot.lock(&self.database, any_wait())?;
+            self.lock(snapshot)?;
         }
         self.read_some(snapshot, id, size)?;
         let (writes, new_size) = draw_writes(id, size);

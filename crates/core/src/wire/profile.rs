@@ -20,6 +20,7 @@ const TLS: u64 = 4;
 const PLAIN: u64 = 8;
 const FENCES: u64 = 16;
 const HOLDS: u64 = 1 << 20;
+const GUESSES: u64 = 1 << 21;
 const DELTAS: u64 = 1 << 18;
 const LEASES: u64 = 32;
 const LOCK_BEHIND: u64 = 64;
@@ -111,6 +112,7 @@ impl Profile {
             (self.accepts_plain, PLAIN),
             (true, FENCES),
             (true, HOLDS),
+            (true, GUESSES),
             (true, DELTAS),
             (self.serves_leases, LEASES),
             (self.orders_files, ORDERED_FILES),
@@ -152,6 +154,11 @@ impl Profile {
     /// The same for LOCK_BEHIND.
     pub fn offers_lock_behind(body: &[u8]) -> bool {
         Self::has_flag(body, LOCK_BEHIND)
+    }
+
+    /// The same for guessed locks, which yield to writers.
+    pub fn offers_guesses(body: &[u8]) -> bool {
+        Self::has_flag(body, GUESSES)
     }
 
     fn has_flag(body: &[u8], flag: u64) -> bool {

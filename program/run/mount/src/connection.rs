@@ -93,6 +93,8 @@ pub(crate) struct Connection {
     pub(crate) modified: SystemTime,
     /// The view's pages and its size in bytes. `stat` must not wait for a commit.
     shown: Mutex<(u32, u64)>,
+    /// The thread that has read the first header of a read-only connection, until its next lock.
+    prober: Mutex<Option<u32>>,
     state: Mutex<State>,
 }
 
@@ -129,6 +131,9 @@ impl Connection {
         if let Some((replica, _)) = measured.filter(|(_, pages)| *pages != view.pages()) {
             view = open(replica)?;
         }
+        if target.is_writable {
+            view.share_guesses(&database.guesses);
+        }
         Ok(Arc::new(Self {
             context: Arc::clone(context),
             target,
@@ -136,6 +141,7 @@ impl Connection {
             database,
             is_sqlite: fences.is_some(),
             shown: Mutex::new((view.pages(), view.size())),
+            prober: Mutex::default(),
             state: Mutex::new(State {
                 view,
                 process: process_of(thread),
@@ -169,6 +175,26 @@ impl Connection {
         match call(&mut state.view) {
             Err(failure @ Failure::Failed(_)) if state.logged.as_ref() == Some(&failure) => fail(FAILED),
             result => result.map_err(|failure| self.report(state, failure)),
+        }
+    }
+
+    /// Reads the database's file.
+    pub(crate) fn read(&self, at: u64, length: usize, thread: u32) -> io::Result<Vec<u8>> {
+        let (bytes, is_probing) = self.access(|view| Ok((view.read(at, length)?, view.is_probing())))?;
+        // Without a name each transaction probes, and from the second one on, SQLite's usual `fstat` follows a read.
+        if is_probing && at == 0 && !self.has_lost_name() {
+            *self.prober.lock() = Some(thread);
+            self.context.drop_attributes(self.target.node)?;
+        }
+        Ok(bytes)
+    }
+
+    /// Follows a request for the file's attributes, which may reveal `locking_mode=EXCLUSIVE` (the view's `prelude.rs`).
+    pub(crate) fn note_stat(self: &Arc<Self>, thread: u32) -> io::Result<()> {
+        let is_prober = *self.prober.lock() == Some(thread);
+        match is_prober {
+            true => self.change(|state| state.view.keep_read_lock()),
+            false => Ok(()),
         }
     }
 
@@ -237,6 +263,7 @@ impl Connection {
         if start != 0 && start != *LOCK_BYTES.end() {
             return Ok(());
         }
+        *self.prober.lock() = None;
         let locked = self.change(|state| {
             if !self.is_user(state, caller, lock, !state.view.is_locked())? {
                 return Ok(());

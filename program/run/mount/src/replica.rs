@@ -4,13 +4,13 @@ use std::collections::HashMap;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use dqlitepy::{ErrorKind, Node, Pager, PagerLock};
 use dqlitepy_folder::Direct;
 use dqlitepy_folder::protocol::TEMPORARY_PREFIX;
-use dqlitepy_view::{Database, Failure, PAGE_SIZE, Result, Snapshot};
+use dqlitepy_view::{Database, Failure, Guesses, PAGE_SIZE, Result, Snapshot};
 use parking_lot::Mutex;
 use tempfile::NamedTempFile;
 
@@ -32,6 +32,8 @@ pub(crate) struct Cluster {
     node: Arc<Node>,
     pub(crate) host: Arc<dyn Host>,
     pub(crate) directory: PathBuf,
+    /// How many commits have begun.
+    pub(crate) commits: AtomicU64,
     databases: Mutex<HashMap<String, Arc<Shared>>>,
 }
 
@@ -42,6 +44,7 @@ pub(crate) struct Shared {
     /// The last state that `probe` has seen, and when it first did.
     seen: Mutex<(Snapshot, SystemTime)>,
     has_exclusive_view: AtomicBool,
+    pub(crate) guesses: Guesses,
 }
 
 impl Cluster {
@@ -51,6 +54,7 @@ impl Cluster {
             host,
             directory: folder.rule().directory.clone(),
             folder: Arc::clone(folder),
+            commits: AtomicU64::new(0),
             databases: Mutex::default(),
         }
     }
@@ -68,6 +72,7 @@ impl Cluster {
             probe: Mutex::new(Pager::open(&self.node, name, "").map_err(failure)?),
             seen: Mutex::new((Snapshot { version: 0, pages: 1 }, SystemTime::now())),
             has_exclusive_view: AtomicBool::new(false),
+            guesses: Guesses::default(),
         });
         all.insert(name.to_owned(), Arc::clone(&shared));
         Ok(shared)
@@ -147,14 +152,26 @@ impl Replica {
         })
     }
 
+    fn is_excluded(&self) -> bool {
+        self.cluster.host.is_waiting() || (!self.is_exclusive && self.shared.has_exclusive_view.load(Ordering::SeqCst))
+    }
+
+    fn take_snapshot(&mut self, lock: impl FnOnce(&mut Self) -> Result<()>) -> Result<Snapshot> {
+        if let Some(path) = &self.path {
+            self.cluster
+                .folder
+                .verify(path, &self.shared.name)
+                .map_err(|it| Failure::Failed(it.message))?;
+        }
+        lock(self)?;
+        self.has_snapshot = true;
+        describe(&self.pager).inspect_err(|_| self.end())
+    }
+
     fn take_lock(&mut self, wait: Duration) -> Result<()> {
-        let is_excluded = || {
-            self.cluster.host.is_waiting()
-                || (!self.is_exclusive && self.shared.has_exclusive_view.load(Ordering::SeqCst))
-        };
-        if !is_excluded() {
+        if !self.is_excluded() {
             self.pager.lock(PagerLock::Write, wait).map_err(failure)?;
-            if !is_excluded() {
+            if !self.is_excluded() {
                 self.lock_wait = if self.is_exclusive { RELOCK_WAIT } else { Duration::ZERO };
                 return Ok(());
             }
@@ -194,18 +211,17 @@ impl Replica {
 
 impl Database for Replica {
     fn begin(&mut self, wait: Option<Duration>) -> Result<Snapshot> {
-        if let Some(path) = &self.path {
-            self.cluster
-                .folder
-                .verify(path, &self.shared.name)
-                .map_err(|it| Failure::Failed(it.message))?;
-        }
-        match wait {
-            Some(wait) => self.take_lock(wait)?,
-            None => self.pager.lock(PagerLock::Read, Duration::ZERO).map_err(failure)?,
-        }
-        self.has_snapshot = true;
-        describe(&self.pager).inspect_err(|_| self.end())
+        self.take_snapshot(|replica| match wait {
+            Some(wait) => replica.take_lock(wait),
+            None => replica.pager.lock(PagerLock::Read, Duration::ZERO).map_err(failure),
+        })
+    }
+
+    fn begin_guessing(&mut self, wait: Duration) -> Result<Snapshot> {
+        self.take_snapshot(|replica| match replica.is_excluded() {
+            true => Err(Failure::Busy),
+            false => replica.pager.reserve(wait).map_err(failure),
+        })
     }
 
     fn lock(&mut self) -> Result<()> {
@@ -254,6 +270,7 @@ impl Database for Replica {
     }
 
     fn commit(&mut self, pages: u32) -> Result<Option<Snapshot>> {
+        self.cluster.commits.fetch_add(1, Ordering::SeqCst);
         self.cluster.host.before_commit().map_err(Failure::Failed)?;
         if let Some((file, page_size)) = self.foreign.take() {
             return self.import(&file, u64::from(pages) * page_size as u64).map(|()| None);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::view::{CHECKPOINT, FIRST_READER, SHARED_BYTE, WRITER};
 use crate::wal::checksum;
-use crate::{Database, Failure, Lock, Notice, PAGE_SIZE, Result, Snapshot, Spool, View, WAL_HEADER};
+use crate::{Database, Failure, Guesses, Lock, Notice, PAGE_SIZE, Result, Snapshot, Spool, View, WAL_HEADER};
 
 const FRAME: u64 = PAGE_SIZE as u64 + 24;
 
@@ -40,6 +40,8 @@ struct Cluster {
     writer: Option<usize>,
     fault: Option<Fault>,
     queued: usize,
+    guesses: Guesses,
+    guessed: usize,
 }
 
 struct Member {
@@ -70,6 +72,12 @@ impl Database for Member {
         let snapshot = self.follow();
         self.cluster.borrow_mut().queued += usize::from(wait.is_some_and(|wait| !wait.is_zero()));
         wait.map_or(Ok(()), |_| self.lock()).map(|()| snapshot)
+    }
+
+    /// The lock yields at once.
+    fn begin_guessing(&mut self, _: Duration) -> Result<Snapshot> {
+        self.cluster.borrow_mut().guessed += 1;
+        self.begin(Some(Duration::ZERO)).inspect(|_| self.unlock())
     }
 
     fn lock(&mut self) -> Result<()> {
@@ -179,6 +187,7 @@ impl Sqlite {
             written: BTreeMap::new(),
         };
         let mut view = View::open(member, Vec::new()).unwrap();
+        view.share_guesses(&cluster.borrow().guesses);
         view.lock(SHARED_BYTE, Lock::Shared)
             .and_then(|()| view.open_wal())
             .and_then(|()| view.open_index())
@@ -438,6 +447,54 @@ fn retries_stop_queueing_until_another_writer_commits() {
             assert_eq!(cluster.borrow().queued, expected);
             cluster.borrow_mut().state.version += 1;
         }
+    }
+}
+
+/// Runs a transaction, and returns whether it has guessed.
+fn transact(cluster: &RefCell<Cluster>, sqlite: &mut Sqlite, writes: bool) -> bool {
+    sqlite.begin();
+    if writes && sqlite.lock(WRITER, Lock::Exclusive).is_ok() {
+        sqlite.lock(WRITER, Lock::None).unwrap();
+    }
+    sqlite.end();
+    std::mem::take(&mut cluster.borrow_mut().guessed) > 0
+}
+
+/// The same on a new connection, which first reads its schema.
+fn request(cluster: &Rc<RefCell<Cluster>>, writes: bool) -> bool {
+    let mut sqlite = Sqlite::open(cluster, 0);
+    assert!(!transact(cluster, &mut sqlite, false));
+    let has_guessed = transact(cluster, &mut sqlite, writes);
+    sqlite.view.lock(0, Lock::None).unwrap();
+    has_guessed
+}
+
+#[test]
+fn connections_guess_after_a_failure_while_enough_of_them_write() {
+    let cluster = Rc::default();
+    assert!(!request(&cluster, true));
+    cluster.borrow_mut().writer = Some(1);
+    // A guess that has waited in vain is forgotten.
+    assert_eq!(
+        [true, false, false, true].map(|writes| request(&cluster, writes)),
+        [false, true, false, false]
+    );
+    cluster.borrow_mut().writer = None;
+    assert!((1..=40).all(|number| request(&cluster, number % 4 == 0)));
+    assert_eq!((0..40).filter(|_| request(&cluster, false)).count(), 8);
+}
+
+#[test]
+fn only_a_refusal_without_a_prompt_retry_causes_guesses() {
+    for (ticks, guesses) in [(1, false), (2, true)] {
+        let cluster = Rc::default();
+        let mut sqlite = Sqlite::open(&cluster, 0);
+        transact(&cluster, &mut sqlite, true);
+        cluster.borrow_mut().writer = Some(1);
+        transact(&cluster, &mut sqlite, true);
+        cluster.borrow_mut().writer = None;
+        (0..ticks).for_each(|_| sqlite.view.tick());
+        assert!((0..3).all(|_| transact(&cluster, &mut sqlite, true) == guesses));
     }
 }
 

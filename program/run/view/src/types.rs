@@ -44,6 +44,8 @@ pub struct Snapshot {
 pub trait Database {
     /// Takes a snapshot. With `wait`, first waits that long for the write lock in the leader's queue.
     fn begin(&mut self, wait: Option<Duration>) -> Result<Snapshot>;
+    /// Like `begin` with `wait`, but the write lock yields to other writers until `lock` claims it.
+    fn begin_guessing(&mut self, wait: Duration) -> Result<Snapshot>;
     /// Takes the write lock for the snapshot without waiting, unless it is held.
     fn lock(&mut self) -> Result<()>;
     /// Releases the write lock, and discards the written pages.

@@ -4,6 +4,7 @@ use std::mem;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use crate::guesses::{GUESS_WAIT, Guesser, Guesses};
 use crate::index::Index;
 use crate::patience::{Patience, QUEUE_WAIT};
 use crate::prelude::Prelude;
@@ -56,6 +57,7 @@ pub struct View<D, S> {
     unclaimed_ticks: u8,
     polls: u8,
     patience: Patience,
+    guesser: Guesser,
     notices: Vec<Notice>,
 }
 
@@ -80,8 +82,14 @@ impl<D: Database, S: Spool> View<D, S> {
             unclaimed_ticks: 0,
             polls: 0,
             patience: Patience::default(),
+            guesser: Guesser::default(),
             notices: Vec::new(),
         })
+    }
+
+    /// Lets the view learn from the failed writes of other connections, and those from its own.
+    pub fn share_guesses(&mut self, guesses: &Guesses) {
+        self.guesser.guesses = guesses.clone();
     }
 
     /// Lets the next transaction read without a WAL, unless SQLite has one.
@@ -89,6 +97,26 @@ impl<D: Database, S: Spool> View<D, S> {
         if !(self.is_locked() || self.has_wal || self.hides_wal()) {
             (self.prelude, self.is_stale) = (Prelude::Probing, true);
         }
+    }
+
+    /// Returns whether page 1 shows the impossible header of `prelude.rs`.
+    pub fn is_probing(&self) -> bool {
+        self.prelude == Prelude::Probing && self.is_locked()
+    }
+
+    /// Handles a SQLite that has kept its lock after that header. As on a plain file, nobody can write until it unlocks.
+    pub fn keep_read_lock(&mut self) -> Result<()> {
+        if self.is_probing() {
+            let text = "a read-only connection with locking_mode=EXCLUSIVE needs the write lock, and another connection has it. \
+                What to do: turn that mode off";
+            self.become_exclusive().map_err(|failure| match failure {
+                Failure::Busy => Failure::Refused(text.to_owned()),
+                other => other,
+            })?;
+            self.prelude = Prelude::Reading;
+            self.notices.push(Notice::DropCache);
+        }
+        Ok(())
     }
 
     /// Returns whether SQLite has to find the `-wal` file empty.
@@ -225,6 +253,7 @@ impl<D: Database, S: Spool> View<D, S> {
         self.is_stale |= self.wal.frames() > 0;
         self.wal.discard();
         self.is_checkpointing = false;
+        self.guesser.learn();
         if self.level != Lock::Shared {
             self.wal.clear();
             (self.has_wal, self.index) = (false, None);
@@ -300,6 +329,7 @@ impl<D: Database, S: Spool> View<D, S> {
     }
 
     pub fn tick(&mut self) {
+        self.guesser.tick();
         if self.unclaimed_ticks == 1 {
             self.database.unlock();
         }
@@ -330,9 +360,13 @@ impl<D: Database, S: Spool> View<D, S> {
 
     /// Takes a new snapshot, and returns whether the caches are outdated.
     fn begin(&mut self, wait: Option<Duration>) -> Result<bool> {
+        self.begin_with(|database| database.begin(wait))
+    }
+
+    fn begin_with(&mut self, take: impl FnOnce(&mut D) -> Result<Snapshot>) -> Result<bool> {
         self.database.end();
         self.snapshot = Err(Failure::NoSnapshot);
-        let mut snapshot = self.database.begin(wait)?;
+        let mut snapshot = take(&mut self.database)?;
         snapshot.pages = snapshot.pages.max(self.has_left_wal_mode.into());
         let has_changed = mem::take(&mut self.is_stale) || snapshot != self.shown || self.wal.frames() > MOST_FRAMES;
         (self.shown, self.snapshot) = (snapshot, Ok(()));
@@ -345,6 +379,7 @@ impl<D: Database, S: Spool> View<D, S> {
 
     /// Ends the transaction.
     fn leave(&mut self) -> Result<()> {
+        self.guesser.end();
         self.database.end();
         (self.snapshot, self.unclaimed_ticks) = (Err(Failure::NoSnapshot), 0);
         match mem::replace(&mut self.phase, Phase::Idle) {
@@ -355,11 +390,20 @@ impl<D: Database, S: Spool> View<D, S> {
 
     /// A writer that waited with its snapshot would always find it outdated. So its retry queues before it takes one.
     fn begin_read(&mut self) {
-        let wait = (mem::take(&mut self.retry_ticks) > 0).then(|| self.patience.next_wait());
-        let queued = wait.flatten().map(|wait| self.begin(Some(wait)));
+        let is_retry = mem::take(&mut self.retry_ticks) > 0;
+        let queued = if self.guesser.begin(is_retry) {
+            let guessed = self.begin_with(|database| database.begin_guessing(GUESS_WAIT));
+            Some(guessed.inspect_err(|_| self.guesser.give_up()))
+        } else {
+            let wait = is_retry.then(|| self.patience.next_wait()).flatten();
+            wait.map(|wait| {
+                self.begin(Some(wait))
+                    .inspect(|_| self.unclaimed_ticks = UNCLAIMED_TICKS)
+            })
+        };
         let begun = match queued {
             None | Some(Err(Failure::Busy)) => self.begin(None),
-            Some(queued) => queued.inspect(|_| self.unclaimed_ticks = UNCLAIMED_TICKS),
+            Some(queued) => queued,
         };
         self.phase = if begun == Ok(false) {
             Phase::Reading
@@ -370,6 +414,7 @@ impl<D: Database, S: Spool> View<D, S> {
     }
 
     fn reserve(&mut self) -> Result<()> {
+        self.guesser.note_write(false);
         let wait = self
             .polls
             .is_multiple_of(POLLS_PER_WAIT)
@@ -417,6 +462,8 @@ impl<D: Database, S: Spool> View<D, S> {
             .clone()
             .map_err(|_| Failure::Outdated)
             .and_then(|()| self.database.lock());
+        self.guesser
+            .note_write(matches!(locked, Err(Failure::Busy | Failure::Outdated)));
         self.retry_ticks = if locked.is_ok() { 0 } else { RETRY_TICKS };
         match locked {
             Err(Failure::Busy) => self.patience.refused_at(self.shown.version),

@@ -90,6 +90,7 @@ impl Conn {
         self.checks_fences = Profile::offers_fences(self.last_body());
         self.holds = Profile::offers_holds(self.last_body());
         self.takes_deltas = Profile::offers_deltas(self.last_body());
+        self.revokes_guesses = Profile::offers_guesses(self.last_body());
         self.locks_behind = Profile::offers_lock_behind(self.last_body());
         let identity = profile.as_ref().and_then(|profile| Identity::parse(&profile.identity));
         self.cluster = Some(identity.map_or(0, |it| it.id.short()));

@@ -59,6 +59,8 @@ pub struct Conn {
     pub checks_fences: bool,
     /// The same for LOCK_BEHIND.
     pub locks_behind: bool,
+    /// The same for guessed locks.
+    revokes_guesses: bool,
     /// Whether the node takes commits with deltas. Set by `read_profile`.
     takes_deltas: bool,
     /// The same for SNAPSHOT_AT.
@@ -135,6 +137,7 @@ impl Conn {
             cluster: None,
             checks_fences: false,
             locks_behind: false,
+            revokes_guesses: false,
             takes_deltas: false,
             holds: false,
             has_fallback: false,
@@ -148,8 +151,16 @@ impl Conn {
     pub fn ends_with_lead_of(&mut self, address: &str, finder: &Arc<impl FindSuccessor + 'static>) {
         self.leader = Some(Leader {
             address: address.to_owned(),
+            term: None,
             finder: finder.clone(),
         });
+    }
+
+    /// Records that leader's term, so that a leader of an earlier term is not taken for its successor.
+    pub fn note_term(&mut self, term: Option<u64>) {
+        if let Some(leader) = &mut self.leader {
+            leader.term = term;
+        }
     }
 
     /// Creates a connection that counts itself and its traffic in `metrics`.

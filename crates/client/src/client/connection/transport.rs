@@ -39,6 +39,11 @@ impl Connection for Conn {
     }
 
     #[inline]
+    fn revokes_guesses(&self) -> bool {
+        self.revokes_guesses
+    }
+
+    #[inline]
     fn wants_deltas(&self) -> bool {
         self.takes_deltas && self.is_distant()
     }
