@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::env;
 use std::fs::File;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::sync::Arc;
+
+use dqlitepy_os::unnamed_file;
 
 use crate::engine::checksum::checksum;
 use crate::error::{Error, Result};
@@ -116,8 +118,7 @@ impl PageMap {
 /// Creates a file without a name in the directory that SQLite would choose (sqlite.org/tempfiles.html, section 5).
 fn temporary_file() -> Option<Arc<File>> {
     let chosen = ["SQLITE_TMPDIR", "TMPDIR"].into_iter().filter_map(env::var_os);
-    let mut options = File::options();
-    options.read(true).write(true).mode(0o600).custom_flags(libc::O_TMPFILE);
     let mut dirs = chosen.chain(["/var/tmp", "/usr/tmp", "/tmp", "."].map(Into::into));
-    dirs.find_map(|dir| options.open(dir).ok()).map(Arc::new)
+    dirs.find_map(|dir| unnamed_file::create(dir.as_ref()).ok())
+        .map(Arc::new)
 }

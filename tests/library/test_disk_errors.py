@@ -182,8 +182,10 @@ def test_an_error_that_the_kernel_reports_once_fails_the_snapshot(tmp_path, prel
         assert f"(os error {code})" in log
 
 
-def test_a_sandbox_without_the_optional_calls_is_no_fault(tmp_path, preload):
-    with lone(tmp_path, preload) as trial, failing(trial.node, "sandbox *", errno.EPERM):
+@pytest.mark.parametrize("code", [errno.EPERM, errno.ENOSYS])
+def test_a_sandbox_without_the_optional_calls_is_no_fault(tmp_path, preload, code):
+    """Like gVisor, this one accepts sync_file_range without flags."""
+    with lone(tmp_path, preload) as trial, failing(trial.node, "sandbox *", code):
         trial.restart()
         trial.node.exec("CREATE TABLE large AS SELECT zeroblob(9000000)")
         before = trial.node.metric("last_index")

@@ -94,7 +94,7 @@ static bool fails_to_sync(const char *function, int fd)
 FAILING(int, fsync, (int fd), fails_to_sync("sync", fd), fd)
 FAILING(int, fdatasync, (int fd), fails_to_sync("sync", fd), fd)
 FAILING(int, sync_file_range, (int fd, off_t at, off_t n, unsigned how),
-	fails("sandbox", fd, "") || (how != 0 && fails_to_sync("write_back", fd)), fd, at, n, how)
+	how != 0 && (fails("sandbox", fd, "") || fails_to_sync("write_back", fd)), fd, at, n, how)
 FAILING(ssize_t, read, (int fd, void *to, size_t n), fails("read", fd, ""), fd, to, n)
 FAILING(ssize_t, write, (int fd, const void *from, size_t n), fails("write", fd, ""), fd, from, n)
 FAILING(ssize_t, pwrite64, (int fd, const void *from, size_t n, off_t at), fails("write", fd, ""), fd, from, n, at)
@@ -106,6 +106,7 @@ FAILING(int, rename, (const char *from, const char *to), fails("rename", -1, fro
 FAILING(int, renameat, (int fd, const char *from, int other, const char *to), fails("rename", fd, from), fd, from, other, to)
 FAILING(int, unlinkat, (int fd, const char *name, int how), fails("remove", fd, name), fd, name, how)
 FAILING(int, openat64, (int fd, const char *name, int how, ...), fails("open", fd, name), fd, name, how, 0600)
+FAILING(int, open64, (const char *name, int how, ...), (how & O_TMPFILE) == O_TMPFILE && fails("sandbox", -1, name), name, how, 0600)
 FAILING(int, fstatat, (int fd, const char *name, struct stat *to, int how), fails("stat", fd, name), fd, name, to, how)
 FAILING(int, statx, (int fd, const char *name, int how, unsigned mask, struct statx *to), fails("stat", fd, name), fd, name, how, mask, to)
 

@@ -9,6 +9,7 @@ pub mod memory;
 pub mod metrics;
 pub mod sys;
 pub mod testing;
+pub mod unnamed_file;
 
 use dqlitepy_common::secret;
 use dqlitepy_core::error;

@@ -333,12 +333,17 @@ impl File for OpenFile {
 
     fn write_back(&self) -> io::Result<()> {
         self.with("writing", |file| {
+            let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE;
             // SAFETY: the call takes only numbers.
-            let send = |flags| call(|| unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) });
-            // The kernel reports a failed write only once, so the final sync would succeed. A device can cause any errno, but not
-            // in a call without flags, which does nothing.
-            match send(libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE) {
-                Err(error) if is_unsupported(&error) && send(0).is_err() => Ok(()),
+            let send = |file: &fs::File| call(|| unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) });
+            // The kernel reports a failed write only once, so the final sync would succeed. A device can cause any errno, but
+            // only a sandbox refuses the same call on the directory, which has no data to write. gVisor refuses just some flags.
+            let is_refused = |error: &io::Error| {
+                let again = fs::File::open(&self.dir).ok().and_then(|dir| send(&dir).err());
+                again.is_some_and(|again| again.raw_os_error() == error.raw_os_error())
+            };
+            match send(file) {
+                Err(error) if is_unsupported(&error) && is_refused(&error) => Ok(()),
                 sent => sent.map(drop),
             }
         })

@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use dqlitepy_os::unnamed_file;
+
 use super::copies;
 use super::yaml::mapping;
 pub(crate) use super::yaml::{Entry, parse, sequence};
@@ -195,6 +197,28 @@ pub(crate) fn remove_lone_segments(dir: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Returns true for a file that root has created, but not yet given to the directory's owner (engine/file_owner.rs).
+pub(super) fn is_left_by_root(path: &Path) -> bool {
+    fs::symlink_metadata(path).is_ok_and(|found| found.is_file() && found.uid() == 0 && found.len() == 0)
+        && File::open(path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+}
+
+/// Removes a node's empty files that a killed process of root has left. The directory is then as after a slightly earlier kill.
+pub(crate) fn remove_files_left_by_root(dir: &Path) -> Result<()> {
+    let is_ours = |name: &str| {
+        kind_of(name).is_some()
+            || [MANIFEST, PAGES, "reserve", ".probe", "like-indexes"].contains(&name)
+            || name.strip_suffix(".copy").is_some_and(|name| COPIED.contains(&name))
+    };
+    let is_left = |name: &&String| is_ours(name) && is_left_by_root(&dir.join(name));
+    // The start reports a directory that cannot be read, or that another node has locked.
+    let names = list(dir).unwrap_or_default();
+    let Some(_lock) = names.iter().find(is_left).and_then(|_| DirectoryLock::take(dir)) else {
+        return Ok(());
+    };
+    names.iter().filter(is_left).try_for_each(|name| remove(dir, name))
+}
+
 /// Returns true for a log segment that holds only zeros.
 pub(crate) fn is_unused_segment(dir: &Path, name: &str) -> bool {
     is_open_segment(name) && fs::read(dir.join(name)).is_ok_and(|bytes| bytes.iter().all(|&byte| byte == 0))
@@ -292,17 +316,9 @@ pub(crate) fn check_dir(dir: &Path) -> Result<()> {
 
 fn check_writable(dir: &Path) -> Result<()> {
     // A file without a name: it needs the same rights as the engine's files, and leaves nothing.
-    match OpenOptions::new()
-        .write(true)
-        .custom_flags(libc::O_TMPFILE)
-        .mode(0o600)
-        .open(dir)
-    {
-        Ok(_) => Ok(()),
-        // Some file systems have no such files; the engine will find out.
-        Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => Ok(()),
-        Err(error) => Err(describe(dir, &error)),
-    }
+    unnamed_file::create(dir)
+        .map(drop)
+        .map_err(|error| describe(dir, &error))
 }
 
 fn describe(dir: &Path, error: &std::io::Error) -> Error {
@@ -379,10 +395,10 @@ pub(crate) fn explain_failed_start(dir: &Path, error: Error) -> Error {
     }
 }
 
-/// Returns true if a 64 KiB test write fails for lack of space or quota. Returns false if O_TMPFILE is not supported.
+/// Returns true if a 64 KiB test write fails for lack of space or quota.
 fn is_full(dir: &Path) -> bool {
     const NEEDED: usize = 64 << 10;
-    let file = OpenOptions::new().write(true).custom_flags(libc::O_TMPFILE).open(dir);
+    let file = unnamed_file::create(dir);
     let written = file.and_then(|mut file| file.write_all(&[0; NEEDED]).and_then(|()| file.sync_data()));
     written.is_err_and(|error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
 }

@@ -5,6 +5,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use super::files::is_left_by_root;
 use crate::error::{Error, Result};
 use crate::raft_log::{Files, if_found};
 
@@ -79,6 +80,7 @@ impl Files for Reader<'_> {
             false => Err(error),
         };
         match fs::metadata(&path).and_then(read).or_else(salvage) {
+            Err(_) if is_left_by_root(&path) => Ok(Vec::new()),
             Err(error) if self.reading.tolerates(&error) => Ok(vec![FILLER; BLOCK as usize]),
             read => read.map_err(|error| failed(&path, &error)),
         }

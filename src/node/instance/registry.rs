@@ -145,6 +145,7 @@ impl Instance {
     /// failed or is an orphan, stops it and returns None, so that the caller can start it again.
     pub(crate) fn attach_to_running(config: &Config) -> Result<Option<Arc<Self>>> {
         Self::stop_orphans(config)?;
+        files::remove_files_left_by_root(&config.dir)?;
         files::remove_lone_segments(&config.dir)?;
         let here = resolve(&config.dir).ok();
         // Who is being stopped, or gives its history up to join another cluster, is done soon.

@@ -1,0 +1,23 @@
+//! Creates files that have no name, and so vanish when they are closed.
+
+use std::fs::{self, File};
+use std::hash::{BuildHasher, RandomState};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::process;
+
+/// Creates such a file in `dir`, for reading and writing. Where O_TMPFILE does not work, the file has a name for a moment.
+pub fn create(dir: &Path) -> io::Result<File> {
+    let mut options = File::options();
+    options.read(true).write(true).mode(0o600);
+    // Systems refuse the flag with EOPNOTSUPP, EISDIR, ENOENT or EINVAL. Any other cause fails the second attempt too.
+    options.clone().custom_flags(libc::O_TMPFILE).open(dir).or_else(|_| {
+        let path = dir.join(format!(
+            ".dqlitepy-{:016x}.tmp",
+            RandomState::new().hash_one(process::id())
+        ));
+        let file = options.create_new(true).open(&path)?;
+        fs::remove_file(path).map(|()| file)
+    })
+}
