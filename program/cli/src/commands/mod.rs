@@ -2,6 +2,7 @@
 
 pub(crate) mod backup;
 pub(crate) mod certs;
+mod directory_copy;
 mod directory_report;
 pub(crate) mod doctor;
 pub(crate) mod extract;

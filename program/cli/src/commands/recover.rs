@@ -4,7 +4,6 @@
 use std::fs;
 use std::io;
 use std::net::TcpListener;
-use std::os::unix::fs::{MetadataExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -12,10 +11,11 @@ use clap::Args;
 use dqlitepy::{Node, Role, inspect_directory};
 use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_base::report;
-use dqlitepy_base::terminal::{Bar, Unit, confirm};
+use dqlitepy_base::terminal::confirm;
 use dqlitepy_connect::{self as connect, Confirm, Connect};
 use serde_json::{Value, json};
 
+use super::directory_copy::{copy, destination, move_away, restore_certificates};
 use super::directory_report::{Directory, Identity};
 use super::relocate::Update;
 use crate::config::Place;
@@ -273,13 +273,9 @@ fn plan(options: &Recover, mut found: Vec<Directory>) -> Result<Plan> {
     let kept = found.iter().filter_map(Directory::id).collect();
     let others = found.iter().map(absolute).collect::<Result<Vec<_>>>()?;
     let path = absolute(&base)?;
-    let named = |path: &PathBuf, time: u64| {
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        path.with_file_name(format!("{name}.before-recover-{time}"))
-    };
     // A recovery that was refused in this second has left its copy.
-    let time = (now..now + 60).find(|time| !named(&path, *time).exists());
-    let copy = |path: &PathBuf| named(path, time.unwrap_or(now));
+    let time = (now..now + 60).find(|time| !destination(&path, *time, false).exists());
+    let copy = |directory: &PathBuf| destination(directory, time.unwrap_or(now), *directory != path);
     let Identity { id, address: before } = base.node.clone().unwrap_or_default();
     Ok(Plan {
         copies: std::iter::once(&path).chain(&others).map(copy).collect(),
@@ -305,7 +301,7 @@ impl Plan {
                 self.found.last_index,
                 self.found.last_term
             ),
-            format!("  1. It is copied to {}.", self.copies[0].display()),
+            format!("  1. Its files are copied to {}.", self.copies[0].display()),
             format!(
                 "  2. Node {} at {} becomes the only member of its cluster.",
                 self.id, self.address
@@ -363,7 +359,7 @@ impl Plan {
         node.recover()?;
         node.stop()?;
         for (other, copy) in self.others.iter().zip(&self.copies[1..]) {
-            let moved = fs::rename(other, copy);
+            let moved = move_away(other, copy);
             moved.map_err(|error| {
                 Failure::new(format!(
                     "node {} is the only member of its cluster now, but moving {} away failed: {error}. What to do: move it \
@@ -433,79 +429,4 @@ fn loopback_instead_of(address: &str) -> Option<String> {
     let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
     let free = free.ok().filter(|_| error.kind() != io::ErrorKind::AddrInUse)?;
     Some(free.to_string())
-}
-
-/// Makes the emptied directory `to` anew if there are certificates among the files that were moved to `from`. Without them
-/// its node would start without TLS.
-fn restore_certificates(from: &Path, to: &Path) -> io::Result<()> {
-    let is_certificate = |file: &fs::DirEntry| {
-        let name = file.file_name().to_string_lossy().into_owned();
-        // The files tls-only and tls-optional say whether the node accepts connections without TLS.
-        name.starts_with("tls-") || [".crt", ".key", ".pem"].iter().any(|ending| name.ends_with(ending))
-    };
-    let mut files = fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()?;
-    files.retain(is_certificate);
-    if files.is_empty() {
-        return Ok(());
-    }
-    fs::create_dir(to)?;
-    fs::set_permissions(to, fs::metadata(from)?.permissions())?;
-    copy_owner(from, to)?;
-    for file in files {
-        let target = to.join(file.file_name());
-        if file.file_type()?.is_symlink() {
-            symlink(fs::read_link(file.path())?, &target)?;
-        } else {
-            fs::copy(file.path(), &target)?;
-            fs::File::open(&target)?.sync_all()?;
-        }
-        copy_owner(&file.path(), &target)?;
-    }
-    fs::File::open(to)?.sync_all()
-}
-
-/// Gives `to` the owner of `from` if this user may, because root may recover the directories of a service's user.
-fn copy_owner(from: &Path, to: &Path) -> io::Result<()> {
-    let original = fs::symlink_metadata(from)?;
-    match lchown(to, Some(original.uid()), Some(original.gid())) {
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
-        done => done,
-    }
-}
-
-/// Copies a data directory. The copy gets its name when it is complete.
-fn copy(from: &Path, to: &Path) -> Result<()> {
-    let unfinished = dqlitepy_folder::with_suffix(to, ".part");
-    let copied = copy_files(from, &unfinished).and_then(|()| fs::rename(&unfinished, to));
-    copied.map_err(|error| {
-        let _ = fs::remove_dir_all(&unfinished);
-        Failure::new(format!(
-            "copying {} to {}: {error}; nothing was changed",
-            from.display(),
-            to.display()
-        ))
-    })
-}
-
-fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
-    fs::create_dir(to)?;
-    fs::set_permissions(to, fs::metadata(from)?.permissions())?;
-    let files = fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()?;
-    let size = |file: &fs::DirEntry| file.metadata().map_or(0, |found| found.len());
-    let total = files.iter().map(size).sum();
-    let bar = Bar::new("copy", Unit::Bytes);
-    let mut done = 0;
-    for file in files {
-        let target = to.join(file.file_name());
-        fs::copy(file.path(), &target)?;
-        fs::File::open(&target)?.sync_all()?;
-        // The target of a link may be a file that the directory's owner must not read.
-        copy_owner(&fs::canonicalize(file.path())?, &target)?;
-        done += size(&file);
-        if !bar.update(done, total) {
-            return Err(io::ErrorKind::Interrupted.into());
-        }
-    }
-    copy_owner(from, to)?;
-    fs::File::open(to)?.sync_all()
 }
