@@ -312,13 +312,14 @@ def test_a_follower_leaves_the_write_to_the_leader(extension, tmp_path):
 @pytest.mark.needs(SPATIALITE)
 @pytest.mark.parametrize("arguments", ["'WGS84'", "1, 'WGS84'"])
 def test_spatialite(address, tmp_path, arguments):
-    # A process of its own: SpatiaLite crashes while it loads if another test has called register_vfs().
+    # SpatiaLite's PROJ copies the methods of the default VFS. A new process has not loaded PROJ yet.
     code = f"import sys; from {__name__} import index_a_place; index_a_place(*sys.argv[1:])"
     status, _, errors = support.run_python(code, address, tmp_path, arguments, seconds=120)
     assert status == 0, errors
 
 
 def index_a_place(address, tmp_path, arguments):
+    db.register_vfs()
     with db.Node(address, tmp_path, extensions=[SPATIALITE]) as node:
         one, other = (db.connect(node, autocommit=True) for _ in range(2))
         one.execute("CREATE TABLE place(id INTEGER PRIMARY KEY)")

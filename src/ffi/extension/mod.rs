@@ -8,11 +8,13 @@ mod joint_commit;
 mod journal;
 mod names;
 mod opening;
+mod session;
 mod state;
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::path::Path;
 use std::ptr;
+use std::sync::atomic::{AtomicPtr, Ordering};
 use std::time::Duration;
 
 use crate::error::{Error, Result};
@@ -36,6 +38,9 @@ struct Vfs {
     former: *mut RawVfs,
     api: Api,
 }
+
+/// The VFS that was registered last.
+static NEWEST: AtomicPtr<Vfs> = AtomicPtr::new(ptr::null_mut());
 
 /// Loads this library as an extension of the calling program's own SQLite, version 3.37 or later. SQLite calls it; see
 /// docs/using/extension.md.
@@ -139,8 +144,10 @@ unsafe fn register(api: Api) -> Result<()> {
         last_error: theirs.last_error.and(Some(last_error)),
         time_in_ms: theirs.time_in_ms.and(Some(time_in_ms)),
     };
+    let vfs = Box::into_raw(Box::new(Vfs { base, former, api }));
+    NEWEST.store(vfs, Ordering::Release);
     // SAFETY: the VFS is whole and is never freed, and the library is never unloaded (-z nodelete).
-    match unsafe { api.vfs_register(Box::into_raw(Box::new(Vfs { base, former, api })).cast(), 1) } {
+    match unsafe { api.vfs_register(vfs.cast(), 1) } {
         code::OK => Ok(()),
         other => Err(Error::internal(format!("SQLite refuses the VFS with code {other}"))),
     }
@@ -149,25 +156,21 @@ unsafe fn register(api: Api) -> Result<()> {
 /// Returns the connection settings for the database at `path` if it is replicated, or None for an ordinary SQLite file.
 fn settings_of(opening: &Opening, path: &Path) -> Option<Result<Settings>> {
     let Opening { api, name, .. } = *opening;
+    let owned = |text: &CStr| text.to_string_lossy().into_owned();
     // SAFETY: see `Opening`; the keys and values of such a name are strings.
-    unsafe {
-        let value = |key: &CStr| text(api.uri_parameter(name, key.as_ptr()));
-        // A URI that forgets the VFS must not silently open a local file.
-        if value(c"vfs") != Some(NAME) && value(c"address").or(value(c"cluster")).is_none() {
-            return look_up(path, opening);
-        }
-        let owned = |text: &CStr| text.to_string_lossy().into_owned();
+    let pairs: Vec<_> = unsafe {
+        let value = |key: &CStr| text(api.uri_parameter(name, key.as_ptr())).unwrap_or_default();
         let keys = (0..).map_while(|position| text(api.uri_key(name, position)));
-        let pairs = keys.map(|key| {
-            (
-                owned(key),
-                text(api.uri_parameter(name, key.as_ptr()))
-                    .map(owned)
-                    .unwrap_or_default(),
-            )
-        });
-        Some(Settings::of_uri(path, &pairs.collect::<Vec<_>>()))
+        keys.map(|key| (owned(key), owned(value(key)))).collect()
+    };
+    let value = |wanted: &str| pairs.iter().find(|(key, _)| key == wanted).map(|it| it.1.as_bytes());
+    // A URI that forgets the VFS must not silently open a local file.
+    if value("address").or(value("cluster")).is_some() {
+        return Some(Settings::of_uri(path, &pairs));
     }
+    // A local file would ignore a fence. `of_uri` reports that the cluster is missing.
+    let needs_cluster = value("vfs") == Some(NAME.to_bytes()) || value("fence").is_some();
+    look_up(path, &pairs, opening).or_else(|| needs_cluster.then(|| Settings::of_uri(path, &pairs)))
 }
 
 /// Rejects the URI options `nolock` and `immutable`, which disable SQLite's locking.
@@ -185,13 +188,26 @@ unsafe fn check_locks(api: Api, name: *const c_char) -> Result<()> {
     })
 }
 
+/// Returns our VFS for the one with which a method was called. Libraries such as PROJ copy the default VFS's methods into a VFS of
+/// their own, because those of "unix" ignore that argument.
+///
+/// # Safety
+/// `vfs` is a registered VFS with a method of ours.
+unsafe fn own(vfs: *mut RawVfs) -> *mut Vfs {
+    // SAFETY: the caller's promise.
+    match unsafe { text((*vfs).name) } == Some(NAME) {
+        true => vfs.cast(),
+        false => NEWEST.load(Ordering::Acquire),
+    }
+}
+
 /// Returns the VFS that was the default before `vfs` was registered.
 ///
 /// # Safety
-/// `vfs` is one that `register` has made.
+/// As for `own`.
 unsafe fn former(vfs: *mut RawVfs) -> *mut RawVfs {
     // SAFETY: the caller's promise.
-    unsafe { (*vfs.cast::<Vfs>()).former }
+    unsafe { (*own(vfs)).former }
 }
 
 unsafe extern "C" fn open(
@@ -203,7 +219,7 @@ unsafe extern "C" fn open(
 ) -> c_int {
     // SAFETY: SQLite passes this VFS, a name or NULL, and aligned room of `file_size` bytes for the file.
     unsafe {
-        let api = (*vfs.cast::<Vfs>()).api;
+        let api = (*own(vfs)).api;
         (*file).methods = ptr::null();
         let is_ours = caught(|| {
             if let Some(name) = text(name).filter(|_| flags & SUPER_JOURNAL != 0) {

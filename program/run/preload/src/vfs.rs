@@ -29,6 +29,25 @@ struct Adapted {
     extensions_full_path: FullPath,
 }
 
+/// The VFS that was adapted last.
+static NEWEST: AtomicPtr<Vfs> = AtomicPtr::new(ptr::null_mut());
+
+/// Returns the data for a method's call, also if a library such as PROJ has copied the method into a VFS of its own.
+///
+/// # Safety
+/// `vfs` is a registered VFS with a method that `adapt` has set.
+unsafe fn adapted(vfs: *mut Vfs) -> &'static Adapted {
+    // SAFETY: the caller's promise. `adapt` sets `data` and `NEWEST` before the methods.
+    unsafe {
+        let own = if text((*vfs).name) == Some(NAME) {
+            vfs
+        } else {
+            NEWEST.load(Ordering::Acquire)
+        };
+        &*(*own).data.cast()
+    }
+}
+
 /// Loads the extension, and makes its VFS follow the folder rule. The language hooks load this library as an extension.
 ///
 /// # Safety
@@ -107,6 +126,7 @@ unsafe fn adapt(entry: Entry, connection: *mut c_void, api: Api) -> Result<(), S
                 extensions_full_path,
             }))
             .cast();
+            NEWEST.store(vfs, Ordering::Release);
             fence(Ordering::SeqCst);
             ((*vfs).open, (*vfs).full_path) = (open, full_path);
         }
@@ -183,7 +203,7 @@ fn exclusively<T>(body: impl FnOnce() -> T) -> T {
 unsafe extern "C" fn full_path(vfs: *mut Vfs, name: *const c_char, room: c_int, path: *mut c_char) -> c_int {
     // SAFETY: SQLite passes a VFS that `adapt` has changed, and its arguments are passed on.
     guarded(CANTOPEN, || unsafe {
-        ((*(*vfs).data.cast::<Adapted>()).extensions_full_path)(vfs, name, room, path)
+        (adapted(vfs).extensions_full_path)(vfs, name, room, path)
     })
 }
 
@@ -198,7 +218,7 @@ unsafe extern "C" fn open(
     guarded(CANTOPEN, || unsafe {
         let Adapted {
             api, extensions_open, ..
-        } = *(*vfs).data.cast::<Adapted>();
+        } = *adapted(vfs);
         (*file).methods = ptr::null();
         let (identity, parameters, flags) = match decide(api, name, flags) {
             Ok(Some(found)) => found,
@@ -305,6 +325,11 @@ unsafe fn decide(
     }
     identity.awaits_files = parameters.pop_if(|last| *last == AWAITS_FILES).is_some();
     identity.database = parameters.get(1).cloned().ok_or_else(unexpected)?;
+    if let Some(own) = value(c"fence") {
+        let mut pairs = parameters.as_chunks_mut().0.iter_mut();
+        let [_, fences] = pairs.find(|[key, _]| key == "fence").ok_or_else(unexpected)?;
+        *fences = format!("{},{fences}", own.to_string_lossy());
+    }
     // The extension then need not check whether a journal belongs to a plain database at this path.
     parameters.extend(["_dqlitepy_placeholder", "1"].map(str::to_owned));
     let parameters = parameters.into_iter().map(CString::new).collect::<Result<_, _>>();
