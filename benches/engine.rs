@@ -83,7 +83,7 @@ extern "C" fn restored(_: *mut c_void, _: u64) {}
 
 extern "C" fn changed(_: *mut c_void) {}
 
-extern "C" fn yields_to(_: *mut c_void, _: u64) -> bool {
+extern "C" fn yields_to(_: *mut c_void, _: u64, _: bool) -> bool {
     false
 }
 

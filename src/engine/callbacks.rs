@@ -183,10 +183,10 @@ pub(super) unsafe extern "C" fn database_version(data: *mut c_void, database: *c
     catch_unwind(AssertUnwindSafe(ask)).ok().flatten().unwrap_or(u64::MAX)
 }
 
-pub(super) unsafe extern "C" fn yields_to(data: *mut c_void, voter: u64) -> bool {
+pub(super) unsafe extern "C" fn yields_to(data: *mut c_void, voter: u64, is_return: bool) -> bool {
     // SAFETY: see `callbacks`.
     let callbacks = unsafe { callbacks(data) };
-    catch_unwind(AssertUnwindSafe(|| callbacks.owner.yields_to(voter))).unwrap_or(false)
+    catch_unwind(AssertUnwindSafe(|| callbacks.owner.yields_to(voter, is_return))).unwrap_or(false)
 }
 
 pub(super) unsafe extern "C" fn changed(data: *mut c_void) {

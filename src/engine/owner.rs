@@ -105,8 +105,8 @@ pub(crate) trait Owner: Send + Sync {
     }
     /// Reports that the leader, the members or their roles have changed.
     fn changed(&self);
-    /// Decides whether this leader hands over to the voter whose host makes nearly all commits.
-    fn yields_to(&self, _voter: u64) -> bool {
+    /// Decides whether this leader hands over to the voter whose host makes nearly all commits, or returns such a leadership.
+    fn yields_to(&self, _voter: u64, _is_return: bool) -> bool {
         false
     }
     /// Returns the node's encoded self-description for clients (`wire::Profile`), or an empty vector if it has none.

@@ -45,6 +45,8 @@ use crate::render::Tree;
 /// - `differs`: true if the node has found a member with another checksum.
 /// - `repairing`: true while the node does not serve because its databases are being replaced.
 /// - `disk`: "ok", "full", "failing" (a file cannot be written) or "missing" (the file `pages` was deleted). Since 0.4.
+/// - `folder_backups`: how backups have lately read the databases of `dqlitepy run` from the node: "none", "together" (at one
+///   moment), "separate" or "unknown". Since 0.6.0.
 /// - `unrepaired_pages`: the number of pages that are damaged now.
 /// - `damaged_pages`, `repaired_pages` and `mismatches`: counts since the node's start.
 ///
@@ -53,6 +55,8 @@ use crate::render::Tree;
 ///
 /// Since 0.4, `leases` is true if the node can serve `dqlitepy run --one-instance`.
 /// Since 0.5.0, `ordered_files` is true if the node's release knows format 2 of `dqlitepy run --files`.
+///
+/// Since 0.6.0, `unreached_voter` is null, or the id of a voter to which this voter has no working connection.
 ///
 /// @param handle the client
 /// @param address NUL-terminated UTF-8 "host:port" of the node
@@ -159,6 +163,11 @@ pub unsafe extern "C" fn dqlitepy_client_status(
                     Tree::list(profile.iter().flat_map(|it| &it.extensions), extension),
                 ),
                 ("doubt", doubt.unwrap_or(Tree::Null)),
+                (
+                    "unreached_voter",
+                    more.and_then(|more| more.unreached_voter)
+                        .map_or(Tree::Null, Tree::Number),
+                ),
                 ("storage", status.store.as_ref().map_or(Tree::Null, storage)),
             ]);
             *out = alloc::handed_over(tree.into_json())?;
@@ -186,6 +195,7 @@ fn storage(store: &StoreReport) -> Tree {
         ("changed_index", Tree::Number(store.changed)),
         ("differs", Tree::Flag(figures.differs)),
         ("disk", Tree::text(figures.disk.name())),
+        ("folder_backups", Tree::text(figures.folder_backups.name())),
         ("repairing", Tree::Flag(figures.is_unsound)),
         ("unrepaired_pages", Tree::Number(figures.unrepaired)),
         ("damaged_pages", Tree::Number(figures.damaged)),

@@ -13,13 +13,14 @@ from support.harness import SLOW_TIMERS, Cluster, voters
 from .hosts import Host, connect, marker, one
 
 OFFERS = "offers the leadership"
+RETURNS = "returns the leadership"
 # The leader's 30 s last 6 s.
 QUICK = {"network_latency_ms": 40}
 WAIT = 6
 
 
 @contextmanager
-def writers(open_db, count=6, begin="BEGIN IMMEDIATE"):
+def writers(open_db, count=6, begin="BEGIN IMMEDIATE", inside=lambda db: None):
     """Yields a function that waits for more commits. No statement may fail, and each commit must be stored once."""
     is_done, commits, errors = threading.Event(), [], []
 
@@ -30,6 +31,7 @@ def writers(open_db, count=6, begin="BEGIN IMMEDIATE"):
                     db.execute(begin)
                     db.execute("INSERT INTO t VALUES (1)")
                     is_done.wait(0.02)
+                    inside(db)
                     db.execute("COMMIT")
                     commits.append(1)
                 except db.Error as error:
@@ -78,6 +80,38 @@ def test_an_orderly_stop_fails_no_transaction(steady):
         await_commits()
 
 
+@pytest.mark.long
+@pytest.mark.alone
+@pytest.mark.parametrize("way", ["attached", "second connection"])
+def test_planned_changes_fail_no_transaction_over_several_databases(steady, way):
+    paths = {name: marker(steady.work / f"{name}.db", cluster=steady.list) for name in "bcd"}
+    open_main = through_extension(steady)
+
+    def open_db():
+        db = open_main()
+        for name in paths if way == "attached" else ():
+            db.execute(f"ATTACH '{paths[name]}' AS {name}")
+        return db
+
+    def write_to_the_others(db):
+        for name, path in paths.items():
+            if way == "attached":
+                db.execute(f"INSERT INTO {name}.u VALUES (1)")
+            else:
+                with closing(connect(path)) as other:
+                    other.execute("INSERT INTO u VALUES (1)")
+
+    for path in paths.values():
+        with closing(connect(path)) as db:
+            db.execute("CREATE TABLE u(a)")
+    with writers(open_db, 4, "BEGIN", write_to_the_others) as await_commits:
+        for _ in range(12):
+            steady.watch("transfer", id=steady.followers()[0].id).ok()
+            await_commits()
+        steady.leader().stop()
+        await_commits()
+
+
 def wait_until_it_leads(node, seconds):
     wait_until(lambda: threading.Event().wait(0.5) or node.cluster.find_leader() is node, seconds, f"{node} leads")
 
@@ -97,6 +131,20 @@ def test_the_leadership_follows_the_writing_host(tmp_path):
     with quick_leader(tmp_path) as (leader, follower), writers(through_extension(leader.cluster, local_node=follower.address), 2):
         wait_until_it_leads(follower, 60)
         assert OFFERS in leader.log()
+
+
+@pytest.mark.long
+@pytest.mark.alone
+def test_it_returns_after_the_job_of_that_host(tmp_path):
+    with voters(tmp_path, **QUICK) as three:
+        former, host = three.settle(), three.followers()[0]
+        with writers(through_extension(three, local_node=host.address), 2):
+            wait_until_it_leads(host, 60)
+            threading.Event().wait(2 * WAIT)
+            assert RETURNS not in host.log()
+        with writers(lambda: three.connect("other", timeout=60), 2):
+            wait_until_it_leads(former, 5 * WAIT)
+        assert RETURNS in host.log()
 
 
 @pytest.mark.long

@@ -63,7 +63,7 @@ static void answer_beat(void *data, uint64_t from)
 		wake_thread(deadline);
 	}
 	if (route_to(&nodes[from], here) == OPEN) {
-		on_thread(&nodes[from], latency(), take_answer, beat, here->id);
+		on_thread(&nodes[from], latency() + distance(here, &nodes[from]), take_answer, beat, here->id);
 	}
 }
 
@@ -87,7 +87,7 @@ static bool send_beat(struct node *voter)
 	}
 	here->process->has_beaten = true;
 	if (route == OPEN && !chance(settings.loss)) {
-		on_thread(voter, latency(), answer_beat, copy_of(&(struct raft_buffer){ &beat, sizeof beat }).base, here->id);
+		on_thread(voter, latency() + distance(here, voter), answer_beat, copy_of(&(struct raft_buffer){ &beat, sizeof beat }).base, here->id);
 	}
 	return true;
 }
@@ -146,11 +146,12 @@ bool glue_heartbeat_dial(struct glue_node *node, const struct raft_server *voter
 	return true;
 }
 
-static void check_promise(void *data, uint64_t number)
+/* A promise may end early once a later leader exists. readers.c checks that no lease is left then. */
+static void check_promise(void *data, uint64_t term)
 {
 	const struct node *voter = data;
 	const struct glue_rules *of_voter = voter->process != NULL ? voter->process->glue.rules : NULL;
-	if (of_voter != NULL && !voter->was_set_back && !has_promised(of_voter, clock_of(voter))) {
+	if (of_voter != NULL && !voter->was_set_back && raft_of(voter)->current_term <= term && !has_promised(of_voter, clock_of(voter))) {
 		violation("unprotected lease: node %" PRIu64 " may vote before the end of its promise", voter->id);
 	}
 }
@@ -165,9 +166,9 @@ static void take_lease_message(void *data, uint64_t from)
 		on_loop(here, 0, wake_loop, NULL, 0);
 		free(message);
 	} else if (route_to(&nodes[from], here) == OPEN) {
-		on_thread(&nodes[from], latency(), take_lease_message, message, here->id);
+		on_thread(&nodes[from], latency() + distance(here, &nodes[from]), take_lease_message, message, here->id);
 		if (message->term != 0 && settings.has_readers) {
-			in_world(true_duration(here, message->tag >> 34) * 9 / 10, check_promise, here, 0);
+			in_world(true_duration(here, message->tag >> 34) * 9 / 10, check_promise, here, message->term);
 		}
 		aim_at_promise(here);
 	}
@@ -180,7 +181,7 @@ static void send_lease_messages(void *data, uint64_t number)
 		struct glue_lease_message message;
 		while (beatings[here->id][voter->id].is_open && (message = glue_rules_take_message(rules(), voter->id)).kind != 0) {
 			if (route_to(here, voter) == OPEN) {
-				micros delay = chance(settings.delay) ? between(100, 2 * SECONDS) : latency();
+				micros delay = chance(settings.delay) ? between(100, 2 * SECONDS) : latency() + distance(here, voter);
 				on_thread(voter, delay, take_lease_message, copy_of(&(struct raft_buffer){ &message, sizeof message }).base, here->id);
 			}
 		}

@@ -13,7 +13,7 @@
 
 struct settings settings;
 static bool checks_progress = true;
-static bool has_always_databases, has_always_files, has_always_leases, has_always_readers;
+static bool is_always_calm, has_always_databases, has_always_files, has_always_leases, has_always_readers;
 
 /* The trace of a failure shows every message of so many last steps. */
 enum { DETAILED_STEPS = 200 };
@@ -54,7 +54,7 @@ static void draw_settings(void)
 static void create_cluster(void)
 {
 	struct raft_configuration members;
-	unsigned earlier = chance(750) ? 0 : 300;
+	unsigned earlier = settings.is_calm || chance(750) ? 0 : 300;
 	configurationInit(&members);
 	EACH_NODE(node)
 	{
@@ -67,7 +67,7 @@ static void create_cluster(void)
 		if (node->release != CURRENT) {
 			trace_milestone(node, "is of an earlier release");
 		}
-		if (node->id <= settings.voters || chance(500)) {
+		if (node->id <= settings.voters || settings.is_calm || chance(500)) {
 			configurationAdd(&members, node->id, node->address, node->id <= settings.voters ? RAFT_VOTER : RAFT_STANDBY);
 		}
 	}
@@ -82,6 +82,14 @@ static void create_cluster(void)
 static void simulate(uint64_t seed)
 {
 	seed_random(seed);
+	bool has_option = has_always_databases || has_always_files || has_always_leases || has_always_readers || !checks_progress;
+	if (is_always_calm || (seed % 64 == 21 && !has_option)) {
+		draw_calm_settings();
+		create_cluster();
+		check_availability();
+		report->simulated += now;
+		return;
+	}
 	settings.has_readers = has_always_readers || (seed % 4 == 2 && !has_always_databases && !has_always_leases);
 	draw_settings();
 	settings.has_instances = (seed % 16 == 3 || has_always_leases) && !settings.has_readers && !has_always_databases;
@@ -145,7 +153,7 @@ static bool passes(uint64_t seed)
 static void usage(void)
 {
 	puts("usage: simulate [--seed FIRST] [--seconds TIME] [--runs MOST] [--safety-only] [--readers] [--files] [--databases] "
-	     "[--leases] [--trace]");
+	     "[--leases] [--availability] [--trace]");
 	exit(2);
 }
 
@@ -183,6 +191,8 @@ int main(int argc, char **argv)
 			has_always_databases = true;
 		} else if (strcmp(argv[i], "--leases") == 0) {
 			has_always_leases = true;
+		} else if (strcmp(argv[i], "--availability") == 0) {
+			is_always_calm = true;
 		} else if (strcmp(argv[i], "--trace") == 0) {
 			trace_from = 0;
 			most_runs = 1;
@@ -205,7 +215,8 @@ int main(int argc, char **argv)
 			trace_from = last_step > DETAILED_STEPS ? last_step - DETAILED_STEPS : 0;
 			passes(seed);
 		}
-		printf("FAIL seed %" PRIu64 "; for every message: tests/simulation/run --seed %" PRIu64 "%s%s%s --trace\n", seed, seed,
+		printf("FAIL seed %" PRIu64 "; for every message: tests/simulation/run --seed %" PRIu64 "%s%s%s%s --trace\n", seed, seed,
+		       is_always_calm ? " --availability" : !checks_progress ? " --safety-only" : "",
 		       has_always_readers ? " --readers" : "", has_always_files ? " --files" : "",
 		       has_always_databases ? " --databases" : has_always_leases ? " --leases" : "");
 		return 1;

@@ -55,6 +55,11 @@ micros latency(void)
 	return settings.latency / 2 + below(settings.latency);
 }
 
+micros distance(const struct node *from, const struct node *to)
+{
+	return from != to ? from->remoteness + to->remoteness : 0;
+}
+
 enum route route_to(const struct node *from, const struct node *to)
 {
 	enum route route = to->host_is_down ? DROPS : routes[from->id][to->id];
@@ -282,7 +287,7 @@ static void write_packet(struct connection *connection, struct packet *packet)
 	} else {
 		packet->encoded = send_deltas(connection->to, &packet->message, true);
 		packet->connection = connection->number;
-		packet->arrives_at = now + latency();
+		packet->arrives_at = now + latency() + distance(here, connection->to);
 		add(&connection->in_flight, packet);
 		if (connection->in_flight.count == 1) {
 			in_world(packet->arrives_at - now, transmit, connection, connection->number);

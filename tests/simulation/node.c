@@ -92,8 +92,9 @@ static bool is_whole(void *data, const struct glue_piece *piece)
 	return true;
 }
 
-static bool yields_to(void *data, uint64_t voter)
+static bool yields_to(void *data, uint64_t voter, bool is_return)
 {
+	trace_milestone(here, "%s the leadership to %" PRIu64, is_return ? "returns" : "offers", voter);
 	return true;
 }
 
@@ -167,6 +168,7 @@ void boot(void *data, uint64_t number)
 	if (raft_start(raft) != 0) {
 		violation("node %" PRIu64 " does not start: %s", here->id, raft->errmsg);
 	}
+	glue_note_leadership(raft);
 	here->process->started_as_leader_at = leads(here) ? logLastIndex(raft->log) : 0;
 	glue->doubt.is_started &= here->release == CURRENT;
 	aim_at(here);
@@ -342,6 +344,11 @@ void glue_prefault_heap(struct glue_heap_growth *heap, size_t used)
 uint64_t glue_tcp_acknowledged(int fd)
 {
 	return 0;
+}
+
+bool glue_tcp_is_answered(int fd)
+{
+	return route_to(here, &nodes[fd - FIRST_DESCRIPTOR]) == OPEN;
 }
 
 size_t glue_stream_unsent(const uv_stream_t *stream)

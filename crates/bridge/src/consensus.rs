@@ -14,7 +14,7 @@ use crate::boundary::{or_default, or_fail_node};
 use dqlitepy_core::consensus::{Beat, Doubt, Greeting, LogEnd, Question, Role, Rules, STORED_SIZE, Standing};
 use dqlitepy_core::consensus::{Candidacy, CatchUp, Freshness, LogState, Message, Read, Sighting, Step, VoteRequest};
 use dqlitepy_core::consensus::{
-    DrainStep, OpenTransactions, first_term, has_lost, is_lease_request, is_question, kept_log_bytes,
+    DrainStep, OpenWork, first_term, has_lost, is_lease_request, is_question, kept_log_bytes,
 };
 use dqlitepy_core::wire::host_mark;
 
@@ -232,15 +232,38 @@ with_rules! {
     fn glue_rules_begin_drain(rules, is_optional: bool, now: u64) {
         rules.begin_drain(is_optional, now);
     }
-    fn glue_rules_drain(rules, open: &OpenTransactions, successor_lags: bool, now: u64) -> DrainStep {
-        rules.drain.step(*open, successor_lags, now)
+    fn glue_rules_note_open(rules, connection: u64, database: u64, work: OpenWork, now: u64) {
+        rules.drain.note_open(connection, database, work, now);
+    }
+    fn glue_rules_drain(rules, successor_lags: bool, now: u64) -> DrainStep {
+        rules.drain.step(successor_lags, now)
+    }
+    fn glue_rules_drain_admits(rules, database: u64, has_turn: bool, now: u64) -> bool {
+        rules.drain.admits(database, has_turn, now)
     }
     // Returns the voter that should lead, or 0.
     fn glue_rules_count_commit(rules, member: u64, now: u64) -> u64 {
         rules.count_commit(member, now).unwrap_or(0)
     }
+    fn glue_rules_due_return(rules, now: u64) -> u64 {
+        rules.due_return(now).unwrap_or(0)
+    }
+    fn glue_rules_expect_reach(rules, member: u64) {
+        rules.successor.expect(member);
+    }
+    fn glue_rules_confirm_reach(rules, from: u64, asked_at: u64, member: u64, now: u64) -> bool {
+        rules.successor.confirm(&rules.cluster, from, asked_at, member, now)
+    }
+    fn glue_rules_lender(rules, is_remote: &mut bool) -> u64 {
+        let lender;
+        (lender, *is_remote) = rules.lender();
+        lender
+    }
+    fn glue_rules_borrow(rules, lender: u64, is_remote: bool, now: u64) {
+        rules.writing_host.borrow(&rules.cluster, lender, is_remote, now);
+    }
     fn glue_rules_note_handover(rules, from: u64, now: u64) {
-        rules.writing_host.note_handover(from, now);
+        rules.writing_host.note_handover(&rules.cluster, from, now);
     }
 
     fn glue_rules_notice_delay(rules, now: u64) -> u64 {
@@ -417,6 +440,7 @@ with_rules! {
     }
 
     fn glue_rules_doubt_begin(rules, term: u64, has_leapt: bool) {
+        rules.promise.distrust_stored_term();
         rules.doubt = Doubt::new(term);
         rules.doubt.has_leapt = has_leapt;
     }

@@ -24,7 +24,7 @@ pub struct Status {
     /// Show it anew every so many seconds
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "2")]
     watch: Option<u32>,
-    /// Exit with 1 if a member is unreachable, lags, is in doubt, belongs to another cluster, has an address that leads to another node, has damaged or differing data, or a full or failing disk; or if the program of `run` works on no host, or has files that need --mount
+    /// Exit with 1 if a member is unreachable, cannot reach another voter, lags, is in doubt, belongs to another cluster, has an address that leads to another node, has damaged or differing data, or a full or failing disk; or if the program of `run` works on no host, or has files that need --mount
     #[arg(long, conflicts_with = "watch")]
     check: bool,
 }
@@ -138,14 +138,21 @@ fn show(found: &Report, as_json: bool) -> Result<()> {
         let advice = "start the members that it waits for. If they are lost for good, use dqlitepy recover";
         lines.push(format!("What to do: {advice}"));
     }
-    lines.extend(verdict::data_advice(members));
+    lines.extend(verdict::advice(members));
     lines.extend(program.iter().map(|program| format!("Program: {}", program.describe())));
+    let blocked = program.iter().flat_map(super::leases::Program::blocked_hosts);
+    lines.extend(blocked.map(|text| format!("{text}. What to do: {}", super::leases::BLOCKED_REMEDY)));
     let file_problem = program.as_ref().and_then(|program| program.file_problem.as_ref());
     lines.extend(file_problem.map(|problem| format!("The program's commits fail: {problem}")));
     if let Some(program) = program.as_ref().filter(|it| !it.unsafe_files.is_empty()) {
         lines.extend(program.unsafe_files.clone());
         lines.push(format!("What to do: {}", dqlitepy_files::UNSAFE_REMEDY));
     }
+    lines.extend(program.iter().flat_map(|it| &it.hosts).filter_map(|host| {
+        let (address, aside, name) = (&host.address, host.set_aside?, dqlitepy_files::ASIDE);
+        let (files, size) = (aside.files, dqlitepy_base::report::size(aside.bytes));
+        Some(format!("Files set aside on {address}: {files}, with {size}, in {name}"))
+    }));
     if program.as_ref().is_some_and(|program| program.files_await_upgrade) {
         lines.push("Files: not ordered until the program starts while all members run 0.5 or later".to_owned());
     }

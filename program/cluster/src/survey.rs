@@ -13,6 +13,7 @@ use super::leases::{Leases, Program};
 
 /// A member that does not answer within this time counts as unreachable.
 pub(super) const PATIENCE_MS: u32 = 3000;
+const REPEAT_MS: u32 = 100;
 
 #[derive(Clone, Serialize)]
 pub struct Survey {
@@ -71,6 +72,8 @@ pub struct Answer {
     pub client_certificate: Option<ClientCertificate>,
     leader_priority: Option<String>,
     doubt: Option<Doubt>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unreached_voter: Option<u64>,
     storage: Option<Storage>,
 }
 
@@ -148,6 +151,7 @@ impl Survey {
                 }
             }
         });
+        await_connections(&mut members);
         let last_index = |member: &Member| member.answer.as_ref()?.last_index;
         let newest = leader_of(&members).and_then(last_index);
         for member in &mut members {
@@ -218,6 +222,25 @@ pub fn leader_of(members: &[Member]) -> Option<&Member> {
     members.iter().find(|member| member.leader)
 }
 
+/// Asks the members again that lack a connection, because a voter may have started a moment ago, or a single probe may be lost.
+fn await_connections(members: &mut [Member]) {
+    let deadline = Instant::now() + connect::milliseconds(PATIENCE_MS);
+    for at in 0..members.len() {
+        while members[at].unreached(members).is_some() {
+            thread::sleep(connect::milliseconds(REPEAT_MS));
+            // The rest of the first answer stays, because a later log index of the leader would count as a lag of the others.
+            let mut again = members[at].clone();
+            again.ask();
+            if let (Some(first), Some(later)) = (&mut members[at].answer, again.answer) {
+                first.unreached_voter = later.unreached_voter;
+            }
+            if Instant::now() >= deadline {
+                break;
+            }
+        }
+    }
+}
+
 fn given(addresses: &str) -> Vec<Member> {
     let addresses = addresses.split(',').map(str::trim);
     let addresses = addresses.filter(|address| !address.is_empty() && !address.starts_with("cluster_id="));
@@ -277,6 +300,18 @@ impl Member {
     /// Returns the ids of its secrets, beginning with the one in use. Members before 0.5 report none.
     pub fn secret_ids(&self) -> &[String] {
         self.answer.as_ref().map_or(&[], |it| &it.secret_ids)
+    }
+
+    /// Returns a voter that has answered this survey, but to which this voter has no working connection.
+    pub fn unreached<'a>(&self, members: &'a [Self]) -> Option<&'a Self> {
+        let votes = |member: &Self| member.role == Some(dqlitepy::Role::Voter.name());
+        let id = self.answer.as_ref()?.unreached_voter.filter(|_| votes(self))?;
+        let other = members
+            .iter()
+            .find(|it| it.id == Some(id) && it.reachable && votes(it))?;
+        // Another node at that address, or a member of another cluster, is a fault of its own.
+        let is_same_cluster = other.cluster_id().is_none_or(|its| Some(its) == self.cluster_id());
+        (is_same_cluster && other.answering_id().is_none_or(|its| its == id)).then_some(other)
     }
 
     pub fn doubt(&self) -> Option<&Doubt> {

@@ -25,6 +25,8 @@ pub enum Fault {
     OtherCluster(String),
     /// Holds the id of the node that answers at the member's address.
     OtherNode(u64),
+    /// Holds the address of a running voter to which it has no working connection.
+    BrokenLink(String),
     NoData,
     /// Holds the number of log entries that it has not applied.
     Lags(u64),
@@ -46,6 +48,7 @@ impl fmt::Display for Fault {
             Self::InDoubt(text) => f.write_str(text),
             Self::OtherCluster(id) => write!(f, "belongs to another cluster, {id}"),
             Self::OtherNode(id) => write!(f, "leads to another node, {id}"),
+            Self::BrokenLink(other) => write!(f, "cannot reach {other}"),
             Self::NoData => f.write_str("has no data"),
             Self::Lags(entries) => write!(f, "has not applied {entries} log entries"),
             Self::Repairing => f.write_str("does not serve while its databases are being repaired"),
@@ -68,6 +71,7 @@ impl Fault {
             Self::InDoubt(_) => "in doubt",
             Self::OtherCluster(_) => "other cluster",
             Self::OtherNode(_) => "other node",
+            Self::BrokenLink(_) => "broken link",
             Self::NoData | Self::Lags(_) => "catching up",
             Self::Repairing => "repairing",
             Self::Damaged(_) => "damaged",
@@ -92,6 +96,9 @@ impl Fault {
             Self::OtherNode(_) => {
                 "Correct the name or the forwarding of this address. If the member is gone for good, use \
                  `dqlitepy remove CLUSTER MEMBER`."
+            }
+            Self::BrokenLink(_) => {
+                "Check the network, the firewalls and the host names between the two. Voters need each other to elect a leader."
             }
             Self::NoData | Self::Lags(_) => {
                 "It catches up by itself. If this lasts, check its log, its disk and the network."
@@ -123,6 +130,7 @@ impl Verdict {
     pub fn of(Survey { members, program, .. }: &Survey) -> Self {
         let mut faults = faults(members);
         faults.extend(program.as_ref().and_then(Program::fault));
+        faults.extend(program.iter().flat_map(Program::blocked_hosts));
         faults.extend(program.iter().flat_map(|it| it.unsafe_files.clone()));
         if program.as_ref().is_some_and(|it| it.one_instance) {
             faults.extend(members.iter().filter_map(ignored_lease));
@@ -172,11 +180,11 @@ fn faults(members: &[Member]) -> Vec<String> {
         .collect()
 }
 
-/// Returns a line for each member with a fault of its disk or its data, and then what to do.
-pub(super) fn data_advice(members: &[Member]) -> Vec<String> {
+/// Returns a line for each member with a fault of its disk, its data or its connections, and then what to do.
+pub(super) fn advice(members: &[Member]) -> Vec<String> {
     let (mut lines, mut remedies) = (Vec::new(), BTreeSet::new());
     for member in members {
-        if let Some(fault) = data_fault(member, members) {
+        if let Some(fault) = data_fault(member, members).or_else(|| link_fault(member, members)) {
             lines.push(format!("{} {fault}", member.address));
             remedies.insert(fault.remedy());
         }
@@ -319,8 +327,13 @@ pub fn member_fault(member: &Member, members: &[Member]) -> Option<Fault> {
     match member.applied_index()? {
         _ if member.is_spare() => None,
         0 => Some(Fault::NoData),
-        _ => (lag > TOLERATED_LAG).then_some(Fault::Lags(lag)),
+        _ if lag > TOLERATED_LAG => Some(Fault::Lags(lag)),
+        _ => link_fault(member, members),
     }
+}
+
+fn link_fault(member: &Member, members: &[Member]) -> Option<Fault> {
+    Some(Fault::BrokenLink(member.unreached(members)?.address.clone()))
 }
 
 #[cfg(test)]

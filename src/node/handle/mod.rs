@@ -443,14 +443,20 @@ impl Running {
         let (me, began) = (self.instance.me(), Instant::now());
         let status = self.instance.status().unwrap_or_default();
         let (heir, lacks) = (status.heir, status.heir_lacks);
-        let drain = Duration::from_millis(status.drain_ms);
         // The stop itself needs time too.
         let half = deadline.saturating_duration_since(began) / 2;
-        let deadline = deadline.min(began + limits::GIVE_LEAD.max(half.min(limits::GIVE_LEAD + drain)));
+        let give = |drain_ms| {
+            let time = limits::GIVE_LEAD.max(half.min(limits::GIVE_LEAD + Duration::from_millis(drain_ms)));
+            client::give_lead_away(&self.connector, me.id, &me.address, heir, deadline.min(began + time))
+        };
         let given = if lacks > limits::HEIR_LACKS {
             Err(Error::internal(format!("node {heir} lacks {lacks} bytes of the log")))
         } else {
-            client::give_lead_away(&self.connector, me.id, &me.address, heir, deadline)
+            give(status.drain_ms).or_else(|error| match self.instance.status() {
+                // A transaction has begun just before the request arrived.
+                Ok(later) if later.drain_ms > status.drain_ms => give(later.drain_ms),
+                _ => Err(error),
+            })
         };
         if let Err(error) = given {
             log::info(format_args!(

@@ -541,10 +541,13 @@ impl engine::Owner for EngineCallbacks {
         self.background.expect_news();
     }
 
-    fn yields_to(&self, voter: u64) -> bool {
-        let yields = !self.background.keeps_leadership();
-        if yields {
-            let me = self.me.id;
+    fn yields_to(&self, voter: u64, is_return: bool) -> bool {
+        let (me, yields) = (self.me.id, !self.background.keeps_leadership());
+        if yields && is_return {
+            log::info(format_args!(
+                "node {me} returns the leadership to node {voter}, because its own host no longer makes most commits"
+            ));
+        } else if yields {
             log::info(format_args!(
                 "node {me} offers the leadership to node {voter}, whose host makes nearly all commits (--sticky-leader prevents this)"
             ));

@@ -32,7 +32,10 @@ int glue_encode_entry(struct exec *const execs[], unsigned n, const struct comma
 		command->database[i] = frames->filename[i];
 	}
 	for (; command->count < n; command->count++) {
-		command->transactions[command->count] = execs[command->count]->leader->conn->transaction;
+		const struct leader *leader = execs[command->count]->leader;
+		const struct link *link = (const struct link *)((const char *)leader - offsetof(struct link, leader));
+		command->transactions[command->count] = leader->conn->transaction;
+		glue_placement_count(leader->raft, link->home->id);
 	}
 	for (uint32_t i = 0; i < frames->frames.n_pages; i++) {
 		put(&command->writes, frames->frames.page_numbers[i], stamp_of(frames->frames.pages[i]));

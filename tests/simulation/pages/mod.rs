@@ -1,5 +1,6 @@
 //! Replaces the sockets, threads and files that the page protocol needs, and runs programs on it.
 
+mod availability;
 pub(crate) mod client;
 mod database;
 mod instances;

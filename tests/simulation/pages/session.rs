@@ -13,7 +13,7 @@ use crate::client::{Conn, Connector};
 use crate::error::{Error, Kind, Result};
 use crate::model::model;
 use crate::wire::{Params, Request, Response};
-use crate::world::{Link, applied_by_follower, between, election_time, reach, thread_sleep};
+use crate::world::{Link, applied_by_follower, between, election_time, is_calm, reach, thread_sleep};
 
 /// How often a session tries to connect, asks for an outcome, or looks whether its follower has caught up.
 pub(super) const TRIES: usize = 20;
@@ -41,8 +41,12 @@ pub(crate) struct Session {
     reads: Arc<local_reads::Reads>,
 }
 
-fn pause() {
-    thread_sleep(between(500, election_time()));
+/// In calm runs the pauses grow as the library's do, because a transaction that rests for seconds may lose its lock.
+fn pause(tried: usize) {
+    thread_sleep(match is_calm() {
+        true => 1000 << tried.min(9),
+        false => between(500, election_time()),
+    });
 }
 
 impl Session {
@@ -101,6 +105,10 @@ impl Transport for Session {
     }
 
     fn note_applied(&mut self, _: u64) {}
+
+    fn announce_leases(&mut self, _fences: String) {
+        unreachable!("the holders of named leases write through sessions");
+    }
 
     fn is_inside(&self) -> bool {
         self.is_inside
@@ -165,7 +173,7 @@ impl Transport for Session {
         _: Instant,
         mut attempt: impl FnMut(&mut Self) -> Attempt<T>,
     ) -> Result<T> {
-        for _ in 0..TRIES {
+        for tried in 0..TRIES {
             let error = match attempt(self) {
                 Ok(value) => {
                     self.is_inside = *statement == Sql::Begin || (self.is_inside && *statement == Sql::Read);
@@ -179,7 +187,7 @@ impl Transport for Session {
             match (std::mem::take(&mut self.is_inside), error.kind()) {
                 (_, Kind::Unknown) => return Err(error),
                 (true, _) => return Err(Error::new(Kind::TransactionLost, error.message())),
-                (false, _) => pause(),
+                (false, _) => pause(tried),
             }
         }
         Err(Error::new(Kind::NoLeader, "no leader answers"))
@@ -202,8 +210,8 @@ impl Transport for Session {
         };
         let (link, id) = (conn.link, conn.committing);
         self.conn = None;
-        for _ in 0..TRIES {
-            pause();
+        for tried in 0..TRIES {
+            pause(tried);
             if model().is_committed(id) {
                 return Ok(());
             }

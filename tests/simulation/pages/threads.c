@@ -95,7 +95,7 @@ static micros travel_time(const struct link *link)
 	if (settings.has_databases && chance(link->is_local ? 900 : 600)) {
 		return between(5, 50);
 	}
-	return chance(lateness) ? between(MS, 6 * election_time()) : latency();
+	return chance(lateness) ? between(MS, 6 * election_time()) : latency() + distance(link->home, link->node);
 }
 
 static bool is_alive(const struct link *link)
@@ -184,8 +184,13 @@ struct link *link_open(unsigned home, bool is_local, bool with_database, unsigne
 	if (node == NULL || node->process == NULL || node->release != CURRENT) {
 		return NULL;
 	}
+	/* In the other runs clients also reach a leader that is cut off, which tests more. */
+	if (settings.is_calm && routes[home][node->id] != OPEN) {
+		return NULL;
+	}
 	struct link *link = allocate(sizeof *link);
 	*link = (struct link){ .node = node, .process = node->process, .history = history, .answered = send_answer };
+	link->home = &nodes[home];
 	link->is_local = is_local;
 	link->is_in_process = node->id == home && chance(700);
 	link->is_on_host = !link->is_in_process && chance(600);

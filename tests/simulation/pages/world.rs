@@ -6,7 +6,7 @@ use std::{ptr, slice};
 
 use crate::wire::{HEADER_LEN, Header};
 
-// SAFETY: the signatures are those of events.c, report.c and threads.c. The safe ones take no pointers, and one thread runs at a time.
+// SAFETY: the signatures are those of the simulator's C files. The safe ones take no pointers, and one thread runs at a time.
 unsafe extern "C" {
     pub(crate) safe fn below(limit: u64) -> u64;
     pub(crate) safe fn chance(per_mille: c_uint) -> bool;
@@ -15,6 +15,7 @@ unsafe extern "C" {
     pub(crate) safe fn thread_idle(micros: u64);
     pub(crate) safe fn thread_idle_until_multiple(period: u64);
     pub(crate) safe fn election_time() -> u64;
+    pub(crate) safe fn is_calm() -> bool;
     pub(crate) safe fn history_now() -> c_uint;
     pub(crate) safe fn applied_by_follower(node: c_uint) -> u64;
     pub(crate) safe fn process_of(node: c_uint) -> usize;
@@ -143,7 +144,7 @@ pub(crate) struct Mutex<T>(std::cell::RefCell<T>);
 
 impl<T> Mutex<T> {
     pub(crate) fn lock(&self) -> std::cell::RefMut<'_, T> {
-        if chance(20) {
+        if !is_calm() && chance(20) {
             thread_sleep(between(10, election_time()));
         }
         self.0.borrow_mut()

@@ -1,20 +1,32 @@
 //! Decides how long a planned change of the leader waits for open transactions, and which new ones wait meanwhile.
 //!
-//! Transactions without a write lock end first, because they may still need one. Then the writers end. A drain only delays
-//! requests, so no rule of safety depends on it.
+//! An open transaction may need a new one on another database, such as an attached one or that of `run --files`. The leader cannot
+//! see that, but an inner transaction is shorter than the one around it. So a new transaction may begin while an open one is
+//! clearly older than those on the new one's database have become. The databases with the longest transactions come to rest first.
+//!
+//! A drain only delays requests, so no rule of safety depends on it.
 
-/// The longest wait for each of the two kinds of transactions.
-const PHASE_MS: u64 = 1000;
-pub const LONGEST_DRAIN_MS: u64 = 2 * PHASE_MS;
-/// After this time the waiting writers run once, because the holder of one database's lock may need that of another.
-const ADMISSION_MS: u64 = 500;
+use super::cluster::{record, record_mut};
+use crate::variation::keeps;
 
-/// `struct glue_open_transactions` in vendor/glue/raft/rules.h has the same layout.
-#[derive(Clone, Copy, Default)]
+/// An open transaction of this age lets all new ones begin.
+const LONGEST_HOLD_MS: u64 = 1000;
+/// Most transactions end within this time, and let no new one begin.
+const SHORTEST_HOLD_MS: u64 = 25;
+/// The longest wait for one transaction, which leaves it a second of its own.
+const PATIENCE_MS: u64 = LONGEST_HOLD_MS + 1000;
+pub const LONGEST_DRAIN_MS: u64 = 2 * PATIENCE_MS;
+
+/// The work that a connection would lose with its leader. `enum glue_open_work` in vendor/glue/rust_results.h has the same values.
+#[derive(Clone, Copy, PartialEq, Eq)]
 #[repr(C)]
-pub struct OpenTransactions {
-    pub has_readers: bool,
-    pub has_writers: bool,
+pub enum OpenWork {
+    None,
+    /// Rows or pages are being sent outside a transaction. A drain holds no such read back.
+    Read,
+    /// A transaction that may still need its database's write lock.
+    Deferred,
+    Write,
 }
 
 /// `enum glue_drain_step` in vendor/glue/rust_results.h has the same values.
@@ -24,102 +36,169 @@ pub enum DrainStep {
     /// No statement waits, and the leader stays.
     #[default]
     Cancel,
-    /// A deferred BEGIN waits.
-    AwaitReaders,
-    /// Statements that would take a write lock wait too.
-    AwaitWriters,
-    /// The same, but the writers that already wait may run.
-    AdmitWriters,
+    Wait,
     Transfer,
+}
+
+struct Transaction {
+    database: u64,
+    work: OpenWork,
+    /// When the drain first saw it.
+    since: u64,
+    /// `note_open` has named it since the last step.
+    is_open: bool,
 }
 
 #[derive(Default)]
 pub struct Drain {
     /// The transfer only gains speed, so it must not fail a transaction.
     is_optional: bool,
-    awaits_writers: bool,
-    has_admitted: bool,
-    phase_began: u64,
+    began: u64,
+    /// The last step that had a transaction to wait for.
+    waited_at: u64,
+    /// By connection.
+    transactions: Vec<(u64, Transaction)>,
+    /// By database, the duration of the longest transaction that has ended during this drain.
+    longest: Vec<(u64, u64)>,
 }
 
 impl Drain {
     pub fn begin(is_optional: bool, now: u64) -> Self {
         Self {
             is_optional,
-            phase_began: now,
+            began: now,
+            waited_at: now,
             ..Self::default()
         }
     }
 
+    /// Call it before each step, for each connection with open work. Any distinct numbers identify connections and databases.
+    pub fn note_open(&mut self, connection: u64, database: u64, work: OpenWork, now: u64) {
+        let since = if work == OpenWork::Read { self.began } else { now };
+        if let Some(known) = record_mut(&mut self.transactions, connection) {
+            (known.work, known.is_open) = (work, true);
+        } else if self.transactions.try_reserve(1).is_ok() {
+            self.transactions.push((
+                connection,
+                Transaction {
+                    database,
+                    work,
+                    since,
+                    is_open: true,
+                },
+            ));
+        }
+    }
+
     /// `successor_lags` is true while the successor lacks entries. A transfer to a dead one would block writes for seconds.
-    pub fn step(&mut self, open: OpenTransactions, successor_lags: bool, now: u64) -> DrainStep {
-        if !self.awaits_writers {
-            if open.has_readers && now < self.phase_began + PHASE_MS {
-                return DrainStep::AwaitReaders;
+    pub fn step(&mut self, successor_lags: bool, now: u64) -> DrainStep {
+        self.transactions.retain_mut(|(_, it)| {
+            if !it.is_open && it.work != OpenWork::Read {
+                note_duration(&mut self.longest, it.database, now.saturating_sub(it.since));
             }
-            if open.has_readers && self.is_optional {
-                return DrainStep::Cancel;
-            }
-            (self.awaits_writers, self.phase_began) = (true, now);
+            std::mem::take(&mut it.is_open)
+        });
+        let awaited = self.awaited(now).count();
+        if self.is_optional && awaited < self.transactions.len() {
+            return DrainStep::Cancel;
         }
-        let waits = open.has_writers || (self.is_optional && (open.has_readers || successor_lags));
-        match now.saturating_sub(self.phase_began) {
-            _ if !waits => DrainStep::Transfer,
-            PHASE_MS.. if self.is_optional => DrainStep::Cancel,
-            PHASE_MS.. => DrainStep::Transfer,
-            ADMISSION_MS.. if !self.has_admitted => {
-                self.has_admitted = true;
-                DrainStep::AdmitWriters
-            }
-            _ => DrainStep::AwaitWriters,
+        if awaited > 0 {
+            self.waited_at = now;
+            return DrainStep::Wait;
         }
+        match self.is_optional && successor_lags {
+            true if now < self.waited_at + LONGEST_HOLD_MS => DrainStep::Wait,
+            true => DrainStep::Cancel,
+            false => DrainStep::Transfer,
+        }
+    }
+
+    /// Decides after `DrainStep::Wait` whether a held statement runs. `has_turn` is true if it blocks its database's other writers.
+    pub fn admits(&mut self, database: u64, has_turn: bool, now: u64) -> bool {
+        // With a database for each tenant, there is always one that the drain has not seen yet.
+        let of_any = || self.longest.iter().map(|(_, ms)| ms).max();
+        let expected = record(&self.longest, database)
+            .or_else(of_any)
+            .map_or(0, |ms| ms * 3 / 2);
+        let hold = LONGEST_HOLD_MS.min(SHORTEST_HOLD_MS + expected);
+        let admits = self.awaited(now).any(|it| {
+            let may_need_turn = has_turn && it.work == OpenWork::Deferred && it.database == database;
+            may_need_turn || (now >= it.since + hold && keeps("inner_transactions"))
+        });
+        if admits {
+            // The transaction may end before the next step sees it.
+            note_duration(&mut self.longest, database, 0);
+        }
+        admits
+    }
+
+    fn awaited(&self, now: u64) -> impl Iterator<Item = &Transaction> {
+        let all = self.transactions.iter().map(|(_, it)| it);
+        all.filter(move |it| now < it.since + PATIENCE_MS && now < self.began + LONGEST_DRAIN_MS)
+    }
+}
+
+fn note_duration(longest: &mut Vec<(u64, u64)>, database: u64, ms: u64) {
+    if let Some(known) = record_mut(longest, database) {
+        *known = ms.max(*known);
+    } else if longest.try_reserve(1).is_ok() {
+        longest.push((database, ms));
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::DrainStep::{AdmitWriters, AwaitReaders, AwaitWriters, Cancel, Transfer};
+    use super::DrainStep::{Cancel, Transfer, Wait};
     use super::*;
 
-    /// Returns each change of the step with its time, if the readers, the writers and the lag end at these times.
-    fn steps(is_optional: bool, [readers, writers, lag]: [u64; 3]) -> Vec<(u64, DrainStep)> {
-        let (mut drain, mut steps) = (Drain::begin(is_optional, 0), Vec::new());
-        for now in 0..=LONGEST_DRAIN_MS {
-            let open = OpenTransactions {
-                has_readers: now < readers,
-                has_writers: now < writers,
-            };
-            let step = drain.step(open, now < lag, now);
-            steps.push((now, step));
-            if matches!(step, Cancel | Transfer) {
-                break;
+    /// Returns the last step with its time, if a reader, a writer and the successor's lag end at these times.
+    fn end(is_optional: bool, [reader, writer, lag]: [u64; 3]) -> Option<(u64, DrainStep)> {
+        let mut drain = Drain::begin(is_optional, 0);
+        (0..=LONGEST_DRAIN_MS).find_map(|now| {
+            for (connection, work, end) in [(1, OpenWork::Deferred, reader), (2, OpenWork::Write, writer)] {
+                if now < end {
+                    drain.note_open(connection, 1, work, now);
+                }
             }
-        }
-        steps.dedup_by_key(|(_, step)| *step);
-        steps
+            Some((now, drain.step(now < lag, now))).filter(|(_, step)| *step != Wait)
+        })
     }
 
     #[test]
-    fn a_transfer_waits_for_readers_and_then_for_writers_but_not_for_ever() {
-        assert_eq!(steps(false, [0, 0, 9999]), [(0, Transfer)]);
-        assert_eq!(
-            steps(false, [5, 9, 0]),
-            [(0, AwaitReaders), (5, AwaitWriters), (9, Transfer)]
-        );
-        let late = [
-            (1000, AwaitWriters),
-            (1500, AdmitWriters),
-            (1501, AwaitWriters),
-            (2000, Transfer),
-        ];
-        assert_eq!(steps(false, [9999; 3])[1..], late);
+    fn a_transfer_waits_for_readers_and_writers_but_not_for_ever() {
+        assert_eq!(end(false, [0, 0, 9999]), Some((0, Transfer)));
+        assert_eq!(end(false, [5, 9, 0]), Some((9, Transfer)));
+        assert_eq!(end(false, [9999; 3]), Some((2000, Transfer)));
     }
 
     #[test]
     fn an_optional_transfer_ends_no_transaction_and_needs_a_current_successor() {
-        for ends in [[9999, 0, 0], [0, 9999, 0], [0, 0, 9999]] {
-            assert_eq!(steps(true, ends).pop(), Some((1000, Cancel)));
+        assert_eq!(end(true, [9999, 0, 0]), Some((2000, Cancel)));
+        assert_eq!(end(true, [0, 9999, 0]), Some((2000, Cancel)));
+        assert_eq!(end(true, [0, 0, 9999]), Some((1000, Cancel)));
+        assert_eq!(end(true, [5, 9, 12]), Some((12, Transfer)));
+    }
+
+    #[test]
+    fn independent_writers_come_to_rest() {
+        for (ms, changes_database) in [10, 60, 300, 900].into_iter().flat_map(|ms| [(ms, false), (ms, true)]) {
+            let mut drain = Drain::begin(true, 0);
+            // The database of each writer, and the end of its transaction.
+            let mut writers: Vec<_> = (1..=8).map(|at| (at, ms * at / 8)).collect();
+            let last = (0..=LONGEST_DRAIN_MS).find_map(|now| {
+                for (database, _) in writers.iter().filter(|(_, end)| now < *end) {
+                    drain.note_open(*database, *database, OpenWork::Write, now);
+                }
+                let step = drain.step(false, now);
+                for writer in writers.iter_mut().filter(|(_, end)| now >= *end) {
+                    let next = writer.0 + 8 * u64::from(changes_database);
+                    if drain.admits(next, true, now) {
+                        *writer = (next, now + ms);
+                    }
+                }
+                (step != Wait).then_some(step)
+            });
+            assert_eq!(last, Some(Transfer), "{ms} ms, {changes_database}");
         }
-        assert_eq!(steps(true, [5, 9, 12]).pop(), Some((12, Transfer)));
     }
 }

@@ -55,7 +55,7 @@ pub struct Lease {
     voters: Vec<(u64, Voter)>,
     /// When the last read arrived.
     pub used_at: Option<u64>,
-    round_trips: RoundTrips,
+    pub(super) round_trips: RoundTrips,
     /// The last round in `round_trips`, and when it began.
     measured: (u64, u64),
 }

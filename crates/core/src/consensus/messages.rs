@@ -1,6 +1,6 @@
 //! Defines the messages about leases (docs/reference/protocol.md, 5.3), and queues those for the heartbeat connections.
 
-use super::cluster::{Cluster, record, record_mut};
+use super::cluster::{Cluster, record_mut};
 
 /// A follower asks for a read lease, and the leader grants it. `enum glue_note_kind` has the same numbers.
 pub(super) const ASK: u64 = 5;
@@ -61,10 +61,6 @@ impl Outbox {
         if let Some(voter) = record_mut(&mut self.0, id) {
             voter.understands = understands;
         }
-    }
-
-    pub(super) fn is_understood_by(&self, id: u64) -> bool {
-        record(&self.0, id).is_some_and(|voter| voter.understands)
     }
 
     /// Returns true if the heartbeat thread has to send the message.

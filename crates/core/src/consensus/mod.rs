@@ -4,7 +4,7 @@
 //! `lease` and `promise` prevent stale reads (docs/internals/adr/0015). `heartbeat` and `silence` only decide how soon a failed
 //! leader is replaced. `doubt` and `starts` keep a member that has lost data from voting (adr/0020). `grants` and
 //! `read_lease` let followers answer reads (adr/0022). `election` and `catch_up` replace Raft's fixed timeouts.
-//! `drain` and `writing_host` plan changes of the leader, and `notices` saves messages about commits.
+//! `drain`, `writing_host` and `successor` plan changes of the leader, and `notices` saves messages about commits.
 //!
 //! Times are in milliseconds, from a clock that keeps running while the process is stopped or the machine is suspended.
 
@@ -22,6 +22,7 @@ mod promise;
 mod read_lease;
 mod silence;
 mod starts;
+mod successor;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]
@@ -33,7 +34,7 @@ use crate::variation::keeps;
 pub use catch_up::{CatchUp, Sighting, Stage, kept_log_bytes};
 pub use cluster::{Cluster, LogState, Standing};
 pub use doubt::{Doubt, LogEnd, Question, Role, first_term, has_lost, is_question, leap};
-pub use drain::{Drain, DrainStep, LONGEST_DRAIN_MS, OpenTransactions};
+pub use drain::{Drain, DrainStep, LONGEST_DRAIN_MS, OpenWork};
 pub use election::{Candidacy, Election, Step, VoteRequest};
 pub use grants::Grants;
 pub use heartbeat::{Beat, Heartbeat};
@@ -45,6 +46,7 @@ pub use promise::Promise;
 pub use read_lease::{Freshness, Read, ReadLease};
 pub use silence::Silence;
 pub use starts::{Greeting, STORED_SIZE, Starts};
+pub use successor::Successor;
 use timing::{LEASE_MS, covering, longest_lease};
 pub use writing_host::WritingHost;
 
@@ -66,6 +68,7 @@ pub struct Rules {
     pub starts: Starts,
     pub drain: Drain,
     pub writing_host: WritingHost,
+    pub successor: Successor,
     pub notices: Notices,
 }
 
@@ -74,6 +77,7 @@ impl Rules {
     pub fn begin_start(&mut self, stored: &[u8], has_log: bool, random: u64) {
         self.starts = Starts::begin(stored, has_log, random);
         self.read_lease.start(random);
+        self.promise.note_stored_term(self.cluster.standing.term);
         if !has_log && stored.is_empty() {
             self.promise.note_first_start();
         }
@@ -95,6 +99,7 @@ impl Rules {
             self.lease.update(&self.cluster);
             self.outbox.update(&self.cluster);
             self.writing_host.restart(&self.cluster);
+            self.successor = Successor::default();
         }
         if before.term != standing.term {
             self.grants = Grants::default();
@@ -103,6 +108,7 @@ impl Rules {
         if new_voters || changed {
             self.heartbeat.update(&self.cluster, changed, now);
         }
+        self.promise.note_leader(&self.cluster, &self.starts);
         if changed {
             self.silence.restart(now);
         } else if heard_leader {
@@ -177,15 +183,30 @@ impl Rules {
         }
     }
 
-    /// Counts a commit from the host of `member`. Returns the voter that should lead instead of this node.
+    /// Counts a commit from the host of `member`. Returns the voter that should lead if it passes the check of `successor`.
     pub fn count_commit(&mut self, member: u64, now: u64) -> Option<u64> {
-        // A voter of 0.3 or of go-dqlite would serve the writers worse, or not at all.
-        self.writing_host
-            .count(&self.cluster, member, now)
-            .filter(|voter| self.outbox.is_understood_by(*voter))
+        let voter = self.writing_host.count(&self.cluster, member, now)?;
+        self.successor = Successor::new(voter, now);
+        Some(voter)
     }
 
-    /// An optional transfer is one that `count_commit` has proposed.
+    /// Returns the voter that should get its leadership back if it passes the same check.
+    pub fn due_return(&mut self, now: u64) -> Option<u64> {
+        let voter = self.writing_host.due_return(&self.cluster, now)?;
+        self.successor = Successor::new(voter, now);
+        Some(voter)
+    }
+
+    /// Returns the voter to which the successor has to return the leadership, and whether that voter is better placed.
+    pub fn lender(&self) -> (u64, bool) {
+        let (lender, is_remote) = self.writing_host.lender(&self.cluster);
+        (
+            lender,
+            is_remote || self.successor.is_remote(self.lease.round_trips.estimate()),
+        )
+    }
+
+    /// An optional transfer is one that `count_commit` or `due_return` has proposed.
     pub fn begin_drain(&mut self, is_optional: bool, now: u64) {
         self.drain = Drain::begin(is_optional, now);
         if is_optional {

@@ -1,9 +1,10 @@
-//! Decides when the leadership moves to the voter on whose host nearly all commits are made.
+//! Decides when the leadership moves to the voter on whose host nearly all commits are made, and when it returns.
 //!
 //! The leader counts commits in periods. A voter has to make 90% of them in each of several periods in a row. The times scale with
 //! the election timeout, and the comments give them for its default.
 
 use super::cluster::{Cluster, record_mut};
+use crate::variation::keeps;
 
 /// 30 s, in election timeouts. The other times are multiples of this wait.
 const WAIT: u64 = 10;
@@ -14,6 +15,27 @@ const MOST_DOUBLINGS: u32 = 5;
 const FORGOTTEN_AFTER: u64 = 120;
 /// A leader that has handed over had a reason, such as an operator's request or a failing disk. It is not chosen for 5 minutes.
 const PREDECESSOR_RESTS: u64 = 10;
+/// A commit of another host weighs as much as three of the leader's, so a leader is needed while its host makes 75% of them.
+const FOREIGN_WEIGHT: u64 = 3;
+/// Ten commits of other hosts are worth a return. The upper limit lets the leader's host make up for a burst.
+const RETURN_BALANCE: u64 = 10 * FOREIGN_WEIGHT;
+const HIGHEST_BALANCE: u64 = 3 * RETURN_BALANCE;
+
+/// A leadership that this node has only because of its host's commits.
+struct Loan {
+    /// The leader before the first such move.
+    lender: u64,
+    /// The term in which this node leads.
+    term: u64,
+    /// This node is far from the majority, and so it also slows down the sessions that only read.
+    is_remote: bool,
+    /// The weight of the other hosts' commits that those of this host have not made up for.
+    balance: u64,
+    /// The last commit of this host that left no balance, or else the start of the loan or the last attempt to end it.
+    needed_at: u64,
+    asked_at: u64,
+    attempts: u32,
+}
 
 /// The periods in a row in which one voter has made nearly all commits.
 struct Streak {
@@ -34,6 +56,7 @@ pub struct WritingHost {
     attempted_at: u64,
     /// The last leader that has handed over to this node, and when.
     predecessor: (u64, u64),
+    loan: Option<Loan>,
 }
 
 impl WritingHost {
@@ -41,14 +64,52 @@ impl WritingHost {
     pub(super) fn restart(&mut self, cluster: &Cluster) {
         cluster.align(&mut self.counts);
         (self.total, self.streak) = (0, None);
+        self.loan.take_if(|loan| loan.term < cluster.standing.term);
     }
 
-    pub fn note_handover(&mut self, from: u64, now: u64) {
+    /// The leader is about to hand over to this node because of its host's commits.
+    pub fn borrow(&mut self, cluster: &Cluster, lender: u64, is_remote: bool, now: u64) {
+        self.loan = (lender != cluster.standing.id).then_some(Loan {
+            lender,
+            term: cluster.standing.term + 1,
+            is_remote,
+            balance: 0,
+            needed_at: now,
+            asked_at: now,
+            attempts: 0,
+        });
+    }
+
+    pub fn note_handover(&mut self, cluster: &Cluster, from: u64, now: u64) {
         self.predecessor = (from, now);
+        // The transfer of that loan has failed, and this one has another reason.
+        self.loan
+            .take_if(|loan| !cluster.leads() && now >= loan.needed_at + cluster.standing.election_timeout);
+    }
+
+    /// Returns the voter to which a successor has to return the leadership, and whether that voter is better placed than this node.
+    pub(super) fn lender(&self, cluster: &Cluster) -> (u64, bool) {
+        self.loan
+            .as_ref()
+            .map_or((cluster.standing.id, false), |loan| (loan.lender, loan.is_remote))
+    }
+
+    /// Returns the voter that should get its leadership back, once in a period.
+    pub(super) fn due_return(&mut self, cluster: &Cluster, now: u64) -> Option<u64> {
+        let (loan, wait) = (self.loan.as_mut()?, WAIT * cluster.standing.election_timeout);
+        let is_due = now >= loan.needed_at + (wait << loan.attempts) && now >= loan.asked_at + wait / PERIODS_OF_WAIT;
+        let helps = loan.is_remote || loan.balance >= RETURN_BALANCE;
+        (is_due && helps && cluster.is_voter(loan.lender) && keeps("leadership_returns")).then(|| {
+            loan.asked_at = now;
+            loan.lender
+        })
     }
 
     pub(super) fn note_attempt(&mut self, now: u64) {
         (self.attempts, self.attempted_at, self.streak) = (MOST_DOUBLINGS.min(self.attempts + 1), now, None);
+        if let Some(loan) = &mut self.loan {
+            (loan.attempts, loan.needed_at) = (MOST_DOUBLINGS.min(loan.attempts + 1), now);
+        }
     }
 
     /// Counts a commit from the host of `member`, or from an unknown one if that is 0. Returns the voter that should lead.
@@ -65,6 +126,14 @@ impl WritingHost {
         self.total += 1;
         if let Some(count) = record_mut(&mut self.counts, member) {
             *count += 1;
+        }
+        match &mut self.loan {
+            Some(loan) if member != cluster.standing.id => {
+                loan.balance = HIGHEST_BALANCE.min(loan.balance + FOREIGN_WEIGHT)
+            }
+            Some(loan) if loan.balance > 1 => loan.balance -= 1,
+            Some(loan) => (loan.balance, loan.needed_at) = (0, now),
+            None => {}
         }
         chosen.filter(|voter| *voter == member)
     }
@@ -99,8 +168,8 @@ mod tests {
     use crate::consensus::cluster::Standing;
 
     /// Returns the seconds and the successors of an hour's transfers among three voters, of which 1 leads first. `writer` names the
-    /// host that commits in each tenth of a second.
-    fn transfers(writer: impl Fn(u64) -> Option<u64>) -> Vec<(u64, u64)> {
+    /// host that commits in each tenth of a second. Voter 3 is remote. Without `lends`, the transfers are like an operator's.
+    fn moves(lends: bool, writer: impl Fn(u64) -> Option<u64>) -> Vec<(u64, u64)> {
         let mut nodes = [1, 2, 3].map(|id| {
             let (mut cluster, mut rule) = (Cluster::default(), WritingHost::default());
             cluster.update(
@@ -117,15 +186,39 @@ mod tests {
         let (mut leader, mut all) = (1, Vec::new());
         for tenth in 0..36_000 {
             let ((cluster, rule), now) = (&mut nodes[leader as usize - 1], 100 * tenth);
-            if let Some(next) = writer(tenth).and_then(|host| rule.count(cluster, host, now)) {
+            let chosen = writer(tenth).and_then(|host| rule.count(cluster, host, now));
+            if let Some(next) = chosen.or_else(|| rule.due_return(cluster, now)) {
+                let (lender, _) = rule.lender(cluster);
                 rule.note_attempt(now);
-                rule.restart(cluster);
-                nodes[next as usize - 1].1.note_handover(leader, now);
+                let (cluster, rule) = &mut nodes[next as usize - 1];
+                if lends {
+                    rule.borrow(cluster, lender, next == 3, now);
+                }
+                rule.note_handover(cluster, leader, now);
+                for (cluster, rule) in &mut nodes {
+                    cluster.standing.term += 1;
+                    rule.restart(cluster);
+                }
                 leader = next;
                 all.push((tenth / 10, next));
             }
         }
         all
+    }
+
+    fn transfers(writer: impl Fn(u64) -> Option<u64>) -> Vec<(u64, u64)> {
+        moves(true, writer)
+    }
+
+    #[test]
+    fn the_leadership_returns_when_other_hosts_commit_or_a_remote_one_rests() {
+        assert_eq!(transfers(|at| Some(if at <= 400 { 2 } else { 0 })), [(30, 2), (70, 1)]);
+        assert_eq!(
+            transfers(|at| Some(if at <= 400 { 3 } else { 2 + (at + 1) % 2 })),
+            [(30, 3), (70, 1)]
+        );
+        assert_eq!(transfers(|at| (at <= 400).then_some(3)), [(30, 3), (70, 1)]);
+        assert_eq!(transfers(|at| (at <= 400).then_some(2)), [(30, 2)]);
     }
 
     #[test]
@@ -145,7 +238,10 @@ mod tests {
 
     #[test]
     fn it_returns_late_to_a_leader_that_has_handed_over() {
-        assert_eq!(transfers(|at| Some(if at <= 300 { 2 } else { 1 })), [(30, 2), (330, 1)]);
+        assert_eq!(
+            moves(false, |at| Some(if at <= 300 { 2 } else { 1 })),
+            [(30, 2), (330, 1)]
+        );
     }
 
     #[test]

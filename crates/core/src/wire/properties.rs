@@ -149,6 +149,7 @@ fn answers(n: u64, text: &[u8], entries: usize) -> Vec<(u8, u8, Vec<u8>, String)
                 databases: (0..entries as u64).map(|at| (text, n ^ at)).collect(),
                 database_versions: &[],
                 doubt: None,
+                unreached_voter: None,
             })),
         ),
     ]

@@ -107,6 +107,8 @@ pub struct Status<'a> {
     /// Present if the node has suspended voting because it may have lost acknowledged log entries. On the wire, this field
     /// follows `database_versions`.
     pub doubt: Option<Doubt<'a>>,
+    /// The id of a voter to which this voter has no working raft connection. On the wire, it takes the place of `doubt`.
+    pub unreached_voter: Option<u64>,
 }
 
 /// The state of a node that has suspended voting because it may have lost acknowledged log entries. It holds the cause, and the
@@ -495,9 +497,11 @@ fn status<'a>(from: &mut Cursor<'a>) -> Result<Response<'a>, Malformed> {
         })?,
         database_versions: &[],
         doubt: None,
+        unreached_voter: None,
     };
     if let Ok(versions) = from.bytes(8 * status.databases.len() as u64, "database versions") {
         status.database_versions = versions.as_chunks().0;
+        status.unreached_voter = from.rest().try_into().ok().map(u64::from_le_bytes);
         status.doubt = doubt(from).ok();
     }
     Ok(Response::Status(status))

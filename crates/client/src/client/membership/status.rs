@@ -42,6 +42,8 @@ pub struct More {
     /// 0.2 of this library.
     pub database_versions: Vec<u64>,
     pub doubt: Option<Doubt>,
+    /// The id of a voter to which this voter has no working raft connection.
+    pub unreached_voter: Option<u64>,
 }
 
 /// The status of a node that does not vote because it may have lost acknowledged log entries. Holds the reason for suspecting a
@@ -132,6 +134,7 @@ pub(super) fn more(conn: &mut Conn, deadline: Instant) -> Result<Option<More>> {
                     .into_iter()
                     .map(|(name, size)| Ok((text(name)?, size)))
                     .collect::<Result<_>>()?,
+                unreached_voter: status.unreached_voter,
                 doubt: match status.doubt {
                     Some(doubt) => Some(Doubt {
                         reason: text(doubt.reason)?,
