@@ -275,7 +275,7 @@ static void send_answer(struct handle *req, int status, uint8_t type, uint8_t sc
 static bool is_guess(const struct conn *conn)
 {
 	enum { LOCK = 212, FLAGS_AT = 6, IS_GUESS = 2 };
-	return conn->request.type == LOCK && (((const uint64_t *)conn->read.data)[FLAGS_AT] & IS_GUESS) != 0;
+	return conn->request.type == LOCK && conn->request.words >= FLAGS_AT && (((const uint64_t *)conn->read.data)[FLAGS_AT] & IS_GUESS) != 0;
 }
 
 void handle_request(struct link *link)
@@ -320,6 +320,7 @@ void serve_pages(void)
 	process->engine.raft_io.timer_start = start_wait;
 	process->engine.raft_io.timer_stop = stop_wait;
 	raft_register_state_cb(raft_of(here), change_state);
+	glue_watch_elections(raft_of(here));
 }
 
 void publish_state(void)
