@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use dqlitepy_base::failure::{Cause, Failure, Result};
 use dqlitepy_base::report;
-use dqlitepy_base::terminal::{Running, is_interrupted};
+use dqlitepy_base::terminal::{Running, is_interrupted, warn};
 use dqlitepy_connect::{self as connect, Cluster};
 use serde_json::json;
 
@@ -45,13 +45,23 @@ pub fn activate(Activate { cluster, member }: &Activate) -> Result<i32> {
         });
     }
     let _running = Running::session(leases.session());
+    let earlier = leases.kills()?;
     // A request that stayed would cause a switch at any later time.
     switch(&leases, address, to_accept, to_start).inspect_err(|_| drop(leases.withdraw(address)))?;
+    let killed = leases.kills()?.into_iter().find(|kill| !earlier.contains(kill));
+    let mut result = json!({ "active": address });
+    if let Some([host, _]) = &killed {
+        result["killed_on"] = json!(host);
+        warn(&format!(
+            "Error: the program on {host} was killed before it had ended, so data that it had not saved is lost. What to do: \
+             read that host's log, and raise --stop-timeout of `dqlitepy run`"
+        ));
+    }
     match cluster.json {
-        true => report::json(&json!({ "active": address })),
+        true => report::json(&result),
         false => report::line(&format!("{address} is active.")),
     }
-    .map(|()| 0)
+    .map(|()| i32::from(killed.is_some()))
 }
 
 /// Returns when the host with this address has started the program.

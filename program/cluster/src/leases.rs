@@ -24,6 +24,17 @@ const HOSTS: &str =
 const STOPS: &str =
     "CREATE TABLE IF NOT EXISTS stops(address TEXT PRIMARY KEY, stage INTEGER NOT NULL, time INTEGER NOT NULL)";
 
+/// For each host, the token of the last instance that was killed during a switch. The first kill creates it.
+const KILLS: &str = "CREATE TABLE IF NOT EXISTS kills(address TEXT PRIMARY KEY, token TEXT NOT NULL)";
+
+/// The state of a waiting host that could not start the program.
+pub const BLOCKED: &str = "blocked";
+pub const BLOCKED_REMEDY: &str = "Read in the log of that host which file it cannot write, and correct that.";
+
+/// The hosts that have set files aside. The first of them creates it.
+const ASIDE: &str =
+    "CREATE TABLE IF NOT EXISTS aside(address TEXT PRIMARY KEY, files INTEGER NOT NULL, bytes INTEGER NOT NULL)";
+
 /// What a lease allows. The number is its row.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Right {
@@ -58,6 +69,15 @@ pub struct ProgramHost {
     pub address: String,
     pub state: String,
     pub restarts: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub set_aside: Option<SetAside>,
+}
+
+/// The files that a host keeps because they differed from the stored ones.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
+pub struct SetAside {
+    pub files: u64,
+    pub bytes: u64,
 }
 
 pub struct Leases(Session);
@@ -183,6 +203,24 @@ impl Leases {
         self.change(sql, params![token, successor])
     }
 
+    pub fn record_kill(&self, address: &str, token: &str) -> Result<()> {
+        self.0.execute_batch(KILLS)?;
+        self.change("REPLACE INTO kills VALUES (?, ?)", params![address, token])
+            .map(drop)
+    }
+
+    /// Returns the address and the token of each host's last kill.
+    pub fn kills(&self) -> Result<Vec<[String; 2]>> {
+        if !self.has_table("kills")? {
+            return Ok(Vec::new());
+        }
+        let (mut rows, mut kills) = (self.0.query("SELECT address, token FROM kills", &[])?, Vec::new());
+        while let Some(row) = rows.next_row()? {
+            kills.push([row.get(0)?, row.get(1)?]);
+        }
+        Ok(kills)
+    }
+
     pub fn record_stop(&self, address: &str, stage: Stage) -> Result<()> {
         if !self.has_table("stops")? {
             // `status` expects the other tables too.
@@ -235,6 +273,30 @@ impl Leases {
             .map(drop)
     }
 
+    pub fn report_aside(&self, address: &str, aside: Option<SetAside>) -> Result<()> {
+        if self.aside()?.get(address) == aside.as_ref() {
+            return Ok(());
+        }
+        self.0.execute_batch(ASIDE)?;
+        let changed = match aside {
+            Some(it) => self.change("REPLACE INTO aside VALUES (?, ?, ?)", params![address, it.files as i64, it.bytes as i64]),
+            None => self.change("DELETE FROM aside WHERE address = ?", params![address]),
+        };
+        changed.map(drop)
+    }
+
+    fn aside(&self) -> Result<BTreeMap<String, SetAside>> {
+        let mut hosts = BTreeMap::new();
+        if self.has_table("aside")? {
+            let mut rows = self.0.query("SELECT address, files, bytes FROM aside", &[])?;
+            while let Some(row) = rows.next_row()? {
+                let (files, bytes) = (row.get(1)?, row.get(2)?);
+                hosts.insert(row.get(0)?, SetAside { files, bytes });
+            }
+        }
+        Ok(hosts)
+    }
+
     pub fn forget(&self, address: &str) -> Result<()> {
         self.change("DELETE FROM hosts WHERE address = ?", params![address])
             .map(drop)
@@ -257,9 +319,15 @@ impl Leases {
                 address: row.get(0)?,
                 state: row.get(1)?,
                 restarts: row.get(2)?,
+                set_aside: None,
             });
         }
+        drop(rows);
         hosts.retain(|host| is_reachable(&host.address));
+        let aside = self.aside()?;
+        for host in &mut hosts {
+            host.set_aside = aside.get(&host.address).copied();
+        }
         let may_run = |host: &ProgramHost| holder.as_ref().is_none_or(|holder| *holder == host.address);
         let occurs = |state: &&str| hosts.iter().any(|host| may_run(host) && host.state == *state);
         let state = ["running", "starting", "failing"]
@@ -293,6 +361,14 @@ impl Program {
             (_, "starting") => Some("the program has not passed its check yet".to_owned()),
             _ => None,
         }
+    }
+
+    /// Returns a sentence for each waiting host that could not start the program.
+    pub fn blocked_hosts(&self) -> Vec<String> {
+        let blocked = self.hosts.iter().filter(|it| it.state == BLOCKED);
+        blocked
+            .map(|it| format!("{} cannot take the program over", it.address))
+            .collect()
     }
 
     pub fn describe(&self) -> String {

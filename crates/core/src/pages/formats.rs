@@ -67,6 +67,7 @@ impl DiskState {
 /// The status flags and damage counters of a node's database storage. The STORE response and the metrics report them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StoreFigures {
+    pub folder_backups: FolderBackups,
     pub is_in_files: bool,
     /// Whether the node refuses reads, because its databases are being replaced by another member's.
     pub is_unsound: bool,
@@ -87,7 +88,7 @@ impl StoreFigures {
 
     pub fn words(&self) -> [u64; Self::WORDS] {
         let flags = u64::from(self.is_in_files) | u64::from(self.is_unsound) << 1 | u64::from(self.differs) << 2;
-        let flags = flags | (self.disk as u64) << 3;
+        let flags = flags | (self.disk as u64) << 3 | (self.folder_backups as u64) << 5;
         [flags, self.damaged, self.repaired, self.unrepaired, self.mismatches]
     }
 
@@ -97,11 +98,33 @@ impl StoreFigures {
             is_unsound: flags & 2 != 0,
             differs: flags & 4 != 0,
             disk: DiskState::ALL[(flags >> 3 & 3) as usize],
+            folder_backups: FolderBackups::ALL[(flags >> 5 & 3) as usize],
             damaged,
             repaired,
             unrepaired,
             mismatches,
         }
+    }
+}
+
+/// How backups have lately read the folder of `dqlitepy run` from a node. That decides how long deleted files are kept.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum FolderBackups {
+    /// The node is older than 0.6.
+    #[default]
+    Unknown,
+    None,
+    /// A running backup reads all databases from holds.
+    Together,
+    /// A backup has read databases at moments of their own.
+    Separate,
+}
+
+impl FolderBackups {
+    const ALL: [Self; 4] = [Self::Unknown, Self::None, Self::Together, Self::Separate];
+
+    pub fn name(self) -> &'static str {
+        ["unknown", "none", "together", "separate"][self as usize]
     }
 }
 

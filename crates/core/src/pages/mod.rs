@@ -11,9 +11,10 @@ mod shared;
 
 pub use commit::{Commit, LARGEST_COMMIT, PageSource};
 pub use empty::{EmptyDatabase, mark_deleted, unwritten_page};
-pub use fence::{FENCED_OFF, Fence, LEASE_LOST};
+pub use fence::{ANNOUNCED, FENCED_OFF, Fence, LEASE_LOST};
 pub use formats::{
-    DiskState, FRAMES, LAST_PART, MOST_FETCHED, OFFER_FORMAT, PART, Room, StoreFigures, UNKNOWN, Version, offer_in,
+    DiskState, FRAMES, FolderBackups, LAST_PART, MOST_FETCHED, OFFER_FORMAT, PART, Room, StoreFigures, UNKNOWN,
+    Version, offer_in,
 };
 pub use header::{Field, HEADER_SIZE, for_file, for_replication, is_in_wal_mode, is_unused, show_as_file, to_commit};
 pub use records::definitions;

@@ -160,7 +160,8 @@ impl Store {
     /// Returns a stable view of a database's current state for a backup, or None if the database is unknown. `since` identifies
     /// the state that the previous backup read, so that unchanged pages can be skipped.
     pub fn pin(&self, name: &[u8], since: Version) -> Option<Pin> {
-        let catalog = self.catalog.lock();
+        let mut catalog = self.catalog.lock();
+        catalog.folder_reads.note_separate(name);
         let held = Held::of(&mut catalog.databases.get(name)?.inner.lock());
         Some(Pin::new(held, catalog.applied.0, since))
     }
@@ -185,6 +186,7 @@ impl Store {
 
     /// Like `pin`, but as of the index of a hold. Returns None if there is no such hold.
     pub fn pin_at(&self, name: &[u8], since: Version, index: u64) -> Option<Pin> {
+        self.catalog.lock().folder_reads.note_held(name, since);
         let holds = self.catalog.lock().holds.clone();
         let hold = holds
             .iter()

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 
 use super::database::{Database, Staged, State};
 use super::history::History;
-use super::holds::Hold;
+use super::holds::{FolderReads, Hold};
 use super::image::{Image, Name, STAGED};
 use super::node;
 use super::tree::Tree;
@@ -31,6 +31,7 @@ pub(super) struct Catalog {
     pub(super) is_held: bool,
     pub(super) history: History,
     pub(super) holds: Vec<Weak<Hold>>,
+    pub(super) folder_reads: FolderReads,
     /// The total page count of all existing databases.
     pub(super) pages: u64,
     /// The number of pages written since the last snapshot began.

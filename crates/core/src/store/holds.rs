@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::time::{Duration, Instant};
 
 use super::database::Inner;
 use super::image::Name;
 use super::tree::Tree;
-use crate::pages::Version;
+use crate::pages::{FolderBackups, Version};
 use crate::variation::random;
 
 /// One state of a database, and what tells its changes from those of an earlier one.
@@ -52,4 +53,41 @@ impl Held {
 pub(super) struct Hold {
     pub(super) index: u64,
     pub(super) databases: BTreeMap<Name, Held>,
+}
+
+/// When backups last read the catalog or the files of `dqlitepy run`. The node notes that itself, because backups of earlier
+/// releases and those with a reader's certificate could not announce it.
+#[derive(Default)]
+pub(super) struct FolderReads {
+    separate: Option<Instant>,
+    /// The last read of changes from a hold, which only a continuous backup makes.
+    continued: Option<Instant>,
+}
+
+impl FolderReads {
+    const DATABASES: [&[u8]; 2] = [b"dqlitepy-run", b"dqlitepy-files"];
+    const REMEMBERED: Duration = Duration::from_secs(600);
+
+    pub(super) fn note_separate(&mut self, database: &[u8]) {
+        if Self::DATABASES.contains(&database) {
+            self.separate = Some(Instant::now());
+        }
+    }
+
+    pub(super) fn note_held(&mut self, database: &[u8], since: Version) {
+        if Self::DATABASES.contains(&database) && since.lineage != 0 {
+            self.continued = Some(Instant::now());
+        }
+    }
+
+    pub(super) fn backups(&self, has_hold: bool) -> FolderBackups {
+        let is_recent = |read: Option<Instant>| read.is_some_and(|at| at.elapsed() < Self::REMEMBERED);
+        if is_recent(self.separate) {
+            FolderBackups::Separate
+        } else if has_hold || is_recent(self.continued) {
+            FolderBackups::Together
+        } else {
+            FolderBackups::None
+        }
+    }
 }

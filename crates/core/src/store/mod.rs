@@ -252,9 +252,15 @@ impl Store {
     }
 
     pub fn figures(&self) -> StoreFigures {
+        let folder_backups = {
+            let catalog = self.catalog.lock();
+            let has_hold = catalog.holds.iter().any(|hold| hold.strong_count() > 0);
+            catalog.folder_reads.backups(has_hold)
+        };
         let (damage, disk) = (&self.blocks.damage, self.disk_state());
         let members = self.members.lock();
         StoreFigures {
+            folder_backups,
             is_in_files: self.is_in_files(),
             damaged: damage.found.load(Relaxed),
             repaired: damage.repaired.load(Relaxed),

@@ -47,7 +47,7 @@ ExecStart={command}
 ExecReload=/bin/sh -c 'kill -HUP $MAINPID'
 # Only dqlitepy gets TERM, so the node outlasts the program.
 KillMode=mixed
-# A waiting host stays for the active one, and then hands over.
+# A waiting host stays for the active one, and then hands over. `run` extends this by its --stop-timeout.
 TimeoutStopSec=150
 WatchdogSec=120
 Restart=on-failure

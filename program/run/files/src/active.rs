@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use dqlitepy::{ErrorKind, params};
-use dqlitepy_base::failure::{Cause, Failure};
+use dqlitepy::params;
+use dqlitepy_base::failure::Failure;
 use dqlitepy_folder::Event;
 
 use crate::cut::Cut;
@@ -18,25 +18,24 @@ use crate::kinds::is_sqlite;
 use crate::order::Pause;
 use crate::replica::{Fault, Replica};
 use crate::round::Round;
-use crate::store::{KEEP_DELETED, set_moving};
+use crate::store::set_moving;
+use crate::tidy::Tidy;
 use crate::turns::{Flow, Turns};
 use crate::upload::{Base, Upload};
 use crate::watcher::{Look, Paths, mark};
-use crate::writer::Writer;
+use crate::writer::{FULL, Writer};
 
 /// The pause in which events gather, unless a commit waits.
 const PAUSE: Duration = Duration::from_millis(20);
 const PAUSE_BETWEEN_CUTS: Duration = Duration::from_millis(100);
 /// How often open files are stored, and unreadable ones tried again.
 const TICK: Duration = Duration::from_millis(700);
-const TIDY_EVERY: Duration = Duration::from_secs(5);
 /// An open file above this size is sent in steps, between which commits pass.
 const LARGE: u64 = 256 << 10;
 /// The pause after comparing an open file or after a refused round, as a multiple of its duration.
 const REST: u32 = 10;
 /// How many files are checked at each tick, and at the end, for writes that cause no event.
 const AUDITED: [usize; 2] = [200, 5000];
-const FULL: Cause = Cause::Library(ErrorKind::Sqlite(13));
 const LATE_VOLUME: &str = "it was mounted after run started, and with --mount a volume has to be there before";
 
 pub(crate) struct Active<'a> {
@@ -80,9 +79,9 @@ impl<'a> Active<'a> {
         }
     }
 
-    pub(crate) fn run(mut self) {
+    pub(crate) fn run(mut self, mut tidy: Tidy) {
         let gate = Arc::clone(&self.replica.gate);
-        let (mut ticked, mut tidied, mut has_garbage) = (Instant::now(), Instant::now(), false);
+        let mut ticked = Instant::now();
         while self.replica.proceed().is_ok() && !gate.is_superseded.load(Ordering::SeqCst) {
             let is_tick = ticked.elapsed() >= TICK;
             self.serve_commits(is_tick);
@@ -90,23 +89,15 @@ impl<'a> Active<'a> {
                 ticked = Instant::now();
                 self.tick();
             }
-            if tidied.elapsed() >= TIDY_EVERY {
-                (tidied, has_garbage) = (Instant::now(), self.writer.prune(KEEP_DELETED).is_ok());
-            }
-            self.writer.keep_pace(self.background.as_ref().map(|it| it.1.id));
-            if has_garbage {
-                has_garbage = self
-                    .writer
-                    .collect(self.background.as_ref().map(|it| it.1.id))
-                    .unwrap_or(false);
-            }
+            self.writer.finish_all_but(self.background.as_ref().map(|it| it.1.id));
+            tidy.advance(self.replica, &mut self.writer);
             if !self.continue_background() {
                 gate.sleep(if self.cut.is_some() { PAUSE_BETWEEN_CUTS } else { PAUSE }, false);
                 let has_changes = !self.replica.watcher.changed.is_empty()
                     || gate.order.has_edits()
                     || gate.order.update(|turns| turns.is_due());
                 let has_work = self.refusal.is_none() && has_changes;
-                if !(has_garbage || has_work || gate.ticket().1) && self.replica.proceed().is_ok() {
+                if !(tidy.has_work || has_work || gate.ticket().1) && self.replica.proceed().is_ok() {
                     gate.sleep(TICK.saturating_sub(ticked.elapsed()), true);
                 }
             }
@@ -129,9 +120,17 @@ impl<'a> Active<'a> {
             self.audit(AUDITED[1]);
             self.hurry();
         }
-        self.refusal.take_if(|(_, path, due)| {
+        // Any deletion may have made the room that the refused round lacked.
+        let is_stored = |path: &PathBuf| self.replica.index.get(path).is_some();
+        if self.writer.is_full && vacated.iter().any(is_stored) {
+            (self.writer.is_full, self.refusal) = (false, None);
+        }
+        let retried = self.refusal.take_if(|(_, path, due)| {
             is_last || *due <= Instant::now() || vacated.iter().any(|it| path.starts_with(it))
         });
+        if retried.is_some() && !vacated.is_empty() {
+            self.writer.is_full = false;
+        }
         if self.refusal.is_none() {
             if is_awaited || is_tick {
                 self.retry_unreadable();
@@ -202,7 +201,7 @@ impl<'a> Active<'a> {
     }
 
     fn store(&mut self, paths: Paths, uploaded: Option<(&Path, Known)>, pause: Option<Pause<'_>>) {
-        let began = Instant::now();
+        let (began, waited) = (Instant::now(), self.writer.waited);
         let mut round = Round::new(self.replica, &mut self.writer, &mut self.background);
         round.suspects = self.cut.is_none().then_some(&mut self.hazards.suspects);
         round.cut = self.cut.as_mut();
@@ -222,7 +221,10 @@ impl<'a> Active<'a> {
                 .taken
                 .into_iter()
                 .for_each(|(path, look)| mark(&mut self.replica.watcher.changed, path, look));
-            self.refuse(blamed.unwrap_or_default(), &error, began.elapsed());
+            let spent = began
+                .elapsed()
+                .saturating_sub(self.writer.waited.saturating_sub(waited));
+            self.refuse(blamed.unwrap_or_default(), &error, spent);
         }
     }
 
@@ -230,8 +232,9 @@ impl<'a> Active<'a> {
         self.writer.discard();
         self.replica.gate.order.update(Turns::refuse);
         self.replica.watcher.open.extend(self.background.take().map(|it| it.0));
-        if error.cause == FULL && self.writer.prune(Duration::ZERO).is_ok() {
-            while self.writer.collect(None).unwrap_or(false) {}
+        if error.cause == FULL {
+            let _ = self.writer.prune(Duration::ZERO);
+            while self.writer.free_all().unwrap_or(false) {}
         }
         let pause = if error.is_transient() {
             TICK
@@ -287,8 +290,9 @@ impl<'a> Active<'a> {
         }
         self.audit(AUDITED[0]);
         self.hazards.report(self.replica, &mut self.writer);
+        self.replica.advance_checkpoints();
         if self.cut.is_some() {
-            return self.replica.advance_checkpoints();
+            return;
         }
         self.resting.retain(|_, until| *until > Instant::now());
         let mut small = Paths::new();

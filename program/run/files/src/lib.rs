@@ -10,15 +10,19 @@
 //! | `rescue` | copies the stored files that a changed folder is about to replace |
 //! | `placing` | writes, removes or sets aside one file |
 //! | `upload`, `cut`, `download` | send one file's content; send only its marked blocks; fetch it |
+//! | `tidy` | decides when the room of deleted files returns |
 //! | `recorder` | takes the mount's changes |
 //! | `hazards` | follows the files that change without a closing event |
+//! | `authors` | tells an operator's edits from unsynced writes and from damage |
 //! | `replica` | this host's state |
-//! | `checkpoint` | flushes the folder |
+//! | `checkpoint`, `aside` | flush the folder; keep the files that are set aside |
 //! | `writer`, `watcher`, `index` | write the database; turn inotify's events into paths; remember what this host has |
 //! | `store`, `gate` | the database; where commits wait |
 //! | `chunks`, `order` | the rows of a content; where the mount waits |
+//! | `room` | the statements that free contents and pages |
 //! | `patch`, `turns` | decide what a cut sends, and when it is made, without I/O |
 //! | `batch`, `suspects` | send a transaction as one request; decide which closed files need the mount |
+//! | `busy` | notes which files are about to change |
 //! | `selection` | chooses paths |
 //! | `kinds`, `node_files` | recognize databases' files and process ids; the files of data directories |
 //! | `holders`, `volumes` | find a file's writers; file systems in the folder |
@@ -28,7 +32,10 @@
 #![forbid(unsafe_code)]
 
 mod active;
+mod aside;
+mod authors;
 mod batch;
+mod busy;
 mod checkpoint;
 mod chunks;
 mod cut;
@@ -49,11 +56,13 @@ mod placing;
 mod recorder;
 mod replica;
 mod rescue;
+mod room;
 mod round;
 mod selection;
 mod service;
 mod store;
 mod suspects;
+mod tidy;
 mod tree;
 mod turns;
 mod upload;
@@ -61,6 +70,7 @@ mod volumes;
 mod watcher;
 mod writer;
 
+pub use aside::{ASIDE, Aside};
 pub use first_start::FirstStart;
 pub use hazards::{UNSAFE_REMEDY, unsafe_files};
 pub use index::{INDEX_FILE, is_indexed};
@@ -69,3 +79,4 @@ pub use recorder::{Recorder, Turn};
 pub use selection::Selection;
 pub use service::{Files, OlderMember, export, local_files};
 pub use store::{DATABASE, awaits_upgrade, is_in_use, problem, revive, totals};
+pub use tidy::{Backups, FindBackups};

@@ -1,13 +1,14 @@
 //! What the mount's threads share with the thread that stores the files: their turns, and the changes since the last cut.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::sync::{Condvar, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dqlitepy_folder::lock;
 
+use crate::busy::Busy;
 use crate::entry::{Content, Entry};
 use crate::patch::Marks;
 use crate::turns::{Admission, Flow, Turns};
@@ -34,10 +35,10 @@ pub(crate) struct Trail {
 
 #[derive(Default)]
 pub(crate) struct Edited {
+    /// The files with SQLite's header that were synced while open. They are ordinary files until they can be imported.
+    pub(crate) synced: HashSet<FileId>,
     /// None if the whole file has to be compared.
     pub(crate) trails: HashMap<FileId, Option<Trail>>,
-    /// When the bytes of the recently written files were last changed.
-    pub(crate) written: HashMap<FileId, Instant>,
 }
 
 #[derive(Default)]
@@ -46,6 +47,7 @@ pub(crate) struct Order {
     changed: Condvar,
     /// Is locked during an edit, so that the blocks which it marks are those which it changes.
     pub(crate) edited: Mutex<Edited>,
+    pub(crate) busy: Mutex<Busy>,
 }
 
 /// Keeps the mount from changing the folder.

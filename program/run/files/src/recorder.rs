@@ -1,17 +1,17 @@
 //! The mount's side of ordered files: each change of the folder takes a turn, and each write marks its blocks.
 
 use std::cell::LazyCell;
-use std::fs::{File, FileTimes, Metadata};
+use std::fs::{File, Metadata};
 use std::io;
-use std::os::unix::fs::{MetadataExt, fchown};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Instant;
 
+use dqlitepy_folder::protocol::SQLITE_HEADER;
 use dqlitepy_folder::untouched;
 use dqlitepy_folder::{Patterns, lock};
 
-use crate::checkpoint::RECENT;
+use crate::busy::ATTRIBUTES;
 use crate::gate::Gate;
 use crate::hash::Blocks;
 use crate::order::{Trail, file_id, shape};
@@ -74,8 +74,21 @@ impl Recorder {
         self.files.matches(path) && !self.excludes(path)
     }
 
+    /// Stores a file that begins like a database. Cuts leave such a file out while it is open, which a sync does not allow.
+    pub fn store_before_import(&self, file: &File, found: &Metadata) -> io::Result<()> {
+        let beginning = || untouched::open(&path_of(file), 0)?.block(0);
+        if !(found.is_file() && beginning().is_ok_and(|bytes| bytes.starts_with(SQLITE_HEADER))) {
+            return Ok(());
+        }
+        lock(&self.gate.order.edited).synced.insert(file_id(found));
+        self.gate.queue().map_err(|_| io::Error::from_raw_os_error(libc::EIO))
+    }
+
     /// Waits until the folder may be changed. A change that `adds` to the cluster also waits while too much is not stored yet.
     pub fn turn(&self, adds: bool) -> io::Result<Turn<'_>> {
+        if adds && self.is_on() {
+            lock(&self.gate.order.busy).sync()?;
+        }
         match self.gate.waits.during(|| self.gate.order.begin(adds)) {
             true => Ok(Turn {
                 gate: &self.gate,
@@ -95,11 +108,24 @@ impl Recorder {
     ) -> io::Result<T> {
         let (order, found) = (&self.gate.order, file.metadata()?);
         let is_local = found.nlink() <= u64::from(path.is_some_and(|path| self.excludes(path)));
-        if self.is_on() && !is_local && !matches!(edit, Edit::Attributes) {
-            self.flush_ctime(file, &found, edit)?;
-        }
         let mut turn = self.turn(!is_local)?;
         let flow = order.flow();
+        if flow != Flow::Off && !is_local {
+            let (mut busy, only_attributes) = (lock(&order.busy), matches!(edit, Edit::Attributes));
+            // The note of a directory would stand for all that is below it.
+            match found.is_dir() {
+                true => busy.note(ATTRIBUTES, true)?,
+                false => busy.note_change(found.ino(), only_attributes)?,
+            }
+            busy.sync()?;
+        }
+        let call = || {
+            let result = call();
+            if flow != Flow::Off && !is_local {
+                lock(&order.busy).prolong();
+            }
+            result
+        };
         if flow == Flow::Off || !found.is_file() {
             return call();
         }
@@ -132,24 +158,14 @@ impl Recorder {
         Ok(result)
     }
 
-    /// Gives a resting file a new ctime on the disk. Otherwise a power failure could keep new bytes under one that is trusted.
-    fn flush_ctime(&self, file: &File, found: &Metadata, edit: Edit) -> io::Result<()> {
-        let (id, edited) = (file_id(found), &self.gate.order.edited);
-        let is_recent = lock(edited)
-            .written
-            .get(&id)
-            .is_some_and(|time| time.elapsed() < RECENT);
-        if !(is_recent || found.len() == 0 || matches!(edit, Edit::Resize(0))) {
-            // chmod could undo another thread's change. chown needs no rights, but clears set-id bits.
-            let has_set_id = found.mode() & (libc::S_ISUID | libc::S_ISGID) != 0;
-            let same_times = FileTimes::new().set_accessed(found.accessed()?);
-            if !has_set_id || file.set_times(same_times).is_err() {
-                // Some file systems have no owners.
-                let _ = fchown(file, None, None);
-            }
-            file.sync_all()?;
+    /// Must precede the removal or the rename of these files, within its turn. A missing file comes back after a boot, so the
+    /// note of a removal is only synced before a change that may fill the name.
+    pub fn vacate(&self, files: &[&Metadata], is_rename: bool) -> io::Result<()> {
+        if !self.is_on() {
+            return Ok(());
         }
-        lock(edited).written.insert(id, Instant::now());
-        Ok(())
+        let mut busy = lock(&self.gate.order.busy);
+        files.iter().try_for_each(|found| busy.note_change(found.ino(), false))?;
+        if is_rename { busy.sync() } else { Ok(()) }
     }
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Instant, UNIX_EPOCH};
 
 use dqlitepy_base::failure::Result;
+use dqlitepy_folder::lock;
 
 use crate::cut::Cut;
 use crate::entry::{Content, Entry, Known, SECOND, changed, now};
@@ -159,22 +160,30 @@ impl<'a> Round<'a> {
             return Ok(());
         }
         let (before, found) = (self.known(path), self.replica.root.find(path)?);
+        let mut is_database = false;
         if let Some((place, found)) = &found
-            && !before.is_some_and(|it| it.is_unchanged(found))
+            && (look != Look::Times || !before.is_some_and(|it| it.is_unchanged(found)))
             && is_sqlite(place, found)
         {
-            if !self.import(path, look, found)? {
+            let is_synced = lock(&self.replica.gate.order.edited).synced.contains(&file_id(found));
+            let is_decided = self.import(path, look, found, is_synced)?;
+            is_database = self.replica.databases.as_ref().is_some_and(|it| it.has(path));
+            if is_decided {
+                lock(&self.replica.gate.order.edited).synced.remove(&file_id(found));
+            } else if is_database || !is_synced {
                 self.missed.insert(path.to_owned());
                 return Ok(());
             }
-            if self.replica.is_ordinary(path, place, found) {
+            if !is_database && self.replica.is_ordinary(path, place, found) {
                 self.replica.rejected.insert(path.to_owned());
             }
             self.companions.extend(companions(&self.replica.root, path));
         }
         // A WAL that was stored before its database arrived is part of that database now.
         let found = found.filter(|(place, found)| {
-            self.replica.is_ordinary(path, place, found) && !(found.is_file() && self.replica.is_companion(path))
+            !is_database
+                && self.replica.is_ordinary(path, place, found)
+                && !(found.is_file() && self.replica.is_companion(path))
         });
         let link = found.as_ref().map_or(0, |(_, found)| self.link(found));
         let inode = found.as_ref().map(|(_, found)| found.ino());
@@ -218,12 +227,14 @@ impl<'a> Round<'a> {
     }
 
     /// Offers a SQLite file to the folder. Returns false while it is undecided whether it is a database or an ordinary file.
-    fn import(&mut self, path: &Path, look: Look, found: &Metadata) -> Result<bool> {
+    fn import(&mut self, path: &Path, look: Look, found: &Metadata, is_synced: bool) -> Result<bool> {
         let stored = self.twin(found).map(|twin| twin.entry).filter(|it| it.content.size > 0);
         // It was rejected before it got another name or mode. Each attempt searches all processes for its writers.
-        if stored.is_some_and(|it| {
-            it.content.size == found.len() as i64 && it.modified == Entry::of(found, it.content).modified
-        }) {
+        if !is_synced
+            && stored.is_some_and(|it| {
+                it.content.size == found.len() as i64 && it.modified == Entry::of(found, it.content).modified
+            })
+        {
             return Ok(true);
         }
         let Replica {

@@ -12,7 +12,9 @@ use dqlitepy_base::failure::{Cause, Failure, Result};
 use dqlitepy_folder::{Barrier, Databases, Event, Host, Patterns, Rule, Waiting, lock};
 
 use crate::active::Active;
-use crate::checkpoint::Checkpoints;
+use crate::aside::Aside;
+use crate::busy::{ORDERED, WATCHED};
+use crate::checkpoint::conclude;
 use crate::first_start::FirstStart;
 use crate::gate::Gate;
 use crate::kinds::{accompanies_database, is_placeholder, is_sqlite};
@@ -24,6 +26,7 @@ use crate::replica::Replica;
 use crate::rescue::rescue;
 use crate::selection::{Selection, is_wanted};
 use crate::store::{self, open_session};
+use crate::tidy::{FindBackups, Tidy};
 use crate::tree::Directory;
 use crate::turns::{Flow, Turns};
 use crate::writer::Writer;
@@ -37,7 +40,9 @@ pub type OlderMember = Box<dyn Fn() -> Result<Option<String>> + Send + Sync>;
 /// The replicated files of one host.
 pub struct Files {
     pub recorder: Recorder,
+    pub aside: Arc<Aside>,
     older_member: OlderMember,
+    find_backups: FindBackups,
     gate: Arc<Gate>,
     replica: Arc<Mutex<Replica>>,
     worker: Mutex<Option<(JoinHandle<()>, Vec<InterruptHandle>)>>,
@@ -52,19 +57,25 @@ impl Files {
         databases: Databases,
         first_start: &FirstStart<'_>,
         older_member: OlderMember,
+        find_backups: FindBackups,
     ) -> Result<Self> {
         host.report(Event::Examining);
         let session = Waiting::new(&**host).until_done(|| Ok(open_session(node)?))?;
         let mut replica = Replica::new(Arc::clone(host), node, session, databases.rule(), selection)?;
         replica.databases = Some(databases);
-        Self::join(replica, first_start, older_member)
+        Self::join(replica, first_start, older_member, find_backups)
     }
 
-    fn join(mut replica: Replica, first_start: &FirstStart<'_>, older_member: OlderMember) -> Result<Self> {
+    fn join(
+        mut replica: Replica,
+        first_start: &FirstStart<'_>,
+        older_member: OlderMember,
+        find_backups: FindBackups,
+    ) -> Result<Self> {
         let host = Arc::clone(&replica.host);
         let mut waiting = Waiting::new(&*host);
         adopt_options(&mut replica);
-        while let Some(other) = waiting.until_done(|| first_start.advance(&mut replica))? {
+        while let Some(other) = waiting.until_done(|| first_start.advance(&mut replica, &|| matches!(older_member(), Ok(None))))? {
             waiting.pause(&format!(
                 "for {other} to start with --files and add its files; --import-from names a single host"
             ))?;
@@ -82,7 +93,9 @@ impl Files {
                 files: replica.selection.files.clone(),
                 except: replica.selection.except.clone(),
             },
+            aside: Arc::new(Aside { beneath: replica.root_path.clone(), shown: replica.selection.root.clone() }),
             older_member,
+            find_backups,
             gate: Arc::clone(&replica.gate),
             replica: Arc::new(Mutex::new(replica)),
             worker: Mutex::default(),
@@ -100,8 +113,9 @@ impl Files {
         let writer = self.take_over(&mut lock(&self.replica), fence)?;
         self.gate.is_finishing.store(false, Ordering::SeqCst);
         self.gate.set_open(true);
+        let tidy = Tidy::new(Arc::clone(&self.find_backups));
         self.work(writer.interrupt_handles(), move |replica| {
-            Active::new(replica, writer).run();
+            Active::new(replica, writer).run(tidy);
         })?;
         if self.gate.order.is_on() {
             // The program may take what it finds for durable. After a failure it starts anyway, since it may make room.
@@ -125,20 +139,20 @@ impl Files {
         forget_node_files(replica, &mut writer)?;
         update(replica)?;
         rescue(replica)?;
+        let (role, cluster) = (if replica.is_ordered() { ORDERED } else { WATCHED }, replica.cluster());
+        let begun = lock(&self.gate.order.busy).begin(role, cluster, replica.index.inodes());
+        begun.map_err(|error| replica.failed(Path::new(""), &error))?;
+        replica.unsynced = None;
         if replica.is_ordered() {
             self.gate.order.set_flow(Flow::Storing);
-        } else {
-            replica.checkpoints = Checkpoints::default();
-            replica
-                .index
-                .forget_checkpoint()
-                .map_err(|error| replica.failed(Path::new(""), &error))?;
         }
         (replica.index.writer, replica.index.is_intact) = (writer.state.writer, true);
         replica.index.is_finished = false;
         replica.index.volumes = replica.count_volumes();
         replica.index.set_patterns(&replica.selection.files.texts);
         replica.index.save();
+        // Without this record, the host would set all edits aside after a power loss.
+        let _ = replica.index.sync();
         Ok(writer)
     }
 
@@ -178,6 +192,8 @@ impl Files {
 
     /// Stores all that the ended program has left. Does nothing unless the host is active.
     pub fn finish(&self) -> std::result::Result<(), String> {
+        // A program that has ended by itself need not have synced what it saved.
+        lock(&self.gate.order.busy).keep_unstored();
         self.gate.is_finishing.store(true, Ordering::SeqCst);
         self.gate.queue().or_else(|_| self.problem().map_or(Ok(()), Err))
     }
@@ -187,6 +203,7 @@ impl Files {
         self.halt();
         self.gate.order.set_flow(Flow::Off);
         *lock(&self.gate.order.edited) = Edited::default();
+        lock(&self.gate.order.busy).end();
         let interrupt = lock(&self.replica).session.get_interrupt_handle();
         self.work(vec![interrupt], follow)
     }
@@ -244,6 +261,10 @@ impl Files {
 impl Drop for Files {
     fn drop(&mut self) {
         self.halt();
+        let Replica { root, selection, index, .. } = &mut *lock(&self.replica);
+        if index.is_intact && index.is_finished && let Err(error) = conclude(root, selection, index, &self.gate.order.busy) {
+            log::warn!("{} was not flushed to its disk: {error}", selection.root.display());
+        }
     }
 }
 

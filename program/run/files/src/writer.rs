@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-use dqlitepy::{Connection as Session, InterruptHandle, Node, OptionalExtension, Value, params};
+use dqlitepy::{Connection as Session, ErrorKind, InterruptHandle, Node, OptionalExtension, Value, params};
 use dqlitepy_base::failure::{Cause, Failure, Result};
 use dqlitepy_folder::{Host, fence};
 
@@ -18,12 +18,14 @@ use crate::entry::{Entry, now};
 use crate::gate::Gate;
 use crate::hash::is_zero;
 use crate::patch::{CHUNK, Patch};
+use crate::room::{self, COLLECTED, Unfinished};
 use crate::store::{self, COLUMNS, DISCARD_UNPUBLISHED, Position, State, open_session};
 
 /// The patches of a round are in memory, and in one transaction.
 const MOST_PATCHED: usize = 8 << 20;
-/// How many rows a call of `collect` frees.
-const COLLECTED: usize = 64;
+pub(crate) const FULL: Cause = Cause::Library(ErrorKind::Sqlite(13));
+/// How long a round waits for a full disk. Freed pages and the log give their room back only after two checkpoints.
+const ROOM_RETURNS: Duration = Duration::from_secs(10);
 const LARGEST_BATCH: usize = 1 << 20;
 /// Other commits queue behind a batch, so its size follows the speed of the network.
 const BATCH_TIME: Duration = Duration::from_millis(300);
@@ -54,6 +56,13 @@ pub(crate) struct Writer {
     /// The stamp of the present transaction. None is used twice, because a failed one may still be on its way.
     stamp: i64,
     last_content: i64,
+    unfinished: Unfinished,
+    /// About how many bytes were sent in all.
+    pub(crate) sent: u64,
+    /// A wait for room was in vain, so rounds fail without another one.
+    pub(crate) is_full: bool,
+    /// The total time of those waits.
+    pub(crate) waited: Duration,
     chunks: Vec<Vec<Value>>,
     /// By their contents. Readers would see them at once, so they wait for the transaction that publishes.
     pub(crate) patches: BTreeMap<i64, Patch>,
@@ -71,13 +80,22 @@ impl Writer {
     /// fails once that is over.
     pub(crate) fn claim(node: &Node, gate: &Arc<Gate>, host: &Arc<dyn Host>, fence: &str) -> Result<(Self, State)> {
         let (mut session, procedures) = (open_session(node)?, Procedures::new(open_session(node)?));
-        let (before, state) = session.run_transaction(|session| {
+        let pages = room::pages(&session)?;
+        if !pages.can_shrink && pages.used + pages.free <= room::STEP {
+            // A new database gets this before its first files. `Tidy` tries again.
+            let _ = room::make_shrinkable(&open_session(node)?);
+        }
+        let (before, state, can_shrink) = session.run_transaction(|session| {
             fence::require(session, fence)?;
             let before = store::state(session)?;
             let sql = "UPDATE state SET stamp = random(), writer = random(), claims = claims + 1, problem = NULL \
                        WHERE ? OR NOT is_settled";
             session.execute(sql, params![!fence.is_empty()])?;
-            Ok((before, store::state(session)?))
+            let (state, pages) = (store::state(session)?, room::pages(session)?);
+            if !pages.can_shrink && pages.wiped == before.claims {
+                room::note_wiped(session, state.claims)?;
+            }
+            Ok((before, state, pages.can_shrink))
         })?;
         if before.claims == state.claims {
             return Err(superseded());
@@ -92,6 +110,13 @@ impl Writer {
             state,
             stamp: state.stamp,
             last_content: state.claims << 36,
+            unfinished: Unfinished {
+                background: None,
+                after: state.claims << 36,
+            },
+            sent: 0,
+            is_full: false,
+            waited: Duration::ZERO,
             chunks: Vec::new(),
             patches: BTreeMap::new(),
             debt: 0,
@@ -100,7 +125,25 @@ impl Writer {
             batch: CHUNK,
             has_leftovers: true,
         };
+        if !can_shrink {
+            writer.set_wiping(true)?;
+        }
         Ok((writer, before))
+    }
+
+    /// Sets whether freed pages are overwritten with zeros. Those are replicated like data.
+    pub(crate) fn set_wiping(&self, is_on: bool) -> Result<()> {
+        let sql = format!("PRAGMA secure_delete = {}", if is_on { "ON" } else { "FAST" });
+        self.session.execute_batch(&sql)?;
+        Ok(self.procedures.session.execute_batch(&sql)?)
+    }
+
+    /// Declares that no round is running, so that `collect` may free all contents without an entry but this one.
+    pub(crate) fn finish_all_but(&mut self, background: Option<i64>) {
+        self.unfinished = Unfinished {
+            background,
+            after: self.last_content,
+        };
     }
 
     pub(crate) fn interrupt_handles(&self) -> Vec<InterruptHandle> {
@@ -138,6 +181,14 @@ impl Writer {
         Ok(bytes)
     }
 
+    /// Returns where the stored zeros at the beginning of a part end, or an earlier offset.
+    pub(crate) fn end_of_zeros(&mut self, content: i64, part: Range<i64>) -> Result<i64> {
+        self.flush_content(content)?;
+        let sql = "SELECT start + zeros FROM chunks WHERE content = ? AND start <= ? ORDER BY start DESC LIMIT 1";
+        let end = self.session.query_row(sql, params![content, part.start], |row| row.get::<_, i64>(0));
+        Ok(end.optional()?.unwrap_or(0).clamp(part.start, part.end))
+    }
+
     fn flush_content(&mut self, content: i64) -> Result<()> {
         let is_pending = self.chunks.iter().any(|row| row[0] == Value::Integer(content));
         if is_pending { self.flush(false) } else { Ok(()) }
@@ -152,10 +203,15 @@ impl Writer {
     pub(crate) fn add_chunk(&mut self, content: i64, start: i64, mut data: Vec<u8>) -> Result<()> {
         let is_hole = self.state.is_mutable && is_zero(&data);
         let zeros = if is_hole { std::mem::take(&mut data).len() } else { 0 };
+        self.add_row(content, start, data, zeros as i64)
+    }
+
+    /// Adds such a row with either data or, in format 2, a number of zeros.
+    pub(crate) fn add_row(&mut self, content: i64, start: i64, data: Vec<u8>, zeros: i64) -> Result<()> {
         self.make_room(data.len())?;
         let mut row = vec![Value::Integer(content), Value::Integer(start), Value::Blob(data)];
         if self.state.is_mutable {
-            row.extend([zeros as i64, self.version()].map(Value::Integer));
+            row.extend([zeros, self.version()].map(Value::Integer));
         }
         self.chunks.push(row);
         self.debt += 1;
@@ -164,6 +220,7 @@ impl Writer {
 
     pub(crate) fn add_patch(&mut self, patch: Patch) {
         self.debt += patch.runs.len();
+        self.sent += patch.bytes as u64;
         self.patches.insert(patch.result.id, patch);
     }
 
@@ -204,11 +261,12 @@ impl Writer {
     /// Forgets what was added since the last publication.
     pub(crate) fn discard(&mut self) {
         self.patches.clear();
+        self.finish_all_but(None);
         (self.chunks, self.entries, self.bytes, self.has_leftovers) = (Vec::new(), Vec::new(), 0, true);
     }
 
     fn flush(&mut self, publishes: bool) -> Result<()> {
-        self.bytes = 0;
+        self.sent += std::mem::take(&mut self.bytes) as u64;
         let add = if self.state.is_mutable {
             chunks::INSERT
         } else {
@@ -225,7 +283,7 @@ impl Writer {
             calls.extend(store::publishing());
         }
         let mut is_single = publishes && !self.has_leftovers && !self.fence.is_empty() && batch::is_small(&calls);
-        self.retry(|writer| {
+        self.retry_with_room(|writer| {
             if std::mem::take(&mut is_single) {
                 match writer.commit_in_one_request(&calls, head) {
                     // The transaction tells a wrong guess from a lost connection, another writer and a refusal.
@@ -234,7 +292,50 @@ impl Writer {
                 }
             }
             writer.commit(&|session| batch::run(session, &calls))
-        })
+        })?;
+        self.is_full &= !publishes;
+        Ok(())
+    }
+
+    /// Fails for a full disk only when nothing is left to free. The round continues, so the mount keeps its writers waiting.
+    fn retry_with_room(&mut self, mut attempt: impl FnMut(&mut Self) -> Result<State>) -> Result<()> {
+        const PAUSE: Duration = Duration::from_millis(100);
+        let mut since = None;
+        loop {
+            let began = Instant::now();
+            let error = match self.retry(&mut attempt) {
+                Err(error) if error.cause == FULL => error,
+                done => return done,
+            };
+            match self.free_all() {
+                Ok(true) => (since, self.is_full) = (None, false),
+                Err(error) if error.cause != FULL => return Err(error),
+                _ if self.is_full || since.get_or_insert_with(Instant::now).elapsed() >= ROOM_RETURNS => {
+                    self.is_full = true;
+                    return Err(error);
+                }
+                _ => std::thread::sleep(PAUSE),
+            }
+            self.waited += began.elapsed();
+        }
+    }
+
+    /// Frees all deleted content, also if a backup may need it, or else the free pages. Returns false if there was neither.
+    pub(crate) fn free_all(&mut self) -> Result<bool> {
+        let deleted = room::deleted(&self.session)?.into_iter().map(|it| it.content);
+        let contents: Vec<_> = deleted.chain(room::filler(&self.session)?).collect();
+        let (mut batches, mut has_freed) = (contents.chunks(COLLECTED), false);
+        while self.collect(batches.next().unwrap_or_default())? {
+            has_freed = true;
+        }
+        let pages = room::pages(&self.session)?;
+        if has_freed || !pages.can_shrink {
+            return Ok(has_freed);
+        }
+        for _ in (0..pages.free).step_by(room::STEP as usize) {
+            self.write(&room::shrink)?;
+        }
+        Ok(pages.free > 0)
     }
 
     /// Reading the new state would take a second request. So the caller guesses the head, and a wrong guess changes nothing.
@@ -276,37 +377,21 @@ impl Writer {
     }
 
     /// Frees up to twice as many rows as were added, so that a busy program cannot outrun `collect`.
-    pub(crate) fn keep_pace(&mut self, except: Option<i64>) {
+    pub(crate) fn keep_pace(&mut self) {
         if self.debt >= COLLECTED {
             let mut calls = 0..2 * std::mem::take(&mut self.debt) / COLLECTED;
-            while calls.next().is_some() && self.collect(except).unwrap_or(false) {}
+            while calls.next().is_some() && self.collect(&[]).unwrap_or(false) {}
         }
     }
 
-    /// Frees some chunks that no entry needs, except those of a running upload. Returns false if there were none.
-    pub(crate) fn collect(&mut self, except: Option<i64>) -> Result<bool> {
-        let some = "SELECT content FROM unused WHERE content IS NOT ? ORDER BY content LIMIT 64";
-        if !self
-            .session
-            .query_row(&format!("SELECT EXISTS ({some})"), params![except], |row| {
-                row.get::<_, bool>(0)
-            })?
-        {
+    /// Releases these deleted contents, and frees some chunks that no entry needs. Returns false if there was nothing to do.
+    pub(crate) fn collect(&mut self, released: &[i64]) -> Result<bool> {
+        let except = self.unfinished;
+        if released.is_empty() && !room::has_unused(&self.session, except)? {
             return Ok(false);
         }
-        let statements = [
-            format!(
-                "DELETE FROM chunks WHERE rowid IN (SELECT rowid FROM chunks WHERE content IN ({some}) LIMIT {COLLECTED})"
-            ),
-            format!(
-                "DELETE FROM unused WHERE content IN ({some}) AND NOT EXISTS (SELECT 1 FROM chunks WHERE content = unused.content)"
-            ),
-        ];
-        self.write(&|session| {
-            statements
-                .iter()
-                .try_for_each(|sql| session.execute(sql, params![except]).map(drop))
-        })?;
+        // Both in one transaction, because a full disk admits only one that frees pages.
+        self.write(&|session| room::release(session, released).and_then(|()| room::collect(session, except)))?;
         Ok(true)
     }
 

@@ -16,7 +16,7 @@ use crate::folder::Folder;
 use crate::host::{Event, Host, Options};
 use crate::machine::{Entry, File, Request};
 use crate::plain::{self, PlainFile};
-use crate::{placeholder, requests};
+use crate::{placeholder, requests, tail};
 
 const POLL: Duration = Duration::from_millis(100);
 /// How long a wait lasts before it is logged, and how often that is repeated.
@@ -91,6 +91,7 @@ pub(crate) fn prepare(folder: &Folder, options: &Options) -> Result<()> {
     if !waiting.until_done(|| catalog.read(agreement::is_settled))? {
         let offers = files
             .iter()
+            .filter(|path| !folder.files.matches(path.as_ref()) || tail::start(&folder.rule.path(path)).is_none())
             .map(|path| PlainFile::examine(path, &folder.rule.path(path)));
         agree(folder, options, &offers.collect::<Result<Vec<_>>>()?, &mut waiting)?;
     }

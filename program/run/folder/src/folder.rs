@@ -20,12 +20,14 @@ use crate::placeholder;
 use crate::protocol::PLACEHOLDER_SIZE;
 use crate::pruned::Pruned;
 use crate::readers::Readers;
-use crate::rule::Rule;
+use crate::rule::{Patterns, Rule};
 
 type MoveListener = Box<dyn Fn(&str) + Send + Sync>;
 
 pub(crate) struct Folder {
     pub(crate) rule: Rule,
+    /// Selects the paths that are replicated as ordinary files unless they are databases.
+    pub(crate) files: Patterns,
     pub(crate) catalog: Catalog,
     pub(crate) alarms: Alarms,
     pub(crate) readers: Readers,
@@ -90,10 +92,12 @@ impl Folder {
         alarms: Alarms,
         host: Arc<dyn Host>,
         address: &str,
+        files: Patterns,
     ) -> Result<Self> {
         Ok(Self {
             flocks: Flocks::new(&rule.root),
             rule,
+            files,
             catalog,
             alarms,
             readers: Readers::new()?,

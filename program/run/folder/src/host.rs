@@ -20,6 +20,8 @@ pub struct Options {
     /// Another host runs the only instance of the program, so this host's files must change no database.
     pub is_waiting: bool,
     pub keep_deleted: Duration,
+    /// The patterns of `--files`.
+    pub files: crate::rule::Patterns,
     /// The extension's settings besides the database's name: keys and values in turn.
     pub extension: Vec<String>,
 }

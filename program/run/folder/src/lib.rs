@@ -14,7 +14,7 @@
 //! | `follow` | applies the other hosts' changes |
 //! | `steps`, `observe` | carry out the machine's plans; describe a path for it |
 //! | `folder`, `permissions` | this host's state and placeholders; their modes and owners |
-//! | `flocks` | keeps programs' locks when a file is replaced |
+//! | `flocks`, `tail` | keep programs' locks when a file is replaced; the bytes after a database's last page |
 //! | `plain`, `journal`, `placeholder`, `lent`, `catalog`, `refusal` | SQLite files; their stand-ins; the list of databases; programs' errors |
 //! | `machine`, `writers` | all decisions about paths; who writes a file. Neither has I/O |
 //! | `rule`, `readers`, `record`, `users`, `alarms`, `fence`, `host`, `pruned`, `untouched`, `waits` | which paths are replicated, and other basics |
@@ -56,6 +56,7 @@ mod served;
 mod snapshots;
 mod socket;
 mod steps;
+mod tail;
 mod undelete;
 pub mod untouched;
 mod upkeep;

@@ -14,7 +14,7 @@ use crate::machine::{Outcome, Place, Reason, Request};
 use crate::plain::{self, COPY_STEP};
 use crate::refusal::{Answer, Refusal};
 use crate::steps::{Decided, ROUNDS, Task};
-use crate::{journal, protocol};
+use crate::{journal, protocol, tail};
 
 /// Whoever makes a request, and does the steps that need the program's files or rights.
 pub(crate) trait Caller {
@@ -91,11 +91,18 @@ pub(crate) fn perform(folder: &Folder, task: &mut Task<'_>, caller: &mut dyn Cal
                 let _ = task.paths.iter().flatten().try_for_each(|path| change.repair(path));
             }
             drop(change);
+            let entry = state
+                .target
+                .as_ref()
+                .or(state.place.as_ref())
+                .and_then(|it| it.entry.as_ref());
+            let needs_database = matches!(task.request, Request::Open { .. })
+                || entry.is_some_and(|it| it.is_used || it.is_installed || !it.follows_file);
             match (outcome, state.place.zip(database)) {
                 (Outcome::Again, _) => is_behind = true,
                 // The import that was waited for may have been of the same file.
                 (Outcome::Upload, _) if importing.is_none() => importing = Some(lock(&folder.importing)),
-                (Outcome::Upload, _) => task.uploaded = Some(upload(folder, path, caller)?),
+                (Outcome::Upload, _) => task.uploaded = Some(upload(folder, path, caller, needs_database)?),
                 (Outcome::MoveOut, Some((place, database))) => {
                     if move_out(folder, &place, &database.name, caller)? {
                         return Ok(Reply::Done);
@@ -131,16 +138,24 @@ pub(crate) fn perform(folder: &Folder, task: &mut Task<'_>, caller: &mut dyn Cal
     reply
 }
 
-/// Fills a new database from the caller's file. The inner error says why the file is rejected.
-fn upload(folder: &Folder, path: &str, caller: &mut dyn Caller) -> Answer<Result<Uploaded>> {
+/// Fills a new database from the caller's file. The inner error says why the file is rejected. `needs_database` is true
+/// if SQLite opens the file, or if the file replaces a database.
+fn upload(folder: &Folder, path: &str, caller: &mut dyn Caller, needs_database: bool) -> Answer<Result<Uploaded>> {
     let scratch = plain::scratch(&folder.rule.directory)?;
     let copy = scratch.path().join("copy");
     let (stamp, mode) = caller.upload(&copy)?;
     let fill = || -> Result<Uploaded> {
         let hash = plain::hash(&copy)?;
+        let tail = tail::start(&copy).filter(|_| folder.files.matches(path.as_ref()));
         let was_hot =
             journal::roll_back(&copy).map_err(|error| Failure::new(format!("rolling its journal back: {error}")))?;
         let size = plain::complete_size(&copy, was_hot)?;
+        match tail {
+            Some(start) if needs_database => tail::keep(&copy, start, &folder.rule.path(path), &hash, mode)
+                .map_err(|error| Failure::new(format!("keeping the bytes after its last page: {error}")))?,
+            Some(_) => return Err(Failure::new("it has bytes after its last page")),
+            None => {}
+        }
         log::info!("importing {} ({})", folder.display(path), indicatif::BinaryBytes(size));
         let name = folder.catalog.begin_import(path, &folder.address)?;
         let session = folder.catalog.session(&name)?;

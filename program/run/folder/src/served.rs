@@ -31,7 +31,14 @@ impl Served {
         let record = Record::new(&rule.directory, &rule.shown)?;
         let catalog = first_start::open_catalog(&*host, node, true)?;
         let alarms = Alarms::new(Arc::clone(&host));
-        let folder = Arc::new(Folder::new(rule, catalog, alarms, host, &options.address)?);
+        let folder = Arc::new(Folder::new(
+            rule,
+            catalog,
+            alarms,
+            host,
+            &options.address,
+            options.files.clone(),
+        )?);
         if options.is_waiting {
             fence::WAITING.clone_into(&mut lock(&folder.fence));
         }

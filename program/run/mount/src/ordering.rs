@@ -1,15 +1,25 @@
 //! Tells `run --files` of each change, so that it stores only moments that existed (docs/internals/files.md).
 
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use dqlitepy_files::{Edit, Recorder, Turn};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::beneath::{announced_size, fail};
+use crate::processes::is_exiting;
 use crate::tree::Tree;
+
+/// A file that was created longer before its open is rather a log than a part of a commit.
+const LONGEST_UPLOAD: Duration = Duration::from_secs(60);
+
+pub(crate) fn is_new(found: &Metadata) -> bool {
+    (found.created()).is_ok_and(|time| time.elapsed().unwrap_or_default() < LONGEST_UPLOAD)
+}
 
 impl Tree {
     fn recorder(&self) -> Option<&Recorder> {
@@ -19,6 +29,13 @@ impl Tree {
     /// Keeps cuts away while names change. It has to precede the folder's lock, which a cut needs too.
     pub(crate) fn turn(&self, adds: bool) -> io::Result<Option<Turn<'_>>> {
         self.recorder().map(|recorder| recorder.turn(adds)).transpose()
+    }
+
+    /// Takes the turn in which these files lose their names.
+    pub(crate) fn turn_to_vacate(&self, files: &[&Metadata], is_rename: bool) -> io::Result<Option<Turn<'_>>> {
+        let turn = self.turn(is_rename)?;
+        self.recorder().map_or(Ok(()), |it| it.vacate(files, is_rename))?;
+        Ok(turn)
     }
 
     /// Precedes the turn of a directory's rename. That may wait for a cut, so no other one may wait for it with a turn.
@@ -56,6 +73,24 @@ impl Tree {
         }
     }
 
+    pub(crate) fn commits(&self) -> u64 {
+        self.context.cluster.commits.load(Ordering::SeqCst)
+    }
+
+    /// Holds the `close` of a new file until a majority has it, if a commit may refer to it already. Trac commits an attachment's
+    /// row, then closes the file, and then tells its user. Any thread's commit counts, because Go and Node.js change threads.
+    pub(crate) fn await_upload(&self, id: u64, path: &Path, found: &Metadata, thread: u32) -> io::Result<()> {
+        let (host, commits) = (&self.context.cluster.host, self.commits());
+        let is_replicated = (self.recorder()).is_some_and(|it| found.nlink() > u64::from(it.excludes(path)));
+        // A killed program must not wait for a leader.
+        let has_ended = || host.is_waiting() || (thread != 0 && is_exiting(thread));
+        if is_replicated && self.node(id)?.commits != commits && !has_ended() {
+            host.before_commit().or_else(|_| fail(libc::EIO))?;
+            self.nodes.lock().get(id)?.commits = commits;
+        }
+        Ok(())
+    }
+
     pub(crate) fn is_database(&self, path: &Path) -> bool {
         path.to_str().is_some_and(|path| self.context.folder.knows(path))
     }
@@ -68,6 +103,9 @@ impl Tree {
             .recorder()
             .filter(|it| it.is_on() && (has_other_names || !it.excludes(&path)))
         {
+            if !self.is_database(&path) {
+                recorder.store_before_import(file, &found)?;
+            }
             self.await_cut()?;
             if recorder.selects(&path) && found.is_file() && announced_size(file).is_none() {
                 return Ok(());

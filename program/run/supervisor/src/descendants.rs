@@ -9,7 +9,7 @@ use rustix::process::{
     waitid,
 };
 
-/// The time between SIGTERM and SIGKILL.
+/// The time between SIGTERM and SIGKILL for an attached job, and the longest wait after SIGKILL.
 pub(super) const GRACE: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(5);
 /// Orphans go to the main thread. Other threads wait for their own children, such as the backup's credential process.

@@ -3,16 +3,18 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_cluster::leases::SetAside;
 use dqlitepy_files::{DATABASE, Files, FirstStart, INDEX_FILE, Selection, is_in_use, local_files};
 use dqlitepy_folder::{Databases, Host, Rule, Served, Waiting};
 use dqlitepy_serve::{Server, ServerOptions, StorageMode};
 
 use super::companion::Companion;
-use super::member::Member;
+use super::member::{Member, PATIENCE};
 use super::options::Run;
+use super::periodic::Periodic;
 
 /// The variables that may name a file with a secret of the node.
 const SECRETS: [&str; 10] = [
@@ -30,6 +32,9 @@ const SECRETS: [&str; 10] = [
 const MOST_NAMED: usize = 5;
 /// The pause before the second search for local files. Each further one is four times as long.
 const FIRST_PAUSE: Duration = Duration::from_secs(5);
+/// The shortest pause between two counts of the files that are set aside, and the pause as a multiple of a count's duration.
+const COUNT_EVERY: Duration = Duration::from_secs(5);
+const COUNT_REST: u32 = 200;
 
 /// Checks the options. Without `--files`, it selects what `--files '*'` would.
 pub(super) fn select(options: &Run, rule: &Rule) -> Result<Selection> {
@@ -118,6 +123,7 @@ pub(super) fn start(
         import_from: options.import_from.as_deref(),
         keep_cluster: options.keep_cluster,
     };
+    let asking = member.clone();
     let files = Arc::new(Files::start(
         &host,
         &server.node,
@@ -125,6 +131,7 @@ pub(super) fn start(
         folder.databases(),
         &first_start,
         Box::new(move || member.member_without_ordered_files()),
+        Arc::new(move || asking.backups()),
     )?);
     folder.set_barrier(files.barrier());
     let measured = Arc::downgrade(&files);
@@ -147,6 +154,21 @@ pub(super) fn start(
             .concat()
     });
     Ok(Some(files))
+}
+
+/// Tells the cluster what this host has set aside, for `status`.
+pub(super) fn report_aside(member: Member, files: &Files) -> Result<Periodic> {
+    let (aside, mut reported) = (Arc::clone(&files.aside), None);
+    Periodic::start("run-aside", Duration::ZERO, move || {
+        let began = Instant::now();
+        let (files, bytes) = aside.totals();
+        let (found, spent) = ((files > 0).then_some(SetAside { files, bytes }), began.elapsed());
+        if reported != Some(found) {
+            let done = member.leases(PATIENCE).and_then(|it| it.report_aside(&member.address, found));
+            reported = done.ok().map(|()| found);
+        }
+        (spent * COUNT_REST).clamp(COUNT_EVERY, 12 * COUNT_EVERY)
+    })
 }
 
 fn has_replicated(rule: &Rule) -> bool {

@@ -78,6 +78,11 @@ impl Grant {
         lock(&self.state).tenure.deadlines().order(clock::now()) == Order::Run
     }
 
+    /// Returns whether the reapers have to kill their processes by now.
+    pub(super) fn is_over(&self) -> bool {
+        lock(&self.state).tenure.deadlines().order(clock::now()) == Order::Kill
+    }
+
     /// Returns the host that waits for a planned switch.
     pub(super) fn successor(&self) -> Option<String> {
         lock(&self.state).successor.clone()

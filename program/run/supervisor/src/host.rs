@@ -97,7 +97,9 @@ pub(super) fn run(mut options: Run) -> std::result::Result<i32, Exit> {
     let member = joined.filter(|_| supervisor.is_asked_to_end() && server.service.failure().is_none());
     let ended = match (
         ended,
-        leaving::around_backup(member.as_ref(), || server.finish_backup()),
+        leaving::around_backup(member.as_ref(), options.instance.stop_timeout, || {
+            server.finish_backup()
+        }),
     ) {
         (Ok(code), Err(failure)) if matches!(code.or(interruption), Some(0 | TERMINATED)) => {
             Err(Exit(NODE_FAILED, failure.message))
@@ -184,6 +186,11 @@ fn host(
         return Ok(None);
     }
     let files = files?;
+    let report_aside = |files| files::report_aside(member.clone(), files);
+    let _aside = files.as_deref().map(report_aside).transpose()?;
+    let _ = activity
+        .files
+        .set(files.as_ref().map(Arc::downgrade).unwrap_or_default());
     let mounted = options
         .mount
         .then(|| Mounted::start(server, options, &folder, files.as_deref(), supervisor.waker()))
@@ -233,6 +240,7 @@ fn prepare(
             Some(dqlitepy_files::is_indexed)
         },
         keep_deleted: options.keep_deleted,
+        files: dqlitepy_folder::Patterns::new("--files", &rule.shown, &options.files)?,
         extension: [
             extension_settings(options, &rule.directory, listed)?,
             privacy::extension_setting(&rule.directory, &server.address),

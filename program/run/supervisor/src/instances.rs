@@ -12,12 +12,14 @@ use dqlitepy_cluster::leases::{RESTORER, Right, fence_of};
 use dqlitepy_folder::Served;
 use dqlitepy_instance::{Condition, Health, Lease, Restarts};
 use dqlitepy_serve::{Service, lock};
+use rustix::process::Pid;
 
 use super::activity::{Activity, Phase};
 use super::check::Check;
 use super::companion::Companion;
+use super::countdown::Countdown;
 use super::grant::Grant;
-use super::member::Member;
+use super::member::{Member, PATIENCE};
 use super::options::InstanceOptions;
 use super::parts::{Environment, lease_variable};
 use super::periodic::Periodic;
@@ -319,8 +321,16 @@ impl Instances<'_> {
         // Not earlier, because the start would wait for the transfer.
         self.member.want_leadership(grant.is_some());
         let (began, reported) = (Instant::now(), Cell::new(""));
+        let (for_systemd, for_leftovers) = (OnceCell::new(), OnceCell::new());
         let ended = self.supervisor.wait(reaper, || {
-            if self.supervisor.is_asked_to_end() {
+            let is_planned = self.supervisor.is_asked_to_end();
+            if self.supervisor.has_leftovers() && for_leftovers.get_or_init(|| self.countdown(is_planned)).has_expired()
+            {
+                self.supervisor.kill_leftovers(reaper);
+                self.log_kill("a process that the program has left");
+            }
+            if is_planned {
+                for_systemd.get_or_init(|| self.countdown(true));
                 course
                     .farewell
                     .get_or_init(|| leaving::announce(self.member.clone()).ok());
@@ -337,12 +347,51 @@ impl Instances<'_> {
         });
         self.activity.set(Phase::Stopped);
         self.member.want_leadership(false);
-        match ended {
+        match &ended {
             Ok(_) => {}
             Err(End::Fatal(_)) => descendants::kill_all(),
-            Err(_) => self.supervisor.terminate(reaper),
+            Err(end) => self.stop(reaper, end, grant.map(Arc::as_ref)),
         }
         Ok(ended.map_or_else(|end| end, End::Exited))
+    }
+
+    /// A program that has failed, or cannot store anything, gets no time for its waits.
+    fn countdown(&self, is_planned: bool) -> Countdown {
+        let (member, barrier) = (
+            is_planned.then(|| self.member.clone()),
+            self.folder.barrier().filter(|_| is_planned),
+        );
+        Countdown::start(self.options.stop_timeout, member, barrier, self.supervisor.waker())
+    }
+
+    fn stop(&self, reaper: Pid, end: &End, grant: Option<&Grant>) {
+        let is_switch = matches!(end, End::Switch(_));
+        if !self.supervisor.terminate(reaper, &self.countdown(is_switch)) {
+            self.log_kill("the program");
+        } else if is_switch && grant.is_some_and(Grant::is_over) {
+            log::error!("the program was killed while it ended, because this host has lost the lease");
+        } else {
+            return;
+        }
+        // This precedes the release, so `activate` finds it when the successor runs.
+        if let Some(grant) = grant.filter(|_| is_switch) {
+            let record = || {
+                self.member
+                    .leases(PATIENCE)?
+                    .record_kill(&self.member.address, &grant.token)
+            };
+            while record().is_err_and(|it| it.is_transient()) && grant.is_valid() && !self.service.is_stopping() {
+                std::thread::sleep(RETRY);
+            }
+        }
+    }
+
+    fn log_kill(&self, victim: &str) {
+        log::error!(
+            "{victim} was killed, because it had not ended {:?} after TERM. Data that it had not saved is lost. What to do: \
+             raise --stop-timeout",
+            self.options.stop_timeout
+        );
     }
 
     fn check(&self, check: Check, health: Arc<Mutex<Health>>) -> Result<Periodic> {

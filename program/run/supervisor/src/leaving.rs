@@ -8,6 +8,7 @@ use dqlitepy_base::failure::{Cause, Result};
 use dqlitepy_cluster::leases::{Leases, Right};
 use dqlitepy_instance::{LONGEST_STAY, Outlook, Stage, Step};
 
+use super::countdown::Countdown;
 use super::member::Member;
 use super::periodic::Periodic;
 
@@ -15,11 +16,15 @@ const PAUSE: Duration = Duration::from_millis(200);
 const PATIENCE: Duration = Duration::from_secs(2);
 /// How long the cluster may be without a leader, before this host takes the majority for lost.
 const ELECTION: Duration = Duration::from_secs(10);
+/// How long the other hosts may need this node after their program has ended.
+const AFTER_PROGRAM: Duration = Duration::from_secs(50);
 
 struct Leaving<'a> {
     member: &'a Member,
     client: Client,
     began: Instant,
+    /// Outlasts the countdown of a program on another host.
+    countdown: Countdown,
 }
 
 /// Tells the other hosts that this one's program is ending.
@@ -36,12 +41,18 @@ pub(super) fn announce(member: Member) -> Result<Periodic> {
 }
 
 /// Calls `back_up` when the programs that depend on this node have ended, and returns when the other hosts have done so too.
-pub(super) fn around_backup<T>(member: Option<&Member>, back_up: impl FnOnce() -> T) -> T {
+pub(super) fn around_backup<T>(member: Option<&Member>, stop_timeout: Duration, back_up: impl FnOnce() -> T) -> T {
     let leaving = member.and_then(|member| {
         Some(Leaving {
             member,
             client: member.client(PATIENCE).ok()?,
             began: Instant::now(),
+            countdown: Countdown::start(
+                LONGEST_STAY.max(stop_timeout.saturating_add(AFTER_PROGRAM)),
+                Some(member.clone()),
+                None,
+                || {},
+            ),
         })
     });
     let needed = leaving.filter(|it| it.stay(Stage::Ended));
@@ -68,9 +79,7 @@ impl Leaving<'_> {
                 Ok(Step::Stay | Step::Reserve) => {
                     answered = Instant::now();
                     if !std::mem::replace(&mut has_told, true) {
-                        log::info!(
-                            "the node stays for up to {LONGEST_STAY:?}, because other hosts need it for their last writes"
-                        );
+                        log::info!("the node stays, because other hosts need it for their last writes");
                     }
                 }
                 Err(failure) if failure.cause == Cause::OldLeader => break,
@@ -106,7 +115,12 @@ impl Leaving<'_> {
             is_lease_held: lease.as_ref().is_some_and(|it| others.contains(&it.holder)),
             is_lease_open: lease.as_ref().is_some_and(|it| !it.is_accepted),
         };
-        let step = outlook.decide(stage, self.began.elapsed());
+        // Only the countdown ends the stay.
+        let waited = match self.countdown.has_expired() {
+            true => LONGEST_STAY,
+            false => self.began.elapsed().min(LONGEST_STAY / 2),
+        };
+        let step = outlook.decide(stage, waited);
         match step {
             Step::Reserve => {
                 log::warn!("the cluster loses its majority with this host, so the program is stopped first");

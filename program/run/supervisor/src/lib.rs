@@ -11,6 +11,7 @@
 //! | `supervisor` | waits for the program and passes signals on |
 //! | `reaper` | the process that ends the program's processes, also if `run` dies |
 //! | `deadlines`, `mount`, `tether` | carry the lease to the reapers; connect `--mount`; end the program if its reaper is killed |
+//! | `countdown` | measures the time until an ending program is killed |
 //! | `activity`, `member`, `companion` | the program's state; calls to the cluster; hooks around each start |
 //! | `grant` | one grant of a lease |
 //! | `program`, `descendants`, `privacy` | check and start the program; find and end its processes; decide whom the node serves |
@@ -23,6 +24,7 @@ mod attach;
 mod check;
 mod clock;
 mod companion;
+mod countdown;
 mod deadlines;
 mod descendants;
 mod files;

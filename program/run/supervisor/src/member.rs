@@ -8,6 +8,7 @@ use dqlitepy::{Client, LeaderPriority, Node, Session, SessionState, Tls};
 use dqlitepy_base::failure::Result;
 use dqlitepy_cluster::leases::Leases;
 use dqlitepy_connect::{CERTIFICATE, KEY};
+use dqlitepy_files::Backups;
 use dqlitepy_folder::fence::LEASES;
 
 pub(super) const PATIENCE: Duration = Duration::from_secs(3);
@@ -82,6 +83,21 @@ impl Member {
                 .status(address)
                 .is_ok_and(|status| status["ordered_files"] == true)
         }))
+    }
+
+    /// Returns how the backups read the folder. A leader before 0.6 does not tell, so any kind may be running.
+    pub(super) fn backups(&self) -> Result<Backups> {
+        let client = self.client(PATIENCE)?;
+        // Syncs wait meanwhile, and a search could meet a silent member.
+        let mut status = client.status(&self.address)?;
+        if status["leader"] != status["id"] {
+            status = client.status(&client.leader()?)?;
+        }
+        Ok(match status["storage"]["folder_backups"].as_str() {
+            Some("none") => Backups::None,
+            Some("together") => Backups::Together,
+            _ => Backups::Separate,
+        })
     }
 
     /// Frees the write locks that a frozen former instance has kept since before the grant. Returns whether there were any.

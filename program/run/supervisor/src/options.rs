@@ -95,6 +95,9 @@ pub(super) struct InstanceOptions {
     /// End a program that has not passed --check this long after its start [default: never]
     #[arg(long, value_name = "DURATION", value_parser = timeout, requires = "check")]
     pub(super) start_timeout: Option<Duration>,
+    /// How long the program may take to end before it is killed, as for a switch. Its waits for the replication do not count
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = timeout)]
+    pub(super) stop_timeout: Duration,
 }
 
 impl InstanceOptions {

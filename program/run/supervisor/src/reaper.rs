@@ -19,8 +19,11 @@ use super::status::{Exit, NODE_FAILED};
 use super::tether::Tether;
 use super::{deadlines, mount, program};
 
-/// Makes the reaper end all processes with SIGTERM, and after `GRACE` with SIGKILL.
+/// Makes the reaper end all processes with SIGTERM.
 pub(super) const END_ALL: Signal = Signal::ALARM;
+/// From the reaper, it tells `run` that the program has left processes behind. From `run`, it has them killed. Only `run` knows
+/// how long the replication holds them up.
+pub(super) const LEFTOVERS: Signal = Signal::VTALARM;
 /// The time until SIGKILL after `run` has died. It is short, because a new `run` may start a second instance.
 const ORPHAN_GRACE: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(20);
@@ -57,7 +60,7 @@ struct Reaper {
 impl Reaper {
     fn run(&self, program: &[OsString], descriptors: u64) -> Result<i32, Exit> {
         let failed = |error: std::io::Error| Exit(NODE_FAILED, format!("watching the program: {error}"));
-        let wanted = program::forwarded_signals().chain([SIGCHLD, END_ALL.as_raw()]);
+        let wanted = program::forwarded_signals().chain([SIGCHLD, END_ALL.as_raw(), LEFTOVERS.as_raw()]);
         let mut signals = Signals::new(wanted).map_err(failed)?;
         // This signal only wakes `wait`.
         set_parent_process_death_signal(Some(Signal::CHILD)).map_err(|errno| failed(errno.into()))?;
@@ -96,7 +99,10 @@ impl Reaper {
             (None, false) => drop(kill_process(child, Signal::TERM)),
             _ => {}
         }
-        self.kill_after_grace();
+        if self.has_node && descendants::are_left() && !self.is_orphan() {
+            let _ = Pid::from_raw(self.parent.cast_signed()).map(|parent| kill_process(parent, LEFTOVERS));
+        }
+        self.kill_after_grace(&mut signals);
         if !self.has_node && !self.is_orphan() {
             warn("dqlitepy: the job was ended together with the program of this host");
         }
@@ -113,7 +119,7 @@ impl Reaper {
             if signal == END_ALL || self.is_orphan() {
                 break;
             }
-            if signal != Signal::CHILD {
+            if signal != Signal::CHILD && signal != LEFTOVERS {
                 *was_asked_to_end |= [Signal::TERM, Signal::INT, Signal::QUIT].contains(&signal);
                 let _ = kill_process(program, signal);
             } else if let Some(status) = descendants::reap(self.has_node).get(&program) {
@@ -123,10 +129,14 @@ impl Reaper {
         None
     }
 
-    fn kill_after_grace(&self) {
+    fn kill_after_grace(&self, signals: &mut Signals) {
         let began = Instant::now();
-        let grace = || if self.is_orphan() { ORPHAN_GRACE } else { GRACE };
-        while descendants::are_left() && began.elapsed() < grace() {
+        let mut is_over = || match (self.is_orphan(), self.has_node) {
+            (true, _) => began.elapsed() >= ORPHAN_GRACE,
+            (_, true) => signals.pending().any(|signal| signal == LEFTOVERS.as_raw()),
+            _ => began.elapsed() >= GRACE,
+        };
+        while descendants::are_left() && !is_over() {
             thread::sleep(POLL);
         }
         descendants::kill_all();

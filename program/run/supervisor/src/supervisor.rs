@@ -14,7 +14,8 @@ use signal_hook::consts::{SIGCHLD, SIGHUP, SIGTSTP};
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 
-use super::descendants::{self, GRACE};
+use super::countdown::Countdown;
+use super::descendants;
 use super::options::Stage;
 use super::parts::Environment;
 use super::program::{self, ENDING};
@@ -45,6 +46,8 @@ struct Departure {
     outlasts_program: AtomicBool,
     /// An instance has started, and what it leaves is not stored yet. A signal must not interrupt that.
     has_instance: AtomicBool,
+    /// The reaper has sent SIGTERM to processes that are still there.
+    has_leftovers: AtomicBool,
     /// The signal that has asked `run` or its program to end, or 0.
     signal: AtomicI32,
 }
@@ -56,7 +59,7 @@ impl Supervisor {
         // Ctrl-Z would stop the node too, and the cluster would lack a member.
         let wanted = program::forwarded_signals()
             .chain(has_node.then_some(SIGTSTP))
-            .chain([SIGCHLD]);
+            .chain([SIGCHLD, reaper::LEFTOVERS.as_raw()]);
         let mut signals = SignalsInfo::<WithRawSiginfo>::new(wanted).map_err(failed)?;
         let (sender, events) = mpsc::channel();
         let (program_runs, interruption) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicI32::new(0)));
@@ -67,6 +70,11 @@ impl Supervisor {
             let (sender, program_runs, interruption) = shared;
             for info in signals.forever() {
                 let signal = info.si_signo;
+                if signal == reaper::LEFTOVERS.as_raw() {
+                    noted.has_leftovers.store(true, Ordering::SeqCst);
+                    let _ = sender.send(None);
+                    continue;
+                }
                 let outlasts_program = noted.outlasts_program.load(Ordering::SeqCst);
                 // A reload of the service must not end a waiting host.
                 let is_ending = ENDING.contains(&signal) && !(outlasts_program && signal == SIGHUP);
@@ -151,6 +159,7 @@ impl Supervisor {
     /// Returns the reaper, which stands for the program.
     pub(super) fn start(&self, program: &[OsString], environment: Environment) -> std::result::Result<Pid, Exit> {
         descendants::adopt_orphans();
+        self.departure.has_leftovers.store(false, Ordering::SeqCst);
         self.departure.has_instance.store(true, Ordering::SeqCst);
         self.program_runs.store(true, Ordering::SeqCst);
         let stage = if self.has_node {
@@ -187,13 +196,25 @@ impl Supervisor {
         ended
     }
 
-    /// Ends the program's processes with SIGTERM, and later with SIGKILL. `wait` must not have returned an exit code.
-    pub(super) fn terminate(&self, reaper: Pid) {
-        let began = Instant::now();
+    /// Returns whether the reaper waits for the remaining processes to end, or for `kill_leftovers`.
+    pub(super) fn has_leftovers(&self) -> bool {
+        self.departure.has_leftovers.load(Ordering::SeqCst)
+    }
+
+    /// The reaper survives that, and so `wait` still returns the program's exit code.
+    pub(super) fn kill_leftovers(&self, reaper: Pid) {
+        self.departure.has_leftovers.store(false, Ordering::SeqCst);
+        let _ = kill_process(reaper, reaper::LEFTOVERS);
+    }
+
+    /// Ends the program's processes with SIGTERM. Returns false if SIGKILL had to follow. `wait` must not have returned an exit code.
+    pub(super) fn terminate(&self, reaper: Pid, countdown: &Countdown) -> bool {
         let _ = kill_process(reaper, reaper::END_ALL);
-        while descendants::are_left() && began.elapsed() < GRACE {
-            let _ = self.events.recv_timeout(GRACE.saturating_sub(began.elapsed()));
+        while descendants::are_left() && !countdown.has_expired() {
+            let _ = self.events.recv_timeout(CHECK);
         }
+        let has_ended = !descendants::are_left();
         descendants::kill_all();
+        has_ended
     }
 }

@@ -83,7 +83,13 @@ impl Cluster {
             import_from: Some(host),
             keep_cluster: false,
         };
-        Files::join(self.replica(host), &first_start, Box::new(|| Ok(None))).unwrap()
+        Files::join(
+            self.replica(host),
+            &first_start,
+            Box::new(|| Ok(None)),
+            Arc::new(|| Ok(crate::Backups::Separate)),
+        )
+        .unwrap()
     }
 
     /// Gives a host the lease, and returns its fence.

@@ -1,0 +1,131 @@
+//! The statements that give the room of deleted files back.
+//!
+//! Room returns in three stages: deleted entries *release* their content, its chunks are *collected*, and the database *shrinks*.
+//! A large database from before 0.6 cannot shrink. Its free pages are *wiped* instead, because zeros take no room.
+
+use dqlitepy::{Connection as Session, Result, params};
+
+/// How many contents a transaction releases, and how many rows it collects.
+pub(crate) const COLLECTED: usize = 64;
+/// How many pages a transaction moves or wipes. A node tries up to 1 MiB on a full disk too.
+pub(crate) const STEP: i64 = 200;
+/// The content that occupies free pages during a wipe. It has no row at the offset 0, so no trigger lists it as unused.
+const FILLER: i64 = -1;
+/// The bytes of a value in one of SQLite's overflow pages.
+const PAYLOAD: i64 = 4092;
+const UNUSED: &str = "SELECT content FROM unused WHERE content IS NOT ?1 AND content <= ?2 ORDER BY content LIMIT 64";
+
+/// A content that only deleted entries name.
+pub(crate) struct Deleted {
+    pub(crate) content: i64,
+    pub(crate) bytes: u64,
+    /// When it lost its last name.
+    pub(crate) time: i64,
+}
+
+/// The contents that have no entry because they are still being sent.
+#[derive(Clone, Copy)]
+pub(crate) struct Unfinished {
+    pub(crate) background: Option<i64>,
+    /// Higher ids belong to the running round.
+    pub(crate) after: i64,
+}
+
+pub(crate) fn deleted(session: &Session) -> Result<Vec<Deleted>> {
+    let sql = "SELECT content, max(0, max(size)), max(deleted) FROM entries AS gone NOT INDEXED \
+               WHERE id > (SELECT pruned FROM state) AND deleted NOTNULL AND content <> 0 GROUP BY content \
+               HAVING NOT EXISTS (SELECT 1 FROM entries WHERE content = gone.content AND deleted ISNULL)";
+    let (mut rows, mut all) = (session.query(sql, &[])?, Vec::new());
+    while let Some(row) = rows.next_row()? {
+        all.push(Deleted {
+            content: row.get(0)?,
+            bytes: row.get(1)?,
+            time: row.get(2)?,
+        });
+    }
+    rows.close().map(|()| all)
+}
+
+/// The deleted entries stay, because they tell the waiting hosts what to remove.
+pub(crate) fn release(session: &Session, contents: &[i64]) -> Result<()> {
+    let statements = [
+        "UPDATE entries SET content = 0, size = -1 WHERE content = ?1 AND deleted NOTNULL",
+        "INSERT OR IGNORE INTO unused SELECT ?1 WHERE NOT EXISTS (SELECT 1 FROM entries WHERE content = ?1)",
+    ];
+    let rows: Vec<_> = contents.iter().map(|content| params![*content].to_vec()).collect();
+    for sql in statements.into_iter().filter(|_| !rows.is_empty()) {
+        session.execute_many(sql, &rows)?;
+    }
+    Ok(())
+}
+
+pub(crate) fn has_unused(session: &Session, except: Unfinished) -> Result<bool> {
+    let sql = format!("SELECT EXISTS ({UNUSED})");
+    session.query_row(&sql, params![except.background, except.after], |row| row.get(0))
+}
+
+pub(crate) fn collect(session: &Session, except: Unfinished) -> Result<()> {
+    for sql in [
+        format!(
+            "DELETE FROM chunks WHERE rowid IN (SELECT rowid FROM chunks WHERE content IN ({UNUSED}) LIMIT {COLLECTED})"
+        ),
+        format!(
+            "DELETE FROM unused WHERE content IN ({UNUSED}) AND NOT EXISTS (SELECT 1 FROM chunks WHERE content = unused.content)"
+        ),
+    ] {
+        session.execute(&sql, params![except.background, except.after])?;
+    }
+    Ok(())
+}
+
+pub(crate) struct Pages {
+    pub(crate) used: i64,
+    pub(crate) free: i64,
+    pub(crate) can_shrink: bool,
+    /// The last claim under which all free pages held zeros. A host of 0.5 does not advance it.
+    pub(crate) wiped: i64,
+}
+
+pub(crate) fn pages(session: &Session) -> Result<Pages> {
+    let sql = "SELECT page_count - freelist_count, freelist_count, auto_vacuum > 0, user_version \
+               FROM state, pragma_page_count, pragma_freelist_count, pragma_auto_vacuum, pragma_user_version";
+    session.query_row(sql, &[], |row| {
+        Ok(Pages {
+            used: row.get(0)?,
+            free: row.get(1)?,
+            can_shrink: row.get(2)?,
+            wiped: row.get(3)?,
+        })
+    })
+}
+
+/// Rewrites the whole database so that it can shrink. That changes no row, and so needs no fence.
+pub(crate) fn make_shrinkable(session: &Session) -> Result<()> {
+    session.execute_batch("PRAGMA auto_vacuum = INCREMENTAL; VACUUM")
+}
+
+pub(crate) fn shrink(session: &Session) -> Result<()> {
+    session.execute_batch(&format!("PRAGMA incremental_vacuum({STEP})"))
+}
+
+/// Occupies some of the `free` pages. SQL has no other way to reach them.
+pub(crate) fn fill(session: &Session, free: i64) -> Result<()> {
+    // Rows of a chunk's size keep the transactions of `collect` small.
+    let pages = free.clamp(1, 16);
+    let sql = "INSERT INTO chunks(content, start, data) \
+               VALUES (?1, (SELECT coalesce(max(start), 0) + 1 FROM chunks WHERE content = ?1), zeroblob(?2))";
+    let rows = vec![params![FILLER, pages * PAYLOAD].to_vec(); (free.min(STEP) / (pages + 1)).max(1) as usize];
+    session.execute_many(sql, &rows).map(drop)
+}
+
+/// Returns the content of an unfinished wipe.
+pub(crate) fn filler(session: &Session) -> Result<Option<i64>> {
+    let sql = "SELECT (SELECT content FROM chunks WHERE content = ?)";
+    session.query_row(sql, params![FILLER], |row| row.get(0))
+}
+
+/// Leaves the filled pages to `collect`, which overwrites them with zeros.
+pub(crate) fn note_wiped(session: &Session, claim: i64) -> Result<()> {
+    release(session, filler(session)?.as_slice())?;
+    session.execute_batch(&format!("PRAGMA user_version = {claim}"))
+}

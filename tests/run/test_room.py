@@ -1,0 +1,127 @@
+"""`run --files`: the room of deleted files returns, unless a backup needs them."""
+
+import os
+import random
+import subprocess
+
+import pytest
+from support import PROGRAM
+
+from .file_hosts import ANNOUNCED, active, script, start, stored, tree, wait_for_tree
+from .hosts import execute
+from .room import MIB, full_backup, page_file, poll, wait_for_room
+from .test_ordered_files import both_ways, start_pair
+
+EARLIER = os.environ.get("DQLITEPY_EARLIER_PROGRAM")
+# Like a store that compacts: it writes a new file, and then deletes an old one.
+CHURN = """
+import random
+chance, live = random.Random(1), []
+for number in range(35):
+    with open("new", "wb") as file:
+        file.write(chance.randbytes(chance.randrange(4 << 20)))
+        file.flush()
+        os.fsync(file.fileno())
+    os.rename("new", name := f"{chance.randrange(number + 1)}.sst")
+    commit()
+    live = sorted({*live, name})
+    if len(live) > 2:
+        os.remove(live.pop(chance.randrange(3)))
+# Two of these do not fit, and the next one arrives before any pause.
+for name in "abc":
+    while live:
+        os.remove(live.pop())
+    commit()
+    Path(name).write_bytes(chance.randbytes(22 << 20))
+    commit()
+    live.append(name)
+"""
+
+
+def store_file(host, name, size):
+    data = random.Random(name).randbytes(size)
+    (host.folder / name).write_bytes(data)
+    sql = f"SELECT size FROM entries WHERE path = CAST('{name}' AS BLOB) AND id <= (SELECT head FROM state)"
+    poll(lambda: stored(host, sql) == [str(size)], 60, f"{name} is stored")
+    return data
+
+
+def has_part_of(backup, data):
+    return any(data[at : at + 32] in backup for at in range(0, len(data), len(data) // 50))
+
+
+def wait_for_row(host, sql):
+    poll(lambda: stored(host, sql), 60, sql)
+
+
+def test_deleted_and_cut_off_content_is_in_no_later_backup(hosts, tmp_path):
+    first, other = start_pair(hosts)
+    deleted, cut, kept = (store_file(first, name, MIB) for name in ("deleted", "cut", "kept"))
+    script(first, "os.remove('deleted'); os.truncate('cut', 20000); os.rename('kept', 'moved'); commit()")
+    wait_for_room(first, [first, other], seconds=30)
+    backup = full_backup(first, tmp_path / "store")
+    assert [has_part_of(backup, data) for data in (deleted, cut[20000:], kept)] == [False, False, True]
+    wait_for_tree(other, tree(first.folder))
+    assert tree(active(start(hosts(1)[1], "--restore-from", tmp_path / "store")).folder) == tree(first.folder)
+
+
+@pytest.mark.long
+def test_the_disk_gets_the_room_of_a_large_file_back(host, tmp_path):
+    store_file(active(start(host)), "large", 100 * MIB)
+    script(host, "os.remove('large'); commit()")
+    wait_for_room(host, [host], tmp_path / "store")
+    print("pages:", page_file(host))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("live", [MIB, 17 * MIB], ids=["rewritten", "wiped"])
+def test_a_folder_of_an_earlier_release_loses_its_deleted_content(host, tmp_path, live):
+    host.spawn_command(EARLIER or PROGRAM, *host.run_words(("--one-instance", "--files", "*"), ANNOUNCED)[1:])
+    kept, deleted = store_file(active(host), "kept", live), store_file(host, "deleted", MIB)
+    freed = "CREATE TABLE freed AS SELECT randomblob(3000000); DROP TABLE freed"
+    stored(host, f"PRAGMA auto_vacuum = NONE; VACUUM; {freed}; PRAGMA user_version = 0")
+    host.stop()
+    active(start(host))
+    wait_for_row(host, "SELECT 1 FROM state, pragma_user_version, pragma_auto_vacuum WHERE user_version OR auto_vacuum")
+    script(host, "os.remove('deleted'); commit()")
+    is_clean = "SELECT NOT auto_vacuum OR NOT freelist_count FROM pragma_auto_vacuum, pragma_freelist_count"
+    wait_for_row(host, f"SELECT 1 WHERE (SELECT sum(length(data)) FROM chunks) = {live} AND ({is_clean})")
+    backup = full_backup(host, tmp_path / "store")
+    assert len(backup) < live + MIB // 2 and has_part_of(backup, kept) and not has_part_of(backup, deleted)
+    assert stored(host, "PRAGMA auto_vacuum; PRAGMA integrity_check") == ["2" if live == MIB else "0", "ok"]
+
+
+def test_deleted_content_stays_for_a_backup_of_single_databases(hosts, tmp_path):
+    host, store = hosts(1)[1], tmp_path / "store"
+    script(active(start(host)), "Path('a').write_text('needed'); commit('a')")
+    execute(PROGRAM, "backup", host.dir, store, "--database", "app.db")
+    script(host, "db.execute('DELETE FROM t'); os.remove('a'); commit()")
+    # The host collects these between its decisions, so one of them has found the deletion old enough.
+    for _ in range(3):
+        stored(host, "INSERT INTO unused VALUES (7)")
+        wait_for_row(host, "SELECT 1 WHERE 7 NOT IN unused")
+    execute(PROGRAM, "backup", host.dir, store, "--database", "dqlitepy-files")
+    rebuilt = active(start(hosts(1)[1], "--restore-from", store))
+    assert rebuilt.rows("app.db") == ["a"] and (rebuilt.folder / "a").read_text() == "needed"
+
+
+@pytest.mark.long
+def test_room_returns_beside_a_continuous_backup(host, tmp_path):
+    store_file(active(start(host, "--backup", tmp_path / "followed")), "a", MIB)
+    script(host, "os.remove('a'); commit()")
+    wait_for_room(host, [host], tmp_path / "store")
+
+
+@pytest.mark.long
+@both_ways
+def test_no_sync_fails_for_the_room_of_deleted_files(host, way, tmp_path):
+    host.dir.mkdir(exist_ok=True)
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=90m,mode=700", "none", host.dir], check=True)
+    try:
+        script(active(start(host, *way)), "commit()")
+        execute(PROGRAM, "backup", host.dir, tmp_path / "store", "--database", "app.db")
+        script(host, CHURN)
+        assert "cannot be stored" not in host.log()
+    finally:
+        host.kill()
+        subprocess.run(["umount", "-l", host.dir], check=True)
