@@ -6,6 +6,7 @@ import stat
 import sys
 import time
 import uuid
+from contextlib import suppress
 
 from support import PROGRAM, wait_until
 
@@ -27,11 +28,17 @@ def start(host, *options, files="*", lease="30s"):
     return host.start("--one-instance", "--lease", lease, "--files", files, *options, program=ANNOUNCED)
 
 
+def change_boot_id(host):
+    """Makes the stopped host's disks seem to have moved to a machine that has been up for longer."""
+    with open("/proc/sys/kernel/random/boot_id", "rb") as boot, suppress(FileNotFoundError):
+        with open(host.dir / "run.files", "r+b") as index:
+            os.pwrite(index.fileno(), index.read().replace(boot.read().strip(), str(uuid.uuid4()).encode()), 0)
+
+
 def after_boot(host):
     """Makes the stopped host seem to boot now. Returns the words that have to precede its command."""
-    index, now = host.dir / "run.files", time.time()
-    with open("/proc/sys/kernel/random/boot_id", "rb") as boot:
-        index.write_bytes(index.read_bytes().replace(boot.read().strip(), str(uuid.uuid4()).encode()))
+    now = time.time()
+    change_boot_id(host)
     wait_until(lambda: time.time() > now + 2, 5, "the boot's time, which has whole seconds, follows all changes")
     return "unshare", "--time", f"--boottime=-{int(time.clock_gettime(time.CLOCK_BOOTTIME))}"
 

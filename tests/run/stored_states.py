@@ -19,9 +19,13 @@ def connect(cluster):
     return closing(libdqlitepy.connect(addresses=cluster.list, database="dqlitepy-files", autocommit=True, timeout=60))
 
 
+def is_local(path):
+    return "local" in path.split("/")
+
+
 def summarize(files):
     """`files` has the mode, an identity that hard links share, and the bytes of each path."""
-    files = {path: file for path, file in files.items() if not path.startswith(("app.db", "local"))}
+    files = {path: file for path, file in files.items() if not (path.startswith("app.db") or is_local(path))}
     return {
         path: (oct(mode), min(it for it in files if files[it][1] == identity), len(data), hashlib.sha1(data).hexdigest()[:10])
         for path, (mode, identity, data) in files.items()

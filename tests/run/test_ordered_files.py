@@ -141,12 +141,8 @@ def test_a_boot_reads_no_resting_file(host, namespaces, tmp_path):
     active(host.start(*MOUNTED, program=ANNOUNCED)).attach(
         "sh", "-ec", "yes | head -c 1M > resting; yes | head -c 1M > busy; sync ."
     )
-    written = (host.folder / "busy").stat().st_ctime_ns
-
-    def flushed():
-        return int.from_bytes((host.dir / "run.files").read_bytes()[-11:-3], "little")
-
-    wait_until(lambda: flushed() > written, 120, "a checkpoint")
+    # Only the header and the host's role are left.
+    wait_until(lambda: (host.dir / "run.busy").stat().st_size == 24, 180, "two checkpoints")
     kill(host)
     expected, damage = tree(host.folder), b"x" * (1 << 20)
     (host.folder / "busy").write_bytes(damage)

@@ -1,7 +1,7 @@
-"""Checks that `run --mount --files` stores, hands over and restores only folders that existed.
+"""Checks that `run --mount --files` stores, hands over and restores only folders that existed, in bounded room.
 
 Each operation runs in a plain folder, which gives the moments, and then in the mount. DQLITEPY_TEST_ORDERED="SEED ROUNDS PAUSE"
-chooses the long run; PAUSE is the seconds of rest after each round.
+chooses the long run; PAUSE is the seconds of rest after each round. A fourth number ends the run after so many seconds.
 """
 
 import itertools
@@ -9,6 +9,7 @@ import json
 import os
 import random
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -18,17 +19,33 @@ from pathlib import Path
 import pytest
 from support import PROGRAM, wait_until
 
-from .file_hosts import active, after_boot, switch
+from .disks import KEPT, on_disks
+from .file_hosts import active, after_boot, change_boot_id, set_aside, switch
 from .hosts import execute, unmount_below
 from .ordered_steps import PUNCH_HOLE, Steps
-from .stored_states import StoredStates, connect, read_folder, summarize
+from .room import wait_for_room
+from .stored_states import StoredStates, connect, is_local, read_folder, summarize
 
 OPTIONS = ("--one-instance", "--mount", "--lease", "6s", "--files", "*", "--except", "local")
 NAMED = ("sh", "-c", "echo process $$: the instance runs; exec sleep 7200")
-FAULTS = ["switch", "host", "program", "run", "power", "waiting", "restore", "none"]
-FILES = ["a", "b", "c", "a", "b", "d/a", "e/a", "local"]
+FAULTS = ["switch", "host", "program", "run", "power", "waiting", "restore", "none", "outage", "crash"]
+FILES = ["a", "b", "c", "a", "b", "d/a", "e/a", "local", "d/local", "d/f/local/a"]
+# What entry points and volume managers do to a folder after a boot.
+PREPARATIONS = {"nothing": "true", "owners": "chown -hR $1:$1 .", "times": "find . -exec touch -h {} +"}
+# This file keeps its name, and gets a write that is not synced shortly before each fault.
+UNSYNCED = "anchor"
 CREATE = os.O_RDWR | os.O_CREAT
 SLOTS = range(3)
+SPARE_SLOT = 3
+
+
+def make_tree(top, slot):
+    return [*(("mkdir", top + it) for it in ("", "/f", "/f/local")), ("open", slot, f"{top}/f/local/a", CREATE)]
+
+
+def remove_tree(top):
+    files, directories = ("/a", "/local", "/f/local/a"), ("/f/local", "/f", "")
+    return [*(("remove", top + it) for it in files), *(("rmdir", top + it) for it in directories)]
 
 
 def random_steps(chance, count):
@@ -55,6 +72,7 @@ def random_steps(chance, count):
                 [chance.choice([("chmod", path, 0o600 | seed & 0o177), ("touch", path)])],
                 [("mkdir", "d"), chance.choice([("rmdir", "e"), ("rename", "d", "e"), ("rename", "e", "d")])],
                 [("remove", "s"), ("symlink", "s", seed)],
+                chance.choice([make_tree("d", slot), remove_tree(chance.choice("de"))]),
                 [("commit", seed)],
             ]
         )
@@ -71,6 +89,7 @@ class Model:
     def __init__(self, cluster, seed, bug=""):
         print("seed", seed)
         self.cluster, self.chance, self.bug, self.count = cluster, random.Random(seed), bug, 0
+        self.kept = None  # chooses what the disks keep
         self.plain = cluster.work / "plain"
         for host in cluster.nodes:
             host.start(*OPTIONS, program=NAMED)
@@ -79,7 +98,7 @@ class Model:
             cluster.wait_for_voters()
         self.active.sql("app.db", "CREATE TABLE t(a)")
         # An empty folder would be filled again after a kill.
-        self.active.attach("sh", "-c", "touch anchor; sync anchor")
+        self.active.attach("sh", "-c", "seq 2500 > anchor; sync anchor")
 
     def shown(self):
         version = execute("sqlite3", self.active.folder / "app.db", "PRAGMA user_version").stdout
@@ -97,16 +116,22 @@ class Model:
             before, files = files, read_folder(self.plain)
             self.moments += [(summarize(it), version) for it in [*(torn(before, files) if step[0] == "write" else ()), files]]
             # The sync of an excluded file is local.
-            is_sync = step[0] == "sync" and not result and os.fstat(plain.file(step[1])).st_ino != files.get("local", (0, 0))[1]
+            local = [file[1] for path, file in files.items() if is_local(path)]
+            is_sync = step[0] == "sync" and not result and os.fstat(plain.file(step[1])).st_ino not in local
             planned.append((result, len(self.moments) - 1, is_sync or step[0] == "commit"))
-        for slot in SLOTS:
+        for slot in [*SLOTS, SPARE_SLOT]:
             plain.close(slot)
         return planned
 
+    def unsynced_write(self):
+        return [("open", SPARE_SLOT, UNSYNCED, os.O_RDWR), ("write", SPARE_SLOT, 4096, 9, self.chance.randrange(1, 1 << 30))]
+
     def round(self, fault, steps=None):
         """The fault strikes while the last steps run."""
-        awaited = len(steps) if steps else 50
-        steps = steps or list(random_steps(self.chance, 55))
+        awaited = len(steps) if steps else 52
+        if not steps:
+            steps = list(random_steps(self.chance, 55))
+            steps[50:50] = self.unsynced_write()
         print(fault, "on", self.active.label, flush=True)
         planned, stored, promises = self.plan(steps), StoredStates(self.cluster), [(0, 0)]
         words = [sys.executable, "-SE", Path(__file__).with_name("ordered_steps.py"), self.active.folder, self.bug]
@@ -121,7 +146,7 @@ class Model:
             if fault == "restore":
                 execute(PROGRAM, "backup", self.active.dir, self.cluster.work / "store")
             answers = [program.stdout.readline() for _ in range(self.chance.randint(0, len(steps) - awaited))]
-            if fault in ("host", "run", "power"):
+            if fault in ("host", "run", "power", "outage", "crash"):
                 self.active.kill()
             program.kill()
             answers += program.stdout.readlines()
@@ -134,6 +159,29 @@ class Model:
             restore = (PROGRAM, "restore", self.active.dir, self.cluster.work / "store", "--yes")
             self.restart(lambda: execute(*restore, cwd=self.cluster.work))
             self.check_shown(promises[-1][1], "the restored folder")
+        self.check_aside(fault)
+
+    def check_aside(self, fault):
+        """Bounds the copies that the fault has left in the folders, and deletes them as an operator would."""
+        live = sum(max(files[path][2] for files, _ in self.moments if path in files) for path in self.paths())
+        for host in self.cluster.nodes:
+            kept = {path: len(data) for path, data in set_aside(host).items() if not is_local(path)}
+            is_needless = (fault in ("switch", "program", "none") and kept) or (fault in ("host", "run") and UNSYNCED in kept)
+            assert not is_needless, f"{host.label} has set aside {kept} without need"
+            # A disk may return to the files of earlier rounds.
+            assert fault in ("outage", "crash") or sum(kept.values()) <= 2 * live, f"{host.label} has set aside {kept}"
+            shutil.rmtree(host.folder / ".dqlitepy-aside", ignore_errors=True)
+
+    def paths(self):
+        return {path for files, _ in self.moments for path in files}
+
+    def check_room(self):
+        """Writes and deletes far more than the live data, which then has to bound the data directories and a new backup."""
+        with connect(self.cluster) as db:
+            db.executescript("DROP TRIGGER IF EXISTS record; DROP TABLE IF EXISTS seen")
+        self.active.attach("sh", "-ec", "for n in 1 2 3 4; do head -c 8M /dev/urandom > big$n; done; sync .; rm big?; sync .")
+        wait_for_room(self.active, self.cluster.nodes, store=self.cluster.work / "measured")
+        shutil.rmtree(self.cluster.work / "measured")
 
     def check_stored(self, states, promises, steps):
         least = 0
@@ -183,11 +231,39 @@ class Model:
             self.lose_power([self.chance.choice(others)])
         elif fault == "power":
             self.lose_power(self.cluster.nodes)
+        elif fault == "outage":
+            self.boot(self.cut_disks(self.cluster.nodes))
+        elif fault == "crash":
+            self.cut_disks([former])
+            active(*others)
+            self.boot([former])
         elif fault in ("host", "run"):
             if fault == "host":
                 active(*others)
             former.start(*OPTIONS, program=NAMED).ready()
         self.active = active(*self.cluster.nodes)
+
+    def cut_disks(self, hosts):
+        for host in hosts:
+            host.kill()
+        for host in hosts:
+            kept = self.kept or self.chance.choices(list(KEPT), k=2)
+            print(" ", host.label, "keeps of its folder and its data directory:", *kept)
+            host.lose_power(*kept)
+        return hosts
+
+    def boot(self, hosts):
+        """The boot's time either follows all writes or precedes them."""
+        for host in hosts:
+            change_boot_id(host)
+        words = after_boot(hosts[0]) if self.chance.random() < 0.5 else ()
+        for host in hosts:
+            name = self.chance.choice(list(PREPARATIONS))
+            print(" ", host.label, "boots", "now" if words else "earlier", "and changes", name)
+            execute("sh", "-ec", PREPARATIONS[name], "sh", self.chance.randrange(3), cwd=host.folder)
+            host.spawn_command(*words, *host.run_words(OPTIONS, NAMED))
+        for host in hosts:
+            host.ready()
 
     def lose_power(self, hosts):
         """The nodes' logs are synced, but any of the files may be damaged, and the index may lack its end."""
@@ -214,13 +290,40 @@ def test_each_stored_state_has_existed(hosts):
 
 @pytest.mark.long
 def test_each_stored_state_has_existed_through_all_faults(hosts, namespaces):
-    seed, rounds, pause = map(int, os.environ.get("DQLITEPY_TEST_ORDERED", "2 8 0").split())
-    model = Model(hosts(3), seed)
-    for _ in range(0, rounds, len(FAULTS)):
-        for fault in model.chance.sample(FAULTS, len(FAULTS)):
-            model.round(fault)
-            time.sleep(pause)
+    seed, rounds, pause, *limit = map(int, os.environ.get("DQLITEPY_TEST_ORDERED", "2 10 0").split())
+    end = time.monotonic() + min(limit, default=float("inf"))
+    with on_disks(hosts, 3) as cluster:
+        model = Model(cluster, seed)
+        for _ in range(0, rounds, len(FAULTS)):
+            for fault in itertools.takewhile(lambda _: time.monotonic() < end, model.chance.sample(FAULTS, len(FAULTS))):
+                model.round(fault)
+                time.sleep(pause)
+            model.check_room()
+            if time.monotonic() >= end:
+                break
     print(model.count, "stored states")
+
+
+@pytest.mark.long
+def test_a_single_host_returns_to_a_stored_moment_whatever_its_disks_keep(hosts, namespaces):
+    with on_disks(hosts, 1) as cluster:
+        model = Model(cluster, 4)
+        for model.kept in itertools.product(KEPT, ("all", "synced")):
+            model.round("outage")
+
+
+@pytest.mark.long
+def test_a_directory_with_excepted_paths_is_renamed_and_deleted_on_other_hosts(hosts):
+    model = Model(hosts(2), 1)
+    for steps in (make_tree("d", 0), [("rename", "d", "e"), *make_tree("e", 0)], remove_tree("e")):
+        model.round("switch", steps)
+
+
+@pytest.mark.long
+def test_a_failover_leaves_no_copy_and_deleted_files_leave_no_room(hosts):
+    model = Model(hosts(3), 1)
+    model.round("host", model.unsynced_write())
+    model.check_room()
 
 
 @pytest.mark.long

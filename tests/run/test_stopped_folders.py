@@ -41,5 +41,5 @@ def test_a_partial_copy_of_an_earlier_folder_destroys_no_file(host, way, is_kill
     os.utime(uploads / "older", (1, 1))
     script(active(start(host, *way)), "commit()")
     assert set_aside(host) == {f"up/{name}": name.encode() for name in ["partial", "older", "missing" if is_killed else "longer"]}
-    assert len(list(host.folder.glob(".dqlitepy-aside/*"))) == 1
+    assert len(os.listdir(host.folder / ".dqlitepy-aside")) == 1
     assert (uploads / "missing").exists() != is_killed and (uploads / "longer").read_text() == "longer still"

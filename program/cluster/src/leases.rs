@@ -279,7 +279,10 @@ impl Leases {
         }
         self.0.execute_batch(ASIDE)?;
         let changed = match aside {
-            Some(it) => self.change("REPLACE INTO aside VALUES (?, ?, ?)", params![address, it.files as i64, it.bytes as i64]),
+            Some(it) => self.change(
+                "REPLACE INTO aside VALUES (?, ?, ?)",
+                params![address, it.files as i64, it.bytes as i64],
+            ),
             None => self.change("DELETE FROM aside WHERE address = ?", params![address]),
         };
         changed.map(drop)

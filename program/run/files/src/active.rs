@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use dqlitepy::params;
 use dqlitepy_base::failure::Failure;
-use dqlitepy_folder::Event;
+use dqlitepy_folder::{Event, lock};
 
 use crate::cut::Cut;
 use crate::entry::Known;
@@ -278,6 +278,7 @@ impl<'a> Active<'a> {
     }
 
     fn tick(&mut self) {
+        lock(&self.replica.gate.order.busy).set_failing(self.problem().is_some());
         if self.replica.has_lost_root() {
             self.replica.gate.is_superseded.store(true, Ordering::SeqCst);
         }

@@ -7,7 +7,6 @@ use std::os::unix::fs::MetadataExt;
 
 use dqlitepy_folder::lock;
 
-use crate::checkpoint::RECENT;
 use crate::entry::Content;
 use crate::hash::as_sum;
 use crate::index::Index;
@@ -38,7 +37,6 @@ impl Cut {
     /// Takes the edits since the last cut, and adds the stored names of their files to `changed`.
     pub(crate) fn begin(&mut self, order: &Order, index: &Index, changed: &mut Paths) {
         let mut edited = lock(&order.edited);
-        edited.written.retain(|_, time| time.elapsed() < RECENT);
         self.trails = std::mem::take(&mut edited.trails);
         for path in self.trails.keys().flat_map(|(_, inode)| index.names_of(*inode)) {
             mark(changed, path.to_path_buf(), Look::Content);

@@ -10,8 +10,9 @@ use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::chunks::{self, Chunk};
 use crate::entry::Content;
-use crate::hash::{BLOCK, Blocks, ZEROS, as_sum, blocks, from_sum};
+use crate::hash::{BLOCK, Blocks, Hasher, ZEROS, as_sum, blocks, from_sum};
 use crate::replica::{Attempt, Replica};
+use crate::tree::Source;
 
 pub(crate) fn fetch(
     replica: &Replica,
@@ -65,6 +66,34 @@ pub(crate) fn patch(replica: &Replica, file: &File, local: &mut Content, size: i
         .into_iter()
         .chain(Some(kept..size))
         .try_for_each(|part| fetch(replica, id, part, &mut take))
+}
+
+/// Gives a file with unknown bytes a content, and writes only the blocks that differ. Returns false if the hash is another.
+pub(crate) fn repair(replica: &Replica, file: &File, content: Content) -> Attempt<bool> {
+    let (mut hash, mut local) = (Hasher::like(&content.hash), Vec::new());
+    file.set_len(content.size as u64)?;
+    fetch(replica, content.id, 0..content.size, &mut |Chunk { range, data }| {
+        if data.is_empty() {
+            hash.add_zeros(range.end - range.start);
+            let mut rest = range.clone();
+            while let found = file.next_data(rest.start)
+                && found.start < rest.end
+            {
+                rest.start = found.end.min(rest.end);
+                clear(file, &(found.start..rest.start))?;
+            }
+            return Ok(());
+        }
+        hash.update(data);
+        local.resize(data.len(), 0);
+        file.read_exact_at(&mut local, range.start as u64)?;
+        let pairs = data.chunks(ZEROS.len()).zip(local.chunks(ZEROS.len()));
+        pairs
+            .zip(range.clone().step_by(ZEROS.len()))
+            .filter(|((stored, local), _)| stored != local)
+            .try_for_each(|((stored, _), at)| file.write_all_at(stored, at as u64))
+    })?;
+    Ok(hash.result() == content.hash)
 }
 
 fn clear(file: &File, &Range { start, end }: &Range<i64>) -> io::Result<()> {

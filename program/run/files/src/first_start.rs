@@ -10,11 +10,12 @@ use crate::mirror::accepts;
 use crate::replica::Replica;
 use crate::round::Round;
 use crate::store;
-use crate::tree::parents;
+use crate::tree::{holes, parents};
 use crate::watcher::{Look, Paths};
 use crate::writer::Writer;
 
 const MOST_NAMED: usize = 10;
+const MOST_ZEROS: u64 = 16 << 20;
 
 pub struct FirstStart<'a> {
     pub address: &'a str,
@@ -28,7 +29,8 @@ pub struct FirstStart<'a> {
 
 impl FirstStart<'_> {
     /// Adds this host's files if it is its turn. Returns the host whose turn it is, or None if the first start is over.
-    pub(crate) fn advance(&self, replica: &mut Replica) -> Result<Option<String>> {
+    /// `may_migrate` tells whether all members know format 2.
+    pub(crate) fn advance(&self, replica: &mut Replica, may_migrate: &dyn Fn() -> bool) -> Result<Option<String>> {
         store::create(&mut replica.session)?;
         if replica.state()?.is_settled {
             return Ok(None);
@@ -58,6 +60,13 @@ impl FirstStart<'_> {
         writer.write(&|session| session.execute("UPDATE state SET origin = random()", &[]).map(drop))?;
         load(replica, &writer)?;
         let paths = self.choose(replica, &reported)?;
+        // Format 1 would store the zeros of holes. Otherwise it stays, because a host of 0.4 may still join.
+        let found = paths.keys().filter_map(|path| replica.root.find(path).ok()?);
+        let zeros = found.fold(0, |sum, (_, found)| holes(&found).saturating_add(sum));
+        if !writer.state.is_mutable && zeros > MOST_ZEROS && may_migrate() {
+            writer.write(&|session| session.execute_batch(store::MIGRATION))?;
+        }
+        replica.is_mutable = writer.state.is_mutable;
         let mut background = None;
         let mut round = Round::new(replica, &mut writer, &mut background);
         round.examine_all(paths)?;

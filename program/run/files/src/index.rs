@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use dqlitepy_folder::protocol::{TEMPORARY_PREFIX, is_same_file};
 
-use crate::entry::{Content, Entry, Known, now};
+use crate::entry::{Content, Entry, Known};
 use crate::store::Position;
 
 pub const INDEX_FILE: &str = "run.files";
@@ -23,6 +23,8 @@ const SETTINGS: u8 = b'S';
 const POSITION: u8 = b'P';
 const ENTRY: u8 = b'E';
 const REMOVAL: u8 = b'R';
+const FLUSH_BEGUN: u8 = b'B';
+const FLUSH_ENDED: u8 = b'F';
 
 #[derive(Default)]
 pub(crate) struct Index {
@@ -39,10 +41,10 @@ pub(crate) struct Index {
     pub(crate) is_finished: bool,
     /// How many file systems were mounted in the folder then.
     pub(crate) volumes: u8,
-    /// The files with an earlier ctime are on the disk (`checkpoint.rs`).
-    pub(crate) flushed: i64,
-    /// The latest ctime of an entry.
-    pub(crate) newest: i64,
+    /// The folder may have lost writes in a boot, and has not been repaired yet.
+    pub(crate) has_booted: bool,
+    /// The paths whose files may not be on the disk, each with whether the running flush includes it (`checkpoint.rs`).
+    unflushed: BTreeMap<Arc<Path>, bool>,
     /// The patterns of `--files` at that time or at the first start, and those of `--except`.
     pub(crate) files: Vec<String>,
     pub(crate) except: Vec<String>,
@@ -64,21 +66,52 @@ impl Index {
             while index.replay(&mut file).is_some() {}
         }
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-        // A power failure may have kept a file's times and lost its content.
-        if boot.is_empty() || boot != index.circumstances[0] {
-            let unflushed = index
-                .entries
-                .values_mut()
-                .filter(|known| known.changed >= index.flushed);
-            unflushed.for_each(|known| known.changed = 0);
-            index.is_intact = false;
-        }
+        index.has_booted = boot.is_empty() || boot != index.circumstances[0];
+        index.is_intact &= !index.has_booted;
         // A new folder may have the defaults of a container's image, which must not pass for the program's changes.
         if !is_same_file(&folder, &index.circumstances[1]) {
             index.writer = 0;
         }
         index.circumstances = [boot, folder];
         index
+    }
+
+    /// Has the unflushed and the busy files read. A power failure may have kept their times and lost their content.
+    pub(crate) fn distrust(&mut self, is_busy: impl Fn(u64) -> bool) {
+        for (path, known) in &mut self.entries {
+            if self.unflushed.contains_key(path) || is_busy(known.inode) {
+                known.changed = 0;
+            }
+        }
+    }
+
+    pub(crate) fn end_repair(&mut self) {
+        if std::mem::take(&mut self.has_booted) {
+            self.log = None;
+            self.save();
+        }
+    }
+
+    pub(crate) fn is_unflushed(&self, path: &Path) -> bool {
+        self.unflushed.contains_key(path)
+    }
+
+    pub(crate) fn awaits_flush(&self) -> bool {
+        !self.unflushed.is_empty()
+    }
+
+    pub(crate) fn begin_flush(&mut self) {
+        self.unflushed.values_mut().for_each(|is_included| *is_included = true);
+        self.log.take_if(|log| write(log, FLUSH_BEGUN, &[], &[]).is_err());
+    }
+
+    pub(crate) fn end_flush(&mut self) {
+        self.unflushed.retain(|_, is_included| !*is_included);
+        self.log.take_if(|log| write(log, FLUSH_ENDED, &[], &[]).is_err());
+    }
+
+    pub(crate) fn inodes(&self) -> impl Iterator<Item = u64> {
+        self.inodes.iter().map(|it| it.0)
     }
 
     pub(crate) fn get(&self, path: &Path) -> Option<Known> {
@@ -121,11 +154,12 @@ impl Index {
             for id in shared_ids(former.entry) {
                 self.relatives.remove(&(id, Arc::clone(&path)));
             }
+            self.unflushed.remove(&path);
             self.inodes.remove(&(former.inode, path));
         }
         if let Some(known) = known {
             let path: Arc<Path> = path.into();
-            self.newest = self.newest.max(known.changed);
+            self.unflushed.insert(Arc::clone(&path), false);
             self.inodes.insert((known.inode, Arc::clone(&path)));
             self.relatives
                 .extend(shared_ids(known.entry).map(|id| (id, Arc::clone(&path))));
@@ -145,11 +179,9 @@ impl Index {
         let Position { origin, head, stamp } = self.position;
         self.log = log.or_else(|| self.rewrite().ok());
         let numbers = [origin, head, stamp, self.writer];
-        // The clock may have been set back.
-        self.flushed = self.flushed.min(now());
         let may_be_ahead = self.is_intact && !self.is_finished;
-        // 0.4 ignores these bytes.
-        let bytes = [&self.flushed.to_le_bytes()[..], &[may_be_ahead.into(), self.volumes]].concat();
+        // 0.4 ignores these bytes. The zeros tell 0.5 that no file is flushed.
+        let bytes = [&[0; 8][..], &[may_be_ahead.into(), self.volumes]].concat();
         self.log.take_if(|log| {
             write(log, POSITION, &numbers, &bytes)
                 .and_then(|()| log.flush())
@@ -157,16 +189,9 @@ impl Index {
         });
     }
 
-    /// Makes sure that all files are read after the next boot.
-    pub(crate) fn forget_checkpoint(&mut self) -> io::Result<()> {
-        if std::mem::take(&mut self.flushed) == 0 {
-            return Ok(());
-        }
-        self.save();
-        match &self.log {
-            Some(log) => log.get_ref().sync_data()?,
-            None => fs::remove_file(self.directory.join(INDEX_FILE))?,
-        }
+    /// Brings what `save` has written to the disk.
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        self.log.as_ref().map_or(Ok(()), |log| log.get_ref().sync_data())?;
         File::open(&self.directory)?.sync_all()
     }
 
@@ -182,12 +207,25 @@ impl Index {
             .tempfile_in(&self.directory)?
             .into_parts();
         let mut log = BufWriter::new(file);
-        let texts = [&self.circumstances[..], &self.files[..], &self.except[..]]
+        let mut circumstances = self.circumstances.clone();
+        // A process that ends before the repair leaves it to the next one.
+        if self.has_booted {
+            circumstances[0].clear();
+        }
+        let texts = [&circumstances[..], &self.files[..], &self.except[..]]
             .concat()
             .join("\0");
         write(&mut log, SETTINGS, &[self.files.len() as i64], texts.as_bytes())?;
-        for (path, known) in &self.entries {
-            write_entry(&mut log, path, Some(known))?;
+        let groups = [
+            (None, &[FLUSH_BEGUN, FLUSH_ENDED][..]),
+            (Some(&true), &[FLUSH_BEGUN]),
+            (Some(&false), &[]),
+        ];
+        for (state, marks) in groups {
+            for (path, known) in self.entries.iter().filter(|it| self.unflushed.get(it.0) == state) {
+                write_entry(&mut log, path, Some(known))?;
+            }
+            marks.iter().try_for_each(|kind| write(&mut log, *kind, &[], &[]))?;
         }
         log.flush()?;
         draft.persist(self.directory.join(INDEX_FILE))?;
@@ -218,8 +256,8 @@ impl Index {
             }
             (POSITION, &[origin, head, stamp, writer]) => {
                 (self.position, self.writer) = (Position { origin, head, stamp }, writer);
-                let [flushed @ .., is_intact, volumes]: [u8; 10] = bytes.try_into().unwrap_or_default();
-                (self.flushed, self.is_intact, self.volumes) = (i64::from_le_bytes(flushed), is_intact == 1, volumes);
+                let [.., is_intact, volumes]: [u8; 10] = bytes.try_into().unwrap_or_default();
+                (self.is_intact, self.volumes) = (is_intact == 1, volumes);
             }
             (ENTRY, &[mode, user, group, modified, id, size, link, inode, changed]) => {
                 let (hash, path) = bytes.split_first_chunk::<32>()?;
@@ -242,6 +280,8 @@ impl Index {
                 );
             }
             (REMOVAL, []) => self.set(OsStr::from_bytes(bytes).as_ref(), None),
+            (FLUSH_BEGUN, []) => self.begin_flush(),
+            (FLUSH_ENDED, []) => self.end_flush(),
             _ => return None,
         }
         Some(())

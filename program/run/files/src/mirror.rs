@@ -1,16 +1,16 @@
 //! Keeps the folder of a waiting host equal to the stored files, so that a takeover has almost nothing to do.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dqlitepy_base::failure::{Failure, Result};
-use dqlitepy_folder::Patterns;
+use dqlitepy_folder::{Patterns, lock};
 
-use crate::entry::{Known, SECOND, changed};
-use crate::order::shape;
+use crate::authors::{boot_time, is_edited, unsynced_files};
+use crate::entry::Known;
 use crate::placing::Placing;
 use crate::replica::{Attempt, Fault, Replica};
 use crate::selection::is_wanted;
@@ -54,7 +54,10 @@ pub(crate) fn follow(replica: &mut Replica) {
         sift(replica)
             .into_iter()
             .for_each(|(path, look)| mark(&mut suspects, path, look));
-        replica.advance_checkpoints();
+        // The notes of changes that are neither stored nor undone have to stay.
+        if failures == 0 && (replica.index.is_finished || !replica.index.is_intact) {
+            replica.advance_checkpoints();
+        }
         gate.sleep(PAUSE + RETRY * failures.min(10), false);
         if replica.proceed().is_ok() && failures == 0 && !gate.has_news.load(Ordering::SeqCst) {
             gate.sleep(10 * RETRY, true);
@@ -149,14 +152,28 @@ fn catch_up(replica: &mut Replica) -> Result<State> {
     replica.is_mutable = state.is_mutable;
     // A database may have left a path to a file, or moved with its directory.
     replica.databases.iter().for_each(|databases| databases.refresh());
+    if replica.unsynced.is_none() && replica.index.writer != state.writer {
+        let cluster = lock(&replica.gate.order.busy).cluster;
+        let is_certain = replica.index.writer != 0 && cluster != 0 && cluster == replica.cluster();
+        replica.unsynced = Some(if is_certain {
+            unsynced_files(replica)
+        } else {
+            HashSet::new()
+        });
+    }
     if replica.is_complete && from == state.position {
         return Ok(state);
     }
     let is_forgotten = from.head < state.pruned;
-    let continues =
-        from.origin == state.position.origin && (is_forgotten || store::has_passed(&replica.session, from)?);
+    // A recovery may have lost rounds that this host has seen. It happens only while `run` is down.
+    let is_recovered = || {
+        let former = lock(&replica.gate.order.busy).cluster;
+        !replica.is_complete && former != 0 && ![0, former].contains(&replica.cluster())
+    };
+    let continues = from.origin == state.position.origin
+        && ((is_forgotten && !is_recovered()) || store::has_passed(&replica.session, from)?);
     if !continues {
-        replica.index.writer = 0;
+        (replica.index.writer, replica.unsynced) = (0, Some(HashSet::new()));
     }
     let (mut last, mut unseen) = match replica.is_complete && continues && !is_forgotten {
         true => (from.head, BTreeSet::new()),
@@ -225,14 +242,20 @@ fn reconcile(replica: &mut Replica, writer: i64) -> Result<()> {
     replica.index.save();
     // Ordered files return to the stored moment, which lacks the later files.
     let keeps_new = was_last && !replica.is_ordered();
-    // A difference from before the boot may be the damage of a power failure. Placing a file changes the times of its directory, and
-    // the ctime of its other names.
-    let is_edited = |path: &Path| {
-        replica.find(path).ok().flatten().is_some_and(|(_, found)| {
-            changed(&found) > boot && (changed(&found) < replica.started || shape(&found).1 > boot)
-        })
-    };
-    let edited: BTreeSet<_> = paths.keys().filter(|path| was_last && is_edited(path)).collect();
+    let edited: BTreeSet<_> = paths
+        .keys()
+        .filter(|path| was_last && is_edited(replica, path, boot))
+        .collect();
+    if was_last {
+        // After another power loss, a file that is half written must not pass for an edit.
+        let mut busy = lock(&replica.gate.order.busy);
+        let placed = paths.keys().filter(|path| !edited.contains(path));
+        placed
+            .filter_map(|path| replica.index.get(path).filter(|it| !it.entry.is_directory()))
+            .try_for_each(|known| busy.note(known.inode, true))
+            .and_then(|()| busy.sync())
+            .map_err(|error| replica.failed(Path::new(""), &error))?;
+    }
     let (mut placing, mut failure) = (Placing::new(replica, true), None);
     for path in paths.keys().rev() {
         let done = match (placing.replica.index.get(path), placing.replica.find(path)) {
@@ -245,13 +268,10 @@ fn reconcile(replica: &mut Replica, writer: i64) -> Result<()> {
     }
     drop(placing);
     replica.watcher.changed = sift(replica);
-    failure.map_or(Ok(()), Err)
-}
-
-fn boot_time() -> i64 {
-    let status = std::fs::read_to_string("/proc/stat").unwrap_or_default();
-    let seconds = status
-        .lines()
-        .find_map(|line| line.strip_prefix("btime ")?.parse::<i64>().ok());
-    seconds.unwrap_or(i64::MAX).saturating_mul(SECOND)
+    failure.map_or(Ok(()), Err)?;
+    replica.index.end_repair();
+    replica.unsynced = Some(HashSet::new());
+    let cluster = replica.cluster();
+    lock(&replica.gate.order.busy).set_header(cluster, 0);
+    Ok(())
 }

@@ -56,6 +56,7 @@ pub enum Edit {
     Append(u64),
     Resize(u64),
     /// Changes no byte, but may add zeros at the end.
+    Allocate,
     Attributes,
 }
 
@@ -65,7 +66,7 @@ impl Edit {
         match self {
             Self::Write { at, length } => at as i64..(at as i64).saturating_add_unsigned(length),
             Self::Append(length) => size..size.saturating_add_unsigned(length),
-            Self::Resize(_) | Self::Attributes => 0..0,
+            Self::Resize(_) | Self::Allocate | Self::Attributes => 0..0,
         }
     }
 }

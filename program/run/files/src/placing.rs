@@ -1,4 +1,5 @@
-//! Writes and removes the files of a waiting host. It destroys only content that the cluster has had, and sets the rest aside.
+//! Writes and removes the files of a waiting host. It destroys only content that the cluster has had or that was never synced,
+//! and sets the rest aside.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -12,14 +13,17 @@ use std::time::SystemTime;
 use dqlitepy_folder::protocol::TEMPORARY_PREFIX;
 use tempfile::TempPath;
 
+use crate::aside::{self, ASIDE};
+use crate::authors::has_only_unsynced_writes;
 use crate::download::{self, fetch};
 use crate::entry::{Entry, Known, now};
 use crate::hash::{Hasher, as_sum, is_zero};
 use crate::patch::CHUNK;
 use crate::replica::{Attempt, Replica};
-use crate::tree::{Directory, Place, parent, set_attributes};
+use crate::tree::{Directory, Place, holes, parent, set_attributes};
+use crate::volumes::mount_points;
+use crate::watcher::{Look, mark};
 
-const ASIDE: &str = ".dqlitepy-aside";
 const MOST_LOGGED: usize = 20;
 /// A smaller file is cheap to fetch again.
 const WORTH_COPYING: i64 = 8192;
@@ -30,7 +34,8 @@ pub(crate) struct Placing<'a> {
     trusts_index: bool,
     /// The directories whose permissions and times are set at the end.
     touched: BTreeSet<PathBuf>,
-    aside: PathBuf,
+    /// Names the directory for the files that are set aside.
+    time: String,
     count_aside: usize,
 }
 
@@ -43,7 +48,7 @@ impl<'a> Placing<'a> {
             replica,
             trusts_index,
             touched: BTreeSet::new(),
-            aside: Path::new(ASIDE).join(time),
+            time,
             count_aside: 0,
         }
     }
@@ -67,13 +72,15 @@ impl<'a> Placing<'a> {
             }
             _ if entry.is_directory() => drop(self.directory(path)?),
             Some(found) if sibling.is_none() && self.patch(path, &place, found, &entry)? => {}
+            Some(found) if sibling.is_none() && self.repair(&place, found, &entry)? => {}
             _ => {
                 let draft = self.link_or_draft(&place.directory, &entry, beginning, sibling)?;
                 // Somebody may have written to the path during a long download.
                 if let Some(found) = place.status()?
                     && (found.is_dir() || !self.is_outdated(path, &place, &found)?)
+                    && let Some(kept) = self.evict(path, &place, &found)?
                 {
-                    self.evict(path, &place, &found)?;
+                    aside::sync(&self.replica.root, &kept)?;
                 }
                 draft.persist(&place.path).map_err(io::Error::from)?;
             }
@@ -112,16 +119,56 @@ impl<'a> Placing<'a> {
         }
     }
 
-    /// Removes a path that the cluster lacks. A directory stays while it holds something that is not replicated.
+    /// Removes a path that the cluster lacks. What is left in a directory, like an excepted path, is set aside.
     pub(crate) fn remove(&mut self, path: &Path) -> Attempt<()> {
         if let Some((place, found)) = self.replica.find(path)? {
             self.touch(parent(path), &place.directory)?;
-            if !found.is_dir() || fs::read_dir(&place.path)?.next().is_none() {
+            if found.is_dir() && self.must_stay(path)? {
+                // The obstacle may be gone when the next host becomes active.
+                mark(&mut self.replica.watcher.changed, path.to_owned(), Look::Times);
+            } else {
+                if let Some(directory) = self.replica.root.open(path)? {
+                    self.touch(path, &directory)?;
+                    for (name, _) in directory.list()? {
+                        let inner = Directory(directory.0.try_clone()?).place(&name);
+                        self.set_aside(&path.join(&name), &inner)?;
+                    }
+                }
                 self.evict(path, &place, &found)?;
             }
         }
         self.replica.index.set(path, None);
         Ok(())
+    }
+
+    /// Returns true if a directory holds a stored file, a database, a volume or a file of a node.
+    fn must_stay(&self, path: &Path) -> io::Result<bool> {
+        let replica @ Replica { selection, root, .. } = &*self.replica;
+        let names = root.open(path)?.map_or(Ok(Vec::new()), |it| it.list())?;
+        if names.is_empty() {
+            return Ok(false);
+        }
+        for (name, is_directory) in names {
+            let inner = path.join(&name);
+            let is_database = || {
+                root.find(&inner)
+                    .map(|it| it.is_some_and(|(place, found)| replica.belongs_to_database(&inner, &place, &found)))
+            };
+            // The folder may be writing a placeholder.
+            if name.as_bytes().starts_with(TEMPORARY_PREFIX.as_bytes())
+                || selection.belongs_to_node(&inner)
+                || replica.index.get(&inner).is_some()
+                || (!selection.excludes(&inner)
+                    && if is_directory {
+                        self.must_stay(&inner)?
+                    } else {
+                        is_database()?
+                    })
+            {
+                return Ok(true);
+            }
+        }
+        Ok(selection.leads_to_private(path) || mount_points(&selection.root).iter().any(|it| it.starts_with(path)))
     }
 
     fn is_outdated(&self, path: &Path, place: &Place, found: &Metadata) -> io::Result<bool> {
@@ -133,8 +180,8 @@ impl<'a> Placing<'a> {
         known.map_or(Ok(false), |known| self.replica.holds(path, place, found, &known.entry))
     }
 
-    /// Frees a name.
-    fn evict(&mut self, path: &Path, place: &Place, found: &Metadata) -> Attempt<()> {
+    /// Frees a name. Returns where the file is now, if it was set aside.
+    fn evict(&mut self, path: &Path, place: &Place, found: &Metadata) -> Attempt<Option<PathBuf>> {
         let replica = &*self.replica;
         // This host may have written a stored WAL before its database arrived, and became one with it.
         let is_stored_companion =
@@ -159,16 +206,17 @@ impl<'a> Placing<'a> {
                 fs::remove_file(&place.path)
             }
         };
-        if !self.is_outdated(path, place, found)? || remove().is_err() {
-            self.set_aside(path, place)?;
+        if (has_only_unsynced_writes(self.replica, place, found) || self.is_outdated(path, place, found)?)
+            && remove().is_ok()
+        {
+            return Ok(None);
         }
-        Ok(())
+        self.set_aside(path, place).map(Some)
     }
 
     /// Writes a stored file among those that are set aside.
     pub(crate) fn copy_aside(&mut self, path: &Path, entry: &Entry) -> Attempt<()> {
-        let target = self.aside.join(path);
-        let kept = self.place_aside(&target)?;
+        let (kept, target) = aside::prepare(&self.replica.root, &self.time, path)?;
         let draft = self.draft(&kept.directory, entry, io::empty())?;
         draft.persist(&kept.path).map_err(io::Error::from)?;
         set_attributes(&kept.path, entry)?;
@@ -182,27 +230,18 @@ impl<'a> Placing<'a> {
         Ok(())
     }
 
-    fn place_aside(&self, target: &Path) -> io::Result<Place> {
-        let mut directory = Directory(self.replica.root.0.try_clone()?);
-        for name in parent(target) {
-            let made = DirBuilder::new().mode(0o700).create(directory.path().join(name));
-            directory = directory
-                .open(name.as_ref())?
-                .ok_or_else(|| made.err().unwrap_or(ErrorKind::NotFound.into()))?;
+    fn set_aside(&mut self, path: &Path, place: &Place) -> Attempt<PathBuf> {
+        let (mut kept, mut target) = aside::prepare(&self.replica.root, &self.time, path)?;
+        if kept.status()?.is_some() {
+            // The files of this directory have gone there before.
+            if fs::remove_dir(&place.path).is_ok() {
+                return Ok(target);
+            }
+            (kept, target) = aside::prepare(&self.replica.root, &format!("{}-{}", self.time, now()), path)?;
         }
-        Ok(directory.place(target.file_name().unwrap_or_default()))
-    }
-
-    fn set_aside(&mut self, path: &Path, place: &Place) -> Attempt<()> {
-        let (mut target, unique) = (self.aside.join(path), format!("{ASIDE}-{}", now()));
-        let kept = self.place_aside(&target)?;
-        let is_taken = kept.status()?.is_some();
-        // The files of this directory have gone there before.
-        if is_taken && fs::remove_dir(&place.path).is_ok() {
-            return Ok(());
-        }
-        // The path may be on another file system.
-        if is_taken || fs::rename(&place.path, &kept.path).is_err() {
+        // A bind mount may lie in between.
+        if fs::rename(&place.path, &kept.path).is_err() {
+            let unique = format!("{ASIDE}-{}", now());
             fs::rename(&place.path, place.path.with_file_name(&unique))?;
             target = path.with_file_name(&unique);
         }
@@ -211,7 +250,7 @@ impl<'a> Placing<'a> {
             let [path, target] = [path, &target].map(|path| self.replica.display(path));
             log::warn!("the cluster does not have this host's {path}, so it was set aside as {target}");
         }
-        Ok(())
+        Ok(target)
     }
 
     /// Opens a directory for changes, and creates it in place of whatever is there.
@@ -239,6 +278,19 @@ impl<'a> Placing<'a> {
         }
         self.touched.insert(path.to_owned());
         Ok(())
+    }
+
+    /// Undoes unsynced writes in place. Returns false if the file has to be replaced.
+    fn repair(&self, place: &Place, found: &Metadata, entry: &Entry) -> Attempt<bool> {
+        let is_plain = entry.has_kind_of(found) && found.nlink() == 1 && entry.content.size > WORTH_COPYING;
+        let is_ours = is_plain && has_only_unsynced_writes(self.replica, place, found);
+        let Some(file) = is_ours.then(|| place.open(true).ok()).flatten() else {
+            return Ok(false);
+        };
+        let repaired = download::repair(self.replica, &file, entry.content);
+        // After a failure, a new time would make the file look edited.
+        let _ = file.set_modified(found.modified()?);
+        repaired
     }
 
     /// Changes the local file in place. Returns false if the entry does not continue it.
@@ -309,7 +361,9 @@ impl<'a> Placing<'a> {
         let local = self.replica.index.with_id(entry.content.id).find_map(|(other, known)| {
             let (place, found) = self.replica.root.find(other).ok()??;
             let size = known.entry.content.size.min(entry.content.size);
-            (found.is_file() && size > WORTH_COPYING).then(|| Some(place.open(false).ok()?.take(size as u64)))?
+            // Fetching skips holes.
+            (found.is_file() && size > WORTH_COPYING && holes(&found) <= found.len() / 10 * 9)
+                .then(|| Some(place.open(false).ok()?.take(size as u64)))?
         });
         // The hash reveals a local file that has changed.
         let copied = local.and_then(|local| {
@@ -382,7 +436,7 @@ impl Drop for Placing<'_> {
             log::warn!(
                 "{} files in all were set aside in {}",
                 self.count_aside,
-                replica.display(&self.aside)
+                replica.display(&Path::new(ASIDE).join(&self.time))
             );
         }
         replica.index.save();

@@ -165,7 +165,9 @@ impl Recorder {
             return Ok(());
         }
         let mut busy = lock(&self.gate.order.busy);
-        files.iter().try_for_each(|found| busy.note_change(found.ino(), false))?;
+        files
+            .iter()
+            .try_for_each(|found| busy.note_change(found.ino(), false))?;
         if is_rename { busy.sync() } else { Ok(()) }
     }
 }

@@ -1,6 +1,6 @@
 //! This host's copy of the files, and what it knows about them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::fs::{File, Metadata};
 use std::io::{self, BufRead, BufReader};
 use std::os::unix::fs::MetadataExt;
@@ -11,12 +11,13 @@ use std::sync::atomic::Ordering;
 use dqlitepy::{Connection as Session, Node};
 use dqlitepy_base::failure::{Cause, Failure, Result};
 use dqlitepy_folder::protocol::stamp;
-use dqlitepy_folder::{Databases, Host, Rule};
+use dqlitepy_folder::{Databases, Host, Rule, lock};
 
+use crate::busy::{Busy, WATCHED};
 use crate::checkpoint::Checkpoints;
 use crate::entry::{Entry, Known, SECOND, now};
 use crate::gate::Gate;
-use crate::hash::{Blocks, Hasher, as_sum, blocks};
+use crate::hash::{Blocks, Hasher, as_sum, blocks, term};
 use crate::index::Index;
 use crate::kinds::{accompanies_database, is_placeholder, is_sqlite};
 use crate::selection::{Selection, is_wanted};
@@ -56,13 +57,15 @@ pub(crate) struct Replica {
     pub(crate) selection: Selection,
     pub(crate) root: Directory,
     /// Leads to the folder, and beneath a mount over it.
-    root_path: PathBuf,
+    pub(crate) root_path: PathBuf,
     pub(crate) index: Index,
     pub(crate) watcher: Watcher,
     /// The files with SQLite's header that the last round has found ordinary. The index learns that only at its end.
     pub(crate) rejected: BTreeSet<PathBuf>,
     /// The paths that `rescue` has copied so far, or None once it has succeeded.
     pub(crate) rescued: Option<BTreeSet<PathBuf>>,
+    /// The result of `unsynced_files` once this host has found a successor. Is empty after it has followed that one.
+    pub(crate) unsynced: Option<HashSet<u64>>,
     /// All stored entries were compared with the index since the start, at which the options may have changed.
     pub(crate) is_complete: bool,
     /// The database had format 2 when its changes were last applied.
@@ -87,12 +90,18 @@ impl Replica {
             |error: io::Error| Failure::new(format!("{} cannot be watched: {error}", selection.root.display()));
         let root = File::open(&rule.root).map_err(failed)?;
         let gate = Arc::new(Gate::new().map_err(failed)?);
+        let mut index = Index::load(&rule.directory, stamp(&root.metadata().map_err(failed)?));
+        let busy = Busy::load(&rule.directory);
+        if index.has_booted {
+            index.distrust(|inode| busy.may_have(inode) || busy.has(WATCHED));
+        }
+        *lock(&gate.order.busy) = busy;
         Ok(Self {
             host,
             node: Arc::clone(node),
             session,
             databases: None,
-            index: Index::load(&rule.directory, stamp(&root.metadata().map_err(failed)?)),
+            index,
             watcher: Watcher::new(&gate),
             rejected: BTreeSet::new(),
             rescued: Some(BTreeSet::new()),
@@ -100,6 +109,7 @@ impl Replica {
             root_path: rule.root.clone(),
             gate,
             selection: selection.reaching(rule),
+            unsynced: None,
             is_complete: false,
             is_mutable: false,
             // The clock of file times may lag by a tick.
@@ -124,7 +134,13 @@ impl Replica {
 
     pub(crate) fn advance_checkpoints(&mut self) {
         self.checkpoints
-            .advance(&self.root.0, &self.selection.root, &mut self.index);
+            .advance(&self.root, &self.selection, &mut self.index, &self.gate.order.busy);
+    }
+
+    /// Returns a hash of the cluster's id, which a recovery changes, or 0 if the id is not known.
+    pub(crate) fn cluster(&self) -> u64 {
+        let id = self.node.status().ok().and_then(|status| status.cluster_id);
+        term(0, id.unwrap_or_default().as_bytes()).0 as u64
     }
 
     pub(crate) fn count_volumes(&self) -> u8 {

@@ -75,7 +75,9 @@ impl Files {
         let host = Arc::clone(&replica.host);
         let mut waiting = Waiting::new(&*host);
         adopt_options(&mut replica);
-        while let Some(other) = waiting.until_done(|| first_start.advance(&mut replica, &|| matches!(older_member(), Ok(None))))? {
+        while let Some(other) =
+            waiting.until_done(|| first_start.advance(&mut replica, &|| matches!(older_member(), Ok(None))))?
+        {
             waiting.pause(&format!(
                 "for {other} to start with --files and add its files; --import-from names a single host"
             ))?;
@@ -93,7 +95,10 @@ impl Files {
                 files: replica.selection.files.clone(),
                 except: replica.selection.except.clone(),
             },
-            aside: Arc::new(Aside { beneath: replica.root_path.clone(), shown: replica.selection.root.clone() }),
+            aside: Arc::new(Aside {
+                beneath: replica.root_path.clone(),
+                shown: replica.selection.root.clone(),
+            }),
             older_member,
             find_backups,
             gate: Arc::clone(&replica.gate),
@@ -261,8 +266,13 @@ impl Files {
 impl Drop for Files {
     fn drop(&mut self) {
         self.halt();
-        let Replica { root, selection, index, .. } = &mut *lock(&self.replica);
-        if index.is_intact && index.is_finished && let Err(error) = conclude(root, selection, index, &self.gate.order.busy) {
+        let Replica {
+            root, selection, index, ..
+        } = &mut *lock(&self.replica);
+        if index.is_intact
+            && index.is_finished
+            && let Err(error) = conclude(root, selection, index, &self.gate.order.busy)
+        {
             log::warn!("{} was not flushed to its disk: {error}", selection.root.display());
         }
     }

@@ -3,18 +3,47 @@
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, Cursor, Read, Seek};
+use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
 
 use dqlitepy_folder::untouched;
-use rustix::fs::{AtFlags, CWD, Dir, DirEntry, FileType, Mode, OFlags, Timespec, Timestamps, openat, utimensat};
+use rustix::fs::{
+    AtFlags, CWD, Dir, DirEntry, FileType, Mode, OFlags, SeekFrom, Timespec, Timestamps, openat, seek, utimensat,
+};
 
 use crate::entry::{Entry, SECOND};
 
-pub(crate) trait Source: Read + Seek + Send {}
-impl<T: Read + Seek + Send> Source for T {}
+pub(crate) trait Source: Read + Seek + Send {
+    /// Returns the next bytes from an offset on that are no hole. May change the position.
+    fn next_data(&self, at: i64) -> Range<i64> {
+        at..i64::MAX
+    }
+}
+
+impl Source for Cursor<Vec<u8>> {}
+
+impl Source for File {
+    fn next_data(&self, at: i64) -> Range<i64> {
+        // The size comes first, because the file may grow by data.
+        let size = self.metadata().map_or(at, |found| found.len() as i64);
+        match seek(self, SeekFrom::Data(at as u64)) {
+            Ok(start) => {
+                let end = seek(self, SeekFrom::Hole(start)).ok().filter(|end| *end > start);
+                start as i64..end.map_or(i64::MAX, |end| end as i64)
+            }
+            Err(rustix::io::Errno::NXIO) => size.max(at)..i64::MAX,
+            Err(_) => at..i64::MAX,
+        }
+    }
+}
+
+/// Returns about how many bytes of a file are holes.
+pub(crate) fn holes(found: &Metadata) -> u64 {
+    found.len().saturating_sub(found.blocks().saturating_mul(512))
+}
 
 pub(crate) struct Directory(pub(crate) File);
 

@@ -1,7 +1,8 @@
 //! Sends the content of one file, chunk by chunk. What an earlier content already has is only compared.
 
 use std::fs::Metadata;
-use std::io::{Read, Seek};
+use std::io::{Read, Seek, SeekFrom};
+use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
@@ -10,7 +11,7 @@ use crate::hash::{BLOCK, Hasher, as_sum};
 use crate::order::file_id;
 use crate::patch::{CHUNK, Patch};
 use crate::replica::{Attempt, Replica};
-use crate::tree::Source;
+use crate::tree::{Source, holes};
 use crate::writer::Writer;
 
 /// How many bytes are compared with the stored ones in a step.
@@ -55,6 +56,8 @@ pub(crate) struct Upload {
     /// The id of the content, or 0 before the first chunk.
     pub(crate) id: i64,
     done: i64,
+    /// The bytes after the next hole, or around `done`. None if holes are read like data.
+    data: Option<Range<i64>>,
     hash: Hasher,
     pub(crate) time_comparing: Duration,
 }
@@ -90,6 +93,7 @@ impl Upload {
             phase,
             id: 0,
             done: 0,
+            data: (is_mutable && holes(found) > CHUNK as u64).then_some(0..0),
             hash: Hasher::new(is_mutable),
             time_comparing: Duration::ZERO,
         }
@@ -115,6 +119,10 @@ impl Upload {
     }
 
     fn hash_beginning(&mut self, writer: &mut Writer, base: Base, mut older: Option<Hasher>) -> Attempt<bool> {
+        if older.is_none() {
+            let hole = self.hole(base.content.size)?;
+            self.skip(hole.end)?;
+        }
         let (stored, data) = (base.content, self.read(base.content.size, CHUNK)?);
         older.iter_mut().for_each(|hash| hash.update(&data));
         let has_more = !data.is_empty() && self.done < stored.size;
@@ -132,6 +140,11 @@ impl Upload {
     }
 
     fn compare(&mut self, writer: &mut Writer, mut patch: Patch) -> Attempt<bool> {
+        let mut hole = self.hole(self.size)?;
+        if !hole.is_empty() && hole.start < patch.floor {
+            hole.end = writer.end_of_zeros(patch.base.id, hole.clone())?;
+        }
+        self.skip(hole.end)?;
         let (start, data) = (self.done, self.read(self.size, COMPARED)?);
         let stored = writer.read(patch.base.id, start..self.done.min(patch.floor))?;
         let is_complete = start + stored.len() as i64 >= self.done.min(patch.floor);
@@ -142,7 +155,8 @@ impl Upload {
             }
         }
         // A new content needs no memory and no large transaction.
-        if data.is_empty() || !is_complete || patch.bytes > writer.room_for_patch().min(self.size as usize / 2) {
+        let has_shrunk = data.is_empty() && self.done < self.size;
+        if has_shrunk || !is_complete || patch.bytes > writer.room_for_patch().min(self.size as usize / 2) {
             return self.restart(Phase::Sending, writer);
         }
         if self.done < self.size {
@@ -157,24 +171,50 @@ impl Upload {
 
     fn restart(&mut self, phase: Phase, writer: &Writer) -> Attempt<bool> {
         self.source.rewind()?;
+        self.data.iter_mut().for_each(|data| *data = 0..0);
         (self.phase, self.done, self.hash) = (phase, 0, Hasher::new(writer.state.is_mutable));
         Ok(true)
     }
 
     fn send(&mut self, writer: &mut Writer) -> Attempt<bool> {
-        let (start, data) = (self.done, self.read(self.size, CHUNK)?);
-        if data.is_empty() {
+        let hole = self.hole(self.size)?;
+        self.skip(hole.end)?;
+        let data = self.read(self.size, CHUNK)?;
+        if self.done == hole.start {
             return Ok(false);
         }
-        if start == 0 {
+        if hole.start == 0 {
             self.id = writer.new_content();
         }
-        writer.add_chunk(self.id, start, data)?;
+        if !hole.is_empty() {
+            writer.add_row(self.id, hole.start, Vec::new(), hole.end - hole.start)?;
+        }
+        if !data.is_empty() {
+            writer.add_chunk(self.id, hole.end, data)?;
+        }
         Ok(self.done < self.size)
     }
 
+    /// Returns the hole that begins at the present offset, up to `end`. The range is empty if data follows.
+    fn hole(&mut self, end: i64) -> Attempt<Range<i64>> {
+        if let Some(data) = self.data.as_mut().filter(|data| data.end <= self.done) {
+            *data = self.source.next_data(self.done);
+            self.source.seek(SeekFrom::Start(self.done as u64))?;
+        }
+        Ok(self.done..self.data.as_ref().map_or(0, |data| data.start).min(end).max(self.done))
+    }
+
+    fn skip(&mut self, end: i64) -> Attempt<()> {
+        if end > self.done {
+            self.hash.add_zeros(end - self.done);
+            self.done = self.source.seek(SeekFrom::Start(end as u64))? as i64;
+        }
+        Ok(())
+    }
+
     fn read(&mut self, end: i64, most: usize) -> Attempt<Vec<u8>> {
-        let length = most.min((end - self.done) as usize);
+        let next_hole = self.data.as_ref().map(|data| data.end).filter(|at| *at > self.done);
+        let length = most.min((end.min(next_hole.unwrap_or(end)) - self.done) as usize);
         let mut data = Vec::with_capacity(length);
         (&mut self.source).take(length as u64).read_to_end(&mut data)?;
         self.hash.update(&data);

@@ -185,7 +185,9 @@ impl Writer {
     pub(crate) fn end_of_zeros(&mut self, content: i64, part: Range<i64>) -> Result<i64> {
         self.flush_content(content)?;
         let sql = "SELECT start + zeros FROM chunks WHERE content = ? AND start <= ? ORDER BY start DESC LIMIT 1";
-        let end = self.session.query_row(sql, params![content, part.start], |row| row.get::<_, i64>(0));
+        let end = self
+            .session
+            .query_row(sql, params![content, part.start], |row| row.get::<_, i64>(0));
         Ok(end.optional()?.unwrap_or(0).clamp(part.start, part.end))
     }
 

@@ -164,7 +164,9 @@ pub(super) fn report_aside(member: Member, files: &Files) -> Result<Periodic> {
         let (files, bytes) = aside.totals();
         let (found, spent) = ((files > 0).then_some(SetAside { files, bytes }), began.elapsed());
         if reported != Some(found) {
-            let done = member.leases(PATIENCE).and_then(|it| it.report_aside(&member.address, found));
+            let done = member
+                .leases(PATIENCE)
+                .and_then(|it| it.report_aside(&member.address, found));
             reported = done.ok().map(|()| found);
         }
         (spent * COUNT_REST).clamp(COUNT_EVERY, 12 * COUNT_EVERY)

@@ -1,0 +1,80 @@
+//! Decides who has made a local file differ: an operator, or the program and a power loss.
+//!
+//! The index and `run.busy` decide that. A file's times can only cause a copy that was not needed.
+
+use std::collections::HashSet;
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+use dqlitepy_folder::lock;
+
+use crate::busy::{ATTRIBUTES, ORDERED, WATCHED};
+use crate::entry::{Known, SECOND, changed};
+use crate::kinds::is_sqlite;
+use crate::order::shape;
+use crate::replica::Replica;
+use crate::tree::{Place, parents};
+
+/// How long an unsynced write may take to reach the disk.
+const WRITEBACK: i64 = 40 * SECOND;
+
+/// Returns true if the last active host keeps what it has at a path, and stores it for all hosts.
+pub(crate) fn is_edited(replica: &Replica, path: &Path, boot: i64) -> bool {
+    let Ok(Some((place, found))) = replica.find(path) else {
+        return false;
+    };
+    // Writes that bypass the mount have no notes. Placing a file changes the times of its directory, and the ctime of its other names.
+    let is_recent = changed(&found) > boot && (changed(&found) < replica.started || shape(&found).1 > boot);
+    let (index, is_busy) = (&replica.index, |key| lock(&replica.gate.order.busy).may_have(key));
+    let may_be_damaged = |Known { entry, inode, .. }| {
+        index.is_unflushed(path)
+            || is_busy(inode)
+            || parents(path).any(|above| index.get(above).is_some_and(|it| is_busy(it.inode)))
+            || (is_busy(ATTRIBUTES) && replica.holds(path, &place, &found, &entry).unwrap_or(true))
+    };
+    is_recent && !(index.has_booted && index.get(path).map_or_else(|| is_busy(ORDERED), may_be_damaged))
+}
+
+/// Returns the stored files that the program was changing through the mount when this host lost its role, by their inodes.
+/// The cluster has had all that was synced of them, unless it was restored or recovered since.
+pub(crate) fn unsynced_files(replica: &Replica) -> HashSet<u64> {
+    let (index, busy) = (&replica.index, lock(&replica.gate.order.busy));
+    if busy.until == 0 || busy.may_have(WATCHED) {
+        return HashSet::new();
+    }
+    index
+        .after(Path::new(""))
+        // The notes of new files are not synced.
+        .filter(|(path, known)| busy.has(known.inode) || (index.has_booted && index.is_unflushed(path)))
+        .map(|(_, known)| known.inode)
+        .collect()
+}
+
+/// Returns true for one of those files that nobody has written afterwards.
+pub(crate) fn has_only_unsynced_writes(replica: &Replica, place: &Place, found: &Metadata) -> bool {
+    let is_listed = replica.unsynced.as_ref().is_some_and(|it| it.contains(&found.ino()));
+    // A file that is about to be imported may have been synced to this disk only.
+    if !is_listed || !found.is_file() || is_sqlite(place, found) {
+        return false;
+    }
+    let mut until = lock(&replica.gate.order.busy).until;
+    if replica.index.has_booted {
+        until = boot_time().clamp(until, until.saturating_add(WRITEBACK));
+    }
+    // A later file may have got the inode.
+    let born = found.created().ok().and_then(|it| it.duration_since(UNIX_EPOCH).ok());
+    shape(found)
+        .1
+        .max(born.map_or(changed(found), |it| it.as_nanos() as i64))
+        <= until
+}
+
+pub(crate) fn boot_time() -> i64 {
+    let status = std::fs::read_to_string("/proc/stat").unwrap_or_default();
+    let seconds = status
+        .lines()
+        .find_map(|line| line.strip_prefix("btime ")?.parse::<i64>().ok());
+    seconds.unwrap_or(i64::MAX).saturating_mul(SECOND)
+}
