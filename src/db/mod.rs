@@ -39,7 +39,7 @@ pub(crate) use crate::db::handles::bound_statement::BoundStatement;
 pub(crate) use crate::db::handles::prepared_statement::PreparedStatement;
 pub(crate) use crate::db::handles::rows::{Next, ResultRows};
 pub(crate) use crate::db::handles::session::{Mode, SharedSession, Subscription};
-pub(crate) use crate::db::lease::Lease;
+pub(crate) use crate::db::lease::{Home as LeaseHome, Lease};
 pub(crate) use crate::db::like_indexes::LikeIndexes;
 pub(crate) use crate::db::session::columns::Column;
 pub(crate) use crate::db::session::failure::without_rows;

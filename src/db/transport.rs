@@ -43,6 +43,10 @@ impl Transport for Session {
         Self::conn(self)
     }
 
+    fn announce_leases(&mut self, fences: String) {
+        self.features.fence = Some((0, fences));
+    }
+
     fn is_inside(&self) -> bool {
         Self::is_inside(self)
     }

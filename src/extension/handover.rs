@@ -78,10 +78,15 @@ impl Handover {
         sys::locked_byte(&self.looks, 0..start).is_some()
     }
 
+    /// Returns true if a write transaction has been open since before the node's last start.
+    pub(super) fn has_earlier_writer(&self) -> bool {
+        self.node_start().is_some_and(|start| self.has_writer_before(start))
+    }
+
     /// Waits until all write transactions that began before the node's last start have ended. Returns false on timeout.
     pub(super) fn wait_for_earlier_writers(&self, deadline: Instant) -> bool {
         while Instant::now() < deadline {
-            if !self.node_start().is_some_and(|start| self.has_writer_before(start)) {
+            if !self.has_earlier_writer() {
                 return true;
             }
             thread::sleep(PAUSE);

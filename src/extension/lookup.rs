@@ -39,15 +39,17 @@ pub(crate) trait Opener {
 }
 
 /// Returns the settings in the marker at `path`. A marker is a text file that names a replicated database. Returns None if SQLite
-/// may open the path as an ordinary file.
-pub(crate) fn look_up(path: &Path, opener: &dyn Opener) -> Option<Result<Settings>> {
+/// may open the path as an ordinary file. `uri` holds the parameters that follow the path.
+pub(crate) fn look_up(path: &Path, uri: &[(String, String)], opener: &dyn Opener) -> Option<Result<Settings>> {
     let size = match fs::metadata(path) {
         Ok(found) if found.is_file() => found.len(),
         Err(error) if error.kind() == ErrorKind::NotFound && opener.may_create() => 0,
         _ => return None,
     };
     let settings = match read(path, size, opener) {
-        Some(content) => content.map_err(Error::invalid).and_then(|it| accept(path, it, opener)),
+        Some(content) => content
+            .map_err(Error::invalid)
+            .and_then(|it| accept(path, it, uri, opener)),
         None if !was_marker(path) => return None,
         None if size == 0 => Err(Error::invalid(
             "it was deleted or emptied after this process had opened it, and SQLite would now create a local database. Its data \
@@ -105,8 +107,8 @@ fn read(path: &Path, size: u64, opener: &dyn Opener) -> Option<marker::Parsed> {
     marker::parse(&opener.read_start(size.min(marker::LONGEST + 1) as usize)?)
 }
 
-fn accept(path: &Path, content: Content, opener: &dyn Opener) -> Result<Settings> {
-    let settings = Settings::of_marker(path, &content)?;
+fn accept(path: &Path, content: Content, uri: &[(String, String)], opener: &dyn Opener) -> Result<Settings> {
+    let settings = Settings::of_marker(path, &content, uri)?;
     if opened(path).is_none_or(|known| known.settings != content.settings) {
         let origin = content.origin.as_deref().filter(|origin| !is_same_place(origin, path));
         let warnings = [

@@ -41,6 +41,8 @@ const CLIENT_KEYS: [&str; 11] = [
     "alias",
     "private_key",
 ];
+/// The settings in which a URI may differ from the marker that it opens. The others say where the data is and who may reach it.
+const CONNECTION_KEYS: [&str; 3] = ["fence", "read_mode", "timeout_ms"];
 /// URI parameters that SQLite handles itself. They are ignored here, as are drivers' parameters, which begin with an underscore.
 const SQLITE_KEYS: [&str; 7] = ["vfs", "mode", "cache", "psow", "modeof", "nolock", "immutable"];
 
@@ -108,12 +110,11 @@ impl Settings {
         })
     }
 
-    pub(super) fn of_marker(path: &Path, content: &Content) -> Result<Self> {
+    /// `uri` holds the parameters of the URI that names the marker.
+    pub(super) fn of_marker(path: &Path, content: &Content, uri: &[(String, String)]) -> Result<Self> {
         let doubt = |wanted: fn(&str) -> bool| content.doubts.iter().find(|(key, _)| wanted(key)).map(|it| &it.1);
-        let pairs = content
-            .settings
-            .iter()
-            .map(|(key, value)| (key.as_str(), value.as_str()));
+        let pairs = merge(path, &content.settings, uri)?;
+        let pairs = pairs.iter().map(|(key, value)| (key.as_str(), value.as_str()));
         let settings = Self::new(path, &pairs.collect::<Vec<_>>()).map_err(|error| match doubt(|_| true) {
             Some(doubt) => error.with(doubt),
             None => error,
@@ -182,6 +183,37 @@ impl Settings {
             fences: checked_fences(get("fence").unwrap_or_default())?,
         })
     }
+}
+
+/// Adds the settings of a URI to those of its marker. Unknown parameters are left to SQLite and the driver, as for any file.
+fn merge(path: &Path, marker: &[(String, String)], uri: &[(String, String)]) -> Result<Vec<(String, String)>> {
+    let mut merged = marker.to_vec();
+    let shares_cache = uri.iter().any(|(key, value)| key == "cache" && value == "shared");
+    let is_setting = |key: &str| NODE_KEYS.contains(&key) || CLIENT_KEYS.contains(&key);
+    for (key, value) in uri.iter().filter(|(key, _)| is_setting(key)) {
+        if value.is_empty() || uri.iter().filter(|(other, _)| other == key).count() > 1 {
+            return Err(Error::invalid(format!("{key} needs exactly one value in the URI")));
+        }
+        match merged.iter_mut().find(|(known, _)| known == key) {
+            Some((_, known)) if known == value => {}
+            None if key == "database" && path.file_name().is_some_and(|name| name == value.as_str()) => {}
+            _ if !CONNECTION_KEYS.contains(&key.as_str()) => {
+                return Err(Error::invalid(format!(
+                    "the URI cannot change {key}: set it in the marker. Beside a marker, a URI can set {}",
+                    CONNECTION_KEYS.join(", ")
+                )));
+            }
+            _ if key == "fence" && shares_cache => {
+                return Err(Error::invalid(
+                    "with cache=shared, all connections would have the fence of the first one: remove it from the URI",
+                ));
+            }
+            Some((_, known)) if key == "fence" => *known = format!("{},{value}", known.trim_end_matches(',')),
+            Some((_, known)) => known.clone_from(value),
+            None => merged.push((key.clone(), value.clone())),
+        }
+    }
+    Ok(merged)
 }
 
 fn checked_fences(text: &str) -> Result<String> {

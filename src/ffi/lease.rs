@@ -51,7 +51,8 @@ pub unsafe extern "C" fn dqlitepy_lease_open(
 /// @param lease the lease
 /// @param wait_ms how long to wait for another holder or for a leader; 0 makes one attempt
 /// @param number_out receives the number of the grant, which exceeds all earlier ones of this cluster; 0 if another holder remains
-/// @note Blocks for `wait_ms` and one timeout at most. dqlitepy_lease_close ends the wait.
+/// @note Blocks for `wait_ms`, also without a leader. The last attempt may take 1 s to reach the leader and 2 s to commit; with a
+///   `wait_ms` of 0, 5 s and 10 s. The timeout limits both. dqlitepy_lease_close ends the wait.
 /// @return DQLITEPY_OK (also if another holder remains), DQLITEPY_FULL (the cluster has 4096 leases), DQLITEPY_MISUSE (the leader is
 ///   older than 0.5), or as dqlitepy_session_exec. After any failure the handle is not the holder, and the call may be repeated
 /// @since 0.5.0
@@ -122,7 +123,8 @@ pub unsafe extern "C" fn dqlitepy_lease_status(lease: dqlitepy_handle, json_out:
 /// Lets another holder have the lease at once. Does nothing if this handle does not have it.
 ///
 /// @param lease the lease
-/// @note Blocks until the release is committed, for the timeout at most.
+/// @note Blocks until the release is committed: for the lease's remaining time or 2 s, whichever is longer, and for the timeout
+///   at most.
 /// @return as dqlitepy_session_exec. After a failure the lease is no longer renewed, and expires
 /// @since 0.5.0
 #[unsafe(no_mangle)]

@@ -457,6 +457,12 @@ pub fn locked_byte(file: &File, bytes: Range<i64>) -> Option<i64> {
     (libc::c_int::from(found.l_type) != libc::F_UNLCK).then_some(found.l_start)
 }
 
+/// Returns true if no other open file description has a lock on the range `bytes`, and false also if the kernel cannot tell.
+pub fn is_unlocked(file: &File, bytes: Range<i64>) -> bool {
+    let found = control_lock(file, libc::F_OFD_GETLK, libc::F_WRLCK, bytes);
+    found.is_some_and(|found| libc::c_int::from(found.l_type) == libc::F_UNLCK)
+}
+
 fn control_lock(file: &File, command: libc::c_int, kind: libc::c_int, bytes: Range<i64>) -> Option<libc::flock> {
     let mut lock = libc::flock {
         l_type: kind as libc::c_short,

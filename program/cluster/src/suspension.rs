@@ -25,7 +25,7 @@ pub fn without_program<T>(connection: &Connection, restore: impl FnOnce() -> Res
     if !connection.database_names()?.iter().any(|name| name == LEASES) {
         return restore();
     }
-    let leases = Leases::connect(&connection.addresses, PATIENCE_MS)?;
+    let leases = Leases::connect(&connection.addresses, PATIENCE_MS.min(connection.timeout_ms))?;
     if !leases.is_one_instance()? {
         return restore();
     }

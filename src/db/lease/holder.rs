@@ -3,13 +3,15 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dqlitepy_common::lease::{Candidate, Lease as State, Move, NAMES_OF_RUN, Tenure, fence_of};
+use dqlitepy_common::lease::{Candidate, Claim, Lease as State, Move, NAMES_OF_RUN, Tenure, fence_of};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::keeper::{Grant, Keeper};
+use super::presence::Presence;
 use super::table::{Application, LAST_ROW_OF_RUN, Table, row_of};
 use crate::client::WakeSlot;
 use crate::error::{Error, Kind, Result};
+use crate::pages::ANNOUNCED;
 use crate::render::Tree;
 use crate::sys::since_boot;
 
@@ -18,6 +20,10 @@ const SHORTEST: Duration = Duration::from_millis(100);
 /// The pause between two reads of a waiting candidate.
 const POLL: Duration = Duration::from_millis(100);
 const SHORT_PATIENCE: Duration = Duration::from_millis(400);
+/// How long an attempt may take to reach the leader, however little of its wait is left. A commit gets twice as long.
+const SHORTEST_ATTEMPT: Duration = Duration::from_secs(1);
+/// The upper limit of the same time. A caller that does not wait gets all of it, so that its only attempt outlasts an election.
+const LONGEST_ATTEMPT: Duration = Duration::from_secs(5);
 
 pub(crate) struct Lease {
     keeper: Arc<Keeper>,
@@ -25,7 +31,7 @@ pub(crate) struct Lease {
     holder: String,
     length: Duration,
     timeout: Duration,
-    /// A token is this random text and the number of its claim.
+    /// A token is this random text, the number of its claim, and the suffix of a `Presence`.
     prefix: String,
     /// Is locked while a call talks to the leader.
     requests: Mutex<Requests>,
@@ -35,7 +41,11 @@ pub(crate) struct Lease {
 }
 
 struct Requests {
-    claims: u64,
+    claims: i64,
+    /// The token of a claim that may have succeeded, and whose tenure has not begun.
+    unconfirmed: Option<String>,
+    /// Is kept as long as the holder may rely on a token that names it.
+    presence: Option<Arc<Presence>>,
     /// A claim was sent since the last release, so the row may have a token of this handle.
     may_hold: bool,
     /// The timeout of the next read.
@@ -69,9 +79,15 @@ impl Lease {
             holder: holder.to_owned(),
             length,
             timeout,
-            prefix: format!("{:016x}{:016x}-", crate::fork::random(), crate::fork::random()),
+            prefix: format!(
+                "{ANNOUNCED}{:016x}{:016x}-",
+                crate::fork::random(),
+                crate::fork::random()
+            ),
             requests: Mutex::new(Requests {
                 claims: 0,
+                unconfirmed: None,
+                presence: None,
                 may_hold: false,
                 patience: timeout,
             }),
@@ -83,8 +99,13 @@ impl Lease {
     /// Returns the number of the grant, or 0 if another holder has the lease after `wait`.
     pub(crate) fn acquire(&self, wait: Duration) -> Result<u64> {
         let end = Instant::now() + wait;
+        let least = if wait.is_zero() {
+            LONGEST_ATTEMPT
+        } else {
+            SHORTEST_ATTEMPT
+        };
         loop {
-            let attempt = self.attempt();
+            let attempt = self.attempt(end, least);
             let may_succeed_later = match &attempt {
                 Ok(number) => *number == 0,
                 Err(error) => matches!(
@@ -96,11 +117,15 @@ impl Lease {
                 Some(left) if may_succeed_later => self.closed.pause(left.min(POLL))?,
                 _ => return attempt,
             }
+            if attempt.is_err() && Instant::now() >= end {
+                return attempt;
+            }
         }
     }
 
-    fn attempt(&self) -> Result<u64> {
-        let (mut requests, deadline) = self.begin()?;
+    fn attempt(&self, end: Instant, least: Duration) -> Result<u64> {
+        let left = || end.saturating_duration_since(Instant::now());
+        let (mut requests, deadline) = self.begin(left().clamp(least, LONGEST_ATTEMPT))?;
         if self.row > LAST_ROW_OF_RUN && !self.remaining().is_zero() {
             return Ok(self.grant.lock().1);
         }
@@ -108,34 +133,19 @@ impl Lease {
         self.keeper.forget(&self.grant.lock().0);
         let mut table = self.keeper.table(deadline)?;
         let (state, _) = self.read(&mut table, &mut requests, deadline)?;
-        // `dqlitepy run` decides about successors before it calls this.
-        let state = State {
-            is_accepted: false,
-            ..state
+        self.closed.check()?;
+        let (row, length, deadline) = (self.row, self.length, self.deadline(left().max(2 * least)));
+        // Repeating a claim that was committed too late for its attempt could fail in the same way for ever.
+        let claimed = match requests.unconfirmed.as_ref() == Some(&state.token) {
+            true => Some(state.token),
+            false => self.claim(&mut table, &mut requests, state, deadline)?,
         };
-        let mut candidate = Candidate::new(&self.holder, &self.prefix, Duration::ZERO);
-        let Move::Claim(claim) = candidate.decide(&state, since_boot()) else {
-            return Ok(0);
-        };
-        let (row, length, token) = (self.row, self.length, format!("{}{}", self.prefix, requests.claims));
-        (requests.claims, requests.may_hold) = (requests.claims + 1, true);
-        if !table.claim(
-            &claim,
-            &Application {
-                row,
-                token: &token,
-                holder: &self.holder,
-                length,
-            },
-            deadline,
-        )? {
-            return Ok(0);
-        }
+        let Some(token) = claimed else { return Ok(0) };
         // The tenure begins with a renewal, because a slow commit may have used up much of the lease.
         let tenure = Tenure::new(length, since_boot());
-        let Some((token, number)) = table.renew(&[(row, token)], deadline)?.pop_first() else {
-            return Ok(0);
-        };
+        let renewed = table.renew(&[(row, token)], deadline)?.pop_first();
+        requests.unconfirmed = None;
+        let Some((token, number)) = renewed else { return Ok(0) };
         // The grant of a restore is not counted.
         let number = number.max(1);
         let mut grant = self.grant.lock();
@@ -145,8 +155,48 @@ impl Lease {
         Ok(number)
     }
 
+    /// Returns the token of a new grant, or None if another holder has the lease.
+    fn claim(
+        &self,
+        table: &mut Table,
+        requests: &mut Requests,
+        state: State,
+        deadline: Instant,
+    ) -> Result<Option<String>> {
+        // `dqlitepy run` decides about successors before it calls this.
+        let state = State {
+            is_accepted: false,
+            ..state
+        };
+        let mut candidate = Candidate::new(&self.holder, &self.prefix, Duration::ZERO);
+        let claim = match candidate.decide(&state, since_boot()) {
+            Move::Claim(claim) => claim,
+            _ if self.is_abandoned(table, &state) => Claim {
+                former: state.token,
+                needs_expiry: false,
+            },
+            _ => return Ok(None),
+        };
+        requests.presence = table.home(self.row).and_then(|home| home.presence());
+        let suffix = requests.presence.as_ref().map_or("", |presence| &presence.suffix);
+        let token = format!("{}{}{suffix}", self.prefix, requests.claims);
+        (requests.claims, requests.may_hold) = (requests.claims + 1, true);
+        requests.unconfirmed = Some(token.clone());
+        let application = Application {
+            row: self.row,
+            token: &token,
+            holder: &self.holder,
+            length: self.length,
+        };
+        Ok(table.claim(&claim, &application, deadline)?.then_some(token))
+    }
+
+    fn is_abandoned(&self, table: &Table, state: &State) -> bool {
+        table.home(self.row).is_some_and(|home| home.has_outlived(&state.token))
+    }
+
     /// Gives up early on a leader that may have vanished together with the holder, and then asks the next one. It is patient once
-    /// the lease runs out, because for the leases of `run` a new connection starts the wait for the expiry anew.
+    /// the lease runs out, because a leader before 0.6 starts the wait for the leases of `run` anew with each connection.
     fn read(&self, table: &mut Table, requests: &mut Requests, deadline: Instant) -> Result<(State, u64)> {
         let mut patience = std::mem::replace(&mut requests.patience, self.timeout);
         let (state, number) = loop {
@@ -182,8 +232,12 @@ impl Lease {
     }
 
     pub(crate) fn status(&self) -> Result<Tree> {
-        let (mut requests, deadline) = self.begin()?;
-        let (state, number) = self.read(&mut *self.keeper.table(deadline)?, &mut requests, deadline)?;
+        let (mut requests, deadline) = self.begin(self.timeout)?;
+        let mut table = self.keeper.table(deadline)?;
+        let (mut state, number) = self.read(&mut table, &mut requests, deadline)?;
+        if self.is_abandoned(&table, &state) {
+            state.remaining = Duration::ZERO;
+        }
         let if_taken = |tree| if state.token.is_empty() { Tree::Null } else { tree };
         let millis = |time: Duration| Tree::Number(time.as_millis() as u64);
         let is_own = state.token.starts_with(&self.prefix);
@@ -214,11 +268,14 @@ impl Lease {
     }
 
     pub(crate) fn release(&self) -> Result<()> {
-        let begun = self.begin();
+        // A longer wait would gain nothing, because the lease then expires.
+        let begun = self.begin(self.remaining().max(2 * SHORTEST_ATTEMPT));
         self.stop_renewing();
         let (mut requests, deadline) = begun?;
+        (requests.unconfirmed, requests.presence) = (None, None);
         if requests.may_hold {
-            self.keeper.table(deadline)?.release(self.row, &self.prefix, deadline)?;
+            let mut table = self.keeper.table(deadline)?;
+            table.release(self.row, &self.prefix, requests.claims, deadline)?;
             requests.may_hold = false;
         }
         Ok(())
@@ -234,8 +291,12 @@ impl Lease {
         self.keeper.forget(&std::mem::take(&mut *self.grant.lock()).0);
     }
 
-    fn begin(&self) -> Result<(MutexGuard<'_, Requests>, Instant)> {
-        let deadline = Instant::now() + self.timeout;
+    fn deadline(&self, limit: Duration) -> Instant {
+        Instant::now() + self.timeout.min(limit)
+    }
+
+    fn begin(&self, limit: Duration) -> Result<(MutexGuard<'_, Requests>, Instant)> {
+        let deadline = self.deadline(limit);
         let busy = || Error::new(Kind::Timeout, "other threads kept the lease busy until the deadline");
         Ok((self.requests.try_lock_until(deadline).ok_or_else(busy)?, deadline))
     }

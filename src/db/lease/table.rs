@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use dqlitepy_common::lease::{Claim, DATABASE, Lease as State, NAMES_OF_RUN, RESTORER, SCHEMA};
 use twox_hash::XxHash3_64;
 
+use super::presence::Home;
 use crate::client::{Connector, WakeSlot};
 use crate::db::session::Session;
 use crate::db::session::failure::{code, old_leader};
@@ -30,8 +31,8 @@ pub(super) fn row_of(name: &str) -> i64 {
     )
 }
 
-/// Returns the call of a timer's function. Named leases count from the leader's first connection, so that short processes can take
-/// over. An older leader, which could not fence their holders, lacks those functions.
+/// Returns the call of a timer's function. A leader of 0.4, which could not fence the holders of named leases, lacks those with
+/// the suffix.
 fn timer(verb: &str, row: i64) -> String {
     let suffix = if row > LAST_ROW_OF_RUN { "_in_term" } else { "" };
     format!("dqlitepy_lease_{verb}{suffix}(token, length_ms)")
@@ -60,6 +61,11 @@ impl Table {
 
     pub(super) fn disconnect(&mut self) {
         self.0.drop_connection("no lease is held");
+    }
+
+    /// Returns the node that can tell whether a holder has ended. None for `dqlitepy run`, whose program may outlive it.
+    pub(super) fn home(&self, row: i64) -> Option<Arc<Home>> {
+        Home::of(self.0.connector()).filter(|_| row > LAST_ROW_OF_RUN)
     }
 
     /// Returns the state of a lease and the number of its grant.
@@ -107,6 +113,8 @@ impl Table {
     }
 
     /// Returns false if another process came first, or the holder has renewed the lease.
+    ///
+    /// The statement renews the new token, which the leader would otherwise take for a grant from before its election.
     pub(super) fn claim(&mut self, claim: &Claim, new: &Application<'_>, deadline: Instant) -> Result<bool> {
         let expires = timer("expire", new.row);
         let yields = format!("CASE WHEN token <> ?5 THEN 0 WHEN ?6 THEN {expires} ELSE 1 END");
@@ -121,7 +129,7 @@ impl Table {
         if new.row <= LAST_ROW_OF_RUN {
             let sql = format!(
                 "UPDATE leases SET token = ?2, holder = ?3, length_ms = ?4, successor = '', is_accepted = 0, \
-                 grants = grants + (?3 <> '{RESTORER}') WHERE id = ?1 AND {yields}"
+                 grants = grants + (?3 <> '{RESTORER}') WHERE id = ?1 AND {yields} AND dqlitepy_lease_renew(?2)"
             );
             return self.change(&sql, &values, deadline);
         }
@@ -129,7 +137,7 @@ impl Table {
         let sql = format!(
             "REPLACE INTO leases(id, token, holder, length_ms, grants) WITH granted(number) AS MATERIALIZED (\
                SELECT 1 + coalesce((SELECT grants FROM leases WHERE id = 0), 0) \
-               WHERE coalesce((SELECT {yields} FROM leases WHERE id = ?1), {has_room})\
+               WHERE coalesce((SELECT {yields} FROM leases WHERE id = ?1), {has_room}) AND dqlitepy_lease_renew(?2)\
              ) SELECT ?1, ?2, ?3, ?4, number FROM granted UNION ALL SELECT 0, '', '', 0, number FROM granted"
         );
         let is_granted = self.change(&sql, &values, deadline)?;
@@ -166,14 +174,21 @@ impl Table {
         Ok(renewed.map(|[token, grants, _]| (token, number(&grants))).collect())
     }
 
-    /// Frees the lease if its token begins with `prefix`.
-    pub(super) fn release(&mut self, row: i64, prefix: &str, deadline: Instant) -> Result<()> {
-        let sql = match row {
-            ..=LAST_ROW_OF_RUN => "UPDATE leases SET token = '', holder = '' WHERE id = ? AND instr(token, ?) = 1",
-            _ => "DELETE FROM leases WHERE id = ? AND instr(token, ?) = 1",
+    /// Frees the lease if its token is `prefix` and a number below `claims`. A request that arrives late thus spares later grants.
+    pub(super) fn release(&mut self, row: i64, prefix: &str, claims: i64, deadline: Instant) -> Result<()> {
+        let verb = match row {
+            ..=LAST_ROW_OF_RUN => "UPDATE leases SET token = '', holder = ''",
+            _ => "DELETE FROM leases",
         };
-        self.change(sql, &[Value::Integer(row), Value::Text(prefix.as_bytes())], deadline)
-            .map(drop)
+        let sql = format!(
+            "{verb} WHERE id = ?1 AND instr(token, ?2) = 1 AND CAST(substr(token, length(?2) + 1) AS INTEGER) < ?3"
+        );
+        let values = [
+            Value::Integer(row),
+            Value::Text(prefix.as_bytes()),
+            Value::Integer(claims),
+        ];
+        self.change(&sql, &values, deadline).map(drop)
     }
 
     fn change(&mut self, sql: &str, values: &[Value<'_>], deadline: Instant) -> Result<bool> {

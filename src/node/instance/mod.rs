@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use crate::node::instance::local_node::{DirectPath, LocalNode};
 
 use crate::client::{Conn, Connector, Member, WakeSlot, members};
+use crate::db::LeaseHome;
 use crate::engine::store::Storage;
 use crate::engine::{self, Engine, Status};
 use crate::error::{Error, Kind, Result};
@@ -65,6 +66,7 @@ pub(crate) struct Instance {
     follow: Follow,
     /// The number of handles of this node. The node stops when the last handle is released.
     users: Mutex<usize>,
+    _lease_home: Arc<LeaseHome>,
 }
 
 /// A node's dqlite engine and network listener. Both are replaced when the node discards its log to join another cluster. Only a
@@ -120,6 +122,7 @@ impl Instance {
             background,
             follow,
             users: Mutex::new(1),
+            _lease_home: LeaseHome::register(me.id, &me.address, &dir),
             core: Mutex::new(None),
             changing: Mutex::new(()),
             rejoins: AtomicBool::new(false),

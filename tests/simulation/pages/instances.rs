@@ -13,10 +13,12 @@ use super::database::{Database, Snapshot};
 use super::programs::{any_wait, execute, run_unseen, send};
 use crate::client::{Conn, Connector};
 use crate::model::{Version, first_stamp, model, size_in, stamp, writer_of};
+use dqlitepy_core::pages::ANNOUNCED;
 use crate::store::{Connection, LeaseTimers};
 use crate::wire::{Params, Request};
 use crate::world::{
-    Link, below, between, chance, election_time, reach, spawn, thread_idle, thread_sleep, trace, true_time, violation,
+    Link, below, between, chance, election_time, process_of, reach, spawn, thread_idle, thread_sleep, trace, true_time,
+    violation,
 };
 
 const LEASES: u32 = 1;
@@ -40,12 +42,26 @@ type Answer = (String, Duration, bool);
 struct Host {
     /// Per mille of the true rate, within the range of the nodes' clocks.
     rate: u64,
+    /// Its claims renew their tokens, as since 0.6.
+    announces: bool,
     /// The program's token and tenure, while it runs.
     instance: Option<(u64, Tenure)>,
 }
 
+/// What the checks know of a process that has led, in the times of its clock.
+#[derive(Default)]
+struct Leader {
+    term: u64,
+    elected: Duration,
+    /// The tokens that it has seen, with their last renewals.
+    renewals: BTreeMap<String, Duration>,
+    /// The timers of a process that runs 0.5. They start at a term's first statement, and take no token as announced.
+    earlier: Option<LeaseTimers>,
+}
+
 #[derive(Default)]
 struct State {
+    leaders: BTreeMap<usize, Leader>,
     length: Duration,
     hosts: Vec<Host>,
     purposes: BTreeMap<u64, Purpose>,
@@ -70,10 +86,14 @@ impl Host {
 }
 
 impl State {
+    fn prefix_of(&self, host: usize) -> String {
+        format!("{}{host}-", if self.hosts[host].announces { ANNOUNCED } else { "" })
+    }
+
     /// Returns the token as hosts see it, which is empty for a free lease.
     fn name_of(&self, token: u64) -> String {
         match self.purposes.get(&writer_of(token)) {
-            Some(Purpose::Claim(host, _)) => format!("{host}-{token:x}"),
+            Some(Purpose::Claim(host, _)) => format!("{}{token:x}", self.prefix_of(*host)),
             _ => String::new(),
         }
     }
@@ -108,25 +128,88 @@ fn fence_of(token: u64) -> String {
 
 // ---- the leader ----
 
+impl Leader {
+    /// Returns the timers that this process uses, and the token as they know it.
+    fn timers<'a>(&'a self, current: &'a LeaseTimers, name: &'a str, now: Duration) -> (&'a LeaseTimers, &'a [u8]) {
+        let Some(earlier) = &self.earlier else {
+            return (current, name.as_bytes());
+        };
+        earlier.note_leadership(self.term, now);
+        (earlier, name.trim_start_matches(ANNOUNCED).as_bytes())
+    }
+
+    fn renew(&mut self, current: &LeaseTimers, name: &str, now: Duration) -> bool {
+        let (timers, token) = self.timers(current, name, now);
+        let is_renewed = timers.renew(token, now);
+        if is_renewed {
+            self.renewals.insert(name.to_owned(), now);
+        }
+        is_renewed
+    }
+
+    /// Also checks that the lease lasts no longer than one length after the election and the last renewal.
+    fn remaining(&mut self, current: &LeaseTimers, name: &str, length: Duration, now: Duration) -> Duration {
+        let (timers, token) = self.timers(current, name, now);
+        let remaining = timers.remaining(token, length, now);
+        if remaining.is_zero() && self.earlier.is_some() {
+            reach(c"EXPIRED_ON_EARLIER");
+        } else if remaining.is_zero() && !self.renewals.contains_key(name) {
+            reach(c"EXPIRED_UNASKED");
+        }
+        let unseen = if name.starts_with(ANNOUNCED) {
+            Duration::ZERO
+        } else {
+            now
+        };
+        let renewed = *self.renewals.entry(name.to_owned()).or_insert(unseen);
+        let due = (renewed.max(self.elected) + length).saturating_sub(now);
+        if self.earlier.is_none() && remaining > due {
+            violation(format!("late expiry: {name} has {remaining:?} left instead of {due:?}"));
+        }
+        remaining
+    }
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn note_election(node: u32, term: u64, now_ms: u64) {
+    with(|state| {
+        let leader = state.leaders.entry(process_of(node)).or_insert_with(|| Leader {
+            earlier: (!state.hosts.is_empty() && chance(250)).then(LeaseTimers::default),
+            ..Leader::default()
+        });
+        (leader.term, leader.elected) = (term, Duration::from_millis(now_ms));
+    });
+}
+
 /// Returns whether the statement of transaction `id` may change the page that has the stamp `found`.
 pub(crate) fn evaluate(
     timers: &LeaseTimers,
     connection: &mut Connection,
     id: u64,
     found: u64,
-    [opened, now]: [Duration; 2],
+    node: u32,
+    now: Duration,
 ) -> bool {
     with(|state| {
         let (name, length, mut remaining) = (state.name_of(found), state.length, Duration::ZERO);
+        let claimed = state.name_of(stamp(id, page_in(found)));
+        let Some(leader) = state.leaders.get_mut(&process_of(node)) else {
+            return !state.purposes.contains_key(&id);
+        };
         let holds = match state.purposes.get(&id) {
             None => return true,
             Some(Purpose::Read) => {
-                remaining = timers.remaining(name.as_bytes(), length, opened, now);
+                if !name.is_empty() {
+                    remaining = leader.remaining(timers, &name, length, now);
+                }
                 true
             }
-            Some(Purpose::Renew(token)) => *token == found && timers.renew(name.as_bytes(), now),
-            Some(Purpose::Claim(_, claim)) => {
-                claim.former == name && (!claim.needs_expiry || timers.expire(name.as_bytes(), length, opened, now))
+            Some(Purpose::Renew(token)) => *token == found && leader.renew(timers, &name, now),
+            Some(Purpose::Claim(host, claim)) => {
+                let (used, token) = leader.timers(timers, &name, now);
+                claim.former == name
+                    && (!claim.needs_expiry || used.expire(token, length, now))
+                    && (!state.hosts[*host].announces || leader.renew(timers, &claimed, now))
             }
             Some(Purpose::Release(token)) => *token == found,
             Some(Purpose::Write(token)) if page_in(*token) != PAGE => connection.lease.set(&fence_of(*token)),
@@ -179,7 +262,12 @@ extern "C" fn start_instances(node_count: u32) {
         .enumerate()
     {
         let rate = [930, 1069, 930 + below(140)][below(3) as usize];
-        with(|state| state.hosts.push(Host { rate, instance: None }));
+        let host = Host {
+            rate,
+            announces: chance(700),
+            instance: None,
+        };
+        with(|state| state.hosts.push(host));
         let mut runner = Runner {
             number,
             page,
@@ -265,7 +353,8 @@ impl Runner {
 
     fn acquire(&mut self) -> u64 {
         let (number, length) = (self.number, self.length);
-        let mut candidate = Candidate::new("host", &format!("{number}-"), Duration::ZERO);
+        let is_periodic = chance(200);
+        let mut candidate = Candidate::new("host", &with(|state| state.prefix_of(number)), Duration::ZERO);
         loop {
             let Some((_, (token, remaining, _))) = self.ask(Purpose::Read) else {
                 continue;
@@ -285,6 +374,8 @@ impl Runner {
                         return token;
                     }
                 }
+                // A job that tries once in a while leaves new leaders unasked.
+                Move::Wait(_) if is_periodic => thread_idle(below(4 * micros(length))),
                 Move::Wait(time) => thread_idle(micros(time)),
                 Move::Accept => unreachable!("no operator names a successor"),
             }

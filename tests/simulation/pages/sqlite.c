@@ -34,10 +34,6 @@ int db__open(struct db *db, sqlite3 **opened)
 	sqlite3 *conn = *opened = allocate(sizeof *conn);
 	open_pager(&conn->pager, db->vfs, db->filename);
 	conn->glue.conn = conn;
-	conn->opened_ms = clock_of(here);
-	if (leads(here)) {
-		conn->opened_ms = first_opening(here->process->glue.store, raft_of(here)->current_term, conn->opened_ms);
-	}
 	conn->glue.file = glue_file_of(conn->pager.file);
 	return SQLITE_OK;
 }
@@ -85,7 +81,7 @@ static void access_page(const sqlite3_stmt *stmt)
 	if (!has(&conn->written, stmt->page)) {
 		model_read(stmt->transaction, (uint32_t)stmt->page, stamp);
 	}
-	exists &= condition_holds(conn->glue.file, stmt->transaction, stamp, conn->opened_ms, clock_of(here));
+	exists &= condition_holds(conn->glue.file, stmt->transaction, stamp, (unsigned)here->id, clock_of(here));
 	if (stmt->verb == GET) {
 		return;
 	}

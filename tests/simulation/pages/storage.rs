@@ -124,15 +124,9 @@ extern "C" fn continue_checkpoint(storage: &Storage) -> bool {
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn condition_holds(file: &mut transactions::File, id: u64, stamp: u64, opened_ms: u64, now_ms: u64) -> bool {
-    let times = [opened_ms, now_ms].map(std::time::Duration::from_millis);
-    super::instances::evaluate(&file.storage.store.leases, &mut file.connection, id, stamp, times)
-}
-
-#[unsafe(no_mangle)]
-extern "C" fn first_opening(storage: &Storage, term: u64, now_ms: u64) -> u64 {
+extern "C" fn condition_holds(file: &mut transactions::File, id: u64, stamp: u64, node: u32, now_ms: u64) -> bool {
     let now = std::time::Duration::from_millis(now_ms);
-    storage.store.leases.first_opening(term, now).as_millis() as u64
+    super::instances::evaluate(&file.storage.store.leases, &mut file.connection, id, stamp, node, now)
 }
 
 fn name_of(history: usize) -> String {

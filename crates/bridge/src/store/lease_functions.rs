@@ -53,35 +53,36 @@ static FUNCTIONS: [Function; 7] = [
         name: c"dqlitepy_lease_remaining",
         arguments: 2,
         needs_write_lock: false,
-        run: |file, token, length| remaining(file, token, length, file.opened),
+        run: |file, token, length| remaining(file, token, length),
     },
     Function {
         name: c"dqlitepy_lease_expire",
         arguments: 2,
         needs_write_lock: true,
-        run: |file, token, length| Some(expire(file, token, length, file.opened).into()),
+        run: |file, token, length| Some(expire(file, token, length).into()),
     },
+    // On a leader of 0.5, only these two count from the start of the term.
     Function {
         name: c"dqlitepy_lease_remaining_in_term",
         arguments: 2,
         needs_write_lock: false,
-        run: |file, token, length| remaining(file, token, length, file.first_opened.unwrap_or(file.opened)),
+        run: |file, token, length| remaining(file, token, length),
     },
     Function {
         name: c"dqlitepy_lease_expire_in_term",
         arguments: 2,
         needs_write_lock: true,
-        run: |file, token, length| Some(expire(file, token, length, file.first_opened.unwrap_or(file.opened)).into()),
+        run: |file, token, length| Some(expire(file, token, length).into()),
     },
 ];
 
-fn remaining(file: &File, token: &[u8], length: Duration, opened: Duration) -> Option<i64> {
-    let remaining = file.storage.store.leases.remaining(token, length, opened, since_boot());
+fn remaining(file: &File, token: &[u8], length: Duration) -> Option<i64> {
+    let remaining = file.storage.store.leases.remaining(token, length, since_boot());
     remaining.as_nanos().div_ceil(1_000_000).try_into().ok()
 }
 
-fn expire(file: &File, token: &[u8], length: Duration, opened: Duration) -> bool {
-    file.storage.store.leases.expire(token, length, opened, since_boot())
+fn expire(file: &File, token: &[u8], length: Duration) -> bool {
+    file.storage.store.leases.expire(token, length, since_boot())
 }
 
 /// Registers the functions, and returns SQLite's code.

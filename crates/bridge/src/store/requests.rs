@@ -320,11 +320,12 @@ extern "C" fn glue_file_writes_without_lease(file: &mut File) -> bool {
     or_default(|| file.connection.has_write_lock() && file.connection.has_lost_lease() == Ok(true))
 }
 
-/// The file was just opened on the leader of `term`.
-// SAFETY: as above.
+/// Tells the timers of leases that the node leads in `term`. `now` counts milliseconds from the machine's boot.
+// SAFETY: the C code defines no function of this name.
 #[unsafe(no_mangle)]
-extern "C" fn glue_file_note_leadership(file: &mut File, term: u64) {
-    or_default(|| file.first_opened = Some(file.storage.store.leases.first_opening(term, file.opened)));
+extern "C" fn glue_store_note_leadership(storage: &Storage, term: u64, now: u64) {
+    let now = std::time::Duration::from_millis(now);
+    or_fail_node(|| storage.store.leases.note_leadership(term, now));
 }
 
 const LEASE_IS_LOST: &str = "the session's lease was released or has a new holder; the transaction was rolled back. Stop the job, \

@@ -45,10 +45,6 @@ pub struct File {
     pub connection: Connection,
     pub(super) index: WalIndex,
     pub storage: Arc<Storage>,
-    /// When the connection was opened, counted from the machine's boot.
-    pub(super) opened: std::time::Duration,
-    /// The same for the first connection of its term, if it was opened on a leader.
-    pub(super) first_opened: Option<std::time::Duration>,
     /// The C code's object for this connection (`struct glue_connection`), or NULL while SQLite opens or closes the database.
     owner: *mut c_void,
     /// Whether the write transaction has compiled PRAGMA delete_database.
@@ -64,8 +60,6 @@ impl File {
             connection: Connection::open(&storage.store, name),
             index: WalIndex::default(),
             storage,
-            opened: since_boot(),
-            first_opened: None,
             owner: std::ptr::null_mut(),
             asks_for_deletion: false,
             fault: None,

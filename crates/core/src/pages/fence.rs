@@ -9,6 +9,10 @@ pub const FENCED_OFF: i32 = 8 | 4 << 8;
 /// The code of a commit that the fence of a session's lease has refused: a variant of SQLITE_READONLY that SQLite does not use.
 pub const LEASE_LOST: i32 = 8 | 64 << 8;
 
+/// The start of a lease's token whose claim also renews it. If a leader does not know such a token, an earlier leader has granted it.
+/// Any other token comes from a client before 0.6 and may have been granted a moment ago, so it counts as renewed when first seen.
+pub const ANNOUNCED: &str = "v2-";
+
 /// The database in which `dqlitepy run --one-instance` records its active host.
 const LEASES: &str = "dqlitepy-instance";
 /// The limit for the text of a commit's fences, in bytes. It bounds the leader's work.
@@ -41,6 +45,14 @@ impl Fence {
             })
         };
         (text.len() <= LONGEST_TEXT).then(|| text.split_terminator(',').map(fence).collect())?
+    }
+
+    /// Returns the fences of a list that belong to named leases. The rows 1 and 2 are the leases of `dqlitepy run`.
+    pub fn of_named_leases(list: &str) -> Option<String> {
+        let is_named = |fence: &Self| fence.database == LEASES && fence.rowid > 2;
+        let fences = list.split(',').zip(Self::parse_list(list)?);
+        let named: Vec<_> = fences.filter(|(_, it)| is_named(it)).map(|(text, _)| text).collect();
+        (!named.is_empty()).then(|| named.join(","))
     }
 
     /// Returns true if the row has the required values in a database of `size` pages. Malformed pages give false.

@@ -10,8 +10,9 @@ use parking_lot::Mutex;
 
 use crate::client::connection::cluster_id::ClusterId;
 use crate::client::connection::interrupt::{Wake, WakeSlot, interrupted};
-use crate::client::connection::successor::FindSuccessor;
-use crate::client::connection::{Conn, before_fallback};
+use crate::client::connection::queries::term;
+use crate::client::connection::successor::{FindSuccessor, SilentLeader};
+use crate::client::connection::{Broken, Conn, before_fallback};
 use crate::client::leader::cluster_choice::{ClusterChoice, parse_list};
 use crate::client::leader::dialer::{Dialer, Local};
 use crate::client::leader::host_node::HostNode;
@@ -39,8 +40,20 @@ pub struct Connector {
     patience: Patience,
     host_node: Option<Arc<HostNode>>,
     opening: Option<Arc<Opening>>,
-    /// When a call has last begun to ask for a successor of the leader, and when one has last found one.
-    probed: Arc<Mutex<[Option<Instant>; 2]>>,
+    probes: Arc<Mutex<Probes>>,
+}
+
+/// The questions of waiting calls for a successor of their leader.
+#[derive(Default)]
+struct Probes {
+    last_began: Option<Instant>,
+    found: Option<Succession>,
+}
+
+struct Succession {
+    former: String,
+    successor: String,
+    found_at: Instant,
 }
 
 /// The timeouts for a node's response to a LEADER request.
@@ -89,7 +102,7 @@ impl Connector {
             remembered: Arc::default(),
             led_last: Arc::default(),
             host_node: None,
-            probed: Arc::default(),
+            probes: Arc::default(),
             opening: None,
             patience: Patience {
                 alone: limits::QUICK,
@@ -117,7 +130,7 @@ impl Connector {
             led_last: Arc::clone(&self.led_last),
             patience: self.patience,
             host_node: self.host_node.clone(),
-            probed: Arc::clone(&self.probed),
+            probes: Arc::clone(&self.probes),
             opening: None,
         }
     }
@@ -182,12 +195,25 @@ impl Connector {
             Some(found) => Ok(found),
             None => Search::new(&self.inquirer(), self.candidates(), deadline).run(waiting),
         };
+        let found = found.map(|found| self.known_successor(&found.address, waiting, deadline).unwrap_or(found));
         if let Ok(Found { address, .. }) = &found {
             self.note_leader(address);
         }
         let sure = found.as_ref().ok().filter(|found| !found.hearsay);
         *self.remembered.lock() = sure.map(|found| found.address.clone());
         found.map(|Found { conn, address, .. }| (conn, address))
+    }
+
+    /// Connects to the leader that has replaced the one at `former`, if a call has found one and it still leads. A leader that is
+    /// cut off from the members claims to lead for some seconds, and may be the first to answer a search.
+    fn known_successor(&self, former: &str, waiting: &WakeSlot, deadline: Instant) -> Option<Found> {
+        let is_meant = |it: &&Succession| it.former == former && it.found_at.elapsed() < limits::PROBE;
+        let address = self.probes.lock().found.as_ref().filter(is_meant)?.successor.clone();
+        let (limit, hearsay) = (before_fallback(deadline), false);
+        match self.inquirer().ask_for(waiting, &address, limits::PROBE, limit) {
+            Ok(Answer::Leads(conn)) => Some(Found { conn, address, hearsay }),
+            _ => None,
+        }
     }
 
     /// Returns the local node's `ReadIndex`, which tracks the freshness of its replica, or None without a local node.
@@ -331,7 +357,7 @@ impl Connector {
 
     /// Returns the addresses of the nodes to ask who the leader is. The last known leader comes first, then the local node and
     /// its peers, then the configured addresses.
-    fn candidates(&self) -> Vec<String> {
+    pub fn candidates(&self) -> Vec<String> {
         let mut all: Vec<String> = self.remembered.lock().iter().cloned().collect();
         if let Some(local) = &self.dialer.local {
             all.push(local.address().to_owned());
@@ -350,31 +376,46 @@ impl FindLeader for Connector {
 
 impl FindSuccessor for Connector {
     /// Many writers may wait for the lock at once, and one question serves them all.
-    fn begin_probe(&self) -> bool {
-        let [began, found] = &mut *self.probed.lock();
-        let is_due = began.is_none_or(|at| at.elapsed() >= limits::LEADER_LOOK / 2)
-            || found.is_some_and(|at| at.elapsed() < limits::PROBE);
+    fn begin_probe(&self, interval: Duration) -> bool {
+        let Probes { last_began, found } = &mut *self.probes.lock();
+        let is_due = last_began.is_none_or(|at| at.elapsed() >= interval / 2)
+            || found.as_ref().is_some_and(|it| it.found_at.elapsed() < limits::PROBE);
         if is_due {
-            *began = Some(Instant::now());
+            *last_began = Some(Instant::now());
         }
         is_due
     }
 
-    fn successor(&self, address: &str, wanted: &dyn Fn() -> bool, deadline: Instant) -> Option<String> {
-        self.ask_for_successor(address, wanted, deadline)
-            .inspect(|_| self.probed.lock()[1] = Some(Instant::now()))
+    fn successor(&self, silent: &SilentLeader, wanted: &dyn Fn() -> bool, deadline: Instant) -> Option<String> {
+        let successor = self.ask_for_successor(silent, wanted, deadline)?;
+        *self.remembered.lock() = Some(successor.clone());
+        self.probes.lock().found = Some(Succession {
+            former: silent.address.clone(),
+            successor: successor.clone(),
+            found_at: Instant::now(),
+        });
+        Some(successor)
     }
 }
 
 impl Connector {
-    /// Returns the address of the leader that has replaced the one at `address`, if the new leader itself confirms that it leads.
+    /// Returns the address of the leader that has replaced the silent one, if the new leader itself confirms that it leads.
     /// Asks the local node if there is one, and otherwise each configured address in turn. Gives up when `wanted` returns false.
-    fn ask_for_successor(&self, address: &str, wanted: &dyn Fn() -> bool, deadline: Instant) -> Option<String> {
+    fn ask_for_successor(&self, silent: &SilentLeader, wanted: &dyn Fn() -> bool, deadline: Instant) -> Option<String> {
+        let address = silent.address.as_str();
         let informants: Vec<String> = match &self.dialer.local {
             Some(local) => vec![local.address().to_owned()],
             None => self.addresses.iter().map(ToString::to_string).collect(),
         };
-        let ask = |informant: &str| self.inquirer().ask(informant, limits::QUICK, deadline);
+        // A member that is down must not delay the first questions, and a distant one needs time for several round trips.
+        let patience = (silent.waited / 2).clamp(limits::QUICK, limits::PROBE);
+        let ask = |informant: &str| self.inquirer().ask(informant, patience, deadline);
+        let succeeds = |mut other: Conn| {
+            let limit = deadline.min(Instant::now() + patience);
+            silent
+                .term
+                .is_none_or(|term| may_lead_after(&mut other, term, limit).unwrap_or(false))
+        };
         // A leader on this host that still answers notices by itself when it is cut off, like one in this process.
         if self.host_node().is_some_and(|it| it.address == address) && matches!(ask(address), Ok(Answer::Leads(_))) {
             return None;
@@ -384,10 +425,16 @@ impl Connector {
                 return None;
             }
             match ask(informant) {
-                Ok(Answer::Leads(_)) => return Some(informant.clone()),
+                Ok(Answer::Leads(conn)) => {
+                    if succeeds(conn) {
+                        return Some(informant.clone());
+                    }
+                }
                 // A node that was cut off may name one that led before.
                 Ok(Answer::Follows(_, leader)) if leader != address => {
-                    if let Ok(Answer::Leads(_)) = ask(&leader) {
+                    if let Ok(Answer::Leads(conn)) = ask(&leader)
+                        && succeeds(conn)
+                    {
                         return Some(leader);
                     }
                 }
@@ -398,6 +445,13 @@ impl Connector {
         }
         None
     }
+}
+
+/// Returns false if `leader` is of the term `earlier` or one before it, and so has only not noticed its own replacement.
+fn may_lead_after(leader: &mut Conn, earlier: u64, deadline: Instant) -> Result<bool> {
+    // Nodes without a cluster id, such as those of go-dqlite, may not report their term.
+    let reports_term = leader.cluster(0, deadline).map_err(Broken::into_error)? != 0;
+    Ok(!reports_term || term(leader, deadline)? > earlier)
 }
 
 /// A waker that unblocks a caller of `Connector::dial` when its call is interrupted.
