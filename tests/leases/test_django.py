@@ -72,8 +72,13 @@ connection.settings_dict["OPTIONS"] = {"cluster": address}
 raises(libdqlitepy.NoLeaderError, "the lease's timeout", lease("job", timeout=0.1)(run))
 """,
 }
+FIRST, *OTHERS = CASES
 
 
-@pytest.mark.parametrize("case", CASES, ids=lambda case: case.replace(",", "").replace(" ", "_"))
+@pytest.mark.parametrize(
+    "case",
+    [FIRST, *(pytest.param(case, marks=pytest.mark.long) for case in OTHERS)],
+    ids=lambda case: case.replace(",", "").replace(" ", "_"),
+)
 def test_django(case, address, tmp_path):
     assert run_python(SITE + CASES[case], address, cwd=tmp_path) == (0, "", "")

@@ -147,8 +147,10 @@ def run(cluster, folder, plan):
 @pytest.mark.parametrize(
     "ways",
     [
-        pytest.param(["threads", "tasks", "shared_lease", "session", "async_engine", "django"], id="most"),
-        pytest.param(["c", "rust", "engine", "extension"], id="others", marks=[pytest.mark.long, pytest.mark.needs("cargo")]),
+        pytest.param(["threads", "tasks", "shared_lease", "async_engine", "django"], id="most"),
+        pytest.param(
+            ["c", "rust", "session", "engine", "extension"], id="others", marks=[pytest.mark.long, pytest.mark.needs("cargo")]
+        ),
     ],
 )
 def test_each_way_freezes_once(steady, tmp_path, ways):
