@@ -1,17 +1,22 @@
 """What `run --mount` costs on one node, against a plain file in WAL mode with synchronous=FULL. Needs the right to mount.
 
 Both sides take turns, and the ratios are medians of the rounds. Exits with 1 if a figure is above its target, or a count above
-its entry in REACHED, and with 77 without FUSE. `scripts/fetch-run-programs pocketbase` installs PocketBase.
+its entry in REACHED, and with 77 without FUSE. `scripts/fetch-run-programs pocketbase` installs PocketBase. The part `pgbench`
+needs root and PostgreSQL, and `--profile` needs perf.
 """
 
 import argparse
+import math
+import os
 import re
+import shutil
 import sqlite3
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
@@ -19,6 +24,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
+import postgres
 from orm import orm_table
 from run.hosts import PROGRAMS
 from run.recipes import Recipe
@@ -28,9 +34,11 @@ from support.tools import works
 POCKETBASE = PROGRAMS / "pocketbase/bin/pocketbase"
 RECORDS = "/api/collections/notes/records"
 REPEATS = 100
+WITH_FILES = ("--one-instance", "--lease", "60s", "--files", "*")
 # A name, a figure and its target.
 Row = tuple[str, float, float]
 INSERT, OPEN = "FUSE requests for an INSERT", "FUSE requests to open, read and close"
+READS = "reading 1,000 small files, wall ratio"
 # SQLite's own system calls exceed these two targets (docs/internals/mount.md#requests). On a busy machine an open overtakes the
 # release of the connection before it, and costs as much as beside another one.
 REACHED = {INSERT: 7, OPEN: 56}
@@ -66,9 +74,9 @@ def serving(command: list[str | Path], address: str, path: str) -> Iterator[int]
             process.terminate()
 
 
-def mounted(folder: Path, http: str) -> list[str | Path]:
+def mounted(folder: Path, http: str, *options: str) -> list[str | Path]:
     node = ["--dir", f"{folder}-node", "--address", free_address(), "--http", http]
-    return [PROGRAM, "run", "--mount", *node, "--databases", folder, "--"]
+    return [PROGRAM, "run", "--mount", *node, *options, "--databases", folder, "--"]
 
 
 def median_ratio(rounds: int, ours: Callable[[], float], theirs: Callable[[], float]) -> float:
@@ -102,19 +110,19 @@ def seconds_of_scans(db: sqlite3.Connection) -> float:
     return time.perf_counter() - began
 
 
+def requests(http: str) -> Counter[str]:
+    counters = re.findall(r'^dqlitepy_mount_requests_total{operation="(\w+)"} (\d+)', request(http, "/metrics"), re.MULTILINE)
+    assert counters
+    return Counter({name: int(count) for name, count in counters})
+
+
 def requests_of(http: str, work: Callable[[], object]) -> int:
     """Rounds the mean, because attributes expire and pages split now and then."""
-
-    def total() -> int:
-        counters = re.findall(r"^dqlitepy_mount_requests_total\S* (\d+)", request(http, "/metrics"), re.MULTILINE)
-        assert counters
-        return sum(map(int, counters))
-
     work()
-    before = total()
+    before = requests(http)
     for _ in range(REPEATS):
         work()
-    return round((total() - before) / REPEATS)
+    return round((requests(http) - before).total() / REPEATS)
 
 
 def statements(folder: Path, rounds: int) -> Iterator[Row]:
@@ -136,6 +144,81 @@ def statements(folder: Path, rounds: int) -> Iterator[Row]:
         yield f"{INSERT} with a key and three indexes", requests_of(http, insert), REACHED[INSERT] + 4 * 2
         db.close()
         yield OPEN, requests_of(http, partial(open_and_select, path)), 30
+
+
+def small_files(folder: Path) -> list[Path]:
+    paths = [folder / f"a/b/c/d/e/{number}.ics" for number in range(1000)]
+    paths[0].parent.mkdir(parents=True)
+    for path in paths:
+        path.write_text("an event\n" * 50)
+    return paths
+
+
+def seconds_of_reads(paths: list[Path]) -> float:
+    began = time.perf_counter()
+    for path in paths:
+        path.read_text()
+    return time.perf_counter() - began
+
+
+def files(folder: Path, rounds: int) -> Iterator[Row]:
+    def stat_and_read() -> None:
+        path = next(unread)
+        path.stat()
+        path.read_text()
+
+    http = free_address()
+    with serving([*mounted(folder / "files", http, *WITH_FILES), "sleep", "3600"], http, "/active"):
+        ours, theirs = small_files(folder / "files"), small_files(folder / "plain")
+        unread = iter(ours)
+        yield "FUSE requests for a stat and a first read, five directories deep", requests_of(http, stat_and_read), 6
+        yield READS, median_ratio(rounds, partial(seconds_of_reads, ours), partial(seconds_of_reads, theirs)), 3
+
+
+def as_postgres(program: str, *arguments: str | Path) -> str:
+    assert postgres.PROGRAMS
+    words = [postgres.PROGRAMS.with_name(program), *arguments]
+    return subprocess.check_output(words, user="postgres", group="postgres", cwd="/", text=True, timeout=600)
+
+
+def seconds_of_transaction(sockets: Path, *options: str) -> float:
+    report = as_postgres("pgbench", "--host", sockets, "--no-vacuum", "--transactions", str(REPEATS), *options)
+    return 1 / float(re.findall(r"tps = (\S+)", report)[0])
+
+
+def print_profile(folder: Path, pid: int, http: str, work: Callable[[], object]) -> None:
+    """Prints the requests of one client's transaction, and the processor time of `run` by thread and by function."""
+    data, before = folder / "perf.data", requests(http)
+    # perf ends with `cat`, at the end of the block.
+    with subprocess.Popen(["perf", "record", "-q", "-o", data, "-p", str(pid), "cat"], stdin=subprocess.PIPE):
+        for _ in range(10):
+            work()
+    print({name: count / 10 / REPEATS for name, count in (requests(http) - before).items()}, file=sys.stderr)
+    for key in ("comm", "symbol"):
+        subprocess.run(["perf", "report", "-q", "--stdio", "-i", data, "-s", key, "--percent-limit", "1"], stdout=sys.stderr)
+
+
+def pgbench(folder: Path, rounds: int, profiles: bool) -> Iterator[Row]:
+    if not postgres.PROGRAMS or os.geteuid():
+        print("pgbench is left out: it needs root and PostgreSQL", file=sys.stderr)
+        return
+    folder.chmod(0o755)
+    http, homes = free_address(), [folder / "postgres-mounted/home", folder / "postgres-plain"]
+    command = [*mounted(homes[0].parent, http, *WITH_FILES), "sleep", "3600"]
+    with serving(command, http, "/active") as pid, ExitStack() as stack:
+        homes[0].parent.chmod(0o755)
+        for home in homes:
+            home.mkdir()
+            shutil.chown(home, "postgres")
+            as_postgres("initdb", "--no-sync", "--auth=trust", home / "data")
+            as_postgres("pg_ctl", "start", "-D", home / "data", "-l", home / "log", "-o", f"-h '' -k {home}")
+            stack.callback(as_postgres, "pg_ctl", "stop", "-m", "immediate", "-D", home / "data")
+            as_postgres("pgbench", "--host", home, "--initialize", "--quiet")
+        for options in ("--client=1", "--client=4 --skip-some-updates", "--select-only"):
+            ours, theirs = (partial(seconds_of_transaction, home, *options.split()) for home in homes)
+            yield f"pgbench {options}, wall ratio", median_ratio(rounds, ours, theirs), math.inf
+        if profiles:
+            print_profile(folder, pid, http, partial(seconds_of_transaction, homes[0]))
 
 
 def family(pid: int) -> list[int]:
@@ -174,16 +257,24 @@ def pocketbase(folder: Path, rounds: int) -> Iterator[Row]:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=9)
-    rounds = parser.parse_args().rounds
+    parts: dict[str, Callable[[Path, int], Iterator[Row]]] = {
+        "statements": statements,
+        "pocketbase": pocketbase,
+        "files": files,
+        "pgbench": lambda folder, rounds: pgbench(folder, rounds, options.profile),
+    }
+    parser.add_argument("--parts", nargs="+", choices=parts, default=list(parts))
+    parser.add_argument("--profile", action="store_true", help="profile `run` under pgbench")
+    options: argparse.Namespace = parser.parse_args()
     if not works("fuse"):
         print("The mount is left out: it needs /dev/fuse and fusermount3", file=sys.stderr)
         return 77
     print("\n| the mount | | target |\n| --- | --- | --- |")
     missed = False
     with tempfile.TemporaryDirectory(prefix="dqlitepy-bench-") as folder:
-        for part in (statements, pocketbase):
-            for name, figure, target in part(Path(folder), rounds):
-                print(f"| {name} | {figure:.3g} | {target} |", flush=True)
+        for part in options.parts:
+            for name, figure, target in parts[part](Path(folder), options.rounds):
+                print(f"| {name} | {figure:.3g} | {'' if math.isinf(target) else target} |", flush=True)
                 missed |= figure > REACHED.get(name, target)
     return int(missed)
 

@@ -43,8 +43,6 @@ class Trac(Service):
 
     def upload(self, name, content):
         self.web.expect(303, "/attachment/ticket/1/", form={"__FORM_TOKEN": "1", "action": "new", "attachment": (name, content)})
-        # Trac finishes the file after its commit, so only the next commit waits for it. The recipe says so.
-        self.add(f"see {name}")
         return f"/raw-attachment/ticket/1/{name}"
 
 

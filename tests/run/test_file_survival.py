@@ -143,9 +143,15 @@ def test_a_waiting_host_reports_a_file_that_it_cannot_write(hosts):
         with urlopen(f"http://{other.http}/metrics", timeout=20) as answer:
             return b"\ndqlitepy_files_failing 1" in answer.read()
 
+    def check():
+        return execute(PROGRAM, "status", "--check", first.address, check=False)
+
     wait_until(is_failing, 5, other.log)
+    wait_until(lambda: f"{other.address} cannot take the program over" in check().stderr, 10, check)
+    assert check().returncode == 1
     script(first, "os.remove('a'); commit()")
     wait_until(lambda: not is_failing(), 15, other.log)
+    wait_until(lambda: check().returncode == 0, 10, check)
 
 
 @pytest.mark.long

@@ -18,7 +18,7 @@ from .test_mount import COUNT, CREATE, EXCLUSIVE, INSERT, in_cluster, shell
 
 pytestmark = test_mount.pytestmark
 mounted, path, program, spawn = test_mount.mounted, test_mount.path, test_mount.program, test_mount.spawn
-NOTADB = 26
+IOERR_FSTAT = 1802
 
 
 def python(script, *arguments, **options):
@@ -204,7 +204,34 @@ def test_a_read_only_connection_sets_a_journal_mode(program, path, mode):
     assert program.do("sql", 1, "PRAGMA synchronous = 1", f"PRAGMA journal_mode = {mode}", COUNT) == [[mode], [0]]
     assert program.do("once", path, INSERT) == []
     assert program.do("sql", 1, COUNT) == [[1]]
-    assert program.do("once", f"{path}?mode=ro", EXCLUSIVE, COUNT) == NOTADB
+    assert program.do("once", f"{path}?mode=ro", EXCLUSIVE, COUNT) == [["exclusive"], [1]]
+
+
+@pytest.mark.parametrize("setting", ["mmap_size = 0", "mmap_size = 1000000", "journal_mode = off"])
+def test_a_read_only_exclusive_connection_keeps_writers_out_as_on_a_plain_file(program, path, tmp_path, setting):
+    def answers(file):
+        yield program.do("once", file, CREATE, INSERT)
+        program.do("reopen", 1, f"{file}?mode=ro")
+        yield program.do("sql", 1, EXCLUSIVE, f"PRAGMA {setting}", COUNT, "PRAGMA integrity_check")
+        yield [program.do("once", file, it) for it in (INSERT, COUNT)]
+        yield program.do("sql", 1, "PRAGMA locking_mode = NORMAL", COUNT)
+        yield program.do("once", file, INSERT)
+        yield program.do("sql", 1, COUNT)
+        yield program.do("once", f"{file}?mode=ro", EXCLUSIVE, COUNT)
+        yield program.do("once", file, INSERT)
+
+    assert list(answers(path)) == list(answers(tmp_path / "plain"))
+
+
+def test_a_read_only_exclusive_connection_fails_until_a_writer_has_finished(mounted, program, path):
+    program.do("reopen", 1, path)
+    program.do("sql", 1, CREATE, "BEGIN", INSERT, "INSERT INTO t VALUES (zeroblob(50000))")
+    program.do("reopen", 2, f"{path}?mode=ro")
+    assert program.do("sql", 2, EXCLUSIVE, COUNT) == IOERR_FSTAT
+    mounted.wait_for_log("needs the write lock")
+    assert program.do("sql", 1, "COMMIT") == []
+    assert program.do("sql", 2, COUNT, "PRAGMA integrity_check") == [[2], ["ok"]]
+    program.do("close", 2)
 
 
 @pytest.mark.parametrize("content", [CREATE, "SELECT * FROM sqlite_schema"], ids=["filled", "empty"])

@@ -63,8 +63,8 @@ impl Birth {
     }
 }
 
-/// Clears the set-id bits of a file that an unprivileged caller changes.
-pub(crate) fn drop_privileges(file: &File) -> io::Result<()> {
+/// Clears the set-id bits of a file that an unprivileged caller changes. Returns whether it had any.
+pub(crate) fn drop_privileges(file: &File) -> io::Result<bool> {
     let mode = file.metadata()?.mode();
     match mode
         & if mode & libc::S_IXGRP == 0 {
@@ -72,8 +72,8 @@ pub(crate) fn drop_privileges(file: &File) -> io::Result<()> {
         } else {
             SET_IDS
         } {
-        0 => Ok(()),
-        bits => fs::set_permissions(path_of(file), Permissions::from_mode(mode & !bits)),
+        0 => Ok(false),
+        bits => fs::set_permissions(path_of(file), Permissions::from_mode(mode & !bits)).map(|()| true),
     }
 }
 

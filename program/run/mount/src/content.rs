@@ -29,7 +29,7 @@ impl Tree {
 
     fn read_file(&self, open: &OpenFile, at: u64, length: usize, thread: u32) -> io::Result<Vec<u8>> {
         if let Some(connection) = self.connect_reader(open, thread)? {
-            return connection.access(|view| view.read(at, length));
+            return connection.read(at, length, thread);
         }
         self.drop_twins_cache(open);
         let mut bytes = vec![0; length];
@@ -182,7 +182,7 @@ impl Tree {
     pub(crate) fn allocate(&self, handle: u64, at: u64, length: u64, mode: i32, thread: u32) -> io::Result<()> {
         let mode = FallocateFlags::from_bits_retain(mode.cast_unsigned());
         let edit = if FallocateFlags::KEEP_SIZE.contains(mode) {
-            Edit::Attributes
+            Edit::Allocate
         } else {
             Edit::Write { at, length }
         };
@@ -223,11 +223,11 @@ impl Tree {
                     let _ = replacement.spoil();
                 }
                 let finished = if is_writer {
-                    self.finish(open, &mut writing)
+                    self.finish(open, &mut writing, caller.thread)
                 } else {
                     self.finish_unwritten(open, &writing, caller.thread)
                 };
-                let _ = self.nodes.lock().get(open.node).map(|node| node.is_closing = true);
+                let _ = self.nodes.lock().get(open.node).map(|node| node.note_close(handle));
                 self.locks
                     .close(handle, caller.owner, &|other| self.is_same_file(open.node, other));
                 finished
@@ -238,7 +238,7 @@ impl Tree {
     }
 
     /// Has the folder import what was written.
-    fn finish(&self, open: &OpenFile, writing: &mut Writing) -> io::Result<()> {
+    fn finish(&self, open: &OpenFile, writing: &mut Writing, thread: u32) -> io::Result<()> {
         writing.writer = None;
         open.set_busy(false);
         if writing.is_lost {
@@ -257,6 +257,9 @@ impl Tree {
                 _ => fail(libc::EIO),
             };
         }
+        if is_complete {
+            self.expire_name(&found);
+        }
         // The watchers beneath learn of the close now, before the program's next commit.
         let path = self.path(open.node).unwrap_or_default();
         if beneath::reopen(&open.file, libc::O_WRONLY).is_err()
@@ -269,13 +272,16 @@ impl Tree {
             let _ = beneath::reopen(&open.file, libc::O_WRONLY);
             open.file.set_permissions(found.permissions())?;
         }
-        match self
+        if let Some(path) = self
             .covered(&path)
             .filter(|path| is_complete || journal_database(path).is_some())
         {
-            Some(path) => self.context.folder.written(&path, found.ino()),
-            None => Ok(()),
+            self.context.folder.written(&path, found.ino())?;
         }
+        if writing.is_new {
+            self.await_upload(open.node, &path, &found, thread)?;
+        }
+        Ok(())
     }
 
     /// Has the folder judge a mere truncation at the last `close`. A shell closes such a descriptor too, but keeps a duplicate.

@@ -12,6 +12,7 @@
 //! | `attributes`, `lookup` | change attributes; choose the inode for a name, and describe it |
 //! | `held` | follows a database whose inode a process holds |
 //! | `ordering` | tells `run --files` of each change |
+//! | `caching` | decides which names and contents the kernel may keep |
 //! | `restoring` | continues a restore in pieces |
 //! | `tree` | the state of the file system |
 //! | `locks`, `handle`, `nodes` | the locks of programs; open files; inodes |
@@ -25,6 +26,7 @@
 
 mod attributes;
 mod beneath;
+mod caching;
 mod connection;
 mod content;
 mod cover;

@@ -7,10 +7,10 @@ use dqlitepy_view::{LOCK_BYTES, Lock, PROBED_PAGE_SIZE};
 use rustix::fs::FlockOperation;
 
 use crate::beneath::{announced_size, announced_sizes, fail};
+use crate::caching::SIDE_SUFFIXES;
 use crate::connection::{Caller, Connection, FAILED};
 use crate::handle::{Handle, OpenFile};
 use crate::locks::Claim;
-use crate::lookup::SIDE_SUFFIXES;
 use crate::replica::READER;
 use crate::tree::Tree;
 
@@ -92,6 +92,7 @@ impl Tree {
                 &format!("it cannot be replicated: {text}. What to do: keep it local with --except"),
             );
         }
+        self.expire_name(&open.file.metadata()?);
         open.set_busy(false);
         let page_size = announced_sizes(&open.file).map(|[page_size, _]| page_size);
         // The cause is logged. SQLite would take some errors for a busy lock, and repeat it.

@@ -1,4 +1,4 @@
-//! Chooses the inode for a name, and describes inodes and directories. The kernel caches no name, because other hosts change them.
+//! Chooses the inode for a name, and describes inodes and directories.
 
 use std::fs::{self, File, Metadata};
 use std::io;
@@ -12,6 +12,7 @@ use dqlitepy_view::{INDEX_SIZE, PAGE_SIZE, WAL_HEADER};
 use fuser::{FileAttr, FileType, INodeNo};
 
 use crate::beneath::{self, Place, fail, has_pages};
+use crate::caching::SIDE_SUFFIXES;
 use crate::connection::{INDEX, WAL};
 use crate::handle::Listing;
 use crate::limits;
@@ -22,11 +23,11 @@ use crate::tree::Tree;
 
 /// How long the kernel may keep attributes. Each lookup renews them.
 const VALID: Duration = Duration::from_secs(1);
-pub(crate) const SIDE_SUFFIXES: [&str; 3] = ["-wal", "-shm", "-journal"];
 
 pub(crate) struct Description {
     pub(crate) attributes: FileAttr,
     pub(crate) valid: Duration,
+    pub(crate) name_valid: Duration,
     pub(crate) generation: u64,
 }
 
@@ -43,6 +44,7 @@ impl Description {
             } else {
                 VALID
             },
+            name_valid: Duration::ZERO,
             generation: 0,
         })
     }
@@ -84,7 +86,9 @@ impl Tree {
         if let Some(side) = self.private_side_file(place, thread) {
             return self.describe_side_file(side?);
         }
-        let (mut path, mut examined) = (self.covered(&self.path_at(place)?), self.examine(place));
+        let caching_since = self.nodes.lock().caching_since;
+        let first_path = self.path_at(place)?;
+        let (mut path, mut examined) = (self.covered(&first_path), self.examine(place));
         let is_ordinary = |it: &Metadata| !(it.is_dir() || has_pages(it) || [0, PLACEHOLDER_SIZE].contains(&it.len()));
         let mut database = None;
         if let Some(asked) = path
@@ -98,8 +102,17 @@ impl Tree {
             examined = self.examine(place);
         }
         let (file, found) = examined?;
+        // Only the lookup tells by which of its names a hard link is used.
+        let has_one_name = found.is_dir() || found.nlink() == 1;
+        let caching_since = caching_since.filter(|_| has_one_name && self.is_cacheable(&first_path, &file, &found));
+        let cache = |it: Description| Description {
+            name_valid: caching_since.map_or(Duration::ZERO, |since| {
+                self.cache_name(it.attributes.ino.0, place, since)
+            }),
+            ..it
+        };
         if found.is_dir() {
-            return self.enter_directory(place, file, &found);
+            return self.enter_directory(place, file, &found).map(cache);
         }
         // An ordinary file needs its shared inode, whatever the first attempt to open it has found.
         let is_reserved = self
@@ -146,7 +159,7 @@ impl Tree {
             description.valid = Duration::ZERO;
             self.nodes.lock().get(id)?.alias = node.alias;
         }
-        Ok(description)
+        Ok(cache(description))
     }
 
     /// Returns the pages of the snapshot that is kept for this thread's next open, if any.
@@ -316,6 +329,9 @@ impl Tree {
             return Ok(side);
         }
         let (file, node) = (self.locate(id), self.node(id).unwrap_or_default());
+        if let Some(connection) = &node.connection {
+            connection.note_stat(thread)?;
+        }
         if let Some(database) = &node.database {
             self.context.measured.confirm(database, thread);
         }
@@ -389,6 +405,8 @@ impl Tree {
             let entry = entry?;
             let kind = entry.file_type().ok().and_then(FileType::from_std);
             let kind = kind.filter(|_| !entry.file_name().as_bytes().starts_with(TEMPORARY_PREFIX.as_bytes()));
+            // A program that copies or cleans its folder must not meet the files that are set aside.
+            let kind = kind.filter(|_| entry.file_name() != dqlitepy_files::ASIDE);
             listing.extend(kind.map(|kind| (entry.ino(), kind, entry.file_name())));
         }
         Ok(listing)

@@ -127,6 +127,15 @@ impl Mount {
         self.tree.context.folder.set_fence(fence);
     }
 
+    /// Lets the kernel cache ordinary names and contents. No other host may change the folder until `stop_caching` has returned.
+    pub fn start_caching(&self) {
+        self.tree.start_caching();
+    }
+
+    pub fn stop_caching(&self) {
+        self.tree.stop_caching();
+    }
+
     /// Completes what an ended program has left.
     pub fn finish(&self) {
         self.tree.end_abandoned_restores();

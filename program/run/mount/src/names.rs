@@ -13,6 +13,7 @@ use tempfile::NamedTempFile;
 
 use crate::attributes::Birth;
 use crate::beneath::{self, Place, announced_size, fail, has_pages, path_of};
+use crate::caching::LATEST_EXPIRY;
 use crate::limits;
 use crate::lookup::Description;
 use crate::tree::Tree;
@@ -79,8 +80,8 @@ impl Tree {
     }
 
     pub(crate) fn remove_directory(&self, place: &Place) -> io::Result<()> {
-        let _turn = self.turn(false)?;
-        let (directory, _) = self.examine(place)?;
+        let (directory, found) = self.examine(place)?;
+        let _turn = self.turn_to_vacate(&[&found], false)?;
         rustix::fs::unlinkat(&*self.changeable(place.parent)?, &place.name, AtFlags::REMOVEDIR)?;
         self.retain(&directory, place);
         self.announce_directory(place, false);
@@ -98,7 +99,7 @@ impl Tree {
             // A removal must work on a full disk too.
             let _ = self.await_cut();
         }
-        let _turn = self.turn(false)?;
+        let _turn = self.turn_to_vacate(&[&found], false)?;
         let mut call = || {
             let _moving = self.moving.write();
             rustix::fs::unlinkat(&*directory, &place.name, AtFlags::empty())?;
@@ -127,10 +128,33 @@ impl Tree {
                 Some(kept) if found.nlink() == 0 => node.database_file = Some(kept),
                 _ => {}
             }
+            // The kernel makes no lookup that would tell the remaining name of a hard link.
+            node.cached_name
+                .take_if(|(name, given)| name == place || given.elapsed() > LATEST_EXPIRY);
+            if let Some((name, _)) = &node.cached_name {
+                node.place = Some(name.clone());
+            }
         }
     }
 
     pub(crate) fn rename(&self, from: &Place, to: &Place, flags: u32, thread: u32) -> io::Result<()> {
+        // The kernel moves a cached name with its file, also to a path that must not be cached.
+        let moves = [(from, to), (to, from)];
+        let uncacheable: Vec<_> = moves[..=usize::from(flags & libc::RENAME_EXCHANGE != 0)]
+            .iter()
+            .filter_map(|(old, new)| {
+                let (file, found) = self.examine(old).ok()?;
+                (!self.is_cacheable(&self.path_at(new).ok()?, &file, &found)).then_some(found)
+            })
+            .collect();
+        self.move_file(from, to, flags, thread)?;
+        for found in &uncacheable {
+            self.expire_name(found);
+        }
+        Ok(())
+    }
+
+    fn move_file(&self, from: &Place, to: &Place, flags: u32, thread: u32) -> io::Result<()> {
         let (paths, flags) = (
             [self.path_at(from)?, self.path_at(to)?],
             RenameFlags::from_bits_retain(flags),
@@ -146,7 +170,7 @@ impl Tree {
             self.await_cut()?;
         }
         let _alone = found.is_dir().then(|| self.one_directory_at_a_time());
-        let _turn = self.turn(true)?;
+        let _turn = self.turn_to_vacate(&ends, true)?;
         let call = |flags: RenameFlags| {
             let _moving = self.moving.write();
             renameat_with(&*source, &from.name, &*target, &to.name, flags)?;

@@ -11,6 +11,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use crate::beneath::{Place, fail, name_of};
 use crate::connection::Connection;
@@ -51,10 +52,24 @@ impl Origin {
     }
 }
 
+/// The state of an ordinary file that the kernel's pages have.
+#[derive(Clone, Copy)]
+pub(crate) struct CachedContent {
+    /// `caching_since`, and the file's change time and size.
+    pub(crate) version: (Instant, Duration, u64),
+    /// The handle whose open drops the older pages, until its `close` proves that the kernel has done so.
+    pub(crate) dropper: Option<u64>,
+}
+
 #[derive(Clone, Default)]
 pub(crate) struct Node {
-    /// Where it was last found. The kernel looks a name up before each use. None if it was removed while open.
+    /// Where it was last found. None if it was removed while open.
     pub(crate) place: Option<Place>,
+    /// The name that the kernel may use without a lookup, and when that was last allowed.
+    pub(crate) cached_name: Option<(Place, Instant)>,
+    pub(crate) cached_content: Option<CachedContent>,
+    /// The number of the mount's commits when the file was created, or when a `close` last waited for it.
+    pub(crate) commits: u64,
     pub(crate) origin: Origin,
     /// Is set while it is open. Other inodes hold no descriptor, because the kernel may know millions.
     pub(crate) file: Option<Arc<File>>,
@@ -81,6 +96,15 @@ pub(crate) struct Node {
     opens: usize,
 }
 
+impl Node {
+    pub(crate) fn note_close(&mut self, handle: u64) {
+        self.is_closing = true;
+        if let Some(content) = &mut self.cached_content {
+            content.dropper.take_if(|it| *it == handle);
+        }
+    }
+}
+
 /// The private inode that a thread gets when it repeats an open.
 pub(crate) struct Reservation {
     pub(crate) place: Place,
@@ -94,6 +118,10 @@ pub(crate) struct Nodes {
     all: HashMap<u64, Node>,
     open: HashSet<u64>,
     serial: u64,
+    /// When this host has become active. The kernel may cache nothing while this is None.
+    pub(crate) caching_since: Option<Instant>,
+    /// The latest time of any `cached_name`.
+    pub(crate) last_cached: Option<Instant>,
     pub(crate) reservations: HashMap<u32, Reservation>,
     /// The private inode that a process has last opened at a place. Programs compare `stat` with `fstat`.
     pub(crate) recent: HashMap<(u32, Place), u64>,
@@ -189,8 +217,8 @@ impl Nodes {
         let node = self.all.entry(id).or_default();
         (node.place, node.size, node.lookups) = (Some(place.clone()), size, node.lookups + 1);
         (node.refused, node.database) = (None, None);
-        if node.opens == 0 {
-            node.origin = origin;
+        if node.opens == 0 && node.origin != origin {
+            (node.origin, node.cached_name, node.cached_content) = (origin, None, None);
         }
     }
 
@@ -232,11 +260,14 @@ impl Nodes {
 
     /// Gives the open inodes and `also` new places. Each pair has the former place first.
     pub(crate) fn moved(&mut self, also: &[u64], moves: &[(&Place, Option<&Place>)]) {
+        let follow = |place: Place| match moves.iter().find(|(from, _)| **from == place) {
+            Some((_, to)) => to.cloned(),
+            None => Some(place),
+        };
         for id in self.open.iter().chain(also.iter().filter(|id| !self.open.contains(id))) {
-            if let Some(node) = self.all.get_mut(id)
-                && let Some((_, to)) = moves.iter().find(|(from, _)| node.place.as_ref() == Some(from))
-            {
-                node.place = to.cloned();
+            if let Some(node) = self.all.get_mut(id) {
+                node.place = node.place.take().and_then(follow);
+                node.cached_name = (node.cached_name.take()).and_then(|(place, given)| Some((follow(place)?, given)));
             }
         }
     }

@@ -24,6 +24,7 @@ use crate::handle::{Handle, OpenFile, Writing, is_like_sqlite, is_like_writing_s
 use crate::held::UNCACHED;
 use crate::lookup::{Description, is_superseded, side_file};
 use crate::nodes::{Nodes, ROOT, is_private};
+use crate::ordering::is_new;
 use crate::processes::{process_of, with_forkers};
 use crate::tree::Tree;
 
@@ -214,10 +215,11 @@ impl Tree {
             let is_twin = is_plain && is_private(id) && announced_size(&file).is_none();
             let writing = Writing {
                 is_changed: is_plain && flags & O_TRUNC != 0,
+                is_new: is_new(&found),
                 replacement,
                 ..Writing::default()
             };
-            Ok(self.add_file(
+            let (handle, mut treatment) = self.add_file(
                 OpenFile {
                     node: id,
                     file: Arc::new(file),
@@ -228,7 +230,13 @@ impl Tree {
                 },
                 is_plain,
                 thread,
-            ))
+            );
+            let is_ordinary = path.is_some() && !may_connect && flags & O_TRUNC == 0;
+            treatment.set(
+                FopenFlags::FOPEN_KEEP_CACHE,
+                is_ordinary && self.keeps_content(id, handle, &found),
+            );
+            Ok((handle, treatment))
         };
         open().inspect_err(|_| self.release_node(id))
     }
@@ -433,7 +441,9 @@ impl Tree {
         if may_connect {
             self.assign(node, flags, thread, node)?;
         }
+        self.nodes.lock().get(node)?.commits = self.commits();
         let writing = Mutex::new(Writing {
+            is_new: true,
             is_changed: flags & O_ACCMODE != O_RDONLY,
             ..Writing::default()
         });

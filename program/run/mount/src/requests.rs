@@ -63,7 +63,7 @@ replies! {
     ReplyData, Vec<u8>, |reply, bytes| reply.data(&bytes);
     ReplyWrite, usize, |reply, size| reply.written(size as u32);
     ReplyAttr, Description, |reply, it| reply.attr(&it.valid, &it.attributes);
-    ReplyEntry, Description, |reply, it| reply.entry_with_ttls(&it.valid, &Duration::ZERO, &it.attributes, Generation(it.generation));
+    ReplyEntry, Description, |reply, it| reply.entry_with_ttls(&it.valid, &it.name_valid, &it.attributes, Generation(it.generation));
     ReplyOpen, Opened, |reply, (handle, flags)| reply.opened(FileHandle(handle), flags);
     ReplyCreate, (Description, Opened), |reply, (it, (handle, flags))|
         reply.created(&Duration::ZERO, &it.attributes, Generation(it.generation), FileHandle(handle), flags);
@@ -157,8 +157,8 @@ fn claim(
 }
 
 fn unprivilege(tree: &Tree, node: INodeNo, is_asked: bool) -> io::Result<()> {
-    if is_asked && node.0 & (WAL | INDEX) == 0 {
-        drop_privileges(&*tree.locate_held(node.0)?)
+    if is_asked && node.0 & (WAL | INDEX) == 0 && drop_privileges(&*tree.locate_held(node.0)?)? {
+        tree.context.drop_attributes(node.0)
     } else {
         Ok(())
     }

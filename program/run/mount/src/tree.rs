@@ -105,6 +105,13 @@ impl Tree {
         if let Some(file) = node.file.or(node.directory).or(node.removed) {
             return Ok(file);
         }
+        let anchor = self.nodes.lock().anchor(id);
+        if let Some((directory, Some(name))) = anchor
+            && let Ok(file) = beneath::child(&directory, &name)
+            && self.origin(&file.metadata()?) == node.origin
+        {
+            return Ok(Arc::new(file));
+        }
         let path = self.path(id)?;
         let file = self.walk(&path)?;
         let found = file.metadata()?;

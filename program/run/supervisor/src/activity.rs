@@ -1,9 +1,11 @@
 //! Holds the state of the program on this host, for `/active`, the metrics, `status` and `--attach`.
 
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_cluster::leases::BLOCKED;
+use dqlitepy_files::Files;
 use dqlitepy_instance::{Condition, Health};
 use dqlitepy_serve::{Service, lock};
 
@@ -28,6 +30,7 @@ pub(super) struct Activity {
     phase: Mutex<Phase>,
     /// How often the program has failed here.
     pub(super) restarts: AtomicU32,
+    pub(super) files: OnceLock<Weak<Files>>,
 }
 
 impl Activity {
@@ -64,8 +67,14 @@ impl Activity {
             Some(Condition::Starting) => "starting",
             Some(Condition::Passing) => "running",
             Some(Condition::Failing) => "failing",
+            None if self.lacks_files() => BLOCKED,
             None => "waiting",
         }
+    }
+
+    fn lacks_files(&self) -> bool {
+        let files = self.files.get().and_then(Weak::upgrade);
+        matches!(self.phase(), Phase::Waiting(_)) && files.is_some_and(|it| it.problem().is_some())
     }
 
     fn probe(&self) -> Result<()> {

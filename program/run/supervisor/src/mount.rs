@@ -172,6 +172,9 @@ impl Companion for Mounted {
     fn before_start(&self, fence: &str) -> Result<()> {
         self.mount.set_fence(fence);
         self.owner.is_waiting.store(false, Ordering::Release);
+        if self.owner.one_instance {
+            self.mount.start_caching();
+        }
         Ok(())
     }
 
@@ -181,6 +184,7 @@ impl Companion for Mounted {
         self.owner.is_waiting.store(self.owner.one_instance, Ordering::Release);
         if self.owner.one_instance {
             self.mount.surrender();
+            self.mount.stop_caching();
         }
         Ok(())
     }

@@ -5,7 +5,8 @@
 //! file has lost its name cannot open a WAL either, and begins each transaction in this way.
 //!
 //! Without a WAL, `locking_mode=EXCLUSIVE` would keep the first snapshot for ever, and make no call that tells so. So the first
-//! header names an impossible page size. SQLite unlocks and reads it again; if it keeps its lock, it finds the same and fails.
+//! header names an impossible page size. SQLite unlocks and reads it again. If it keeps its lock, it calls `fstat` instead, and
+//! the view takes the cluster's lock before it shows the real header. A SQLite that does neither finds the same header, and fails.
 
 /// The page size at which the first header would be no surprise.
 pub const PROBED_PAGE_SIZE: u64 = 512;

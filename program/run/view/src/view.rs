@@ -393,7 +393,7 @@ impl<D: Database, S: Spool> View<D, S> {
         let is_retry = mem::take(&mut self.retry_ticks) > 0;
         let queued = if self.guesser.begin(is_retry) {
             let guessed = self.begin_with(|database| database.begin_guessing(GUESS_WAIT));
-            Some(guessed.inspect_err(|_| self.guesser.give_up()))
+            Some(guessed.inspect_err(|_| self.guesser.note_timeout()))
         } else {
             let wait = is_retry.then(|| self.patience.next_wait()).flatten();
             wait.map(|wait| {

@@ -4,7 +4,7 @@
 
 use dqlitepy::NodeState;
 use dqlitepy_base::report::size;
-use dqlitepy_cluster::leases::Program;
+use dqlitepy_cluster::leases::{BLOCKED_REMEDY, Program};
 use dqlitepy_cluster::{
     EXPIRY_REMEDY, MIXED_MODES_REMEDY, Member, expiring, leader_of, member_fault, mixed_modes, only_copy,
 };
@@ -102,10 +102,12 @@ pub(super) fn of_program(program: &Program) -> Option<Warning> {
         let remedy = "Correct that, remove the file, or leave it out with --except.";
         return Some(critical(&format!("The program's commits fail: {problem}."), remedy));
     }
+    let blocked = program.blocked_hosts().join(". ");
     match program.state {
         "stopped" => Some(critical("The program runs on no host.", REMEDY)),
         "failing" => Some(critical("The program fails its check.", REMEDY)),
         "starting" => Some(warning("The program has not passed its check yet.", REMEDY)),
+        _ if !blocked.is_empty() => Some(warning(&format!("{blocked}."), BLOCKED_REMEDY)),
         _ if !program.unsafe_files.is_empty() => Some(warning(
             &format!("{}.", program.unsafe_files.join(". ")),
             dqlitepy_files::UNSAFE_REMEDY,

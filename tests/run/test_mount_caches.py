@@ -1,0 +1,96 @@
+"""The kernel's caches on the active host of `run --one-instance --mount`."""
+
+import os
+import random
+import re
+import sys
+import threading
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from urllib.request import urlopen
+
+import pytest
+from support import PROGRAM, free_address, wait_until
+
+from .cached_steps import FILES, grow
+from .file_hosts import active, script, start, switch
+from .hosts import execute
+
+pytestmark = pytest.mark.needs("fuse", "sqlite3")
+
+
+@contextmanager
+def names_in_use(cluster):
+    """Keeps names in the caches of all hosts, whatever their roles."""
+
+    def look():
+        while not done.wait(0.05):
+            for path in paths:
+                with suppress(OSError):
+                    os.access(path, os.F_OK)
+
+    paths = [host.folder / name for host in cluster.nodes for name in FILES]
+    done, thread = threading.Event(), threading.Thread(target=look)
+    thread.start()
+    try:
+        yield
+    finally:
+        done.set()
+        thread.join()
+
+
+def test_cached_folders_behave_like_a_plain_one_through_imports_switches_and_restores(hosts, tmp_path):
+    seed, rounds = map(int, os.environ.get("DQLITEPY_TEST_CACHES", "1 3").split())
+    chance, cluster, plain, saved = random.Random(seed), hosts(2), tmp_path / "plain", tmp_path / "saved"
+    plain.mkdir()
+    grow(tmp_path / "template")
+    host = active(*[host.ready() for host in [start(host, "--mount") for host in cluster.nodes]])
+    cluster.settle()
+
+    def work():
+        execute(sys.executable, "-S", Path(__file__).with_name("cached_steps.py"), host.folder, plain, chance.getrandbits(32), 30)
+        script(host, "commit()")
+
+    def restore(store):
+        execute(PROGRAM, "backup", host.dir, store)
+        execute("cp", "-a", plain, saved)
+        work()
+        execute(PROGRAM, "restore", host.dir, store, "--yes", cwd=tmp_path)
+        execute("rm", "-r", plain)
+        saved.rename(plain)
+        return active(*cluster.nodes)
+
+    with names_in_use(cluster):
+        work()
+        for number in range(rounds):
+            host = restore(tmp_path / f"store{number}") if number % 3 == 2 else switch(cluster[3 - host.number])
+            work()
+
+
+def test_only_the_active_host_caches_and_only_ordinary_files(hosts):
+    cluster = hosts(2)
+    for host in cluster.nodes:
+        host.http = free_address()
+        start(host, "--mount", "--http", host.http)
+    host = active(*[host.ready() for host in cluster.nodes])
+    script(host, "os.makedirs('a/b/c/d/e'); Path('empty').touch(); Path('x-wal').write_text('x')")
+    file = host.folder / "a/b/c/d/e/file"
+    file.write_text("content")
+
+    def requests(operation, work):
+        def total():
+            with urlopen(f"http://{host.http}/metrics", timeout=60) as answer:
+                return int(re.search(rf'mount_requests_total{{operation="{operation}"}} (\d+)', answer.read().decode())[1])
+
+        work()
+        before = total()
+        for _ in range(10):
+            work()
+        return total() - before
+
+    wait_until(lambda: requests("lookup", file.stat) < 10, 10, "cached names")
+    wait_until(lambda: requests("read", file.read_text) == 0, 10, "cached content")
+    for name in ("app.db", "empty", "x-wal", "missing"):
+        assert requests("lookup", (host.folder / name).exists) >= 10, name
+    switch(cluster[3 - host.number])
+    assert requests("lookup", file.stat) >= 60 and requests("read", file.read_text) >= 10
