@@ -356,15 +356,15 @@ def test_the_mode_waits_until_all_members_are_upgraded(hosts):
     assert add(active([second])) == 1
 
 
-def test_a_lease_counts_from_the_connection_and_its_expiry_is_final(shared):
+def test_a_lease_counts_from_its_renewal_and_its_expiry_is_final(shared):
     def values(*calls):
         done = run(shared.address, "timers", "--create", "--json", "BEGIN IMMEDIATE", f"SELECT {', '.join(calls)}", "COMMIT")
         return list(json.loads(done.stdout)[0].values())
 
-    assert values("dqlitepy_lease_renew('a')") == [1]
-    # The renewal has to age. Meanwhile another leader could have renewed the lease.
-    time.sleep(1)
     began = time.monotonic()
+    assert values("dqlitepy_lease_renew('a')") == [1]
+    # The renewal has to age. A new connection must not begin the wait anew.
+    time.sleep(1)
     remaining, has_expired = values("dqlitepy_lease_remaining('a', 1000000)", "dqlitepy_lease_expire('a', 1000000)")
-    assert not has_expired and 1000 - remaining / 1000 <= time.monotonic() - began
+    assert not has_expired and 1 <= 1000 - remaining / 1000 <= time.monotonic() - began
     assert values("dqlitepy_lease_expire('a', 0)", "dqlitepy_lease_renew('a')") == [1, 0]
