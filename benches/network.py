@@ -20,6 +20,7 @@ import postgres  # noqa: E402
 from network_targets import INDEXED_ROW, INSERT, MOUNTED, MOVE_LEADERSHIP, RETURNING, TARGETS  # noqa: E402
 from orm import POSTGRESQL_KEY, SQLITE_KEY, orm_table  # noqa: E402
 from run.distant import Program, leader_first, three_hosts  # noqa: E402
+from run.hosts import unmount_below  # noqa: E402
 from support.slow_links import why_no_slow_links  # noqa: E402
 from targets import Figure, check  # noqa: E402
 
@@ -170,7 +171,9 @@ def new_bench(system: str, part: str, rtt: float) -> Iterator[Bench]:
     # A preferred leader yields neither to another preferred node nor to the host that writes.
     pinning = () if part in MOVE_LEADERSHIP else ("--preferred-leader",)
     mounting = ("--mount",) if system == "mount" else ()
-    with tempfile.TemporaryDirectory() as work, three_hosts(work, *pinning, *mounting) as cluster, ExitStack() as stack:
+    with tempfile.TemporaryDirectory() as work, ExitStack() as stack:
+        stack.callback(unmount_below, Path(work))
+        cluster = stack.enter_context(three_hosts(work, *pinning, *mounting))
         bench = Bench(cluster, system, rtt, stack, has_large_tables=part in COMPARISONS)
         yield bench
         if pinning and cluster.leader() is not bench.hosts[0]:

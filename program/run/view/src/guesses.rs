@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// How long a transaction that may only read waits for the write lock.
-pub(crate) const GUESS_WAIT: Duration = Duration::from_secs(1);
+pub(crate) const GUESS_WAIT: Duration = Duration::from_secs(2);
 const MOST_PLACES: usize = 64;
 /// A place is forgotten after so many wrong guesses in a row.
 const MOST_CREDIT: u8 = 8;
@@ -50,28 +50,32 @@ impl Guesses {
 pub(crate) struct Guesser {
     pub(crate) guesses: Guesses,
     next: Place,
-    /// The open transaction until it asks to write, and whether it is expected to.
-    reader: Option<(Place, bool)>,
+    /// The open transaction until it asks to write, and the credit that its place loses if it never does; 0 without a guess.
+    reader: Option<(Place, u8)>,
     /// A refused transaction, and the ticks that are left for its retry. A connection that retries needs no guess.
     refused: Option<(Place, u8)>,
     /// Whether the last request for the write lock was refused, and `View` still expects retries.
     is_retry: bool,
+    /// Whether a guess of this series of retries has waited in vain.
+    has_timed_out: bool,
 }
 
 impl Guesser {
     /// Returns whether the transaction that begins is expected to write.
     pub(crate) fn begin(&mut self, is_retry: bool) -> bool {
-        let is_expected = self.guesses.places().iter().any(|(known, _)| *known == self.next);
-        (self.reader, self.is_retry) = (Some((self.next, is_expected)), is_retry);
+        // Otherwise each sleep of a busy handler would add a long wait.
+        let may_wait = !(is_retry && self.has_timed_out);
+        self.has_timed_out &= is_retry;
+        let is_expected = may_wait && self.guesses.places().iter().any(|(known, _)| *known == self.next);
+        (self.reader, self.is_retry) = (Some((self.next, is_expected.into())), is_retry);
         self.next.reads = self.next.reads.saturating_add(1);
         is_expected
     }
 
-    /// Call it if the guess has waited in vain. Further readers should not wait for the same long transaction.
-    pub(crate) fn give_up(&mut self) {
-        if let Some((place, _)) = self.reader.take() {
-            self.guesses.change_credit(place, |_| 0);
-        }
+    /// Call it if the guess has waited in vain. If it was wrong too, no further reader should wait for the same long transaction.
+    pub(crate) fn note_timeout(&mut self) {
+        self.has_timed_out = true;
+        self.reader = self.reader.map(|(place, _)| (place, MOST_CREDIT));
     }
 
     pub(crate) fn note_write(&mut self, is_refused: bool) {
@@ -81,16 +85,16 @@ impl Guesser {
         };
         self.refused = None;
         match self.reader.take() {
-            Some((place, true)) => self.guesses.change_credit(place, |credit| credit + REWARD),
-            Some((place, false)) if is_refused && !self.is_retry => self.refused = Some((place, HANDLER_TICKS)),
+            Some((place, 1..)) => self.guesses.change_credit(place, |credit| credit + REWARD),
+            Some((place, 0)) if is_refused && !self.is_retry => self.refused = Some((place, HANDLER_TICKS)),
             _ => {}
         }
     }
 
     pub(crate) fn end(&mut self) {
-        if let Some((place, was_expected)) = self.reader.take() {
-            if was_expected {
-                self.guesses.change_credit(place, |credit| credit.saturating_sub(1));
+        if let Some((place, stake)) = self.reader.take() {
+            if stake > 0 {
+                self.guesses.change_credit(place, |credit| credit.saturating_sub(stake));
             }
             self.learn();
         }

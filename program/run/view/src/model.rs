@@ -474,10 +474,10 @@ fn connections_guess_after_a_failure_while_enough_of_them_write() {
     let cluster = Rc::default();
     assert!(!request(&cluster, true));
     cluster.borrow_mut().writer = Some(1);
-    // A guess that has waited in vain is forgotten.
+    // A wrong guess that has waited in vain is forgotten.
     assert_eq!(
-        [true, false, false, true].map(|writes| request(&cluster, writes)),
-        [false, true, false, false]
+        [true, true, false, false, true].map(|writes| request(&cluster, writes)),
+        [false, true, true, false, false]
     );
     cluster.borrow_mut().writer = None;
     assert!((1..=40).all(|number| request(&cluster, number % 4 == 0)));
@@ -495,6 +495,11 @@ fn only_a_refusal_without_a_prompt_retry_causes_guesses() {
         cluster.borrow_mut().writer = None;
         (0..ticks).for_each(|_| sqlite.view.tick());
         assert!((0..3).all(|_| transact(&cluster, &mut sqlite, true) == guesses));
+        cluster.borrow_mut().writer = Some(1);
+        assert_eq!(
+            [(); 3].map(|()| transact(&cluster, &mut sqlite, true)),
+            [guesses, false, false]
+        );
     }
 }
 
