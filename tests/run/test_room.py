@@ -74,6 +74,7 @@ def test_the_disk_gets_the_room_of_a_large_file_back(host, tmp_path):
 
 
 @pytest.mark.long
+@pytest.mark.release(since="0.4")
 @pytest.mark.parametrize("live", [MIB, 17 * MIB], ids=["rewritten", "wiped"])
 def test_a_folder_of_an_earlier_release_loses_its_deleted_content(host, tmp_path, live):
     host.spawn_command(EARLIER or PROGRAM, *host.run_words(("--one-instance", "--files", "*"), ANNOUNCED)[1:])
