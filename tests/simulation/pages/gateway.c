@@ -174,6 +174,9 @@ static void end_statement(struct exec *exec)
 	if (exec->status == RAFT_BUSY && !only_reads(gateway->leader) && only_reads(gateway->leader->db->active_leader)) {
 		violation("blocking reader: node %" PRIu64 " refuses a writer because of a transaction that only reads", here->id);
 	}
+	if (exec->status == RAFT_BUSY && glue_drain_blocks(gateway->leader->db)) {
+		violation("needless error: node %" PRIu64 " refuses a writer because it holds another one back", here->id);
+	}
 	if (exec->status != RAFT_OK) {
 		glue_file_unstage(gateway->leader->conn->glue.file);
 		glue_take_back(gateway->leader->conn);
