@@ -77,6 +77,23 @@ commit()
 
 
 @pytest.mark.long
+def test_a_write_that_keeps_the_ctime_reaches_all_hard_links(host):
+    code = """
+import mmap, time
+Path("a").write_text("0")
+os.link("a", "b")
+with open("a", "r+b") as file, mmap.mmap(file.fileno(), 1) as mapping:
+    mapping[:] = b"1"
+    time.sleep(0.1)  # By now its ctime counts as a proof.
+    open("b", "a").close()
+    commit()
+    mapping[:] = b"2"
+commit()
+"""
+    assert lose(active(start(host)), code) == tree(host.folder)
+
+
+@pytest.mark.long
 def test_hard_links_stay_one_file(hosts):
     first, other = start_pair(hosts)
     first.attach("sh", "-ec", "echo 1 > a; ln a b; ln a c; : > empty; ln empty void")

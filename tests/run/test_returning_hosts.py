@@ -53,7 +53,8 @@ def test_after_a_power_loss_synced_files_are_repaired_and_edits_of_others_stay(h
 
 
 @pytest.mark.long
-def test_unstored_changes_of_resting_files_do_not_pass_for_edits(hosts):
+@pytest.mark.parametrize("kept", ["all", "synced"])
+def test_unstored_changes_of_resting_files_do_not_pass_for_edits(hosts, kept):
     with on_disks(hosts, 1) as cluster:
         names = ["written", "replaced", "recreated", "mode", "longer", "d/a", "e/a"]
         host = start_with_flushed_files(cluster[1], names, "--mount")
@@ -64,7 +65,7 @@ def test_unstored_changes_of_resting_files_do_not_pass_for_edits(hosts):
         host.attach("sh", "-ec", changes)
         with open(host.folder / "longer", "r+b") as file:
             os.posix_fallocate(file.fileno(), 0, 9)
-        host.lose_power("all", "synced")
+        host.lose_power("all", kept)
         change_boot_id(host)
         assert tree(active(start(host, "--mount")).folder, False) == expected
 

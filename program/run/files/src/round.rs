@@ -194,14 +194,16 @@ impl<'a> Round<'a> {
             self.sent.insert(upload.result().inode, upload.result().entry.content);
             self.replica.watcher.open.insert(name);
         }
+        // A slow write or a mapping changes bytes after the ctime. Reading the file under another name may have revealed that.
+        let sent = inode.and_then(|inode| self.sent.get(&inode).copied());
+        let is_current = |known: &Known, found: &Metadata| {
+            look == Look::Times && known.is_unchanged(found) && sent.is_none_or(|it| it == known.entry.content)
+        };
         let mut now = match found {
             None => None,
-            Some((_, found)) if look == Look::Times && before.is_some_and(|it| it.is_unchanged(&found)) => before,
+            Some((_, found)) if before.is_some_and(|it| is_current(&it, &found)) => before,
             Some((_, found)) if found.is_dir() => Some(Known::before_reading(&found)),
-            Some((place, found)) => match self
-                .twin(&found)
-                .filter(|twin| look == Look::Times && twin.is_unchanged(&found))
-            {
+            Some((place, found)) => match self.twin(&found).filter(|twin| is_current(twin, &found)) {
                 Some(twin) => Some(Known::placed(Entry::of(&found, twin.entry.content), &found)),
                 None => self.read(path, &place, &found, before)?,
             },
