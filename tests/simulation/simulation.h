@@ -314,8 +314,8 @@ bool has_recovered(micros since);
 	X(RUN_AGAIN, "program has lost the commits before its own") \
 	X(SHARED_READ, "worker has found a valid shared state") \
 	X(TAKEN_OVER, "lease of a host has expired") \
-	X(EXPIRED_UNASKED, "the same before the leader was first asked") \
 	X(EXPIRED_ON_EARLIER, "the same on a leader of 0.5") \
+	X(AGED_UNASKED, "lease has aged before the leader was first asked") \
 	X(INSTANCE_COMMITTED, "instance has committed behind its fence") \
 	X(FENCED_OFF, "commit of a former instance refused") \
 	X(PAGES_READ, "transaction of the extension has only read") \

@@ -7,13 +7,13 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dqlitepy_core::pages::ANNOUNCED;
 use dqlitepy_instance::{Candidate, Claim, Lease, Move, Order, Tenure};
 
 use super::database::{Database, Snapshot};
 use super::programs::{any_wait, execute, run_unseen, send};
 use crate::client::{Conn, Connector};
 use crate::model::{Version, first_stamp, model, size_in, stamp, writer_of};
-use dqlitepy_core::pages::ANNOUNCED;
 use crate::store::{Connection, LeaseTimers};
 use crate::wire::{Params, Request};
 use crate::world::{
@@ -153,8 +153,8 @@ impl Leader {
         let remaining = timers.remaining(token, length, now);
         if remaining.is_zero() && self.earlier.is_some() {
             reach(c"EXPIRED_ON_EARLIER");
-        } else if remaining.is_zero() && !self.renewals.contains_key(name) {
-            reach(c"EXPIRED_UNASKED");
+        } else if remaining < length && !self.renewals.contains_key(name) {
+            reach(c"AGED_UNASKED");
         }
         let unseen = if name.starts_with(ANNOUNCED) {
             Duration::ZERO
@@ -256,6 +256,7 @@ extern "C" fn start_instances(node_count: u32) {
     } else {
         size_in(first_stamp(LEASES, 1))
     };
+    let is_periodic = chance(300);
     let named = (PAGE + 1..=last).flat_map(|page| [page; 2]);
     for (number, page) in std::iter::repeat_n(PAGE, 2 + below(2) as usize)
         .chain(named)
@@ -272,6 +273,7 @@ extern "C" fn start_instances(node_count: u32) {
             number,
             page,
             length,
+            is_periodic,
             conn: None,
         };
         spawn(move || {
@@ -305,6 +307,8 @@ struct Runner {
     number: usize,
     page: u32,
     length: Duration,
+    /// The host is a short job that tries once in a while, and so leaves new leaders unasked.
+    is_periodic: bool,
     conn: Option<Conn>,
 }
 
@@ -353,10 +357,12 @@ impl Runner {
 
     fn acquire(&mut self) -> u64 {
         let (number, length) = (self.number, self.length);
-        let is_periodic = chance(200);
         let mut candidate = Candidate::new("host", &with(|state| state.prefix_of(number)), Duration::ZERO);
         loop {
             let Some((_, (token, remaining, _))) = self.ask(Purpose::Read) else {
+                if self.is_periodic {
+                    self.rest();
+                }
                 continue;
             };
             let lease = Lease {
@@ -374,8 +380,7 @@ impl Runner {
                         return token;
                     }
                 }
-                // A job that tries once in a while leaves new leaders unasked.
-                Move::Wait(_) if is_periodic => thread_idle(below(4 * micros(length))),
+                Move::Wait(_) if self.is_periodic => self.rest(),
                 Move::Wait(time) => thread_idle(micros(time)),
                 Move::Accept => unreachable!("no operator names a successor"),
             }
@@ -384,7 +389,7 @@ impl Runner {
 
     /// Renews the lease until it is lost or the program ends.
     fn hold(&mut self, token: u64) {
-        while !chance(30) {
+        while !chance(if self.is_periodic { 300 } else { 30 }) {
             let sent = self.now();
             let answer = self.ask(Purpose::Renew(token));
             let now = self.now();
@@ -406,7 +411,11 @@ impl Runner {
         if chance(300) {
             self.ask(Purpose::Release(token));
         }
-        thread_idle(below(micros(self.length)));
+        self.rest();
+    }
+
+    fn rest(&self) {
+        thread_idle(below(micros(self.length) * if self.is_periodic { 6 } else { 1 }));
     }
 }
 
