@@ -168,7 +168,6 @@ void boot(void *data, uint64_t number)
 	if (raft_start(raft) != 0) {
 		violation("node %" PRIu64 " does not start: %s", here->id, raft->errmsg);
 	}
-	glue_note_leadership(raft);
 	here->process->started_as_leader_at = leads(here) ? logLastIndex(raft->log) : 0;
 	glue->doubt.is_started &= here->release == CURRENT;
 	aim_at(here);
