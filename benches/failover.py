@@ -5,6 +5,7 @@ Exits with 1 if a median or a maximum is above its target, so run it on a quiet 
 """
 
 import argparse
+import math
 import random
 import statistics
 import sys
@@ -14,7 +15,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
+sys.path.insert(1, str(Path(__file__).resolve().parents[1] / "tests"))
 from leases import LEASES
 from orm import orm_table
 from support.harness import OK, Cluster, Node
@@ -85,7 +86,8 @@ def one_round(three: Cluster, case: Case, number: int) -> float:
     for node in three.nodes if case.after_reads else ():
         node.open_db().worker.ok("read_mode", mode=1)
         node.query("SELECT count(*) FROM t")
-    time.sleep(case.pause)
+    # A fixed pause would meet the heartbeats in the same phase each time.
+    time.sleep(case.pause + random.uniform(0.0, 0.4))
     large = None
     if case.amid_large_transaction:
         # Another letter in each round, because SQLite does not write what is the same already.
@@ -131,8 +133,11 @@ def main() -> int:
         case = CASES[name]
         times = measure(case, given.rounds)
         median, maximum = statistics.median(times), max(times)
+        high = sorted(times)[math.ceil(0.95 * len(times)) - 1]
         print(
-            f"{name}: median {median:.3f} s (target {case.median}), maximum {maximum:.3f} s (target {case.maximum})", flush=True
+            f"{name}: median {median:.3f} s (target {case.median}), 95th percentile {high:.3f} s, "
+            f"maximum {maximum:.3f} s (target {case.maximum})",
+            flush=True,
         )
         missed |= median > case.median or maximum > case.maximum
     return int(missed)

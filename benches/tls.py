@@ -9,6 +9,7 @@ import argparse
 import ctypes
 import json
 import os
+import random
 import statistics
 import subprocess
 import sys
@@ -24,7 +25,6 @@ from support.program import Server
 
 HOSTS = ["10.9.0.1", "10.9.0.2", "10.9.0.3"]  # one for each node, because clients resume TLS sessions by host
 NAMESPACE = "ip link set lo up && " + "".join(f"ip addr add {host}/32 dev lo && " for host in HOSTS) + 'exec "$@"'
-UNKNOWN, RETRY = 101, 103  # DQLITEPY_UNKNOWN, DQLITEPY_RETRY
 # Name: (nodes, statement, calls in a round)
 CASES = {"SELECT 1": (1, b"SELECT 1", 3000), "INSERT, 3 nodes": (3, b"INSERT INTO t(a) VALUES (1)", 400)}
 
@@ -72,10 +72,8 @@ class Session:
         if code:
             sys.exit(f"tls: code {code}: {self.library.dqlitepy_last_error().decode()}")
 
-    def execute(self, sql: bytes, repeat_on: tuple[int, ...] = ()) -> None:
-        while (code := self.library.dqlitepy_session_exec(self.handle, sql, ctypes.c_int64(-1), None, None)) in repeat_on:
-            pass
-        self.check(code)
+    def execute(self, sql: bytes) -> None:
+        self.check(self.library.dqlitepy_session_exec(self.handle, sql, ctypes.c_int64(-1), None, None))
 
     def median_us(self, sql: bytes, calls: int) -> float:
         times = []
@@ -106,9 +104,11 @@ def failover_ms(cluster: Cluster, session: Session) -> float:
     """From the leader's death to the next acknowledged write."""
     leader = wait_until(cluster.settled_leader)
     session.execute(b"INSERT INTO t(a) VALUES (1)")
+    # Some kills meet the promises of the status request, and most meet a member that has just restarted.
+    time.sleep(random.uniform(0.0, 0.3))
     start = time.perf_counter_ns()
     leader.worker.process.kill()
-    session.execute(b"INSERT INTO t(a) VALUES (2)", repeat_on=(UNKNOWN, RETRY))
+    session.execute(b"INSERT INTO t(a) VALUES (2)")
     end = time.perf_counter_ns()
     leader.wait_for_exit()
     leader.serve(program=cluster.program, **cluster.variables)
@@ -126,8 +126,8 @@ def measure_failovers(program: Path, library: ctypes.CDLL, folder: Path, certifi
             for kind in (0, 1) if number % 2 else (1, 0):
                 found[kind].append(failover_ms(*clusters[kind]))
     for name, times in zip(("TCP", "TLS"), found, strict=True):
-        first, median, third = statistics.quantiles(times)
-        print(f"failover with {name}: median {median:.1f} ms, quartiles {first:.1f} and {third:.1f} ms, {rounds} rounds")
+        median, high = statistics.median(times), statistics.quantiles(times, n=20, method="inclusive")[-1]
+        print(f"failover with {name}: median {median:.1f} ms, 95th percentile {high:.1f} ms, maximum {max(times):.1f} ms")
 
 
 def main() -> int:

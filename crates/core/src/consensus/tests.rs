@@ -1,7 +1,7 @@
 //! Tests the edge cases of each consensus rule in isolation. tests/simulation tests the rules together with raft.
 
 use super::timing::LEASE_MS;
-use super::{Beat, Rules, Standing, is_lease_request};
+use super::{Beat, Greeting, Rules, Standing, is_lease_request};
 
 pub(super) const START: u64 = 10_000;
 const TERM: u64 = 5;
@@ -111,6 +111,26 @@ fn a_voter_keeps_the_long_promise_until_a_leader_asks_for_the_short_one() {
     voter.receive_append(1, TERM, 8, true, START);
     voter.answer_beat(1, beat(1, 857), START);
     assert_eq!(voter.wait_before_vote(START), 125);
+}
+
+#[test]
+fn a_restarted_voter_waits_briefly_once_a_later_leader_has_greeted_it() {
+    for (term, is_greeted, wait) in [(TERM, true, 750), (TERM + 1, false, 750), (TERM + 1, true, 125)] {
+        let mut voter = node(2, &[1, 2, 3]);
+        voter.promise.after_start(3000, START);
+        voter.begin_start(&[], true, 0);
+        let greeting = Greeting {
+            yours: is_greeted.into(),
+            ..Greeting::default()
+        };
+        voter.starts.take(1, greeting);
+        voter.receive_append(1, term, begin_round(&mut node(1, &[1, 2, 3])), false, START);
+        observe(&mut voter, 2, term, 0, &[1, 2, 3]);
+        assert_eq!(voter.wait_before_vote(START), wait);
+        voter.promise.distrust_stored_term();
+        observe(&mut voter, 2, term, 0, &[1, 2, 3]);
+        assert_eq!(voter.wait_before_vote(START), 750);
+    }
 }
 
 #[test]
