@@ -32,6 +32,13 @@ class Connection:
         marker.write_text(text + "\n" * (len(text.encode()) % 512 == 0))
         self.db = sqlite3.connect(marker, timeout=SECONDS, isolation_level=None, check_same_thread=False)
         self.db.row_factory = sqlite3.Row
+        self.marker, self.schemas = marker, ["main"]
+
+    def attach(self, other: Connection, schema: str) -> None:
+        """Does nothing if that schema is attached already."""
+        if schema not in self.schemas:
+            self.exec(f"ATTACH '{other.marker}' AS {schema}")
+            self.schemas.append(schema)
 
     def query(self, sql: str) -> list[dict[str, Any]]:
         try:
@@ -49,7 +56,7 @@ class Connection:
 
     def cause(self) -> object:
         try:
-            return [tuple(row) for row in self.db.execute("PRAGMA dqlitepy_error")]
+            return [tuple(row) for schema in self.schemas for row in self.db.execute(f"PRAGMA {schema}.dqlitepy_error")]
         except sqlite3.Error as error:  # interrupted
             return error
 

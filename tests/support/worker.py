@@ -50,6 +50,10 @@ node_exec = declare("node_exec", HANDLE, c_char_p, POINTER(c_int64), POINTER(c_i
 node_interrupt = declare("node_interrupt", HANDLE)
 node_set_read_mode = declare("node_set_read_mode", HANDLE, c_int, c_uint)
 node_query = declare("node_query", HANDLE, c_char_p, POINTER(c_void_p))
+session_open_addresses = declare("session_open_addresses", c_char_p, c_char_p, POINTER(HANDLE))
+session_set_timeout = declare("session_set_timeout", HANDLE, c_uint)
+session_exec = declare("session_exec", HANDLE, c_char_p, c_int64, c_void_p, c_void_p)
+session_close = declare("session_close", HANDLE)
 client_create = declare("client_create", c_char_p, POINTER(HANDLE))
 client_close = declare("client_close", HANDLE)
 client_add = declare("client_add", HANDLE, c_ulonglong, c_char_p)
@@ -122,6 +126,13 @@ def make_node(id, address, dir, cluster=None, options=None):
     return handle
 
 
+def open_session(addresses, db, timeout):
+    handle = HANDLE()
+    check(session_open_addresses(addresses.encode(), db.encode(), byref(handle)))
+    check(session_set_timeout(handle, timeout))
+    return handle
+
+
 def exec_sql(handle, sql):
     numbers = c_int64(), c_int64()
     check(node_exec(handle, sql.encode(), byref(numbers[0]), byref(numbers[1])))
@@ -146,6 +157,7 @@ class Process:
         self.life = threading.Lock()
         self.running = threading.Event()
         self.config = None
+        self.remote = None
         self.sqlite = {}
         self.marker = None  # the settings by which the extension reaches the cluster
 
@@ -228,6 +240,13 @@ class Process:
         check(node_probe(self.nodes[name], PROBE_READY, byref(text)))
         return take_text(text.value)
 
+    def session(self, addresses, timeout):
+        """Opens a session that knows only the members' addresses."""
+        self.remote = open_session(addresses, "test.db", timeout)
+
+    def session_exec(self, sql):
+        check(session_exec(self.remote, sql.encode(), -1, None, None))
+
     def client(self, addresses, name="client"):
         handle = HANDLE()
         check(client_create(addresses.encode(), byref(handle)))
@@ -271,9 +290,15 @@ class Process:
     def stop_writers(self):
         for writer in self.writers.values():
             writer.stopping.set()
+            writer.hurried.set()
         for writer in self.writers.values():
             writer.join()
         self.writers.clear()
+
+    def hurry(self, writers):
+        """Ends the pauses of those writers."""
+        for name in self.writers.keys() & set(writers):
+            self.writers[name].hurried.set()
 
     def interrupt(self):
         """Whatever the writers are at."""
@@ -338,6 +363,8 @@ class Writer(threading.Thread):
         self.settings = settings
         self.random = random.Random(f"{settings.get('seed', 0)}/{name}")
         self.stopping = threading.Event()
+        self.hurried = threading.Event()
+        self.called = 0.0  # when the last statement began
         self.file = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
         self.handle = None
         self.handles = 0
@@ -346,7 +373,13 @@ class Writer(threading.Thread):
     def record(self, **what):
         os.write(self.file, (json.dumps({"w": self.writer, "n": self.number, **what}) + "\n").encode())
 
+    def rest(self, seconds):
+        self.hurried.wait(seconds)
+        self.hurried.clear()
+
     def run(self):
+        if self.settings.get("staggered"):
+            self.rest(self.random.uniform(0, self.pause))
         while not self.stopping.is_set():
             if self.handle is None:
                 self.attach()
@@ -360,7 +393,7 @@ class Writer(threading.Thread):
                     self.detach()
             left = self.pause - (time.monotonic() - began)
             if left > 0:
-                self.stopping.wait(left)
+                self.rest(left)
         self.detach()
         os.close(self.file)
 
@@ -395,11 +428,11 @@ class Writer(threading.Thread):
     def do(self, op, action, **details):
         """Record that `action` is about to run, run it, record what came of it."""
         self.record(e="call", op=op, t=time.monotonic(), **details)
-        self.phase = op
+        self.phase, self.called = op, time.monotonic()
         try:
             value = action()
         except Failed as failed:
-            self.record(e="error", code=failed.code, phase=self.phase, error=failed.message, t=time.monotonic())
+            self.record(e="error", code=failed.code, phase=self.phase, error=failed.message, t=time.monotonic(), called=self.called)
             raise
         self.record(e="ok", value=value, t=time.monotonic())
         return value
@@ -415,15 +448,16 @@ class Writer(threading.Thread):
         if handle is not None:
             node_interrupt(handle)  # which may be gone by now
 
-    def transaction(self, statements):
+    def transaction(self, statements, begin="BEGIN IMMEDIATE"):
         """All or nothing. Up to COMMIT a failure means that nothing of it is kept."""
         self.phase = "begin"
-        self.exec("BEGIN IMMEDIATE")
+        self.exec(begin)
         try:
             self.phase = "inside"
             for sql in statements:
+                self.called = time.monotonic()
                 self.exec(sql)
-            self.phase = "commit"
+            self.phase, self.called = "commit", time.monotonic()
             self.exec("COMMIT")
         except Failed as failed:
             if failed.code not in (SHUTDOWN, STOPPED):
@@ -483,6 +517,30 @@ class Large(Rows):
 
     def insert(self, key):
         return f"INSERT INTO rows(k, v) VALUES('{key}', '{key * self.settings['copies']}')"
+
+
+class Remote(Rows):
+    """Reads and writes through a session that knows only the members' addresses."""
+
+    def attach(self):
+        try:
+            self.handle = open_session(self.settings["addresses"], self.db, self.options["timeout"])
+        except Failed:
+            self.stopping.wait(0.05)
+
+    def detach(self):
+        if self.handle is not None:
+            session_close(self.handle)
+            self.handle = None
+
+    def exec(self, sql):
+        check(session_exec(self.handle, sql.encode(), -1, None, None))
+
+    def operate(self):
+        if self.random.randrange(3):
+            self.do("read", lambda: self.exec("SELECT count(*) FROM accounts"), keys=[])
+        else:
+            super().operate()
 
 
 class Bank(Writer):
@@ -659,6 +717,84 @@ class ThroughSqlite(Writer):
         self.handle.db.close()
 
 
+class WithOthers(ThroughSqlite):
+    """Has a further connection to each of the databases in the setting "others"."""
+
+    def __init__(self, process, name, file, settings):
+        import sqlite_host
+
+        super().__init__(process, name, file, settings)
+        self.others = [
+            sqlite_host.Connection(Path(file).with_suffix(f".{db}.marker"), process.marker, database=db) for db in settings["others"]
+        ]
+
+    def detach(self):
+        for other in self.others:
+            other.db.close()
+        super().detach()
+
+
+class Nested(WithOthers):
+    """Commits to each of the other databases while its own transaction is open, as an upload under `run --files` does."""
+
+    def statements(self, key):
+        yield f"INSERT INTO rows(k) VALUES('{key}')"
+        for other in self.others:
+            time.sleep(0.05)
+            self.called = time.monotonic()
+            self.call(other.exec, f"INSERT INTO parts VALUES('{key}')")
+
+    def operate(self):
+        key = f"{self.writer}.{self.number}"
+        self.do("transaction", lambda: self.transaction(self.statements(key), "BEGIN"), keys=[key])
+
+
+class Attached(Nested):
+    """Writes to all databases in one transaction, and takes their locks one after the other."""
+
+    def statements(self, key):
+        for number, other in enumerate(self.others):
+            self.call(lambda schema: self.handle.attach(other, schema), f"other{number}")
+        yield f"INSERT INTO main.rows(k) VALUES('{key}')"
+        for schema in self.handle.schemas[1:]:
+            time.sleep(0.05)
+            yield f"INSERT INTO {schema}.parts VALUES('{key}')"
+
+
+class Report(WithOthers):
+    """Loses a race for the write lock. Then it begins with the same SELECT, and only reads, for longer than writers wait."""
+
+    BUSY_SNAPSHOT = 1517
+
+    def race(self):
+        self.query(Bank.TOTAL)
+        sql = f"INSERT INTO parts VALUES('{self.writer}.{self.number}')"
+        self.called = time.monotonic()
+        self.call(self.others[0].exec, sql)
+        yield sql
+
+    def lose_race(self):
+        try:
+            self.transaction(self.race(), "BEGIN")
+        except Failed as failed:
+            if failed.code != self.BUSY_SNAPSHOT:
+                raise
+
+    def read_slowly(self):
+        try:
+            self.exec("BEGIN")
+            first = self.query(Bank.TOTAL)
+            self.stopping.wait(1.6 * self.options["timeout"] / 1000)
+            self.phase, self.called = "inside", time.monotonic()
+            return [first, self.query(Bank.TOTAL)]
+        finally:
+            self.roll_back()
+
+    def operate(self):
+        self.do("race", self.lose_race, way="transaction")
+        self.do("report", self.read_slowly, way="transaction")
+
+
 KINDS = {
     "rows": Rows,
     "bank": Bank,
@@ -674,6 +810,7 @@ KINDS = {
     "bounded": BoundedBank,
 }
 KINDS |= {f"sqlite_{kind}": type(kind, (ThroughSqlite, writer), {}) for kind, writer in KINDS.items()}
+KINDS |= {"remote": Remote, "sqlite_nested": Nested, "sqlite_attached": Attached, "sqlite_report": Report}
 
 
 def keep_log(path):

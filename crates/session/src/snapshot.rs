@@ -22,6 +22,11 @@ const RELOCK_WAIT: Wait = Wait {
     so_far: Duration::ZERO,
     more: Duration::from_secs(5),
 };
+/// The same for a transaction over several databases. The new holder may be waiting for one of its other locks.
+const JOINT_RELOCK_WAIT: Wait = Wait {
+    so_far: Duration::ZERO,
+    more: Duration::from_millis(500),
+};
 
 /// The page cache and the idle sessions that a process's connections to one database share.
 pub trait Shared {
@@ -125,7 +130,7 @@ impl<Database: Shared> Snapshot<Database> {
         if !self.is_provisional {
             return Ok(());
         }
-        self.with_lock(database, 0, |session, base, deadline| {
+        self.with_lock(database, 0, RELOCK_WAIT, |session, base, deadline| {
             session.confirm(base.position, deadline)
         })
     }
@@ -260,7 +265,7 @@ impl<Database: Shared> Snapshot<Database> {
             self.confirm(database)?;
         }
         let deltas = self.deltas(database, pages);
-        self.with_lock(database, pages.len(), |session, base, deadline| {
+        self.with_lock(database, pages.len(), RELOCK_WAIT, |session, base, deadline| {
             // Behind other commits, the entry may hold later transactions too.
             let mut learn = |_, update: &Update<'_>| {
                 next = (!is_behind).then(|| database.cache().learn_own(&base, update, pages, size));
@@ -280,7 +285,7 @@ impl<Database: Shared> Snapshot<Database> {
     /// Lets the leader check the `commit` of these pages in advance, and reserve its room.
     pub fn prepare(&mut self, database: &Database, pages: &[(u32, &impl PageSource)]) -> Result<()> {
         let deltas = self.deltas(database, pages);
-        self.with_lock(database, pages.len(), |session, _, deadline| {
+        self.with_lock(database, pages.len(), JOINT_RELOCK_WAIT, |session, _, deadline| {
             session.prepare(pages, deltas.as_deref(), deadline)
         })
     }
@@ -308,6 +313,7 @@ impl<Database: Shared> Snapshot<Database> {
         &mut self,
         database: &Database,
         pages: usize,
+        relock: Wait,
         mut send: impl FnMut(&mut Database::Session, State, Instant) -> Result<()>,
     ) -> Result<()> {
         let allowance = allowance(pages);
@@ -320,7 +326,7 @@ impl<Database: Shared> Snapshot<Database> {
             }
             // While the database is unchanged, any leader can take the same pages.
             if !self.has_lock() {
-                self.lock(database, RELOCK_WAIT).map_err(|error| {
+                self.lock(database, relock).map_err(|error| {
                     if self.may_run_again && error.sqlite_code() == BUSY_SNAPSHOT {
                         return Error::sql(RUN_AGAIN, "the write lock was lost with the leader; nothing was changed, and the statement has to run again");
                     }

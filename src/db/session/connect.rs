@@ -82,6 +82,7 @@ impl Session {
             match opened? {
                 Response::Db { writer, .. } => {
                     self.token = writer.map(Token::new);
+                    conn.note_term(self.token.as_ref().map(Token::term));
                     self.state.move_on();
                     self.sent_features = Features::default();
                     self.switch = Switch::default();

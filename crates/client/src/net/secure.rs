@@ -128,12 +128,18 @@ impl Secure {
         }
     }
 
-    pub(super) fn write(&self, socket: &impl Raw, bytes: &[u8]) -> io::Result<()> {
+    /// Encrypts `bytes`, and passes the records to `send`.
+    pub(super) fn write(
+        &self,
+        socket: &impl Raw,
+        bytes: &[u8],
+        mut send: impl FnMut(&[u8]) -> io::Result<()>,
+    ) -> io::Result<()> {
         let mut state = self.0.lock();
         // A piece at a time, so that no second copy of a long request is made.
         for piece in bytes.chunks(INCOMING * 16) {
             state.session.write(piece);
-            if let Err(error) = socket.send(&state.session.take_outgoing()) {
+            if let Err(error) = send(&state.session.take_outgoing()) {
                 // A node that ends the connection says why before.
                 while state.take_in(socket, |buffer| socket.receive_now(buffer)).is_ok() {}
                 return Err(state.fault.clone().map_or(error, io::Error::other));

@@ -86,7 +86,7 @@ impl Raw for Below<'_> {
     }
 
     fn send(&self, bytes: &[u8]) -> io::Result<()> {
-        self.0.send(bytes, self.1)
+        self.0.send(bytes, self.1, &mut || Ok(()))
     }
 }
 
@@ -120,6 +120,8 @@ pub fn keep_little_unsent(socket: &impl AsFd) -> io::Result<()> {
 /// The timeout of the first TCP connection attempt, after which a second attempt begins. It is short because a host that is
 /// closing the port may drop the SYN, and the kernel would wait a full second before resending it.
 const AGAIN: Duration = Duration::from_millis(50);
+
+type Check<'a> = &'a mut dyn FnMut() -> io::Result<()>;
 
 /// The error of a failed attempt to connect.
 pub struct Undialled {
@@ -378,13 +380,20 @@ impl Stream {
 
     /// Writes all of `bytes`. After an error it is unknown how many were sent.
     pub fn write_all(&self, bytes: &[u8], deadline: Instant) -> io::Result<()> {
+        self.write_checking(bytes, deadline, &mut || Ok(()))
+    }
+
+    /// Like `write_all`, and calls `check` at intervals while the peer takes nothing. An error of `check` ends the write.
+    pub(crate) fn write_checking(&self, bytes: &[u8], deadline: Instant, check: Check<'_>) -> io::Result<()> {
         match &self.secure {
-            Some(secure) => secure.write(&Below(self, deadline), bytes),
-            None => self.send(bytes, deadline),
+            Some(secure) => secure.write(&Below(self, deadline), bytes, |sealed| {
+                self.send(sealed, deadline, check)
+            }),
+            None => self.send(bytes, deadline, check),
         }
     }
 
-    fn send(&self, mut bytes: &[u8], deadline: Instant) -> io::Result<()> {
+    fn send(&self, mut bytes: &[u8], deadline: Instant, check: Check<'_>) -> io::Result<()> {
         self.continuing.store(false, Ordering::Relaxed);
         while !bytes.is_empty() {
             match sys::send_now(&self.shared.socket, bytes) {
@@ -393,8 +402,12 @@ impl Stream {
                     bytes = bytes.get(count..).unwrap_or_default();
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    if !sys::wait_writable(&self.shared.socket, deadline)? {
-                        return Err(io::ErrorKind::TimedOut.into());
+                    let slice = deadline.min(Instant::now() + crate::limits::LEADER_LOOK);
+                    if !sys::wait_writable(&self.shared.socket, slice)? {
+                        if slice == deadline {
+                            return Err(io::ErrorKind::TimedOut.into());
+                        }
+                        check()?;
                     }
                 }
                 Err(error) => return Err(self.ended(error)),

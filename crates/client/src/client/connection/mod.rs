@@ -9,6 +9,7 @@ pub(super) mod stall;
 pub(super) mod successor;
 mod transport;
 
+use std::io;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
@@ -358,7 +359,13 @@ impl Conn {
     /// Sends the queued requests. All earlier requests must have been answered.
     pub fn flush(&mut self, name: &str, deadline: Instant) -> Result<(), Broken> {
         self.check_silent()?;
-        let sent = self.stream.write_all(&self.out, deadline);
+        // A request that exceeds the socket's buffer waits here if the leader has vanished.
+        let mut probe = Probe::default();
+        let mut check = || match self.leader.as_ref().and_then(|it| probe.poll(it, deadline)) {
+            Some(other) => Err(io::Error::new(io::ErrorKind::NotConnected, replaced_by(&other))),
+            None => Ok(()),
+        };
+        let sent = self.stream.write_checking(&self.out, deadline, &mut check);
         self.note_sent();
         if self.out.capacity() > KEPT {
             self.out.shrink_to(BUFFER);
@@ -485,7 +492,7 @@ impl Conn {
             return Err(match cause {
                 Cause::TimedOut if slice < deadline => {
                     match self.leader.as_ref().and_then(|it| probe.poll(it, deadline)) {
-                        Some(other) => broken(Cause::Closed, format!("the node leads no more, {other} does")),
+                        Some(other) => broken(Cause::Closed, replaced_by(&other)),
                         None => continue,
                     }
                 }
@@ -502,6 +509,10 @@ impl Conn {
 pub(super) fn before_fallback(deadline: Instant) -> Instant {
     let now = Instant::now();
     now + limits::PROBE.min(deadline.saturating_duration_since(now) / 2)
+}
+
+fn replaced_by(successor: &str) -> String {
+    format!("the node leads no more, {successor} does")
 }
 
 fn garbled(request: &str, fault: &Malformed) -> Broken {

@@ -41,6 +41,14 @@ pub fn who_leads(conn: &mut Conn, deadline: Instant) -> Result<(u64, String)> {
     }
 }
 
+/// Asks the node for its raft term. Old versions of dqlite never answer this request.
+pub(crate) fn term(conn: &mut Conn, deadline: Instant) -> Result<u64> {
+    match conn.call(&Request::Status, deadline).map_err(Broken::into_error)? {
+        Response::Status(status) => Ok(status.term),
+        other => Err(unexpected("STATUS", &other)),
+    }
+}
+
 /// Asks the node at `address` for its member list. The list is empty if the node does not answer or belongs to no
 /// cluster. A decision that risks data must use `stall::ask_unless_absent` instead.
 pub fn members_of(address: &Address, tls: Option<&Tls>, limit: Duration) -> Vec<Member> {
