@@ -1,13 +1,18 @@
-"""A storm: random faults under writers on all nodes, and afterwards the proof that nothing was lost, doubled or torn.
+"""A storm: random faults under writers on all nodes, and afterwards the proof that nothing was lost, doubled or torn, and that
+no call failed without need (availability.py).
 
     tests/cluster/storm.py [--seed N] [--seconds 60] [--nodes 3] [--load KIND=WRITERSxRATE,...] [--faults kill,pause,...]
-                           [--pace 1] [--runs 1] [--keep DIR] [--tls] [--rtt MS] [--snapshots ENTRIES] [--earlier LIBRARY | --go-dqlite]
+                           [--pace 1] [--calm 0] [--busy] [--runs 1] [--keep DIR] [--tls] [--rtt MS] [--snapshots ENTRIES]
+                           [--earlier LIBRARY | --go-dqlite]
 
 The seed decides which faults come, when, upon whom and how long; what the machine makes of them is its own business. With
 `--nodes 3,5` clusters of both sizes live through it side by side; `--runs 5` is five storms one after another, with the
 seeds N to N + 4. `--load rows=6x0,bank=1x50` has six writers of rows on each node that never rest, one that makes 50
 transfers a second, and of registers, whose checker bears no more than some tens of operations a second, the usual one.
-`--pace 0.2` multiplies all rates by 0.2, so that a long storm needs little processor time.
+`--pace 0.2` multiplies all rates by 0.2, so that a long storm needs little processor time. Each fault still meets
+some calls. `--busy` accepts calls that run out of time, for a machine or a load that leaves no processor time free.
+The kind "remote" runs on a host without a node. "sqlite_nested" and "sqlite_attached" write to all databases within one transaction,
+and "sqlite_report" is a slow reader. The faults "lone writer" and "distant writer" (with `--rtt`) take a minute or more.
 There are three databases with a bank and registers. Each process reads all of them, in every read mode.
 With an even number of nodes all of them vote; otherwise three do.
 `--snapshots 64` takes one every 64 entries and keeps as many, so that members that return get one. With `--earlier` the last node runs
@@ -15,7 +20,7 @@ that libdqlitepy.so, and with `--go-dqlite` it is a dqlite-demo.
 `--rtt 20` delays the links by about that round trip, each by another amount, so that some followers get entries late.
 Each host then has a second process, which reads the node's copy through the extension and outlives its kills.
 Most writes of the kind "flag" change nothing, and "sqlite_vacuum" and "sqlite_shrink" run VACUUM.
-The kinds that begin with "sqlite_" use the extension through Python's sqlite3, unless a member is older. The extension then starts the
+The kinds that begin with "sqlite_" use the extension through Python's sqlite3, unless a member is older than 0.5. The extension then starts the
 nodes; it is only a client if they need options that a marker lacks: with an even number, or with `--snapshots`.
 `--tls` encrypts all connections; its certificates come from the program of `make shell`. TMPDIR says where records and
 databases are. Exit code 0 if every check holds, 1 if one does not, 77 if clusters cannot be tested here. Prints the seed,
@@ -33,11 +38,13 @@ import threading
 import time
 import types
 from collections import Counter
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
+from cluster import availability  # noqa: E402
 from cluster.go_member import GoMember  # noqa: E402
 from cluster.own_copy import neighbour  # noqa: E402
 from support import PROGRAM, checkers, harness, wait_until  # noqa: E402
@@ -49,13 +56,15 @@ ACCOUNTS, BALANCE = 8, 100
 COPIES = 8000  # of its key in a large row's value
 CALL = 5.0  # the deadline of the writers' calls, in seconds
 BACK = 60.0  # within this everything must be well after the last fault
+RETURN = 90  # seconds within which the leadership leaves a distant host
 SKIPPED = 77
 # Of each node: how many writers of each kind, and the operations of each in a second; 0: as many as it can.
 LOAD = {"rows": (1, 10.0), "bank": (1, 10.0), "register": (1, 10.0), "slow": (1, 0.2), "large": (1, 0.2),
         "local": (1, 5.0), "copy": (1, 20.0), "bounded": (1, 50.0), "counter": (2, 20.0), "flag": (1, 4.0),
         "sqlite_rows": (1, 3.0), "sqlite_bank": (1, 3.0), "sqlite_register": (1, 3.0), "sqlite_large": (1, 0.1),
         "sqlite_copy": (1, 10.0), "sqlite_bounded": (1, 20.0), "sqlite_flag": (1, 2.0), "sqlite_vacuum": (1, 0.05),
-        "sqlite_shrink": (1, 1.0)}
+        "sqlite_shrink": (1, 1.0), "sqlite_nested": (1, 0.3), "sqlite_attached": (1, 0.3), "sqlite_report": (1, 0.05),
+        "remote": (3, 10.0)}
 SQLITE = "sqlite_"
 DATABASES = ("test.db", "second.db", "third.db")
 # These readers run once for each database, and divide their rate among them.
@@ -63,6 +72,7 @@ IN_EACH_DATABASE = ("local", "copy", "bounded")
 # These writers use another database on each node.
 IN_ONE_DATABASE = ("bank", "register")
 OF_NEIGHBOURS = ("sqlite_register", "sqlite_copy", "sqlite_bounded")
+IN_ALL_DATABASES = ("nested", "attached")
 # Besides an unknown outcome the extension may only report SQLITE_BUSY, SQLITE_INTERRUPT and SQLITE_IOERR.
 SQLITE_ERRORS = (5, 9, 10)
 # Whose writers insert into the table of rows.
@@ -93,12 +103,16 @@ FAULTS = {
     "reject leader": (2, (0.3, 3.0)),
     "transfer leader": (4, (0.5, 4.0)),
     "interrupt": (2, (0.5, 3.0)),
+    "isolate leader": (2, (2.0, 8.0)),
+    "break link": (2, (2.0, 9.0)),
+    "lone writer": (0.4, (44.0, 46.0)),
+    "distant writer": (0.2, (44.0, 46.0)),
 }
 
 
 # What no storm of a minute does without, however its dice fall.
 NAMED = ("kill leader", "pause leader", "stop leader", "unplug leader", "partition", "split leader", "cut leader", "reset",
-         "reject leader", "transfer leader", "interrupt")
+         "reject leader", "transfer leader", "interrupt", "isolate leader")
 
 # Each of these operations has to succeed at least once, and which kind of writer does it. The report says how many did.
 OPERATIONS = {"insert": "rows", "transaction": "rows", "transfer": "bank", "total": "bank", "read": "register", "write": "register",
@@ -113,7 +127,7 @@ class Fault:
     dice: int  # decides whom it befalls
 
 
-def plan(seed, seconds, wanted):
+def plan(seed, seconds, wanted, calm=0.0):
     """The faults of a run: the same for the same seed. Each of those named comes once before any comes again by chance."""
     rng = random.Random(seed)
     names = [name for name in FAULTS if name in wanted or name.split()[0] in wanted] if wanted else list(FAULTS)
@@ -122,7 +136,7 @@ def plan(seed, seconds, wanted):
     faults, spent = [], 0.0
     while True:
         name = first.pop() if first else rng.choices(names, [FAULTS[name][0] for name in names])[0]
-        fault = Fault(rng.uniform(0.2, 4.0), name, rng.uniform(*FAULTS[name][1]), rng.getrandbits(32))
+        fault = Fault(calm + rng.uniform(0.2, 4.0), name, rng.uniform(*FAULTS[name][1]), rng.getrandbits(32))
         spent += fault.after + fault.lasts
         if spent > seconds and faults:
             return faults
@@ -147,6 +161,7 @@ class Outcome:
     faults: Counter = field(default_factory=Counter)
     wrong: list = field(default_factory=list)
     unknown: Counter = field(default_factory=Counter)  # increments, by cause
+    excused: Counter = field(default_factory=Counter)  # failures, by reason
     longest: float = 0.0
     seconds: float = 0.0  # that the writers wrote
 
@@ -165,14 +180,21 @@ class Members:
     go_dqlite: bool = False
     rtt: float = 0
 
+    @property
+    def are_recent(self):
+        """Whether all run 0.5 or later."""
+        return not self.go_dqlite and (not self.earlier or b"dqlitepy_lease_" in self.earlier.read_bytes())
+
 
 def is_ours(node):
     return not isinstance(node, GoMember)
 
 
 class Storm:
-    def __init__(self, cluster, seed, load, say, databases=DATABASES[:1], pace=1.0):
-        self.databases, self.pace = databases, pace
+    def __init__(self, cluster, seed, load, say, databases=DATABASES[:1], pace=1.0, members=Members()):
+        self.databases, self.pace, self.members = databases, pace, members
+        self.events = []  # for availability.py
+        self.wrong = []
         self.database_of = {}  # by writer
         self.cluster, self.seed, self.load, self.say = cluster, seed, load, say
         self.net = cluster.net
@@ -195,6 +217,7 @@ class Storm:
             "CREATE TABLE rows(k TEXT, v TEXT); CREATE TABLE accounts(id INTEGER PRIMARY KEY, balance INTEGER); "
             "CREATE TABLE ledger(k TEXT, source INTEGER, target INTEGER, amount INTEGER); "
             "CREATE TABLE registers(id INTEGER PRIMARY KEY, v TEXT); CREATE TABLE counters(k TEXT PRIMARY KEY, n INTEGER); "
+            "CREATE TABLE parts(k TEXT); "
             + "".join(f"INSERT INTO accounts VALUES({number}, {BALANCE}); " for number in range(ACCOUNTS))
         )
         for db in reversed(self.databases):
@@ -202,21 +225,38 @@ class Storm:
         self.epoch = time.monotonic()
         for node in filter(is_ours, self.cluster.nodes):
             self.start_writers(node)
+        if "remote" in self.load:
+            self.neighbours.append(types.SimpleNamespace(worker=self.cluster.observer, label="remote0", number=0))
+            self.start_writers(self.neighbours[-1])
 
     def begin(self, node):
         return node.spawn().send("sqlite_start") if self.has_extension and not node.options else node.begin()
 
     def start_neighbour(self, node):
         self.neighbours.append(types.SimpleNamespace(worker=neighbour(node), label=f"beside{node.number}", number=node.number))
-        self.start_writers(self.neighbours[-1], OF_NEIGHBOURS)
+        self.start_writers(self.neighbours[-1])
 
-    def start_writers(self, node, kinds=None):
-        for kind in kinds or self.load:
+    def delay(self, node):
+        self.net.shape(node.number, rtt=self.members.rtt * (node.number % 3), jitter=self.members.rtt / 4)
+
+    def processes(self):
+        return [node for node in self.cluster.nodes + self.neighbours if is_ours(node)]
+
+    def kinds_of(self, node):
+        if node in self.neighbours:
+            return OF_NEIGHBOURS if node.number else ("remote",)
+        # A slow reader of 0.5 blocks all writers.
+        return [kind for kind in self.load if kind != "remote" and (kind != "sqlite_report" or node.library == harness.LIBRARY)]
+
+    def start_writers(self, node):
+        for kind in self.kinds_of(node):
             writers, rate = self.load[kind]
             databases = self.databases_of(node, kind)
             settings = {"rate": rate * self.pace / len(databases), "seed": self.seed, "options": {"timeout": int(CALL * 1000)}}
             # A register gets the same number of operations at any pace.
             settings |= {"period": 4.0 / self.pace, "accounts": ACCOUNTS, "copies": COPIES, "epoch": self.epoch}
+            settings |= {"addresses": self.cluster.list, "others": databases if kind == "sqlite_report" else self.databases[1:]}
+            settings["staggered"] = len(self.databases) > 1  # so many writers at once would queue for seconds
             for db in databases * writers:
                 # The kind "shrink" has a database of its own.
                 place = {} if db == DATABASES[0] else {"db": db}
@@ -240,7 +280,23 @@ class Storm:
             self.cluster.note(what)
             self.say(f"{time.monotonic() - self.epoch:7.2f} s: {what}")
             self.faults[fault.name] += 1
+            self.meet_fault(rng)
+            event = availability.Event(fault.name, {node.number for node in victims}, time.monotonic())
+            self.events.append(event)
             getattr(self, "do_" + fault.name.split()[0])(fault, victims, rng)
+            event.ended = time.monotonic()
+
+    def hurry(self, kinds, processes):
+        """Lets these writers make their next call now."""
+        writers = [writer for writer in self.database_of if writer.split("-")[1] in kinds]
+        for node in processes:
+            node.worker.send("hurry", writers=writers)
+
+    def meet_fault(self, rng):
+        """A light load would seldom have a call under way."""
+        for node in self.processes() if self.pace < 1 else ():
+            several = SQLITE + rng.choice(IN_ALL_DATABASES)
+            self.hurry(["remote", several, *rng.sample(sorted(self.load), 3)], [node])
 
     def choose(self, name, rng):
         nodes = self.cluster.nodes
@@ -252,6 +308,9 @@ class Storm:
             return list(filter(is_ours, nodes))
         if name in ("kill minority", "partition"):
             return rng.sample(nodes, rng.randint(1, len(nodes) // 2))
+        if name in ("break link", "lone writer", "distant writer"):
+            leader = self.cluster.settle(roles=False, seconds=BACK)
+            return rng.sample([node for node in nodes if node is not leader], min(2, len(nodes) - 1))
         leader = self.cluster.find_leader() if name.endswith("leader") else None
         return [leader or rng.choice(nodes)]
 
@@ -327,6 +386,7 @@ class Storm:
             self.net.plug(node.number)
 
     def do_partition(self, fault, victims, rng):
+        self.events[-1].hosts = {node.number for node in victims}
         self.net.partition([number for number in range(1, self.net.size + 1) if self.cluster_number(number) not in victims],
                            [node.number for node in victims])
         self.wait(fault.lasts)
@@ -353,6 +413,55 @@ class Storm:
         for pair in pairs:
             self.net.mend(*pair)
 
+    @contextmanager
+    def broken_links(self, node, others):
+        pairs = [pair for other in others for pair in ((node.number, other.number), (other.number, node.number))]
+        for pair in pairs:
+            self.net.cut(*pair)
+        yield
+        for pair in pairs:
+            self.net.mend(*pair)
+
+    def do_isolate(self, fault, victims, rng):
+        """The leader loses the members, but not the clients on a host without a node."""
+        with self.broken_links(victims[0], [node for node in self.cluster.nodes if node not in victims]):
+            self.hurry(["remote"], self.neighbours)
+            self.wait(fault.lasts)
+
+    def do_break(self, fault, victims, rng):
+        """Two followers do not reach each other, which no call may notice."""
+        with self.broken_links(victims[0], victims[1:]):
+            self.wait(fault.lasts)
+
+    def write_alone(self, node, seconds):
+        """Only this host commits, for long enough to attract the leadership. Then all writers start again."""
+        for stop in [one.worker.send("stop_writers") for one in self.processes()]:
+            stop.ok(BACK)
+        self.database_of[self.cluster.write(node, "sqlite_rows", rate=3)] = DATABASES[0]
+        self.wait(seconds)
+        node.worker.ok("stop_writers")
+        for one in self.processes():
+            self.start_writers(one)
+
+    def do_lone(self, fault, victims, rng):
+        """The only writing host does not reach another follower, which its leadership would cut off. A leader of 0.5 does that."""
+        if self.has_extension and not self.members.earlier:
+            with self.broken_links(victims[0], victims[1:]):
+                self.write_alone(victims[0], fault.lasts)
+                self.hurry(["rows", "sqlite_rows"], victims)
+                self.wait(1.5 * CALL)
+
+    def do_distant(self, fault, victims, rng):
+        """A job on a distant host may take the leadership, but must not keep it."""
+        if self.has_extension and self.members.rtt and not self.members.earlier:
+            self.net.shape(victims[0].number, rtt=200)
+            self.write_alone(victims[0], fault.lasts)
+            until = time.monotonic() + RETURN
+            while (leads := self.cluster.leader() is victims[0]) and time.monotonic() < until:
+                self.wait(1)
+            self.wrong += [f"the distant {victims[0]} still leads {RETURN} s after its job"] * leads
+            self.delay(victims[0])
+
     def do_transfer(self, fault, victims, rng):
         """The lead goes to others and soon comes back, often while a statement of before still runs. Nothing is broken then, so
         there is no excuse for a leader that answers nobody."""
@@ -360,6 +469,7 @@ class Storm:
         until = time.monotonic() + fault.lasts
         while time.monotonic() < until:
             for node in (rng.choice(others), *victims):
+                self.meet_fault(rng)
                 self.cluster.watch("transfer", id=node.id)
                 self.wait(rng.uniform(0.0, 0.3))
         self.expect_writes(victims)
@@ -393,7 +503,10 @@ class Storm:
 
             def has_succeeded():
                 done = [one for one in self.cluster.all_records(kind) if one.outcome == checkers.DONE]
-                return {one.op for one in done} >= wanted and {self.database_of[one.writer] for one in done} == used
+                if {one.op for one in done} >= wanted and {self.database_of[one.writer] for one in done} == used:
+                    return True
+                self.hurry([kind], self.processes())
+                return self.wait(0.3)
 
             wait_until(has_succeeded, BACK / min(self.pace, 1), f"a success of each operation of {kind}")
 
@@ -408,13 +521,13 @@ class Storm:
         self.expect_writes(self.cluster.nodes)
         self.say(f"all well again after {time.monotonic() - healed:.2f} s")
         self.wait_for_successes()
-        stops = [node.worker.send("stop_writers") for node in self.cluster.nodes + self.neighbours if is_ours(node)]
+        stops = [node.worker.send("stop_writers") for node in self.processes()]
         for stop in stops:
             stop.ok(BACK)
         self.ended = time.monotonic()
 
-    def check(self):
-        outcome = Outcome(faults=self.faults, seconds=self.ended - self.epoch)
+    def check(self, busy):
+        outcome = Outcome(faults=self.faults, wrong=self.wrong, seconds=self.ended - self.epoch)
         records = {kind: self.cluster.all_records(kind) for kind in LOAD}
         outcome.wrong += check_extension(records, self.load)
         for kind in [kind for kind in records if kind.startswith(SQLITE)]:
@@ -443,11 +556,29 @@ class Storm:
             if operation.code:
                 outcome.counts[f"code {operation.code}"] += 1
         outcome.wrong += [f"torn: {one}" for one in records["shrink"] if one.op == "torn" and one.value]
+        outcome.wrong += [f"changed amid a read: {one}" for one in records["report"] if one.value and one.value[0] != one.value[1]]
+        for db in self.databases[1:]:
+            parts = Counter(row["k"] for row in self.cluster[1].open_db(db).query("SELECT k FROM parts"))
+            whole = [one for kind in IN_ALL_DATABASES for one in records[kind] if one.outcome == checkers.DONE]
+            outcome.wrong += [f"{db}: lost or doubled: {one}" for one in whole if parts[one.details["keys"][0]] != 1]
+        if self.members.are_recent:
+            self.check_availability(operations, outcome, busy)
         self.count_unknown(records["counter"], outcome)
         outcome.wrong += self.too_slow(operations)
         outcome.longest = self.longest_silence(operations)
         outcome.wrong += too_little(outcome, self.load)
         return outcome
+
+    def check_availability(self, operations, outcome, busy):
+        older = {node.number for node in self.cluster.nodes if node.library != harness.LIBRARY}
+        commits = [one for one in operations if one.outcome == checkers.DONE and one.op in WRITES + UPKEEP]
+        history = availability.History(self.events, CALL, commits, older, busy)
+        for operation in sorted((one for one in operations if one.code), key=lambda one: one.ended):
+            if reason := history.excuse(operation):
+                outcome.excused[reason] += 1
+            else:
+                when = f"at {operation.ended - self.epoch:.2f} s, after {operation.ended - operation.called:.2f} s"
+                outcome.wrong.append(f"failed without need {when}: {operation} in {operation.phase}: {operation.error}")
 
     def check_database(self, snapshots, records):
         wrong = [f"{place}: {fault}" for place, held in snapshots for fault in self.judge(held, records)]
@@ -490,7 +621,7 @@ class Storm:
         }
 
     def judge(self, held, records):
-        wrong = checkers.check_rows([one for kind in ROWS for one in records[kind]], held["rows"])
+        wrong = checkers.check_rows([one for kind in (*ROWS, *IN_ALL_DATABASES, "remote") for one in records.get(kind, ())], held["rows"])
         wrong += [f"torn: the value of {row['k']}" for row in held["torn values"]]
         wrong += checkers.check_bank(records["bank"], ACCOUNTS, BALANCE, held["ledger"], held["accounts"])
         wrong += checkers.check_counters(records["counter"], held["counters"])
@@ -537,18 +668,19 @@ def check_extension(records, load):
 
 def too_little(outcome, load):
     """A storm that nothing survived, or in which nothing happened, proves nothing."""
-    wrong = [] if sum(outcome.faults.values()) >= min(3, outcome.seconds / 10) else [f"too few faults: {dict(outcome.faults)}"]
+    is_long = any(FAULTS[name][1][0] > 30 for name in outcome.faults)
+    wrong = [] if is_long or sum(outcome.faults.values()) >= min(3, outcome.seconds / 10) else [f"too few faults: {dict(outcome.faults)}"]
     missing = [op for op, kind in OPERATIONS.items() if load[kind][0] and not outcome.counts[f"{op} {checkers.DONE}"]]
     return wrong + [f"too little: no {op} was done in {outcome.seconds:.0f} s" for op in missing]
 
 
-def storm(seed, seconds, nodes, work, load=LOAD, faults=None, say=print, members=Members(), pace=1.0):
+def storm(seed, seconds, nodes, work, load=LOAD, faults=None, say=print, members=Members(), pace=1.0, busy=False, calm=0.0):
     """One run; the outcome."""
-    if members.earlier or members.go_dqlite:  # the extension needs a leader of this release
+    if not members.are_recent:  # the extension needs a recent leader
         load = {kind: writers for kind, writers in load.items() if not kind.startswith(SQLITE)}
     network = SlowLinks if members.rtt else Namespaces
     with harness.Cluster(work, nodes - members.go_dqlite, options={"voters": nodes} if nodes % 2 == 0 else None, network=network) as cluster:
-        run = Storm(cluster, seed, load, say, DATABASES, pace)
+        run = Storm(cluster, seed, load, say, DATABASES, pace, members)
         if members.earlier:
             cluster.nodes[-1].library = members.earlier
         if members.snapshots:
@@ -556,12 +688,12 @@ def storm(seed, seconds, nodes, work, load=LOAD, faults=None, say=print, members
                 node.options["snapshot_params"] = [members.snapshots, members.snapshots, 0]
         run.prepare(members.go_dqlite)
         for node in cluster.nodes if members.rtt else ():
-            cluster.net.shape(node.number, rtt=members.rtt * (node.number % 3), jitter=members.rtt / 4)
+            run.delay(node)
             if run.has_extension:
                 run.start_neighbour(node)
-        run.blow(plan(seed, seconds, faults), seconds)
+        run.blow(plan(seed, seconds, faults, calm), seconds)
         run.calm()
-        return run.check()
+        return run.check(busy)
 
 
 def report(outcome, say=print):
@@ -576,6 +708,7 @@ def report(outcome, say=print):
         f"longest time without one: {outcome.longest:.2f} s"
     )
     say(f"increments: {counts['increment done']} acknowledged, {outcome.unknown.total()} unknown: {dict(outcome.unknown)}")
+    say(f"failures with a reason: {dict(outcome.excused)}")
     for fault in outcome.wrong[:20]:
         say(f"WRONG: {fault[:1500]}")
     if len(outcome.wrong) > 20:
@@ -589,6 +722,8 @@ def main():
     parser.add_argument("--nodes", default="3", help="how many, or several such numbers for several clusters")
     parser.add_argument("--load", type=parse_load, default=LOAD, help="e.g. rows=6x0,bank=1x50; see above")
     parser.add_argument("--pace", type=float, default=1.0, help="multiply all rates by this")
+    parser.add_argument("--calm", type=float, default=0.0, metavar="SECONDS", help="wait so much longer before each fault")
+    parser.add_argument("--busy", action="store_true", help="accept calls that run out of time")
     parser.add_argument("--runs", type=int, default=1, help="so many, with the seeds that follow")
     parser.add_argument("--faults", help="only these, e.g. kill,pause or 'kill leader,cut'")
     parser.add_argument("--keep", help="a directory for records and logs that stays")
@@ -632,8 +767,9 @@ def side_by_side(options, sizes):
     load = ",".join(f"{kind}={writers}x{rate}" for kind, (writers, rate) in options.load.items())
     common = [sys.executable, __file__, f"--seed={options.seed}", f"--seconds={options.seconds}", f"--load={load}"]
     common += [f"--runs={options.runs}"] + ([f"--faults={options.faults}"] if options.faults else [])
-    common += [f"--{name}={value}" for name in ("snapshots", "earlier", "rtt", "pace") if (value := getattr(options, name))]
+    common += [f"--{name}={value}" for name in ("snapshots", "earlier", "rtt", "pace", "calm") if (value := getattr(options, name))]
     common += ["--go-dqlite"] if options.go_dqlite else []
+    common += ["--busy"] if options.busy else []
     runs = []
     for size in sizes:
         keep = [f"--keep={options.keep}/{size}-nodes"] if options.keep else []
@@ -662,7 +798,7 @@ def run(options, nodes, seed):
     try:
         say = lambda text: print(text, flush=True)  # noqa: E731
         members = Members(options.snapshots, options.earlier, options.go_dqlite, options.rtt)
-        outcome = storm(seed, options.seconds, nodes, work, options.load, faults, say, members, options.pace)
+        outcome = storm(seed, options.seconds, nodes, work, options.load, faults, say, members, options.pace, options.busy, options.calm)
     except Exception as fault:
         print(f"storm: FAILED: seed {seed}: {fault!r}; see {work}")
         return None

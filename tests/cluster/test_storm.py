@@ -25,7 +25,7 @@ FEW = {kind: (int(kind in ("rows", "register", "sqlite_bank")), rate) for kind, 
 def test_storm(namespaces, tmp_path, capsys, monkeypatch, nodes, encrypted, seconds, load):
     for name, path in storm.create_certificate(tmp_path / "certificates", nodes).items() if encrypted else ():
         monkeypatch.setenv(name, path)
-    outcome = storm.storm(SEED, seconds, nodes, tmp_path, load)
+    outcome = storm.storm(SEED, seconds, nodes, tmp_path, load, busy=True)
     with capsys.disabled():
         print(f"\nstorm of {seconds:.0f} s over {nodes} nodes, seed {SEED}")
         storm.report(outcome)
@@ -39,5 +39,5 @@ def test_storm_over_delayed_links(distant, tmp_path, nodes):
     """Each transaction holds the lock for several round trips, so there are fewer writes."""
     readers = ("local", "copy", "bounded")
     load = {kind: (writers, rate if kind.endswith(readers) else rate / 4) for kind, (writers, rate) in LIGHT.items()}
-    outcome = storm.storm(SEED, SECONDS, nodes, tmp_path, load, members=storm.Members(rtt=20))
+    outcome = storm.storm(SEED, SECONDS, nodes, tmp_path, load, members=storm.Members(rtt=20), busy=True)
     assert not outcome.wrong, f"seed {SEED}: {outcome.wrong[:5]}"

@@ -28,6 +28,8 @@ class Operation:
     error: str | None = None
     value: object = None
     details: dict = field(default_factory=dict)
+    phase: str | None = None  # of a failure
+    called: float = inf  # when the call that failed began
 
     def __str__(self):
         span = f"{self.began:.3f}..{self.ended:.3f}"
@@ -62,6 +64,7 @@ def load(path):
                 last.outcome, last.value, last.code = DONE, record["value"], 0
             else:
                 last.code, last.error = record["code"], record["error"]
+                last.phase, last.called = record["phase"], record.get("called", last.began)
                 last.outcome = outcome_of(record["code"], record["phase"])
     return operations
 
