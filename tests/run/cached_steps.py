@@ -34,7 +34,10 @@ def grow(path):
 def examine(path):
     found = path.lstat()
     if stat.S_ISDIR(found.st_mode):
-        return found.st_mode, sorted(name for name in os.listdir(path) if not name.endswith(".original"))
+        # A host keeps the file that has given way to a database, which would fail an rmdir.
+        for original in path.glob("*.original"):
+            original.unlink()
+        return found.st_mode, sorted(os.listdir(path))
     if is_database(path):
         return found.st_size, sql(path, "SELECT count(*) FROM t")
     return found.st_mode, found.st_size, found.st_nlink, zlib.crc32(path.read_bytes())
@@ -132,6 +135,7 @@ def main(mounted, plain, seed, count):
                 stack.callback(os.close, os.open(mounted / names[0], os.O_RDONLY))
             for name in names:
                 compare(examine, name)
+            attempt(os.lstat, mounted / names[0])
             compare(step, *names)
             for name in [*names, chance.choice(FILES)]:
                 compare(examine, name)

@@ -6,6 +6,7 @@ import re
 import sys
 import threading
 from contextlib import contextmanager, suppress
+from datetime import datetime, timezone
 from pathlib import Path
 from urllib.request import urlopen
 
@@ -39,23 +40,41 @@ def names_in_use(cluster):
         thread.join()
 
 
-def test_cached_folders_behave_like_a_plain_one_through_imports_switches_and_restores(hosts, tmp_path):
-    seed, rounds = map(int, os.environ.get("DQLITEPY_TEST_CACHES", "1 3").split())
-    chance, cluster, plain, saved = random.Random(seed), hosts(2), tmp_path / "plain", tmp_path / "saved"
-    plain.mkdir()
+def compare(host, plain, seed):
+    execute(sys.executable, "-S", Path(__file__).with_name("cached_steps.py"), host.folder, plain, seed, 30)
+
+
+@pytest.fixture
+def plain(tmp_path):
     grow(tmp_path / "template")
+    (tmp_path / "plain").mkdir()
+    return tmp_path / "plain"
+
+
+def test_cached_files_become_databases_and_journals(host, plain):
+    active(start(host, "--mount"))
+    for seed in range(5):
+        compare(host, plain, seed)
+
+
+@pytest.mark.long
+def test_cached_folders_behave_like_a_plain_one_through_imports_switches_and_restores(hosts, plain, tmp_path):
+    seed, rounds = map(int, os.environ.get("DQLITEPY_TEST_CACHES", "1 3").split())
+    chance, cluster, saved = random.Random(seed), hosts(2), tmp_path / "saved"
     host = active(*[host.ready() for host in [start(host, "--mount") for host in cluster.nodes]])
     cluster.settle()
 
     def work():
-        execute(sys.executable, "-S", Path(__file__).with_name("cached_steps.py"), host.folder, plain, chance.getrandbits(32), 30)
+        compare(host, plain, chance.getrandbits(32))
         script(host, "commit()")
 
     def restore(store):
         execute(PROGRAM, "backup", host.dir, store)
+        then = datetime.now(timezone.utc).isoformat()
         execute("cp", "-a", plain, saved)
         work()
-        execute(PROGRAM, "restore", host.dir, store, "--yes", cwd=tmp_path)
+        # Only a restore to a time deletes the newer databases.
+        execute(PROGRAM, "restore", host.dir, store, "--time", then, "--yes", cwd=tmp_path)
         execute("rm", "-r", plain)
         saved.rename(plain)
         return active(*cluster.nodes)
