@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sys
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import TYPE_CHECKING, Any
 
@@ -45,7 +46,7 @@ class Lease(BaseLease):
     def release(self) -> Coroutine[Any, Any, None]:
         """Rolls back an open transaction, removes the fence, and lets another holder have the lease. Use it with `await`."""
         # In the caller's context, although shield() and wait_for() run the rest in another task.
-        return self._release(self._end_grant())
+        return self._release(self._end_grant(has_failed=sys.exc_info()[0] is not None))
 
     async def _release(self, user: object) -> None:
         async def work() -> None:
@@ -80,14 +81,16 @@ class Lease(BaseLease):
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if self._process != os.getpid():
-            self._end_block()
+            self._end_block(has_failed=True)
             return
+        has_failed = True
         try:
             if kind is None:
                 self._check_context()
                 await self._on_connection(lambda connection: connection._commit())
+                has_failed = False
         finally:
-            await self._release(self._end_block())
+            await self._release(self._end_block(has_failed=has_failed))
 
 
 async def _remove_fence(connection: Connection) -> None:

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from libdqlitepy._base import BaseConnection, Options
 from libdqlitepy._calls import choose_calls
 from libdqlitepy._fencing import needed_fence, switch_fence
-from libdqlitepy._grants import grants
+from libdqlitepy._grants import ties
 from libdqlitepy._library import Handle, check, lib, taken
 from libdqlitepy._statement import Statement, prepared, sql_bytes
 from libdqlitepy._values import Stored
@@ -139,7 +139,7 @@ class BlockingConnection(BaseConnection):
             sql = self._switch_foreign_keys(off=False)
             if not sql or self._try_sql(Handle(self._open()), sql):
                 self._orphans = None
-        if self._fence or grants.get():
+        if self._fence or ties.get():
             while (grant := needed_fence(self, only_reads=only_reads)) is not self._fence:
                 switch_fence(self, grant)
         return guard

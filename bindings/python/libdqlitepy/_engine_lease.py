@@ -85,7 +85,7 @@ def _pools_of(name: str, engines: list[Any], *, is_async: bool) -> list[PoolName
     if engines[0].dialect.is_async != is_async:
         raise errors.ProgrammingError("lease() goes with create_engine, and async_lease() with create_async_engine")
     pools = [engine.dialect._pool for engine in engines]
-    for grant in grants.get():
+    for grant in grants():
         # Another task or thread may wait for the same lease, which it gets only after that grant has ended.
         is_nested = not grant.has_ended and (grant.name != name or grant.caller is caller())
         if is_nested and any(pool in grant.targets for pool in pools):

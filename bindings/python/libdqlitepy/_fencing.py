@@ -25,7 +25,7 @@ def _covers(grant: Grant, connection: BaseConnection) -> bool:
 
 def _outlived(connection: BaseConnection) -> Grant | None:
     """Returns an ended grant of the caller that the session's fence does not enforce."""
-    for grant in grants.get():
+    for grant in grants():
         if grant is not connection._fence and grant.has_ended and _covers(grant, connection):
             return grant
     return None
@@ -48,7 +48,7 @@ def needed_fence(connection: BaseConnection, *, only_reads: bool) -> Grant | Non
     present = connection._fence
     if connection._pool is None:
         return present
-    own = [grant for grant in grants.get() if _covers(grant, connection)]
+    own = [grant for grant in grants() if _covers(grant, connection)]
     if (lease := connection._lease) and not connection._is_lent:
         if lease._owner is not connection or not (acquired := lease._grant):
             return present

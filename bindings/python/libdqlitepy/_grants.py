@@ -1,7 +1,8 @@
 """Tells the work of a lease's block from all other work, also after the block has ended.
 
 A context variable lists the grants under which the running code began. Tasks inherit it. The end of a block removes its grant
-only from the block's own context, so the block's tasks and threads keep the grant, and the code after the block does not.
+only from the block's own context, so the block's tasks keep the grant, and the code after the block does not. A thread may
+be a service that only happened to start in the block, so it has a weaker `Tie`.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import threading
 import weakref
 from collections.abc import Callable, Iterable
 from contextvars import ContextVar
+from enum import IntEnum
 from functools import cache, partial, wraps
 from typing import Any
 
@@ -21,6 +23,14 @@ from libdqlitepy._library import Handle
 
 class PoolName:
     """Stands for all connections of an engine of SQLAlchemy, or of an alias of Django."""
+
+
+class Tie(IntEnum):
+    """How long work stays under a grant. Work passes on no stronger tie than its own."""
+
+    UNTIL_END = 1
+    UNTIL_ORDERLY_END = 2
+    FOREVER = 3
 
 
 class Grant:
@@ -33,10 +43,19 @@ class Grant:
         """The connections and pools on which the grant's work is fenced."""
         self.fence = ""  # for connections of the extension
         self.caller, self.is_released, self._process = caller(), False, os.getpid()
+        self.has_ended_orderly = False  # without an exception or a loss
+        self.binds_forks = True
 
     @property
     def has_ended(self) -> bool:
         return self.is_released or self._kept_handle() is None or self._process != os.getpid()
+
+    def binds(self, tie: Tie) -> bool:
+        if not self.binds_forks and self._process != os.getpid():
+            return False
+        if tie is Tie.UNTIL_END:
+            return not self.has_ended
+        return tie is Tie.FOREVER or not self.has_ended_orderly
 
     def refusal(self) -> errors.Error:
         return errors.from_code(
@@ -47,7 +66,16 @@ class Grant:
         )
 
 
-grants: ContextVar[tuple[Grant, ...]] = ContextVar("libdqlitepy_grants", default=())
+Ties = tuple[tuple[Grant, Tie], ...]
+ties: ContextVar[Ties] = ContextVar("libdqlitepy_grants", default=())
+
+# The threads of these modules serve every user of their pool, whoever has started them.
+_POOL_MODULES = ("multiprocessing.pool", "concurrent.futures.process")
+
+
+def grants() -> list[Grant]:
+    """Returns the grants that fence the running code."""
+    return [grant for grant, tie in ties.get() if grant.binds(tie)]
 
 
 def caller() -> object:
@@ -60,19 +88,19 @@ def join(grant: Grant) -> None:
     """Makes the running code part of the grant's work, in place of an earlier grant of the same lease."""
     _follow_threads()
     leave(lambda other: other is grant or not other.targets or (other.name == grant.name and other.has_ended))
-    grants.set((*grants.get(), grant))
+    ties.set((*ties.get(), (grant, Tie.FOREVER)))
 
 
 def leave(is_left: Callable[[Grant], bool]) -> None:
-    grants.set(tuple(grant for grant in grants.get() if not is_left(grant)))
+    ties.set(tuple((grant, tie) for grant, tie in ties.get() if not is_left(grant)))
 
 
-def _run_under(inherited: tuple[Grant, ...], function: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
-    token = grants.set(inherited)
+def _run_under(inherited: Ties, function: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
+    token = ties.set(inherited)
     try:
         return function(*arguments, **options)
     finally:
-        grants.reset(token)
+        ties.reset(token)
 
 
 @cache
@@ -89,27 +117,30 @@ def _follow_threads() -> None:
 
     @wraps(start)
     def start_under_grants(thread: threading.Thread) -> None:
-        if inherited := grants.get():
+        if inherited := ties.get():
+            module = getattr(getattr(thread, "_target", None) or thread, "__module__", None)
+            strongest = Tie.UNTIL_END if module in _POOL_MODULES else Tie.UNTIL_ORDERLY_END
+            inherited = tuple((grant, min(tie, strongest)) for grant, tie in inherited)
             vars(thread)["run"] = partial(_run_thread, thread, inherited, thread.run)
         start(thread)
 
     @wraps(submit)
     def submit_under_grants(executor: ThreadPoolExecutor, function: Any, /, *arguments: Any, **options: Any) -> Any:
         # Work for another interpreter is pickled, and shares no connection.
-        if not (inherited := grants.get()) or type(executor).__name__ == "InterpreterPoolExecutor":
+        if not (inherited := ties.get()) or type(executor).__name__ == "InterpreterPoolExecutor":
             return submit(executor, function, *arguments, **options)
         # A thread that this call starts belongs to the executor, and not to the block.
         return _run_under((), submit, executor, partial(_run_under, inherited, function), *arguments, **options)
 
     @wraps(add_done_callback)
     def add_callback_under_grants(future: Future[Any], fn: Any) -> None:
-        add_done_callback(future, partial(_run_under, grants.get(), fn) if grants.get() else fn)
+        add_done_callback(future, partial(_run_under, ties.get(), fn) if ties.get() else fn)
 
     threading.Thread.start = start_under_grants  # type: ignore[method-assign, assignment]
     ThreadPoolExecutor.submit = submit_under_grants  # type: ignore[method-assign, assignment]
     Future.add_done_callback = add_callback_under_grants  # type: ignore[method-assign, assignment]
 
 
-def _run_thread(thread: threading.Thread, inherited: tuple[Grant, ...], run: Callable[[], None]) -> None:
+def _run_thread(thread: threading.Thread, inherited: Ties, run: Callable[[], None]) -> None:
     vars(thread).pop("run", None)  # a reference cycle
     _run_under(inherited, run)

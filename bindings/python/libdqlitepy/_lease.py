@@ -6,6 +6,7 @@ import json
 import math
 import os
 import socket
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterable
@@ -169,25 +170,30 @@ class BaseLease:
         if not self._grant or self._grant.is_released:
             targets = [*self._pools, self._owner] if self._owner else self._pools
             self._grant = Grant(self.name, self._handle, self.number, targets)
+            # Programs for 0.5 rely on a child's own connections being free of the lease of a parent's connection.
+            self._grant.binds_forks = not self._owner
         join(self._grant)
         return self._grant
 
-    def _end_grant(self) -> object:
+    def _end_grant(self, *, has_failed: bool) -> object:
         """Makes the grant's work late, except for the code that has acquired it. Returns the user whose claim ends."""
         grant, user = self._grant, caller()
         if grant:
-            if grant.caller is not user and not self._is_in_block and not grant.has_ended and self.remaining:
-                # The context that has acquired the lease is out of reach, and continues after an orderly release.
-                grant.targets.clear()
+            if not grant.has_ended and self.remaining:
+                if grant.caller is user:
+                    grant.has_ended_orderly = not has_failed
+                elif not self._is_in_block:
+                    # The context that has acquired the lease is out of reach, and continues after an orderly release.
+                    grant.targets.clear()
             grant.is_released = True
         if not self._is_in_block or self._user is user:
             leave(lambda other: other.handle == self._handle.value)
         return grant.caller if grant else user
 
-    def _end_block(self) -> object:
+    def _end_block(self, *, has_failed: bool) -> object:
         self._is_in_block = False
         user = self._user
-        self._end_grant()
+        self._end_grant(has_failed=has_failed)
         return user
 
     def _has_connection(self) -> bool:
@@ -202,7 +208,7 @@ class BaseLease:
 
     def _check_context(self) -> None:
         """A framework may run a generator's steps in copies of a context. Then the pools have never seen the grant."""
-        if not self._owner and self._grant and self._grant not in grants.get():
+        if not self._owner and self._grant and self._grant not in grants():
             raise errors.ProgrammingError(
                 f"the block of the lease {self.name!r} began in another context, so its work was not fenced: put the with "
                 "statement into the function that does the work"
@@ -225,7 +231,8 @@ class BaseLease:
 class Lease(BaseLease):
     """A candidate for a lease. `with` acquires it, and at its end commits or rolls back, and releases it.
 
-    One task or thread uses it at a time. Tasks and threads that begin in the block cannot write after its end.
+    One task or thread uses it at a time. Tasks that begin in the block cannot write after its end, nor can its threads after
+    an exception or a loss.
     """
 
     _owner: Connection | None
@@ -252,7 +259,7 @@ class Lease(BaseLease):
 
     def release(self) -> None:
         """Rolls back an open transaction, removes the fence, and lets another holder have the lease."""
-        self._release(self._end_grant())
+        self._release(self._end_grant(has_failed=sys.exc_info()[0] is not None))
 
     def _release(self, user: object) -> None:
         try:
@@ -282,14 +289,16 @@ class Lease(BaseLease):
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if self._process != os.getpid():
-            self._end_block()
+            self._end_block(has_failed=True)
             return
+        has_failed = True
         try:
             if kind is None:
                 self._check_context()
                 self._on_connection(lambda connection: connection._commit())
+                has_failed = False
         finally:
-            self._release(self._end_block())
+            self._release(self._end_block(has_failed=has_failed))
 
 
 def _remove_fence(connection: Connection) -> None:

@@ -33,7 +33,7 @@ from libdqlitepy._base import (
 )
 from libdqlitepy._columns import StatementInfo, describe, register_converter
 from libdqlitepy._fencing import leave_ended_grants, may_roll_back, needed_fence, refuse_late_work, set_lease, switch_fence
-from libdqlitepy._grants import grants
+from libdqlitepy._grants import ties
 from libdqlitepy._inquiries import Inquiry, count_orphans, refuse_new_orphans, target_of
 from libdqlitepy._lease import BaseLease
 from libdqlitepy._library import check, lib
@@ -417,7 +417,7 @@ class Connection(BaseConnection):
         return statement
 
     async def _begin_for(self, statement: Statement) -> None:
-        if self._fence or grants.get():
+        if self._fence or ties.get():
             await self._follow_grants(only_reads=statement.kind.reads)
         if self._may_be_temporary(statement):
             statement.target = await self._ask(target_of(statement))

@@ -3,15 +3,16 @@
 import asyncio
 import random
 import threading
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, nullcontext
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from contextvars import Context, copy_context
+from multiprocessing.pool import ThreadPool
 
 import pytest
 from sqlalchemy import create_engine, exc
 from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.pool import NullPool, QueuePool
-from support import NODE_TIMEOUT, before_timer
+from support import NODE_TIMEOUT, before_timer, run_python, wait_until
 
 import libdqlitepy as db
 from libdqlitepy import aio
@@ -98,6 +99,94 @@ def test_one_thread_of_an_executor_runs_late_work_and_then_other_work(connection
         assert isinstance(late.exception(), db.LeaseLostError)
         pool.submit(connection.executescript, INSERT).result()
     assert count(connection) == 2
+
+
+@contextmanager
+def acquired(lease):
+    lease.acquire()
+    try:
+        yield lease
+    finally:
+        lease.release()
+
+
+@pytest.mark.parametrize("end", ["orderly", "exception", "loss"])
+@pytest.mark.parametrize("way", ["with", "acquire", "engine"])
+def test_workers_that_start_in_a_block(node, connection, database, way, end):
+    engine, ended, served = engine_of(node, database), threading.Event(), Future()
+    block = dialect.lease(engine, database, seconds=LONG) if way == "engine" else connection.lease(database, seconds=LONG)
+
+    def can_write():
+        with suppress(db.LeaseLostError, exc.OperationalError):
+            write(engine) if way == "engine" else connection.executescript(INSERT)
+            return True
+        return False
+
+    def serve():
+        ended.wait(60)
+        served.set_result([can_write(), asyncio.run(asyncio.to_thread(can_write))])
+
+    with suppress(KeyError), acquired(block) if way == "acquire" else block as lease:
+        pool = ThreadPool(1)
+        threading.Timer(0, serve).start()
+        if end == "exception":
+            raise KeyError
+        if end == "loss":
+            revoke(node)
+            wait_until(lambda: not lease.remaining)
+            assert not pool.apply(can_write)
+    ended.set()
+    with pool:
+        assert served.result(60) == [end == "orderly"] * 2
+        assert pool.apply(can_write)
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_a_thread_that_starts_in_an_async_block(node, database, connection, fails):
+    engine, ended = engine_of(node, database), threading.Event()
+
+    def serve():
+        ended.wait(60)
+        with suppress(exc.OperationalError):
+            write(engine)
+
+    async def main():
+        async with dialect.async_lease(engine_of(node, database, create_async_engine), database, seconds=LONG, also=[engine]):
+            thread.start()
+            if fails:
+                raise KeyError
+
+    thread = threading.Thread(target=serve)
+    with suppress(KeyError):
+        asyncio.run(main())
+    ended.set()
+    thread.join()
+    assert count(connection) == (not fails)
+
+
+FORKS = """
+import os, sys
+from sqlalchemy import create_engine, exc
+from libdqlitepy.sqlalchemy import lease
+address, name = sys.argv[1:]
+engine = create_engine(f"libdqlitepy://{address}/{name}")
+pooled = engine.raw_connection()
+for block in (pooled.driver_connection.lease(name, seconds=600), lease(engine, name, seconds=600)):
+    with block:
+        if not os.fork():
+            try:
+                with engine.begin() as connection:
+                    connection.exec_driver_sql("INSERT INTO t VALUES (1)")
+                print("written", flush=True)
+            except exc.OperationalError as error:
+                print(type(error.orig).__name__, flush=True)
+            os._exit(0)
+        os.wait()
+"""
+
+
+def test_only_an_engines_lease_refuses_a_forked_child(node, database):
+    assert run_python(FORKS, node.address, database)[:2] == (0, "written\nLeaseLostError\n")
 
 
 def test_a_release_by_another_thread(node, connection, database):

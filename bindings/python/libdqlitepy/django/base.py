@@ -22,7 +22,7 @@ from django.db.transaction import TransactionManagementError
 from django.db.utils import DatabaseErrorWrapper
 
 from libdqlitepy import register_vfs
-from libdqlitepy._grants import Grant, grants
+from libdqlitepy._grants import Grant, ties
 from libdqlitepy.django.client import DatabaseClient
 from libdqlitepy.django.creation import DatabaseCreation
 from libdqlitepy.django.leases import LeaseLostError, grants_of
@@ -103,7 +103,7 @@ class _Cursor(base.SQLiteCursorWrapper):
             raise sqlite3.ProgrammingError("the cursor was created outside the lease's block, and is not fenced: use a new one")
 
     def execute(self, query: str, params: Any = None) -> Any:
-        if grants.get():
+        if ties.get():
             self._check_fences()
         return super().execute(query, params)
 
@@ -130,7 +130,7 @@ class DatabaseWrapper(base.DatabaseWrapper):
 
     def ensure_connection(self) -> None:
         super().ensure_connection()
-        if self.fenced_by or grants.get():
+        if self.fenced_by or ties.get():
             self.follow_grants()
 
     def has_transaction(self) -> bool:

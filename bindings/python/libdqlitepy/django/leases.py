@@ -34,7 +34,7 @@ class LeaseLostError(OperationalError, errors.LeaseLostError):
 
 def grants_of(alias: str) -> frozenset[Grant]:
     """Returns the grants that fence the caller's work on a database."""
-    return frozenset(grant for grant in grants.get() if _pools.get(alias) in grant.targets)
+    return frozenset(grant for grant in grants() if _pools.get(alias) in grant.targets)
 
 
 class _Lease(Lease):
