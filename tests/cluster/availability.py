@@ -15,6 +15,7 @@ from math import inf
 from support.checkers import Operation
 
 SHUTDOWN, STOPPED, RETRY, TRANSACTION_LOST, INTERRUPTED, STALE = 6, 7, 102, 103, 104, 107
+GIVEN_UP = (5, 100, RETRY)  # NOLEADER and TIMEOUT too
 SQLITE_BUSY, SQLITE_INTERRUPT = 1005, 1009
 
 # Seconds. A failover includes the time for which a vanished host keeps its write lock.
@@ -62,7 +63,7 @@ class History:
     older: set[int] = field(default_factory=set)
     """The hosts that run an earlier release."""
     is_busy: bool = False
-    """The machine may stall any process, so neither a deadline nor a lost transaction proves anything."""
+    """The machine may stall any process, so only a session that gives up before its deadline proves anything."""
 
     def excuse(self, failed: Operation) -> str | None:
         """Returns the reason for the failure, or None if the call should have succeeded."""
@@ -84,7 +85,7 @@ class History:
             return "two leaders failed" if self.has_met_fault(failed) or self.is_busy else None
         if failed.code == TRANSACTION_LOST or any(words in error for words in LOST_IN_EXTENSION):
             return self.excuse_loss(failed, during)
-        return None
+        return "a busy machine" if self.is_busy and failed.code not in GIVEN_UP else None
 
     def was_stopped(self, host: int, failed: Operation) -> bool:
         """A handle from before a stop reports it with its next call."""

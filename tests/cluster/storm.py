@@ -10,7 +10,7 @@ The seed decides which faults come, when, upon whom and how long; what the machi
 seeds N to N + 4. `--load rows=6x0,bank=1x50` has six writers of rows on each node that never rest, one that makes 50
 transfers a second, and of registers, whose checker bears no more than some tens of operations a second, the usual one.
 `--pace 0.2` multiplies all rates by 0.2, so that a long storm needs little processor time. Each fault still meets
-some calls. `--busy` accepts calls that run out of time, for a machine or a load that leaves no processor time free.
+some calls. `--busy` only reports sessions that give up early, for a machine or a load that leaves no processor time free.
 The kind "remote" runs on a host without a node. "sqlite_nested" and "sqlite_attached" write to all databases within one transaction,
 and "sqlite_report" is a slow reader. The faults "lone writer" and "distant writer" (with `--rtt`) take a minute or more.
 There are three databases with a bank and registers. Each process reads all of them, in every read mode.
@@ -723,7 +723,7 @@ def main():
     parser.add_argument("--load", type=parse_load, default=LOAD, help="e.g. rows=6x0,bank=1x50; see above")
     parser.add_argument("--pace", type=float, default=1.0, help="multiply all rates by this")
     parser.add_argument("--calm", type=float, default=0.0, metavar="SECONDS", help="wait so much longer before each fault")
-    parser.add_argument("--busy", action="store_true", help="accept calls that run out of time")
+    parser.add_argument("--busy", action="store_true", help="of failed calls, report only sessions that give up early")
     parser.add_argument("--runs", type=int, default=1, help="so many, with the seeds that follow")
     parser.add_argument("--faults", help="only these, e.g. kill,pause or 'kill leader,cut'")
     parser.add_argument("--keep", help="a directory for records and logs that stays")
