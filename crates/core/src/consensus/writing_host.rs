@@ -129,7 +129,7 @@ impl WritingHost {
         }
         match &mut self.loan {
             Some(loan) if member != cluster.standing.id => {
-                loan.balance = HIGHEST_BALANCE.min(loan.balance + FOREIGN_WEIGHT)
+                loan.balance = HIGHEST_BALANCE.min(loan.balance + FOREIGN_WEIGHT);
             }
             Some(loan) if loan.balance > 1 => loan.balance -= 1,
             Some(loan) => (loan.balance, loan.needed_at) = (0, now),
