@@ -237,11 +237,22 @@ class Model:
             self.cut_disks([former])
             active(*others)
             self.boot([former])
-        elif fault in ("host", "run"):
-            if fault == "host":
-                active(*others)
+        elif fault == "host":
+            active(*others)
+            saved = self.save_a_file(former)
+            former.start(*OPTIONS, program=NAMED).ready()
+            assert set_aside(former).get("saved") == saved, "the file that an operator has saved is lost"
+        elif fault == "run":
             former.start(*OPTIONS, program=NAMED).ready()
         self.active = active(*self.cluster.nodes)
+
+    def save_a_file(self, host):
+        """Renames one of the killed host's files as an operator would, and returns its content."""
+        unmount_below(host.folder)
+        for path in (host.folder / name for name in FILES if not is_local(name)):
+            if path.is_file() and not path.is_symlink() and path.stat().st_nlink == 1:
+                return path.rename(host.folder / "saved").read_bytes()
+        return None
 
     def cut_disks(self, hosts):
         for host in hosts:

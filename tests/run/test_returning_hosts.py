@@ -9,10 +9,23 @@ import pytest
 from support import PROGRAM, wait_until
 
 from .disks import on_disks
-from .file_hosts import active, change_boot_id, script, set_aside, start, stored, stored_paths, switch, tree, wait_for_tree
+from .file_hosts import (
+    ANNOUNCED,
+    active,
+    change_boot_id,
+    script,
+    set_aside,
+    start,
+    stored,
+    stored_paths,
+    switch,
+    tree,
+    wait_for_tree,
+)
 from .hosts import execute
 from .test_ordered_files import both_ways, kill, start_pair
 
+EARLIER = os.environ.get("DQLITEPY_EARLIER_PROGRAM")
 LEASE = "6s"
 
 
@@ -189,3 +202,30 @@ def test_a_start_after_a_kill_does_not_read_holes(host):
     (host.folder / "map").unlink()
     with open(active(start(host, "--mount")).folder / "map", "rb") as file:
         assert file.read(1 << 20) == expected.encode() and os.pread(file.fileno(), 3, 9999 << 20) == b"far"
+
+
+@pytest.mark.long
+def test_a_failover_keeps_busy_files_that_an_operator_has_changed_without_a_new_time(hosts):
+    cluster = hosts(3)
+    first = active(*[host.ready() for host in [start(host, "--mount", lease=LEASE) for host in cluster.nodes]])
+    cluster.wait_for_voters()
+    first.attach("sh", "-ec", "mkdir d; printf old | tee d/a moved copied touched; sync .")
+    refuse_changes(first)
+    first.attach("sh", "-ec", "printf new | tee d/a moved copied touched")
+    kill(first)
+    expected = tree(active(*cluster.nodes).folder)
+    edits = "mv d d.old; mv moved saved; printf edit > copied; touch -d yesterday copied; chmod 600 touched"
+    execute("sh", "-ec", edits, cwd=first.folder)
+    wait_for_tree(start(first, "--mount").ready(), expected)
+    assert set_aside(first) == {"d.old/a": b"new", "saved": b"new", "copied": b"edit"}
+
+
+@pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of an earlier release")
+@pytest.mark.release(since="0.5")
+def test_edits_of_a_stopped_host_outlast_an_upgrade_and_a_downgrade(host):
+    words = host.run_words(("--one-instance", "--files", "*"), ANNOUNCED)[1:]
+    for step, program in enumerate([EARLIER, PROGRAM, EARLIER, PROGRAM]):
+        (host.folder / "settings").write_text(str(step))
+        host.spawn_command(program, *words)
+        assert texts(active(host)) == {"settings": str(step)}
+        host.stop()

@@ -1,6 +1,6 @@
 //! Decides who has made a local file differ: an operator, or the program and a power loss.
 //!
-//! The index and `run.busy` decide that. A file's times can only cause a copy that was not needed.
+//! The index and `run.busy` name the files that the program may have damaged. No clock can make one of those count as an edit.
 
 use std::collections::HashSet;
 use std::fs::Metadata;
@@ -52,8 +52,11 @@ pub(crate) fn unsynced_files(replica: &Replica) -> HashSet<u64> {
         .collect()
 }
 
-/// Returns true for one of those files that nobody has written afterwards.
-pub(crate) fn has_only_unsynced_writes(replica: &Replica, place: &Place, found: &Metadata) -> bool {
+/// Returns true for one of those files that nobody has written or moved afterwards.
+pub(crate) fn has_only_unsynced_writes(replica: &Replica, path: &Path, place: &Place, found: &Metadata) -> bool {
+    let Some(known) = replica.index.get(path).filter(|it| it.inode == found.ino()) else {
+        return false;
+    };
     let is_listed = replica.unsynced.as_ref().is_some_and(|it| it.contains(&found.ino()));
     // A file that is about to be imported may have been synced to this disk only.
     if !is_listed || !found.is_file() || is_sqlite(place, found) {
@@ -65,10 +68,10 @@ pub(crate) fn has_only_unsynced_writes(replica: &Replica, place: &Place, found: 
     }
     // A later file may have got the inode.
     let born = found.created().ok().and_then(|it| it.duration_since(UNIX_EPOCH).ok());
-    shape(found)
-        .1
-        .max(born.map_or(changed(found), |it| it.as_nanos() as i64))
-        <= until
+    let (born, modified) = (born.map_or(changed(found), |it| it.as_nanos() as i64), shape(found).1);
+    // `cp -p` writes in place, and sets an earlier time.
+    let is_backdated = modified < known.entry.modified && changed(found) > until;
+    modified.max(born) <= until && !is_backdated
 }
 
 pub(crate) fn boot_time() -> i64 {

@@ -23,8 +23,9 @@ const SETTINGS: u8 = b'S';
 const POSITION: u8 = b'P';
 const ENTRY: u8 = b'E';
 const REMOVAL: u8 = b'R';
-const FLUSH_BEGUN: u8 = b'B';
-const FLUSH_ENDED: u8 = b'F';
+/// These marks are removals of impossible paths, because 0.5 stops reading at a record of an unknown kind.
+const FLUSH_BEGUN: &[u8] = b"/flush begun";
+const FLUSH_ENDED: &[u8] = b"/flush ended";
 
 #[derive(Default)]
 pub(crate) struct Index {
@@ -102,12 +103,12 @@ impl Index {
 
     pub(crate) fn begin_flush(&mut self) {
         self.unflushed.values_mut().for_each(|is_included| *is_included = true);
-        self.log.take_if(|log| write(log, FLUSH_BEGUN, &[], &[]).is_err());
+        self.log.take_if(|log| write(log, REMOVAL, &[], FLUSH_BEGUN).is_err());
     }
 
     pub(crate) fn end_flush(&mut self) {
         self.unflushed.retain(|_, is_included| !*is_included);
-        self.log.take_if(|log| write(log, FLUSH_ENDED, &[], &[]).is_err());
+        self.log.take_if(|log| write(log, REMOVAL, &[], FLUSH_ENDED).is_err());
     }
 
     pub(crate) fn inodes(&self) -> impl Iterator<Item = u64> {
@@ -225,7 +226,7 @@ impl Index {
             for (path, known) in self.entries.iter().filter(|it| self.unflushed.get(it.0) == state) {
                 write_entry(&mut log, path, Some(known))?;
             }
-            marks.iter().try_for_each(|kind| write(&mut log, *kind, &[], &[]))?;
+            marks.iter().try_for_each(|mark| write(&mut log, REMOVAL, &[], mark))?;
         }
         log.flush()?;
         draft.persist(self.directory.join(INDEX_FILE))?;
@@ -279,9 +280,9 @@ impl Index {
                     }),
                 );
             }
+            (REMOVAL, []) if bytes == FLUSH_BEGUN => self.begin_flush(),
+            (REMOVAL, []) if bytes == FLUSH_ENDED => self.end_flush(),
             (REMOVAL, []) => self.set(OsStr::from_bytes(bytes).as_ref(), None),
-            (FLUSH_BEGUN, []) => self.begin_flush(),
-            (FLUSH_ENDED, []) => self.end_flush(),
             _ => return None,
         }
         Some(())

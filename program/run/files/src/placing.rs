@@ -72,7 +72,7 @@ impl<'a> Placing<'a> {
             }
             _ if entry.is_directory() => drop(self.directory(path)?),
             Some(found) if sibling.is_none() && self.patch(path, &place, found, &entry)? => {}
-            Some(found) if sibling.is_none() && self.repair(&place, found, &entry)? => {}
+            Some(found) if sibling.is_none() && self.repair(path, &place, found, &entry)? => {}
             _ => {
                 let draft = self.link_or_draft(&place.directory, &entry, beginning, sibling)?;
                 // Somebody may have written to the path during a long download.
@@ -206,7 +206,7 @@ impl<'a> Placing<'a> {
                 fs::remove_file(&place.path)
             }
         };
-        if (has_only_unsynced_writes(self.replica, place, found) || self.is_outdated(path, place, found)?)
+        if (has_only_unsynced_writes(self.replica, path, place, found) || self.is_outdated(path, place, found)?)
             && remove().is_ok()
         {
             return Ok(None);
@@ -281,9 +281,9 @@ impl<'a> Placing<'a> {
     }
 
     /// Undoes unsynced writes in place. Returns false if the file has to be replaced.
-    fn repair(&self, place: &Place, found: &Metadata, entry: &Entry) -> Attempt<bool> {
+    fn repair(&self, path: &Path, place: &Place, found: &Metadata, entry: &Entry) -> Attempt<bool> {
         let is_plain = entry.has_kind_of(found) && found.nlink() == 1 && entry.content.size > WORTH_COPYING;
-        let is_ours = is_plain && has_only_unsynced_writes(self.replica, place, found);
+        let is_ours = is_plain && has_only_unsynced_writes(self.replica, path, place, found);
         let Some(file) = is_ours.then(|| place.open(true).ok()).flatten() else {
             return Ok(false);
         };
