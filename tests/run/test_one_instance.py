@@ -368,3 +368,25 @@ def test_a_lease_counts_from_its_renewal_and_its_expiry_is_final(shared):
     remaining, has_expired = values("dqlitepy_lease_remaining('a', 1000000)", "dqlitepy_lease_expire('a', 1000000)")
     assert not has_expired and 1 <= 1000 - remaining / 1000 <= time.monotonic() - began
     assert values("dqlitepy_lease_expire('a', 0)", "dqlitepy_lease_renew('a')") == [1, 0]
+
+
+@pytest.mark.long
+def test_a_waiting_host_without_the_program_fails_the_check_until_it_stops(hosts):
+    cluster = hosts(3)
+    for host in cluster.nodes:
+        switch(host, "sh").symlink_to("/bin/sh")
+        host.start(*ENDLESS, program=(switch(host, "sh"), "-c", "exec sleep 7200"))
+    other = wait_until(
+        lambda: next((it for it in cluster.nodes if "the program runs on" in it.log()), None), 40, "a waiting host"
+    )
+    wait_until(lambda: all_vote(cluster), 30, "three voters")
+
+    def check():
+        return execute(PROGRAM, "status", "--check", other.address, check=False)
+
+    switch(other, "sh").unlink()
+    wait_until(lambda: f"{other.address} cannot take the program over" in check().stderr, 30, check)
+    assert check().returncode == 1
+    other.stop()
+    other.serve()
+    wait_until(lambda: check().returncode == 0, 40, check)

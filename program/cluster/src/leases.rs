@@ -29,7 +29,8 @@ const KILLS: &str = "CREATE TABLE IF NOT EXISTS kills(address TEXT PRIMARY KEY, 
 
 /// The state of a waiting host that could not start the program.
 pub const BLOCKED: &str = "blocked";
-pub const BLOCKED_REMEDY: &str = "Read in the log of that host which file it cannot write, and correct that.";
+pub const BLOCKED_REMEDY: &str =
+    "Check that the program is installed on that host, and whether its log names a file that it cannot write.";
 
 /// The hosts that have set files aside. The first of them creates it.
 const ASIDE: &str =
@@ -230,7 +231,13 @@ impl Leases {
         }
         let sql = "INSERT INTO stops VALUES (?1, ?2, strftime('%s')) \
                    ON CONFLICT (address) DO UPDATE SET stage = max(stage, ?2), time = excluded.time";
-        self.change(sql, params![address, stage as i64]).map(drop)
+        self.change(sql, params![address, stage as i64])?;
+        // The member may come back without `run`, and then nothing would end that state.
+        self.change(
+            "DELETE FROM hosts WHERE address = ? AND state = ?",
+            params![address, BLOCKED],
+        )
+        .map(drop)
     }
 
     /// Leaves old rows out, because their members may have come back without `run`.

@@ -1,5 +1,6 @@
 //! Holds the state of the program on this host, for `/active`, the metrics, `status` and `--attach`.
 
+use std::ffi::OsString;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
@@ -10,6 +11,7 @@ use dqlitepy_instance::{Condition, Health};
 use dqlitepy_serve::{Service, lock};
 
 use super::grant::Grant;
+use super::program::is_installed;
 
 #[derive(Clone, Default)]
 pub(super) enum Phase {
@@ -31,6 +33,8 @@ pub(super) struct Activity {
     /// How often the program has failed here.
     pub(super) restarts: AtomicU32,
     pub(super) files: OnceLock<Weak<Files>>,
+    /// The program that a waiting host has to keep installed.
+    pub(super) program: OnceLock<OsString>,
 }
 
 impl Activity {
@@ -67,14 +71,14 @@ impl Activity {
             Some(Condition::Starting) => "starting",
             Some(Condition::Passing) => "running",
             Some(Condition::Failing) => "failing",
-            None if self.lacks_files() => BLOCKED,
+            None if matches!(self.phase(), Phase::Waiting(_)) && self.is_blocked() => BLOCKED,
             None => "waiting",
         }
     }
 
-    fn lacks_files(&self) -> bool {
+    fn is_blocked(&self) -> bool {
         let files = self.files.get().and_then(Weak::upgrade);
-        matches!(self.phase(), Phase::Waiting(_)) && files.is_some_and(|it| it.problem().is_some())
+        files.is_some_and(|it| it.problem().is_some()) || self.program.get().is_some_and(|name| !is_installed(name))
     }
 
     fn probe(&self) -> Result<()> {

@@ -148,6 +148,12 @@ fn host(
         )
     };
     let activity = Activity::shown_by(&server.service);
+    // A process that is killed during a request to its own mount never ends.
+    if let Some(name) = options.program.first().filter(|_| options.instance.one_instance)
+        && !(options.mount && program::may_be_in(name, &rule.shown))
+    {
+        let _ = activity.program.set(name.clone());
+    }
     let is_started = server
         .start()
         .map_err(|failure| match server.forbids_restart(&failure) {

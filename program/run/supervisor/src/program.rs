@@ -68,15 +68,31 @@ fn not_found(name: &OsStr) -> String {
     }
 }
 
+/// Returns the paths at which a start looks for the program.
+fn candidates(name: &OsStr) -> Vec<PathBuf> {
+    if name.as_encoded_bytes().contains(&b'/') {
+        return vec![name.into()];
+    }
+    let folders = env::var_os("PATH").unwrap_or_else(|| "/bin:/usr/bin".into());
+    env::split_paths(&folders).map(|it| it.join(name)).collect()
+}
+
+/// Returns true if the search for the program passes through the folder.
+pub(super) fn may_be_in(name: &OsStr, folder: &Path) -> bool {
+    let is_inside = |path: &Path| path.canonicalize().is_ok_and(|it| it.starts_with(folder));
+    let mut paths = candidates(name).into_iter().flat_map(std::path::absolute);
+    paths.any(|path| path.ancestors().any(is_inside))
+}
+
+pub(super) fn is_installed(name: &OsStr) -> bool {
+    candidates(name).iter().any(|path| is_executable(path))
+}
+
 fn locate(name: &OsStr) -> Option<PathBuf> {
     if name.as_encoded_bytes().contains(&b'/') {
         return Some(PathBuf::from(name)).filter(|path| path.exists());
     }
-    let folders = env::var_os("PATH").unwrap_or_else(|| "/bin:/usr/bin".into());
-    let files: Vec<_> = env::split_paths(&folders)
-        .map(|it| it.join(name))
-        .filter(|it| it.is_file())
-        .collect();
+    let files: Vec<_> = candidates(name).into_iter().filter(|it| it.is_file()).collect();
     files.iter().find(|path| is_executable(path)).or(files.first()).cloned()
 }
 
