@@ -35,7 +35,7 @@ def full_backup(host, store):
     return copy.read_bytes()
 
 
-def wait_for_room(active, hosts, store=None, seconds=90):
+def wait_for_room(active, hosts, store=None, seconds=120):
     """Waits until no deleted content is left. Then bounds the database, the disks of `hosts`, and a backup into a new `store`."""
 
     def figures():

@@ -5,9 +5,9 @@ import random
 import subprocess
 
 import pytest
-from support import PROGRAM
+from support import PROGRAM, wait_until
 
-from .file_hosts import ANNOUNCED, active, script, start, stored, tree, wait_for_tree
+from .file_hosts import ANNOUNCED, active, is_active, script, start, stored, switch, tree, wait_for_tree
 from .hosts import execute
 from .room import MIB, full_backup, page_file, poll, wait_for_room
 from .test_ordered_files import both_ways, start_pair
@@ -92,25 +92,46 @@ def test_a_folder_of_an_earlier_release_loses_its_deleted_content(host, tmp_path
     assert stored(host, "PRAGMA auto_vacuum; PRAGMA integrity_check") == ["2" if live == MIB else "0", "ok"]
 
 
-def test_deleted_content_stays_for_a_backup_of_single_databases(hosts, tmp_path):
-    host, store = hosts(1)[1], tmp_path / "store"
-    script(active(start(host)), "Path('a').write_text('needed'); commit('a')")
-    execute(PROGRAM, "backup", host.dir, store, "--database", "app.db")
-    script(host, "db.execute('DELETE FROM t'); os.remove('a'); commit()")
-    # The host collects these between its decisions, so one of them has found the deletion old enough.
-    for _ in range(3):
+def wait_for_plans(host, count):
+    """The host collects an unused content only after a plan of what to free. Plans are 5 s apart."""
+    for _ in range(count):
         stored(host, "INSERT INTO unused VALUES (7)")
         wait_for_row(host, "SELECT 1 WHERE 7 NOT IN unused")
+
+
+@pytest.mark.parametrize(
+    "event",
+    [
+        "restart",
+        pytest.param("sparse file", marks=pytest.mark.long),
+        pytest.param("earlier backup", marks=[pytest.mark.long, pytest.mark.release(since="0.4")]),
+    ],
+)
+def test_deleted_content_stays_for_a_backup_of_single_databases(hosts, tmp_path, event):
+    host, store = hosts(1)[1], tmp_path / "store"
+    script(active(start(host)), "Path('a').write_text('needed'); commit('a')")
+    execute((event == "earlier backup" and EARLIER) or PROGRAM, "backup", host.dir, store, "--database", "app.db")
+    if event == "restart":
+        wait_for_plans(host, 2)
+        host.kill()
+        active(start(host))
+    script(host, "db.execute('DELETE FROM t'); os.remove('a'); commit()")
+    if event == "sparse file":
+        script(host, "Path('b').write_text('b'); os.truncate('b', 10**12); commit(); os.remove('b'); commit()")
+    wait_for_plans(host, 3)
     execute(PROGRAM, "backup", host.dir, store, "--database", "dqlitepy-files")
     rebuilt = active(start(hosts(1)[1], "--restore-from", store))
     assert rebuilt.rows("app.db") == ["a"] and (rebuilt.folder / "a").read_text() == "needed"
 
 
 @pytest.mark.long
-def test_room_returns_beside_a_continuous_backup(host, tmp_path):
-    store_file(active(start(host, "--backup", tmp_path / "followed")), "a", MIB)
+def test_room_returns_beside_a_continuous_backup(hosts, tmp_path):
+    host = active(start(hosts(1)[1], "--backup", tmp_path / "followed"))
+    _, moved = (store_file(host, name, MIB) for name in "ab")
     script(host, "os.remove('a'); commit()")
     wait_for_room(host, [host], tmp_path / "store")
+    host.stop()
+    assert (active(start(hosts(1)[1], "--restore-from", tmp_path / "followed")).folder / "b").read_bytes() == moved
 
 
 @pytest.mark.long
@@ -126,3 +147,30 @@ def test_no_sync_fails_for_the_room_of_deleted_files(host, way, tmp_path):
     finally:
         host.kill()
         subprocess.run(["umount", "-l", host.dir], check=True)
+
+
+@pytest.mark.long
+@pytest.mark.release(since="0.4")
+@pytest.mark.parametrize("live", [MIB, 17 * MIB], ids=["rewritten", "wiped"])
+def test_a_conversion_survives_a_kill_and_a_host_of_an_earlier_release(hosts, live):
+    old, new = hosts(2).nodes
+    for host in (old, new):
+        host.spawn_command(
+            EARLIER or PROGRAM, *host.run_words(("--one-instance", "--lease", "30s", "--files", "*"), ANNOUNCED)[1:]
+        )
+    active(old.ready(), new.ready())
+    kept = store_file(switch(old), "kept", live)
+    freed = "CREATE TABLE freed AS SELECT randomblob(12000000); DROP TABLE freed"
+    stored(old, f"PRAGMA auto_vacuum = NONE; VACUUM; {freed}; PRAGMA user_version = 0")
+    new.kill()
+    switch(start(new).ready())
+    is_done = "SELECT 1 FROM state, pragma_user_version, pragma_auto_vacuum WHERE user_version = claims OR auto_vacuum"
+    wait_for_row(new, f"{is_done} OR EXISTS (SELECT 1 FROM chunks WHERE content = -1)")
+    new.kill()
+    start(new).ready()
+    wait_until(lambda: is_active(old) or is_active(new), 90, "a takeover")
+    later = store_file(switch(old), "later", MIB)
+    wait_for_row(switch(new), is_done)
+    wait_for_row(new, f"SELECT 1 WHERE (SELECT sum(length(data)) FROM chunks) = {live + MIB}")
+    assert stored(new, "PRAGMA integrity_check") == ["ok"]
+    assert [(new.folder / name).read_bytes() for name in ("kept", "later")] == [kept, later]

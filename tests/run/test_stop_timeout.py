@@ -32,7 +32,7 @@ def test_activate_and_the_log_report_a_kill(hosts):
     first, other = hosts(2).nodes
     first.start("--one-instance", "--lease", "1m", "--stop-timeout", "1s", program=("sh", "-c", DEAF))
     other.start("--one-instance", "--lease", "1m", program=("sh", "-c", "echo the instance runs; exec sleep 600"))
-    first.ready(), other.ready()
+    active(first.ready(), other.ready())
     execute(PROGRAM, "activate", first.dir, first.address)
     active(first)
     done = execute(PROGRAM, "activate", "--json", other.dir, other.address, check=False)

@@ -186,12 +186,12 @@ impl Store {
 
     /// Like `pin`, but as of the index of a hold. Returns None if there is no such hold.
     pub fn pin_at(&self, name: &[u8], since: Version, index: u64) -> Option<Pin> {
-        self.catalog.lock().folder_reads.note_held(name, since);
         let holds = self.catalog.lock().holds.clone();
         let hold = holds
             .iter()
             .filter_map(Weak::upgrade)
             .find(|hold| hold.index == index)?;
+        self.catalog.lock().folder_reads.note_held(&hold, name, since);
         let held = match hold.databases.get(name) {
             Some(held) if since.index <= index => held.clone(),
             held => Held::unrelated(held.map_or(&self.blank, |held| &held.tree)),

@@ -253,7 +253,7 @@ impl Store {
 
     pub fn figures(&self) -> StoreFigures {
         let folder_backups = {
-            let catalog = self.catalog.lock();
+            let mut catalog = self.catalog.lock();
             let has_hold = catalog.holds.iter().any(|hold| hold.strong_count() > 0);
             catalog.folder_reads.backups(has_hold)
         };

@@ -10,7 +10,7 @@
 //! | `rescue` | copies the stored files that a changed folder is about to replace |
 //! | `placing` | writes, removes or sets aside one file |
 //! | `upload`, `cut`, `download` | send one file's content; send only its marked blocks; fetch it |
-//! | `tidy` | decides when the room of deleted files returns |
+//! | `tidy`, `retention` | decide when the room of deleted files returns; how long backups need them |
 //! | `recorder` | takes the mount's changes |
 //! | `hazards` | follows the files that change without a closing event |
 //! | `authors` | tells an operator's edits from unsynced writes and from damage |
@@ -56,6 +56,7 @@ mod placing;
 mod recorder;
 mod replica;
 mod rescue;
+mod retention;
 mod room;
 mod round;
 mod selection;
@@ -76,7 +77,7 @@ pub use hazards::{UNSAFE_REMEDY, unsafe_files};
 pub use index::{INDEX_FILE, is_indexed};
 pub use patch::Edit;
 pub use recorder::{Recorder, Turn};
+pub use retention::{Backups, FindBackups};
 pub use selection::Selection;
 pub use service::{Files, OlderMember, export, local_files};
 pub use store::{DATABASE, awaits_upgrade, is_in_use, problem, revive, totals};
-pub use tidy::{Backups, FindBackups};

@@ -18,7 +18,7 @@ const UNUSED: &str = "SELECT content FROM unused WHERE content IS NOT ?1 AND con
 /// A content that only deleted entries name.
 pub(crate) struct Deleted {
     pub(crate) content: i64,
-    pub(crate) bytes: u64,
+    pub(crate) size: u64,
     /// When it lost its last name.
     pub(crate) time: i64,
 }
@@ -31,19 +31,25 @@ pub(crate) struct Unfinished {
     pub(crate) after: i64,
 }
 
+/// The latest deletion comes first.
 pub(crate) fn deleted(session: &Session) -> Result<Vec<Deleted>> {
     let sql = "SELECT content, max(0, max(size)), max(deleted) FROM entries AS gone NOT INDEXED \
                WHERE id > (SELECT pruned FROM state) AND deleted NOTNULL AND content <> 0 GROUP BY content \
-               HAVING NOT EXISTS (SELECT 1 FROM entries WHERE content = gone.content AND deleted ISNULL)";
+               HAVING NOT EXISTS (SELECT 1 FROM entries WHERE content = gone.content AND deleted ISNULL) ORDER BY 3 DESC";
     let (mut rows, mut all) = (session.query(sql, &[])?, Vec::new());
     while let Some(row) = rows.next_row()? {
         all.push(Deleted {
             content: row.get(0)?,
-            bytes: row.get(1)?,
+            size: row.get(1)?,
             time: row.get(2)?,
         });
     }
     rows.close().map(|()| all)
+}
+
+pub(crate) fn stored_bytes(session: &Session, content: i64) -> Result<u64> {
+    let sql = "SELECT coalesce(sum(length(data)), 0) FROM chunks WHERE content = ?";
+    session.query_row(sql, params![content], |row| row.get(0))
 }
 
 /// The deleted entries stay, because they tell the waiting hosts what to remove.

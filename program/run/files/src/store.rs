@@ -12,7 +12,7 @@ use crate::entry::{Content, Entry, now};
 use crate::tree::parents;
 
 pub const DATABASE: &str = "dqlitepy-files";
-/// How long a deleted entry stays. Its content stays only while a backup may need it (`tidy.rs`).
+/// How long a deleted entry stays. Its content stays only while a backup may need it (`retention.rs`).
 pub(crate) const KEEP_DELETED: Duration = Duration::from_secs(600);
 pub(crate) const FORMAT: i64 = 2;
 /// Format 1, which hosts of 0.4 can read.

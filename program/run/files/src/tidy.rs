@@ -1,55 +1,26 @@
 //! Decides when the active host gives the room of deleted files back, and does so in steps between the rounds.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dqlitepy_base::failure::Result;
 
 use crate::entry::now;
 use crate::replica::Replica;
-use crate::room::{self, COLLECTED, STEP};
+use crate::retention::{FindBackups, Retention};
+use crate::room::{self, COLLECTED, Deleted, STEP};
 use crate::store::{KEEP_DELETED, open_session};
 use crate::writer::Writer;
 
 const PLAN_EVERY: Duration = Duration::from_secs(5);
 /// How long steps follow each other while no commit waits.
 const TURN: Duration = Duration::from_millis(100);
-/// A new leader has seen no backup yet, so an answer counts for this long.
-const REMEMBERED: Duration = Duration::from_secs(60);
 /// Up to so many pages (16 MiB), a database from before 0.6 is rewritten. Syncs wait meanwhile.
 const MOST_REWRITTEN: i64 = 4096;
 /// About the free bytes at which a node refuses to grow.
 const UNUSABLE: u64 = 16 << 20;
 
-/// How the backups read the folder.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Backups {
-    None,
-    /// All databases at one moment.
-    Together,
-    /// Each database at its own moment, so that a restore has to undo deletions.
-    Separate,
-}
-
-impl Backups {
-    /// Returns how long a deleted content has to stay.
-    fn retention(self) -> Duration {
-        match self {
-            // An idle backup shows itself only when it reads the deletion.
-            Self::None => Duration::from_secs(4),
-            // After 30 s without a complete cycle, the backup reads separately.
-            Self::Together => Duration::from_secs(60),
-            Self::Separate => KEEP_DELETED,
-        }
-    }
-}
-
-/// Asks the leader.
-pub type FindBackups = Arc<dyn Fn() -> Result<Backups> + Send + Sync>;
-
 pub(crate) struct Tidy {
-    find_backups: FindBackups,
-    backups: (Backups, Instant),
+    retention: Retention,
     /// The time and the head of the last plan.
     planned: (Instant, i64),
     /// On a small disk, the next plan is due when the writer has sent this many bytes.
@@ -64,8 +35,7 @@ pub(crate) struct Tidy {
 impl Tidy {
     pub(crate) fn new(find_backups: FindBackups) -> Self {
         Self {
-            find_backups,
-            backups: (Backups::None, Instant::now()),
+            retention: Retention::new(find_backups),
             planned: (Instant::now(), 0),
             most_sent: UNUSABLE / 4,
             due: Vec::new(),
@@ -96,14 +66,17 @@ impl Tidy {
         self.most_sent = writer.sent + room.max(UNUSABLE / 2) / 4;
         // A full disk may refuse this, and needs the rest all the more.
         let _ = writer.prune(KEEP_DELETED);
-        let mut deleted = room::deleted(&writer.session)?;
+        let retention = self.retention.update(writer, is_quiet).unwrap_or(KEEP_DELETED);
+        let (deleted, latest) = (room::deleted(&writer.session)?, now() - retention.as_nanos() as i64);
+        let needed = deleted.partition_point(|it| it.time > latest);
         // The program's databases need room too, and their commits cannot wait for it.
-        let is_tight = deleted.iter().map(|it| it.bytes).fold(0, u64::saturating_add) > room / 2;
-        if !is_tight && !deleted.is_empty() {
-            let latest = now() - self.retention().as_nanos() as i64;
-            deleted.retain(|it| it.time <= latest);
-        }
-        self.due = deleted.iter().rev().map(|it| it.content).collect();
+        let is_tight = deleted.iter().map(|it| it.size).fold(0, u64::saturating_add) > room / 2;
+        let kept = if is_tight {
+            count_fitting(writer, &deleted[..needed], room / 4)?
+        } else {
+            needed
+        };
+        self.due = deleted[kept..].iter().map(|it| it.content).collect();
         // Shrinking moves pages, so a busy program first gets the time to reuse the free ones.
         self.surplus = if is_quiet || is_tight {
             i64::MAX
@@ -111,16 +84,6 @@ impl Tidy {
             room::pages(&writer.session)?.free
         };
         Ok(())
-    }
-
-    fn retention(&mut self) -> Duration {
-        let Ok(found) = (self.find_backups)() else {
-            return KEEP_DELETED;
-        };
-        if found >= self.backups.0 || self.backups.1.elapsed() >= REMEMBERED {
-            self.backups = (found, Instant::now());
-        }
-        self.backups.0.retention()
     }
 
     /// Does a small part of the work. Returns false if the plan is complete.
@@ -131,7 +94,8 @@ impl Tidy {
         let (pages, claim) = (room::pages(&writer.session)?, writer.state.claims);
         if pages.can_shrink {
             if pages.free.min(self.surplus) <= 0 {
-                return Ok(false);
+                // An operator's VACUUM may have interrupted a wipe.
+                return writer.collect(room::filler(&writer.session)?.as_slice());
             }
             self.surplus -= STEP;
             writer.write(&room::shrink)?;
@@ -149,6 +113,23 @@ impl Tidy {
         }
         Ok(true)
     }
+}
+
+/// Returns how many of the first contents fit into `room` bytes.
+fn count_fitting(writer: &Writer, contents: &[Deleted], mut room: u64) -> Result<usize> {
+    for (count, deleted) in contents.iter().enumerate() {
+        // A size includes the holes, but needs no query.
+        let bytes = if deleted.size > room / 16 {
+            room::stored_bytes(&writer.session, deleted.content)?
+        } else {
+            deleted.size
+        };
+        let Some(rest) = room.checked_sub(bytes) else {
+            return Ok(count);
+        };
+        room = rest;
+    }
+    Ok(contents.len())
 }
 
 /// Returns by how many bytes this host's data directory may grow.

@@ -86,13 +86,8 @@ impl Member {
     }
 
     /// Returns how the backups read the folder. A leader before 0.6 does not tell, so any kind may be running.
-    pub(super) fn backups(&self) -> Result<Backups> {
-        let client = self.client(PATIENCE)?;
-        // Syncs wait meanwhile, and a search could meet a silent member.
-        let mut status = client.status(&self.address)?;
-        if status["leader"] != status["id"] {
-            status = client.status(&client.leader()?)?;
-        }
+    pub(super) fn backups(&self, leader: &str) -> Result<Backups> {
+        let status = self.client(PATIENCE)?.status(leader)?;
         Ok(match status["storage"]["folder_backups"].as_str() {
             Some("none") => Backups::None,
             Some("together") => Backups::Together,
