@@ -3,7 +3,7 @@
 import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 
 import libdqlitepy
 import pytest
@@ -72,6 +72,36 @@ def test_transfers_under_load_fail_no_transaction(steady, way, transfers):
         for _ in range(transfers):
             steady.watch("transfer", id=steady.followers()[0].id).ok()
             await_commits()
+
+
+@pytest.mark.long
+@pytest.mark.alone
+def test_a_transfer_lets_a_queue_of_over_a_second_end(steady):
+    with writers(lambda: steady.connect(timeout=60), 12, "BEGIN", lambda db: threading.Event().wait(0.08)) as await_commits:
+        steady.watch("transfer", id=steady.followers()[0].id).ok()
+        await_commits()
+
+
+@pytest.mark.long
+@pytest.mark.alone
+def test_slow_readers_that_keep_overlapping_fail_no_writer_in_a_transfer(steady):
+    is_done = threading.Event()
+
+    def read(seconds):
+        while not is_done.is_set():
+            with closing(steady.connect(timeout=60)) as db, suppress(libdqlitepy.OperationalError):
+                db.execute("BEGIN")
+                one(db, "SELECT count(*) FROM t")
+                is_done.wait(seconds)
+
+    with writers(lambda: steady.connect(timeout=60), 2) as await_commits, ThreadPoolExecutor() as pool, ExitStack() as stack:
+        stack.callback(is_done.set)
+        readers = [pool.submit(read, seconds) for seconds in (1.3, 1.5, 1.7, 1.9)]
+        for _ in range(2):
+            await_commits()
+            steady.watch("transfer", id=steady.followers()[0].id).ok()
+    for reader in readers:
+        reader.result()
 
 
 def test_an_orderly_stop_fails_no_transaction(steady):

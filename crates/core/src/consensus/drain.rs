@@ -9,13 +9,15 @@
 use super::cluster::{record, record_mut};
 use crate::variation::keeps;
 
-/// An open transaction of this age lets all new ones begin.
+/// An open transaction lets all new ones begin at this age, not counting its wait for the write lock.
 const LONGEST_HOLD_MS: u64 = 1000;
 /// Most transactions end within this time, and let no new one begin.
 const SHORTEST_HOLD_MS: u64 = 25;
 /// The longest wait for one transaction, which leaves it a second of its own.
 const PATIENCE_MS: u64 = LONGEST_HOLD_MS + 1000;
 pub const LONGEST_DRAIN_MS: u64 = 2 * PATIENCE_MS;
+/// Slow transactions can overlap for ever. This last part of a drain lets at least the short ones come to rest.
+const CLOSING_MS: u64 = 500;
 
 /// The work that a connection would lose with its leader. `enum glue_open_work` in vendor/glue/rust_results.h has the same values.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -24,8 +26,10 @@ pub enum OpenWork {
     None,
     /// Rows or pages are being sent outside a transaction. A drain holds no such read back.
     Read,
-    /// A transaction that may still need its database's write lock.
+    /// A transaction without its database's write lock.
     Deferred,
+    /// Such a transaction while it waits for that lock.
+    Queued,
     Write,
 }
 
@@ -45,6 +49,8 @@ struct Transaction {
     work: OpenWork,
     /// When the drain first saw it.
     since: u64,
+    /// The same, or the end of its wait for the write lock.
+    runs_since: u64,
     /// `note_open` has named it since the last step.
     is_open: bool,
 }
@@ -77,6 +83,9 @@ impl Drain {
         let since = if work == OpenWork::Read { self.began } else { now };
         if let Some(known) = record_mut(&mut self.transactions, connection) {
             (known.work, known.is_open) = (work, true);
+            if work == OpenWork::Queued {
+                known.runs_since = now;
+            }
         } else if self.transactions.try_reserve(1).is_ok() {
             self.transactions.push((
                 connection,
@@ -84,6 +93,7 @@ impl Drain {
                     database,
                     work,
                     since,
+                    runs_since: since,
                     is_open: true,
                 },
             ));
@@ -120,10 +130,12 @@ impl Drain {
         let expected = record(&self.longest, database)
             .or_else(of_any)
             .map_or(0, |ms| ms * 3 / 2);
-        let hold = LONGEST_HOLD_MS.min(SHORTEST_HOLD_MS + expected);
+        let is_closing = now + CLOSING_MS >= self.began + LONGEST_DRAIN_MS;
         let admits = self.awaited(now).any(|it| {
-            let may_need_turn = has_turn && it.work == OpenWork::Deferred && it.database == database;
-            may_need_turn || (now >= it.since + hold && keeps("inner_transactions"))
+            let needs_turn = has_turn && it.work == OpenWork::Queued && it.database == database;
+            let is_overdue = now >= (it.since + SHORTEST_HOLD_MS + expected).min(it.runs_since + LONGEST_HOLD_MS);
+            let is_short_writer = it.work == OpenWork::Write && now < it.runs_since + CLOSING_MS / 2;
+            needs_turn || (is_overdue && (is_short_writer || !is_closing) && keeps("inner_transactions"))
         });
         if admits {
             // The transaction may end before the next step sees it.
@@ -177,6 +189,52 @@ mod tests {
         assert_eq!(end(true, [0, 9999, 0]), Some((2000, Cancel)));
         assert_eq!(end(true, [0, 0, 9999]), Some((1000, Cancel)));
         assert_eq!(end(true, [5, 9, 12]), Some((12, Transfer)));
+    }
+
+    #[test]
+    fn a_long_queue_for_the_write_lock_comes_to_rest() {
+        let (mut drain, mut queue, mut held) = (Drain::begin(true, 0), Vec::from_iter(0..75), Vec::new());
+        let last = (0..=LONGEST_DRAIN_MS).find_map(|now| {
+            if now % 20 == 19 {
+                held.push(queue.remove(0));
+            }
+            for (place, connection) in queue.iter().enumerate() {
+                let work = if place == 0 { OpenWork::Write } else { OpenWork::Queued };
+                drain.note_open(*connection, 1, work, now);
+            }
+            let step = drain.step(false, now);
+            queue.extend(held.extract_if(.., |_| drain.admits(1, false, now)));
+            (step != Wait).then_some(step)
+        });
+        assert_eq!(last, Some(Transfer));
+    }
+
+    #[test]
+    fn slow_transactions_that_keep_overlapping_fail_no_short_one() {
+        for (slow, database) in [(OpenWork::Deferred, 0), (OpenWork::Deferred, 1), (OpenWork::Write, 1)] {
+            let mut drain = Drain::begin(false, 0);
+            // The end of each connection's transaction. Those of the first one are short.
+            let mut ends = [20, 400, 800, 1200, 1600];
+            for now in 0..=LONGEST_DRAIN_MS {
+                let kind = |at| match at {
+                    0 => (0, OpenWork::Write, 21),
+                    _ => (at * database, slow, 1600),
+                };
+                for (at, _) in (0..).zip(ends).filter(|(_, end)| now < *end) {
+                    drain.note_open(at, kind(at).0, kind(at).1, now);
+                }
+                if drain.step(false, now) == Transfer {
+                    assert!(ends[0] <= now);
+                    break;
+                }
+                for (at, end) in (0..).zip(&mut ends) {
+                    let (database, work, ms) = kind(at);
+                    if now >= *end && drain.admits(database, work == OpenWork::Write, now) {
+                        *end = now + ms;
+                    }
+                }
+            }
+        }
     }
 
     #[test]
