@@ -118,6 +118,7 @@ impl PageMap {
 /// Creates a file without a name in the directory that SQLite would choose (sqlite.org/tempfiles.html, section 5).
 fn temporary_file() -> Option<Arc<File>> {
     let chosen = ["SQLITE_TMPDIR", "TMPDIR"].into_iter().filter_map(env::var_os);
+    let chosen = chosen.filter(|dir| !dir.is_empty());
     let mut dirs = chosen.chain(["/var/tmp", "/usr/tmp", "/tmp", "."].map(Into::into));
     dirs.find_map(|dir| unnamed_file::create(dir.as_ref()).ok())
         .map(Arc::new)
