@@ -332,7 +332,7 @@ impl<Database: Shared> Snapshot<Database> {
                     }
                     Error::new(
                         Kind::TransactionLost,
-                        format!("the write lock was lost with the leader, and nothing was committed: {error}"),
+                        format!("the write lock was lost with the leader or a lease, and nothing was committed: {error}"),
                     )
                 })?;
             }

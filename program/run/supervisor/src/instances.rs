@@ -183,7 +183,9 @@ impl Instances<'_> {
                 }
                 End::Switch(successor) => {
                     course.release();
-                    log::info!("the program was stopped for {successor}, which takes over or ends the majority");
+                    log::info!(
+                        "the program was stopped because {successor} takes over, or leaves no majority by stopping"
+                    );
                     continue;
                 }
             };
