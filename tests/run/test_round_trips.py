@@ -8,13 +8,15 @@ from pathlib import Path
 
 import pytest
 from support import wait_until
-from support.slow_links import why_no_slow_links
+from support.slow_links import SlowLinks, why_no_slow_links
 
 from .distant import Program, ProgramError, leader_first, three_hosts
+from .mounts import mount_all
 
 OPEN, PREPARE, INDEX, WRITER, VERSION, FETCH, LOCK, COMMIT, LOCK_BEHIND = (
     f"request {code}" for code in (3, 4, 202, 208, 210, 211, 212, 213, 214)
 )
+QUERY, QUERY_SQL = "request 6", "request 9"
 SEED = int(os.environ.get("RUN_SEED", "1"))
 FILL = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 100) INSERT INTO t SELECT zeroblob(3000) FROM n"
 CONSTRAINED = """
@@ -81,6 +83,28 @@ def test_opens_and_reads_on_a_follower_ask_no_other_host(scene):
             assert far("result = connect(PATH).execute('SELECT count(a) FROM t').fetchall()") == [[count]]
             scene.near.sql("INSERT INTO t VALUES (1)")
     assert [counts[it] for it in (VERSION, FETCH)] == [0, 0], counts
+
+
+@pytest.mark.long
+@pytest.mark.needs("fuse")
+def test_opens_under_a_followers_mount_use_the_read_lease(hosts):
+    if reason := why_no_slow_links():
+        pytest.skip(reason)
+    cluster = mount_all(hosts(3, network=SlowLinks), "--sticky-leader")
+    leader, follower, _ = leader_first(cluster)
+    with Program(leader, attached=False) as near, Program(follower, attached=False) as far:
+        near("import os; os.mkdir('data'); connect('data/0.db').execute('CREATE TABLE t(a)').connection.close()")
+        read = "connect('data/0.db').execute('SELECT * FROM t').connection.close()"
+        far(read)
+        with cluster.net.counting(follower.number) as counts:
+            far(f"for _ in range(30): {read}")
+        # Of 21 lookups for each connection, the two for deleting its `-shm` file ask the leader. So does the node once a second.
+        assert counts[INDEX] + counts[QUERY] + counts[QUERY_SQL] < 30 * 4, counts
+        cluster.net.shape(follower.number, rtt=40)
+        for number in range(5):
+            old, new = f"data/{number}.db", f"data/{number + 1}.db"
+            near(f"os.rename({old!r}, {new!r})")
+            assert far(f"import os; result = [os.path.exists(it) for it in {old, new}]") == [False, True]
 
 
 @pytest.mark.needs("strace")

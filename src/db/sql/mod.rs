@@ -544,18 +544,19 @@ fn savepoint<'a>(mut rest: impl Iterator<Item = Token<&'a str>>) -> Name<'a> {
 #[derive(Default)]
 struct Seen {
     returning: bool,
-    /// Whether the statement uses a name whose meaning depends on the connection: one of `OWN_TO_CONNECTION`, or `pragma_*`.
+    /// Whether the statement uses a name whose meaning depends on the connection: one of `OWN_TO_CONNECTION`, `changes()` or `pragma_*`.
     own_to_connection: bool,
     /// Whether the statement refers to the `temp` schema.
     temp_schema: bool,
     temp_before: bool,
+    /// `changes` counts only as a function, because it is a common name of tables. The catalog of `run` has one.
+    changes_before: bool,
 }
 
 /// SQL names whose meaning depends on the connection. A statement that uses one must run on the handle's main connection, not on
 /// an extra connection opened for concurrent reads. A false match, such as a column of the same name, is harmless.
-const OWN_TO_CONNECTION: [&str; 7] = [
+const OWN_TO_CONNECTION: [&str; 6] = [
     "last_insert_rowid",
-    "changes",
     "total_changes",
     "temp",
     "temporary",
@@ -565,6 +566,7 @@ const OWN_TO_CONNECTION: [&str; 7] = [
 
 impl Seen {
     fn note(&mut self, token: &Token<&str>) {
+        self.own_to_connection |= std::mem::take(&mut self.changes_before) && token.class == Class::Open;
         let name = match token.class {
             Class::Word => token.text,
             Class::Quoted | Class::String => token.text.get(1..token.text.len() - 1).unwrap_or_default(),
@@ -576,6 +578,7 @@ impl Seen {
         };
         self.returning |= token.is("RETURNING");
         self.temp_before = name.eq_ignore_ascii_case("temp");
+        self.changes_before = name.eq_ignore_ascii_case("changes");
         self.own_to_connection |= OWN_TO_CONNECTION.iter().any(|own| own.eq_ignore_ascii_case(name))
             // Table-valued pragmas tell the settings of the connection.
             || name.get(..7).is_some_and(|start| start.eq_ignore_ascii_case("pragma_"));

@@ -276,6 +276,8 @@ fn what_another_connection_may_read() {
         ("SELEKT 1", false),
         ("SELECT last_insert_rowid()", false),
         ("SELECT a FROM t WHERE b = Changes ()", false),
+        ("SELECT [changes] /* */ ()", false),
+        ("SELECT changes, max(id) FROM changes", true),
         ("SELECT \"total_changes\"()", false),
         ("SELECT * FROM temp.t", false),
         ("SELECT * FROM \"TEMP\".t", false),

@@ -232,7 +232,11 @@ impl Direct {
     pub fn refresh(&self, path: &str) {
         let folder = &*self.folder;
         if path.is_empty() || folder.covers(path) {
-            folder.refresh();
+            // SQLite looks its path up ten times for each connection, partly under a mutex that stops the process's commits.
+            // Other paths take no read lease, because that makes all commits wait for this host.
+            if !(folder.leads_to_database(path) && folder.is_current()) {
+                folder.refresh();
+            }
             folder.retry(path);
         }
     }

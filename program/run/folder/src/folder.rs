@@ -139,6 +139,13 @@ impl Folder {
         self.is_cut_off.load(Ordering::Acquire)
     }
 
+    /// Returns whether a placeholder is at or below this path.
+    pub(crate) fn leads_to_database(&self, path: &str) -> bool {
+        let (placed, prefix) = (lock(&self.placed), format!("{path}/"));
+        placed.contains_key(path)
+            || (placed.range(prefix.clone()..).next()).is_some_and(|(it, _)| it.starts_with(&prefix))
+    }
+
     /// Returns the database that the path had when its placeholder was placed.
     pub(crate) fn placed(&self, relative: &str) -> Option<String> {
         lock(&self.placed).get(relative).map(|placed| placed.database.clone())

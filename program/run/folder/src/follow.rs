@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use dqlitepy_base::failure::{Result, file_failed};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
@@ -20,6 +21,8 @@ use crate::protocol::PLACEHOLDER_SIZE;
 use crate::record::write_durably;
 
 const POSITION: &str = "run.position";
+/// How long `is_current` waits for the node.
+const CHECK_WAIT: Duration = Duration::from_millis(500);
 
 impl Folder {
     /// Applies all changes that any host has committed. Waits for a leader.
@@ -44,6 +47,11 @@ impl Folder {
         if !paths.is_empty() && !self.is_cut_off() {
             let _ = self.change().repair_each(&paths);
         }
+    }
+
+    /// Returns true if all changes are known to be applied. Unlike `refresh`, this needs no round trip under the node's read lease.
+    pub(crate) fn is_current(&self) -> bool {
+        !self.is_cut_off() && (self.catalog.last_position(CHECK_WAIT)).is_ok_and(|last| last == *lock(&self.position))
     }
 
     /// Applies all changes if there is a leader. Ordinary files have to work without one.

@@ -2,6 +2,8 @@
 //!
 //! Triggers write it, so it also has the changes of hosts that run 0.3.
 
+use std::time::Duration;
+
 use dqlitepy::{Connection as Session, Row, params};
 use dqlitepy_base::failure::Result;
 
@@ -69,6 +71,17 @@ impl Catalog {
         };
         let sql = "SELECT id, nonce, path, directory, target FROM changes WHERE id >= min(?, (SELECT max(id) FROM changes)) ORDER BY id";
         self.read(|session| rows(session, sql, params![id], change))
+    }
+
+    /// Returns the position of the log's last row, or fails after `limit`.
+    pub(crate) fn last_position(&self, limit: Duration) -> Result<Position> {
+        self.read(|session| {
+            // A session that fails is dropped with its timeout.
+            session.set_timeout(limit)?;
+            let sql = "SELECT id, nonce FROM changes ORDER BY id DESC LIMIT 1";
+            let (id, nonce) = session.query_row(sql, &[], |row| Ok((row.get(0)?, row.get(1)?)))?;
+            session.set_timeout(Duration::ZERO).map(|()| Position { id, nonce })
+        })
     }
 
     /// Returns the paths of the databases below a directory.
