@@ -7,8 +7,9 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// How long a transaction that may only read waits for the write lock.
-pub(crate) const GUESS_WAIT: Duration = Duration::from_secs(2);
+/// How long a transaction that may only read waits for the write lock. Each right guess in a row doubles the wait.
+const SHORTEST_WAIT: Duration = Duration::from_millis(250);
+const LONGEST_WAIT: Duration = Duration::from_secs(2);
 const MOST_PLACES: usize = 64;
 /// A place is forgotten after so many wrong guesses in a row.
 const MOST_CREDIT: u8 = 8;
@@ -25,22 +26,35 @@ struct Place {
     reads: u32,
 }
 
-/// The places at which transactions have failed to write, each with its credit. The views of a database share them.
+struct Guess {
+    place: Place,
+    credit: u8,
+    wait: Duration,
+}
+
+/// The places at which transactions have failed to write. The views of a database share them.
 #[derive(Clone, Default)]
-pub struct Guesses(Arc<Mutex<VecDeque<(Place, u8)>>>);
+pub struct Guesses(Arc<Mutex<VecDeque<Guess>>>);
 
 impl Guesses {
-    fn places(&self) -> MutexGuard<'_, VecDeque<(Place, u8)>> {
+    fn places(&self) -> MutexGuard<'_, VecDeque<Guess>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn change_credit(&self, place: Place, change: impl FnOnce(u8) -> u8) {
+    /// `change` gets and returns the credit and the wait.
+    fn change(&self, place: Place, change: impl FnOnce(u8, Duration) -> (u8, Duration)) {
         let mut places = self.places();
-        let at = places.iter().position(|(known, _)| *known == place);
-        let credit = change(at.and_then(|at| places.remove(at)).map_or(0, |(_, credit)| credit));
+        let at = places.iter().position(|it| it.place == place);
+        let known = at.and_then(|at| places.remove(at));
+        let (credit, wait) = known.map_or((0, SHORTEST_WAIT), |it| (it.credit, it.wait));
+        let (credit, wait) = change(credit, wait);
         if credit > 0 {
             places.truncate(MOST_PLACES - 1);
-            places.push_front((place, credit.min(MOST_CREDIT)));
+            places.push_front(Guess {
+                place,
+                credit: credit.min(MOST_CREDIT),
+                wait: wait.min(LONGEST_WAIT),
+            });
         }
     }
 }
@@ -61,15 +75,15 @@ pub(crate) struct Guesser {
 }
 
 impl Guesser {
-    /// Returns whether the transaction that begins is expected to write.
-    pub(crate) fn begin(&mut self, is_retry: bool) -> bool {
+    /// Returns how long the transaction that begins waits for the write lock, if it is expected to write.
+    pub(crate) fn begin(&mut self, is_retry: bool) -> Option<Duration> {
         // Otherwise each sleep of a busy handler would add a long wait.
         let may_wait = !(is_retry && self.has_timed_out);
         self.has_timed_out &= is_retry;
-        let is_expected = may_wait && self.guesses.places().iter().any(|(known, _)| *known == self.next);
-        (self.reader, self.is_retry) = (Some((self.next, is_expected.into())), is_retry);
+        let wait = (self.guesses.places().iter()).find_map(|it| (may_wait && it.place == self.next).then_some(it.wait));
+        (self.reader, self.is_retry) = (Some((self.next, wait.is_some().into())), is_retry);
         self.next.reads = self.next.reads.saturating_add(1);
-        is_expected
+        wait
     }
 
     /// Call it if the guess has waited in vain. If it was wrong too, no further reader should wait for the same long transaction.
@@ -85,7 +99,7 @@ impl Guesser {
         };
         self.refused = None;
         match self.reader.take() {
-            Some((place, 1..)) => self.guesses.change_credit(place, |credit| credit + REWARD),
+            Some((place, 1..)) => self.guesses.change(place, |credit, wait| (credit + REWARD, 2 * wait)),
             Some((place, 0)) if is_refused && !self.is_retry => self.refused = Some((place, HANDLER_TICKS)),
             _ => {}
         }
@@ -94,7 +108,8 @@ impl Guesser {
     pub(crate) fn end(&mut self) {
         if let Some((place, stake)) = self.reader.take() {
             if stake > 0 {
-                self.guesses.change_credit(place, |credit| credit.saturating_sub(stake));
+                self.guesses
+                    .change(place, |credit, _| (credit.saturating_sub(stake), SHORTEST_WAIT));
             }
             self.learn();
         }
@@ -111,7 +126,7 @@ impl Guesser {
     /// Call it when a refused transaction can have no retry any more.
     pub(crate) fn learn(&mut self) {
         if let Some((place, _)) = self.refused.take() {
-            self.guesses.change_credit(place, |_| MOST_CREDIT);
+            self.guesses.change(place, |_, wait| (MOST_CREDIT, wait));
         }
     }
 }

@@ -42,6 +42,7 @@ struct Cluster {
     queued: usize,
     guesses: Guesses,
     guessed: usize,
+    guess_wait: Duration,
 }
 
 struct Member {
@@ -75,7 +76,8 @@ impl Database for Member {
     }
 
     /// The lock yields at once.
-    fn begin_guessing(&mut self, _: Duration) -> Result<Snapshot> {
+    fn begin_guessing(&mut self, wait: Duration) -> Result<Snapshot> {
+        self.cluster.borrow_mut().guess_wait = wait;
         self.cluster.borrow_mut().guessed += 1;
         self.begin(Some(Duration::ZERO)).inspect(|_| self.unlock())
     }
@@ -482,6 +484,19 @@ fn connections_guess_after_a_failure_while_enough_of_them_write() {
     cluster.borrow_mut().writer = None;
     assert!((1..=40).all(|number| request(&cluster, number % 4 == 0)));
     assert_eq!((0..40).filter(|_| request(&cluster, false)).count(), 8);
+}
+
+#[test]
+fn a_guess_waits_long_only_after_several_right_ones() {
+    let cluster = Rc::<RefCell<Cluster>>::default();
+    cluster.borrow_mut().writer = Some(1);
+    request(&cluster, true);
+    cluster.borrow_mut().writer = None;
+    let waits = [true, true, true, true, false, true].map(|writes| {
+        assert!(request(&cluster, writes));
+        cluster.borrow().guess_wait.as_millis()
+    });
+    assert_eq!(waits, [250, 500, 1000, 2000, 2000, 250]);
 }
 
 #[test]

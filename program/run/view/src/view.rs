@@ -4,7 +4,7 @@ use std::mem;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use crate::guesses::{GUESS_WAIT, Guesser, Guesses};
+use crate::guesses::{Guesser, Guesses};
 use crate::index::Index;
 use crate::patience::{Patience, QUEUE_WAIT};
 use crate::prelude::Prelude;
@@ -391,8 +391,8 @@ impl<D: Database, S: Spool> View<D, S> {
     /// A writer that waited with its snapshot would always find it outdated. So its retry queues before it takes one.
     fn begin_read(&mut self) {
         let is_retry = mem::take(&mut self.retry_ticks) > 0;
-        let queued = if self.guesser.begin(is_retry) {
-            let guessed = self.begin_with(|database| database.begin_guessing(GUESS_WAIT));
+        let queued = if let Some(wait) = self.guesser.begin(is_retry) {
+            let guessed = self.begin_with(|database| database.begin_guessing(wait));
             Some(guessed.inspect_err(|_| self.guesser.note_timeout()))
         } else {
             let wait = is_retry.then(|| self.patience.next_wait()).flatten();
