@@ -8,9 +8,11 @@ from pathlib import Path
 import libdqlitepy
 import pytest
 from support import wait_until
-from support.program import servers
+from support.program import run, servers
 
 ENDLESS = "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"
+# Nothing stops this comparison, so a former leader cannot answer for minutes.
+LONG_STEP = "SELECT hex(zeroblob(2000000)) LIKE '%' || hex(zeroblob(20000)) || '1'"
 
 
 def runs_a_statement(server):
@@ -44,3 +46,25 @@ def test_a_statement_is_not_sent_to_a_third_leader(tmp_path, sql):
         with pytest.raises(libdqlitepy.Error, match=f"two leaders, at {killed[0]} and at {killed[1]}"):
             call.result()
         assert db.execute("SELECT count(*) FROM t").fetchall() == [(0,)]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("sql", [LONG_STEP, f"INSERT INTO t {LONG_STEP}"], ids=["read", "write"])
+def test_leaders_that_hand_over_have_not_failed(tmp_path, sql):
+    with (
+        servers(tmp_path, 3) as cluster,
+        ThreadPoolExecutor() as pool,
+        closing(libdqlitepy.connect(addresses=cluster.list, database="a.db", autocommit=True, timeout=120)) as db,
+    ):
+        db.execute("CREATE TABLE t(a)")
+        first = cluster.settle()
+        call = pool.submit(db.execute, sql)
+        try:
+            wait_until(lambda: runs_a_statement(first), 60)
+            for successor in [node for node in cluster.nodes if node is not first]:
+                done = run("transfer", "--yes", cluster.list, successor.address)
+                assert done.returncode == 0, done.stderr
+                wait_until(lambda node=successor: call.done() or runs_a_statement(node), 60)
+                assert not call.done(), call.exception()
+        finally:
+            db.interrupt()

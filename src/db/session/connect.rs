@@ -26,7 +26,9 @@ const SPARE: &[u8] = b"PRAGMA dqlitepy_spare = 1";
 impl Session {
     /// Closes the connection, and forgets its prepared statements and what is known about its leader.
     pub(super) fn disconnect(&mut self) {
-        self.conn = None;
+        if let Some(conn) = self.conn.take() {
+            self.has_abandoned_leader = conn.is_abandoned;
+        }
         self.token = None;
         self.cache.clear();
         self.conditional = None;

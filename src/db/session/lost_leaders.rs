@@ -1,34 +1,67 @@
 //! Stops retrying a statement after two leaders have failed while running it, because the statement may be crashing them.
 
+use std::time::Instant;
+
 use super::failure;
+use crate::client::Connector;
 use crate::error::{Error, Kind, Result};
+use crate::limits;
+
+struct Leader {
+    address: String,
+    term: Option<u64>,
+    /// Whether its connection was still open after it had been replaced. A crash would have closed that.
+    was_abandoned: bool,
+}
+
+impl Leader {
+    /// A healthy node that has handed over answers late if one long step of SQLite runs, or holds the write lock.
+    fn has_survived(&self, connector: &Connector, deadline: Instant) -> bool {
+        self.was_abandoned && connector.inquirer().ask(&self.address, limits::PROBE, deadline).is_ok()
+    }
+}
 
 /// Tracks the leaders that received a statement but were replaced before they answered. Each call has its own instance.
 #[derive(Default)]
 pub(super) struct LostLeaders {
-    /// (Address, term) of the leader that did not answer the last attempt. That leader counts as lost only when a retry finds a
+    /// The leader that did not answer the last attempt. That leader counts as lost only when a retry finds a
     /// different leader or term, because a missing answer may just mean a broken connection.
-    silent: Option<(String, Option<u64>)>,
-    first: Option<String>,
+    silent: Option<Leader>,
+    first: Option<Leader>,
 }
 
 impl LostLeaders {
     /// Records a failed attempt that will be retried. `term` is None if the leader does not report its term.
-    pub(super) fn note(&mut self, error: &Error, address: &str, term: Option<u64>) {
-        self.silent = (!failure::is_answer(error)).then(|| (address.to_owned(), term));
+    pub(super) fn note(&mut self, error: &Error, address: &str, term: Option<u64>, was_abandoned: bool) {
+        self.silent = (!failure::is_answer(error)).then(|| Leader {
+            address: address.to_owned(),
+            term,
+            was_abandoned,
+        });
     }
 
     /// Fails if two leaders have already been lost while running this statement, because it may be crashing them. `address` and
     /// `term` identify the current leader.
     #[inline]
-    pub(super) fn check(&mut self, address: &str, term: Option<u64>) -> Result<()> {
-        let Some((lost, _)) = self.silent.take().filter(|it| it.0 != address || it.1 != term) else {
+    pub(super) fn check(
+        &mut self,
+        address: &str,
+        term: Option<u64>,
+        connector: &Connector,
+        deadline: Instant,
+    ) -> Result<()> {
+        let Some(lost) = self.silent.take().filter(|it| it.address != address || it.term != term) else {
             return Ok(());
         };
-        let Some(first) = &self.first else {
+        // Nobody is asked after the first loss, because a vanished host would delay every failover.
+        let Some(first) = self.first.as_ref().filter(|it| !it.has_survived(connector, deadline)) else {
             self.first = Some(lost);
             return Ok(());
         };
+        if lost.has_survived(connector, deadline) {
+            return Ok(());
+        }
+        let (first, lost) = (&first.address, &lost.address);
         Err(Error::new(
             Kind::Retry,
             format!(

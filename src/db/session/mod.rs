@@ -72,6 +72,8 @@ pub(crate) struct Session {
     database: String,
     role: Role,
     pub(super) conn: Option<Conn>,
+    /// `Conn::is_abandoned` of the last connection that has ended.
+    has_abandoned_leader: bool,
     /// The connection for which the leader holds a state of all databases.
     pub(super) hold: Option<Box<Conn>>,
     /// The address of the connected node.
@@ -142,6 +144,7 @@ impl Session {
             connector,
             database,
             conn: None,
+            has_abandoned_leader: false,
             hold: None,
             address: String::new(),
             cache: Cache::default(),
@@ -639,7 +642,7 @@ impl Session {
         loop {
             self.connect(deadline)?;
             let term = self.token.as_ref().map(Token::term);
-            lost_leaders.check(&self.address, term)?;
+            lost_leaders.check(&self.address, term, &self.connector, deadline)?;
             let failed = match self
                 .prepare_connection(statement, deadline)
                 .and_then(|()| self.with_foreign_keys(statement, deadline, &mut attempt))
@@ -663,7 +666,7 @@ impl Session {
                 Failed::Ended(error) if error.kind() == Kind::Retry && !taken.get() && repeats < limits::REPEATS => {
                     self.disconnect();
                     repeats += 1;
-                    lost_leaders.note(error, &self.address, term);
+                    lost_leaders.note(error, &self.address, term, self.has_abandoned_leader);
                     self.metrics()
                         .add(Count::RepeatedWrites, failure::may_change(statement).into());
                     (Instant::now() + RETRY_PAUSE < deadline).then_some(RETRY_PAUSE)

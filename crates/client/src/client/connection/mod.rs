@@ -68,6 +68,8 @@ pub struct Conn {
     pub holds: bool,
     /// Whether the leader can answer instead. A call then gives up early enough to ask it.
     pub(crate) has_fallback: bool,
+    /// Whether a call stopped waiting because another node leads, while this connection was still open.
+    pub is_abandoned: bool,
     is_distant: OnceLock<bool>,
     early: Vec<greeting::EarlyAnswer>,
 }
@@ -142,6 +144,7 @@ impl Conn {
             takes_deltas: false,
             holds: false,
             has_fallback: false,
+            is_abandoned: false,
             is_distant: OnceLock::new(),
             early: Vec::new(),
         }
@@ -492,7 +495,10 @@ impl Conn {
             return Err(match cause {
                 Cause::TimedOut if slice < deadline => {
                     match self.leader.as_ref().and_then(|it| probe.poll(it, deadline)) {
-                        Some(other) => broken(Cause::Closed, replaced_by(&other)),
+                        Some(other) => {
+                            self.is_abandoned = true;
+                            broken(Cause::Closed, replaced_by(&other))
+                        }
                         None => continue,
                     }
                 }
