@@ -87,7 +87,7 @@ def test_unstored_changes_of_resting_files_do_not_pass_for_edits(hosts, kept):
 def test_a_stop_flushes_the_folder_so_all_edits_after_a_boot_stay(hosts):
     with on_disks(hosts, 1) as cluster:
         host = active(start(cluster[1], "--mount"))
-        host.attach("sh", "-ec", "printf saved | tee data settings")
+        host.attach("sh", "-ec", "mkdir d; printf saved | tee data settings d/gone; sync .; rm d/gone")
         host.stop()
         host.lose_power("synced", "synced")
         change_boot_id(host)
@@ -141,7 +141,7 @@ def test_a_failover_keeps_a_copy_unless_only_unsynced_writes_differ(hosts, tmp_p
         execute("find", first.dir, "-mindepth", "1", "!", "-name", "run.files", "!", "-name", "run.busy", "-delete")
     with open(first.folder / "busy", "rb") as busy:
         wait_for_tree(start(first, "--mount").ready(), expected)
-        is_certain = event in ("kill", "boot")
+        is_certain = event == "kill"
         assert sorted(set_aside(first)) == (["edited"] if is_certain else ["busy", "deleted", "edited"])
         assert (busy.read() == (first.folder / "busy").read_bytes()) == is_certain
 
@@ -214,10 +214,22 @@ def test_a_failover_keeps_busy_files_that_an_operator_has_changed_without_a_new_
     first.attach("sh", "-ec", "printf new | tee d/a moved copied touched")
     kill(first)
     expected = tree(active(*cluster.nodes).folder)
-    edits = "mv d d.old; mv moved saved; printf edit > copied; touch -d yesterday copied; chmod 600 touched"
+    edits = "mv d d.old; mv moved saved; printf edit > copied; touch -d yesterday copied"
+    edits += "; printf edit > touched; touch -r saved touched"
     execute("sh", "-ec", edits, cwd=first.folder)
     wait_for_tree(start(first, "--mount").ready(), expected)
-    assert set_aside(first) == {"d.old/a": b"new", "saved": b"new", "copied": b"edit"}
+    assert set_aside(first) == {"d.old/a": b"new", "saved": b"new", "copied": b"edit", "touched": b"edit"}
+
+
+@pytest.mark.long
+def test_an_edit_that_was_never_stored_does_not_count_as_an_unsynced_write(host):
+    start_with_flushed_files(host, ["data"], "--mount")
+    stored(host, "CREATE TRIGGER refuse BEFORE INSERT ON entries BEGIN SELECT RAISE(ABORT, 'refused'); END")
+    kill(host)
+    (host.folder / "data").write_text("an edit")
+    active(start(host, "--mount")).attach("sh", "-ec", "echo more >> data")
+    assert (host.dir / "run.busy").read_bytes()[8:16] == bytes(8), "a failover would keep no copy"
+    kill(host)
 
 
 @pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of an earlier release")

@@ -1,10 +1,11 @@
 //! The directory that keeps the files which a host has set aside. Each volume in the folder has its own.
 
-use std::fs::{self, DirBuilder, File, Permissions};
+use std::fs::{self, DirBuilder, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
+use crate::checkpoint::sync_path;
 use crate::tree::{Directory, Place, parent};
 use crate::volumes::mount_points;
 
@@ -70,11 +71,5 @@ pub(crate) fn prepare(root: &Directory, time: &str, path: &Path) -> io::Result<(
 
 /// Makes a file that was set aside durable, with the directories that lead to it.
 pub(crate) fn sync(root: &Directory, target: &Path) -> io::Result<()> {
-    for path in target.ancestors() {
-        let found = root.find(path)?.filter(|(_, found)| found.is_file() || found.is_dir());
-        // The mode may forbid reading.
-        let file = found.and_then(|(place, _)| place.open(false).ok());
-        file.as_ref().map_or(Ok(()), File::sync_all)?;
-    }
-    root.0.sync_all()
+    target.ancestors().try_for_each(|path| sync_path(root, path).map(drop))
 }

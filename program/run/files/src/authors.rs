@@ -6,7 +6,6 @@ use std::collections::HashSet;
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::time::UNIX_EPOCH;
 
 use dqlitepy_folder::lock;
 
@@ -16,9 +15,6 @@ use crate::kinds::is_sqlite;
 use crate::order::shape;
 use crate::replica::Replica;
 use crate::tree::{Place, parents};
-
-/// How long an unsynced write may take to reach the disk.
-const WRITEBACK: i64 = 40 * SECOND;
 
 /// Returns true if the last active host keeps what it has at a path, and stores it for all hosts.
 pub(crate) fn is_edited(replica: &Replica, path: &Path, boot: i64) -> bool {
@@ -41,37 +37,22 @@ pub(crate) fn is_edited(replica: &Replica, path: &Path, boot: i64) -> bool {
 /// The cluster has had all that was synced of them, unless it was restored or recovered since.
 pub(crate) fn unsynced_files(replica: &Replica) -> HashSet<u64> {
     let (index, busy) = (&replica.index, lock(&replica.gate.order.busy));
-    if busy.until == 0 || busy.may_have(WATCHED) {
+    // A boot may have lost the last `until`, and may have set the clock back.
+    if index.has_booted || busy.until == 0 || busy.may_have(WATCHED) {
         return HashSet::new();
     }
-    index
-        .after(Path::new(""))
-        // The notes of new files are not synced.
-        .filter(|(path, known)| busy.has(known.inode) || (index.has_booted && index.is_unflushed(path)))
-        .map(|(_, known)| known.inode)
-        .collect()
+    index.inodes().filter(|inode| busy.has(*inode)).collect()
 }
 
-/// Returns true for one of those files that nobody has written or moved afterwards.
+/// Returns true for one of those files that nobody has touched afterwards. Only the ctime shows that, since `cp -p` sets the mtime.
 pub(crate) fn has_only_unsynced_writes(replica: &Replica, path: &Path, place: &Place, found: &Metadata) -> bool {
-    let Some(known) = replica.index.get(path).filter(|it| it.inode == found.ino()) else {
-        return false;
-    };
-    let is_listed = replica.unsynced.as_ref().is_some_and(|it| it.contains(&found.ino()));
-    // A file that is about to be imported may have been synced to this disk only.
-    if !is_listed || !found.is_file() || is_sqlite(place, found) {
-        return false;
-    }
-    let mut until = lock(&replica.gate.order.busy).until;
-    if replica.index.has_booted {
-        until = boot_time().clamp(until, until.saturating_add(WRITEBACK));
-    }
-    // A later file may have got the inode.
-    let born = found.created().ok().and_then(|it| it.duration_since(UNIX_EPOCH).ok());
-    let (born, modified) = (born.map_or(changed(found), |it| it.as_nanos() as i64), shape(found).1);
-    // `cp -p` writes in place, and sets an earlier time.
-    let is_backdated = modified < known.entry.modified && changed(found) > until;
-    modified.max(born) <= until && !is_backdated
+    let until = lock(&replica.gate.order.busy).until;
+    replica.unsynced.as_ref().is_some_and(|it| it.contains(&found.ino()))
+        && replica.index.get(path).is_some_and(|it| it.inode == found.ino())
+        && found.is_file()
+        && changed(found) <= until
+        // A file that is about to be imported may have been synced to this disk only.
+        && !is_sqlite(place, found)
 }
 
 pub(crate) fn boot_time() -> i64 {

@@ -47,6 +47,8 @@ pub(crate) struct Busy {
     /// The mount has changed no file after this time. Is 0 if the unstored changes have to be kept.
     pub(crate) until: i64,
     failing_since: Option<Instant>,
+    /// The folder was stored since `begin`. Until then it may hold edits from before the start.
+    was_stored: bool,
 }
 
 impl Busy {
@@ -94,6 +96,7 @@ impl Busy {
     /// Must precede the program's start. `inodes` are those of the index.
     pub(crate) fn begin(&mut self, role: u64, cluster: u64, inodes: impl Iterator<Item = u64>) -> io::Result<()> {
         (self.role, self.cluster, self.until) = (Some(role), cluster, 0);
+        self.was_stored = false;
         self.keys.remove(&EVERYTHING);
         self.rewrite(inodes)
     }
@@ -130,13 +133,14 @@ impl Busy {
     }
 
     pub(crate) fn prolong(&mut self) {
-        if !self.has_failed_long() && now() + LEAD / 2 > self.until {
+        if self.was_stored && !self.has_failed_long() && now() + LEAD / 2 > self.until {
             self.set_header(self.cluster, now() + LEAD);
         }
     }
 
     /// Takes whether files cannot be stored at present.
     pub(crate) fn set_failing(&mut self, is_failing: bool) {
+        self.was_stored |= !is_failing;
         self.failing_since = is_failing.then(|| self.failing_since.unwrap_or_else(Instant::now));
         if self.has_failed_long() {
             self.keep_unstored();

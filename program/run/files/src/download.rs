@@ -71,7 +71,10 @@ pub(crate) fn patch(replica: &Replica, file: &File, local: &mut Content, size: i
 /// Gives a file with unknown bytes a content, and writes only the blocks that differ. Returns false if the hash is another.
 pub(crate) fn repair(replica: &Replica, file: &File, content: Content) -> Attempt<bool> {
     let (mut hash, mut local) = (Hasher::like(&content.hash), Vec::new());
-    file.set_len(content.size as u64)?;
+    // If the first fetch fails, a new ctime would make the file look edited.
+    if file.metadata()?.len() != content.size as u64 {
+        file.set_len(content.size as u64)?;
+    }
     fetch(replica, content.id, 0..content.size, &mut |Chunk { range, data }| {
         if data.is_empty() {
             hash.add_zeros(range.end - range.start);

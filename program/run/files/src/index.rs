@@ -16,6 +16,7 @@ use dqlitepy_folder::protocol::{TEMPORARY_PREFIX, is_same_file};
 
 use crate::entry::{Content, Entry, Known};
 use crate::store::Position;
+use crate::tree::parent;
 
 pub const INDEX_FILE: &str = "run.files";
 /// The kinds of records.
@@ -97,6 +98,10 @@ impl Index {
         self.unflushed.contains_key(path)
     }
 
+    pub(crate) fn unflushed(&self) -> Vec<Arc<Path>> {
+        self.unflushed.keys().cloned().collect()
+    }
+
     pub(crate) fn awaits_flush(&self) -> bool {
         !self.unflushed.is_empty()
     }
@@ -156,6 +161,9 @@ impl Index {
                 self.relatives.remove(&(id, Arc::clone(&path)));
             }
             self.unflushed.remove(&path);
+            if known.is_none() {
+                self.unflushed.insert(parent(&path).into(), false);
+            }
             self.inodes.remove(&(former.inode, path));
         }
         if let Some(known) = known {

@@ -214,8 +214,8 @@ impl<'a> Placing<'a> {
         self.set_aside(path, place).map(Some)
     }
 
-    /// Writes a stored file among those that are set aside.
-    pub(crate) fn copy_aside(&mut self, path: &Path, entry: &Entry) -> Attempt<()> {
+    /// Writes a stored file among those that are set aside, and returns its path there.
+    pub(crate) fn copy_aside(&mut self, path: &Path, entry: &Entry) -> Attempt<PathBuf> {
         let (kept, target) = aside::prepare(&self.replica.root, &self.time, path)?;
         let draft = self.draft(&kept.directory, entry, io::empty())?;
         draft.persist(&kept.path).map_err(io::Error::from)?;
@@ -227,7 +227,7 @@ impl<'a> Placing<'a> {
                 "this host's {path} was deleted or changed since it was stored, so the stored file was set aside as {target}"
             );
         }
-        Ok(())
+        Ok(target)
     }
 
     fn set_aside(&mut self, path: &Path, place: &Place) -> Attempt<PathBuf> {
@@ -287,10 +287,7 @@ impl<'a> Placing<'a> {
         let Some(file) = is_ours.then(|| place.open(true).ok()).flatten() else {
             return Ok(false);
         };
-        let repaired = download::repair(self.replica, &file, entry.content);
-        // After a failure, a new time would make the file look edited.
-        let _ = file.set_modified(found.modified()?);
-        repaired
+        download::repair(self.replica, &file, entry.content)
     }
 
     /// Changes the local file in place. Returns false if the entry does not continue it.

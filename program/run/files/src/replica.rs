@@ -1,6 +1,6 @@
 //! This host's copy of the files, and what it knows about them.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fs::{File, Metadata};
 use std::io::{self, BufRead, BufReader};
 use std::os::unix::fs::MetadataExt;
@@ -62,8 +62,8 @@ pub(crate) struct Replica {
     pub(crate) watcher: Watcher,
     /// The files with SQLite's header that the last round has found ordinary. The index learns that only at its end.
     pub(crate) rejected: BTreeSet<PathBuf>,
-    /// The paths that `rescue` has copied so far, or None once it has succeeded.
-    pub(crate) rescued: Option<BTreeSet<PathBuf>>,
+    /// The paths that `rescue` has copied so far, with those of their copies, or None once it has succeeded.
+    pub(crate) rescued: Option<BTreeMap<PathBuf, PathBuf>>,
     /// The result of `unsynced_files` once this host has found a successor. Is empty after it has followed that one.
     pub(crate) unsynced: Option<HashSet<u64>>,
     /// All stored entries were compared with the index since the start, at which the options may have changed.
@@ -104,7 +104,7 @@ impl Replica {
             index,
             watcher: Watcher::new(&gate),
             rejected: BTreeSet::new(),
-            rescued: Some(BTreeSet::new()),
+            rescued: Some(BTreeMap::new()),
             root: Directory(root),
             root_path: rule.root.clone(),
             gate,
@@ -134,7 +134,7 @@ impl Replica {
 
     pub(crate) fn advance_checkpoints(&mut self) {
         self.checkpoints
-            .advance(&self.root, &self.selection, &mut self.index, &self.gate.order.busy);
+            .advance(&self.root, &mut self.index, &self.gate.order.busy);
     }
 
     /// Returns a hash of the cluster's id, which a recovery changes, or 0 if the id is not known.

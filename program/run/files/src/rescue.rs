@@ -3,12 +3,13 @@
 //! The last active host continues with its own folder. While `run` was down, that may have become a partial or an earlier copy,
 //! which looks like the program's last changes.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use dqlitepy_base::failure::Result;
 
+use crate::checkpoint::sync_path;
 use crate::entry::{Entry, Known};
 use crate::order::shape;
 use crate::placing::Placing;
@@ -26,13 +27,14 @@ pub(crate) fn rescue(replica: &mut Replica) -> Result<()> {
             }
             // The stored content is damaged, so replacing it must stay possible.
             Err(Fault::Local(error)) => log::warn!("{} was not set aside: {error}", placing.replica.display(&path)),
-            Ok(()) => {}
+            Ok(copy) => drop(placing.replica.rescued.get_or_insert_default().insert(path, copy)),
         }
-        placing.replica.rescued.get_or_insert_default().insert(path);
     }
     drop(placing);
-    if replica.rescued.as_ref().is_some_and(|paths| !paths.is_empty()) {
-        rustix::fs::syncfs(&replica.root.0).map_err(|error| replica.failed(Path::new(""), &error.into()))?;
+    let copies = replica.rescued.iter().flatten();
+    for path in copies.flat_map(|(_, copy)| copy.ancestors()).collect::<BTreeSet<_>>() {
+        replica.proceed()?;
+        sync_path(&replica.root, path).map_err(|error| replica.failed(path, &error))?;
     }
     replica.rescued = None;
     Ok(())
@@ -64,7 +66,7 @@ fn endangered(replica: &Replica) -> Vec<(PathBuf, Entry)> {
     };
     paths
         .filter_map(|path| Some((path, replica.index.get(path)?)))
-        .filter(|(path, known)| !rescued.contains(*path) && !survives(path, *known))
+        .filter(|(path, known)| !rescued.contains_key(*path) && !survives(path, *known))
         .map(|(path, known)| (path.clone(), known.entry))
         .collect()
 }
