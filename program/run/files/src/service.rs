@@ -125,7 +125,8 @@ impl Files {
         })?;
         if self.gate.order.is_on() {
             // The program may take what it finds for durable. After a failure it starts anyway, since it may make room.
-            let _ = self.gate.queue();
+            let is_failing = self.gate.queue().is_err();
+            lock(&self.gate.order.busy).set_failing(is_failing);
         }
         Ok(())
     }
@@ -272,7 +273,7 @@ impl Drop for Files {
         } = &mut *lock(&self.replica);
         if index.is_intact
             && index.is_finished
-            && let Err(error) = conclude(root, selection, index, &self.gate.order.busy)
+            && let Err(error) = conclude(root, index, &self.gate.order.busy)
         {
             log::warn!("{} was not flushed to its disk: {error}", selection.root.display());
         }
