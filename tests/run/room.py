@@ -35,7 +35,12 @@ def full_backup(host, store):
     return copy.read_bytes()
 
 
-def wait_for_room(active, hosts, store=None, seconds=120):
+def expire(host):
+    """Makes the deletions 10 minutes older. So long stay the files from before a backup or a change of the leader."""
+    stored(host, "UPDATE entries SET deleted = deleted - 600000000000 WHERE deleted NOTNULL AND content <> 0")
+
+
+def wait_for_room(active, hosts, store=None, seconds=120, expires=True):
     """Waits until no deleted content is left. Then bounds the database, the disks of `hosts`, and a backup into a new `store`."""
 
     def figures():
@@ -43,6 +48,8 @@ def wait_for_room(active, hosts, store=None, seconds=120):
         return {"live": sum(live), "deleted chunks": garbage, "free pages": free, "size": size}
 
     def settled():
+        if expires:
+            expire(active)
         found = figures()
         return not found["deleted chunks"] and not found["free pages"] and found
 

@@ -9,7 +9,7 @@ from support import PROGRAM, wait_until
 
 from .file_hosts import ANNOUNCED, active, is_active, script, start, stored, switch, tree, wait_for_tree
 from .hosts import execute
-from .room import MIB, full_backup, page_file, poll, wait_for_room
+from .room import MIB, expire, full_backup, page_file, poll, wait_for_room
 from .test_ordered_files import both_ways, start_pair
 
 EARLIER = os.environ.get("DQLITEPY_EARLIER_PROGRAM")
@@ -69,7 +69,7 @@ def test_deleted_and_cut_off_content_is_in_no_later_backup(hosts, tmp_path):
 def test_the_disk_gets_the_room_of_a_large_file_back(host, tmp_path):
     store_file(active(start(host)), "large", 100 * MIB)
     script(host, "os.remove('large'); commit()")
-    wait_for_room(host, [host], tmp_path / "store")
+    wait_for_room(host, [host], tmp_path / "store", expires=False)
     print("pages:", page_file(host))
 
 
@@ -85,6 +85,7 @@ def test_a_folder_of_an_earlier_release_loses_its_deleted_content(host, tmp_path
     active(start(host))
     wait_for_row(host, "SELECT 1 FROM state, pragma_user_version, pragma_auto_vacuum WHERE user_version OR auto_vacuum")
     script(host, "os.remove('deleted'); commit()")
+    expire(host)
     is_clean = "SELECT NOT auto_vacuum OR NOT freelist_count FROM pragma_auto_vacuum, pragma_freelist_count"
     wait_for_row(host, f"SELECT 1 WHERE (SELECT sum(length(data)) FROM chunks) = {live} AND ({is_clean})")
     backup = full_backup(host, tmp_path / "store")
@@ -112,7 +113,6 @@ def test_deleted_content_stays_for_a_backup_of_single_databases(hosts, tmp_path,
     script(active(start(host)), "Path('a').write_text('needed'); commit('a')")
     execute((event == "earlier backup" and EARLIER) or PROGRAM, "backup", host.dir, store, "--database", "app.db")
     if event == "restart":
-        wait_for_plans(host, 2)
         host.kill()
         active(start(host))
     script(host, "db.execute('DELETE FROM t'); os.remove('a'); commit()")
@@ -122,6 +122,22 @@ def test_deleted_content_stays_for_a_backup_of_single_databases(hosts, tmp_path,
     execute(PROGRAM, "backup", host.dir, store, "--database", "dqlitepy-files")
     rebuilt = active(start(hosts(1)[1], "--restore-from", store))
     assert rebuilt.rows("app.db") == ["a"] and (rebuilt.folder / "a").read_text() == "needed"
+
+
+@pytest.mark.long
+def test_deleted_content_stays_if_the_only_voter_restarts_beside_the_active_host(hosts, tmp_path):
+    first, other = start_pair(hosts)
+    voter = first.cluster.leader()
+    host, store = switch(other if voter is first else first), tmp_path / "store"
+    wait_for_plans(host, 1)
+    script(host, "Path('a').write_text('needed'); commit('a')")
+    execute(PROGRAM, "backup", host.dir, store, "--database", "app.db")
+    voter.kill()
+    start(voter).ready()
+    script(active(host), "db.execute('DELETE FROM t'); os.remove('a'); commit()")
+    wait_for_plans(host, 3)
+    execute(PROGRAM, "backup", host.dir, store, "--database", "dqlitepy-files")
+    assert (active(start(hosts(1)[1], "--restore-from", store)).folder / "a").read_text() == "needed"
 
 
 @pytest.mark.long

@@ -13,6 +13,7 @@ use crate::archive::history::{History, State};
 use crate::archive::scope::Scope;
 use crate::clock::Time;
 use crate::format::names::ClusterId;
+use crate::format::paths::CATALOG;
 use crate::ownership::owners::Owners;
 use crate::ownership::roster;
 use crate::store::Store;
@@ -77,6 +78,9 @@ fn unchanged_until(plan: &Plan, database: &Choice, time: Option<Time>) -> Time {
         return state.confirmed;
     };
     let seen = time.unwrap_or(files.state.time).min(files.state.time);
+    // An unfinished cycle may have stored the files, and not yet the database's changes.
+    let last_cycle = (plan.choices.iter()).find(|it| it.database == CATALOG && it.completes_cycle == Some(true));
+    let seen = last_cycle.map_or(seen, |catalog| seen.min(catalog.state.confirmed));
     let is_idle = database.is_open_ended && seen.since(state.time) > LONGEST_LAG;
     if is_idle {
         state.confirmed.max(seen.minus(PRECISION))

@@ -80,6 +80,8 @@ impl<'a> Active<'a> {
     }
 
     pub(crate) fn run(mut self, mut tidy: Tidy) {
+        // Otherwise all files from before the first plan would count as known to a backup.
+        tidy.retention.update(&self.writer.session);
         let gate = Arc::clone(&self.replica.gate);
         let mut ticked = Instant::now();
         while self.replica.proceed().is_ok() && !gate.is_superseded.load(Ordering::SeqCst) {

@@ -77,7 +77,7 @@ pub use hazards::{UNSAFE_REMEDY, unsafe_files};
 pub use index::{INDEX_FILE, is_indexed};
 pub use patch::Edit;
 pub use recorder::{Recorder, Turn};
-pub use retention::{Backups, FindBackups};
+pub use retention::TermWithoutBackups;
 pub use selection::Selection;
 pub use service::{Files, OlderMember, export, local_files};
 pub use store::{DATABASE, awaits_upgrade, is_in_use, problem, revive, totals};

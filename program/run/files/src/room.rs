@@ -21,6 +21,8 @@ pub(crate) struct Deleted {
     pub(crate) size: u64,
     /// When it lost its last name.
     pub(crate) time: i64,
+    /// When the first of its names was created.
+    pub(crate) created: i64,
 }
 
 /// The contents that have no entry because they are still being sent.
@@ -33,7 +35,7 @@ pub(crate) struct Unfinished {
 
 /// The latest deletion comes first.
 pub(crate) fn deleted(session: &Session) -> Result<Vec<Deleted>> {
-    let sql = "SELECT content, max(0, max(size)), max(deleted) FROM entries AS gone NOT INDEXED \
+    let sql = "SELECT content, max(0, max(size)), max(deleted), min(created) FROM entries AS gone NOT INDEXED \
                WHERE id > (SELECT pruned FROM state) AND deleted NOTNULL AND content <> 0 GROUP BY content \
                HAVING NOT EXISTS (SELECT 1 FROM entries WHERE content = gone.content AND deleted ISNULL) ORDER BY 3 DESC";
     let (mut rows, mut all) = (session.query(sql, &[])?, Vec::new());
@@ -42,6 +44,7 @@ pub(crate) fn deleted(session: &Session) -> Result<Vec<Deleted>> {
             content: row.get(0)?,
             size: row.get(1)?,
             time: row.get(2)?,
+            created: row.get(3)?,
         });
     }
     rows.close().map(|()| all)

@@ -24,7 +24,7 @@ use crate::order::Edited;
 use crate::recorder::Recorder;
 use crate::replica::Replica;
 use crate::rescue::rescue;
-use crate::retention::FindBackups;
+use crate::retention::TermWithoutBackups;
 use crate::selection::{Selection, is_wanted};
 use crate::store::{self, open_session};
 use crate::tidy::Tidy;
@@ -43,7 +43,7 @@ pub struct Files {
     pub recorder: Recorder,
     pub aside: Arc<Aside>,
     older_member: OlderMember,
-    find_backups: FindBackups,
+    ask_leader: TermWithoutBackups,
     gate: Arc<Gate>,
     replica: Arc<Mutex<Replica>>,
     worker: Mutex<Option<(JoinHandle<()>, Vec<InterruptHandle>)>>,
@@ -58,20 +58,20 @@ impl Files {
         databases: Databases,
         first_start: &FirstStart<'_>,
         older_member: OlderMember,
-        find_backups: FindBackups,
+        ask_leader: TermWithoutBackups,
     ) -> Result<Self> {
         host.report(Event::Examining);
         let session = Waiting::new(&**host).until_done(|| Ok(open_session(node)?))?;
         let mut replica = Replica::new(Arc::clone(host), node, session, databases.rule(), selection)?;
         replica.databases = Some(databases);
-        Self::join(replica, first_start, older_member, find_backups)
+        Self::join(replica, first_start, older_member, ask_leader)
     }
 
     fn join(
         mut replica: Replica,
         first_start: &FirstStart<'_>,
         older_member: OlderMember,
-        find_backups: FindBackups,
+        ask_leader: TermWithoutBackups,
     ) -> Result<Self> {
         let host = Arc::clone(&replica.host);
         let mut waiting = Waiting::new(&*host);
@@ -101,7 +101,7 @@ impl Files {
                 shown: replica.selection.root.clone(),
             }),
             older_member,
-            find_backups,
+            ask_leader,
             gate: Arc::clone(&replica.gate),
             replica: Arc::new(Mutex::new(replica)),
             worker: Mutex::default(),
@@ -119,7 +119,7 @@ impl Files {
         let writer = self.take_over(&mut lock(&self.replica), fence)?;
         self.gate.is_finishing.store(false, Ordering::SeqCst);
         self.gate.set_open(true);
-        let tidy = Tidy::new(Arc::clone(&self.find_backups));
+        let tidy = Tidy::new(Arc::clone(&self.ask_leader));
         self.work(writer.interrupt_handles(), move |replica| {
             Active::new(replica, writer).run(tidy);
         })?;

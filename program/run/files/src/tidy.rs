@@ -4,9 +4,8 @@ use std::time::{Duration, Instant};
 
 use dqlitepy_base::failure::Result;
 
-use crate::entry::now;
 use crate::replica::Replica;
-use crate::retention::{FindBackups, Retention};
+use crate::retention::{Retention, TermWithoutBackups};
 use crate::room::{self, COLLECTED, Deleted, STEP};
 use crate::store::{KEEP_DELETED, open_session};
 use crate::writer::Writer;
@@ -20,7 +19,7 @@ const MOST_REWRITTEN: i64 = 4096;
 const UNUSABLE: u64 = 16 << 20;
 
 pub(crate) struct Tidy {
-    retention: Retention,
+    pub(crate) retention: Retention,
     /// The time and the head of the last plan.
     planned: (Instant, i64),
     /// On a small disk, the next plan is due when the writer has sent this many bytes.
@@ -33,9 +32,9 @@ pub(crate) struct Tidy {
 }
 
 impl Tidy {
-    pub(crate) fn new(find_backups: FindBackups) -> Self {
+    pub(crate) fn new(ask_leader: TermWithoutBackups) -> Self {
         Self {
-            retention: Retention::new(find_backups),
+            retention: Retention::new(ask_leader),
             planned: (Instant::now(), 0),
             most_sent: UNUSABLE / 4,
             due: Vec::new(),
@@ -66,17 +65,17 @@ impl Tidy {
         self.most_sent = writer.sent + room.max(UNUSABLE / 2) / 4;
         // A full disk may refuse this, and needs the rest all the more.
         let _ = writer.prune(KEEP_DELETED);
-        let retention = self.retention.update(writer, is_quiet).unwrap_or(KEEP_DELETED);
-        let (deleted, latest) = (room::deleted(&writer.session)?, now() - retention.as_nanos() as i64);
-        let needed = deleted.partition_point(|it| it.time > latest);
+        self.retention.update(&writer.session);
+        let deleted = room::deleted(&writer.session)?;
         // The program's databases need room too, and their commits cannot wait for it.
         let is_tight = deleted.iter().map(|it| it.size).fold(0, u64::saturating_add) > room / 2;
+        let (needed, expired): (Vec<_>, Vec<_>) = deleted.into_iter().partition(|it| self.retention.needs(it));
         let kept = if is_tight {
-            count_fitting(writer, &deleted[..needed], room / 4)?
+            count_fitting(writer, &needed, room / 4)?
         } else {
-            needed
+            needed.len()
         };
-        self.due = deleted[kept..].iter().map(|it| it.content).collect();
+        self.due = needed[kept..].iter().chain(&expired).map(|it| it.content).collect();
         // Shrinking moves pages, so a busy program first gets the time to reuse the free ones.
         self.surplus = if is_quiet || is_tight {
             i64::MAX

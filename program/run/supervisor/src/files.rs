@@ -131,7 +131,7 @@ pub(super) fn start(
         folder.databases(),
         &first_start,
         Box::new(move || member.member_without_ordered_files()),
-        Arc::new(move |leader| asking.backups(leader)),
+        Arc::new(move |leader| asking.term_without_backups(leader)),
     )?);
     folder.set_barrier(files.barrier());
     let measured = Arc::downgrade(&files);

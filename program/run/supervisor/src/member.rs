@@ -8,7 +8,6 @@ use dqlitepy::{Client, LeaderPriority, Node, Session, SessionState, Tls};
 use dqlitepy_base::failure::Result;
 use dqlitepy_cluster::leases::Leases;
 use dqlitepy_connect::{CERTIFICATE, KEY};
-use dqlitepy_files::Backups;
 use dqlitepy_folder::fence::LEASES;
 
 pub(super) const PATIENCE: Duration = Duration::from_secs(3);
@@ -85,14 +84,11 @@ impl Member {
         }))
     }
 
-    /// Returns how the backups read the folder. A leader before 0.6 does not tell, so any kind may be running.
-    pub(super) fn backups(&self, leader: &str) -> Result<Backups> {
-        let status = self.client(PATIENCE)?.status(leader)?;
-        Ok(match status["storage"]["folder_backups"].as_str() {
-            Some("none") => Backups::None,
-            Some("together") => Backups::Together,
-            _ => Backups::Separate,
-        })
+    /// Returns the leader's term if no backup has lately read the folder. A leader before 0.6 does not tell.
+    pub(super) fn term_without_backups(&self, leader: &str) -> Option<u64> {
+        let status = self.client(PATIENCE).ok()?.status(leader).ok()?;
+        let has_none = status["leader"] == status["id"] && status["storage"]["folder_backups"] == "none";
+        status["term"].as_u64().filter(|_| has_none)
     }
 
     /// Frees the write locks that a frozen former instance has kept since before the grant. Returns whether there were any.

@@ -87,7 +87,7 @@ impl Cluster {
             self.replica(host),
             &first_start,
             Box::new(|| Ok(None)),
-            Arc::new(|_| Ok(crate::Backups::Separate)),
+            Arc::new(|_| None),
         )
         .unwrap()
     }
