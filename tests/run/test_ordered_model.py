@@ -179,7 +179,9 @@ class Model:
         """Writes and deletes far more than the live data, which then has to bound the data directories and a new backup."""
         with connect(self.cluster) as db:
             db.executescript("DROP TRIGGER IF EXISTS record; DROP TABLE IF EXISTS seen")
-        self.active.attach("sh", "-ec", "for n in 1 2 3 4; do head -c 8M /dev/urandom > big$n; done; sync .; rm big?; sync .")
+        # An attached job would misread the lease's deadlines of a host that has the clock of `after_boot`.
+        script = "for n in 1 2 3 4; do head -c 8M /dev/urandom > big$n; done; sync .; rm big?; sync ."
+        execute("sh", "-ec", script, cwd=self.active.folder)
         wait_for_room(self.active, self.cluster.nodes, store=self.cluster.work / "measured")
         shutil.rmtree(self.cluster.work / "measured")
 
