@@ -95,7 +95,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("store", &["pages", "frames", "variation"]),
     ("page_cache", &["pages", "wire", "variation"]),
     ("pages", &[]),
-    ("upkeep", &[]),
+    ("upkeep", &["variation"]),
     ("consensus", &["variation"]),
     ("net", &["tls"]),
     ("tls", &[]),

@@ -11,6 +11,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use dqlitepy_os::unnamed_file;
 
 use super::copies;
+use super::reading::is_left_by_root;
 use super::yaml::mapping;
 pub(crate) use super::yaml::{Entry, parse, sequence};
 use crate::client::Member;
@@ -195,12 +196,6 @@ pub(crate) fn remove_lone_segments(dir: &Path) -> Result<()> {
         names.iter().try_for_each(|name| remove(dir, name))?;
     }
     Ok(())
-}
-
-/// Returns true for a file that root has created, but not yet given to the directory's owner (engine/file_owner.rs).
-pub(super) fn is_left_by_root(path: &Path) -> bool {
-    fs::symlink_metadata(path).is_ok_and(|found| found.is_file() && found.uid() == 0 && found.len() == 0)
-        && File::open(path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
 }
 
 /// Removes a node's empty files that a killed process of root has left. The directory is then as after a slightly earlier kill.

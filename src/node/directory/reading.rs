@@ -2,10 +2,9 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
-use super::files::is_left_by_root;
 use crate::error::{Error, Result};
 use crate::raft_log::{Files, if_found};
 
@@ -48,6 +47,12 @@ pub(super) fn unless_vanished<T>(read: io::Result<T>) -> Result<Option<T>> {
 
 pub(super) fn failed(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("reading {}: {error}", path.display()))
+}
+
+/// Returns true for a file that root has created, but not yet given to the directory's owner (engine/file_owner.rs).
+pub(super) fn is_left_by_root(path: &Path) -> bool {
+    fs::symlink_metadata(path).is_ok_and(|found| found.is_file() && found.uid() == 0 && found.len() == 0)
+        && File::open(path).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
 }
 
 /// The files of a directory whose node may be stopped or running.

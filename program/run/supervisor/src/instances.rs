@@ -183,9 +183,7 @@ impl Instances<'_> {
                 }
                 End::Switch(successor) => {
                     course.release();
-                    log::info!(
-                        "the program was stopped because {successor} takes over, or leaves no majority by stopping"
-                    );
+                    log::info!("the program was stopped for {successor}");
                     continue;
                 }
             };
