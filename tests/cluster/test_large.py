@@ -11,6 +11,7 @@ from support import checkers
 import pytest
 from support import wait_until
 from support.harness import OK, SQL
+from support.waiting import BUSY
 
 # One after another: each takes gigabytes of memory and disk.
 pytestmark = pytest.mark.xdist_group("large")
@@ -18,8 +19,8 @@ pytestmark = pytest.mark.xdist_group("large")
 MB = int(os.environ.get("CLUSTER_LARGE_MB", "600"))
 PIECE = 2_000_000
 KEPT = 1000  # log entries behind a snapshot
-# A write may wait while the leader reads or writes a snapshot.
-OPTIONS = {"timeout": 60000}
+# A write may wait while the leader reads or writes a snapshot, and a start loads one from the disk that all members share.
+OPTIONS = {"timeout": 60000, "start_timeout": 120000 * BUSY}
 
 
 def memory(node, what="VmHWM"):

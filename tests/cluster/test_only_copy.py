@@ -2,6 +2,7 @@
 
 import json
 import subprocess
+from contextlib import suppress
 
 import pytest
 from support import wait_until
@@ -34,6 +35,14 @@ def files(member):
     return {path.name: path.read_bytes() for path in member.dir.iterdir()}
 
 
+def list_and_its_copy(member):
+    """Returns None until the node has written the copy, which follows the original."""
+    paths = member.dir / "cluster.yaml", member.dir / "cluster.yaml.copy"
+    with suppress(FileNotFoundError):
+        original, copy = (path.read_bytes() for path in paths)
+        return dict(zip(paths, (original, copy), strict=True)) if copy.startswith(original) else None
+
+
 def test_cluster_yaml_follows_a_change_that_is_undone_at_once(two):
     """A start decides from that file whether other voters can supply lost entries."""
     a, b = two.nodes
@@ -48,7 +57,7 @@ def test_cluster_yaml_follows_a_change_that_is_undone_at_once(two):
 def test_the_only_voter_of_two_members_drops_no_entries(two, witness):
     """The change of roles lies behind the damage. Either it or cluster.yaml shows that the node has written alone."""
     a, b = two.nodes
-    lists = {path: path.read_bytes() for path in a.dir.glob("cluster.yaml*")}
+    lists = wait_until(lambda: list_and_its_copy(a), WAIT, "cluster.yaml.copy")
     assert b.stop() == 0
     insert([a], range(10, 20))
     wait_until(lambda: voters(a) == 1, WAIT, a.log)
