@@ -15,6 +15,7 @@ from .tools import is_optional
 
 UNKNOWN_LONG = durations.Times(wall=120.0, processor=100.0)  # it may compile a planted bug
 SAMPLE_SECONDS = 150.0  # of processor time
+COSTLY_FIX_SECONDS = 15.0  # a fix's test that computes for longer runs only when a sample chooses it
 WAITING_CASES = 6  # so many cases can wait in the time that one computes
 # scripts/test sets them for each build of scripts/build-released.
 RELEASED_BUILD = re.compile("CLUSTER_EARLIER_LIBRARY|DQLITEPY_EARLIER_PROGRAM|DQLITEPY_OLD_PROGRAM")
@@ -27,7 +28,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--patches", choices=["only", "without"], help="the tests that the engine's fixes name, or all others")
     group.addoption("--mixed-versions", choices=["only", "without"], help="the tests that need a released build, or all others")
     group.addoption("--release", metavar="VERSION", help="only the tests that apply to a released build of this version")
-    group.addoption("--sample", metavar="SEED", help="of the long tests, only those of the fixes and a sample by this text")
+    group.addoption("--sample", metavar="SEED", help="of the long tests, only the fixes' cheap ones and a sample by this text")
     group.addoption("--quick", action="store_true", help="only the cases of `make test`")
 
 
@@ -89,7 +90,8 @@ def seconds_in_sample(item: pytest.Item) -> float | None:
 
 def choose_sample(config: pytest.Config, items: list[pytest.Item], seed: str) -> None:
     named = tests_of_fixes()
-    long = {item for item in items if item.get_closest_marker("long") and not is_test_of_a_fix(item, named)}
+    always = {item for item in items if is_test_of_a_fix(item, named) and times_of(item).processor <= COSTLY_FIX_SECONDS}
+    long = {item for item in items if item.get_closest_marker("long")} - always
     seconds = {item.stash[NAME]: estimate for item in long if (estimate := seconds_in_sample(item)) is not None}
     chosen = sample(seconds, seed, SAMPLE_SECONDS, changed_files(seed))
     choose(config, items, "only", lambda item: item not in long or item.stash[NAME] in chosen)
