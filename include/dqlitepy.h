@@ -1720,6 +1720,8 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
  * - `differs`: true if the node has found a member with another checksum.
  * - `repairing`: true while the node does not serve because its databases are being replaced.
  * - `disk`: "ok", "full", "failing" (a file cannot be written) or "missing" (the file `pages` was deleted). Since 0.4.
+ * - `folder_backups`: how backups have lately read the databases of `dqlitepy run` from the node: "none", "together" (at one
+ *   moment), "separate" or "unknown". Since 0.6.0.
  * - `unrepaired_pages`: the number of pages that are damaged now.
  * - `damaged_pages`, `repaired_pages` and `mismatches`: counts since the node's start.
  *
