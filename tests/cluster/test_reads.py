@@ -6,7 +6,7 @@ import time
 
 import pytest
 from support import wait_until
-from support.harness import OK
+from support.harness import OK, SLOW_TIMERS, voters
 from support.worker import BOUNDED, LINEARIZABLE, LOCAL_ONLY
 
 STALE = 107
@@ -167,3 +167,18 @@ def test_a_spare_reads_through_the_leader(cluster):
     assert spare.query(READ) == [{"a": 1}]
     spare.worker.ok("read_mode", mode=LINEARIZABLE | LOCAL_ONLY)
     assert spare.worker.call("query", sql=READ).code == STALE
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_a_former_leader_answers_its_first_local_read(tmp_path, in_transaction):
+    with voters(tmp_path, **SLOW_TIMERS) as three:
+        leader = three.settle().open_db()
+        leader.exec("CREATE TABLE t AS SELECT 0 AS a")
+        reader = next(node for node in three.nodes if node is not leader).open_db()
+        read_here(reader, BOUNDED, 600_000)
+        for successor in reader, leader:
+            three.watch("transfer", id=successor.id).ok()
+            assert three.settle() is successor
+        reply = reader.worker.call("exec", sql="BEGIN READ ONLY") if in_transaction else reader.worker.call("query", sql=READ)
+        # On a busy machine the copy may be behind.
+        assert reply.code == OK or (reply.code == STALE and "did not answer" not in reply.error), str(reply)

@@ -243,15 +243,19 @@ impl Session {
         let is_free = mode != ReadMode::Leader && !self.in_transaction() && !self.is_tainted();
         let copy = if is_free { self.take_copy() } else { None };
         if let Some(mut copy) = copy {
-            let begun = match copy.leads() {
-                true => None,
-                false => Some(copy.reach(mode, &reads, &read, deadline).and_then(|()| {
-                    let own = &mut copy.session;
-                    own.attempts(&begin, deadline, |own| own.exec_sql(&begin, deadline))?;
-                    own.attempts(&read, deadline, |own| own.exec_prepared(&read, Params::NONE, deadline))
-                        .inspect_err(|_| own.take_back(deadline))
-                })),
+            let begin_on = |copy: &mut LocalCopy| {
+                copy.reach(mode, &reads, &read, deadline)?;
+                let own = &mut copy.session;
+                own.attempts(&begin, deadline, |own| own.exec_sql(&begin, deadline))?;
+                own.attempts(&read, deadline, |own| own.exec_prepared(&read, Params::NONE, deadline))
+                    .inspect_err(|_| own.take_back(deadline))
             };
+            let was_connected = copy.session.conn.is_some();
+            let begun = (!copy.leads()).then(|| match begin_on(&mut copy) {
+                // The node may have led, and closed this connection's database.
+                Err(error) if was_connected && error.kind() == Kind::NoLeader => begin_on(&mut copy),
+                begun => begun,
+            });
             self.keep_copy(copy);
             match begun {
                 Some(Err(error)) if !local_only => {
@@ -356,6 +360,7 @@ impl LocalCopy {
         self.reach(mode, reads, statement, deadline)?;
         let mut tries = 1..TRIES;
         loop {
+            let was_connected = self.session.conn.is_some();
             return match self.session.attempt_once(statement, deadline, attempt) {
                 Ok(done) => Ok(Ok(done)),
                 // Only the extension reads through another process, and all of its reads may be repeated.
@@ -379,6 +384,11 @@ impl LocalCopy {
                 Err(Failed::Misreported) => Err(failure::misreported()),
                 // The node has ended the read: a snapshot has come, or the read has lasted too long.
                 Err(Failed::Ended(error)) if error.kind() == Kind::Retry => Err(not_answered(&error)),
+                // A node closes the databases of all its connections when it stops leading.
+                Err(Failed::NotRun(_)) if was_connected && !taken.get() && tries.next().is_some() => {
+                    self.reach(mode, reads, statement, deadline)?;
+                    continue;
+                }
                 Err(Failed::NotRun(error)) => Err(not_answered(&error)),
                 Err(Failed::Ended(error) | Failed::Undecided { error, .. }) => Ok(Err(error)),
             };
