@@ -119,7 +119,11 @@ class History:
         faults = [event for event in self.events if event.kind not in HARMLESS and event.healed >= failed.called]
         if failed.op not in READS and "no leader found" not in (failed.error or ""):
             # The writers before it in the queue. A lock that is held without a commit is no reason.
-            yield from ((one.ended - TURN, one.ended) for one in self.commits if one.began < failed.called + 0.1 < one.ended)
+            # Each new leader begins a new queue.
+            changes = [event.ended for event in self.events if event.kind in PLANNED and event.began <= failed.ended]
+            queued = max([failed.called, *changes]) + 0.1
+            before = (one for one in self.commits if one.began < queued and failed.called + 0.1 < one.ended)
+            yield from ((one.ended - TURN, one.ended) for one in before)
         for event in faults:
             # The kernel answers for a paused process, so it keeps its locks.
             holds_locks = "pause" in event.name and failed.op not in READS
