@@ -11,7 +11,7 @@ from support import wait_until
 
 from .hosts import PROGRAMS, execute
 
-BASE = PROGRAMS / "hosts/base"
+BASE = Path(os.environ.get("DQLITEPY_TEST_HOSTS", PROGRAMS / "hosts")) / "base"
 NETWORK = "ip link add br0 type bridge && ip link set br0 up && echo ready && exec cat"
 # $1 is the host's folder, $2 its cgroup, $3 the base system, $4 the shared folder and $5 its name.
 BOOT = """set -e
@@ -83,11 +83,12 @@ class RealHost:
 
         eventually(is_up, (self.folder / "console").read_text)
 
-    def sh(self, script, check=True):
+    def run(self, script, check=False):
         enter = ("nsenter", "-t", self.pid, *"-m -u -i -n -p -r -w env -i -C /root HOME=/root".split())
-        return execute(
-            *enter, "PATH=/usr/local/bin:/usr/sbin:/usr/bin", "bash", "-ec", f"exec 2>&1\n{script}", check=check
-        ).stdout
+        return execute(*enter, "PATH=/usr/local/bin:/usr/sbin:/usr/bin", "bash", "-ec", f"exec 2>&1\n{script}", check=check)
+
+    def sh(self, script, check=True):
+        return self.run(script, check).stdout
 
     def unit(self, name):
         return self.sh(f"systemctl show --value -p {name} dqlitepy").strip()
@@ -107,9 +108,11 @@ class RealHost:
 
 
 class Lab:
+    install = "dpkg -i /shared/libdqlitepy0_*.deb /shared/dqlitepy_*.deb"
+
     def __init__(self, work, packages):
         self.work, self.shared, self.hosts, self.uploads = work, work / "shared", [], set()
-        shutil.copytree(packages, self.shared)
+        shutil.copytree(packages, self.shared, copy_function=os.link)
         hierarchy = execute("findmnt", "-nft", "cgroup2", "-o", "TARGET").stdout.strip()
         own = Path("/proc/self/cgroup").read_text().rpartition("0::")[2].strip()
         self.cgroup = Path(hierarchy + own) / f"dqlitepy-test-{os.getpid()}"
@@ -122,7 +125,7 @@ class Lab:
             self.hosts.append(RealHost(self, number))
         for host in (added := self.hosts[-len(numbers) :]):
             host.wait_for_boot()
-            host.sh("dpkg -i /shared/libdqlitepy0_*.deb /shared/dqlitepy_*.deb")
+            host.sh(self.install)
         return added
 
     def running(self):
