@@ -35,6 +35,10 @@ ONE_WAY = ("cut", "reject")
 LOST_IN_EXTENSION = ("the write lock was lost", "the transaction is gone")
 
 
+def host_of(operation: Operation) -> int:
+    return int(re.findall(r"\d+", operation.writer)[0])
+
+
 @dataclass
 class Event:
     """A fault or a planned operation, with the numbers of the hosts that it hits."""
@@ -64,10 +68,11 @@ class History:
     """The hosts that run an earlier release."""
     is_busy: bool = False
     """The machine may stall any process, so only a session that gives up before its deadline proves anything."""
+    failures: list[Operation] = field(default_factory=list)
 
     def excuse(self, failed: Operation) -> str | None:
         """Returns the reason for the failure, or None if the call should have succeeded."""
-        host, error = int(re.findall(r"\d+", failed.writer)[0]), failed.error or ""
+        host, error = host_of(failed), failed.error or ""
         during = [event for event in self.events if event.began <= failed.ended and failed.began <= event.ended]
         own = {event.kind for event in during if host in event.hosts and failed.writer.startswith("node")}
         if failed.code == STALE:
@@ -124,6 +129,9 @@ class History:
             queued = max([failed.called, *changes]) + 0.1
             before = (one for one in self.commits if one.began < queued and failed.called + 0.1 < one.ended)
             yield from ((one.ended - TURN, one.ended) for one in before)
+            # 0.5 waits 5 s for a lost lock, and keeps the locks of its other databases meanwhile.
+            older = (one for one in self.failures if host_of(one) in self.older and LOST_IN_EXTENSION[0] in (one.error or ""))
+            yield from ((one.called, one.ended) for one in older)
         for event in faults:
             # The kernel answers for a paused process, so it keeps its locks.
             holds_locks = "pause" in event.name and failed.op not in READS

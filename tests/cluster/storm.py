@@ -572,8 +572,9 @@ class Storm:
     def check_availability(self, operations, outcome, busy):
         older = {node.number for node in self.cluster.nodes if node.library != harness.LIBRARY}
         commits = [one for one in operations if one.outcome == checkers.DONE and one.op in WRITES + UPKEEP]
-        history = availability.History(self.events, CALL, commits, older, busy)
-        for operation in sorted((one for one in operations if one.code), key=lambda one: one.ended):
+        failures = sorted((one for one in operations if one.code), key=lambda one: one.ended)
+        history = availability.History(self.events, CALL, commits, older, busy, failures)
+        for operation in failures:
             if reason := history.excuse(operation):
                 outcome.excused[reason] += 1
             else:
