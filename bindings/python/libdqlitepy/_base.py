@@ -17,6 +17,7 @@ from libdqlitepy._columns import Conversion, column_of, conversion_for, converte
 from libdqlitepy._inquiries import Orphans
 from libdqlitepy._library import Handle, check, lib, text
 from libdqlitepy._porting import NO_LASTROWID, UNPROTECTED_READ, CommitWatch, ForeignKeysWatch, warn
+from libdqlitepy._replay import replay_bytes
 from libdqlitepy._row import Description, Row
 from libdqlitepy._spool import ROWS_LOST, Spool
 from libdqlitepy._statement import TEMPORARY, Cache, Statement
@@ -148,6 +149,8 @@ class Options:
         autocommit: bool | int,
         detect_types: int,
         read_mode: str | None,
+        replay: bool | None,
+        replay_limit: int | None,
         isolation_level: str | None,
         check_same_thread: bool,
     ) -> None:
@@ -172,6 +175,7 @@ class Options:
         # Only the PRAGMA limits the leader's wait too.
         self.pragma = None if busy_timeout is None else f"PRAGMA busy_timeout = {milliseconds(busy_timeout, 'busy_timeout')}"
         self.reads = parse_read_mode(read_mode) if read_mode else None
+        self.replay = replay_bytes(replay, replay_limit, node._replay if isinstance(node, Node) else None)
         self.autocommit = _is_autocommit(autocommit) or isolation_level is None
         self.expects_open_transaction = autocommit is False
         self.level = "" if isolation_level is None else parse_isolation_level(isolation_level)
@@ -217,6 +221,8 @@ class BaseConnection:
             check(lib.dqlitepy_session_set_column_info(session, 1))
         if options.reads:
             check(lib.dqlitepy_session_set_read_mode(session, *options.reads))
+        if options.replay is not None:
+            check(lib.dqlitepy_session_set_replay(session, options.replay))
 
     def _open(self) -> int:
         if not self._session:

@@ -174,6 +174,7 @@ _NEWER_SIGNATURES: dict[str, list[Any]] = {
     "session_set_lease": [Handle, Handle],
     "remove_log_callback": [c_uint],
     "session_set_foreign_keys": [Handle, c_int],
+    "session_set_replay": [Handle, c_uint64],
 }
 
 

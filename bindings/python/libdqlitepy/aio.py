@@ -85,6 +85,8 @@ class connect:  # noqa: N801 (it is called like a function)
         autocommit: bool | int = LEGACY_TRANSACTION_CONTROL,
         detect_types: int = 0,
         read_mode: str | None = None,
+        replay: bool | None = None,
+        replay_limit: int | None = None,
         isolation_level: str | None = "",
         check_same_thread: bool = False,
     ) -> None:
@@ -98,6 +100,8 @@ class connect:  # noqa: N801 (it is called like a function)
             autocommit=autocommit,
             detect_types=detect_types,
             read_mode=read_mode,
+            replay=replay,
+            replay_limit=replay_limit,
             isolation_level=isolation_level,
             check_same_thread=check_same_thread,
         )

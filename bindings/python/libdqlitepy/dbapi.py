@@ -142,6 +142,8 @@ def connect(
     autocommit: bool | int = LEGACY_TRANSACTION_CONTROL,
     detect_types: int = 0,
     read_mode: str | None = None,
+    replay: bool | None = None,
+    replay_limit: int | None = None,
     isolation_level: str | None = "",
     check_same_thread: bool = False,
 ) -> Connection:
@@ -152,7 +154,8 @@ def connect(
     the first one that changes something begins a transaction, which commit() or rollback() ends. `read_mode` is where reads
     are answered: by the "leader" (default), or by `node` itself, "linearizable" or "bounded:500" (at most 500 ms old); see
     docs/using/reads.md. `isolation_level` is as in the module sqlite3: None means `autocommit`. With `cluster_id` only that
-    cluster is used, wherever `addresses` lead; see docs/operating/clusters.md.
+    cluster is used, wherever `addresses` lead; see docs/operating/clusters.md. With `replay=True` a transaction of up to
+    `replay_limit` bytes (default: 1 MiB) continues after a lost leader; see docs/using/replay.md.
     """
     options = Options(
         node,
@@ -164,6 +167,8 @@ def connect(
         autocommit=autocommit,
         detect_types=detect_types,
         read_mode=read_mode,
+        replay=replay,
+        replay_limit=replay_limit,
         isolation_level=isolation_level,
         check_same_thread=check_same_thread,
     )

@@ -15,6 +15,7 @@ from typing import Any, Literal, NamedTuple
 from libdqlitepy import errors
 from libdqlitepy._closer import Closer
 from libdqlitepy._library import Handle, check, lib, text, text_from
+from libdqlitepy._replay import replay_bytes
 from libdqlitepy._statement import numbers_of
 from libdqlitepy._waiting import interruptible
 from libdqlitepy.sessions import SessionList, parse_sessions
@@ -85,6 +86,7 @@ class Node:
     of dqlitepy_node_set_... in include/dqlitepy.h; None leaves the library's default.
 
     `extensions` lists SQLite extensions: absolute paths, or pairs of a path and an entry point.
+    `replay` and `replay_limit` are the defaults of connect() for this node.
     """
 
     def __init__(
@@ -118,7 +120,10 @@ class Node:
         sticky_leader: bool = False,
         extensions: Iterable[str | os.PathLike[str] | tuple[str | os.PathLike[str], str]] = (),
         reader_extensions: bool | None = None,
+        replay: bool | None = None,
+        replay_limit: int | None = None,
     ) -> None:
+        self._replay = replay_bytes(replay, replay_limit)
         self.address, self.data_dir, self.bind_address = address, Path(data_dir), bind_address
         encoded, directory, handle = text(address, "the address"), text(self.data_dir, "the directory"), Handle()
         self.id: int = lib.dqlitepy_generate_node_id(encoded) if node_id is None else node_id

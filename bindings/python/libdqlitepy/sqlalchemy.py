@@ -21,7 +21,7 @@ from sqlalchemy import event, exc, types
 from sqlalchemy.dialects.sqlite.base import SQLiteDialect, SQLiteExecutionContext
 from sqlalchemy.engine import AdaptedConnection
 from sqlalchemy.pool import AsyncAdaptedQueuePool, Pool, QueuePool
-from sqlalchemy.util import await_only
+from sqlalchemy.util import asbool, await_only
 
 from libdqlitepy import aio, dbapi, errors
 from libdqlitepy._aio_queue import Queue
@@ -118,10 +118,15 @@ class Dialect(SQLiteDialect):
                 addresses += value
             elif name in ("timeout", "busy_timeout"):
                 options[name] = float(value[-1])
+            elif name == "replay":
+                options[name] = asbool(value[-1])
+            elif name == "replay_limit":
+                options[name] = int(value[-1])
             elif name == "node":
                 options[name] = get_registered_node(value[-1])
             else:
-                raise exc.ArgumentError(f"the URL has the unknown option {name!r}: there are host, node, timeout, busy_timeout")
+                known = "host, node, timeout, busy_timeout, replay, replay_limit"
+                raise exc.ArgumentError(f"the URL has the unknown option {name!r}: there are {known}")
         if addresses:
             options["addresses"] = addresses
         return [], options
