@@ -9,7 +9,7 @@ _DEFAULT_LIMIT = 1 << 20
 
 
 def replay_bytes(replay: bool | None, limit: int | None, inherited: int | None = None) -> int | None:
-    """Returns the argument of dqlitepy_session_set_replay, or None for the library's default. `inherited` is that of the node."""
+    """Returns the argument of dqlitepy_session_set_replay, or None for the library's default. `inherited` is the node's."""
     if replay not in (None, False, True):
         raise errors.ProgrammingError(f"replay is True, False or None, not {replay!r}")
     if limit is not None and not (replay and type(limit) is int and 0 < limit < 2**64):
