@@ -6,14 +6,32 @@ use crate::clock::Time;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-const WEEKDAYS: [&str; 7] = ["MON", "TUE", "WED", "THU", "FRI", "SAT", "SUN"];
-const MONTHS: [&str; 12] = [
-    "JAN", "FEB", "MAR", "APR", "MAY", "JUN", "JUL", "AUG", "SEP", "OCT", "NOV", "DEC",
-];
+const WEEKDAYS: &str = "MONDAY TUESDAY WEDNESDAY THURSDAY FRIDAY SATURDAY SUNDAY";
+const MONTHS: &str = "JANUARY FEBRUARY MARCH APRIL MAY JUNE JULY AUGUST SEPTEMBER OCTOBER NOVEMBER DECEMBER";
 const FORMS: &str = "write a time with its zone, such as 2026-01-31T12:00:00Z, or as `date -u` or `date -R` print it";
+
+/// Rewrites a duration such as "an Hour and 5 Minutes" for the crate humantime. A lone "M" stays, because it is not "m" there.
+pub fn plain_duration(text: &str) -> String {
+    if text.split(|c: char| !c.is_ascii_alphabetic()).any(|unit| unit == "M") {
+        return text.to_owned();
+    }
+    let text = text.to_ascii_lowercase();
+    let words = text
+        .split_whitespace()
+        .filter(|word| *word != "and")
+        .map(|word| match word {
+            "a" | "an" | "one" => "1",
+            _ => word
+                .strip_suffix(',')
+                .filter(|it| it.ends_with(char::is_alphabetic))
+                .unwrap_or(word),
+        });
+    words.collect::<Vec<_>>().join(" ")
+}
 
 /// Reads a duration such as "90s", "10 minutes" or "1h 30m".
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    let text = plain_duration(text);
     // The crate reads "5M" as five months, which is more likely a mistyped "5m".
     let duration = humantime::parse_duration(text.trim())
         .ok()
@@ -23,48 +41,93 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| "write at least one second, as a number and a unit, such as 30s, 10m, 6h or 7d".to_owned())
 }
 
-/// Reads a date with its time and zone, or a duration followed by "ago".
+/// Reads what `parse_date` does, and times that depend on the present: "now", "10 minutes ago" and "yesterday 12:00 UTC".
 pub fn parse_time(text: &str) -> Result<Time, String> {
-    match text.trim().strip_suffix("ago") {
+    let plain = plain_duration(text);
+    match plain.trim().strip_suffix("ago") {
         Some(duration) => Ok(Time::now().minus(parse_duration(duration)?)),
-        None => parse_date(text).map_err(|advice| format!("{advice}; or write \"10 minutes ago\"")),
+        None if plain == "now" => Ok(Time::now()),
+        None => read_date(text, Some(Time::now())).map_err(|advice| format!("{advice}; or write \"10 minutes ago\"")),
     }
 }
 
 /// Reads a date with its time and zone: RFC 3339, the forms of logs, or the output of `date -u` or `date -R` in English.
 pub fn parse_date(text: &str) -> Result<Time, String> {
-    let date = match OffsetDateTime::parse(text.trim(), &Rfc3339) {
-        Ok(date) => date,
-        Err(_) => Fields::read(&spelled_out(&text.trim().to_ascii_uppercase()))?
-            .date()
-            .ok_or(FORMS)?,
+    read_date(text, None)
+}
+
+fn read_date(text: &str, now: Option<Time>) -> Result<Time, String> {
+    let text = text.trim();
+    let date = match text.strip_prefix('@') {
+        Some(seconds) => seconds
+            .parse()
+            .ok()
+            .and_then(|it| OffsetDateTime::from_unix_timestamp(it).ok()),
+        None => match OffsetDateTime::parse(text, &Rfc3339) {
+            Ok(date) => Some(date),
+            Err(_) => Fields::read(&spelled_out(&text.to_ascii_uppercase()))?.date(now),
+        },
     };
-    let milliseconds = u64::try_from(date.unix_timestamp_nanos() / 1_000_000);
+    let milliseconds = u64::try_from(date.ok_or(FORMS)?.unix_timestamp_nanos() / 1_000_000);
     milliseconds.map(Time).map_err(|_| "the time is before 1970".to_owned())
+}
+
+fn is_number(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// Returns the position of a name that is written in full, or with at least three letters.
+fn position(names: &str, word: &str) -> Option<usize> {
+    names
+        .split(' ')
+        .position(|name| word.len() >= 3 && name.starts_with(word))
 }
 
 /// Splits the compact words of logs, such as "2026-01-31T12:00:00,5+0100" and "[31/JAN/2026:12:00:00", into those of `date`.
 fn spelled_out(text: &str) -> String {
     let date = |word: &str| {
-        let (date, rest) = word.split_at_checked(if word.get(2..3)? == "/" { 11 } else { 10 })?;
-        let words = match date.split(['-', '/']).collect::<Vec<_>>()[..] {
-            [day, month, year] if MONTHS.contains(&month) => [year, month, day],
-            [year, month, day] if year.len() == 4 => {
-                [year, *MONTHS.get(month.parse::<usize>().ok()?.checked_sub(1)?)?, day]
-            }
-            _ => return None,
+        let [first, month, rest] = word.splitn(3, ['-', '/', '.']).collect::<Vec<_>>()[..] else {
+            return None;
         };
-        Some((words.join(" "), rest.trim_start_matches(['T', ':']).to_owned()))
+        let (last, rest) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len()));
+        // The order of 01/02/2026 depends on the country.
+        let is_clear = first.len() == 4 || word[first.len()..].starts_with('.');
+        let number = || month.parse::<usize>().ok()?.checked_sub(1).filter(|_| is_clear);
+        let month = MONTHS.split(' ').nth(position(MONTHS, month).or_else(number)?)?;
+        is_number(first).then(|| {
+            (
+                format!("{first} {month} {last}"),
+                rest.trim_start_matches(['T', ':', '_']).to_owned(),
+            )
+        })
     };
     let split = |word: &str| {
-        let (date, rest) = date(word).unwrap_or_else(|| (String::new(), word.to_owned()));
+        let word = with_separators(word).unwrap_or_else(|| word.to_owned());
+        let (date, rest) = date(&word).unwrap_or((String::new(), word));
         if !rest.contains(':') {
             return format!("{date} {rest} ");
         }
-        let (clock, zone) = rest.split_at(rest.find(['+', '-', 'Z']).unwrap_or(rest.len()));
+        let end = rest.find(|c: char| c.is_ascii_alphabetic() || "+-".contains(c));
+        let (clock, zone) = rest.split_at(end.unwrap_or(rest.len()));
         format!("{date} {} {zone} ", clock.trim_end_matches(',').replace(',', "."))
     };
-    text.trim_matches(['[', ']']).split(' ').map(split).collect()
+    text.trim_matches(['[', ']']).split_whitespace().map(split).collect()
+}
+
+/// Expands "20260131T120000Z", as in the names of a store's files.
+fn with_separators(word: &str) -> Option<String> {
+    let (day, clock) = word.split_once('T')?;
+    (day.len() == 8 && is_number(day) && is_number(clock.get(..6)?)).then(|| {
+        format!(
+            "{}-{}-{}T{}:{}:{}",
+            &day[..4],
+            &day[4..6],
+            &day[6..],
+            &clock[..2],
+            &clock[2..4],
+            &clock[4..]
+        )
+    })
 }
 
 /// The words of a date. Their order differs between locales, so each one is recognised by its form.
@@ -73,6 +136,7 @@ struct Fields {
     weekday: Option<String>,
     year: Option<String>,
     month: Option<String>,
+    /// A number, "TODAY" or "YESTERDAY".
     day: Option<String>,
     clock: Option<String>,
     /// "AM" or "PM".
@@ -84,17 +148,33 @@ struct Fields {
 impl Fields {
     fn read(text: &str) -> Result<Self, String> {
         let mut fields = Self::default();
-        for word in text.split([' ', ',']).filter(|word| !word.is_empty()) {
-            let is_number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
-            let month = MONTHS.iter().position(|month| *month == word);
-            let (field, value) = match (word, month, word.len()) {
+        // JavaScript and mail headers add the zone's name in brackets.
+        let text = text
+            .trim_end()
+            .strip_suffix(')')
+            .and_then(|it| it.rsplit_once('('))
+            .map_or(text, |(before, _)| before);
+        for word in text.split([' ', ',']).filter(|word| !["", "AT"].contains(word)) {
+            let offset = ["UTC", "GMT"]
+                .iter()
+                .find_map(|it| word.strip_prefix(it))
+                .filter(|it| it.starts_with(['+', '-']));
+            let day = ["ST", "ND", "RD", "TH"]
+                .iter()
+                .find_map(|it| word.strip_suffix(it))
+                .filter(|it| is_number(it));
+            let word = offset.or(day).unwrap_or(word);
+            let (field, value) = match (word, position(MONTHS, word), word.len()) {
                 (_, Some(index), _) => (&mut fields.month, format!("{:02}", index + 1)),
                 ("AM" | "PM", ..) => (&mut fields.half, word.to_owned()),
+                ("TODAY" | "YESTERDAY", ..) => (&mut fields.day, word.to_owned()),
+                // Go writes the zone's name after the offset.
+                ("UTC" | "GMT", ..) if fields.offset.as_deref() == Some("+00:00") => continue,
                 ("UTC" | "GMT" | "Z", ..) => (&mut fields.offset, "Z".to_owned()),
-                _ if WEEKDAYS.contains(&word) => (&mut fields.weekday, word.to_owned()),
+                _ if position(WEEKDAYS, word).is_some() => (&mut fields.weekday, word.to_owned()),
                 _ if word.starts_with(['+', '-']) && word.is_ascii() => {
                     let digits = format!("{:0<5}", word.replace(':', ""));
-                    let is_complete = matches!(word.len(), 3 | 5 | 6);
+                    let is_complete = matches!((word.len(), word.find(':')), (3 | 5, None) | (6, Some(3)));
                     let offset = is_complete.then(|| format!("{}:{}", &digits[..3], &digits[3..]));
                     (&mut fields.offset, offset.ok_or(FORMS)?)
                 }
@@ -103,6 +183,9 @@ impl Fields {
                 _ if word.contains(':') => (&mut fields.clock, word.to_owned()),
                 // CST, IST and BST each stand for several zones.
                 (.., 3..=5) if word.ends_with('T') && word.bytes().all(|byte| byte.is_ascii_alphabetic()) => {
+                    if fields.offset.as_ref().is_some_and(|it| it != "Z") {
+                        continue;
+                    }
                     return Err(format!(
                         "names of zones such as {word} are ambiguous: write UTC or an offset such as +0100, as `date -R` does"
                     ));
@@ -117,17 +200,27 @@ impl Fields {
     }
 
     /// Returns None if a field is missing or out of range, or if the weekday contradicts the date.
-    fn date(self) -> Option<OffsetDateTime> {
+    fn date(self, now: Option<Time>) -> Option<OffsetDateTime> {
         let (hour, rest) = self.clock.as_deref()?.split_once(':')?;
         let hour = match (hour.parse::<u8>().ok()?, self.half.as_deref()) {
             (hour, None) => hour,
             (hour @ 1..=12, Some(half)) => hour % 12 + if half == "PM" { 12 } else { 0 },
             _ => return None,
         };
-        let (year, month, day, offset) = (self.year?, self.month?, self.day?, self.offset?);
-        let date = OffsetDateTime::parse(&format!("{year}-{month}-{day}T{hour:02}:{rest}{offset}"), &Rfc3339).ok()?;
-        let weekday = WEEKDAYS.get(usize::from(date.weekday().number_days_from_monday()))?;
-        self.weekday.is_none_or(|named| named == *weekday).then_some(date)
+        let (day, offset, seconds) = (self.day?, self.offset?, if rest.contains(':') { "" } else { ":00" });
+        let on = |day: &str| OffsetDateTime::parse(&format!("{day}T{hour:02}:{rest}{seconds}{offset}"), &Rfc3339).ok();
+        let date = match (self.year, self.month) {
+            (None, None) if !is_number(&day) => {
+                let (clock, back) = (on("1970-01-01")?, if day == "TODAY" { 0 } else { 86_400 });
+                let then = OffsetDateTime::from_unix_timestamp(i64::try_from(now?.0 / 1000).ok()? - back).ok()?;
+                then.checked_to_offset(clock.offset())?.replace_time(clock.time())
+            }
+            (year, month) => on(&format!("{}-{}-{day}", year?, month?))?,
+        };
+        let weekday = usize::from(date.weekday().number_days_from_monday());
+        self.weekday
+            .is_none_or(|named| position(WEEKDAYS, &named) == Some(weekday))
+            .then_some(date)
     }
 }
 

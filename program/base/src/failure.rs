@@ -192,6 +192,15 @@ pub fn output_failed(error: &io::Error) -> Failure {
     }
 }
 
+/// Returns a path as one word of a shell, for a command in an advice.
+pub fn quoted(path: impl AsRef<Path>) -> String {
+    let text = path.as_ref().to_string_lossy();
+    match text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-+".contains(c)) {
+        true => text.into_owned(),
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    }
+}
+
 /// Returns a function that turns an I/O error into a failure that names `path`.
 pub fn file_failed(path: &Path) -> impl Fn(io::Error) -> Failure {
     move |error| Failure::new(format!("{}: {error}", path.display()))

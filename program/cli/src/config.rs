@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf, absolute};
 
 use clap::{Arg, ArgAction, Args, Command};
-use dqlitepy_base::failure::{Failure, Result, file_failed};
+use dqlitepy_base::failure::{Failure, Result, file_failed, quoted};
 use dqlitepy_common::setting::with_home;
 use dqlitepy_folder::protocol::DEFAULT_DIRECTORY;
 use dqlitepy_supervisor::Run;
@@ -42,6 +42,14 @@ impl Place {
         }
     }
 
+    /// Returns a command for this file, to be shown as advice.
+    pub(crate) fn command(&self, words: &str) -> String {
+        match self.path == Path::new(DEFAULT) {
+            true => format!("`dqlitepy {words}`"),
+            false => format!("`dqlitepy {words} --config {}`", quoted(&self.path)),
+        }
+    }
+
     /// Returns None if the host has no file.
     pub(crate) fn read(&self) -> Result<Option<Settings>> {
         let path = &self.path;
@@ -51,31 +59,56 @@ impl Place {
             }
             found => found.map_err(file_failed(path))?,
         };
-        if found.mode() & 0o022 != 0 || ![0, rustix::process::geteuid().as_raw()].contains(&found.uid()) {
-            return Err(Failure::new(format!(
-                "other users can write {}, and so choose the program. What to do: give it to root or to this user, and \
-                 chmod go-w it",
-                path.display()
-            )));
-        }
+        check_writers(path, &found)?;
         let settings = Settings::new(read_table(path)?, path)?;
         Ok(Some(settings.relative_to(path.parent().unwrap_or(path))))
     }
 }
 
-/// Reads a TOML file. Errors do not quote it, because it may hold a secret.
-pub(crate) fn read_table(path: &Path) -> Result<Table> {
+pub(crate) fn check_writers(path: &Path, found: &fs::Metadata) -> Result<()> {
+    if found.mode() & 0o022 != 0 || ![0, rustix::process::geteuid().as_raw()].contains(&found.uid()) {
+        return Err(Failure::new(format!(
+            "other users can write {}, and so choose the program. What to do: give it to root or to this user, and \
+             chmod go-w it",
+            path.display()
+        )));
+    }
+    Ok(())
+}
+
+pub(crate) fn read_text(path: &Path) -> Result<String> {
     let found = fs::metadata(path).map_err(file_failed(path))?;
     if !found.is_file() || found.len() > LONGEST {
         return Err(Failure::new(format!("{} is not a small, regular file", path.display())));
     }
-    let text = fs::read_to_string(path).map_err(file_failed(path))?;
+    fs::read_to_string(path).map_err(file_failed(path))
+}
+
+/// Reads a TOML file. Errors do not quote it, because it may hold a secret.
+pub(crate) fn read_table(path: &Path) -> Result<Table> {
+    let text = read_text(path)?;
     let text = text.trim_start_matches('\u{feff}');
     text.parse().map_err(|error: toml::de::Error| {
         let before = text.bytes().take(error.span().map_or(0, |span| span.start));
         let line = before.filter(|byte| *byte == b'\n').count() + 1;
         Failure::new(format!("{}, line {line}: {}", path.display(), error.message().trim()))
     })
+}
+
+/// Resolves the symbolic links in the part of a path that exists.
+pub(crate) fn real_path(path: impl AsRef<Path>) -> PathBuf {
+    let path = absolute(&path).unwrap_or_else(|_| path.as_ref().to_owned());
+    let resolve = |part: &Path| Some(part.canonicalize().ok()?.join(path.strip_prefix(part).ok()?));
+    path.ancestors()
+        .find_map(resolve)
+        .as_ref()
+        .unwrap_or(&path)
+        .components()
+        .collect()
+}
+
+pub(crate) fn is_same_path(one: impl AsRef<Path>, other: impl AsRef<Path>) -> bool {
+    real_path(one) == real_path(other)
 }
 
 /// Returns the options that the file may set.

@@ -10,7 +10,7 @@
 //! | `run`, `folder` | program/run/supervisor |
 //! | `diff`, `undo`, `changes` | program/changes |
 //! | `backup`, `restore`, `databases`, `delete` | `commands::backup`, on top of program/backup |
-//! | `init`, `join`, `invite` | `setup` |
+//! | `init`, `join`, `invite`, `uninit` | `setup` |
 //! | `completions` | `cli::manual` |
 //! | `move` | `commands::relocate` |
 //! | all others | `commands` |
@@ -21,6 +21,7 @@ mod cli;
 mod commands;
 mod config;
 mod setup;
+mod variables;
 
 use dqlitepy_base::failure::{Failure, Result, output_failed};
 use dqlitepy_base::output::Mode;
@@ -41,7 +42,7 @@ fn main() {
     let code = dispatch(invocation).unwrap_or_else(|failure| {
         if !failure.is_closed() {
             let advice = if has_timeout { failure.timeout_advice() } else { "" };
-            terminal::warn(&format!("Error: {failure}{advice}"));
+            terminal::report_error(&format!("{failure}{advice}"));
         }
         failure.exit_code()
     });
@@ -107,6 +108,8 @@ fn dispatch(invocation: invocation::Invocation) -> Result<i32> {
         Some(Command::Init(options)) => setup::init(options, config),
         Some(Command::Join(options)) => setup::join(&options, config),
         Some(Command::Invite) => setup::invite(config),
+        Some(Command::Uninit(options)) => setup::uninit(&options, config),
+        Some(Command::HostTrial(trial)) => Ok(trial.run()),
         Some(Command::Completions { shell }) => manual::completions(shell),
         Some(Command::Certs(options)) => certs::certs(&options),
         Some(Command::Marker(options)) => marker::create(&options),

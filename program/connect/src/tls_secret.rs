@@ -3,11 +3,11 @@
 //! Members of different releases must derive the same authorities. So the salt, the labels and the titles never change.
 
 use std::fs::{self, File};
-use std::io::Read;
+use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::failure::{Failure, Result, quoted};
 use dqlitepy_common::secret::{self, Secret, TLS_SECRET_PREFIX};
 use rcgen::KeyPair;
 use ring::digest::{SHA256, digest};
@@ -159,10 +159,22 @@ impl TlsSecrets {
     }
 }
 
-const ADVICE: &str = "What to do: create a file with `dqlitepy secret FILE`, and copy it unchanged to every member";
+const ADVICE: &str =
+    "What to do: copy the file unchanged from a member; only for a new cluster, create one with `dqlitepy secret FILE`";
 
 fn read_file(path: &Path) -> std::result::Result<String, String> {
-    let unreadable = |error| format!("cannot be read: {error}. {ADVICE}");
+    let unreadable = |error: io::Error| match (error.kind(), fs::metadata(path), rustix::process::geteuid().as_raw()) {
+        (ErrorKind::PermissionDenied, Ok(found), user) if found.uid() != user => format!(
+            "cannot be read, because it belongs to the user {}. What to do: use sudo for a command; if the service itself \
+             says this, give it the file with `chown {user} {}`",
+            found.uid(),
+            quoted(path)
+        ),
+        (ErrorKind::PermissionDenied, ..) => {
+            format!("cannot be read: {error}. What to do: let this user read the file, and enter the folders above it")
+        }
+        _ => format!("cannot be read: {error}. {ADVICE}"),
+    };
     let found = fs::metadata(path).map_err(unreadable)?;
     // The same rule as for keys: root may share a file with a group.
     if found.is_file() && found.mode() & if found.uid() == 0 { 0o007 } else { 0o077 } != 0 {

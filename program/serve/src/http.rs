@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -46,20 +46,22 @@ struct Server {
     service: Arc<Service>,
     /// None at an address that has only /active.
     status: Option<Arc<StatusPage>>,
+    /// Connections to any other address than 127.0.0.1 get only /active.
+    is_local: bool,
     /// The connections that wait for their request, oldest first.
     waiting: Mutex<VecDeque<Arc<TcpStream>>>,
     answering: AtomicUsize,
 }
 
-/// Serves the pages in the background, and returns the bound address. `place` is an address, or a port on loopback.
-/// Without `status` it serves only /active.
-pub(super) fn open(place: &str, service: Arc<Service>, status: Option<Arc<StatusPage>>) -> Result<SocketAddr> {
-    let place = match place.parse::<u16>() {
-        Ok(port) => format!("127.0.0.1:{port}"),
-        Err(_) => place.to_owned(),
-    };
+/// Serves the pages in the background, and returns the bound address. Without `status` it serves only /active.
+pub(super) fn open(
+    place: &str,
+    service: Arc<Service>,
+    status: Option<Arc<StatusPage>>,
+    is_local: bool,
+) -> Result<SocketAddr> {
     let failed = |error: io::Error| Failure::new(format!("--http {place}: {error}"));
-    let listener = TcpListener::bind(&place).map_err(|error| match error.kind() {
+    let listener = TcpListener::bind(place).map_err(|error| match error.kind() {
         io::ErrorKind::AddrInUse => Failure::new(format!(
             "--http {place}: the port is in use by another socket. What to do: choose another port, or stop what listens there"
         )),
@@ -69,6 +71,7 @@ pub(super) fn open(place: &str, service: Arc<Service>, status: Option<Arc<Status
     let server = Arc::new(Server {
         service,
         status,
+        is_local,
         waiting: Mutex::default(),
         answering: AtomicUsize::new(0),
     });
@@ -111,7 +114,15 @@ impl Server {
             return send(connection, page, true);
         };
         let is_busy = self.answering.fetch_add(1, Ordering::SeqCst) >= ANSWERING;
+        let is_local = || {
+            connection
+                .local_addr()
+                .is_ok_and(|at| at.ip().to_canonical() == Ipv4Addr::LOCALHOST)
+        };
         let page = match method.as_str() {
+            "GET" | "HEAD" if path != "/active" && (self.status.is_none() || self.is_local && !is_local()) => {
+                ("404 Not Found", TEXT, "this address has only /active\n".to_owned())
+            }
             // A busy process is alive.
             "GET" | "HEAD" if is_busy && path == "/livez" => (OK, TEXT, "ok\n".to_owned()),
             "GET" | "HEAD" if is_busy && path != "/active" => (UNAVAILABLE, TEXT, "too many requests\n".to_owned()),
@@ -130,9 +141,6 @@ impl Server {
         };
         let leads = |leader: String| format!("ok, {leader} leads\n");
         match path {
-            _ if self.status.is_none() && path != "/active" => {
-                ("404 Not Found", TEXT, "this address has only /active\n".to_owned())
-            }
             "/metrics" => match self.service.metrics() {
                 Ok(text) => (OK, "text/plain; version=0.0.4; charset=utf-8", text + &log_metrics()),
                 Err(failure) => ("500 Internal Server Error", TEXT, format!("{failure}\n")),

@@ -6,6 +6,7 @@ mod backup;
 mod events;
 mod extensions;
 mod http;
+mod http_places;
 mod manager;
 mod options;
 mod secret;
@@ -17,9 +18,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dqlitepy_base::failure::Result;
-use dqlitepy_base::terminal::warn;
+use dqlitepy_base::terminal::report_error;
 
 pub use events::forward_log;
+pub use http_places::HttpPlaces;
 pub use options::{Serve, ServerOptions, StorageMode, listening_address};
 pub use server::Server;
 pub use service::{Service, lock};
@@ -36,7 +38,7 @@ pub fn serve(options: &Serve) -> Result<i32> {
     let events = events::listen(Arc::clone(&server.service))?;
     let is_started = match server.start() {
         Err(failure) if server.forbids_restart(&failure) => {
-            warn(&format!("Error: {failure}"));
+            report_error(&failure.message);
             return Ok(NEEDS_OPERATOR);
         }
         started => started?,

@@ -11,6 +11,7 @@ use dqlitepy_base::failure::{Cause, Failure, Result};
 use dqlitepy_base::terminal::notify;
 use dqlitepy_connect::{TlsSecrets, tls_files};
 
+use super::http_places::HttpPlaces;
 use super::options::ServerOptions;
 use super::service::{Hold, Service, failure_of, is_in};
 use super::status::StatusPage;
@@ -90,13 +91,23 @@ impl<'a> Server<'a> {
                 self.backup.overview(),
             );
             let status = status.map_err(|error| Failure::new(format!("starting a thread: {error}")))?;
-            let at = http::open(place, Arc::clone(&self.service), Some(status))?;
+            let node = (&*self.address, self.options.bind.as_deref().unwrap_or(&self.address));
+            let places = HttpPlaces::new(place, self.has_balancer.then_some(node));
+            let mut at = http::open(&places.pages, Arc::clone(&self.service), Some(status), places.is_local)?;
+            if places.is_local && at.ip().is_unspecified() {
+                log::info!(
+                    "a load balancer can ask /active at the port {} of every interface",
+                    at.port()
+                );
+                at.set_ip(std::net::Ipv4Addr::LOCALHOST.into());
+            }
             let pages = format!(
                 "HTTP: http://{at}/metrics, /livez, /healthz, /readyz and /active; the status page is http://{at}/"
             );
             log::info!("{pages}");
-            if self.has_balancer && place.parse::<u16>().is_ok() {
-                self.open_for_balancer(at.port());
+            // The kernel may have chosen the port.
+            if let Some((host, _)) = places.balancer.as_ref().and_then(|it| it.rsplit_once(':')) {
+                self.open_for_balancer(host, at.port());
             }
         }
         let is_stopping = || self.service.is_stopping();
@@ -125,13 +136,10 @@ impl<'a> Server<'a> {
     }
 
     /// Serves /active at the node's address too. The other pages stay on loopback, because they have no authentication.
-    fn open_for_balancer(&self, port: u16) {
-        let host = self.address.rsplit_once(':').map(|(host, _)| host);
-        if let Some(host) = host.filter(|host| !["127.0.0.1", "localhost"].contains(host)) {
-            match http::open(&format!("{host}:{port}"), Arc::clone(&self.service), None) {
-                Ok(at) => log::info!("a load balancer can ask http://{at}/active"),
-                Err(failure) => log::warn!("other hosts reach /active only with --http 0.0.0.0:{port} ({failure})"),
-            }
+    fn open_for_balancer(&self, host: &str, port: u16) {
+        match http::open(&format!("{host}:{port}"), Arc::clone(&self.service), None, false) {
+            Ok(at) => log::info!("a load balancer can ask http://{at}/active"),
+            Err(failure) => log::warn!("other hosts reach /active only with --http 0.0.0.0:{port} ({failure})"),
         }
     }
 
@@ -287,6 +295,7 @@ fn stop(node: &Node) -> Result<i32> {
     };
     failure.map_or_else(|| Ok(stopped?), Err)?;
     log::info!("stopped");
+    notify("STATUS=stopped");
     Ok(0)
 }
 

@@ -48,7 +48,7 @@ impl Address {
             return Err(Error::invalid(format!(
                 "{what} {text:?} means every interface, which no other node can dial: \
                  give the address at which the others reach this node, \
-                 and set_bind_address to listen on every interface"
+                 and listen on every interface with --bind (API: dqlitepy_node_set_bind_address)"
             )));
         }
         Ok(address)

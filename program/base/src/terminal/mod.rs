@@ -25,6 +25,13 @@ pub fn is_interactive() -> bool {
     std::io::stdin().is_terminal() && std::io::stdout().is_terminal()
 }
 
+/// Tells stderr and `systemctl status` why this process ends.
+pub fn report_error(message: &str) {
+    warn(&format!("Error: {message}"));
+    // systemd drops a message of more than 4 KiB.
+    notify_status(&format!("failed: {message:.1000}"));
+}
+
 /// Writes a line to stderr, with its control characters made visible.
 pub fn warn(message: &str) {
     stderr::write(format!("{}\n", crate::output::for_terminal(message)));

@@ -11,7 +11,10 @@ use dqlitepy_connect::Marker;
 
 use super::settings::Given;
 use super::values::{self, Kind, Origin};
-use crate::config::{Place, Settings, key_of};
+use super::{as_service, attached};
+use crate::config::{Place, Settings, is_same_path, key_of};
+use crate::setup::service_user;
+use crate::variables::{Variables, is_of_store};
 
 /// Removes `--config FILE`, which may stand anywhere before the program, and returns the file.
 pub(super) fn take_option(arguments: &mut Vec<OsString>) -> Option<PathBuf> {
@@ -29,10 +32,13 @@ pub(super) fn take_option(arguments: &mut Vec<OsString>) -> Option<PathBuf> {
 pub(super) fn complete(place: &Place, given: &Given<'_>, arguments: &mut Vec<OsString>) -> Result<bool> {
     let name = given.command.get_name();
     // These read or write the file themselves.
-    if ["init", "join", "invite", "secret"].contains(&name) || given.has("help") || given.has("version") {
+    if ["init", "join", "invite", "uninit", "secret"].contains(&name) || given.has("help") || given.has("version") {
         return Ok(false);
     }
-    let has_no_use = ["marker", "convert"].contains(&name) || given.has("attach");
+    if given.has("attach") {
+        return attached::complete(place, arguments).map(|()| false);
+    }
+    let has_no_use = ["marker", "convert"].contains(&name);
     if has_no_use && place.is_named {
         return Err(Failure::new("this command takes no --config"));
     }
@@ -46,12 +52,24 @@ pub(super) fn complete(place: &Place, given: &Given<'_>, arguments: &mut Vec<OsS
         "certs" => matches!(&given.operands[..], [dir] if !Path::new(dir).join("ca.crt").exists()),
         _ => !missing.is_empty(),
     };
+    // The unit has chosen the user and the variables then.
+    let is_unit = env::var_os("NOTIFY_SOCKET").is_some() && given.has("service");
     if has_no_use || !(is_needed || place.is_named) {
+        if name == "run" && !is_unit && names_the_folder(place, arguments) {
+            take_user(place, arguments)?;
+        }
         return Ok(false);
     }
-    let Some(settings) = place.read()? else {
+    let Some(mut settings) = place.read()? else {
         return Ok(false);
     };
+    let has_node = ["run", "serve"].contains(&name) || arguments.get(1).is_some_and(|it| it == "folder");
+    let variables = match is_unit {
+        true => Variables::default(),
+        false => read_variables(place, &mut settings, given, missing.contains(&"backup"))?,
+    };
+    let is_named = |store: String| given.operands.iter().any(|it| is_same_path(it, &store));
+    let uses_store = missing.contains(&"backup") || settings.get("backup").is_some_and(is_named);
     let mut added = Vec::new();
     for key in missing {
         let value = match key {
@@ -69,13 +87,78 @@ pub(super) fn complete(place: &Place, given: &Given<'_>, arguments: &mut Vec<OsS
         added.push(checked(place, key, kind, &value)?);
     }
     added.extend(options(place, &settings, given)?);
+    if uses_store {
+        added.extend(keys_of_store(&settings, given));
+    }
     if name == "run" && !arguments.iter().any(|word| word == "--") {
         arguments.push("--".into());
         arguments.extend(settings.all("program").into_iter().map(Into::into));
     }
     let at = given.depth + 1;
     arguments.splice(at..at, added.into_iter().map(Into::into));
+    if has_node && !is_unit {
+        take_user(place, arguments)?;
+    }
+    // Another store has other keys, and perhaps another endpoint.
+    as_service::export(&variables, |name, _| {
+        has_node
+            || if is_of_store(name) {
+                uses_store
+            } else {
+                name.starts_with("DQLITEPY_")
+            }
+    });
     Ok(true)
+}
+
+fn read_variables(place: &Place, settings: &mut Settings, given: &Given<'_>, needs_store: bool) -> Result<Variables> {
+    as_service::read_variables(place, settings).or_else(|failure| {
+        let name = given.command.get_name();
+        // Without them, the program may use another database. A service manager may have set them itself.
+        if name == "run" && !given.has("service") && env::var_os("INVOCATION_ID").is_none() {
+            return Err(Failure::new(format!(
+                "the program needs the service's variables, which root can pass on to it: {failure}"
+            )));
+        }
+        if needs_store || ["run", "serve"].contains(&name) {
+            warn(&format!("Warning: the service's variables are not read: {failure}"));
+        }
+        Ok(Variables::default())
+    })
+}
+
+fn names_the_folder(place: &Place, arguments: &[OsString]) -> bool {
+    let configured = place.read().ok().flatten().and_then(|it| it.get("databases"));
+    (configured.zip(as_service::value_of(arguments, "databases"))).is_some_and(|(one, other)| is_same_path(one, other))
+}
+
+/// Files of root in the folder or the data directory would break the service.
+fn take_user(place: &Place, arguments: &mut [OsString]) -> Result<()> {
+    service_user(place)?.map_or(Ok(()), |user| as_service::become_user_with_keys(&user, arguments))
+}
+
+/// Returns the options with which a command encrypts and decrypts the service's store as the service does.
+fn keys_of_store(settings: &Settings, given: &Given<'_>) -> Vec<String> {
+    let writes = given.command.get_name() == "backup" && !given.has("list") && !given.has("verify");
+    let (option, mut keys) = match writes {
+        true => (
+            "recipient",
+            settings
+                .all("backup-recipient")
+                .iter()
+                .flat_map(|it| it.split(','))
+                .map(str::to_owned)
+                .collect(),
+        ),
+        false => ("identity", settings.all("restore-identity")),
+    };
+    // The file may have been taken away after the first start.
+    keys.retain(|key| !key.starts_with('/') || std::fs::File::open(key).is_ok());
+    let applies = !given.has(option) && given.command.get_arguments().any(|it| key_of(it) == option);
+    keys.iter()
+        .filter(|_| applies)
+        .map(|key| format!("--{option}={key}"))
+        .collect()
 }
 
 /// Returns the keys for the leading operands that are left out.

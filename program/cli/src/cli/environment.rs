@@ -15,11 +15,12 @@ use super::values::{Kind, SECONDS};
 const PREFIX: &str = "DQLITEPY_";
 
 /// The variables that no option stands for.
-pub(super) const WITHOUT_OPTION: [(&str, Kind); 14] = [
+pub(super) const WITHOUT_OPTION: [(&str, Kind); 15] = [
     (crate::config::VARIABLE, Kind::File),
     ("DQLITEPY_ASSERT", Kind::Word),
     ("DQLITEPY_METADATA_SERVICE", Kind::Word),
     ("DQLITEPY_READ_MODE", Kind::Word),
+    ("DQLITEPY_REPLAY", Kind::Word),
     ("DQLITEPY_RUN_PARTS", Kind::Folder),
     ("DQLITEPY_SCRUB_SECONDS", SECONDS),
     ("DQLITEPY_STORAGE", Kind::Word),
@@ -38,13 +39,17 @@ const OTHERS: &str = "PAGER RUN_FOLDER RUN_SOCKET RUN_EXTENSION RUN_ATTACHED RUN
     BACKUP_SEED BACKUP_SEEDS BACKUP_ROUNDS RUN_LEASE NODE_EXTENSIONS READER_EXTENSIONS OPTIMIZE";
 
 /// Sets a variable, or removes it if the value is empty, because templates write empty values for missing ones.
-#[expect(unsafe_code, reason = "the library and clap read the environment themselves")]
 pub(super) fn set(name: &OsStr, value: &str) {
+    replace(name, Some(value).filter(|it| !it.is_empty()));
+}
+
+#[expect(unsafe_code, reason = "the library and clap read the environment themselves")]
+pub(super) fn replace(name: &OsStr, value: Option<&str>) {
     // SAFETY: only `invocation::parse` leads here, which `main` calls first. No other thread exists that could read the environment.
     unsafe {
         match value {
-            "" => env::remove_var(name),
-            _ => env::set_var(name, value),
+            None => env::remove_var(name),
+            Some(value) => env::set_var(name, value),
         }
     }
 }

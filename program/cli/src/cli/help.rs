@@ -19,6 +19,7 @@ Set up hosts:
   init       Set up the first host as a service with TLS
   join       Set up a further host from the invitation
   invite     Write the invitation anew
+  uninit     Undo the set-up of this host, and keep its data
 
 Watch a cluster:
   status     Show the members, the leader and the program

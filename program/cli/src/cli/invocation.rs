@@ -9,7 +9,7 @@ use std::process;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, CommandFactory, FromArgMatches};
 use dqlitepy_base::failure::{Failure, Result};
-use dqlitepy_base::terminal::warn;
+use dqlitepy_base::terminal::{notify_status, report_error};
 use dqlitepy_common::secret;
 use dqlitepy_connect::SECRET_VARIABLE;
 use dqlitepy_serve::NEEDS_OPERATOR;
@@ -35,7 +35,7 @@ pub(crate) struct Invocation {
 
 /// Parses the command line, in which options may precede the command. Wrong arguments end the program with 2.
 ///
-/// It changes the environment, so no other thread may exist yet.
+/// It changes the environment and the user, so no other thread may exist yet.
 pub(crate) fn parse() -> Invocation {
     let mut arguments: Vec<OsString> = env::args_os().collect();
     let named = configured::take_option(&mut arguments);
@@ -57,6 +57,8 @@ pub(crate) fn parse() -> Invocation {
     let given = if name == "run-program" {
         environment::remove_keys();
         None
+    } else if name == "host-trial" {
+        None
     } else {
         environment::warn_of_unknown(&command);
         Some(settings::normalize(&command, &mut arguments).unwrap_or_else(|refusal| refuse(&refusal, &name)))
@@ -64,7 +66,7 @@ pub(crate) fn parse() -> Invocation {
     let (config, is_service) = (Place::new(named), name == "run" || name == "serve");
     let completed = given.map_or(Ok(false), |given| configured::complete(&config, &given, &mut arguments));
     let is_configured = completed.unwrap_or_else(|failure| {
-        warn(&format!("Error: {failure}"));
+        report_error(&failure.message);
         process::exit(if is_service { NEEDS_OPERATOR } else { 1 })
     });
     let matches = hide_variables(Options::command()).try_get_matches_from(arguments);
@@ -81,6 +83,10 @@ pub(crate) fn parse() -> Invocation {
                 config.path.display(),
                 secret::redact(&error.to_string())
             );
+            notify_status(&format!(
+                "failed: the log names a wrong setting of {}",
+                config.path.display()
+            ));
             process::exit(NEEDS_OPERATOR);
         }
         exit_with(&error)
@@ -123,7 +129,7 @@ pub(super) fn hide_variables(command: Command) -> Command {
 
 /// Ends the program with the code of a wrong argument or, for a path, with that of a wrong setting.
 fn refuse(refusal: &settings::Refusal, command: &OsStr) -> ! {
-    warn(&format!("Error: {}", secret::redact(&refusal.message)));
+    report_error(&secret::redact(&refusal.message));
     process::exit(match refusal.kind.is_path() {
         true if command == "run" => NEEDS_OPERATOR,
         true => 1,

@@ -1,5 +1,7 @@
 //! The command line: its definition, its parsing and the manual page.
 
+mod as_service;
+mod attached;
 mod configured;
 mod environment;
 mod help;

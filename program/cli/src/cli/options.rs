@@ -131,8 +131,13 @@ pub(crate) enum Command {
     Init(crate::setup::Init),
     /// Set up a further host, or a replaced one, from an invitation
     Join(crate::setup::Join),
-    /// Write the invitation anew, with the present members, settings and secret
+    /// Write the invitation anew, with the present members, settings, variables and secret
     Invite,
+    /// Undo `init` or `join` on this host: stop the service, and set its unit and configuration aside. All data stays
+    Uninit(crate::setup::Uninit),
+    /// Try something for `init` or `join`, as the service's user
+    #[command(hide = true, subcommand)]
+    HostTrial(crate::setup::Trial),
     /// Write the completions for a shell
     Completions { shell: clap_complete::Shell },
     /// Run a node, with its log on stderr

@@ -5,6 +5,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use dqlitepy_backup::time_arguments::plain_duration;
 use dqlitepy_base::terminal::warn;
 use dqlitepy_common::secret;
 use dqlitepy_common::setting::{oddity, unwrapped, with_home};
@@ -20,6 +21,8 @@ pub(super) enum Kind {
     Cluster,
     /// A number of this unit.
     Time(Duration),
+    /// A time with its unit.
+    Duration,
     Mebibytes,
     /// A value whose parser refuses what it does not understand.
     Word,
@@ -43,7 +46,8 @@ impl Kind {
             "SECONDS" => SECONDS,
             "DAYS" => Self::Time(Duration::from_secs(86_400)),
             "MIB" => Self::Mebibytes,
-            "ADDRESS" | "ADDRESSES" | "DURATION" | "ID" | "MODE" | "TIME" => Self::Word,
+            "DURATION" => Self::Duration,
+            "ADDRESS" | "ADDRESSES" | "ID" | "MODE" | "TIME" => Self::Word,
             _ if argument.get_env().is_some() => Self::Word,
             _ => Self::Text,
         }
@@ -69,6 +73,7 @@ pub(super) fn read(kind: Kind, origin: Origin, written: &str) -> Result<String, 
         Kind::Folder | Kind::File | Kind::Store | Kind::Cluster => path(kind, origin, written),
         _ if value.bytes().all(|byte| byte.is_ascii_digit()) => Ok(value.to_owned()),
         Kind::Time(unit) => time(value, unit),
+        Kind::Duration => Ok(plain_duration(value)),
         Kind::Mebibytes => mebibytes(value),
         Kind::Word => Ok(match value.strip_prefix("bounded:").map(|age| time(age, MILLISECOND)) {
             Some(Ok(age)) => format!("bounded:{age}"),
@@ -187,7 +192,8 @@ fn refusal(kind: Kind, written: &str, mistake: &str) -> String {
 /// Converts a duration such as "5s" to a number of `unit`.
 fn time(value: &str, unit: Duration) -> Result<String, String> {
     // The crate reads "5M" as five months, which is more likely a mistyped "5m".
-    let duration = humantime::parse_duration(value).ok().filter(|_| !value.contains('M'));
+    let plain = plain_duration(value);
+    let duration = humantime::parse_duration(&plain).ok().filter(|_| !plain.contains('M'));
     let step = humantime::format_duration(unit);
     match duration.map(|duration| duration.as_nanos()) {
         Some(nanos) if nanos.is_multiple_of(unit.as_nanos()) => Ok((nanos / unit.as_nanos()).to_string()),

@@ -1,26 +1,30 @@
 //! Checks that the settings fit this host, before anything is written.
 
-use std::env;
-use std::io::ErrorKind;
-use std::net::{SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs, UdpSocket};
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf, absolute};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::failure::{Failure, Result, quoted};
 use dqlitepy_connect::authority::MEMBER;
 use dqlitepy_connect::{self as connect, CERTIFICATE, TlsSecrets};
+use dqlitepy_serve::listening_address;
 
+use super::trial;
 use super::user::User;
-use crate::config::Settings;
+use crate::config::{Settings, real_path};
 
 fn resolve(address: &str) -> Vec<SocketAddr> {
     address.to_socket_addrs().into_iter().flatten().collect()
 }
 
+fn is_here(address: &str) -> bool {
+    resolve(address).iter().any(|it| UdpSocket::bind((it.ip(), 0)).is_ok())
+}
+
 /// Returns the only member that is this host.
 pub(super) fn own_address(members: &[String]) -> Result<String> {
-    let is_here = |member: &&String| resolve(member).iter().any(|it| UdpSocket::bind((it.ip(), 0)).is_ok());
-    match members.iter().filter(is_here).collect::<Vec<_>>()[..] {
+    match members.iter().filter(|it| is_here(it)).collect::<Vec<_>>()[..] {
         [own] => Ok(own.clone()),
         _ => Err(Failure::new(format!(
             "the members {members:?} do not tell this host's address. What to do: say --address HOST:PORT"
@@ -28,27 +32,80 @@ pub(super) fn own_address(members: &[String]) -> Result<String> {
     }
 }
 
-/// At a repetition, the service itself may have the port.
-pub(super) fn address(settings: &Settings, is_repeated: bool) -> Result<()> {
-    let (address, members) = (settings.get("address").unwrap_or_default(), settings.members());
+fn port(address: &str) -> &str {
+    address.rsplit(':').next().unwrap_or_default()
+}
+
+/// Returns the node's listening address, with the option that sets it.
+fn bind(settings: &Settings) -> (&'static str, String) {
+    let key = if settings.has("bind") { "bind" } else { "address" };
+    let Ok(bind) = listening_address(&settings.get(key).unwrap_or_default());
+    (key, bind)
+}
+
+pub(super) fn addresses(settings: &Settings) -> Result<()> {
+    let ((_, bind), members) = (bind(settings), settings.members());
     // This checks the form of each address.
     connect::client(&members.join(","), 1)?;
-    let Ok(bind) = dqlitepy_serve::listening_address(&settings.get("bind").unwrap_or(address));
-    match TcpListener::bind(&bind) {
-        Err(error) if !(is_repeated && error.kind() == ErrorKind::AddrInUse) => {
-            return Err(Failure::new(format!(
-                "this host cannot listen at {bind}: {error}. What to do: correct --address, or stop what uses the port"
-            )));
-        }
-        _ => {}
-    }
-    let is_reachable = |address: &String| resolve(address).iter().any(|it| !it.ip().is_loopback());
-    if !is_reachable(&bind) && members.iter().any(is_reachable) {
+    if let Some(twice) = members
+        .iter()
+        .find(|one| members.iter().filter(|other| other == one).count() > 1)
+    {
         return Err(Failure::new(format!(
-            "here {bind} is on loopback, which the others cannot reach. What to do: correct /etc/hosts, or say --bind :PORT"
+            "--cluster names {twice} twice, so the cluster would lack a host. What to do: list each host once"
+        )));
+    }
+    let is_loopback = |address: &String| resolve(address).iter().map(|it| it.ip().is_loopback()).min();
+    if is_loopback(&bind) == Some(true) && members.iter().any(|it| is_loopback(it) == Some(false)) {
+        return Err(Failure::new(format!(
+            "here {bind} is on loopback, which the others cannot reach. What to do: correct /etc/hosts, or add `--bind :{}`",
+            port(&bind)
         )));
     }
     Ok(())
+}
+
+/// Listens where the service will.
+pub(super) fn ports(user: &User, settings: &Settings) -> Result<()> {
+    let (key, bind) = bind(settings);
+    let mut wanted = vec![format!("{key}={bind}")];
+    if let Some(Ok(http)) = settings.get("http").map(|it| listening_address(&it)) {
+        let has_balancer = ["one-instance", "restart", "check"].iter().any(|key| settings.has(key));
+        let address = settings.get("address").unwrap_or_default();
+        let places = dqlitepy_serve::HttpPlaces::new(&http, has_balancer.then_some((&address, &bind)));
+        let check = settings.get("check").unwrap_or_default();
+        let checked = resolve(check.split('/').nth(2).unwrap_or_default());
+        // The service only warns if this host lacks the balancer's address, as behind NAT.
+        for place in [places.pages]
+            .into_iter()
+            .chain(places.balancer.filter(|it| is_here(it)))
+        {
+            let is_checked = |at: &SocketAddr| {
+                checked
+                    .iter()
+                    .any(|it| it == at || at.ip().is_unspecified() && it.port() == at.port())
+            };
+            if resolve(&place).iter().any(is_checked) {
+                return Err(Failure::new(format!(
+                    "--http {http} would take the program's port, and answer --check in its place. What to do: give --http \
+                     a port of its own, for the status page and the probes"
+                )));
+            }
+            wanted.push(format!("http={place}"));
+        }
+    }
+    trial::attempt(user, "listen", &wanted)
+}
+
+/// Returns whether the data directory has certificates of this secret, or None if it has no certificates.
+pub(super) fn trusts(dir: &Path, secrets: &TlsSecrets) -> Option<bool> {
+    let trusted = std::fs::read_to_string(dir.join(CERTIFICATE)).ok()?;
+    Some(
+        secrets
+            .signing
+            .authority(&MEMBER)
+            .is_ok_and(|it| trusted.contains(&it.certificate)),
+    )
 }
 
 /// Refuses to give an existing node another address or a secret that its cluster does not know.
@@ -58,62 +115,65 @@ pub(super) fn existing_node(settings: &Settings, secrets: &TlsSecrets) -> Result
         return Ok(());
     };
     let has_others = dqlitepy::directory_addresses(&dir).is_ok_and(|members| members.len() > 1);
-    let (trusted, authority) = (
-        std::fs::read_to_string(dir.join(CERTIFICATE)).ok(),
-        secrets.signing.authority(&MEMBER)?,
-    );
-    let problem = match trusted {
+    let problem = match trusts(&dir, secrets) {
         _ if has_others && known.first() != settings.get("address").as_ref() => {
             "with another address. What to do: use `dqlitepy move`"
         }
-        Some(trusted) if !trusted.contains(&authority.certificate) => {
-            "with other certificates. What to do: give `init` its --tls-secret"
-        }
+        Some(false) => "with other certificates. What to do: give init that node's --tls-secret",
         None if has_others => "of a cluster without TLS. What to do: move the cluster to TLS first",
         _ => return Ok(()),
     };
+    // The folder's placeholders belong to that node's cluster.
+    let folder = settings.get("databases").map(PathBuf::from).filter(|it| it.exists());
+    let moves = [&dir]
+        .into_iter()
+        .chain(&folder)
+        .map(|it| format!("`mv -T {0} {0}.former`", quoted(it)));
     Err(Failure::new(format!(
-        "{} holds a node {problem}, or name another --dir",
-        dir.display()
+        "{} holds a node {problem}; or to begin without its data, run {}",
+        dir.display(),
+        moves.collect::<Vec<_>>().join(" and ")
     )))
 }
 
-/// Refuses a secret that a running member rejects. Members that are down prove nothing.
-pub(super) fn secret(settings: &Settings, secrets: &TlsSecrets) -> Result<()> {
+/// Returns a running member that rejects the secret, unless another one accepts it. Members that are down prove nothing.
+pub(super) fn rejecting_member(settings: &Settings, secrets: &TlsSecrets) -> Result<Option<String>> {
     let (certificate, key) = secrets.identity(&MEMBER)?;
     connect::set_tls(&certificate, &key, None)?;
-    for member in settings.members() {
-        match connect::client(&member, 1000)?.leader().map_err(Failure::from) {
-            Ok(_) => break,
-            Err(failure) if failure.needs_operator() => {
-                return Err(Failure::new(format!(
-                    "{member} does not accept the invitation's secret. What to do: write a new invitation there, with \
-                     `dqlitepy invite`"
-                )));
-            }
+    let listens = |member: &str| {
+        resolve(member)
+            .iter()
+            .any(|it| TcpStream::connect_timeout(it, Duration::from_secs(2)).is_ok())
+    };
+    let (own, mut rejecting) = (settings.get("address"), None);
+    for member in settings
+        .members()
+        .into_iter()
+        .filter(|it| own.as_ref() != Some(it) && listens(it))
+    {
+        match connect::client(&member, 10_000)?.status(&member).map_err(Failure::from) {
+            Ok(_) => return Ok(None),
+            Err(failure) if failure.needs_operator() => rejecting = rejecting.or(Some(member)),
             Err(_) => {}
         }
     }
-    Ok(())
+    Ok(rejecting)
+}
+
+pub(super) fn is_in_folder(settings: &Settings, file: &Path) -> bool {
+    settings
+        .get("databases")
+        .is_some_and(|folder| real_path(file).starts_with(real_path(folder)))
 }
 
 /// Refuses a file with the secret below the folder, where `--files` would hand it to readers and backups.
 pub(super) fn outside_folder(settings: &Settings, file: &Path) -> Result<()> {
-    let real = |path: &Path| {
-        let path = absolute(path).ok()?;
-        path.ancestors()
-            .find_map(|it| Some(it.canonicalize().ok()?.join(path.strip_prefix(it).ok()?)))
-    };
-    match settings
-        .get("databases")
-        .and_then(|folder| real(folder.as_ref()))
-        .zip(real(file))
-    {
-        Some((folder, file)) if file.starts_with(&folder) => Err(Failure::new(format!(
+    match is_in_folder(settings, file) {
+        true => Err(Failure::new(format!(
             "{} is in the replicated folder, where the secret must not be. What to do: choose another place",
-            file.components().as_path().display()
+            real_path(file).display()
         ))),
-        _ => Ok(()),
+        false => Ok(()),
     }
 }
 
@@ -151,42 +211,4 @@ pub(super) fn own_files(user: &User, config: &Path) -> Result<()> {
         }
     }
     Ok(())
-}
-
-/// Returns the program with its whole path, because a service has neither this PATH nor this working directory.
-pub(super) fn locate_program(mut program: Vec<String>) -> Result<Vec<String>> {
-    let Some((name, arguments)) = program.split_first_mut() else {
-        return Ok(program);
-    };
-    let is_relative_file = |word: &&String| Path::new(word).is_file() && !Path::new("/").join(word).exists();
-    if let Some(file) = arguments
-        .iter()
-        .find(is_relative_file)
-        .filter(|_| !Path::new(name).ends_with("env"))
-    {
-        return Err(Failure::new(format!(
-            "a service starts in /, where it would not find {file}. What to do: write its whole path, or put `env -C FOLDER` \
-             before the program"
-        )));
-    }
-    let found = match name.contains('/') {
-        true => Some(PathBuf::from(&name)),
-        false => env::split_paths(&env::var_os("PATH").unwrap_or_default())
-            .map(|it| it.join(&name))
-            .find(|it| it.is_file()),
-    };
-    if let Some(path) = found.and_then(|path| absolute(path).ok()) {
-        *name = path.to_string_lossy().into_owned();
-    }
-    Ok(program)
-}
-
-pub(super) fn executable(user: &User, program: &str) -> Result<()> {
-    match user.passes(r#"file=$(command -v "$1") && test -f "$file" -a -x "$file""#, program) {
-        true => Ok(()),
-        false => Err(Failure::new(format!(
-            "the user {} cannot run {program}. What to do: install it for all users",
-            user.name
-        ))),
-    }
 }

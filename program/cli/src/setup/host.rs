@@ -15,8 +15,9 @@ use rustix::process::geteuid;
 use super::options::Setup;
 use super::plan::{Plan, Readers};
 use super::user::User;
-use super::{checks, invitation, unit};
+use super::{checks, environment, folders, invitation, program, trial, unit};
 use crate::config::{Place, Settings};
+use crate::variables::Variables;
 
 pub(super) struct Host<'a> {
     config: &'a Place,
@@ -57,10 +58,7 @@ impl<'a> Host<'a> {
                 "this needs root. What to do: use sudo, or name a --config in a folder of yours, and no --user",
             ));
         }
-        let name = match unit::plain(config.path.file_stem().unwrap_or_default().as_ref())? {
-            stem if stem.starts_with("dqlitepy") => stem.to_owned(),
-            stem => format!("dqlitepy-{stem}"),
-        };
+        let name = unit::name(config)?;
         Ok(Self {
             config,
             setup,
@@ -79,7 +77,7 @@ impl<'a> Host<'a> {
     }
 
     /// Adds what every host needs.
-    fn complete(&self, settings: &mut Settings) -> Result<()> {
+    pub(super) fn complete(&self, settings: &mut Settings) -> Result<()> {
         let mut members = settings.members();
         members.extend(
             settings
@@ -102,22 +100,109 @@ impl<'a> Host<'a> {
         Ok(())
     }
 
+    /// Refuses to change a set-up. This comes first, because the service that runs would fail other checks.
+    fn check_repetition(&self, settings: &Settings, secrets: &TlsSecrets) -> Result<()> {
+        let (path, secret) = (&self.config.path, self.config.path.with_extension("secret"));
+        let differing = if secret.exists() && TlsSecrets::read(&utf8(&secret)?.to_owned().into())? != *secrets {
+            &secret
+        } else if path.exists() && self.config.read()?.as_ref() != Some(settings) {
+            path
+        } else {
+            return Ok(());
+        };
+        Err(Failure::new(format!(
+            "{} exists with another content, so nothing was changed. What to do: undo this host's set-up with {}, which \
+             keeps its data, and repeat this command; for a second service, name another --config",
+            differing.display(),
+            self.config.command("uninit")
+        )))
+    }
+
+    fn check_folders(&self, settings: &Settings) -> Result<()> {
+        let (state, is_new) = (self.state(), !self.config.path.exists());
+        let home = utf8(&state)?;
+        if self.uses_state(settings) {
+            folders::usable(&self.user, home, home, None)?;
+        }
+        for (key, folder) in folders::written(settings) {
+            let options = |key| settings.all(key).into_iter().map(move |it| format!("--{key}={it}"));
+            let patterns = match key {
+                "databases" => Some(options("files").chain(options("except")).collect()),
+                "dir" => Some(Vec::new()),
+                _ => None,
+            };
+            folders::usable(&self.user, home, &folder, patterns)?;
+            if is_new && self.has_systemd {
+                folders::lasting(key, &folder)?;
+            }
+            if key == "backup" && settings.has("mount") && checks::is_in_folder(settings, folder.as_ref()) {
+                return Err(Failure::new(format!(
+                    "the mount would hide {folder} from the backup. What to do: name a --backup outside the folder"
+                )));
+            }
+        }
+        let Some(folder) = settings.get("databases").filter(|_| is_new) else {
+            return Ok(());
+        };
+        folders::unused(&folder)?;
+        if settings.has("mount") {
+            trial::mount(&self.user, &folder).map_err(|failure| {
+                Failure::new(format!(
+                    "the user {} cannot mount {folder}: {failure}; or use --no-mount on all hosts",
+                    self.user.name
+                ))
+            })?;
+        }
+        Ok(())
+    }
+
+    fn uses_state(&self, settings: &Settings) -> bool {
+        settings
+            .get("dir")
+            .is_some_and(|dir| Path::new(&dir).starts_with(self.state()))
+    }
+
+    /// Refuses a secret with which this host would wait for the others for ever.
+    fn check_members(&self, settings: &Settings, secrets: &TlsSecrets, invites: bool) -> Result<()> {
+        let Some(member) = checks::rejecting_member(settings, secrets)? else {
+            return Ok(());
+        };
+        let [invite, join, uninit] = ["invite", "join FILE", "uninit"].map(|it| self.config.command(it));
+        let rejected = format!("{member} runs with another secret, and only one host may run init. What to do:");
+        Err(Failure::new(match (invites, self.config.path.exists()) {
+            (false, _) => format!(
+                "{member} does not accept the invitation's secret. What to do: write a new invitation there, with {invite}"
+            ),
+            (true, false) => format!("{rejected} run {invite} there, copy the invitation to this host, and run {join}"),
+            (true, true) => format!(
+                "{rejected} keep the host that has your data, or any one. On the others, run {uninit}, and {join} with its invitation"
+            ),
+        }))
+    }
+
     /// Returns the service's command.
-    fn check(&self, settings: &Settings, secrets: &TlsSecrets) -> Result<String> {
+    fn check(&self, settings: &Settings, secrets: &TlsSecrets, variables: &Variables, invites: bool) -> Result<String> {
         let path = &self.config.path;
         checks::outside_folder(settings, path)?;
         checks::own_files(&self.user, path)?;
-        checks::address(settings, path.exists())?;
-        checks::existing_node(settings, secrets)?;
+        self.check_repetition(settings, secrets)?;
         let own = env::current_exe().map_err(file_failed("/proc/self/exe".as_ref()))?;
-        for program in settings.get("program").as_deref().into_iter().chain([utf8(&own)?]) {
-            checks::executable(&self.user, program)?;
+        program::executable(&self.user, utf8(&own)?)?;
+        checks::addresses(settings)?;
+        // At a repetition, the service itself has the ports.
+        if !path.exists() {
+            environment::check(self.config, variables, settings)?;
+            checks::ports(&self.user, settings)?;
         }
-        if let Some(lack) = settings.has("mount").then(|| self.user.lack_of_fuse()).flatten() {
-            return Err(Failure::new(format!(
-                "the mount needs {lack}. What to do: provide that, or use --no-mount"
-            )));
-        }
+        self.check_members(settings, secrets, invites)?;
+        checks::existing_node(settings, secrets)?;
+        self.check_folders(settings)?;
+        let gets_files = settings.has("files") && (!invites || settings.has("restore-from"));
+        program::check(
+            &self.user,
+            &settings.all("program"),
+            settings.get("databases").filter(|_| gets_files).as_deref(),
+        )?;
         let verb = if settings.has("program") { "run" } else { "serve" };
         Ok(format!(
             "{} {verb} --service --config {}",
@@ -126,47 +211,46 @@ impl<'a> Host<'a> {
         ))
     }
 
-    fn plan(&self, settings: &Settings, secrets: &TlsSecrets, command: &str, invites: bool) -> Result<Plan<'_>> {
+    fn plan(
+        &self,
+        settings: &Settings,
+        secrets: &TlsSecrets,
+        variables: &Variables,
+        command: &str,
+        invites: bool,
+    ) -> Result<Plan<'_>> {
         let (path, user, state) = (&self.config.path, &self.user, self.state());
         let mut plan = Plan::new(user);
-        if user.ids.is_none() {
-            plan.run(&[
-                "useradd",
-                "--system",
-                "--user-group",
-                "--shell=/usr/sbin/nologin",
-                "--home-dir",
-                utf8(&state)?,
-                &user.name,
-            ]);
+        if let Some(words) = user.creation(utf8(&state)?) {
+            plan.run(&words);
         }
-        if settings
-            .get("dir")
-            .is_some_and(|dir| Path::new(&dir).starts_with(&state))
-        {
-            plan.folder(&state)?;
+        if self.uses_state(settings) {
+            plan.folder(&state);
         }
-        let folders = ["databases", "dir", "backup"]
-            .into_iter()
-            .filter_map(|key| settings.get(key));
-        for folder in folders.filter(|it| !it.contains("://")) {
-            plan.folder(folder.as_ref())?;
+        folders::written(settings).for_each(|(_, folder)| plan.folder(folder.as_ref()));
+        // The checks have compared the next three files, if they exist.
+        if !variables.values.is_empty() {
+            plan.file(&path.with_extension("env"), variables.text(), Readers::Operator, || {
+                Ok(true)
+            })?;
         }
-        let secret = path.with_extension("secret");
-        plan.file(&secret, secrets.file_content(), Readers::Service, || {
-            Ok(TlsSecrets::read(&utf8(&secret)?.to_owned().into())? == *secrets)
-        })?;
+        plan.file(
+            &path.with_extension("secret"),
+            secrets.file_content(),
+            Readers::Service,
+            || Ok(true),
+        )?;
         let text = format!(
             "# The keys are the options of `dqlitepy run --help`. Restart the service after a change.\n{}",
             settings.0
         );
-        plan.file(path, text, Readers::All, || {
-            Ok(self.config.read()?.as_ref() == Some(settings))
-        })?;
+        plan.file(path, text, Readers::All, || Ok(true))?;
         if invites {
+            let mut settings = settings.clone();
+            environment::overrides(variables).for_each(|(key, value)| settings.set(key, value));
             let (file, text) = (
                 path.with_extension("invitation"),
-                invitation::text(settings, path, &user.name, secrets),
+                invitation::text(&settings, variables, path, &user.name, secrets),
             );
             let fits = || {
                 invitation::read(&file).map(|old| {
@@ -177,7 +261,7 @@ impl<'a> Host<'a> {
         }
         if self.has_systemd {
             let name = format!("{}.service", self.name);
-            let file = Path::new("/etc/systemd/system").join(&name);
+            let file = unit::path(&self.name);
             let text = unit::text(
                 command,
                 utf8(&path.with_extension("env"))?,
@@ -195,10 +279,40 @@ impl<'a> Host<'a> {
         Ok(plan)
     }
 
-    pub(super) fn install(&self, mut settings: Settings, secrets: &TlsSecrets, invites: bool) -> Result<i32> {
-        self.complete(&mut settings)?;
-        let command = self.check(&settings, secrets)?;
-        let plan = self.plan(&settings, secrets, &command, invites)?;
+    fn explain_variables(&self, settings: &Settings, own: &Variables) -> Result<()> {
+        let (file, invite) = (self.config.path.with_extension("env"), self.config.command("invite"));
+        let kept = invitation::read(&self.config.path.with_extension("invitation"));
+        if kept.is_ok_and(|it| it.variables != environment::carried(own)) {
+            return report::line(&format!(
+                "The invitation has other variables than {}. Renew it with {invite}.",
+                file.display()
+            ));
+        }
+        environment::describe(own, &settings.get("address").unwrap_or_default())?;
+        let has_bucket = ["backup", "restore-from"]
+            .iter()
+            .any(|key| settings.get(key).is_some_and(|it| it.contains("://")));
+        if !self.has_systemd || !own.values.is_empty() || !(has_bucket || settings.has("program")) {
+            return Ok(());
+        }
+        report::line(&format!(
+            "The service gets no variable of this shell. Put those of the program, and a bucket's keys, into {} with the \
+             mode 600. If you do that later, restart the service and run {invite} before other hosts join.",
+            file.display()
+        ))
+    }
+
+    /// `carried` has the variables of the invitation, and is None on the first host.
+    pub(super) fn install(
+        &self,
+        settings: &Settings,
+        secrets: &TlsSecrets,
+        carried: Option<&Variables>,
+    ) -> Result<i32> {
+        let (own, invites) = (environment::read(self.config)?, carried.is_none());
+        let variables = carried.unwrap_or(&own);
+        let command = self.check(settings, secrets, &own, invites)?;
+        let plan = self.plan(settings, secrets, variables, &command, invites)?;
         report::line("The settings:")?;
         settings
             .0
@@ -207,24 +321,31 @@ impl<'a> Host<'a> {
             .try_for_each(|line| report::line(&format!("  {line}")))?;
         report::line(&format!("The plan for a service of the user {}:", self.user.name))?;
         plan.show()?;
-        let has_bucket = ["backup", "restore-from"]
-            .iter()
-            .any(|key| settings.get(key).is_some_and(|it| it.contains("://")));
-        if has_bucket && self.has_systemd {
-            let file = self.config.path.with_extension("env");
-            report::line(&format!(
-                "The service gets no variable of this shell. Put the bucket's keys into {}, with the mode 600.",
-                file.display()
-            ))?;
+        if invites {
+            self.explain_variables(settings, &own)?;
         }
         if self.setup.dry_run {
             return report::line("Nothing was changed (--dry-run).").map(|()| 0);
         }
         confirm("No existing file is changed.", self.setup.confirm.yes)?;
         plan.carry_out()?;
+        let awaits_others = invites && self.has_systemd && settings.members().len() > 1;
+        // Another host may have run `init` at the same moment.
+        if awaits_others {
+            self.check_members(settings, secrets, invites)?;
+        }
+        let (name, user) = (&self.name, &self.user.name);
         report::line(&match self.has_systemd {
-            true => format!("The service runs: see `systemctl status {}`.", self.name),
-            false => format!("Run this as the user {}:\n  {command}", self.user.name),
+            true if awaits_others => format!(
+                "The service has started, and serves once all hosts have joined: see `systemctl status {name}`."
+            ),
+            true => format!("The service has started: see `systemctl status {name}`."),
+            false if self.user.is_current() || variables.values.is_empty() => {
+                format!("Run this as the user {user}:\n  {command}")
+            }
+            false => format!(
+                "Run this as root, so that it reads the variables before it becomes the user {user}:\n  {command}"
+            ),
         })?;
         report::line(&match invites {
             true if settings.members().len() < 2 => {

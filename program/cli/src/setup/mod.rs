@@ -1,27 +1,37 @@
-//! Implements `init`, `join` and `invite`, which set hosts up as a service (docs/operating/hosts.md).
+//! Implements `init`, `join`, `invite` and `uninit`, which set hosts up as a service (docs/operating/hosts.md).
 //!
-//! This file decides the settings. `host` checks them with `checks` and `user`, and turns them into a `plan`.
+//! This file decides the settings. `host` checks them with `checks`, `environment`, `folders` and `program`, which use `trial`
+//! and `user`, and turns them into a `plan`.
 
 mod checks;
+mod environment;
+mod folders;
 mod host;
 mod invitation;
 mod options;
 mod plan;
+mod program;
+mod trial;
+mod uninit;
 mod unit;
 mod user;
 
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{env, fs};
 
-use dqlitepy_base::failure::{Failure, Result, file_failed};
+use dqlitepy_base::failure::{Failure, Result, file_failed, quoted};
 use dqlitepy_base::report;
 use dqlitepy_connect::{TlsSecret, TlsSecrets, tls_files};
 
-use crate::config::{Place, Settings};
+use crate::config::{Place, Settings, is_same_path};
+use crate::variables::Variables;
 use host::Host;
-pub(crate) use options::{Init, Join};
-use user::User;
+pub(crate) use options::{Init, Join, Uninit};
+pub(crate) use trial::Trial;
+pub(crate) use uninit::uninit;
+pub(crate) use unit::service_user;
+pub(crate) use user::User;
 
 const RETENTION: &str = "30d";
 
@@ -32,7 +42,7 @@ pub(crate) fn init(Init { given, setup }: Init, config: &Place) -> Result<i32> {
         settings.set("address", checks::own_address(&settings.members())?);
     }
     if settings.has("program") {
-        settings.set("program", checks::locate_program(settings.all("program"))?);
+        settings.set("program", program::locate(settings.all("program"))?);
     }
     if settings.has("backup") && !settings.has("backup-keep") {
         settings.set("backup-keep", RETENTION);
@@ -41,9 +51,13 @@ pub(crate) fn init(Init { given, setup }: Init, config: &Place) -> Result<i32> {
         return Err(Failure::new("--mount contradicts --no-mount"));
     }
     if settings.has("files") && !settings.has("mount") && !setup.no_mount {
-        match host.user.lack_of_fuse() {
-            None => settings.set("mount", true),
-            Some(lack) => report::line(&format!("The folder cannot be mounted without {lack}."))?,
+        // A repetition keeps the choice, and leaves the folder of a running service alone.
+        let earlier = config.read().ok().flatten().map(|it| Ok(it.has("mount")));
+        let folder = settings.get("databases").unwrap_or_default();
+        match earlier.unwrap_or_else(|| trial::mount(&host.user, &folder).map(|()| true)) {
+            Ok(true) => settings.set("mount", true),
+            Ok(false) => {}
+            Err(failure) => report::line(&format!("The folder cannot be mounted: {failure}."))?,
         }
     }
     explain_preloading(&settings)?;
@@ -56,7 +70,15 @@ pub(crate) fn init(Init { given, setup }: Init, config: &Place) -> Result<i32> {
     {
         checks::outside_folder(&settings, file)?;
     }
+    host.complete(&mut settings)?;
+    // After `uninit`, the data that has stayed still needs its secret.
+    let dir = settings.directory().unwrap_or_default();
+    let is_trusted = |path: &PathBuf| {
+        let read = TlsSecrets::read(&path.to_string_lossy().into_owned().into());
+        read.is_ok_and(|secrets| checks::trusts(dir.as_ref(), &secrets) == Some(true))
+    };
     let earlier = Some(config.path.with_extension("secret")).filter(|path| path.exists());
+    let earlier = earlier.or_else(|| uninit::former_secrets(config).into_iter().rfind(is_trusted));
     let secrets = match given
         .secret
         .or(earlier.map(|path| path.to_string_lossy().into_owned().into()))
@@ -67,7 +89,7 @@ pub(crate) fn init(Init { given, setup }: Init, config: &Place) -> Result<i32> {
             other: None,
         },
     };
-    host.install(settings, &secrets, true)
+    host.install(&settings, &secrets, None)
 }
 
 pub(crate) fn join(options: &Join, config: &Place) -> Result<i32> {
@@ -87,6 +109,14 @@ pub(crate) fn join(options: &Join, config: &Place) -> Result<i32> {
              --address, or run `dqlitepy invite` on a present member",
         ));
     }
+    if let Some(folder) = own.get("databases") {
+        check_other_folder(
+            &settings,
+            (!options.keep_variables).then_some(&invitation.variables),
+            &folder,
+        )?;
+    }
+    environment::describe(&invitation.variables, &settings.get("address").unwrap_or_default())?;
     settings.move_to(&address);
     settings.0.extend(own.0);
     if options.setup.no_mount {
@@ -94,13 +124,38 @@ pub(crate) fn join(options: &Join, config: &Place) -> Result<i32> {
     }
     checks::outside_folder(&settings, &options.invitation)?;
     let host = Host::new(config, &options.setup, &settings, Some(invitation.user))?;
-    checks::secret(&settings, &invitation.secrets)?;
+    if !options.keep_variables {
+        environment::compare(config, &invitation.variables)?;
+    }
+    host.complete(&mut settings)?;
     explain_preloading(&settings)?;
-    host.install(settings, &invitation.secrets, false)
+    host.install(&settings, &invitation.secrets, Some(&invitation.variables))
+}
+
+/// Refuses to replicate one folder while the program is told to use another.
+fn check_other_folder(invited: &Settings, variables: Option<&Variables>, folder: &str) -> Result<()> {
+    let former = invited.get("databases").unwrap_or_default();
+    let names_it = |text: &str| {
+        text.split(&former)
+            .skip(1)
+            .any(|rest| rest.is_empty() || rest.starts_with(['/', ':', ' ']))
+    };
+    let is_named = invited.all("program").iter().any(|it| names_it(it))
+        || variables.is_some_and(|it| it.values.values().any(|value| names_it(value)));
+    if !is_named || is_same_path(&former, folder) || fs::read_link(&former).is_ok_and(|it| it == Path::new(folder)) {
+        return Ok(());
+    }
+    Err(Failure::new(format!(
+        "the program's arguments or variables name {former}, which this host would not replicate. What to do: leave out \
+         --databases, or run `ln -sT {} {}`",
+        quoted(folder),
+        quoted(&former)
+    )))
 }
 
 pub(crate) fn invite(config: &Place) -> Result<i32> {
-    let mut settings = config.read()?.unwrap_or_default();
+    let (mut settings, variables) = (config.read()?.unwrap_or_default(), environment::read(config)?);
+    environment::overrides(&variables).for_each(|(key, value)| settings.set(key, value));
     let secret = settings.get("tls-secret").ok_or_else(|| {
         Failure::new(format!(
             "{} names no tls-secret. What to do: run this on a host of `init` or `join`",
@@ -125,8 +180,15 @@ pub(crate) fn invite(config: &Place) -> Result<i32> {
     if path.exists() {
         invitation::read(&path)?;
     }
-    let text = invitation::text(&settings, &config.path, &user.name, &TlsSecrets::read(&secret.into())?);
+    let text = invitation::text(
+        &settings,
+        &variables,
+        &config.path,
+        &user.name,
+        &TlsSecrets::read(&secret.into())?,
+    );
     tls_files::write(&path, &text, 0o600)?;
+    environment::describe(&variables, &settings.get("address").unwrap_or_default())?;
     report::line(&invitation::advice(&path)).map(|()| 0)
 }
 

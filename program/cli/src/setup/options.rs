@@ -1,4 +1,4 @@
-//! The options of `init` and `join`.
+//! The options of `init`, `join` and `uninit`.
 
 use std::path::PathBuf;
 
@@ -39,10 +39,22 @@ pub(crate) struct Join {
     /// The invitation that `init` or `invite` has written
     #[arg(value_name = "FILE")]
     pub(super) invitation: PathBuf,
+    /// Accept this host's environment file although the invitation has other variables
+    #[arg(long)]
+    pub(super) keep_variables: bool,
     #[command(flatten)]
     pub(super) given: Recorded<false>,
     #[command(flatten)]
     pub(super) setup: Setup,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Uninit {
+    /// Show the plan, and change nothing
+    #[arg(long)]
+    pub(super) dry_run: bool,
+    #[command(flatten)]
+    pub(super) confirm: Confirm,
 }
 
 #[derive(Args, Debug)]

@@ -45,26 +45,10 @@ impl<'a> Plan<'a> {
             .push(Step::Run(words.iter().map(|&word| word.to_owned()).collect()));
     }
 
-    pub(super) fn folder(&mut self, path: &Path) -> Result<()> {
+    pub(super) fn folder(&mut self, path: &Path) {
         // Root cannot look at another user's mount.
-        let existing = path
-            .ancestors()
-            .find(|it| it.try_exists().unwrap_or(true))
-            .unwrap_or(path);
-        let script = match existing == path || self.user.is_current() {
-            true => r#"test -d "$1" -a -x "$1" -a -w "$1""#,
-            false => r#"test -d "$1" -a -x "$1""#,
-        };
-        if !self.user.passes(script, existing) {
-            return Err(Failure::new(format!(
-                "the user {} cannot use the folder {}. What to do: name another --user or folder, or change its owner",
-                self.user.name,
-                existing.display()
-            )));
-        }
-        self.steps
-            .extend((existing != path).then(|| Step::Folder(path.to_owned())));
-        Ok(())
+        let is_missing = matches!(path.try_exists(), Ok(false));
+        self.steps.extend(is_missing.then(|| Step::Folder(path.to_owned())));
     }
 
     /// An existing file stays if it `fits`, and is an error otherwise.

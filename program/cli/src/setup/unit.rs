@@ -1,10 +1,56 @@
-//! Writes the systemd unit.
+//! Writes the systemd unit, and finds an installed one.
 
-use std::path::Path;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 
 use dqlitepy_base::failure::{Failure, Result};
 
 use super::user::User;
+use crate::config::{Place, is_same_path};
+
+/// Returns the name of a configuration's unit, without its ending.
+pub(super) fn name(config: &Place) -> Result<String> {
+    Ok(match plain(config.path.file_stem().unwrap_or_default().as_ref())? {
+        stem if stem.starts_with("dqlitepy") => stem.to_owned(),
+        stem => format!("dqlitepy-{stem}"),
+    })
+}
+
+pub(super) fn path(name: &str) -> PathBuf {
+    format!("/etc/systemd/system/{name}.service").into()
+}
+
+/// Returns the unit's text if the unit runs this very configuration. One in another folder may have the same name.
+pub(super) fn installed(config: &Place) -> Option<String> {
+    let text = fs::read_to_string(path(&name(config).ok()?)).ok()?;
+    let command = text.lines().find(|line| line.starts_with("ExecStart="))?;
+    let file = command
+        .split_whitespace()
+        .skip_while(|word| *word != "--config")
+        .nth(1)?;
+    is_same_path(file, &config.path).then_some(text)
+}
+
+/// Returns the user that `init` or `join` has chosen, if this process is root and that user is not.
+pub(crate) fn service_user(config: &Place) -> Result<Option<User>> {
+    if !rustix::process::geteuid().is_root() {
+        return Ok(None);
+    }
+    let user = match installed(config) {
+        Some(text) => text
+            .lines()
+            .rev()
+            .find_map(|line| line.strip_prefix("User="))
+            .map(|it| User::find(it.trim()))
+            .transpose()?,
+        // In a container, the secret may belong to an id without a user.
+        None => fs::metadata(config.path.with_extension("secret"))
+            .ok()
+            .and_then(|it| User::find(&it.uid().to_string()).ok()),
+    };
+    Ok(user.filter(|user| !user.is_current()))
+}
 
 /// Refuses a path that would need quotes in a unit or a shell.
 pub(super) fn plain(path: &Path) -> Result<&str> {
@@ -44,7 +90,7 @@ Type=notify
 User={name}
 EnvironmentFile=-{variables}
 ExecStart={command}
-ExecReload=/bin/sh -c 'kill -HUP $MAINPID'
+# No ExecReload: settings need a restart, and HUP ends a program that has no handler for it.
 # Only dqlitepy gets TERM, so the node outlasts the program.
 KillMode=mixed
 # A waiting host stays for the active one, and then hands over. `run` extends this by its --stop-timeout.

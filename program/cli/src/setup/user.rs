@@ -1,6 +1,7 @@
-//! Looks up the service's user, and tries out what it may do.
+//! Looks up the service's user, and acts as that user.
 
-use std::fs;
+use std::ffi::CString;
+use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
@@ -9,18 +10,18 @@ use dqlitepy_base::failure::{Failure, Result};
 use rustix::process::{getegid, geteuid};
 
 /// Stands for a user that does not exist yet.
-const NOBODY: u32 = 65_534;
-const CAP_SYS_ADMIN: u64 = 1 << 21;
+pub(super) const NOBODY: u32 = 65_534;
 
-pub(super) struct User {
-    pub(super) name: String,
+pub(crate) struct User {
+    pub(crate) name: String,
+    pub(crate) home: String,
     /// Its id and its group's, if it exists.
-    pub(super) ids: Option<(u32, u32)>,
+    pub(crate) ids: Option<(u32, u32)>,
 }
 
 impl User {
     /// Takes a name or an id.
-    pub(super) fn find(name: &str) -> Result<Self> {
+    pub(crate) fn find(name: &str) -> Result<Self> {
         if name.is_empty()
             || name.starts_with('-')
             || !name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
@@ -33,7 +34,8 @@ impl User {
             &String::from_utf8_lossy(&entry).split(':').collect::<Vec<_>>()[..],
             name.parse::<u32>().ok(),
         ) {
-            ([name, _, user, group, ..], _) => Ok(Self {
+            ([name, _, user, group, _, home, ..], _) => Ok(Self {
+                home: (*home).to_owned(),
                 name: (*name).to_owned(),
                 ids: user.parse().ok().zip(group.parse().ok()),
             }),
@@ -42,6 +44,7 @@ impl User {
             ))),
             (_, id) => Ok(Self {
                 name: name.to_owned(),
+                home: String::new(),
                 ids: id.map(|id| (id, getegid().as_raw())),
             }),
         }
@@ -52,7 +55,17 @@ impl User {
     }
 
     /// Returns whether a shell command succeeds for this user. `path` is its `$1`.
-    pub(super) fn passes(&self, script: &'static str, path: impl AsRef<Path>) -> bool {
+    pub(crate) fn passes(&self, script: &'static str, path: impl AsRef<Path>) -> bool {
+        let output = self
+            .command()
+            .args(["sh", "-c", script, "sh"])
+            .arg(path.as_ref())
+            .output();
+        output.is_ok_and(|output| output.status.success())
+    }
+
+    /// Returns a command that runs its arguments as this user, in the service's working directory.
+    pub(super) fn command(&self) -> Command {
         let mut command = Command::new("env");
         match self.ids {
             _ if self.is_current() => &mut command,
@@ -64,27 +77,40 @@ impl User {
             ]),
             None => command.uid(NOBODY).gid(NOBODY),
         };
+        command.current_dir("/");
         command
-            .args(["sh", "-c", script, "sh"])
-            .arg(path.as_ref())
-            .current_dir("/");
-        command.output().is_ok_and(|output| output.status.success())
     }
 
-    /// Says what this user lacks for a mount.
-    pub(super) fn lack_of_fuse(&self) -> Option<&'static str> {
-        let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let bound = status
-            .lines()
-            .find_map(|line| u64::from_str_radix(line.strip_prefix("CapBnd:")?.trim(), 16).ok());
-        if !self.passes(r#"test -c "$1" && : <> "$1""#, "/dev/fuse") {
-            Some("/dev/fuse with the mode 666")
-        } else if !self.passes(r#"test "$(id -u)" = 0 || test -u "$(command -v "$1")""#, "fusermount3") {
-            Some("the package fuse3")
-        } else {
-            bound
-                .is_some_and(|bound| bound & CAP_SYS_ADMIN == 0)
-                .then_some("the capability SYS_ADMIN")
+    /// Makes this process of root one of this user, with the user's groups and no way back.
+    #[expect(unsafe_code, reason = "only the C library knows a user's groups")]
+    pub(crate) fn assume(&self) -> Result<()> {
+        let (Some((user, group)), Ok(name)) = (self.ids, CString::new(&*self.name)) else {
+            return Err(Failure::new(format!("the service's user {} does not exist", self.name)));
+        };
+        // SAFETY: the name is a string that outlives the call, and the other arguments are numbers.
+        match unsafe {
+            libc::initgroups(name.as_ptr(), group) == 0 && libc::setgid(group) == 0 && libc::setuid(user) == 0
+        } {
+            true => Ok(()),
+            false => Err(Failure::new(format!(
+                "becoming the user {}: {}",
+                self.name,
+                io::Error::last_os_error()
+            ))),
         }
+    }
+
+    /// Returns the command that creates this user, unless the user exists.
+    pub(super) fn creation<'a>(&'a self, home: &'a str) -> Option<[&'a str; 7]> {
+        let words = [
+            "useradd",
+            "--system",
+            "--user-group",
+            "--shell=/usr/sbin/nologin",
+            "--home-dir",
+            home,
+            &self.name,
+        ];
+        self.ids.is_none().then_some(words)
     }
 }

@@ -146,7 +146,8 @@ fn decide(hosts: &[Host], offers: &[Offer], listed: &[String]) -> Verdict {
         (true, false) => Verdict::Import(importers),
         (false, _) => Verdict::Refuse(format!(
             "the hosts have different files, so nothing was imported: {}. What to do: start again with --import-from and the \
-             address of the host whose files count, or move the others out of the folder. Every file is kept",
+             address of the host whose files count (with a configuration: `dqlitepy run --import-from ADDRESS`), or move \
+             the others out of the folder. Every file is kept",
             conflicts.join("; ")
         )),
     }

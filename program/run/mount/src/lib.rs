@@ -59,6 +59,6 @@ mod warden;
 
 pub use cover::{lock_if_prepared, uncover, unlock};
 pub use host::Host;
-pub use mounting::{Mount, check_rights, clear_dead_mount, is_mounted};
+pub use mounting::{Mount, check_rights, clear_dead_mount, is_mounted, try_mount};
 pub use tripwire::Tripwire;
 pub use warden::watch;

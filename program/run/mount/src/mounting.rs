@@ -29,7 +29,8 @@ use crate::warden::Warden;
 
 const DEVICE: &str = "/dev/fuse";
 const ADVICE: &str = "as an ordinary user, install fusermount3 (the package fuse3), own the folder, and leave out systemd's \
-    NoNewPrivileges; in a container, add --cap-add SYS_ADMIN --security-opt apparmor=unconfined";
+    NoNewPrivileges; where AppArmor confines fusermount3, allow the folder in /etc/apparmor.d/local/fusermount3; \
+    in a container, add --cap-add SYS_ADMIN --security-opt apparmor=unconfined";
 
 /// A mounted folder. Dropping it kills the processes that still use a database, and unmounts it.
 pub struct Mount {
@@ -79,7 +80,7 @@ impl Mount {
         let _ = cover::lay(&folder);
         let session = Session::new(requests, &folder, &configuration())
             .inspect_err(|_| drop(cover::uncover(&folder)))
-            .map_err(|error| io::Error::other(format!("{}. What to do: {ADVICE}", error.to_string().trim())))?;
+            .map_err(|error| with_advice(&error))?;
         let _ = tree.context.kernel.set(session.notifier());
         let _ = tree.context.warden.device.set(session.as_fd().try_clone_to_owned()?);
         let (table, kept) = (
@@ -216,6 +217,19 @@ fn configuration() -> Config {
     };
     config.n_threads = Some(THREADS);
     config
+}
+
+fn with_advice(error: &io::Error) -> io::Error {
+    io::Error::other(format!("{}. What to do: {ADVICE}", error.to_string().trim()))
+}
+
+/// Mounts an empty file system with the options of the real one, and unmounts it.
+pub fn try_mount(directory: &Path) -> io::Result<()> {
+    struct Empty;
+    impl fuser::Filesystem for Empty {}
+    check_rights()?;
+    drop(Session::new(Empty, directory, &configuration()).map_err(|error| with_advice(&error))?);
+    clear_dead_mount(directory)
 }
 
 /// Fails with advice if a mount is certain to fail.

@@ -100,7 +100,7 @@ fn refuse_other_options() -> Result<(), Exit> {
     let mut options = words
         .take_while(|word| word != "--")
         .filter(|word| word.starts_with("--"));
-    match options.find(|option| option.split('=').next() != Some("--attach")) {
+    match options.find(|option| !matches!(option.split('=').next(), Some("--attach" | "--config"))) {
         Some(option) => Err(Exit(
             WRONG_ARGUMENTS,
             format!(

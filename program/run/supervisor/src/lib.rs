@@ -59,7 +59,11 @@ pub fn run(options: Run) -> i32 {
     heaps::limit();
     let ended = match &options.attach {
         Some(directory) => attach::run(directory, &options.program),
-        None => host::run(options),
+        None => host::run(options).inspect(|code| {
+            if ![0, 143].contains(code) {
+                dqlitepy_base::terminal::notify_status(&format!("the program has ended with the exit code {code}"));
+            }
+        }),
     };
     ended.unwrap_or_else(status::Exit::report)
 }

@@ -46,7 +46,7 @@ pub struct Run {
     /// The node's data directory, created if it is missing [default: FOLDER/.dqlitepy]
     #[arg(long, value_name = "DIR", env = "DQLITEPY_DIR")]
     pub(super) dir: Option<PathBuf>,
-    /// Start no node, and use the `dqlitepy run` that has this data directory. For cron jobs and shells; takes no other option
+    /// Start no node, and use the `dqlitepy run` that has this data directory, or without DIR the configured one. For cron jobs and shells; takes no other option
     #[arg(long, value_name = "DIR")]
     pub(super) attach: Option<PathBuf>,
     /// How long a deleted database can be brought back

@@ -1,7 +1,7 @@
 //! The exit codes of `run` that are not the program's. They are those of shells and of sysexits.h.
 
 use dqlitepy_base::failure::Failure;
-use dqlitepy_base::terminal::{renamed, warn};
+use dqlitepy_base::terminal::{renamed, report_error};
 
 pub(super) const WRONG_ARGUMENTS: i32 = 2;
 pub(super) const NOT_RUNNING: i32 = 69;
@@ -19,7 +19,7 @@ pub(super) struct Exit(pub(super) i32, pub(super) String);
 impl Exit {
     /// Prints the reason, and returns the code.
     pub(super) fn report(self) -> i32 {
-        warn(&format!("Error: {}", renamed(&self.1)));
+        report_error(&renamed(&self.1));
         self.0
     }
 }

@@ -11,6 +11,8 @@ use dqlitepy_connect::{self as connect, Connection};
 use dqlitepy_folder::protocol::{DEFAULT_DIRECTORY, PLACEHOLDER_SIZE};
 use dqlitepy_folder::{CATALOG, Catalog, Record, data_directory};
 
+use crate::setup::User;
+
 /// Stands in the catalog in place of the host that imports a database.
 const IMPORTER: &str = "dqlitepy restore";
 
@@ -76,6 +78,16 @@ pub(super) fn check_new_path(path: &str, cluster: &str) -> Result<()> {
     match file.symlink_metadata() {
         // The placeholder of a database that was just deleted is no obstacle.
         Ok(found) if !found.is_file() || found.len() != PLACEHOLDER_SIZE => refuse("is in use"),
+        // Root cannot look into another user's mount.
+        Err(error) if error.kind() == ErrorKind::PermissionDenied && rustix::process::geteuid().is_root() => {
+            match User::find(&record.user.to_string())?.passes(
+                r#"LC_ALL=C stat "$1" 2>&1 | grep -q 'No such file or directory$'"#,
+                &file,
+            ) {
+                true => Ok(()),
+                false => refuse("is in use"),
+            }
+        }
         Err(error) if error.kind() != ErrorKind::NotFound => refuse(&format!("cannot be used: {error}")),
         _ => Ok(()),
     }

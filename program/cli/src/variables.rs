@@ -1,0 +1,130 @@
+//! Reads and writes a service's environment file, by the rules of systemd's `EnvironmentFile=` (systemd.exec(5)).
+//!
+//! The file holds keys, so messages show only names.
+
+use std::collections::BTreeMap;
+use std::iter::Peekable;
+use std::path::Path;
+use std::str::Chars;
+
+use dqlitepy_base::failure::Result;
+
+use crate::config::read_text;
+
+#[derive(Clone, Default, PartialEq)]
+pub(crate) struct Variables {
+    pub(crate) values: BTreeMap<String, String>,
+    /// The names that follow the word `export`. systemd ignores those lines.
+    pub(crate) exported: Vec<String>,
+}
+
+impl Variables {
+    /// A missing file has no variables.
+    pub(crate) fn read(path: &Path) -> Result<Self> {
+        match path.try_exists() {
+            Ok(false) => Ok(Self::default()),
+            _ => Ok(Self::parse(&read_text(path)?)),
+        }
+    }
+
+    pub(crate) fn parse(text: &str) -> Self {
+        let (mut found, mut rest) = (Self::default(), text.chars().peekable());
+        while let Some(first) = rest.find(|c| !c.is_ascii_whitespace()) {
+            let (mut name, is_comment) = (first.to_string(), "#;".contains(first));
+            while let Some(next) = rest.next_if(|c| !"\r\n".contains(*c) && (is_comment || *c != '=')) {
+                name.push(next);
+            }
+            if rest.next() != Some('=') {
+                continue;
+            }
+            let value = read_value(&mut rest);
+            match name.split_ascii_whitespace().collect::<Vec<_>>()[..] {
+                [name] if is_name(name) && !value.contains('\0') => drop(found.values.insert(name.to_owned(), value)),
+                ["export", name] if is_name(name) => found.exported.push(name.to_owned()),
+                _ => {}
+            }
+        }
+        found
+    }
+
+    pub(crate) fn text(&self) -> String {
+        let line = |(name, value): (&String, &String)| {
+            let escape = |text: String, c| text.replace(c, &format!("\\{c}"));
+            format!("{name}=\"{}\"\n", ESCAPED.chars().fold(value.clone(), escape))
+        };
+        self.values.iter().map(line).collect()
+    }
+
+    /// Lists the names of the variables that `is_meant` accepts with their values. Returns None if there are none.
+    pub(crate) fn names(&self, is_meant: impl Fn(&str, &str) -> bool) -> Option<String> {
+        let meant = self.values.iter().filter(|(name, value)| is_meant(name, value));
+        let names: Vec<&str> = meant.map(|(name, _)| name.as_str()).collect();
+        (!names.is_empty()).then(|| names.join(", "))
+    }
+}
+
+/// The characters that a backslash protects between double quotes.
+const ESCAPED: &str = "\\\"`$";
+
+fn is_name(name: &str) -> bool {
+    !name.starts_with(|c: char| c.is_ascii_digit()) && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+}
+
+/// Quotes count only before the first plain character, and a `#` begins no comment.
+fn read_value(rest: &mut Peekable<Chars<'_>>) -> String {
+    let (mut value, mut length, mut quote, mut is_plain) = (String::new(), 0, None, false);
+    while let Some(next) = rest.next() {
+        match (quote, next) {
+            (None, '\r' | '\n') => break,
+            (None, ' ' | '\t') => {
+                value.extend(is_plain.then_some(next));
+                continue;
+            }
+            (None, '"' | '\'') if !is_plain => quote = Some(next),
+            (None, _) => {
+                is_plain = true;
+                value.extend(if next == '\\' {
+                    rest.next().filter(|c| !"\r\n".contains(*c))
+                } else {
+                    Some(next)
+                });
+            }
+            (Some(opening), _) if next == opening => quote = None,
+            (Some('"'), '\\') => match rest.next() {
+                None | Some('\n') => {}
+                Some(c) if ESCAPED.contains(c) => value.push(c),
+                Some(c) => value.extend(['\\', c]),
+            },
+            (Some(_), _) => value.push(next),
+        }
+        length = value.len();
+    }
+    value.truncate(length);
+    value
+}
+
+/// Returns whether the variable tells how to reach a bucket.
+pub(crate) fn is_of_store(name: &str) -> bool {
+    let plain = name.trim_start_matches("DQLITEPY_BACKUP_").to_ascii_uppercase();
+    plain.ends_with("_PROXY")
+        || ["AWS_", "AZURE_", "GOOGLE_", "SSL_CERT_", "DQLITEPY_METADATA_"]
+            .iter()
+            .any(|it| plain.starts_with(it))
+}
+
+/// Judges by the words of the name, and by a password in a URL.
+pub(crate) fn is_secret(name: &str, value: &str) -> bool {
+    const ENDINGS: [&str; 8] = [
+        "SECRET",
+        "KEY",
+        "TOKEN",
+        "PASS",
+        "PASSWD",
+        "PASSWORD",
+        "PASSPHRASE",
+        "IDENTITY",
+    ];
+    let name = name.to_ascii_uppercase();
+    let host = value.split_once("://").and_then(|(_, rest)| rest.split('/').next());
+    name.split('_').any(|word| ENDINGS.iter().any(|it| word.ends_with(it))) || host.is_some_and(|it| it.contains('@'))
+}
