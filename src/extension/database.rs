@@ -3,15 +3,15 @@
 use std::collections::VecDeque;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Instant;
 
 use dqlitepy_session::snapshot::{self, Shared};
 use parking_lot::{FairMutex, Mutex};
 
+use super::access::Access;
 use super::guessed_locks::GuessedLocks;
 use super::handover::Handover;
-use super::keeper::Keeper;
 use super::openers::Openers;
 use super::rehearsal::Rehearsal;
 use super::settings::Settings;
@@ -44,19 +44,21 @@ pub(super) struct Database {
     settings: Settings,
     /// The fences of named leases among the settings.
     pub(super) leases: Option<String>,
-    keeper: Arc<Keeper>,
+    access: Arc<Access>,
     reads: Arc<Reads>,
     timeout: Timeout,
     has_looked_for_older: AtomicBool,
     /// Held by the thread that waits in the leader's queue (see `one_by_one`).
     asking: FairMutex<()>,
+    /// The number of connections with an open write transaction.
+    pub(super) writers: AtomicUsize,
     pub(super) cache: Mutex<Cache>,
     pub(super) openers: Mutex<Openers>,
     pub(super) guessed_locks: Arc<GuessedLocks<Session>>,
     pub(super) rehearsal: Mutex<Rehearsed>,
 }
 
-/// A session, paired with the value of `Keeper::changes` at the session's creation. That counter grows whenever this process
+/// A session, paired with the value of `Access::changes` at the session's creation. That counter grows whenever this process
 /// changes how it reaches the cluster, which makes the session outdated.
 pub(super) struct Session(Box<PagedSession>, u64);
 
@@ -96,13 +98,14 @@ impl Database {
         reads.set(settings.read_mode, false);
         timeout.set(settings.timeout_ms);
         Ok(Self {
-            keeper: Keeper::of(&settings.cluster)?,
+            access: Access::of(&settings.cluster)?,
             leases: Fence::of_named_leases(&settings.fences),
             settings,
             reads: Arc::new(reads),
             timeout,
             has_looked_for_older: AtomicBool::new(false),
             asking: FairMutex::new(()),
+            writers: AtomicUsize::new(0),
             cache: Mutex::default(),
             openers: Mutex::default(),
             guessed_locks: Arc::default(),
@@ -116,7 +119,7 @@ impl Database {
 
     /// Opens a session that runs SQL on the leader, through this database's node and with its certificate.
     pub(super) fn open_sql_session(&self) -> Result<SharedSession> {
-        let connector = self.keeper.connector(self.deadline())?;
+        let connector = self.access.connector(self.deadline())?;
         SharedSession::open(self.name(), connector, Arc::default(), self.timeout.clone())
     }
 
@@ -125,11 +128,11 @@ impl Database {
     }
 
     pub(super) fn handover(&self) -> Option<&Arc<Handover>> {
-        self.keeper.handover()
+        self.access.handover()
     }
 
     pub(super) fn explain(&self, error: Error) -> Error {
-        self.keeper.explain(error).at(format!("database {}", self.name()))
+        self.access.explain(error).at(format!("database {}", self.name()))
     }
 
     /// Calls `lock` with the rest of `wait`. On a follower's host, first waits until no other thread asks for the write lock.
@@ -138,7 +141,7 @@ impl Database {
     /// more than three pages. The leader counts the time here towards the place in its queue.
     pub(super) fn one_by_one<T>(&self, wait: Wait, lock: impl FnOnce(Wait) -> T) -> T {
         let began = Instant::now();
-        if !self.keeper.connector(began).is_ok_and(|it| it.is_beside_follower()) {
+        if !self.access.connector(began).is_ok_and(|it| it.is_beside_follower()) {
             return lock(wait);
         }
         let _turn = self.asking.try_lock_for(wait.more);
@@ -178,19 +181,19 @@ impl Shared for Database {
 
     fn take_session(&self, deadline: Instant) -> Result<Session> {
         while let Some(session) = self.take_idle() {
-            if session.1 == self.keeper.changes() {
+            if session.1 == self.access.changes() {
                 return Ok(session);
             }
         }
-        let route = self.keeper.changes();
-        let mut session = PagedSession::new(self.keeper.connector(deadline)?, self.name(), &self.reads)?;
+        let route = self.access.changes();
+        let mut session = PagedSession::new(self.access.connector(deadline)?, self.name(), &self.reads)?;
         session.fences.clone_from(&self.settings.fences);
         session.leases.clone_from(&self.leases);
         Ok(Session(Box::new(session), route))
     }
 
     fn renew(&self, session: &mut Session) -> Result<()> {
-        if self.keeper.has_ended(session.1) {
+        if self.access.has_ended(session.1) {
             *session = self.take_session(self.deadline())?;
         }
         Ok(())
@@ -203,6 +206,11 @@ impl Shared for Database {
         // Other threads need not wait while the connection closes.
         drop(idle);
         drop(oldest);
+    }
+
+    fn writes_elsewhere(&self) -> bool {
+        let is_written = |other: &Arc<Self>| other.name() != self.name() && other.writers.load(Ordering::Relaxed) > 0;
+        OPEN.get().lock().iter().any(is_written)
     }
 }
 

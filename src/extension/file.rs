@@ -2,6 +2,7 @@
 //! buffers writes until the commit.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::database::{Database, Snapshot};
 use super::host::{Host, Intent, Place};
@@ -120,7 +121,10 @@ impl File {
         match (self.level, level) {
             _ if level <= self.level => return Ok(()),
             (Level::None, Level::Read) => self.begin(host)?,
-            (Level::Read, Level::Write) => self.upgrade(host)?,
+            (Level::Read, Level::Write) => {
+                self.upgrade(host)?;
+                self.database.writers.fetch_add(1, Ordering::Relaxed);
+            }
             (Level::Write, Level::Exclusive) => {}
             _ => {
                 return Err(Error::invalid(
@@ -225,6 +229,9 @@ impl File {
         }
         if level == Level::None {
             self.locking.end(&self.database);
+        }
+        if self.level >= Level::Write && level < Level::Write {
+            self.database.writers.fetch_sub(1, Ordering::Relaxed);
         }
         self.level = self.level.min(level);
         self.written.clear();

@@ -6,8 +6,8 @@
 //! because the leader alone decides what is committed.
 //!
 //! A writer announces a transaction with a shared lock on one byte of the data directory, which the kernel releases if the writer
-//! exits. The byte's offset is a timestamp: the time at which the writer asks for the write lock. The node's process publishes
-//! the node's start time in the same way, at the offset `STARTS` plus that time.
+//! exits. The byte's offset is the start of the database's range plus the time at which the writer asks for the write lock. The
+//! node's process publishes the node's start time in the same way, at the offset `STARTS` plus that time.
 
 use std::fs::File;
 use std::io;
@@ -17,9 +17,14 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::engine::checksum::checksum;
+use crate::node::STARTS;
 use crate::sys;
 
-const STARTS: i64 = 1 << 62;
+/// In a microsecond. Processes of 0.5 read and write the start time in nanoseconds.
+const NANOSECONDS: i64 = 1000;
+/// Microseconds for 35 years.
+const RANGE: i64 = 1 << 50;
 const PAUSE: Duration = Duration::from_millis(2);
 
 pub(super) struct Handover {
@@ -33,7 +38,15 @@ pub(super) struct Handover {
 /// A guard that announces a write transaction to the other processes on this host until it is dropped.
 pub(super) struct Turn {
     handover: Arc<Handover>,
+    range: i64,
     time: i64,
+}
+
+/// Returns the first offset for the writers of `database`. In one common range, a transaction would wait for itself when it locks a
+/// second database. Processes of 0.5 use the offsets below all ranges.
+fn range_of(database: &str) -> i64 {
+    let ranges = STARTS / 2 / RANGE;
+    STARTS / 2 + i64::from(checksum(database.as_bytes(), 0)) % ranges * RANGE
 }
 
 impl Handover {
@@ -45,48 +58,47 @@ impl Handover {
         })
     }
 
-    /// Returns a timestamp in nanoseconds since boot that is unique within this process.
+    /// Returns a timestamp in microseconds since boot that is unique within this process.
     fn now(&self) -> i64 {
-        let now = sys::since_boot().as_nanos() as i64;
+        let now = sys::since_boot().as_micros() as i64;
         self.last_time.fetch_max(now, Ordering::Relaxed);
         self.last_time.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Publishes the node's start time to the other processes on this host. Call it before this process starts the node.
-    pub(super) fn announce_start(&self) {
-        sys::unlock_bytes(&self.holds, STARTS..i64::MAX);
-        let at = STARTS + self.now();
-        sys::share_bytes(&self.holds, at..at + 1);
-    }
-
     /// Announces a write transaction to the other processes on this host, until the returned guard is dropped. Call it before
     /// asking for the write lock.
-    pub(super) fn announce_writer(self: &Arc<Self>) -> Turn {
+    pub(super) fn announce_writer(self: &Arc<Self>, database: &str) -> Turn {
+        self.announce_in(range_of(database))
+    }
+
+    fn announce_in(self: &Arc<Self>, range: i64) -> Turn {
         let time = self.now();
-        sys::share_bytes(&self.holds, time..time + 1);
+        sys::share_bytes(&self.holds, range + time..range + time + 1);
         Turn {
             handover: Arc::clone(self),
+            range,
             time,
         }
     }
 
     fn node_start(&self) -> Option<i64> {
-        sys::locked_byte(&self.looks, STARTS..i64::MAX).map(|at| at - STARTS)
+        sys::locked_byte(&self.looks, STARTS..i64::MAX).map(|at| (at - STARTS) / NANOSECONDS)
     }
 
-    fn has_writer_before(&self, start: i64) -> bool {
-        sys::locked_byte(&self.looks, 0..start).is_some()
+    fn has_writer_before(&self, range: i64, start: i64) -> bool {
+        sys::locked_byte(&self.looks, range..range + start).is_some()
     }
 
     /// Returns true if a write transaction has been open since before the node's last start.
-    pub(super) fn has_earlier_writer(&self) -> bool {
-        self.node_start().is_some_and(|start| self.has_writer_before(start))
+    pub(super) fn has_earlier_writer(&self, database: &str) -> bool {
+        self.node_start()
+            .is_some_and(|start| self.has_writer_before(range_of(database), start))
     }
 
     /// Waits until all write transactions that began before the node's last start have ended. Returns false on timeout.
-    pub(super) fn wait_for_earlier_writers(&self, deadline: Instant) -> bool {
+    pub(super) fn wait_for_earlier_writers(&self, database: &str, deadline: Instant) -> bool {
         while Instant::now() < deadline {
-            if !self.has_earlier_writer() {
+            if !self.has_earlier_writer(database) {
                 return true;
             }
             thread::sleep(PAUSE);
@@ -104,14 +116,15 @@ impl Turn {
             return Some(self);
         };
         if self.time < start {
-            self = self.handover.announce_writer();
+            self = self.handover.announce_in(self.range);
         }
-        (!self.handover.has_writer_before(start)).then_some(self)
+        (!self.handover.has_writer_before(self.range, start)).then_some(self)
     }
 }
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        sys::unlock_bytes(&self.handover.holds, self.time..self.time + 1);
+        let at = self.range + self.time;
+        sys::unlock_bytes(&self.handover.holds, at..at + 1);
     }
 }

@@ -99,7 +99,7 @@ impl Locking {
         self.unproven = None;
         self.note_request();
         if let Some(holder) = self.take_guessed_lock(database) {
-            let turn = database.handover().map(|it| it.announce_writer());
+            let turn = database.handover().map(|it| it.announce_writer(database.name()));
             snapshot.claim(database, holder)?;
             self.turn = turn.filter(|_| snapshot.has_lock());
         }
@@ -263,14 +263,17 @@ fn in_turn<T>(
     let deadline = Instant::now() + wait.more;
     loop {
         // The holder of a lease claims no priority, because it would keep that against its successor if it froze.
-        let turn = database.leases.is_none().then(|| handover.announce_writer());
+        let turn = database
+            .leases
+            .is_none()
+            .then(|| handover.announce_writer(database.name()));
         let taken = take(wait)?;
         match turn.map(Turn::confirm) {
             Some(Some(turn)) => return Ok((taken, Some(turn))),
-            None if !handover.has_earlier_writer() => return Ok((taken, None)),
+            None if !handover.has_earlier_writer(database.name()) => return Ok((taken, None)),
             _ => release(taken),
         }
-        if !handover.wait_for_earlier_writers(deadline) {
+        if !handover.wait_for_earlier_writers(database.name(), deadline) {
             return Err(Error::sql(
                 BUSY,
                 "a writer that began before the node moved to another process has the lock",

@@ -90,3 +90,43 @@ def test_a_partial_commit_is_reported_as_an_unknown_outcome(tmp_path, address):
     assert "committed to 1 of its other databases" in one(db, "PRAGMA second.dqlitepy_error")
     assert (one(db, "SELECT state FROM rule"), one(db, "SELECT count(*) FROM second.sqlite_schema")) == ("gone", 0)
     assert not list(tmp_path.glob("*-mj*"))
+
+
+@pytest.mark.parametrize("way", ["attached", "two connections"])
+def test_a_transaction_that_has_lost_one_of_its_locks_does_not_deadlock_with_the_new_holder(tmp_path, way):
+    address = support.free_address()
+    own = marker(tmp_path / "own.db", address=address, dir="node")
+    first, second = (marker(tmp_path / name, cluster=address) for name in "ab")
+    with Host(own) as member:
+        member.sql("CREATE TABLE t(a)")
+        db = connect(first)
+        inner = db if way == "attached" else connect(":memory:")
+        inner.execute("ATTACH ? AS second", [str(second)])
+        inner.execute("CREATE TABLE second.u(a)")
+        db.executescript("CREATE TABLE t(a); BEGIN; INSERT INTO t VALUES ('lost')")
+    with Host(own) as member, Host(first) as successor:
+        member.sql("SELECT * FROM t")
+        inner.execute("SAVEPOINT inner")
+        inner.execute("INSERT INTO u VALUES ('lost')")
+        for sql in (f"ATTACH '{second}' AS second", "PRAGMA busy_timeout = 4500", "BEGIN", "INSERT INTO t VALUES ('kept')"):
+            successor.sql(sql)
+        successor.send("db.execute('INSERT INTO u SELECT * FROM t'); db.commit()")
+        with pytest.raises(sqlite3.OperationalError):
+            db.execute("COMMIT")
+        inner.rollback()
+        successor.receive()
+        assert successor.sql("SELECT * FROM t, u") == [("kept", "kept")]
+
+
+def test_a_transaction_locks_a_second_database_after_another_process_has_taken_the_node_over(tmp_path):
+    settings = {"address": support.free_address(), "dir": "node"}
+    first, second = (marker(tmp_path / name, **settings) for name in "ab")
+    with Host(first) as keeper:
+        keeper.sql("CREATE TABLE t(a)")
+        with Host(first) as writer:
+            for sql in (f"ATTACH '{second}' AS second", "CREATE TABLE second.u(a)", "BEGIN", "INSERT INTO t VALUES (1)"):
+                writer.sql(sql)
+            keeper.kill()
+            for sql in ("PRAGMA busy_timeout = 1000", "INSERT INTO u VALUES (2)", "COMMIT"):
+                writer.sql(sql)
+            assert writer.sql("SELECT * FROM t, u") == [(1, 2)]

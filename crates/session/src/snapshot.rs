@@ -13,20 +13,15 @@ use crate::pages::{Field, MOST_BEHIND, MOST_FETCHED, PAGE_SIZE, Page, PageSource
 use crate::transport::Transport;
 use crate::wire::Update;
 
+const BUSY: i32 = 5;
 /// SQLITE_BUSY_SNAPSHOT: a transaction tried to write from an outdated snapshot.
-pub const BUSY_SNAPSHOT: i32 = 5 | 2 << 8;
+pub const BUSY_SNAPSHOT: i32 = BUSY | 2 << 8;
 /// SQLITE_SCHEMA, which makes sqlite3_step run its statement again.
 pub const RUN_AGAIN: i32 = 17;
 /// How long a commit waits to reacquire the write lock after the leader was lost.
-const RELOCK_WAIT: Wait = Wait {
-    so_far: Duration::ZERO,
-    more: Duration::from_secs(5),
-};
-/// The same for a transaction over several databases. The new holder may be waiting for one of its other locks.
-const JOINT_RELOCK_WAIT: Wait = Wait {
-    so_far: Duration::ZERO,
-    more: Duration::from_millis(500),
-};
+const RELOCK_WAIT: Duration = Duration::from_secs(5);
+/// The same if the process writes to another database too. The new holder may be waiting for that database's lock.
+const SHORT_RELOCK_WAIT: Duration = Duration::from_millis(500);
 
 /// The page cache and the idle sessions that a process's connections to one database share.
 pub trait Shared {
@@ -42,6 +37,10 @@ pub trait Shared {
     /// write lock.
     fn renew(&self, session: &mut Self::Session) -> Result<()>;
     fn keep_session(&self, session: Self::Session);
+    /// Returns true if this process has an open write transaction on another database.
+    fn writes_elsewhere(&self) -> bool {
+        false
+    }
 }
 
 pub struct Snapshot<Database: Shared> {
@@ -130,7 +129,7 @@ impl<Database: Shared> Snapshot<Database> {
         if !self.is_provisional {
             return Ok(());
         }
-        self.with_lock(database, 0, RELOCK_WAIT, |session, base, deadline| {
+        self.with_lock(database, 0, |session, base, deadline| {
             session.confirm(base.position, deadline)
         })
     }
@@ -265,7 +264,7 @@ impl<Database: Shared> Snapshot<Database> {
             self.confirm(database)?;
         }
         let deltas = self.deltas(database, pages);
-        self.with_lock(database, pages.len(), RELOCK_WAIT, |session, base, deadline| {
+        self.with_lock(database, pages.len(), |session, base, deadline| {
             // Behind other commits, the entry may hold later transactions too.
             let mut learn = |_, update: &Update<'_>| {
                 next = (!is_behind).then(|| database.cache().learn_own(&base, update, pages, size));
@@ -285,7 +284,7 @@ impl<Database: Shared> Snapshot<Database> {
     /// Lets the leader check the `commit` of these pages in advance, and reserve its room.
     pub fn prepare(&mut self, database: &Database, pages: &[(u32, &impl PageSource)]) -> Result<()> {
         let deltas = self.deltas(database, pages);
-        self.with_lock(database, pages.len(), JOINT_RELOCK_WAIT, |session, _, deadline| {
+        self.with_lock(database, pages.len(), |session, _, deadline| {
             session.prepare(pages, deltas.as_deref(), deadline)
         })
     }
@@ -313,7 +312,6 @@ impl<Database: Shared> Snapshot<Database> {
         &mut self,
         database: &Database,
         pages: usize,
-        relock: Wait,
         mut send: impl FnMut(&mut Database::Session, State, Instant) -> Result<()>,
     ) -> Result<()> {
         let allowance = allowance(pages);
@@ -326,8 +324,13 @@ impl<Database: Shared> Snapshot<Database> {
             }
             // While the database is unchanged, any leader can take the same pages.
             if !self.has_lock() {
-                self.lock(database, relock).map_err(|error| {
-                    if self.may_run_again && error.sqlite_code() == BUSY_SNAPSHOT {
+                let more = if database.writes_elsewhere() {
+                    SHORT_RELOCK_WAIT
+                } else {
+                    RELOCK_WAIT
+                };
+                self.lock(database, Wait { more, ..Wait::default() }).map_err(|error| {
+                    if self.may_run_again && matches!(error.sqlite_code(), BUSY | BUSY_SNAPSHOT) {
                         return Error::sql(RUN_AGAIN, "the write lock was lost with the leader; nothing was changed, and the statement has to run again");
                     }
                     Error::new(
