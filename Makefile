@@ -5,7 +5,7 @@ CARGO := scripts/cargo
 .NOTPARALLEL:
 .PHONY: all lib static header docs demo check test test-long asan cluster-test simulate storm soak power-loss peer-test setup fmt clean distclean help
 .PHONY: bench bench-peer bench-micro bench-instructions bench-growth bench-reads bench-extension bench-tls bench-failover bench-network bench-counts hot-functions
-.PHONY: bench-wagtail cures leave-one-out fuzz-short fuzz kill9 valgrind tsan
+.PHONY: bench-python python-module bench-wagtail cures leave-one-out fuzz-short fuzz kill9 valgrind tsan
 .PHONY: shell wheel manylinux crate dist python-test install uninstall deb arm64 check-install upgrade lint demo-run test-full help-all
 
 all: lib ## the shared library (default)
@@ -19,6 +19,9 @@ static: lib ## build/libdqlitepy.a: one object that exports only dqlitepy_*
 
 shell: lib ## target/release/dqlitepy, the command-line program
 	program/cli/build
+
+python-module: setup ## the optional native module of the Python package, beside the library
+	$(CARGO) build --release --locked --package dqlitepy-python
 
 wheel: ## build/dist/libdqlitepy-*.whl, for pip
 	@scripts/setup packaging
@@ -84,7 +87,7 @@ test-full: setup ## also the costly cases, and those that need the tools of scri
 test-long: setup ## what `make test-full` leaves out: the other cluster tests, public suites, storms, go-dqlite 2.0, mixed versions, old Rust and glibc, sanitizers (root only)
 	scripts/test long
 
-python-test: setup lib ## the Python package, with SQLAlchemy's own test suite
+python-test: setup lib python-module ## the Python package, with SQLAlchemy's own test suite
 	bindings/python/test --all
 
 asan: setup ## build with the address sanitizer and that of undefined behaviour, and run the C and Rust tests on it
@@ -153,6 +156,11 @@ bench-reads: lib ## reads on every member against reads through the leader
 bench-extension: setup shell ## the SQLite extension and the mount against a plain file, with targets; EXTENSION="--parts run leases"
 	build/venv/bin/python benches/extension.py $(EXTENSION); missed=$$?; \
 	  { build/venv/bin/python benches/mount.py || [ $$? = 77 ]; } && exit $$missed
+
+bench-python: setup lib python-module ## the Python driver against sqlite3, aiosqlite and psycopg, with targets
+	[ -e build/bench/python ] || build/venv/bin/python -m pip install --quiet --no-deps --target build/bench/python \
+	  aiosqlite==0.22.1 psycopg==3.3.11 psycopg-binary==3.3.11
+	build/venv/bin/python benches/python_driver.py
 
 bench-tls: setup shell ## what TLS costs against plain TCP, also when the leader is lost
 	build/venv/bin/python benches/tls.py

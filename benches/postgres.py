@@ -1,6 +1,7 @@
-"""Runs Debian's PostgreSQL on three hosts with synchronous replication, and connects to it through libpq."""
+"""Runs Debian's PostgreSQL alone or on three hosts with synchronous replication, and connects to it through libpq."""
 
 import ctypes
+import os
 import shutil
 import subprocess
 import tempfile
@@ -37,6 +38,34 @@ def replicated(net: Any, numbers: list[int]) -> Iterator[None]:
             run(number, "pg_ctl", "start", "-D", data, "-l", f"{data}.log")
             stack.callback(run, number, "pg_ctl", "stop", "-m", "immediate", "-D", data)
         yield
+
+
+@contextmanager
+def local(parent: str) -> Iterator[Path]:
+    """Runs one server, and yields the folder with its data and its Unix socket."""
+    user = "postgres" if os.getuid() == 0 else None  # it refuses root
+
+    def run(program: str, *arguments: str) -> None:
+        assert PROGRAMS
+        words = [str(PROGRAMS.with_name(program)), "-D", data, *arguments]
+        subprocess.run(words, check=True, cwd="/", user=user, stdout=subprocess.DEVNULL, timeout=300)
+
+    with tempfile.TemporaryDirectory(dir=parent) as data:
+        if user:
+            shutil.chown(data, user)
+        run("initdb", "--no-sync", "--auth=trust", "--username=postgres", "--encoding=UTF8", "--no-locale")
+        run("pg_ctl", "start", "-l", f"{data}/log", "-o", f"-h '' -k {data} -c autovacuum=off")
+        try:
+            yield Path(data)
+        finally:
+            run("pg_ctl", "stop", "-m", "immediate")
+
+
+def processor_seconds(data: Path) -> float:
+    """The processor time of a local server's running processes."""
+    first = (data / "postmaster.pid").read_text().split()[0]
+    children = Path(f"/proc/{first}/task/{first}/children").read_text().split()
+    return sum(int(Path(f"/proc/{child}/schedstat").read_text().split()[0]) for child in children) / 1e9
 
 
 @cache

@@ -1,96 +1,218 @@
-"""Compares the processor time of statements through the Python driver with that through an earlier version of the driver.
+"""Compares the Python driver with sqlite3, aiosqlite and psycopg, and prints a Markdown table. Fails if it misses a target.
 
-Both use the same library and node in one process, and take turns, so other load on the machine affects them alike.
+The figures are processor times, of PostgreSQL's server too. All data is on tmpfs, and the subjects take turns in short runs, so
+other load affects them alike. `make bench-python` installs the packages; PostgreSQL is left out if Debian's is not installed.
 """
 
 import argparse
+import asyncio
 import importlib
 import os
 import socket
+import sqlite3
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager, nullcontext
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
-from orm import orm_table
+import postgres
+import sqlalchemy
+from orm import POSTGRESQL_KEY, SQLITE_KEY, orm_table
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 TOP = Path(__file__).resolve().parent.parent
-RELEASE_0_4, TARGET, CALLS = "815d2fb8", 1.05, 100
-INSERT, SELECT = "INSERT INTO log(n, line) VALUES (?, ?)", "SELECT id, name FROM t WHERE id = ?"
+os.environ.setdefault("DQLITEPY_LIBRARY", str(TOP / "target/release/libdqlitepy.so"))
+sys.path += [str(TOP / folder) for folder in ("bindings/python", "tests/support/installed", "build/bench/python")]
+ours, aio, steps, dqlitepy, aiosqlite = map(
+    importlib.import_module, ("libdqlitepy", "libdqlitepy.aio", "libdqlitepy._steps", "dqlitepy", "aiosqlite")
+)
 
-STATEMENTS: dict[str, Callable[[Any], object]] = {
-    "SELECT 1": lambda connection: connection.execute("SELECT 1").fetchall(),
-    "SELECT by key, fetchone": lambda connection: connection.execute(SELECT, [7]).fetchone(),
-    "SELECT by key, fetchall": lambda connection: connection.execute(SELECT, [7]).fetchall(),
-    "loop over 50 rows": lambda connection: list(connection.execute("SELECT id, name FROM t")),
-    "INSERT in a transaction": lambda connection: connection.execute(INSERT, [1, "line"]),
-    "INSERT and commit": lambda connection: (connection.execute(INSERT, [1, "line"]), connection.commit()),
-    "executemany, 10 rows": lambda connection: connection.executemany(INSERT, ((n, "line") for n in range(10))),
+ROWS = [(number, f"the name of row {number}") for number in range(1000)]
+SELECT, INSERT = "SELECT id, n, name FROM t WHERE id = ?", "INSERT INTO {} (n, name) VALUES (?, ?)"
+NATIVE, CTYPES, SQLITE, POSTGRESQL = "driver", "without its native module", "`sqlite3`", "psycopg"
+
+Run = Callable[[range], object]
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Item(Base):
+    __tablename__ = "t"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    n: Mapped[int]
+    name: Mapped[str]
+
+
+@dataclass
+class Subject:
+    """One database, with a connection of each kind."""
+
+    blocking: Any
+    asynchronous: Any
+    engine: sqlalchemy.Engine
+    loop: asyncio.AbstractEventLoop
+    unmodified: Any = None
+    placeholder: str = "?"
+    server_seconds: Callable[[], float] = float
+
+    def create_tables(self, key: str) -> None:
+        indexed = [orm_table(name, key, n="integer", name="text") for name in ("t", "indexed_log")]
+        for statement in ";".join([*indexed, "CREATE TABLE log (n integer, name text)"]).split(";"):
+            self.blocking.execute(statement)
+        self.insert_many("t")(range(1))
+
+    def empty_logs(self) -> None:
+        for table in ("log", "indexed_log"):
+            self.blocking.execute(f"DELETE FROM {table}")
+        self.blocking.commit()
+
+    def by_key(self) -> Run:
+        execute, sql = self.blocking.execute, SELECT.replace("?", self.placeholder)
+        return lambda keys: [execute(sql, (key,)).fetchone() for key in keys]
+
+    def scan(self) -> Run:
+        return lambda keys: [len(self.blocking.execute("SELECT id, n, name FROM t").fetchall()) for _ in keys]
+
+    def insert_many(self, table: str) -> Run:
+        connection, sql = self.blocking, INSERT.format(table).replace("?", self.placeholder)
+        return lambda keys: [(connection.cursor().executemany(sql, ROWS), connection.commit()) for _ in keys]
+
+    def insert(self, table: str, end: Callable[[], object]) -> Run:
+        execute, sql = self.blocking.execute, INSERT.format(table).replace("?", self.placeholder)
+        return lambda keys: [(execute(sql, ROWS[key]).rowcount, end()) for key in keys]
+
+    def get(self, keys: range) -> None:
+        with Session(self.engine) as session:
+            for key in keys:
+                session.get(Item, key)
+
+    def by_key_in_task(self, keys: range) -> None:
+        async def read(sql: str) -> None:
+            for key in keys:
+                await (await self.asynchronous.execute(sql, (key,))).fetchone()
+
+        self.loop.run_until_complete(read(SELECT.replace("?", self.placeholder)))
+
+    def by_key_unmodified(self) -> Run | None:
+        if not self.unmodified:
+            return None
+        cursor = self.unmodified.cursor()
+        return lambda keys: [(cursor.execute(SELECT, (key,)), cursor.fetchone()) for key in keys]
+
+
+# The calls in a run, the highest wanted ratio to sqlite3, and the run of a subject.
+LOADS: dict[str, tuple[int, float | None, Callable[[Subject], Run | None]]] = {
+    "`execute` and `fetchone` by key": (500, 2.5, Subject.by_key),
+    "`fetchall` of 1,000 rows": (5, 0.8, Subject.scan),
+    "`executemany` of 1,000 rows": (2, 1.4, lambda it: it.insert_many("log")),
+    "`executemany` with a key and two indexes": (2, 1.4, lambda it: it.insert_many("indexed_log")),
+    "INSERT there, and `commit`": (100, 2.2, lambda it: it.insert("indexed_log", it.blocking.commit)),
+    "INSERT there, inside a transaction": (300, None, lambda it: it.insert("indexed_log", int)),
+    "SQLAlchemy's `get`": (50, 1.1, lambda it: it.get),
+    "asyncio, by key (`sqlite3`: aiosqlite)": (100, 1.0, lambda it: it.by_key_in_task),
+    "unmodified dqlitepy, by key": (200, None, Subject.by_key_unmodified),
 }
 
 
-def load(checkout: Path) -> Any:
-    """Imports the package of a checkout, beside those that were imported before."""
-    for name in [name for name in sys.modules if name.startswith("libdqlitepy")]:
-        del sys.modules[name]
-    sys.path.insert(0, str(checkout / "bindings/python"))
-    return importlib.import_module("libdqlitepy")
+def free_address() -> str:
+    with socket.create_server(("127.0.0.1", 0)) as unused:
+        return f"127.0.0.1:{unused.getsockname()[1]}"
 
 
-def connect(package: Any, address: str, folder: Path) -> Any:
-    node = package.Node(address, folder / "node")  # the second handle shares the node of the first
-    node.start()
-    return package.connect(node)
+def steps_of(subject: str) -> Any:
+    return patch.multiple(steps, **steps.WITH_CTYPES) if subject == CTYPES else nullcontext()
 
 
-def microseconds(statement: Callable[[Any], object], connection: Any) -> float:
-    statement(connection)
-    began = time.process_time()
-    for _ in range(CALLS):
-        statement(connection)
-    spent = time.process_time() - began
-    connection.rollback()
-    return spent / CALLS * 1e6
+@contextmanager
+def all_subjects(with_postgresql: bool) -> Iterator[dict[str, Subject]]:
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as folder, closing(asyncio.new_event_loop()) as loop, ExitStack() as stack:
+        subjects: dict[str, Subject] = {}
+
+        def add(name: str, blocking: Any, opening: Any, url: str, **arguments: object) -> Subject:
+            engine = sqlalchemy.create_engine(url, connect_args=arguments)
+            subject = subjects[name] = Subject(blocking, loop.run_until_complete(opening), engine, loop)
+            stack.callback(engine.dispose)
+            stack.callback(blocking.close)
+            stack.callback(lambda: loop.run_until_complete(subject.asynchronous.close()))
+            return subject
+
+        address = free_address()
+        node = stack.enter_context(ours.Node(address, f"{folder}/node"))
+        for name, database in ((NATIVE, "native"), (CTYPES, "ctypes")):
+            with steps_of(name):
+                add(name, ours.connect(node, database), aio.connect(node, database), f"libdqlitepy:///{database}", node=node)
+        theirs = stack.enter_context(dqlitepy.Node(address, f"{folder}/node"))  # a second handle of the same node
+        subjects[NATIVE].unmodified = importlib.import_module("dqlitepy.dbapi").connect(theirs, "native")
+
+        file = f"{folder}/plain.db"
+        plain = add(SQLITE, sqlite3.connect(file), aiosqlite.connect(file), f"sqlite:///{file}")
+        plain.blocking.executescript("PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL")
+        plain.unmodified = plain.blocking
+
+        if with_postgresql:
+            psycopg, server = importlib.import_module("psycopg"), stack.enter_context(postgres.local("/dev/shm"))
+            login = {"host": str(server), "user": "postgres"}
+            opening = psycopg.AsyncConnection.connect(**login, autocommit=True)
+            remote = add(POSTGRESQL, psycopg.connect(**login), opening, "postgresql+psycopg://", **login)
+            remote.placeholder, remote.server_seconds = "%s", lambda: postgres.processor_seconds(server)
+        for name, subject in subjects.items():
+            subject.create_tables(POSTGRESQL_KEY if name == POSTGRESQL else SQLITE_KEY)
+        yield subjects
 
 
-def compare(old: Any, new: Any, rounds: int) -> float:
-    """Prints the medians, and returns the highest ratio."""
-    with new:
-        new.executescript(f"{orm_table('t', name='text')}; {orm_table('log', n='integer', line='text')}")
-        new.executemany("INSERT INTO t VALUES (?, 'name')", [[n] for n in range(50)])
-    ratios = []
-    for name, statement in STATEMENTS.items():
-        times: dict[Any, list[float]] = {old: [], new: []}
-        for number in range(rounds):
-            for connection in (old, new) if number % 2 else (new, old):
-                times[connection].append(microseconds(statement, connection))
-        ratios.append(statistics.median(now / before for before, now in zip(times[old], times[new], strict=True)))
-        before, now = (statistics.median(each) for each in times.values())
-        print(f"{name:24} {before:7.1f} us before, {now:7.1f} now: {ratios[-1]:.2f}")
-    return max(ratios)
+def microseconds(subject: Subject, run: Run, calls: int) -> float:
+    run(range(1, 2))
+    server_began, began = subject.server_seconds(), time.process_time()
+    run(range(1, calls + 1))
+    spent = time.process_time() - began + subject.server_seconds() - server_began
+    subject.empty_logs()
+    return spent / calls * 1e6
+
+
+def print_row(*cells: str) -> None:
+    print("|", " | ".join(cells), "|", flush=True)
+
+
+def compare(subjects: dict[str, Subject], load: str, rounds: int) -> float:
+    """Prints the row of a load, and returns the driver's ratio to sqlite3."""
+    calls, _, run_of = LOADS[load]
+    runs = [(name, run) for name, subject in subjects.items() if (run := run_of(subject))]
+    times: dict[str, list[float]] = {name: [] for name in subjects}
+    for _ in range(rounds):
+        runs.reverse()
+        for name, run in runs:
+            with steps_of(name):
+                times[name].append(microseconds(subjects[name], run, calls))
+    ratio = statistics.median(own / plain for own, plain in zip(times[NATIVE], times[SQLITE], strict=True))
+    medians = [statistics.median(each or [0]) for each in times.values()]
+    print_row(load, f"{ratio:.2f}", *(f"{median:,.{int(median < 100)}f} us" if median else "" for median in medians))
+    return ratio
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--commit", default=RELEASE_0_4, help="of the earlier driver (default: that of 0.4.0)")
-    parser.add_argument("--rounds", default=40, type=int)
+    parser.add_argument("--rounds", default=31, type=int)
+    parser.add_argument("--only", default="", help="a part of the names of the rows to measure")
+    parser.add_argument("--no-postgresql", action="store_true")
     given = parser.parse_args()
-    os.environ.setdefault("DQLITEPY_LIBRARY", str(TOP / "target/release/libdqlitepy.so"))
-    with socket.create_server(("127.0.0.1", 0)) as unused:
-        address = f"127.0.0.1:{unused.getsockname()[1]}"
-    with tempfile.TemporaryDirectory(dir="/dev/shm") as folder:
-        archive = subprocess.check_output(["git", "-C", str(TOP), "archive", given.commit, "bindings/python/libdqlitepy"])
-        subprocess.run(["tar", "-xC", folder], input=archive, check=True)
-        old, new = (connect(load(checkout), address, Path(folder)) for checkout in (Path(folder), TOP))
-        highest = compare(old, new, given.rounds)
-        for connection in (old, new):
-            connection._node.close()
-    print(f"highest ratio: {highest:.2f} (target: {TARGET})")
-    return int(highest > TARGET)
+    if not ours._native.module:
+        sys.exit("the native module is not beside the library. What to do: run make python-module")
+    with all_subjects(bool(postgres.PROGRAMS) and not given.no_postgresql) as subjects:
+        print_row("processor time", f"{NATIVE} / {SQLITE}", *subjects)
+        print_row(*["---"] * (2 + len(subjects)))
+        ratios = {load: compare(subjects, load, given.rounds) for load in LOADS if given.only in load}
+    missed = [f"{load} (target: {target})" for load, ratio in ratios.items() if (target := LOADS[load][1]) and ratio > target]
+    if missed:
+        print("\nMissed:", "; ".join(missed))
+    return int(bool(missed))
 
 
 if __name__ == "__main__":

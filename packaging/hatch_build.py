@@ -1,4 +1,4 @@
-"""Adds the pinned C sources to the sdist, and the native library and the program dqlitepy to the wheel.
+"""Adds the pinned C sources to the sdist, and the native library, the native module and the program dqlitepy to the wheel.
 
 The wheel also gets a stub where dqlitepy 0.1.0 looks for its library. The stub contains no code. It depends on the real file
 in the package libdqlitepy, so both packages use one copy, and a later dqlitepy that brings its own library overwrites only
@@ -55,7 +55,12 @@ class NativeParts(BuildHookInterface):
         machine, dqlitepy_folder = machine_of(header)
         if machine_of(program_header)[0] != machine:
             raise SystemExit(f"libdqlitepy: {program} is not for {machine}. What to do: name one in DQLITEPY_PREBUILT_SHELL")
-        glibc = max(tuple(map(int, numbers)) for numbers in re.findall(r"Name: GLIBC_(\d+)\.(\d+)", header + program_header))
+        module = Path(output(root / "packaging/python-module"))
+        module_header = headers(module)
+        if machine_of(module_header)[0] != machine:
+            raise SystemExit(f"libdqlitepy: {module} is not for {machine}. What to do: put one that is beside {library}")
+        all_headers = header + program_header + module_header
+        glibc = max(tuple(map(int, numbers)) for numbers in re.findall(r"Name: GLIBC_(\d+)\.(\d+)", all_headers))
 
         stub = root / "build/stub" / machine / "libdqlitepy.so"
         stub.parent.mkdir(parents=True, exist_ok=True)
@@ -67,6 +72,7 @@ class NativeParts(BuildHookInterface):
         licenses.write_text(output(sys.executable, root / "packaging/licenses"), encoding="utf-8")
 
         build_data["pure_python"] = False
+        # Not abi3: the package also works on interpreters that cannot load the module.
         build_data["tag"] = f"py3-none-manylinux_{glibc[0]}_{glibc[1]}_{machine}"
         build_data["shared_scripts"][str(program)] = "dqlitepy"
         # The program writes its completions, unless it is for another processor.
@@ -76,6 +82,7 @@ class NativeParts(BuildHookInterface):
             build_data["shared_data"][str(script)] = f"share/{target}"
         build_data["force_include"] |= {
             str(library): "libdqlitepy/" + found(r"soname: \[(.+?)\]", header),
+            str(module): f"libdqlitepy/{module.name}",
             str(stub): f"dqlitepy/_lib/{dqlitepy_folder}/libdqlitepy.so",
             str(root / "packaging/wheel-files/dqlitepy.py"): "dqlitepy.py",
             str(licenses): "libdqlitepy/LICENSES.txt",

@@ -21,6 +21,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "parking-table",
         ],
     ),
+    ("bindings/python/native", &[]),
     ("bindings/rust", &[]),
     (
         "program/backup",

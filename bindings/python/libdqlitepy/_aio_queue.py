@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from ctypes import byref, c_int, c_uint64
 from functools import partial
 from operator import methodcaller
@@ -24,6 +25,21 @@ class Result(NamedTuple):
     tail: int
 
 
+class _Pending:
+    """A request that a task waits for. Cancelling the task cancels its future, so the outcome is kept beside that."""
+
+    outcome: Result | errors.Error
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.wakeup: asyncio.Future[None] = loop.create_future()
+        self.has_ended = False
+
+    def end(self, outcome: Result | errors.Error) -> None:
+        self.outcome, self.has_ended = outcome, True
+        if not self.wakeup.done():
+            self.wakeup.set_result(None)
+
+
 class Queue:
     """Where the requests of a connection go, and their results come from.
 
@@ -36,7 +52,8 @@ class Queue:
         check(lib.dqlitepy_queue_fd(handle, byref(descriptor)))
         self._handle, self._descriptor = handle.value, descriptor.value
         self._close = Closer(lib.dqlitepy_queue_close, self._handle)
-        self._waiting: dict[int, asyncio.Future[Result]] = {}
+        self._waiting: dict[int, _Pending] = {}
+        self._results, self._count = (Completion * 16)(), c_uint64()
         self._token, self._process = 0, os.getpid()
         self._loop: asyncio.AbstractEventLoop | None = None
 
@@ -60,14 +77,14 @@ class Queue:
             raise errors.ProgrammingError(OTHER_LOOP)
         self._token += 1
         token = self._token
-        future: asyncio.Future[Result] = loop.create_future()
+        pending = _Pending(loop)
         check(function(self._handle, token, *arguments))
-        self._waiting[token] = future
+        self._waiting[token] = pending
         if not self._loop:
             loop.add_reader(self._descriptor, self._take_results)
             self._loop = loop
         try:
-            await asyncio.wait([future])
+            await pending.wakeup
         except asyncio.CancelledError:
             if runs_on and token in self._waiting:
                 del self._waiting[token]
@@ -75,27 +92,28 @@ class Queue:
                     self._leave_loop()
                 raise
             lib.dqlitepy_queue_cancel(self._handle, token)
-            while not future.done():  # soon, and the connection is free only then
-                try:
-                    await asyncio.wait([future])
-                except asyncio.CancelledError:
-                    continue
-            if not future.exception() and unwanted and future.result().handle:
-                unwanted(future.result().handle)
+            while not pending.has_ended:  # soon, and the connection is free only then
+                pending.wakeup = loop.create_future()
+                with suppress(asyncio.CancelledError):
+                    await pending.wakeup
+            if unwanted and isinstance(pending.outcome, Result) and pending.outcome.handle:
+                unwanted(pending.outcome.handle)
             raise
-        return future.result()
+        if isinstance(pending.outcome, Result):
+            return pending.outcome
+        raise pending.outcome
 
     def _take_results(self) -> None:
-        results, count = (Completion * 16)(), c_uint64()
-        check(lib.dqlitepy_queue_poll(self._handle, results, len(results), byref(count)))
+        results, count = self._results, self._count
+        check(lib.dqlitepy_queue_poll(self._handle, results, len(results), count))
         for result in results[: count.value]:
-            future, message = self._waiting.pop(result.token, None), taken(result.message)
-            if not future:
+            pending, message = self._waiting.pop(result.token, None), taken(result.message)
+            if not pending:
                 continue
             if result.code == errors.OK:
-                future.set_result(Result(result.handle, result.last_insert_id, result.rows_affected, result.tail))
+                pending.end(Result(result.handle, result.last_insert_id, result.rows_affected, result.tail))
             else:
-                future.set_exception(errors.from_code(result.code, result.sqlite_code, message))
+                pending.end(errors.from_code(result.code, result.sqlite_code, message))
         if not self._waiting:
             self._leave_loop()
 
@@ -127,5 +145,5 @@ class Queue:
         self._close()
         waiting, self._waiting = self._waiting, {}
         if loop and not loop.is_closed():
-            for future in waiting.values():  # their loop may run in another thread
-                loop.call_soon_threadsafe(future.set_exception, errors.ProgrammingError("the connection was closed"))
+            for pending in waiting.values():  # their loop may run in another thread
+                loop.call_soon_threadsafe(pending.end, errors.ProgrammingError("the connection was closed"))

@@ -7,30 +7,26 @@ import re
 import sys
 from collections import deque
 from collections.abc import Callable, Iterable
-from ctypes import byref, c_char_p, c_int, c_uint64
+from ctypes import byref, c_uint64
 from functools import partial
-from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeVar
+from typing import Any, NoReturn, Protocol, TypeVar
 
-from libdqlitepy import errors
+from libdqlitepy import _steps, errors
 from libdqlitepy._closer import Closer
 from libdqlitepy._columns import Conversion, column_of, conversion_for, converters
+from libdqlitepy._grants import AnyLease, Grant, PoolName
 from libdqlitepy._inquiries import Orphans
-from libdqlitepy._library import Handle, check, lib, text
+from libdqlitepy._library import Handle, check, last_error, lib, text
 from libdqlitepy._porting import NO_LASTROWID, UNPROTECTED_READ, CommitWatch, ForeignKeysWatch, warn
 from libdqlitepy._replay import replay_bytes
-from libdqlitepy._row import Description, Row
+from libdqlitepy._row import Description, Row, description_of
 from libdqlitepy._spool import ROWS_LOST, Spool
 from libdqlitepy._statement import TEMPORARY, Cache, Statement
-from libdqlitepy._values import PARSE_COLNAMES, PARSE_DECLTYPES, Page, Values, parse_time
+from libdqlitepy._values import PARSE_COLNAMES, PARSE_DECLTYPES, Values, parse_time
 from libdqlitepy.node import Node, addresses_csv, pin
-
-if TYPE_CHECKING:
-    from libdqlitepy._grants import Grant, PoolName
-    from libdqlitepy._lease import BaseLease
 
 MODES = ("DEFERRED", "IMMEDIATE", "EXCLUSIVE", "READ ONLY")
 READ_MODES = {"leader": 0, "linearizable": 1, "bounded": 2}
-TYPE_CODE = "ANY"
 
 T = TypeVar("T")
 RowFactory = Callable[[Any, Values], Any]
@@ -201,8 +197,7 @@ class BaseConnection:
         """For new cursors: makes what they return from the cursor and a tuple."""
         self.text_factory: Callable[[bytes], Any] = str
         """Makes what cursors return from the bytes of a text."""
-        self._page = Page()
-        self._lease: BaseLease | None = None  # which would expire if nobody held it
+        self._lease: AnyLease | None = None  # which would expire if nobody held it
         self._fence: Grant | None = None  # that the session has
         self._pool: PoolName | None = None
         self._is_lent = False  # whether the pool has given it to another task or thread than the one that acquired its lease
@@ -237,9 +232,9 @@ class BaseConnection:
     @property
     def in_transaction(self) -> bool:
         """Whether a transaction is open. A lost one counts until it is rolled back."""
-        inside = c_int()
-        check(lib.dqlitepy_session_in_transaction(self._open(), inside))
-        return bool(inside.value)
+        if (inside := _steps.in_transaction(self._session or self._open())) < 0:
+            check(-inside)
+        return inside == 1
 
     @property
     def autocommit(self) -> bool:
@@ -382,9 +377,9 @@ class BaseCursor:
     """The parts of a cursor that do not wait."""
 
     def __init__(self, connection: BaseConnection) -> None:
+        self.connection = connection
         self._rows = Handle()  # the library writes into it, so no exception can come between opening and keeping them
         self._closer: Closer | None = None  # of the rows
-        self._owner = connection
         self.arraysize = 1
         self.row_factory = connection.row_factory
         self.description: Description | None = None
@@ -397,6 +392,8 @@ class BaseCursor:
         self._is_taking = False  # stays set if an exception has lost rows on their way from the library
         self._conversions: dict[int, Conversion] = {}  # by the index of their column
         self._parses_times = False  # as the types of the values say, which any leader sends
+        self._is_in_use = False  # by a blocking call, which a nested one must not disturb
+        self._is_new = True  # whether it is open and has no result to forget
         self._closed = False
 
     @property
@@ -413,14 +410,15 @@ class BaseCursor:
     def _open(self) -> None:
         if self._closed:
             raise errors.ProgrammingError("the cursor is closed")
-        self._owner._open()
+        self.connection._open()
 
     def _readable(self) -> None:
-        if self._closed or not self._owner._session or self.description is None:
+        if self._closed or not self.connection._session or self.description is None:
             self._open()
             raise errors.ProgrammingError("there are no rows to fetch: no statement was run, or the last one yields none")
 
     def _forget_result(self) -> None:
+        self._is_new = False
         self.description, self.rowcount, self._lastrowid = None, -1, None
         self._fetched.clear()
         self._spool, self._failure, self._is_taking = None, None, False
@@ -430,23 +428,20 @@ class BaseCursor:
         if statement.kind.inserts:
             self._lastrowid, self._has_id_in_sqlite3 = last_insert_id if count else None, bool(count)
 
-    def _describe(self) -> None:
+    def _describe(self, statement: Statement) -> None:
         """Sets the description of new rows; None for a statement that yields no rows."""
-        count, name = c_int(), c_char_p()
-        check(lib.dqlitepy_rows_column_count(self._rows, count))
-        columns, self._conversions, detects = [], {}, self._owner._detect_types
-        self._parses_times = bool(detects & PARSE_DECLTYPES) and not converters
-        for column in range(count.value):
-            check(lib.dqlitepy_rows_column_name(self._rows, column, name))
-            title = (name.value or b"").decode("utf-8", "surrogateescape")
-            if detects:
-                title = self._detect_type(column, title)
-            columns.append((title, TYPE_CODE, None, None, None, None, None))
-        self.description = tuple(columns) or None
+        names = _steps.column_names(self._rows.value)
+        if isinstance(names, int):
+            raise last_error(names)
+        description = statement.describe(names)
+        if (detects := self.connection._detect_types) and description:
+            self._conversions, self._parses_times = {}, bool(detects & PARSE_DECLTYPES) and not converters
+            description = description_of([self._detect_type(at, column[0]) for at, column in enumerate(description)])
+        self.description = description
 
     def _detect_type(self, column: int, title: str) -> str:
         """Notes the conversion of a column, and returns its name without a type."""
-        detects, named, declared = self._owner._detect_types, "", ""
+        detects, named, declared = self.connection._detect_types, "", ""
         if detects & PARSE_COLNAMES and (typed := _TYPED_NAME.fullmatch(title)):
             title, named = typed.groups()
         if detects & PARSE_DECLTYPES and not self._parses_times:
@@ -467,14 +462,15 @@ class BaseCursor:
         if self._is_taking or not self.description:
             raise errors.OperationalError(ROWS_LOST)
         self._is_taking = True
-        code, rows = self._owner._page.fetch(self._rows.value, len(self.description), self._parses_times)
+        fetch = _steps.fetch_with_times if self._parses_times else _steps.fetch
+        code, rows = fetch(self._rows.value)
         if for_other and rows:
             self._spool = self._spool or Spool()
             self._use_spool(self._spool.append, rows)
         else:
             self._fetched.extend(rows)
         self._is_taking = False
-        return code
+        return code if code == errors.DONE else check(code)
 
     def _use_spool(self, call: Callable[[T], None], rows: T) -> None:
         """Discards the spool if it fails, because it may have filled the disk."""
@@ -497,7 +493,7 @@ class BaseCursor:
         return bool(self._rows.value or self._spool)
 
     def _discard(self) -> None:
-        self._closed, self._spool = True, None
+        self._is_new, self._closed, self._spool = False, True, None
         self._fetched.clear()
 
     def _has_row(self) -> bool:
@@ -525,20 +521,20 @@ class BaseCursor:
         return sys.maxsize if size < 0 else size
 
     def _convert_all(self, rows: list[Values]) -> list[Any]:
-        is_plain = self.row_factory is None and self._owner.text_factory is str and not self._conversions
+        is_plain = self.row_factory is None and self.connection.text_factory is str and not self._conversions
         return rows if is_plain else [self._convert(row) for row in rows]
 
     def _convert_value(self, value: object, conversion: Conversion | None) -> Any:
         if conversion:
             value = conversion(value)
-        make = self._owner.text_factory
+        make = self.connection.text_factory
         if make is not str and isinstance(value, str) and conversion in (None, parse_time):
             return make(value.encode("utf-8", "surrogateescape"))
         return value
 
     def _convert(self, row: Values) -> Any:
         """Applies the factories as they are set now."""
-        if self._conversions or self._owner.text_factory is not str:
+        if self._conversions or self.connection.text_factory is not str:
             row = tuple(self._convert_value(value, self._conversions.get(at)) for at, value in enumerate(row))
         if self.row_factory is None:
             return row

@@ -13,23 +13,21 @@ from __future__ import annotations
 import _thread
 import threading
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from ctypes import byref, c_int64, c_uint64
 from functools import partial
 from operator import methodcaller
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from libdqlitepy._base import BaseConnection, Options
 from libdqlitepy._calls import choose_calls
-from libdqlitepy._fencing import needed_fence, switch_fence
-from libdqlitepy._grants import ties
+from libdqlitepy._fencing import needed_fence, refuse_late_work, set_lease, switch_fence
+from libdqlitepy._grants import AnyLease, ties
+from libdqlitepy._inquiries import Inquiry, refuse_new_orphans
 from libdqlitepy._library import Handle, check, lib, taken
 from libdqlitepy._statement import Statement, prepared, sql_bytes
 from libdqlitepy._values import Stored
-from libdqlitepy.errors import NOTFOUND, TIMEOUT, Error, OperationalError, from_code
-
-if TYPE_CHECKING:
-    from libdqlitepy._cursor import Cursor
+from libdqlitepy.errors import NOTFOUND, TIMEOUT, Error, OperationalError, TransactionLostError, from_code
 
 T = TypeVar("T")
 
@@ -57,12 +55,25 @@ def _revoke(guard: Handle) -> None:
     guard.value = 0
 
 
+def _buffer_in_library(rows: Handle) -> None:
+    """Frees the session from rows into which an outer call may hold pointers. That call gets a failure when it reads on."""
+    if rows.value and hasattr(lib, "dqlitepy_rows_buffer"):
+        lib.dqlitepy_rows_buffer(rows)
+
+
+class _Cursor(Protocol):
+    _rows: Handle
+    _is_in_use: bool
+
+    def _spool_all(self) -> None: ...
+
+
 class Reader:
     """Rows that may occupy the session."""
 
     __slots__ = ("_steps", "cursor", "rows")
 
-    def __init__(self, cursor: Cursor) -> None:
+    def __init__(self, cursor: _Cursor) -> None:
         self.cursor, self.rows = weakref.ref(cursor), cursor._rows
         lock = _thread.RLock()
         self._steps = (lock.acquire, partial(lib.dqlitepy_rows_close, self.rows), lock.release)
@@ -80,7 +91,7 @@ class Batch:
 
     def __init__(self, statement: Statement) -> None:
         self.statement = statement
-        self.unsent: list[list[Stored]] = []
+        self.unsent: list[Sequence[Stored]] = []
         self.rowcount, self.has_run = 0, False
         self.failure: Error | None = None  # of rows that a nested call has sent
 
@@ -94,6 +105,7 @@ class BlockingConnection(BaseConnection):
         self._lock: Any = threading.RLock()  # every kind has _is_owned, for threading.Condition
         self._guard = Handle()
         self._readers: dict[int, Reader] = {}  # by the id() of their rows
+        self._new_rows: dict[_Cursor, Handle] = {}  # of running queries, most of which end before they need a Reader
         self._batch: Batch | None = None  # of an executemany that is reading its iterator
 
     def _locked(self, call: Callable[..., T], *arguments: object) -> T:
@@ -133,7 +145,7 @@ class BlockingConnection(BaseConnection):
         if self._batch:
             self._send_early()
         guard = self._guard = Handle(handle)
-        if self._readers:
+        if self._readers or self._new_rows:
             self._buffer_rows()
         if self._orphans is not None and self._lacks_foreign_keys():
             sql = self._switch_foreign_keys(off=False)
@@ -149,6 +161,8 @@ class BlockingConnection(BaseConnection):
 
     def _buffer_rows(self) -> None:
         """Reads the rest of the cursors' rows, so that the session can do something else."""
+        for rows in self._new_rows.copy().values():
+            _buffer_in_library(rows)
         for key, reader in self._readers.copy().items():
             if not reader.rows.value:
                 continue
@@ -157,10 +171,9 @@ class BlockingConnection(BaseConnection):
                     list(reader.closing())
                 self._readers.pop(key, None)
             elif not cursor._is_in_use:
-                cursor._use(cursor._spool_all)
-            elif hasattr(lib, "dqlitepy_rows_buffer"):
-                # The outer call may hold pointers into the rows. It gets a failure when it reads on.
-                lib.dqlitepy_rows_buffer(reader.rows)
+                cursor._spool_all()
+            else:
+                _buffer_in_library(reader.rows)
 
     def _try_sql(self, guard: Handle, sql: str) -> bool:
         encoded = sql_bytes(sql)
@@ -184,10 +197,36 @@ class BlockingConnection(BaseConnection):
             guard = self._guard = Handle(self._open())
             if not self.in_transaction:
                 return
-            if self._readers:
+            if self._readers or self._new_rows:
                 self._buffer_rows()
-            if has_run(guard, function(guard)):
+            if not (code := function(guard)) or has_run(guard, code):
                 return
+
+    def _commit(self) -> None:
+        if ties.get():
+            refuse_late_work(self)
+        before = self._orphans
+        try:
+            if before is not None and self.in_transaction:
+                self._ask(refuse_new_orphans(before))
+            self._end_transaction(lib.dqlitepy_session_commit)
+        finally:
+            self._end_watch()  # the program did not rely on an implicit commit
+
+    def _rollback(self) -> None:
+        try:
+            self._end_transaction(lib.dqlitepy_session_rollback)
+        except TransactionLostError:  # from a library before 0.6, or from rows of an executemany
+            self._end_transaction(lib.dqlitepy_session_rollback)
+        self._end_watch(by_rollback=True)
+
+    def _set_lease(self, lease: AnyLease | None) -> None:
+        self._ready(self._open(), only_reads=True)
+        set_lease(self, lease)
+
+    def _ask(self, inquiry: Inquiry[T]) -> T:
+        """Runs the queries of an inquiry on a cursor of its own."""
+        raise NotImplementedError
 
     def _prepare(self, sql: str) -> Statement | None:
         encoded, handle, tail = sql_bytes(sql), Handle(), c_uint64()
@@ -200,7 +239,8 @@ class BlockingConnection(BaseConnection):
         """Runs a bound statement, in a transaction if it needs one."""
         while True:
             guard = self._ready(statement.handle, statement.kind.reads)
-            if statement.kind.begins and (mode := self._mode_for(statement)):
+            mode = self._mode_for(statement)
+            if mode != statement.begin and not statement.set_begin(mode) and mode:
                 self._ensure_transaction(mode)
             elif not (code := function(guard, *outputs)) or has_run(guard, code):
                 return

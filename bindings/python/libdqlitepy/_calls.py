@@ -7,6 +7,7 @@ from collections.abc import Callable
 from ctypes import c_int64
 from types import BuiltinFunctionType
 
+from libdqlitepy import _steps
 from libdqlitepy._library import Completion, Handle, lib
 from libdqlitepy._waiting import Request
 from libdqlitepy.errors import OK
@@ -15,10 +16,9 @@ from libdqlitepy.errors import OK
 class BlockingCalls:
     """The library's own functions."""
 
-    script = lib.dqlitepy_session_exec
-    change = lib.dqlitepy_statement_exec
-    batch = lib.dqlitepy_statement_exec_batch
-    query = lib.dqlitepy_statement_query
+    def __init__(self) -> None:
+        self.script, self.batch = lib.dqlitepy_session_exec, lib.dqlitepy_statement_exec_batch
+        self.change, self.query = _steps.change, _steps.query
 
     def catch_up(self, session: int) -> None:
         """Does nothing: no Python code runs in a thread while it is inside the library."""

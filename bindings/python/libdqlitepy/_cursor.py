@@ -1,39 +1,38 @@
-"""The cursor of the blocking driver."""
+"""Runs the statements of a blocking cursor, and reads their rows.
+
+A Python call costs about 2 % of a short query, so the usual path tests a condition before it calls a function that would do
+nothing. tests/test_call_counts.py counts the calls.
+"""
 
 from __future__ import annotations
 
-import itertools
-from collections.abc import Callable, Iterable, Iterator
-from ctypes import c_int64
-from typing import TYPE_CHECKING, Any, TypeVar
+from collections.abc import Callable, Iterable
+from typing import TypeVar
 
+from libdqlitepy import _steps
 from libdqlitepy._base import BaseCursor
-from libdqlitepy._blocking import Batch, Reader
+from libdqlitepy._blocking import Batch, BlockingConnection, Reader, has_run
 from libdqlitepy._closer import Closer
 from libdqlitepy._inquiries import target_of
-from libdqlitepy._library import check, lib
+from libdqlitepy._library import check, last_error
 from libdqlitepy._statement import Parameters, Statement
-from libdqlitepy._values import Values
-from libdqlitepy.errors import DONE, NOTFOUND, Error, ProgrammingError
-
-if TYPE_CHECKING:
-    from libdqlitepy.dbapi import Connection
+from libdqlitepy._values import Values, adapters
+from libdqlitepy.errors import DONE, NOTFOUND, ROW, Error, ProgrammingError
 
 T = TypeVar("T")
 
+_RECURSIVE = "recursive use of a cursor is not allowed: use another one, such as connection.execute()"
 
-class Cursor(BaseCursor):
-    """Runs statements and reads their rows, which come from the node as they are needed."""
 
-    def __init__(self, connection: Connection) -> None:
-        BaseCursor.__init__(self, connection)
-        self.connection = connection
-        self._is_in_use = False
+class BlockingCursor(BaseCursor):
+    """The parts of the blocking cursor that run under the connection's lock."""
+
+    connection: BlockingConnection
 
     def _use(self, call: Callable[..., T], *arguments: object) -> T:
         """Makes a call during which no nested one can change this cursor. The caller has the connection's lock."""
         if self._is_in_use:
-            raise ProgrammingError("recursive use of a cursor is not allowed: use another one, such as connection.execute()")
+            raise ProgrammingError(_RECURSIVE)
         try:
             try:
                 self._is_in_use = True
@@ -43,51 +42,64 @@ class Cursor(BaseCursor):
         finally:
             self._is_in_use = False
 
-    def execute(self, sql: str, parameters: Parameters = ()) -> Cursor:
-        """Runs one statement. The parameters are a sequence for `?`, or a mapping for `:name`."""
-        self.connection._locked(self._use, self._execute, sql, parameters)
-        return self
-
     def _execute(self, sql: str, parameters: Parameters) -> None:
-        connection = self.connection
-        self._reset()
-        if statement := connection._statements.take(sql) or connection._prepare(sql):
+        """Does what `_use` does, without the cost of passing on any number of arguments."""
+        if self._is_in_use:
+            raise ProgrammingError(_RECURSIVE)
+        try:
             try:
-                statement.bind(statement.values(parameters))
-                if connection._may_be_temporary(statement):
-                    statement.target = connection._ask(target_of(statement))
-                if statement.kind.counts:
-                    last_id, count = c_int64(), c_int64()
-                    connection._run_statement(statement, connection._calls.change, last_id, count)
-                    self._note_changes(statement, last_id.value, count.value)
-                else:
-                    self._query(statement)
-            except BaseException:
-                self._forget_result()
-                self._release_rows()  # those of a change hold the write lock
-                connection._check_watch()
-                raise
+                self._is_in_use = True
+                self._run(sql, parameters)
             finally:
+                self._is_in_use = False
+        finally:
+            self._is_in_use = False
+
+    def _run(self, sql: str, parameters: Parameters) -> None:
+        connection = self.connection
+        if not self._is_new or not connection._session:
+            self._reset()
+        self._is_new = False
+        cached = connection._statements.pop(sql, None)
+        if not (statement := cached or connection._prepare(sql)):
+            return
+        kind = statement.kind
+        try:
+            values = _steps.plain_values(parameters, statement.parameter_count, adapters) or statement.values(parameters)
+            if values and (code := _steps.bind(statement.handle, values)):
+                raise last_error(code)
+            if (connection._has_temporary or kind.names_temporary) and connection._may_be_temporary(statement):
+                statement.target = connection._ask(target_of(statement))
+            if kind.reads and not connection._detect_types:
+                self._read(statement)
+            elif kind.counts:
+                last_id, count = statement.changes
+                connection._run_statement(statement, connection._calls.change, last_id, count)
+                self._note_changes(statement, last_id.value, count.value)
+            else:
+                self._query(statement)
+        except BaseException:
+            self._forget_result()
+            self._release_rows()  # those of a change hold the write lock
+            connection._check_watch()
+            raise
+        finally:
+            if cached:
+                connection._statements[sql] = statement
+            else:
                 connection._statements.keep(statement)
+        if not kind.reads or connection._watch or connection._expects_open_transaction:
             connection._note_statement(statement)
-
-    def executemany(self, sql: str, sets: Iterable[Parameters]) -> Cursor:
-        """Runs a statement for all sets of parameters in one call to the cluster: for all of them, or for none.
-
-        If the connection is used while an iterator is read, the sets so far are run first, and stay if a later one fails.
-        """
-        self.connection._locked(self._execute_many, sql, sets)
-        return self
 
     def _execute_many(self, sql: str, sets: Iterable[Parameters]) -> None:
         connection = self.connection
         self._use(self._reset)
-        if statement := connection._statements.take(sql) or connection._prepare(sql):
+        if statement := connection._statements.pop(sql, None) or connection._prepare(sql):
             if connection._may_be_temporary(statement):
                 statement.target = connection._ask(target_of(statement))
             batch = Batch(statement)
             if type(sets) in (list, tuple):
-                batch.unsent = [statement.values(parameters) for parameters in sets]
+                batch.unsent = statement.all_values(sets)
             else:
                 self._collect(batch, sets)
             self._use(self._reset)  # the iterator may have used this cursor
@@ -111,11 +123,6 @@ class Cursor(BaseCursor):
         finally:
             connection._batch = outer
 
-    def executescript(self, script: str) -> Cursor:
-        """As executescript() of the connection."""
-        self.connection._locked(self._execute_script, script)
-        return self
-
     def _execute_script(self, script: str) -> None:
         self._use(self._reset)
         self.connection._note_script(script)
@@ -125,19 +132,38 @@ class Cursor(BaseCursor):
             self.connection._check_watch()
 
     def _reset(self) -> None:
-        self._open()
+        if self._closed or not self.connection._session:
+            self._open()
         self._forget_result()
-        if self._closer:
+        if self._closer or self._rows:
             self._close_rows()
 
+    def _read(self, statement: Statement) -> None:
+        """Runs a SELECT. A small result arrives whole, and then nothing has to keep track of its rows."""
+        connection = self.connection
+        while True:
+            guard = connection._ready(statement.handle, True)
+            connection._new_rows[self] = self._rows
+            code, names, page = _steps.read(guard, self._rows)
+            if names is not None:
+                break
+            has_run(guard, code)  # raises, unless a nested call came first
+        if code != DONE:
+            self._keep_rows()
+        del connection._new_rows[self]
+        known, description = statement.columns
+        self.description = description if names == known else statement.describe(names)
+        self._fetched.extend(page)
+        if code not in (DONE, ROW):
+            self._failure = last_error(code)
+            self._release_rows()
+            self._has_row()
+
     def _query(self, statement: Statement) -> None:
-        connection, rows, reader = self.connection, self._rows, Reader(self)
-        self._closer = Closer(list, reader.closing())
-        connection._readers[id(rows)] = reader
-        connection._run_statement(
-            statement, lib.dqlitepy_statement_query if statement.kind.reads else connection._calls.query, rows
-        )
-        self._describe()
+        connection = self.connection
+        self._keep_rows()
+        connection._run_statement(statement, _steps.query if statement.kind.reads else connection._calls.query, self._rows)
+        self._describe(statement)
         if not self.description:
             self._close_rows()
         elif statement.kind.changes:
@@ -149,35 +175,17 @@ class Cursor(BaseCursor):
             self._fetch()
             self._has_row()
 
-    def fetchone(self) -> Any:
-        """Returns the next row, or None."""
-        return next(self, None)
-
-    def fetchmany(self, size: int | None = None) -> list[Any]:
-        """Returns up to `size` further rows; default: `arraysize`."""
-        return list(itertools.islice(self, self._limit(size)))
-
-    def fetchall(self) -> list[Any]:
-        """Returns the remaining rows."""
-        return self._convert_all(self.connection._locked(self._use, self._all_rows))
+    def _keep_rows(self) -> None:
+        """Lets the rows outlast the call. They are closed when the cursor is dropped."""
+        reader = Reader(self)
+        self._closer = Closer(list, reader.closing())
+        self.connection._readers[id(self._rows)] = reader
 
     def _all_rows(self) -> list[Values]:
         self._readable()
-        self._buffer_all()
+        if self._rows or self._spool:
+            self._buffer_all()
         return self._all_values()
-
-    def __iter__(self) -> Iterator[Any]:
-        return self
-
-    def __next__(self) -> Any:
-        self._readable()
-        try:
-            row = self._fetched.popleft() if self._fetched and not self._is_in_use else None
-        except IndexError:  # a nested call or another thread was faster
-            row = None
-        if row is None and (row := self.connection._locked(self._use, self._next_row)) is None:
-            raise StopIteration
-        return self._convert(row)
 
     def _next_row(self) -> Values | None:
         if not self._fetched and self._has_more():
@@ -198,16 +206,20 @@ class Cursor(BaseCursor):
             self._fetch()
 
     def _spool_all(self) -> None:
-        while self._rows.value:
-            self._fetch(for_other=True)
+        def spool() -> None:
+            while self._rows.value:
+                self._fetch(for_other=True)
+
+        self._use(spool)
 
     def _release_rows(self) -> int:
         """Closes the rows if they are open, and returns the library's code. It can be called again after any exception."""
-        code: int = lib.dqlitepy_rows_close(self._rows) if self._rows.value else 0
+        code: int = _steps.close_rows(self._rows.value) if self._rows.value else 0
         if self._closer:
             self._closer.disarm()
         self._rows.value = 0
         self.connection._readers.pop(id(self._rows), None)
+        self.connection._new_rows.pop(self, None)
         self._closer = None
         return code
 
@@ -215,22 +227,6 @@ class Cursor(BaseCursor):
         if (code := self._release_rows()) and code != NOTFOUND:
             check(code)
 
-    def close(self) -> None:
-        """Closes the cursor, and discards its unread rows."""
-        self.connection._locked(self._use, self._close)
-
     def _close(self) -> None:
         self._discard()
         self._close_rows()
-
-    def setinputsizes(self, sizes: object) -> None:
-        """Does nothing: no sizes are needed."""
-
-    def setoutputsize(self, size: int, column: int | None = None) -> None:
-        """Does nothing: values of any size are read whole."""
-
-    def __enter__(self) -> Cursor:
-        return self
-
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        self.close()

@@ -6,15 +6,10 @@ caller's grant. The leader cannot refuse work whose fence has left the session, 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from libdqlitepy import errors
-from libdqlitepy._grants import Grant, PoolName, caller, grants, leave
+from libdqlitepy._base import BaseConnection
+from libdqlitepy._grants import AnyLease, Grant, PoolName, caller, grants, leave
 from libdqlitepy._library import Handle, check, lib
-
-if TYPE_CHECKING:
-    from libdqlitepy._base import BaseConnection
-    from libdqlitepy._lease import BaseLease
 
 _UNKNOWN = Grant("", Handle(), 0, ())
 
@@ -81,7 +76,7 @@ def switch_fence(connection: BaseConnection, grant: Grant | None) -> None:
     connection._fence = grant
 
 
-def set_lease(connection: BaseConnection, lease: BaseLease | None) -> None:
+def set_lease(connection: BaseConnection, lease: AnyLease | None) -> None:
     """Gives an idle session a fence that stays, whoever uses it."""
     follows_caller = connection._lease is None or connection._is_lent
     if connection._fence and follows_caller and not connection.in_transaction:

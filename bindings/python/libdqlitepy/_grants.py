@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable
 from contextvars import ContextVar
 from enum import IntEnum
 from functools import cache, partial, wraps
-from typing import Any
+from typing import Any, Protocol
 
 from libdqlitepy import errors
 from libdqlitepy._library import Handle
@@ -64,6 +64,16 @@ class Grant:
             f"this task or thread began under the lease {self.name!r}, which this process no longer has; the call changed "
             "nothing. Wait for such work inside the lease's block, or start it outside",
         )
+
+
+class AnyLease(Protocol):
+    """The parts of a lease that its connection uses."""
+
+    _grant: Grant | None
+    _handle: Handle
+
+    @property
+    def _owner(self) -> object: ...
 
 
 Ties = tuple[tuple[Grant, Tie], ...]

@@ -13,16 +13,14 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from contextvars import copy_context
 from ctypes import c_uint, c_uint64
-from typing import TYPE_CHECKING, NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar
 
 from libdqlitepy import errors
 from libdqlitepy._base import BaseConnection, milliseconds
+from libdqlitepy._blocking import BlockingConnection
 from libdqlitepy._closer import Closer
 from libdqlitepy._grants import Grant, PoolName, caller, grants, join, leave
 from libdqlitepy._library import Handle, check, lib, text, text_from
-
-if TYPE_CHECKING:
-    from libdqlitepy.dbapi import Connection
 
 POLL_SECONDS = 0.1  # the wait is in Python, where signals, greenlets and tasks can run
 TRANSIENT = (errors.NoLeaderError, errors.RetryError, errors.OutcomeUnknownError)
@@ -235,7 +233,7 @@ class Lease(BaseLease):
     an exception or a loss.
     """
 
-    _owner: Connection | None
+    _owner: BlockingConnection | None
 
     def acquire(self) -> bool:
         """Waits for the lease, and fences the connection with it. Returns False if another holder remains after the timeout."""
@@ -270,7 +268,7 @@ class Lease(BaseLease):
             finally:
                 self._forget_grant(user)
 
-    def _on_connection(self, call: Callable[[Connection], None]) -> None:
+    def _on_connection(self, call: Callable[[BlockingConnection], None]) -> None:
         if (owner := self._owner) and self._has_connection():
             owner._locked(lambda: call(owner) if self._has_connection() else None)
 
@@ -301,6 +299,6 @@ class Lease(BaseLease):
             self._release(self._end_block(has_failed=has_failed))
 
 
-def _remove_fence(connection: Connection) -> None:
+def _remove_fence(connection: BlockingConnection) -> None:
     connection._rollback()
     connection._set_lease(None)

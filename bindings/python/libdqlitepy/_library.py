@@ -158,6 +158,7 @@ _NEWER_SIGNATURES: dict[str, list[Any]] = {
     "client_end_session": [Handle, c_ulonglong],
     "client_cancel_statement": [Handle, c_ulonglong],
     "session_set_deferred_prepare": [Handle, c_int],
+    "statement_set_begin": [Handle, c_int],
     "rows_buffer": [Handle],
     "session_set_column_info": [Handle, c_int],
     "rows_column_info": [Handle, c_int, POINTER(RawColumn)],
@@ -244,9 +245,14 @@ def check(code: int) -> int:
     """The code of a success; raises the exception for any other. To be called on the thread that made the call."""
     if code in _SUCCESSES:
         return code
+    raise last_error(code)
+
+
+def last_error(code: int) -> errors.Error:
+    """The exception for the call of this thread that has just returned `code`."""
     if lib.dqlitepy_last_error_code() != code:  # a finalizer ran in between and failed
-        raise errors.from_code(code, 0, None)
-    raise errors.from_code(code, lib.dqlitepy_last_sqlite_code(), taken(lib.dqlitepy_last_error()))
+        return errors.from_code(code, 0, None)
+    return errors.from_code(code, lib.dqlitepy_last_sqlite_code(), taken(lib.dqlitepy_last_error()))
 
 
 def text(value: str | os.PathLike[str], what: str) -> bytes:

@@ -5,7 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any, Protocol
 
+TYPE_CODE = "ANY"
 Description = tuple[tuple[str, str, None, None, None, None, None], ...]
+
+
+def description_of(names: list[str]) -> Description | None:
+    return tuple([(name, TYPE_CODE, None, None, None, None, None) for name in names]) or None
 
 
 class _Described(Protocol):

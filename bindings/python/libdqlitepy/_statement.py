@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import re
-from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from ctypes import byref, c_int, c_int64, c_void_p
 from operator import itemgetter
 from typing import Literal
 
-from libdqlitepy import errors
+from libdqlitepy import _steps, errors
 from libdqlitepy._closer import Closer
-from libdqlitepy._library import Value, check, lib, taken, text
-from libdqlitepy._values import Stored, encode, storable
+from libdqlitepy._library import check, lib, taken, text
+from libdqlitepy._row import Description, description_of
+from libdqlitepy._values import Stored, adapters, storable
 
 Parameters = Sequence[object] | Mapping[str, object]
 Target = Literal["main", "temp", "attached"]
@@ -23,6 +23,9 @@ _CHANGES = {"INSERT", "REPLACE", "UPDATE", "DELETE"}
 _BEGINS = _CHANGES | {"CREATE", "DROP", "ALTER", "REINDEX", "SAVEPOINT"}
 # It may match too much, which only costs a question to the leader.
 TEMPORARY = re.compile(r"""\b(?:ATTACH\b|TEMP(?:ORARY)?(?:\s*(?:TABLE|VIEW|TRIGGER|--|/\*)|["'`\]]?\s*\.))""", re.IGNORECASE)
+_BEGIN_MODES = {None: -1, "DEFERRED": 0, "IMMEDIATE": 1, "EXCLUSIVE": 2}
+_MOST_CACHED, _LONGEST_CACHED = 100, 10_000
+_SETS_AT_ONCE = 1000  # other threads and signal handlers wait while the native module copies them
 
 
 class Kind:
@@ -87,17 +90,25 @@ class Statement:
         self.target: Target = "main"
         """The database that its next run changes. Known only where that run would begin a transaction."""
         self._names: list[str | None] | None = None
+        self.columns: tuple[bytes, Description | None] = (b"", None)
+        """The names of its latest rows' columns, which a change of the schema can alter, and their description."""
+        self.begin: str | None = None
+        """The mode of the transaction that the library begins before its next run."""
+        self.changes = (c_int64(), c_int64())
+        """Receives the id of the last insert and the number of changed rows."""
         count = c_int()
         self._finalize = Closer(lib.dqlitepy_statement_finalize, handle)
         check(lib.dqlitepy_statement_parameter_count(handle, byref(count)))
         self.parameter_count = count.value
 
-    def values(self, parameters: Parameters) -> list[Stored]:
+    def values(self, parameters: Parameters) -> Sequence[Stored]:
         """Returns a copy of the parameters as they are now, in the order of the statement."""
+        if (values := _steps.plain_values(parameters, self.parameter_count, adapters)) is not None:
+            return values
         if type(parameters) is tuple or type(parameters) is list:
             pass  # the checks for abstract classes are slow
         elif isinstance(parameters, Mapping):
-            parameters = [self._named(index, parameters) for index in range(self.parameter_count)]
+            return self.values([self._named(index, parameters) for index in range(self.parameter_count)])
         elif isinstance(parameters, str | bytes) or not isinstance(parameters, Sequence):
             raise errors.ProgrammingError(f"the parameters must be a sequence or a mapping, not {type(parameters).__name__!r}")
         if len(parameters) != self.parameter_count:
@@ -106,19 +117,33 @@ class Statement:
             )
         return [storable(value) for value in parameters]
 
-    def bind(self, values: Sequence[Stored]) -> None:
-        if self.parameter_count:
-            array = (Value * self.parameter_count)()
-            encode(values, array)
-            check(lib.dqlitepy_statement_bind_values(self.handle, array, self.parameter_count))
+    def all_values(self, sets: Iterable[Parameters]) -> list[Sequence[Stored]]:
+        plain_values, count = _steps.plain_values, self.parameter_count
+        return [plain_values(parameters, count, adapters) or self.values(parameters) for parameters in sets]
 
-    def add_batch(self, sets: Iterable[Sequence[Stored]]) -> None:
+    def describe(self, names: bytes) -> Description | None:
+        """Returns the description for the result of `_steps.column_names`."""
+        known, description = self.columns
+        if names != known:
+            description = description_of(names.decode("utf-8", "surrogateescape").split("\0")[:-1])
+            self.columns = names, description
+        return description
+
+    def set_begin(self, mode: str | None) -> bool:
+        """Returns False if the caller has to begin the transaction, because the library is older than 0.6."""
+        if not hasattr(lib, "dqlitepy_statement_set_begin"):
+            return False
+        self.begin = "unknown"  # after an exception, the next run sets it again
+        check(lib.dqlitepy_statement_set_begin(self.handle, _BEGIN_MODES[mode]))
+        self.begin = mode
+        return True
+
+    def add_batch(self, sets: list[Sequence[Stored]]) -> None:
         """Keeps all sets of values for a run as a batch; none if one of them is wrong."""
         lib.dqlitepy_statement_reset(self.handle)  # an exception may have kept the last batch from running
         try:
-            for values in sets:
-                self.bind(values)
-                check(lib.dqlitepy_statement_add_batch(self.handle))
+            for start in range(0, len(sets), _SETS_AT_ONCE):
+                check(_steps.add_batch(self.handle, sets[start : start + _SETS_AT_ONCE]))
         except BaseException:
             lib.dqlitepy_statement_reset(self.handle)
             raise
@@ -151,28 +176,18 @@ def prepared(sql: str, handle: int, tail: int, size: int) -> Statement | None:
     return statement
 
 
-class Cache:
+class Cache(dict[str, Statement]):
     """The statements that a connection ran last, so that running one again prepares nothing.
 
-    A call takes its statement out, so that a nested call with the same SQL cannot replace its parameters.
+    A call pops its statement, so that a nested call with the same SQL cannot replace its parameters.
     """
 
-    _MOST, _LONGEST = 100, 10_000
-
-    def __init__(self) -> None:
-        self._statements: OrderedDict[str, Statement] = OrderedDict()
-
-    def take(self, sql: str) -> Statement | None:
-        return self._statements.pop(sql, None)
-
     def keep(self, statement: Statement) -> None:
-        if len(statement.sql) <= self._LONGEST:
-            self._statements[statement.sql] = statement
-            if len(self._statements) > self._MOST:
-                self._statements.popitem(last=False)
-
-    def clear(self) -> None:
-        self._statements.clear()
+        if len(statement.sql) <= _LONGEST_CACHED:
+            self[statement.sql] = statement
+            if len(self) > _MOST_CACHED:
+                for oldest in list(self)[:-_MOST_CACHED]:
+                    self.pop(oldest, None)
 
 
 def sql_bytes(sql: str) -> bytes:

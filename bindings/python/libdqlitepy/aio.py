@@ -18,7 +18,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Gener
 from contextlib import suppress
 from typing import Any, TypeVar, cast
 
-from libdqlitepy import errors
+from libdqlitepy import _steps, errors
 from libdqlitepy._aio_lease import Lease
 from libdqlitepy._aio_queue import OTHER_LOOP, Queue
 from libdqlitepy._aio_shield import on_thread, shielded
@@ -409,7 +409,7 @@ class Connection(BaseConnection):
         self._reading = None
 
     async def _prepare(self, sql: str) -> Statement | None:
-        statement = self._statements.take(sql)
+        statement = self._statements.pop(sql, None)
         if not statement:
             encoded, finalize = sql_bytes(sql), lib.dqlitepy_statement_finalize
             result = await self._queue.request(
@@ -425,16 +425,17 @@ class Connection(BaseConnection):
             await self._follow_grants(only_reads=statement.kind.reads)
         if self._may_be_temporary(statement):
             statement.target = await self._ask(target_of(statement))
-        if mode := self._mode_for(statement):
+        if (mode := self._mode_for(statement)) != statement.begin and not statement.set_begin(mode):
             await self._run(f"BEGIN {mode}")
 
 
 class Cursor(BaseCursor):
     """Runs statements and reads their rows, which come from the node as they are needed."""
 
+    connection: Connection
+
     def __init__(self, connection: Connection) -> None:
         super().__init__(connection)
-        self.connection = connection
         self._is_loading = False  # whether a request for more rows may be running
 
     def __await__(self) -> Generator[Any, None, Cursor]:
@@ -450,7 +451,7 @@ class Cursor(BaseCursor):
         if statement := await self.connection._prepare(sql):
             values = statement.values(parameters)
             await self.connection._begin_for(statement)
-            statement.bind(values)
+            check(_steps.bind(statement.handle, values))
             if statement.kind.counts:
                 result = await self.connection._queue.request(lib.dqlitepy_queue_statement_exec, statement.handle)
                 self._note_changes(statement, result.last_insert_id, result.rows_affected)
@@ -468,7 +469,7 @@ class Cursor(BaseCursor):
         self.connection._reading = weakref.ref(self)
         result = await queue.request(lib.dqlitepy_queue_statement_query, statement.handle, unwanted=queue.close_rows)
         self._rows.value, self._closer, self._is_loading = result.handle, queue.closer_of(result.handle), False
-        self._describe()
+        self._describe(statement)
         if not self.description:
             await queue.request(lib.dqlitepy_queue_rows_close, self._detach_rows())
         elif statement.kind.changes:
@@ -487,7 +488,7 @@ class Cursor(BaseCursor):
     async def _execute_many(self, sql: str, sets: Iterable[Parameters]) -> None:
         await self._reset()
         if statement := await self.connection._prepare(sql):
-            batch = [statement.values(parameters) for parameters in sets]  # an iterator may reuse its row
+            batch = statement.all_values(sets)  # an iterator may reuse its row
             await self.connection._begin_for(statement)
             statement.add_batch(batch)
             result = await self.connection._queue.request(lib.dqlitepy_queue_statement_exec_batch, statement.handle)
@@ -563,7 +564,7 @@ class Cursor(BaseCursor):
                 await self.connection._queue.request(lib.dqlitepy_queue_rows_more, self._rows, runs_on=for_other)
                 self._is_loading = False
             elif code == errors.DONE:
-                check(lib.dqlitepy_rows_close(self._detach_rows()))
+                check(_steps.close_rows(self._detach_rows()))
         except Error as error:
             self._failure = error
             self._drop_rows()

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import datetime
+import itertools
 import math
 import os
 import time
-from collections.abc import Callable, Iterable
-from typing import TypeVar, cast
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, TypeVar, cast
 
 from libdqlitepy._base import (
     LEGACY_TRANSACTION_CONTROL,
-    TYPE_CODE,
     AnyNode,
     Options,
     check_wait,
@@ -19,13 +19,13 @@ from libdqlitepy._base import (
 )
 from libdqlitepy._blocking import BlockingConnection
 from libdqlitepy._columns import Column, StatementInfo, describe, register_converter
-from libdqlitepy._cursor import Cursor
-from libdqlitepy._fencing import leave_ended_grants, may_roll_back, refuse_late_work, set_lease
-from libdqlitepy._inquiries import Inquiry, count_orphans, refuse_new_orphans
+from libdqlitepy._cursor import BlockingCursor
+from libdqlitepy._fencing import leave_ended_grants, may_roll_back
+from libdqlitepy._inquiries import Inquiry, count_orphans
 from libdqlitepy._lease import BaseLease, Lease, LeaseStatus
 from libdqlitepy._library import Progress, check, lib, text, text_from
 from libdqlitepy._repeat import Repeats
-from libdqlitepy._row import Row
+from libdqlitepy._row import TYPE_CODE, Row
 from libdqlitepy._statement import Parameters, sql_bytes
 from libdqlitepy._values import PARSE_COLNAMES, PARSE_DECLTYPES, register_adapter
 from libdqlitepy._waiting import Request, interruptible, with_progress
@@ -212,7 +212,9 @@ class Connection(BlockingConnection):
 
     def execute(self, sql: str, parameters: Parameters = ()) -> Cursor:
         """Runs one statement on a new cursor, and returns that cursor."""
-        return self.cursor().execute(sql, parameters)
+        cursor = Cursor(self)
+        self._locked(cursor._execute, sql, parameters)
+        return cursor
 
     def executemany(self, sql: str, sets: Iterable[Parameters]) -> Cursor:
         """Calls `executemany` of a new cursor, and returns that cursor."""
@@ -257,7 +259,7 @@ class Connection(BlockingConnection):
             query = next(inquiry)
             while True:
                 try:
-                    cursor._use(cursor._execute, *query)
+                    cursor._execute(*query)
                     rows = cursor._use(cursor._all_rows)
                 except Error as error:
                     query = inquiry.throw(error)
@@ -269,16 +271,6 @@ class Connection(BlockingConnection):
     def commit(self) -> None:
         """Commits the transaction, if one is open."""
         self._locked(self._commit)
-
-    def _commit(self) -> None:
-        refuse_late_work(self)
-        before = self._orphans
-        try:
-            if before is not None and self.in_transaction:
-                self._ask(refuse_new_orphans(before))
-            self._end_transaction(lib.dqlitepy_session_commit)
-        finally:
-            self._end_watch()  # the program did not rely on an implicit commit
 
     def _commit_for_autocommit(self) -> None:
         # A pool resets the mode of each connection that it takes back, also from work that may no longer commit.
@@ -292,13 +284,6 @@ class Connection(BlockingConnection):
     def _rollback_own(self) -> None:
         if may_roll_back(self):
             self._rollback()
-
-    def _rollback(self) -> None:
-        try:
-            self._end_transaction(lib.dqlitepy_session_rollback)
-        except TransactionLostError:  # from a library before 0.6, or from rows of an executemany
-            self._end_transaction(lib.dqlitepy_session_rollback)
-        self._end_watch(by_rollback=True)
 
     def run_transaction(self, function: Callable[[Connection], T], *, timeout: float = 30) -> T:
         """Runs function(connection) in a transaction that begins IMMEDIATE, commits, and returns the function's result.
@@ -346,10 +331,6 @@ class Connection(BlockingConnection):
         """Fences this connection with the present grant of another connection's lease; None removes the fence."""
         self._locked(self._set_lease, lease)
         leave_ended_grants(self)
-
-    def _set_lease(self, lease: BaseLease | None) -> None:
-        self._ready(self._open(), only_reads=True)
-        set_lease(self, lease)
 
     def database_version(self) -> int:
         """Returns a number that grows with every change of the database, for wait_for_change."""
@@ -452,3 +433,76 @@ class Connection(BlockingConnection):
             if self._session:
                 self.rollback()
             raise
+
+
+class Cursor(BlockingCursor):
+    """Runs statements and reads their rows, which come from the node as they are needed."""
+
+    connection: Connection
+
+    def execute(self, sql: str, parameters: Parameters = ()) -> Cursor:
+        """Runs one statement. The parameters are a sequence for `?`, or a mapping for `:name`."""
+        self.connection._locked(self._execute, sql, parameters)
+        return self
+
+    def executemany(self, sql: str, sets: Iterable[Parameters]) -> Cursor:
+        """Runs a statement for all sets of parameters in one call to the cluster: for all of them, or for none.
+
+        If the connection is used while an iterator is read, the sets so far are run first, and stay if a later one fails.
+        """
+        self.connection._locked(self._execute_many, sql, sets)
+        return self
+
+    def executescript(self, script: str) -> Cursor:
+        """As executescript() of the connection."""
+        self.connection._locked(self._execute_script, script)
+        return self
+
+    def fetchone(self) -> Any:
+        """Returns the next row, or None."""
+        try:
+            return self.__next__()  # next() would enter the interpreter anew
+        except StopIteration:
+            return None
+
+    def fetchmany(self, size: int | None = None) -> list[Any]:
+        """Returns up to `size` further rows; default: `arraysize`."""
+        return list(itertools.islice(self, self._limit(size)))
+
+    def fetchall(self) -> list[Any]:
+        """Returns the remaining rows."""
+        return self._convert_all(self.connection._locked(self._use, self._all_rows))
+
+    def __iter__(self) -> Iterator[Any]:
+        return self
+
+    def __next__(self) -> Any:
+        if self._closed or not self.connection._session or self.description is None:
+            self._readable()
+        try:
+            row = self._fetched.popleft() if self._fetched and not self._is_in_use else None
+        except IndexError:  # a nested call or another thread was faster
+            row = None
+        if row is None and (row := self.connection._locked(self._use, self._next_row)) is None:
+            raise StopIteration
+        is_plain = self.row_factory is None and self.connection.text_factory is str and not self._conversions
+        return row if is_plain else self._convert(row)
+
+    def close(self) -> None:
+        """Closes the cursor, and discards its unread rows."""
+        if self._is_in_use or self._closer or self._rows or self._spool:
+            self.connection._locked(self._use, self._close)
+        else:
+            self._discard()
+
+    def setinputsizes(self, sizes: object) -> None:
+        """Does nothing: no sizes are needed."""
+
+    def setoutputsize(self, size: int, column: int | None = None) -> None:
+        """Does nothing: values of any size are read whole."""
+
+    def __enter__(self) -> Cursor:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self.close()

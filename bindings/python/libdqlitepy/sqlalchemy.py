@@ -194,7 +194,8 @@ class Dialect(SQLiteDialect):
     def _run(self, connection: Any, execute: Callable[[str, Any], object], statement: str, parameters: Any) -> None:
         if self._undecided:
             self._await_undecided()
-        self._begin_migration(connection, statement)
+        if "alembic.op" in sys.modules:
+            self._begin_migration(connection, statement)
         try:
             if _is_step_of_batch(connection, statement):
                 self._run_step_of_batch(connection, statement, lambda: execute(statement, parameters))

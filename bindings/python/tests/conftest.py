@@ -7,6 +7,7 @@ import pytest
 from support import free_address
 
 import libdqlitepy
+from libdqlitepy import _native, _steps
 
 _names = itertools.count()
 
@@ -32,6 +33,19 @@ def node(tmp_path_factory):
     node.start()
     yield node
     node.close()
+
+
+@pytest.fixture(params=["native", "ctypes"])
+def steps(request, monkeypatch):
+    """Runs a test with the native module and without it. Name it before `connection`."""
+    if request.param == "ctypes":
+        for name, function in _steps.WITH_CTYPES.items():
+            monkeypatch.setattr(_steps, name, function)
+    elif not _native.path:
+        pytest.skip("the native module is not beside the library; make python-module builds it")
+    else:
+        assert _native.module, f"{_native.path} cannot be used; run make python-module"
+    return request.param
 
 
 @pytest.fixture

@@ -283,7 +283,7 @@ def outcome(side, step, state=STATE):
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("driver", [Driver, AsyncDriver])
-def test_random_calls(node, database, driver, seed):
+def test_random_calls(steps, node, database, driver, seed):
     choose, history = random.Random(f"{driver.__name__} {seed}"), []
     with closing(Reference()) as theirs, closing(driver(node, database)) as ours:
         for side in (theirs, ours):

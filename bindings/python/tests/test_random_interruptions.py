@@ -222,7 +222,7 @@ class Program:
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("interruption", ["nested", "ctrl_c"])
-def test_calls_are_interrupted_at_any_bytecode(connection, observer, interruption, seed):
+def test_calls_are_interrupted_at_any_bytecode(steps, connection, observer, interruption, seed):
     program = Program(connection, observer, random.Random(f"{interruption} {seed}"))
     with ThreadPoolExecutor(1) as other_thread:
         for step in range(STEPS):
@@ -240,6 +240,17 @@ def test_an_insert_is_entered_at_every_bytecode(connection, observer, inner):
         assert inner is rollback or sorted(select(connection, None)) == [("nested",), ("outer",)]
         connection.rollback()
     assert select(observer, None) == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("outer", [select, abandon])
+def test_a_query_is_entered_at_every_bytecode(steps, connection, observer, outer):
+    expected = outer(connection, "outer")
+    for number in itertools.count(1):
+        with at_bytecode(number, lambda: select(connection, None)) as counted:
+            assert outer(connection, "outer") == expected
+        if len(counted) < number:
+            break
 
 
 @pytest.mark.parametrize("inner", ["INSERT INTO u VALUES (1)", "SELECT missing"])
@@ -310,7 +321,7 @@ ASYNC_CALLS = [
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_tasks_are_cancelled_at_any_await(node, database, observer, seed):
+def test_tasks_are_cancelled_at_any_await(steps, node, database, observer, seed):
     choose = random.Random(seed)
 
     async def step(connection, value):

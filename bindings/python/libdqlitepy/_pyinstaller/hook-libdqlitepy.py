@@ -6,6 +6,7 @@ from pathlib import Path
 
 from PyInstaller.config import CONF  # type: ignore[import-untyped]
 
+from libdqlitepy import _native
 from libdqlitepy._library import _NAMES
 from libdqlitepy._pyinstaller import library_file
 
@@ -14,3 +15,5 @@ library = Path(library_file())
 if library.name != _NAMES[0]:
     library = shutil.copyfile(library, Path(CONF["workpath"], _NAMES[0]))
 binaries = [(str(library), "libdqlitepy")]
+if _native.module:
+    binaries.append((str(_native.path), "libdqlitepy"))
