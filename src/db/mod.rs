@@ -45,6 +45,7 @@ pub(crate) use crate::db::session::columns::Column;
 pub(crate) use crate::db::session::failure::without_rows;
 pub(crate) use crate::db::session::foreign_keys::ForeignKeyMode;
 pub(crate) use crate::db::session::local_reads::{ReadMode, Reads};
+pub(crate) use crate::db::session::replay::replay_of_environment;
 pub(crate) use crate::db::session::{Changes, Session};
 pub(crate) use crate::db::sql::value::check_size;
 pub(crate) use crate::db::sql::{statements, words};
@@ -106,6 +107,11 @@ impl Database {
             spares: Mutex::new(Vec::new()),
             reads: Arc::clone(reads),
         })
+    }
+
+    pub(crate) fn with_replay(mut self, limit: u64) -> Self {
+        self.session.get_mut().replay.set_limit(limit);
+        self
     }
 
     pub(crate) fn name(&self) -> &str {

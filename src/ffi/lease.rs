@@ -160,9 +160,10 @@ pub extern "C" fn dqlitepy_lease_close(lease: dqlitepy_handle) -> c_int {
 pub extern "C" fn dqlitepy_session_set_lease(session: dqlitepy_handle, lease: dqlitepy_handle) -> c_int {
     guard_on([session, lease], || {
         let session = object::<SharedSession>(session)?;
-        match lease {
-            0 => session.set_fence(None),
-            _ => session.set_fence(Some((lease, object::<Lease>(lease)?.fence()?))),
+        if lease == 0 {
+            return session.set_fence(None, None);
         }
+        let held = object::<Lease>(lease)?;
+        session.set_fence(Some((lease, held.fence()?)), Some(held.check_of_grant()))
     })
 }

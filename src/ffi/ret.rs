@@ -124,6 +124,10 @@ pub const DQLITEPY_FOREIGN_KEYS_KEEP_ROWS: c_int = 1;
 /// Foreign key mode: all statements run without foreign keys. Since 0.6.0.
 pub const DQLITEPY_FOREIGN_KEYS_OFF: c_int = 2;
 
+/// The usual limit for dqlitepy_session_set_replay: 1 MiB. Since 0.6.0.
+pub const DQLITEPY_REPLAY_LIMIT: c_int = 1_048_576;
+const _: () = assert!(DQLITEPY_REPLAY_LIMIT as u64 == dqlitepy_session::replay::DEFAULT_LIMIT);
+
 /// Metrics format: JSON. Since 0.2.0.
 pub const DQLITEPY_METRICS_JSON: c_int = 0;
 /// Metrics format: Prometheus' text format. Since 0.2.0.

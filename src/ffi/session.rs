@@ -431,7 +431,7 @@ pub extern "C" fn dqlitepy_session_set_busy_timeout(session: dqlitepy_handle, ms
 /// A read also goes to the leader if the local copy is not fresh enough. That happens when the node has just started, is cut off,
 /// lags behind or is a spare (holds no data). With DQLITEPY_READ_LOCAL_ONLY such a read returns DQLITEPY_STALE instead.
 ///
-/// Sessions without a node in this process always read from the leader. docs/using/reads.md helps to choose a mode.
+/// Sessions that were opened by address always read from the leader. docs/using/reads.md helps to choose a mode.
 ///
 /// @param session the session
 /// @param mode DQLITEPY_READ_LEADER (default), DQLITEPY_READ_LINEARIZABLE or DQLITEPY_READ_BOUNDED, optionally combined with the
@@ -576,6 +576,24 @@ pub extern "C" fn dqlitepy_session_set_foreign_keys(session: dqlitepy_handle, mo
             _ => return Err(Error::invalid(format!("the foreign key mode is 0, 1 or 2, not {mode}"))),
         })
     })
+}
+
+/// Lets the session's transactions survive a lost leader.
+///
+/// The session records a transaction's statements, their values and a hash of their results. If the leader is lost and the
+/// transaction is known not to be committed, the session runs it again on the next leader. If every result is the same, the call
+/// continues. Otherwise it returns DQLITEPY_TRANSACTION_LOST. See docs/using/replay.md.
+///
+/// @param session a session without an open transaction
+/// @param max_bytes the limit of the record, such as DQLITEPY_REPLAY_LIMIT; a larger transaction is not replayed. 0 switches
+///   replay off, which is the default unless the environment variable DQLITEPY_REPLAY is set
+/// @note Blocks only while another thread uses the session.
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_TIMEOUT or DQLITEPY_MISUSE (the session has a transaction or
+///   unread rows)
+/// @since 0.6.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_session_set_replay(session: dqlitepy_handle, max_bytes: u64) -> c_int {
+    guard_on(session, || object::<SharedSession>(session)?.set_replay(max_bytes))
 }
 
 /// Returns the address of the leader that the session is connected to. It connects first if necessary.

@@ -140,8 +140,11 @@ fn run_batch(core: &mut Session, statement: &Statement<'_>, sets: &[Vec<Owned>],
     check_count(core.prepare(statement, deadline)?, sets.first().map_or(0, Vec::len))?;
     core.outlived = false;
     control(core, begin)?;
-    let mut values = sets.iter().map(|set| set.iter().map(Owned::as_value).collect());
-    let failure = match core.exec_many(statement, &mut values, deadline) {
+    if !inside {
+        // The caller has seen nothing, so `exec_batch` can repeat the whole transaction.
+        core.replay.stop_recording();
+    }
+    let failure = match core.exec_sets(statement, sets, deadline) {
         Ok(rows) => match control(core, end) {
             Ok(()) => return Ok(rows),
             Err(error) => error,

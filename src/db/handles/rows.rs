@@ -338,10 +338,17 @@ impl Stream {
         let (Some(mut conn), Some(sql)) = (self.conn.take(), &self.sql) else {
             return Ok(false);
         };
-        match receive_part(&mut conn, None, &sql.get(), &mut self.part, deadline) {
-            Ok(()) if self.part.is_last() => session.rows_ended(conn),
-            Ok(()) => self.conn = Some(conn),
-            Err(failed) => return Err(self.fail(session, conn, failed)),
+        let mut replays = 0;
+        while let Err(failed) = receive_part(&mut conn, None, &sql.get(), &mut self.part, deadline) {
+            match session.resume_rows(conn, &sql.get(), failed, &mut replays, deadline) {
+                Ok(next) => conn = next,
+                Err(error) => return Err(self.end_with(error)),
+            }
+        }
+        session.note_part(&self.part);
+        match self.part.is_last() {
+            true => session.rows_ended(conn),
+            false => self.conn = Some(conn),
         }
         self.size += self.part.size() as u64;
         if self.size > session.max_result() && !self.closing {
@@ -359,9 +366,7 @@ impl Stream {
             let changes = self.sql.as_ref().is_some_and(|sql| may_change(&sql.get()));
             failure::without_rows(changes, Error::sql(TOO_BIG, text))
         });
-        self.part.end();
-        self.failed = Some(error.clone());
-        error
+        self.end_with(error)
     }
 
     /// Takes the result of decoding rows, and converts a decoding failure to an `Error`. Such a failure also ends the query and
@@ -386,6 +391,10 @@ impl Stream {
             Some(sql) => session.rows_failed(conn, &sql.get(), failed),
             None => Error::internal("rows without a statement"),
         };
+        self.end_with(error)
+    }
+
+    fn end_with(&mut self, error: Error) -> Error {
         self.part.end();
         self.failed = Some(error.clone());
         error

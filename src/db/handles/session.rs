@@ -11,6 +11,8 @@ use crate::db::lease::{Keeper, Lease};
 use crate::db::session::failure::Failed;
 use crate::db::session::foreign_keys::ForeignKeyMode;
 use crate::db::session::local_reads::{ReadMode, Reads};
+use crate::db::session::part::Part;
+use crate::db::session::replay::{LeaseCheck, replay_of_environment};
 use crate::db::session::{Changes, Session};
 use crate::db::sql::Statement;
 use crate::error::{Error, Kind, Result};
@@ -93,6 +95,7 @@ impl SharedSession {
         let reads = Arc::new(Reads::of_environment()?);
         let mut core = Session::new(Arc::clone(&connector), name.to_owned(), Arc::clone(&wake));
         core.set_reads(&reads);
+        core.replay.set_limit(replay_of_environment()?);
         core.open(Instant::now() + timeout.get())?;
         let (local, remote) = match core.connector().read_index() {
             Some(local) => (Arc::downgrade(&local), None),
@@ -198,6 +201,19 @@ impl SharedSession {
         })
     }
 
+    /// Sets the limit of a transaction's record in bytes. Zero switches replay off.
+    pub(crate) fn set_replay(&self, limit: u64) -> Result<()> {
+        self.call(|core, _| {
+            if core.in_transaction() {
+                return Err(Error::misuse(
+                    "replay cannot change inside a transaction: commit or roll back first",
+                ));
+            }
+            core.replay.set_limit(limit);
+            Ok(())
+        })
+    }
+
     pub(crate) fn open_lease(&self, name: &str, holder: &str, length: Duration) -> Result<Lease> {
         self.check_open()?;
         let mut shared = self.keeper.lock();
@@ -207,7 +223,7 @@ impl SharedSession {
     }
 
     /// Sets the fence of later commits, with the handle of its lease.
-    pub(crate) fn set_fence(&self, fence: Option<(u64, String)>) -> Result<()> {
+    pub(crate) fn set_fence(&self, fence: Option<(u64, String)>, is_held: Option<LeaseCheck>) -> Result<()> {
         self.call(|core, _| {
             if core.in_transaction() {
                 return Err(Error::misuse(
@@ -219,7 +235,7 @@ impl SharedSession {
                     "the session has another lease: clear that first, or use another session",
                 ));
             }
-            core.features.fence = fence;
+            (core.features.fence, core.replay.lease) = (fence, is_held);
             Ok(())
         })
     }
@@ -247,11 +263,14 @@ impl SharedSession {
                 }
                 ended => ended,
             })
+            .inspect(|_| self.note_change())
     }
 
     /// Returns the database's version, a Raft log index at or after its last change. Checks with the leader that it is current.
     pub(crate) fn database_version(&self) -> Result<u64> {
-        self.changes()?.confirmed_version(&self.database)
+        self.changes()?
+            .confirmed_version(&self.database)
+            .inspect(|_| self.note_change())
     }
 
     /// Subscribes to the first database version above `since`. Returns `Ok(Ok(version))` if that version exists already. Otherwise
@@ -262,13 +281,30 @@ impl SharedSession {
         changed: impl FnOnce() -> Changed,
     ) -> Result<std::result::Result<u64, Subscription>> {
         let index = self.changes()?;
+        let changed = || -> Changed {
+            let (changed, reads) = (changed(), self.remote.as_ref().map(|_| Arc::clone(&self.reads)));
+            Box::new(move |version| {
+                reads.inspect(|reads| reads.note_leader());
+                changed(version);
+            })
+        };
         match index.replica().when_changed(&self.database, since, changed)? {
-            Change::Made(version) => Ok(Ok(version)),
+            Change::Made(version) => {
+                self.note_change();
+                Ok(Ok(version))
+            }
             Change::Awaited(ticket) => Ok(Err(Subscription {
                 index,
                 database: self.database.clone(),
                 ticket,
             })),
+        }
+    }
+
+    /// Makes later bounded reads see a change that the leader has reported, and that the host's node may still lack.
+    fn note_change(&self) {
+        if self.remote.is_some() {
+            self.reads.note_leader();
         }
     }
 
@@ -432,6 +468,27 @@ impl SharedSession {
         self.take_back(|core| {
             core.give_back(conn);
             core.rows_failed(statement, failed, deadline)
+        })
+    }
+
+    pub(super) fn note_part(&self, part: &Part) {
+        self.core.lock().note_part(part);
+    }
+
+    /// Like `rows_failed`, but lends a new connection with the rest of the rows if the transaction could be replayed.
+    pub(super) fn resume_rows(
+        &self,
+        conn: Conn,
+        statement: &Statement<'_>,
+        failed: Failed,
+        replays: &mut u32,
+        deadline: Instant,
+    ) -> Result<Conn> {
+        let mut core = self.core.lock();
+        core.give_back(conn);
+        core.resume_rows(statement, failed, replays, deadline).inspect_err(|_| {
+            self.streaming.store(0, Ordering::Release);
+            self.leave(&mut core);
         })
     }
 

@@ -10,6 +10,7 @@ use super::keeper::{Grant, Keeper};
 use super::presence::Presence;
 use super::table::{Application, LAST_ROW_OF_RUN, Table, row_of};
 use crate::client::WakeSlot;
+use crate::db::session::replay::LeaseCheck;
 use crate::error::{Error, Kind, Result};
 use crate::pages::ANNOUNCED;
 use crate::render::Tree;
@@ -221,6 +222,16 @@ impl Lease {
     /// Returns how long no other holder can get the lease.
     pub(crate) fn remaining(&self) -> Duration {
         self.keeper.remaining(&self.grant.lock().0)
+    }
+
+    /// Returns a check of the last grant, which does not keep the lease alive.
+    pub(crate) fn check_of_grant(&self) -> LeaseCheck {
+        let (keeper, token) = (Arc::downgrade(&self.keeper), self.grant.lock().0.clone());
+        Box::new(move || {
+            keeper
+                .upgrade()
+                .is_some_and(|keeper| !keeper.remaining(&token).is_zero())
+        })
     }
 
     /// Returns the fence of the last grant.

@@ -237,7 +237,8 @@ impl Session {
         let mut take = |rows: &mut Rows<'_>| take_numbers(rows, statement, &mut found);
         // The write is done and must not look failed because its numbers were lost. They may still come, and must not be taken
         // for the answer to something else.
-        if fetch(conn, &request, statement, &mut take, deadline).is_err() {
+        if let Err(failed) = fetch(conn, &request, statement, &mut take, deadline) {
+            self.note_failure(&failed, false);
             self.drop_connection("what a statement changed could not be asked for");
         } else if found.last_insert_id != 0 {
             self.state.report_rowid(found.last_insert_id);

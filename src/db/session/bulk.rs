@@ -89,6 +89,9 @@ impl Session {
         others: &[Statement<'_>],
         deadline: Instant,
     ) -> (usize, Result<()>) {
+        if self.replay.is_watching {
+            return self.exec_some_recorded(first, others, deadline);
+        }
         let mut done = 0;
         let result = self.run(first, deadline, |session| {
             if !session.knows_bulk(deadline)? {
@@ -103,7 +106,8 @@ impl Session {
                 .map(drop)
         });
         // The metrics count statements. `run` has counted one, with the time of all.
-        for _ in usize::from(result.is_ok())..done {
+        let counted = if self.replay.hides_result() { 0 } else { done };
+        for _ in usize::from(result.is_ok())..counted {
             self.metrics().call(Call::Write, Duration::ZERO, None);
         }
         let failed = done.checked_sub(1).map_or(Some(first), |at| others.get(at));

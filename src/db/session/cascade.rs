@@ -120,11 +120,12 @@ impl Session {
 
     fn changed_rows(&mut self, deadline: Instant) -> Option<[i64; 2]> {
         self.conn.as_ref()?;
-        let found = self.integers(CHANGED_ROWS, deadline).ok();
-        if found.is_none() {
+        let found = self.integers(CHANGED_ROWS, deadline);
+        if let Err(failed) = &found {
+            self.note_failure(failed, false);
             // The answer may still come, and must not be taken for that of the next statement.
             self.drop_connection("the number of changed rows could not be read");
         }
-        found
+        found.ok()
     }
 }

@@ -86,6 +86,7 @@ impl Session {
                     self.token = writer.map(Token::new);
                     conn.note_term(self.token.as_ref().map(Token::term));
                     self.state.move_on();
+                    self.replay.connections += 1;
                     self.sent_features = Features::default();
                     self.switch = Switch::default();
                     self.conn = Some(conn);

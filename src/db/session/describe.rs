@@ -24,6 +24,9 @@ impl Session {
         if statement.controls_transaction() {
             return Ok(Description::default());
         }
+        if self.replay.is_watching {
+            return self.describe_recorded(statement, deadline);
+        }
         self.attempts(&statement.as_read(), deadline, |session| {
             if let Ok(description) = session.ask_description(statement, deadline)? {
                 return Ok(description);

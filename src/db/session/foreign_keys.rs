@@ -22,7 +22,7 @@ pub(crate) enum ForeignKeyMode {
 }
 
 /// What the caller wants. It outlasts the connection.
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 pub(in crate::db) struct ForeignKeys {
     pub(in crate::db) mode: ForeignKeyMode,
     /// Whether the latest PRAGMA has said OFF, even if SQLite has ignored it.

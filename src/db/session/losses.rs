@@ -4,8 +4,9 @@ use std::time::Instant;
 
 use super::Session;
 use crate::db::session::failure::{self, Failed};
+use crate::db::session::replay::ADVICE;
 use crate::db::session::transaction::Transaction;
-use crate::db::sql::{Statement, statements};
+use crate::db::sql::{Kind as Sql, Statement, statements};
 use crate::error::{Error, Kind};
 use crate::metrics::Count;
 use crate::wire::{Params, Request, Response};
@@ -17,6 +18,15 @@ impl Session {
     pub(super) fn settle(&mut self, statement: &Statement<'_>, failed: Failed, deadline: Instant) -> Error {
         // Of the statements in a transaction only its end can have taken effect.
         let kept = self.transaction.is_kept_by(&statement.kind);
+        let needs_advice = self.is_inside() && self.replay.would_help(&failed, kept);
+        if statement.kind != Sql::Rollback {
+            self.note_failure(&failed, kept);
+        }
+        let error = self.end_attempt(failed, kept, deadline);
+        if needs_advice { error.with(ADVICE) } else { error }
+    }
+
+    fn end_attempt(&mut self, failed: Failed, kept: bool, deadline: Instant) -> Error {
         let error = match failed {
             Failed::Refused(error) => {
                 if self.transaction.is_open() && failure::may_end_transaction(&error) {
@@ -113,20 +123,26 @@ impl Session {
         match self.is_outside(deadline) {
             Ok(true) => self.transaction = Transaction::None,
             Ok(false) => {}
-            Err(reason) => self.drop_connection(&reason),
+            Err((failed, reason)) => {
+                self.note_failure(&failed, false);
+                self.drop_connection(&reason);
+            }
         }
     }
 
-    fn is_outside(&mut self, deadline: Instant) -> std::result::Result<bool, String> {
+    fn is_outside(&mut self, deadline: Instant) -> std::result::Result<bool, (Failed, String)> {
+        const UNCLEAR: &str = "it cannot be told whether a transaction is open";
         let Some(conn) = &mut self.conn else { return Ok(false) };
-        for sql in [&b"BEGIN"[..], b"ROLLBACK"] {
-            let (db, params) = (0, Params::NONE);
-            match conn.call(&Request::ExecSql { db, sql, params }, deadline) {
-                Ok(Response::Result { .. }) => {}
+        for statement in statements("BEGIN; ROLLBACK") {
+            let (db, sql, params) = (0, statement.text.as_bytes(), Params::NONE);
+            let failed = match conn.call(&Request::ExecSql { db, sql, params }, deadline) {
+                Ok(Response::Result { .. }) => continue,
                 Ok(Response::Failure { message: INSIDE, .. }) => return Ok(false),
-                Ok(_) => return Err("it cannot be told whether a transaction is open".to_owned()),
-                Err(broken) => return Err(broken.reason),
-            }
+                Ok(Response::Failure { code, message }) => failure::refused(&statement, code, message),
+                Ok(other) => failure::senseless(&statement, "EXEC_SQL", &other),
+                Err(broken) => return Err((failure::not_run(&broken), broken.reason)),
+            };
+            return Err((failed, UNCLEAR.to_owned()));
         }
         Ok(true)
     }

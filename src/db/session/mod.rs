@@ -19,6 +19,7 @@ mod lost_leaders;
 mod outcome;
 pub(super) mod part;
 pub(super) mod pipeline;
+pub(super) mod replay;
 pub(super) mod settings;
 mod state;
 pub(super) mod texts;
@@ -49,6 +50,7 @@ use crate::wire::{Params, Rows, Value, Writer};
 use foreign_keys::{ForeignKeys, Switch};
 use lost_leaders::LostLeaders;
 use outcome::Token;
+use replay::Replay;
 use state::ConnectionState;
 
 /// The pause before a retry, for example while the leadership is being transferred.
@@ -118,6 +120,7 @@ pub(crate) struct Session {
     switch: Switch,
     /// Whether the last statement was a SELECT that ran as a write.
     pub(super) select_wrote: bool,
+    pub(super) replay: Replay,
 }
 
 /// The purpose of a session's connections.
@@ -170,6 +173,7 @@ impl Session {
             foreign_keys: ForeignKeys::default(),
             switch: Switch::default(),
             select_wrote: false,
+            replay: Replay::default(),
         }
     }
 
@@ -327,6 +331,9 @@ impl Session {
 
     /// Runs a statement and returns the last inserted rowid and the number of changed rows. Any result rows are discarded.
     pub(crate) fn exec(&mut self, statement: &Statement<'_>, deadline: Instant) -> Result<Changes> {
+        if self.replay.is_watching {
+            return self.exec_recorded(statement, None, deadline);
+        }
         if statement.kind == Sql::BeginReadOnly {
             return self.counted(Call::Transaction, |session| session.begin_read_only(deadline));
         }
@@ -383,6 +390,9 @@ impl Session {
         if statement.controls_transaction() {
             return self.exec(statement, deadline);
         }
+        if self.replay.is_watching {
+            return self.exec_recorded(statement, Some(params), deadline);
+        }
         self.or_variant(statement, |session, statement| {
             session.run(statement, deadline, |session| {
                 session.check_count(statement, params, deadline)?;
@@ -395,6 +405,9 @@ impl Session {
     pub(crate) fn query(&mut self, statement: &Statement<'_>, sink: Sink<'_>, deadline: Instant) -> Result<()> {
         if statement.kind == Sql::BeginReadOnly {
             return self.exec(statement, deadline).map(drop);
+        }
+        if self.replay.is_watching && (self.is_inside() || statement.controls_transaction()) {
+            return self.query_recorded(statement, sink, deadline);
         }
         let taken = Cell::new(false);
         let mut sink = |rows: &mut Rows<'_>| {
@@ -436,6 +449,9 @@ impl Session {
         part: &mut Part,
         deadline: Instant,
     ) -> Result<Option<Conn>> {
+        if self.replay.is_watching {
+            return self.start_recorded(statement, params, keep, part, deadline);
+        }
         *part = Part::empty();
         if statement.kind == Sql::BeginReadOnly {
             return self.exec(statement, deadline).map(|_| None);
@@ -483,7 +499,9 @@ impl Session {
         };
         let error = session.settle(statement, failed, deadline);
         self.note_end_of_rows();
-        self.metrics().error(&error);
+        if !self.replay.hides_result() {
+            self.metrics().error(&error);
+        }
         error
     }
 
@@ -501,6 +519,9 @@ impl Session {
     pub(super) fn prepare(&mut self, statement: &Statement<'_>, deadline: Instant) -> Result<u64> {
         if statement.controls_transaction() {
             return Ok(0);
+        }
+        if self.replay.is_watching {
+            return self.prepare_recorded(statement, deadline);
         }
         // What is kept from the last time would be given out even if the session has ended.
         self.wake.check()?;
@@ -536,7 +557,9 @@ impl Session {
     fn counted<T>(&mut self, call: Call, body: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         let began = Instant::now();
         let done = body(self);
-        self.metrics().call(call, began.elapsed(), done.as_ref().err());
+        if !self.replay.hides_result() {
+            self.metrics().call(call, began.elapsed(), done.as_ref().err());
+        }
         done
     }
 

@@ -130,11 +130,13 @@ impl Session {
         failed: Failed,
         deadline: Instant,
     ) -> Attempt<Applied> {
+        if !self.transaction.is_kept_by(&statement.kind) {
+            return Err(failed);
+        }
         let Failed::Undecided { error, is_disk_failure } = failed else {
             return Err(failed);
         };
-        let (Some(token), Some(conn), true) = (&self.token, &self.conn, self.transaction.is_kept_by(&statement.kind))
-        else {
+        let (Some(token), Some(conn)) = (&self.token, &self.conn) else {
             return Err(Failed::Ended(error));
         };
         // Only a restart can tell what a failed disk has kept, unless other voters continue.

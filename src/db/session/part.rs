@@ -92,6 +92,10 @@ impl Part {
         }
     }
 
+    pub(super) fn body(&self) -> &[u8] {
+        self.body.as_slice()
+    }
+
     pub(super) fn body_mut(&mut self) -> &mut Body {
         &mut self.body
     }

@@ -11,7 +11,7 @@ use crate::wire::{Params, Request, Response};
 /// A no-op statement that returns no columns, because SQLite ignores an unknown PRAGMA.
 const WITHOUT_COLUMNS: &str = "PRAGMA dqlitepy_no_columns";
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(in crate::db) struct ConnectionState {
     /// The PRAGMAs to replay after a reconnect, in order. Each entry is a name and the latest SQL that set it.
     pragmas: Vec<(String, String)>,
@@ -141,6 +141,9 @@ impl Session {
         self.state.check_counters(statement).map_err(Failed::Refused)?;
         self.send_busy_limit(statement, deadline)?;
         self.check_returning(statement, deadline)?;
+        if self.replay.is_on() {
+            self.prepare_for_replay(statement, deadline)?;
+        }
         if may_change(statement) {
             self.renew_token(deadline)
         } else {

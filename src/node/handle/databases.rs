@@ -49,7 +49,7 @@ impl Running {
             self.databases
                 .lock()
                 .entry(name.to_owned())
-                .or_insert_with(|| Arc::new(opened)),
+                .or_insert_with(|| Arc::new(opened.with_replay(self.replay_limit))),
         ))
     }
 

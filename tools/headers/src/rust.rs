@@ -18,6 +18,7 @@ const NOT_WRAPPED: &[&str] = &[
     // The node's own session with rows as JSON is for the package dqlitepy; Node::open has typed rows and parameters.
     "dqlitepy_node_open_db",
     "dqlitepy_node_set_read_mode",
+    "dqlitepy_node_set_replay",
     "dqlitepy_node_exec",
     "dqlitepy_node_query",
     "dqlitepy_node_query_exact",

@@ -1,4 +1,4 @@
-//! Defines the SQL functions with which clients keep leases and fence transactions. [protocol 5.14]
+//! Defines the SQL functions with which clients keep leases, and fence and replay transactions. [protocol 5.14] [protocol 5.16]
 //!
 //! As parts of statements they get a read's proof of leadership, and an expiry is atomic with the grant that follows from it.
 
@@ -25,7 +25,7 @@ struct Function {
     run: fn(&mut File, &[u8], Duration) -> Option<i64>,
 }
 
-static FUNCTIONS: [Function; 7] = [
+static FUNCTIONS: [Function; 10] = [
     Function {
         name: c"dqlitepy_lease_fence",
         arguments: 1,
@@ -73,6 +73,32 @@ static FUNCTIONS: [Function; 7] = [
         arguments: 2,
         needs_write_lock: true,
         run: |file, token, length| Some(expire(file, token, length).into()),
+    },
+    Function {
+        name: c"dqlitepy_deleted_at",
+        arguments: 0,
+        needs_write_lock: false,
+        run: |file, _, _| file.connection.last_deletion().0.try_into().ok(),
+    },
+    Function {
+        name: c"dqlitepy_deletions_since",
+        arguments: 0,
+        needs_write_lock: false,
+        run: |file, _, _| file.connection.last_deletion().1.try_into().ok(),
+    },
+    Function {
+        name: c"dqlitepy_leader_age",
+        arguments: 0,
+        needs_write_lock: false,
+        run: |file, _, _| {
+            file.storage
+                .store
+                .leases
+                .leader_age(since_boot())
+                .as_millis()
+                .try_into()
+                .ok()
+        },
     },
 ];
 
@@ -126,7 +152,7 @@ unsafe fn evaluate(
     values: &[*mut ffi::sqlite3_value],
 ) -> Result<i64, &'static CStr> {
     const MALFORMED: &CStr = c"the fence or the token is malformed";
-    // SAFETY: the data is an element of FUNCTIONS, and each has a first argument. The connection has an open main file, and no
+    // SAFETY: the data is an element of FUNCTIONS. The connection has an open main file, and no
     // method of that file runs during an SQL function.
     unsafe {
         let function = &*ffi::sqlite3_user_data(context).cast::<Function>();
@@ -147,9 +173,12 @@ unsafe fn evaluate(
         if function.needs_write_lock && !file.connection.has_write_lock() {
             return Err(c"this function needs a write transaction. Use BEGIN IMMEDIATE to start one");
         }
+        let Some(&first) = values.first() else {
+            return (function.run)(file, &[], Duration::ZERO).ok_or(MALFORMED);
+        };
         let (text, size) = (
-            ffi::sqlite3_value_text(values[0]),
-            ffi::sqlite3_value_bytes(values[0]).unsigned_abs() as usize,
+            ffi::sqlite3_value_text(first),
+            ffi::sqlite3_value_bytes(first).unsigned_abs() as usize,
         );
         if text.is_null() || size > LONGEST_TEXT {
             return Err(MALFORMED);

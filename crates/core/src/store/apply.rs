@@ -211,6 +211,9 @@ impl Store {
         self.finish(inner, if is_own { entry.own } else { 0 }, applied.has_deleted);
         catalog.unsaved += applied.pages;
         catalog.account(&database.name, entry.index, before, inner.state.share());
+        if applied.has_deleted {
+            catalog.deletions.note(&database.name, entry.index);
+        }
         if size < old_size
             && self.is_in_files()
             && catalog.history.note_sizes(&database.name, entry.index, old_size, size)

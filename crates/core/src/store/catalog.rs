@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
 
 use super::database::{Database, Staged, State};
+use super::deletions::Deletions;
 use super::history::History;
 use super::holds::{FolderReads, Hold};
 use super::image::{Image, Name, STAGED};
@@ -30,6 +31,7 @@ pub(super) struct Catalog {
     /// Whether the node has paused applying log entries, because the databases are about to be replaced.
     pub(super) is_held: bool,
     pub(super) history: History,
+    pub(super) deletions: Deletions,
     pub(super) holds: Vec<Weak<Hold>>,
     pub(super) folder_reads: FolderReads,
     /// The total page count of all existing databases.
@@ -132,6 +134,7 @@ impl Catalog {
         }
         (self.pages, self.checksum, self.history) = (0, 0, History::default());
         self.holds.clear();
+        self.deletions.since = index;
         for (name, database) in self.databases.clone() {
             let mut inner = database.inner.lock();
             inner.replace(state(image.remove(&name)));

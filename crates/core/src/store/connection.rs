@@ -128,6 +128,12 @@ impl Connection {
         self.read_version.get_or_init(register).store(index, Relaxed);
     }
 
+    /// Returns the log index of the database's last known deletion or 0, and the index after which all deletions are known.
+    pub fn last_deletion(&self) -> (u64, u64) {
+        let deletions = &self.store.catalog.lock().deletions;
+        (deletions.last_of(self.name()), deletions.since)
+    }
+
     pub fn name(&self) -> &[u8] {
         &self.database.name
     }

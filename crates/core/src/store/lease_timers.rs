@@ -49,6 +49,11 @@ impl LeaseTimers {
         leadership.get_or_insert((term, now));
     }
 
+    /// Returns the time since this node's last election.
+    pub fn leader_age(&self, now: Duration) -> Duration {
+        now.saturating_sub(self.0.lock().leadership.map_or(now, |(_, elected)| elected))
+    }
+
     /// Returns false if the lease has expired.
     pub fn renew(&self, token: &[u8], now: Duration) -> bool {
         self.with(token, now, |timer, _| {

@@ -25,6 +25,7 @@ mod conditions;
 mod connection;
 mod damage;
 mod database;
+mod deletions;
 mod disk;
 mod fault;
 mod fetch;
@@ -253,7 +254,7 @@ impl Store {
 
     pub fn figures(&self) -> StoreFigures {
         let folder_backups = {
-            let mut catalog = self.catalog.lock();
+            let catalog = self.catalog.lock();
             let has_hold = catalog.holds.iter().any(|hold| hold.strong_count() > 0);
             catalog.folder_reads.backups(has_hold)
         };

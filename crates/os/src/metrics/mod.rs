@@ -50,9 +50,11 @@ pub enum Count {
     ResolvedWrites,
     RepeatedWrites,
     UnknownWrites,
+    Replays,
+    ReplayMismatches,
 }
 
-const COUNTS: [(&str, &str); 13] = [
+const COUNTS: [(&str, &str); 15] = [
     (
         "retries_total",
         "Statements that were sent again because they had not run.",
@@ -89,6 +91,14 @@ const COUNTS: [(&str, &str); 13] = [
     (
         "unknown_writes_total",
         "Writes whose answer was lost and whose outcome or rows stayed unknown.",
+    ),
+    (
+        "replays_total",
+        "Times that a transaction ran again after a lost connection, and continued.",
+    ),
+    (
+        "replay_mismatches_total",
+        "Transactions that were lost because their replay had another result.",
     ),
 ];
 

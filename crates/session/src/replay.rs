@@ -1,0 +1,258 @@
+//! Records a transaction, and decides whether it may run again after its leader was lost (docs/using/replay.md).
+//!
+//! A replay is a new transaction with the same statements. If all its results equal those that the caller has received, the caller
+//! cannot tell the two apart. So the cluster needs no knowledge of replays to keep transactions serializable.
+
+mod origin;
+mod values;
+
+use std::fmt;
+
+use twox_hash::XxHash3_64;
+
+use crate::error::{Error, Kind};
+use crate::failure::{Failed, code};
+use crate::wire::{SESSION_ENDED, Value};
+pub use origin::{Origin, RESTORE_STEP, time_to_yield};
+pub use values::Values;
+
+/// The default limit of a record, in bytes.
+pub const DEFAULT_LIMIT: u64 = 1 << 20;
+
+/// SQLite's codes that depend only on the statement and the data: ERROR, READONLY, CONSTRAINT, MISMATCH, AUTH and RANGE.
+const REPEATABLE: [i32; 6] = [1, 8, 19, 20, 23, 25];
+
+/// A hash of everything that one call has returned.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Digest {
+    hash: u64,
+    parts: u64,
+}
+
+impl Digest {
+    /// Adds the body of a ROWS message, which has the columns, the types, the values and the end marker.
+    #[inline]
+    pub fn rows(self, body: &[u8]) -> Self {
+        let parts = self.parts + 1;
+        Self { parts, ..self }.bytes(body)
+    }
+
+    /// Adds a row id and a count.
+    #[inline]
+    pub fn numbers(self, rowid: i64, count: i64) -> Self {
+        self.bytes([rowid.to_le_bytes(), count.to_le_bytes()].as_flattened())
+    }
+
+    pub fn error(self, error: &Error) -> Self {
+        self.numbers(error.kind() as i64, error.sqlite_code().into())
+            .bytes(error.message().as_bytes())
+    }
+
+    #[inline]
+    pub fn bytes(self, bytes: &[u8]) -> Self {
+        let hash = XxHash3_64::oneshot_with_seed(self.hash, bytes);
+        Self { hash, ..self }
+    }
+
+    /// Returns the number of ROWS messages.
+    pub fn parts(self) -> u64 {
+        self.parts
+    }
+}
+
+/// The reason why a transaction does not continue on the next leader.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// The record would exceed this limit.
+    TooLarge(u64),
+    NoMemory,
+    /// A statement was interrupted, met a limit, or has an unknown outcome.
+    Stopped,
+    /// Repeating a refused COMMIT could commit a part of the transaction.
+    RefusedCommit,
+    TemporaryState,
+    LeaseLost,
+    /// The `Origin` could not be read.
+    UnknownOrigin,
+    OtherDatabase,
+    /// The step with this number, counted from 1, has another result.
+    Mismatch(usize),
+    /// The replay itself has failed.
+    Failed(Error),
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::TooLarge(limit) => write!(f, "its statements and values exceed the replay limit of {limit} bytes"),
+            Self::NoMemory => f.write_str("there was no memory to record it"),
+            Self::Stopped => f.write_str("one of its statements was interrupted or met a limit"),
+            Self::RefusedCommit => f.write_str("an earlier COMMIT of it was refused"),
+            Self::TemporaryState => f.write_str("temporary tables or other state were lost with the connection"),
+            Self::LeaseLost => f.write_str("the session's lease is lost"),
+            Self::UnknownOrigin => f.write_str("the leader did not report the database's schema version"),
+            Self::OtherDatabase => f.write_str("the database may have been deleted or restored"),
+            Self::Mismatch(step) => write!(f, "its statement {step} had another result"),
+            Self::Failed(error) => f.write_str(crate::failure::cause_of(error)),
+        }
+    }
+}
+
+/// Returns true if `failed` means that the leader or the connection was lost, and that the transaction is known not to be
+/// committed. `commits` tells whether the statement would have committed it.
+pub fn is_lost_leader(failed: &Failed, commits: bool) -> bool {
+    let error = match failed {
+        Failed::NotRun(error) => error,
+        Failed::Ended(error) if error.kind() == Kind::Retry => error,
+        Failed::Undecided { error, is_disk_failure } if !commits && !is_disk_failure => error,
+        _ => return false,
+    };
+    !error.message().contains(SESSION_ENDED)
+}
+
+/// Returns true if a statement did not get the write lock. Such a statement has no effect and shows no data, so a record omits it.
+pub fn is_busy(error: &Error) -> bool {
+    error.sqlite_code() & 0xff == code::BUSY as i32
+}
+
+/// Returns true if an error counts as a result that a replay can compare.
+pub fn is_repeatable(error: &Error) -> bool {
+    matches!(error.kind(), Kind::Invalid | Kind::Misuse) || REPEATABLE.contains(&(error.sqlite_code() & 0xff))
+}
+
+/// One recorded call. `C` tells the session how to repeat it.
+pub struct Step<'a, C> {
+    pub call: C,
+    pub sql: &'a str,
+    pub values: Values<'a>,
+    pub seen: Digest,
+    pub is_last: bool,
+}
+
+struct Entry<C> {
+    call: C,
+    sql_end: usize,
+    values_end: usize,
+    seen: Digest,
+}
+
+/// The calls of one transaction, from its BEGIN on. A statement that commits is never part of it.
+pub struct Record<C> {
+    entries: Vec<Entry<C>>,
+    sql: String,
+    values: Vec<u8>,
+    limit: u64,
+    obstacle: Option<Obstacle>,
+}
+
+impl<C: Copy> Record<C> {
+    pub fn new(limit: u64) -> Self {
+        Self {
+            entries: Vec::new(),
+            sql: String::new(),
+            values: Vec::new(),
+            limit,
+            obstacle: None,
+        }
+    }
+
+    /// Appends a call that has returned, with copies of its text and values.
+    #[inline]
+    pub fn push<'a>(&mut self, call: C, sql: &str, values: impl IntoIterator<Item = Value<'a>>, seen: Digest) {
+        if self.obstacle.is_none()
+            && let Err(obstacle) = self.try_push(call, sql, values.into_iter(), seen)
+        {
+            self.forbid(obstacle);
+        }
+    }
+
+    #[inline]
+    fn try_push<'a>(
+        &mut self,
+        call: C,
+        sql: &str,
+        mut values: impl Iterator<Item = Value<'a>>,
+        seen: Digest,
+    ) -> Result<(), Obstacle> {
+        let others = (self.entries.len() + 1) * size_of::<Entry<C>>() + self.sql.len() + sql.len();
+        let limit = self.limit;
+        let check = |values: usize| match (others + values) as u64 <= limit {
+            true => Ok(()),
+            false => Err(Obstacle::TooLarge(limit)),
+        };
+        check(self.values.len())?;
+        values.try_for_each(|value| {
+            let (head, bytes) = values::encode(value);
+            let size = head.len() + bytes.len();
+            check(self.values.len() + size)?;
+            self.values.try_reserve(size).map_err(|_| Obstacle::NoMemory)?;
+            self.values.extend_from_slice(&head);
+            self.values.extend_from_slice(bytes);
+            Ok(())
+        })?;
+        self.sql.try_reserve(sql.len()).map_err(|_| Obstacle::NoMemory)?;
+        self.entries.try_reserve(1).map_err(|_| Obstacle::NoMemory)?;
+        self.sql.push_str(sql);
+        self.entries.push(Entry {
+            call,
+            sql_end: self.sql.len(),
+            values_end: self.values.len(),
+            seen,
+        });
+        Ok(())
+    }
+
+    /// Updates the digest of the last call, whose rows arrive after it has returned.
+    pub fn amend(&mut self, add: impl FnOnce(Digest) -> Digest) {
+        if let Some(last) = self.entries.last_mut() {
+            last.seen = add(last.seen);
+        }
+    }
+
+    /// Rules out a replay for good, and frees the record's memory.
+    #[cold]
+    pub fn forbid(&mut self, obstacle: Obstacle) {
+        let obstacle = self.obstacle.take().or(Some(obstacle));
+        *self = Self {
+            obstacle,
+            ..Self::new(self.limit)
+        };
+    }
+
+    pub fn obstacle(&self) -> Option<&Obstacle> {
+        self.obstacle.as_ref()
+    }
+
+    /// Takes note of a failed attempt inside the transaction. Returns true if the session should call `replay` now.
+    pub fn note_failure(&mut self, failed: &Failed, commits: bool) -> bool {
+        match failed {
+            _ if is_lost_leader(failed, commits) => return true,
+            Failed::Refused(_) | Failed::Misreported if commits => self.forbid(Obstacle::RefusedCommit),
+            Failed::Refused(error) if is_repeatable(error) || is_busy(error) => {}
+            Failed::Misreported => {}
+            _ => self.forbid(Obstacle::Stopped),
+        }
+        false
+    }
+
+    /// Calls `run` for each step, and compares its result. `run` must fail if the new transaction is no longer open. After an
+    /// error the session must roll back; otherwise it repeats the call that met the loss.
+    pub fn replay(&self, mut run: impl FnMut(Step<'_, C>) -> Result<Digest, Error>) -> Result<(), Obstacle> {
+        self.obstacle.clone().map_or(Ok(()), Err)?;
+        let (mut sql_start, mut values_start) = (0, 0);
+        for (number, entry) in (1..).zip(&self.entries) {
+            let step = Step {
+                call: entry.call,
+                sql: &self.sql[sql_start..entry.sql_end],
+                values: Values(&self.values[values_start..entry.values_end]),
+                seen: entry.seen,
+                is_last: number == self.entries.len(),
+            };
+            if run(step).map_err(Obstacle::Failed)? != entry.seen {
+                return Err(Obstacle::Mismatch(number));
+            }
+            (sql_start, values_start) = (entry.sql_end, entry.values_end);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,47 @@
+"""Breaks the connections of sessions with replay at chosen moments."""
+
+import contextlib
+import re
+
+import libdqlitepy
+import support
+
+from .test_receipts import Proxy
+
+
+class Cutter(Proxy):
+    def __init__(self, address, target):
+        # Each number is a count of messages that pass before the next one is lost.
+        self.countdowns = []
+        super().__init__(address, target)
+
+    def answers(self, server):
+        for answer in Proxy.answers(server):
+            if countdowns := self.countdowns:
+                countdowns[0] -= 1
+                if countdowns[0] < 0:
+                    countdowns.pop(0)
+                    raise ConnectionResetError
+            yield answer
+
+    def cut(self, marker, meanwhile=lambda: None):
+        """Loses the next request with `marker`. `meanwhile` can take the write lock before the client notices."""
+
+        def release():
+            self.held.pop()[0].close()
+            meanwhile()
+
+        self.lose("request", marker, release)
+
+
+@contextlib.contextmanager
+def proxied_node(folder, **options):
+    address, bind = support.free_address(), support.free_address()
+    with libdqlitepy.Node(address, folder, bind_address=bind, **options) as node:
+        node.proxy = Cutter(address, bind)
+        with node.proxy.listener:
+            yield node
+
+
+def metric(name):
+    return sum(map(int, re.findall(rf"^dqlitepy_{name}_total(?:{{.*}})? (\d+)", libdqlitepy.metrics(), re.M)))

@@ -1,0 +1,416 @@
+"""With replay, a transaction survives its leader if all its results stay the same (docs/using/replay.md)."""
+
+import ctypes
+import itertools
+import time
+from contextlib import ExitStack, closing
+
+import dqlitepy
+import libdqlitepy
+import pytest
+import sqlalchemy
+import support
+from libdqlitepy import TransactionLostError
+from libdqlitepy._library import lib
+from support import wire
+from support.harness import voters
+
+from .replaying import metric, proxied_node
+from .test_receipts import OUTCOME
+
+pytestmark = pytest.mark.filterwarnings("ignore:a transaction was rolled back")
+names = (f"replay{number}.db" for number in itertools.count())
+SCHEMA = "CREATE TABLE t(id INTEGER PRIMARY KEY, a UNIQUE); INSERT INTO t VALUES (1, 1), (2, 2); CREATE TABLE mark(m)"
+NUMBERS = "WITH RECURSIVE s(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE n < 10) "
+# Five messages, of which only the second depends on the table.
+LONG = NUMBERS + "SELECT n, zeroblob(40000), iif(n = 3, (SELECT max(a) FROM t), 0) FROM s"
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    with proxied_node(tmp_path_factory.mktemp("node")) as node:
+        yield node
+
+
+class Scene:
+    """`db` has replay and goes through the proxy; `other` does neither."""
+
+    def __init__(self, node, stack):
+        self.node, self.proxy, self.stack, self.name = node, node.proxy, stack, next(names)
+        self.other = stack.enter_context(closing(libdqlitepy.connect(node, self.name, autocommit=True)))
+        self.other.executescript(SCHEMA)
+        self.connect(replay=True)
+
+    def connect(self, **options):
+        self.db = libdqlitepy.connect(addresses=[self.node.address], database=self.name, autocommit=True, **options)
+        self.stack.callback(self.db.close)
+
+    def begin(self):
+        self.db.execute("BEGIN")
+        self.db.execute("INSERT INTO mark VALUES (1)")
+        return self.db
+
+    def commit(self, meanwhile=lambda: None):
+        before = metric("replays")
+        self.proxy.cut("COMMIT", meanwhile)
+        self.db.execute("COMMIT")
+        assert self.rows("SELECT m FROM mark") == [(1,)] and metric("replays") > before
+
+    def fail(self, reason, meanwhile=lambda: None):
+        with pytest.raises(TransactionLostError, match=reason):
+            self.commit(meanwhile)
+        self.check_lost()
+
+    def check_lost(self):
+        with pytest.raises(TransactionLostError):
+            self.db.execute("INSERT INTO mark VALUES (2)")
+        self.other.executescript("BEGIN IMMEDIATE; COMMIT")
+        self.db.rollback()
+        assert self.rows("SELECT m FROM mark") == []
+
+    def rows(self, sql):
+        return self.other.execute(sql).fetchall()
+
+
+@pytest.fixture
+def scene(node):
+    with ExitStack() as stack:
+        yield Scene(node, stack)
+    unused = node.proxy.fault or node.proxy.countdowns
+    node.proxy.fault, node.proxy.always, node.proxy.unknown, node.proxy.countdowns = None, None, None, []
+    assert not unused, "the fault did not happen"
+
+
+def attempt(call, *arguments):
+    try:
+        return list(call(*arguments))
+    except libdqlitepy.DatabaseError as error:
+        return error
+
+
+CHANGE = "UPDATE t SET a = 7 WHERE id = 2"
+RESULTS = {
+    "value": ("SELECT a FROM t", CHANGE),
+    "type": ("SELECT a FROM t WHERE id = 2", "UPDATE t SET a = 2.0 WHERE id = 2"),
+    "type with equal bytes": ("SELECT iif(a = 2, 0, NULL) FROM t WHERE id = 2", CHANGE),
+    "order": ("SELECT id FROM t ORDER BY a", "UPDATE t SET a = 0 WHERE id = 2"),
+    "further row": ("SELECT 1 FROM t", "INSERT INTO t VALUES (3, 3)"),
+    "column": ("SELECT * FROM t WHERE 0", "ALTER TABLE t RENAME a TO b"),
+    "later message": (LONG, CHANGE),
+    "returning": ("DELETE FROM t RETURNING a", CHANGE),
+    "count": ("DELETE FROM t WHERE a < 5", CHANGE),
+    "row id": ("INSERT INTO t (a) VALUES (9)", "INSERT INTO t VALUES (3, 3)"),
+    "new error": ("INSERT INTO t VALUES (9, 7)", CHANGE),
+    "no error": ("INSERT INTO t VALUES (9, 2)", CHANGE),
+    "other error": ("INSERT INTO t VALUES (9, 2)", "INSERT INTO t VALUES (9, 9)"),
+    "error's text": ("SELECT json_extract('1', 'x' || max(a)) FROM t", CHANGE),
+    "error of prepare": ("SELECT * FROM absent", "CREATE TABLE absent(a)"),
+    "error after rows": (NUMBERS + "SELECT zeroblob(40000), json(iif(n - 3 = (SELECT max(a) FROM t), '{', 1)) FROM s", CHANGE),
+    "batch": (lambda db: db.executemany("DELETE FROM t WHERE a = ?", [[1], [2]]), CHANGE),
+    "failed batch": (lambda db: db.executemany("INSERT INTO t VALUES (?, ?)", [[8, 8], [9, 2]]), CHANGE),
+    "script": (lambda db: db.executescript("INSERT INTO t VALUES (8, 8); INSERT INTO t VALUES (9, 2)"), CHANGE),
+    "description": (lambda db: [db.describe("SELECT * FROM t")], "ALTER TABLE t ADD b"),
+}
+
+
+@pytest.mark.parametrize("part", RESULTS)
+def test_each_part_of_a_result_is_compared(scene, part):
+    (call, change), db = RESULTS[part], scene.begin()
+    attempt(call, db) if callable(call) else attempt(db.execute, call)
+    before = [metric(name) for name in ("replays", "replay_mismatches", "errors")]
+    scene.proxy.cut("'lost'", lambda: scene.other.execute("CREATE TABLE unrelated(a)"))
+    assert db.execute("SELECT 'lost'").fetchall() == [("lost",)]
+    assert (metric("replays"), metric("errors")) == (before[0] + 1, before[2])
+    scene.fail("had another result", lambda: scene.other.execute(change))
+    assert metric("replay_mismatches") == before[1] + 1
+
+
+def test_a_random_value_matters_only_if_the_caller_has_seen_it(scene):
+    scene.begin().execute("INSERT INTO t (a) VALUES (random()) RETURNING a").fetchall()
+    scene.fail("had another result")
+    scene.begin().execute("INSERT INTO t (a) VALUES (random())")
+    scene.commit()
+
+
+@pytest.mark.parametrize("messages", range(5))
+def test_rows_continue_where_they_were_lost(scene, messages):
+    expected = scene.begin().execute(LONG).fetchall()
+    scene.proxy.countdowns = [messages]
+    assert scene.db.execute(LONG).fetchall() == expected
+    scene.commit()
+
+
+def test_rows_do_not_continue_after_different_ones(scene):
+    scene.begin()
+    scene.proxy.countdowns = [3]
+    with pytest.raises(TransactionLostError, match="had another result"):
+        scene.db.execute(LONG.replace("max(a)", "random()")).fetchall()
+    scene.check_lost()
+
+
+def test_nothing_runs_after_a_replayed_statement_has_rolled_back(scene):
+    scene.begin().execute("INSERT OR ROLLBACK INTO t VALUES (9, 7)")
+    scene.db.execute("INSERT INTO mark VALUES (3)")
+    scene.fail("UNIQUE", lambda: scene.other.execute(CHANGE))
+
+
+@pytest.mark.smoke
+def test_values_and_settings_are_those_of_the_first_run(scene):
+    db, buffer = scene.db, bytearray(b"a\0b")
+    db.executescript("CREATE TABLE v(x CHECK (x IS NOT -1)); PRAGMA ignore_check_constraints = ON")
+    db.execute("INSERT INTO t VALUES (40, 40) RETURNING id").fetchall()
+    db.execute("BEGIN")
+    db.execute("INSERT INTO v VALUES (last_insert_rowid())")
+    for value in (None, -1, 0.5, "é", "", buffer):
+        db.execute("INSERT INTO v VALUES (?)", [value])
+    buffer[0] = 0
+    db.execute("PRAGMA ignore_check_constraints = OFF")
+    db.execute("INSERT INTO mark VALUES (1)")
+    scene.commit()
+    assert [x for (x,) in scene.rows("SELECT x FROM v")] == [40, None, -1, 0.5, "é", "", b"a\0b"]
+    assert db.execute("PRAGMA ignore_check_constraints").fetchall() == [(0,)]
+
+
+def test_a_migration_is_replayed_without_foreign_keys(scene):
+    scene.other.executescript("CREATE TABLE child(t REFERENCES t ON DELETE CASCADE); INSERT INTO child VALUES (1), (2)")
+    db = scene.begin()
+    for mode, row in ((2, 1), (1, 2)):
+        assert lib.dqlitepy_session_set_foreign_keys(db._session, mode) == 0
+        db.execute("DELETE FROM t WHERE id = ?", [row])
+    scene.commit()
+    assert scene.rows("SELECT * FROM child") == [(1,)]
+
+
+def test_a_read_only_transaction_stays_so(scene):
+    scene.db.execute("BEGIN READ ONLY")
+    scene.proxy.cut("count")
+    assert scene.db.execute("SELECT count(*) FROM t").fetchall() == [(2,)]
+    with pytest.raises(libdqlitepy.Error, match="READ ONLY"):
+        scene.db.execute("DELETE FROM t")
+
+
+def test_an_applied_commit_is_not_replayed(scene):
+    scene.proxy.lose("answer", "COMMIT")
+    scene.begin().execute("COMMIT")
+    assert scene.rows("SELECT m FROM mark") == [(1,)]
+
+
+@pytest.mark.parametrize(("begin", "end"), [("BEGIN", "COMMIT"), ("SAVEPOINT s", "RELEASE s")])
+def test_an_unknown_commit_is_not_replayed(scene, begin, end):
+    scene.db.execute(begin)
+    scene.db.execute("UPDATE t SET a = a + 10")
+    scene.proxy.lose("answer", end, lambda: scene.proxy.failures.update({OUTCOME: 1005}))
+    with pytest.raises(libdqlitepy.OutcomeUnknownError):
+        scene.db.execute(end)
+    assert scene.rows("SELECT a FROM t") == [(11,), (12,)]
+
+
+def test_a_refused_commit_is_not_sent_again(scene):
+    scene.other.execute("CREATE TABLE child(t REFERENCES t DEFERRABLE INITIALLY DEFERRED)")
+    scene.begin().execute("INSERT INTO child VALUES (3)")
+    with pytest.raises(libdqlitepy.IntegrityError):
+        scene.db.execute("COMMIT")
+    scene.fail("earlier COMMIT", lambda: scene.other.execute("INSERT INTO t VALUES (3, 3)"))
+
+
+def test_no_replay_after_an_interrupt(scene):
+    scene.proxy.cut("DELETE", scene.db.interrupt)
+    with pytest.raises(TransactionLostError, match="interrupt"):
+        scene.begin().execute("DELETE FROM t")
+    scene.check_lost()
+
+
+@pytest.mark.parametrize("sql", ["SELECT 1", "INSERT INTO mark VALUES (1)", "COMMIT"])
+def test_no_replay_after_an_operators_end(scene, sql):
+    scene.begin()
+    with libdqlitepy.Client([scene.node.address]) as client:
+        (holder,) = (it for it in client.sessions().sessions if it.database == scene.name and it.write_lock_ms is not None)
+        client.end_session(holder.id)
+    with pytest.raises(TransactionLostError, match="an operator has ended"):
+        scene.db.execute(sql)
+    scene.check_lost()
+
+
+def test_no_replay_after_the_limit_for_idle_transactions(tmp_path):
+    with proxied_node(tmp_path, idle_transaction_timeout_ms=50) as node, ExitStack() as stack:
+        scene, client = Scene(node, stack), stack.enter_context(libdqlitepy.Client([node.address]))
+        scene.db.execute("BEGIN IMMEDIATE")
+        support.wait_until(lambda: any(it.state == "ended" for it in client.sessions().sessions))
+        with pytest.raises(TransactionLostError, match="was idle"):
+            scene.db.execute("COMMIT")
+
+
+@pytest.mark.parametrize("code", [4, 7, 9, 13, 18])
+def test_no_replay_after_a_limit_or_a_cancelled_statement(scene, code):
+    db = scene.begin()
+    scene.proxy.failures[wire.QUERY] = code
+    with pytest.raises((libdqlitepy.Error, MemoryError), match="refused by the proxy"):
+        db.execute("SELECT ?", [1])
+    scene.fail("interrupted or met a limit")
+
+
+@pytest.mark.parametrize("is_inside", [False, True])
+def test_no_replay_without_the_temporary_tables(scene, is_inside):
+    if is_inside:
+        scene.begin()
+    scene.db.execute("CREATE TEMP TRIGGER audit AFTER INSERT ON mark BEGIN DELETE FROM t; END")
+    if not is_inside:
+        scene.begin()
+    scene.fail("temporary tables")
+
+
+@pytest.mark.parametrize("moment", ["before", "after"])
+def test_a_lease_that_ends_before_or_after_the_replay_stops_the_commit(scene, moment):
+    lease = ctypes.c_uint64()
+    assert lib.dqlitepy_lease_open(scene.other._session, moment.encode(), b"test", 60_000, lease) == 0
+    scene.stack.callback(lib.dqlitepy_lease_close, lease)
+    assert lib.dqlitepy_lease_acquire(lease, 0, ctypes.c_uint64()) == 0
+    assert lib.dqlitepy_session_set_lease(scene.db._session, lease) == 0
+    scene.proxy.cut("DELETE")
+    scene.begin().execute("DELETE FROM t")
+    assert lib.dqlitepy_lease_release(lease) == 0
+    if moment == "before":
+        scene.fail("lease is lost")
+    else:
+        with pytest.raises(libdqlitepy.LeaseLostError):
+            scene.db.execute("COMMIT")
+
+
+@pytest.mark.parametrize("is_older", [False, True])
+def test_no_replay_into_a_restored_database(scene, tmp_path, is_older):
+    scene.proxy.unknown = b"dqlitepy_deleted_at" if is_older else None
+    scene.other.dump(tmp_path / "copy")
+    scene.proxy.cut("DELETE")
+    scene.begin().execute("DELETE FROM t")
+    scene.fail("deleted or restored", lambda: scene.other.restore(tmp_path / "copy", replace=True))
+    scene.begin()
+    scene.commit()
+
+
+def test_no_replay_into_a_database_that_was_deleted_and_made_again(scene):
+    scene.begin()
+    again = f"BEGIN IMMEDIATE; PRAGMA delete_database; COMMIT; {SCHEMA}"
+    scene.fail("deleted or restored", lambda: scene.other.executescript(again))
+    scene.begin()
+    scene.commit()
+
+
+@pytest.mark.parametrize("folder", ["first", "second"])
+def test_a_restarted_node_continues_and_a_new_cluster_does_not(tmp_path, folder):
+    address = support.free_address()
+
+    def prepare(node):
+        support.wait_until(lambda: node.state()["cluster_id"])
+        with closing(libdqlitepy.connect(node, "app.db", autocommit=True)) as db:
+            db.execute("CREATE TABLE IF NOT EXISTS t(a)")
+
+    with libdqlitepy.Node(address, tmp_path / "first") as node:
+        prepare(node)
+        db = libdqlitepy.connect(addresses=[address], database="app.db", replay=True)
+        db.execute("INSERT INTO t VALUES (1)")
+    with libdqlitepy.Node(address, tmp_path / folder) as node, closing(db):
+        prepare(node)
+        found = attempt(db.execute, "SELECT a FROM t")
+        assert found == [(1,)] if folder == "first" else "deleted or restored" in str(found)
+
+
+def test_the_deadline_holds(scene):
+    db = scene.begin()
+    db.execute("PRAGMA busy_timeout = 3600000")
+    db.execute("SELECT 'lost'")
+    scene.proxy.cut("'lost'", lambda: scene.other.execute("BEGIN IMMEDIATE"))
+    assert lib.dqlitepy_session_set_timeout(db._session, 1000) == 0
+    with pytest.raises(TransactionLostError):
+        db.execute("SELECT 'lost'")
+    support.wait_until(lambda: scene.other.in_transaction)
+
+
+def test_replays_are_bounded(scene):
+    scene.proxy.always = b"DELETE"
+    with pytest.raises(TransactionLostError, match="again and again"):
+        scene.begin().execute("DELETE FROM t")
+    scene.check_lost()
+
+
+@pytest.mark.parametrize("limit", [None, 4096])
+def test_a_transaction_above_the_limit_is_only_not_replayed(scene, limit):
+    scene.connect(replay=True, replay_limit=limit)
+    size = limit or 1 << 20
+    scene.begin().execute("SELECT length(?)", [bytes(size)])
+    scene.fail(f"limit of {size} bytes")
+    scene.begin().execute("SELECT length(?)", [bytes(size - 1000)])
+    scene.commit()
+    scene.begin().execute("SELECT length(?)", [bytes(size)])
+    scene.db.execute("COMMIT")
+
+
+def test_replay_is_off_by_default_and_the_error_names_it(scene, monkeypatch):
+    for variable, option in (("", None), ("yes", False)):
+        monkeypatch.setenv("DQLITEPY_REPLAY", variable)
+        scene.connect(replay=option)
+        scene.begin()
+        scene.fail("replay=True, DQLITEPY_REPLAY=yes")
+    scene.connect()
+    assert lib.dqlitepy_session_set_replay(scene.begin()._session, 0) == libdqlitepy.errors.MISUSE
+    scene.commit()
+
+
+def test_wrong_settings_are_refused(scene, monkeypatch):
+    for options in ({"replay": "no"}, {"replay_limit": 5}, {"replay": True, "replay_limit": -1}):
+        with pytest.raises(libdqlitepy.ProgrammingError, match="replay"):
+            scene.connect(**options)
+    monkeypatch.setenv("DQLITEPY_REPLAY", "maybe")
+    with pytest.raises(libdqlitepy.Error, match="DQLITEPY_REPLAY=maybe"):
+        scene.connect()
+
+
+def test_the_url_of_sqlalchemy(scene):
+    import libdqlitepy.sqlalchemy  # noqa: F401 (registers the dialect)
+
+    engine = sqlalchemy.create_engine(f"libdqlitepy://{scene.node.address}/{scene.name}?replay=true&replay_limit=5000")
+    scene.stack.callback(engine.dispose)
+    with engine.begin() as connection:
+        connection.exec_driver_sql("INSERT INTO mark VALUES (1)")
+        scene.proxy.cut("COMMIT")
+    assert scene.rows("SELECT m FROM mark") == [(1,)]
+
+
+def test_a_writer_that_had_no_lock_leaves_it_to_the_replay_first(tmp_path):
+    address = support.free_address()
+    with libdqlitepy.Node(address, tmp_path):
+        db = libdqlitepy.connect(addresses=[address], database="app.db", replay=True)
+    began = time.monotonic()
+    with libdqlitepy.Node(address, tmp_path), closing(db):
+        db.execute("BEGIN IMMEDIATE")
+        # A lower bound, which load cannot break.
+        assert time.monotonic() - began >= 0.25
+
+
+@pytest.mark.parametrize("package", ["dqlitepy", "libdqlitepy"])
+def test_a_transaction_on_a_follower_outlives_the_leader(tmp_path, monkeypatch, package):
+    with voters(tmp_path, 3) as members, ExitStack() as stack:
+        members.make_leader(members[1])
+        own = members[3]
+        own.kill()
+        if package == "dqlitepy":
+            monkeypatch.setenv("DQLITEPY_REPLAY", "yes")
+            node = dqlitepy.Node(own.address, own.dir, node_id=3, cluster=members.addresses)
+            stack.callback(support.end, node)
+            node.start()
+            node.open_db("app.db")
+            execute, query = node.exec, node.query
+        else:
+            node = libdqlitepy.Node(own.address, own.dir, node_id=3, cluster=members.addresses, replay=True)
+            node.start()
+            stack.callback(node.stop)
+            db = stack.enter_context(closing(libdqlitepy.connect(node, "app.db", autocommit=True)))
+            execute, query = db.executescript, lambda sql: db.execute(sql).fetchall()
+        members.wait_for_voters()
+        members.make_leader(members[1], embedded=[own])
+        execute(f"{SCHEMA}; BEGIN; INSERT INTO t VALUES (3, 3)")
+        rows = query(LONG)
+        members[1].kill()
+        members[1].start()
+        assert query(LONG) == rows and len(rows) == 10
+        execute("COMMIT")
+        assert len(query("SELECT * FROM t")) == 3
