@@ -10,6 +10,14 @@ from support import ROOT, free_address, wait_until
 from .hosts import execute
 
 PROMTOOL = ROOT / "build/promtool"
+PANELS = json.loads((ROOT / "packaging/prometheus/dqlitepy-dashboard.json").read_text())["panels"]
+
+
+def test_no_stat_panel_keeps_its_last_value_when_all_nodes_are_down():
+    """Over a range of time, Grafana shows the last value that is not null."""
+    targets = [it for panel in PANELS if panel["type"] == "stat" for it in panel["targets"]]
+    assert targets and all(it.get("instant") and not it["range"] for it in targets)
+    assert all(it["expr"].endswith(" or vector(0)") == it["expr"].startswith("sum(") for it in targets)
 
 
 @pytest.mark.long
@@ -38,8 +46,8 @@ def test_every_panel_has_data_and_the_page_shows_files_and_outages(hosts, tmp_pa
         {"series": f'{name}{{job="j",instance="{host.number}",{labels}}}', "values": f"{value}x5"}
         for host, name, labels, value in wait_until(scrape)
     ]
-    panels = json.loads((ROOT / "packaging/prometheus/dqlitepy-dashboard.json").read_text())["panels"]
-    queries = [it["expr"].replace("$job", "j").replace("$__rate_interval", "4m") for panel in panels for it in panel["targets"]]
+    queries = [it["expr"].replace("$job", "j").replace("$__rate_interval", "4m") for panel in PANELS for it in panel["targets"]]
+    queries += [it.removesuffix(" or vector(0)") for it in queries]
     checks = [{"expr": f"group({it})", "eval_time": "5m", "exp_samples": [{"labels": "{}", "value": 1}]} for it in queries]
     (tmp_path / "test.yml").write_text(
         json.dumps({"tests": [{"interval": "1m", "input_series": series, "promql_expr_test": checks}]})
