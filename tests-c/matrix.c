@@ -163,6 +163,7 @@ static const struct callee {
 	CALLEE(node_set_slow_statement_threshold, "inu"),
 	CALLEE(node_set_cluster_id, "inN"),
 	CALLEE(node_hold_clients, "inD"),
+	CALLEE(node_set_note, "inD"),
 	CALLEE(node_release_clients, "in"),
 	CALLEE(node_state, "inT"),
 	CALLEE(node_probe, "iniT"),

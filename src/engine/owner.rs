@@ -113,6 +113,10 @@ pub(crate) trait Owner: Send + Sync {
     fn profile(&self) -> Vec<u8> {
         Vec::new()
     }
+    /// Returns the encoded text of `dqlitepy_node_set_note`.
+    fn note(&self) -> Vec<u8> {
+        Vec::new()
+    }
     /// Reports the size of a response sent to a client in another process, and whether the response is an error.
     fn answered(&self, _bytes: usize, _failed: bool) {}
 }

@@ -1,4 +1,4 @@
-//! Exports the functions that ask a single node for its status.
+//! Exports the functions for the status of a single node.
 
 use std::collections::HashMap;
 use std::ffi::{c_char, c_int};
@@ -7,7 +7,7 @@ use crate::client::{Client, StoreReport};
 use crate::ffi::guard::{guard_on, with};
 use crate::ffi::{alloc, args, dqlitepy_handle, object};
 use crate::net::Address;
-use crate::node::LeaderPriority;
+use crate::node::{LeaderPriority, Node};
 use crate::render::Tree;
 
 /// Asks a node for its status: its position in the Raft log, its databases and its software version. The node reports its own
@@ -57,6 +57,7 @@ use crate::render::Tree;
 /// Since 0.5.0, `ordered_files` is true if the node's release knows format 2 of `dqlitepy run --files`.
 ///
 /// Since 0.6.0, `unreached_voter` is null, or the id of a voter to which this voter has no working connection.
+/// `note` is null, or the text of `dqlitepy_node_set_note`.
 ///
 /// @param handle the client
 /// @param address NUL-terminated UTF-8 "host:port" of the node
@@ -162,6 +163,7 @@ pub unsafe extern "C" fn dqlitepy_client_status(
                     "extensions",
                     Tree::list(profile.iter().flat_map(|it| &it.extensions), extension),
                 ),
+                ("note", status.note.as_deref().map_or(Tree::Null, Tree::text)),
                 ("doubt", doubt.unwrap_or(Tree::Null)),
                 (
                     "unreached_voter",
@@ -174,6 +176,27 @@ pub unsafe extern "C" fn dqlitepy_client_status(
             Ok(())
         }),
     )
+}
+
+/// Sets a text that dqlitepy_client_status returns for this node, such as the version or the settings of its program.
+///
+/// The note is neither stored nor replicated. Every client may read it, so it must hold no secret.
+///
+/// @param handle a node, which may be running
+/// @param text NUL-terminated UTF-8 of at most 8000 bytes, or "" for no note (default)
+/// @note Does not block.
+/// @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
+/// @since 0.6.0
+///
+/// # Safety
+/// `text` is NULL or a NUL-terminated string.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_node_set_note(handle: dqlitepy_handle, text: *const c_char) -> c_int {
+    guard_on(handle, || {
+        let node = object::<Node>(handle)?;
+        // SAFETY: the caller's promise.
+        node.set_note(unsafe { args::text(text, "text") }?)
+    })
 }
 
 /// Formats a checksum as a JSON string of 16 hexadecimal digits. A JSON number would not do, because many parsers round 64-bit

@@ -156,6 +156,12 @@ impl Connection {
                 self.needs_key &= !private.has_key(&key);
             }
             let step = greeting.step(cx.limits.first_request);
+            // A lost member learns of a recovery without a certificate, because its own may no longer be accepted.
+            if step == Step::Request
+                && let Some(identity) = greeting.leader_mark().and_then(&cx.recovery)
+            {
+                return self.refuse(NOT_AUTHORISED, &identity, cx);
+            }
             if self.manner == Encryption::Unwanted
                 && matches!(step, Step::Request | Step::Link { .. } | Step::Join { .. })
             {

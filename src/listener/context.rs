@@ -10,7 +10,7 @@ use crate::log;
 use crate::sys::{self, Epoll};
 use crate::tls::{Reason, Tls};
 
-use super::{Admit, Engine, Join, Limits, ListenerState, Private};
+use super::{Admit, Engine, Join, Limits, ListenerState, Private, Recovery};
 
 /// The shortest interval between two log lines about refused connections.
 const TELL_AGAIN: Duration = Duration::from_secs(10);
@@ -33,6 +33,7 @@ pub(super) struct Context {
     pub(super) limits: Limits,
     pub(super) admit: Admit,
     pub(super) join: Join,
+    pub(super) recovery: Recovery,
     pub(super) engine: Engine,
     pub(super) tls: Option<Arc<Tls>>,
     pub(super) private: Option<Private>,

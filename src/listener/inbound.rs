@@ -61,6 +61,12 @@ impl Greeting {
         head.is_some_and(|head| Header::parse(head).kind == LEADER)
     }
 
+    /// Returns the word of a LEADER request.
+    pub(super) fn leader_mark(&self) -> Option<u64> {
+        let word = self.bytes.get(WORD + HEADER_LEN..)?.first_chunk()?;
+        self.asks_for_leader().then(|| u64::from_le_bytes(*word))
+    }
+
     /// Fails if `rights` do not permit the connection's first request. Call it once that request is complete.
     pub(super) fn check_rights(&self, rights: Rights) -> Result<(), Refused> {
         let head = self.bytes.get(WORD..).and_then(<[u8]>::first_chunk);

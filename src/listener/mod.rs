@@ -64,6 +64,9 @@ pub(crate) type Admit = Box<dyn Fn(u64, &str) -> bool + Send + Sync>;
 /// cluster's leader.
 pub(crate) type Join = Box<dyn Fn(u64, &str) -> Result<()> + Send + Sync>;
 
+/// Returns the identity of the node's cluster as text, if it was recovered from the cluster with this short id.
+pub(crate) type Recovery = Box<dyn Fn(u64) -> Option<String> + Send + Sync>;
+
 /// Hands a connection to the dqlite engine. The arguments are the socket, the bytes already read from it, the callback that
 /// validates each request, and the TLS session, if any.
 pub(crate) type Engine = Box<dyn Fn(OwnedFd, &[u8], Check, Option<SharedSession>) -> Result<()> + Send + Sync>;
@@ -73,6 +76,7 @@ pub(crate) struct Options {
     pub(crate) limits: Limits,
     pub(crate) admit: Admit,
     pub(crate) join: Join,
+    pub(crate) recovery: Recovery,
     pub(crate) engine: Engine,
     pub(crate) hold: Arc<Hold>,
     pub(crate) private: Option<Private>,

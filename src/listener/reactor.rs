@@ -71,6 +71,7 @@ impl Reactor {
                 limits: options.limits,
                 admit: options.admit,
                 join: options.join,
+                recovery: options.recovery,
                 engine: options.engine,
                 tls: options.tls,
                 private: options.private,

@@ -4,10 +4,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+
 use crate::client::{ClusterId, Targets};
 use crate::engine::Snapshots;
 use crate::engine::extensions::Extensions;
 use crate::engine::store::StorageMode;
+use crate::error::{Error, Result};
 use crate::limits::{self, Timeout};
 use crate::listener::Hold;
 use crate::net::Address;
@@ -35,6 +38,20 @@ pub(crate) struct Config {
     /// While this switch is on, clients in other processes cannot open databases. It is on while this process restores the
     /// databases from a backup. The switch is shared with the listener, so that it can be turned off while the node runs.
     pub(crate) hold: Arc<Hold>,
+    /// Whether the node may run in any process that has this setting.
+    pub(crate) is_shared: bool,
+    /// Whether the settings of the environment and the process have been added. A takeover does not read them again.
+    pub(crate) is_complete: bool,
+}
+
+/// Returns the default of `Config::is_shared`.
+pub(super) fn is_shared_by_environment() -> Result<bool> {
+    const VARIABLE: &str = "DQLITEPY_SHARED";
+    match std::env::var_os(VARIABLE).unwrap_or_default().to_string_lossy().trim() {
+        "yes" | "1" => Ok(true),
+        "no" | "0" | "" => Ok(false),
+        other => Err(Error::invalid(format!("{VARIABLE} is {other:?}; it must be yes or no"))),
+    }
 }
 
 #[derive(Clone)]
@@ -50,6 +67,8 @@ pub(crate) struct Options {
     pub(crate) weight: u64,
     pub(crate) leader_priority: LeaderPriority,
     pub(crate) sticky_leader: bool,
+    /// The text that the node shows in its status. It can change while the node runs.
+    pub(crate) note: Arc<Mutex<String>>,
     /// The memory limit in bytes. None selects the cgroup's limit.
     pub(crate) memory_limit: Option<u64>,
     /// The storage mode: memory or file. None keeps the data directory's current mode, or selects memory mode for a new
@@ -82,6 +101,7 @@ impl Default for Options {
             weight: 0,
             leader_priority: LeaderPriority::Normal,
             sticky_leader: false,
+            note: Arc::default(),
             memory_limit: None,
             storage: None,
             scrub_interval: None,

@@ -18,6 +18,8 @@ use super::tls_secret::TlsSecrets;
 const DERIVED: &str = "Derived from the TLS secret. A start with --tls-secret replaces this file.\n";
 /// The client's certificate and key for the program of `run`.
 const PROGRAM: &str = "program.pem";
+/// The member's previous certificate and key. The library signs a recovery with them, for hosts that have missed a rotation.
+const FORMER: &str = "former.pem";
 
 /// Returns the files of a data directory that differ from those of a secret, with their new content.
 fn outdated(secrets: &TlsSecrets, dir: &Path) -> Result<Vec<(PathBuf, String)>> {
@@ -72,7 +74,7 @@ pub fn install_secret(secrets: &TlsSecrets, dir: &Path) -> Result<()> {
 
 /// Makes a derived key private again. Kubernetes' `fsGroup` opens all files of a volume to the group.
 pub fn protect_keys(dir: &Path) {
-    for path in [KEY, PROGRAM].map(|name| dir.join(name)) {
+    for path in [KEY, PROGRAM, FORMER].map(|name| dir.join(name)) {
         if fs::metadata(&path).is_ok_and(|found| found.is_file() && found.mode() & 0o077 != 0 && found.uid() != 0)
             && fs::read(&path).is_ok_and(|pem| pem.starts_with(DERIVED.as_bytes()))
         {
@@ -84,7 +86,12 @@ pub fn protect_keys(dir: &Path) {
 
 /// Replaces the certificates in the directory of this process's node, which then reads them.
 pub fn renew(secrets: &TlsSecrets, dir: &Path) -> Result<()> {
-    let changed = outdated(secrets, dir)?;
+    let mut changed = outdated(secrets, dir)?;
+    if changed.iter().any(|(path, _)| path.ends_with(KEY))
+        && let [Ok(certificate), Ok(key)] = [CERTIFICATE, KEY].map(|name| read(&dir.join(name)))
+    {
+        changed.insert(0, (dir.join(FORMER), certificate + &key));
+    }
     let replace = || {
         // All are written first, so that a full or slow disk does not part the key from its certificate.
         let drafts = changed

@@ -152,6 +152,7 @@ pub(super) fn open(engine: listener::Engine, limits: Limits) -> (Listener, Socke
             }
         }),
         engine,
+        recovery: Box::new(|_| None),
         hold: std::sync::Arc::default(),
         private: None,
         tls: None,

@@ -25,6 +25,8 @@ const TELL_AGAIN: Duration = Duration::from_secs(10);
 
 pub(super) const CERTIFICATE: &str = "cluster.crt";
 pub(crate) const KEY: &str = "cluster.key";
+/// The node's previous certificate and key. They only sign a recovery, and admit nobody.
+const FORMER: &str = "former.pem";
 /// The file with the certificates against which the node verifies its clients. Used only if the node's own certificate is in its
 /// data directory.
 const CLIENTS: &str = "clients.crt";
@@ -172,6 +174,15 @@ pub(super) fn of_directory(dir: &Path) -> Result<Option<Arc<Tls>>> {
         is_optional: true,
     });
     own.for_node(pools).map(Some)
+}
+
+pub(crate) fn former(dir: &Path) -> Option<Arc<Tls>> {
+    let settings = Settings {
+        certificate: text(dir, FORMER),
+        key: text(dir, FORMER).into(),
+        ..Settings::default()
+    };
+    Tls::new(&settings).ok()
 }
 
 /// Returns true if it is unknown whether this node has required TLS so far. That is the case if the directory has Raft files, but

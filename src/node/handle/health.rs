@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use crate::client::{self, ClusterId, Conn, Member, Role, Targets, WakeSlot};
 use crate::error::{Error, Kind, Result};
 use crate::metrics::Metrics;
+use crate::node::handle::backend::Backend;
 use crate::node::handle::{Node, Phase};
-use crate::node::instance::Instance;
 use crate::pages::DiskState;
 
 /// How long a health check waits for an answer from dqlite's event loop or from the leader.
@@ -34,18 +34,51 @@ pub(crate) struct State {
     /// Whether this node founded the cluster when it last started.
     pub(crate) founded: bool,
     pub(crate) cluster_id: Option<ClusterId>,
+    /// Whether this handle runs the node. None unless the node is shared.
+    pub(crate) runs_here: Option<bool>,
 }
 
 impl Node {
+    pub(crate) fn set_note(&self, text: &str) -> Result<()> {
+        let most = crate::wire::Profile::LONGEST_NOTE;
+        if text.len() > most {
+            return Err(Error::invalid(format!(
+                "the note has {} bytes, and the limit is {most}",
+                text.len()
+            )));
+        }
+        text.clone_into(&mut self.config.lock().options.note.lock());
+        Ok(())
+    }
+
     pub(crate) fn state(&self) -> State {
+        let is_shared = self.config.lock().is_shared;
         let named = |name| State {
             name,
+            runs_here: is_shared.then_some(false),
             ..State::default()
         };
-        let instance = match &*self.phase() {
+        let running = match &*self.phase() {
             Phase::Starting(..) => return named("starting"),
-            Phase::Running(running) if !running.instance.is_stopped() => Arc::clone(&running.instance),
+            Phase::Running(running) => Arc::clone(running),
             _ => return named("stopped"),
+        };
+        let instance = match (running.backend.instance(), &running.backend) {
+            (Some(instance), _) if !instance.is_stopped() => instance,
+            (_, Backend::Own(_)) => return named("stopped"),
+            (_, Backend::Shared(shared)) => {
+                let error = shared.failure();
+                let name = match error {
+                    Some(_) => "failed",
+                    None if shared.is_serving() => "running",
+                    None => "starting",
+                };
+                return State {
+                    error,
+                    cluster_id: shared.last_cluster_id(),
+                    ..named(name)
+                };
+            }
         };
         let error = instance.callbacks().check().err();
         State {
@@ -58,6 +91,7 @@ impl Node {
             error,
             founded: instance.callbacks().has_founded(),
             cluster_id: instance.callbacks().identity().id(),
+            runs_here: is_shared.then_some(true),
         }
     }
 
@@ -72,9 +106,9 @@ impl Node {
             };
         }
         self.call(|running| {
-            let node = &running.instance;
+            let node = &running.backend;
             if probe == Probe::Live {
-                return node.check_engine(PATIENCE).map(|()| String::new());
+                return check_live(node).map(|()| String::new());
             }
             running.own.call(|slot| {
                 let deadline = Instant::now() + PATIENCE;
@@ -88,23 +122,36 @@ impl Node {
     }
 }
 
+fn check_live(node: &Backend) -> Result<()> {
+    match (node.instance(), node) {
+        (Some(instance), _) => instance.check_engine(PATIENCE),
+        (None, Backend::Shared(shared)) if !shared.is_serving() => shared
+            .failure()
+            .map_or(Ok(()), |error| Err(Error::internal(error.message()))),
+        (None, _) => node.status().map(drop),
+    }
+}
+
 /// Connects to the leader, and returns the connection and the leader's address. Success also proves that this node is a member,
 /// because the search accepts only a leader whose member list includes this node.
-fn find_leader(node: &Arc<Instance>, slot: &Arc<WakeSlot>, deadline: Instant) -> Result<(Conn, String)> {
-    if let Some(reason) = node.background().why_unjoined() {
+fn find_leader(node: &Backend, slot: &Arc<WakeSlot>, deadline: Instant) -> Result<(Conn, String)> {
+    if let Some(reason) = node.instance().and_then(|it| it.background().why_unjoined()) {
         let message = format!("the node has not joined a cluster yet: {reason}");
         return Err(Error::new(Kind::NoLeader, message));
     }
     let found = node.connector(Metrics::new()).for_call(slot).leader(deadline);
-    let (conn, address) = found.map_err(|error| match node.callbacks().is_removed() {
-        true => error.at("the node was removed from its cluster"),
-        false => error,
-    })?;
+    let (conn, address) =
+        found.map_err(
+            |error| match node.instance().is_some_and(|it| it.callbacks().is_removed()) {
+                true => error.at("the node was removed from its cluster"),
+                false => error,
+            },
+        )?;
     slot.watch(Box::new(conn.waker()))?;
     Ok((conn, address))
 }
 
-fn check_caught_up(node: &Instance, leader: &mut Conn, slot: &WakeSlot, deadline: Instant) -> Result<()> {
+fn check_caught_up(node: &Backend, leader: &mut Conn, slot: &WakeSlot, deadline: Instant) -> Result<()> {
     let behind = |message: String| Error::new(Kind::Stale, message);
     let (me, members) = (node.me().id, client::members(leader, deadline)?);
     let Some(role) = members.iter().find(|it| it.id == me).map(|it| it.role) else {

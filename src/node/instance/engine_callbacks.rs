@@ -19,7 +19,7 @@ use crate::node::config::Goal;
 use crate::node::directory::cluster_identity::ClusterIdentity;
 use crate::node::directory::disk_probe::DiskProbe;
 use crate::node::directory::files::{self, Entry, Join};
-use crate::node::directory::tls_settings::Unreached;
+use crate::node::directory::tls_settings::{self, Unreached};
 use crate::node::instance::address_check::AddressCheck;
 use crate::node::instance::background::Background;
 use crate::node::instance::newcomers::Newcomers;
@@ -84,6 +84,7 @@ pub(crate) struct EngineCallbacks {
     tls: Option<Arc<Tls>>,
     /// The name and the checksum of each extension, for the profile.
     pub(super) extensions: OnceLock<Vec<(String, u64)>>,
+    pub(super) note: OnceLock<Arc<Mutex<String>>>,
     unreached: Arc<Unreached>,
     /// Tracks whether this node's copy of the databases is recent enough to answer reads locally.
     reads: Arc<ReadIndex>,
@@ -123,6 +124,7 @@ impl EngineCallbacks {
             prepared: AtomicBool::new(false),
             lost: OnceLock::new(),
             extensions: OnceLock::new(),
+            note: OnceLock::new(),
             wakes: Mutex::new(Vec::new()),
             others: Mutex::new(Vec::new()),
             other_clusters: Mutex::default(),
@@ -210,7 +212,12 @@ impl EngineCallbacks {
                 let mut former: Vec<String> = members.map(|member| member.address).collect();
                 former.sort();
                 former.dedup();
-                self.identity.set(Identity::recovered(self.identity.get(), former))?;
+                let mut identity = Identity::recovered(self.identity.get(), former);
+                // The lost members may have missed the last change of the certificates.
+                for tls in tls_settings::former(&self.dir).iter().chain(&self.tls) {
+                    identity.sign_recovery(&self.me.address, tls);
+                }
+                self.identity.set(identity)?;
                 self.keep(std::slice::from_ref(&self.me), self.moves()).map(drop)
             }
             _ => Ok(()),
@@ -565,6 +572,7 @@ impl engine::Owner for EngineCallbacks {
             accepts_plain: tls.is_none_or(Tls::accepts_plain),
             serves_leases: true,
             orders_files: true,
+            has_note: self.note.get().is_some_and(|it| !it.lock().is_empty()),
             secret_ids: tls.map(Tls::secret_ids).unwrap_or_default(),
             client_expiry: tls.and_then(Tls::first_client_expiry),
             extensions: self.extensions.get().cloned().unwrap_or_default(),
@@ -572,6 +580,14 @@ impl engine::Owner for EngineCallbacks {
         };
         let mut bytes = Vec::new();
         profile.encode(&mut bytes);
+        bytes
+    }
+
+    fn note(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        if let Some(note) = self.note.get() {
+            Profile::encode_note(&note.lock(), &mut bytes);
+        }
         bytes
     }
 

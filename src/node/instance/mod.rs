@@ -117,6 +117,7 @@ impl Instance {
             Arc::clone(&background),
         ));
         callbacks.set_foreign_members(foreign);
+        callbacks.note.get_or_init(|| Arc::clone(&config.options.note));
         let place = me.address.clone();
         let instance = Self {
             background,
@@ -233,10 +234,21 @@ impl Instance {
             follow(&node, id, leader)
         };
         let traffic = Arc::clone(self.callbacks.traffic());
+        let identified = Arc::clone(&self.callbacks);
+        let recovery = move |former| {
+            Some(
+                identified
+                    .identity()
+                    .get()
+                    .filter(|it| it.descends_from(former))?
+                    .to_string(),
+            )
+        };
         let options = listener::Options {
             limits: listener::Limits::default(),
             admit: Box::new(admit),
             join: Box::new(join),
+            recovery: Box::new(recovery),
             hold: Arc::clone(&self.config.hold),
             private: listener::Private::read(&self.config.dir, &socket)?,
             engine: Box::new(move |socket, first, check, session| {
@@ -370,7 +382,7 @@ impl Instance {
         Ok(Conn::new(self.dial_stream()?))
     }
 
-    pub(super) fn dial_stream(&self) -> Result<Stream> {
+    pub(crate) fn dial_stream(&self) -> Result<Stream> {
         let (stream, path) = self.core()?.engine.dial()?;
         Ok(Stream::with_shortcut(stream, Box::new(DirectPath(path))))
     }

@@ -13,11 +13,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::client::{ClusterId, Connector, Report, Role, Survey, WakeSlot};
+use crate::client::{ClusterId, Connector, Report, Role, Survey, WakeSlot, proven_successor};
 use crate::engine::Status;
 use crate::error::{Error, Result};
 use crate::log;
 use crate::metrics::Metrics;
+use crate::net::is_tls_mismatch;
 use crate::node::config::{Config, Goal};
 use crate::node::directory::cluster_identity::{self, ClusterIdentity};
 use crate::node::directory::files::{self, Entry};
@@ -61,10 +62,11 @@ pub(crate) fn before_start(config: &Config, known: Option<&Entry>) -> Result<Vec
     let connector = Connector::new(None, Vec::new()).secured(config.tls.clone());
     let has_leader = |reports: &[Report]| own_leader(id, reports).is_some();
     let mut survey = connector.survey(&others, Instant::now() + ANSWER_AT_START, has_leader)?;
-    if successors(id, &survey.reports).next().is_some() {
+    let successors = successors(id, &survey, config);
+    if !successors.is_empty() {
         ask_named_leaders(&connector, me, &mut survey)?;
     }
-    check_not_replaced(id, &survey.reports, &config.dir)?;
+    check_not_replaced(id, &successors, &survey.reports, &config.dir)?;
     let foreign = survey.reports.iter().filter(|report| is_foreign(id, report));
     Ok(foreign
         .inspect(|report| warn_of_foreign(me, id, report))
@@ -109,7 +111,7 @@ impl MemberChecks {
         }
         self.surveyed = Some(Instant::now());
         match callbacks.identity().id() {
-            Some(id) => compare(node, id, &others, &survey.reports),
+            Some(id) => compare(node, id, &others, &survey),
             None => learn_identity(node, status, &survey.reports, moves)?,
         }
         note_removal(node, status, &survey.reports);
@@ -197,9 +199,9 @@ fn ask_named_leaders(connector: &Connector, me: &Entry, survey: &mut Survey) -> 
     Ok(())
 }
 
-fn compare(node: &Instance, id: ClusterId, others: &[String], reports: &[Report]) {
-    let callbacks = node.callbacks();
-    if let Err(replaced) = check_not_replaced(id, reports, node.dir()) {
+fn compare(node: &Instance, id: ClusterId, others: &[String], survey: &Survey) {
+    let (callbacks, reports) = (node.callbacks(), &survey.reports);
+    if let Err(replaced) = check_not_replaced(id, &successors(id, survey, node.config()), reports, node.dir()) {
         callbacks.lose(replaced);
         // At once, because the engine would go on serving the outdated data to other processes.
         return node.close_listener();
@@ -237,26 +239,51 @@ fn own_leader(id: ClusterId, reports: &[Report]) -> Option<&Report> {
     reports.iter().find(|it| it.leads() && it.node.cluster_id() == Some(id))
 }
 
-/// A recovery replaces a cluster with a new one that has a new id. This function finds the nodes in `reports` that belong to such
-/// a replacement of the cluster `id`. For each of them, it yields the report and the new cluster id.
-fn successors(id: ClusterId, reports: &[Report]) -> impl Iterator<Item = (&Report, ClusterId)> {
-    reports.iter().filter_map(move |report| {
-        let identity = report.node.identity.as_ref()?;
-        identity.replaces(id, &report.address).then_some((report, identity.id))
-    })
+/// A node at a member's address whose cluster was recovered from ours.
+struct Successor {
+    address: String,
+    cluster: ClusterId,
+    has_other_tls: bool,
 }
 
-fn check_not_replaced(id: ClusterId, reports: &[Report], dir: &Path) -> Result<()> {
+fn successors(id: ClusterId, survey: &Survey, config: &Config) -> Vec<Successor> {
+    let answered = survey
+        .reports
+        .iter()
+        .map(|it| (&it.address, it.node.identity.clone(), false));
+    let ask = |address: &str| proven_successor(address, id, config.tls.as_deref(), Instant::now() + ANSWER);
+    let refusing = survey.silent.iter().filter(|(_, error)| is_tls_mismatch(error));
+    answered
+        .chain(refusing.map(|(address, _)| (address, ask(address), true)))
+        .filter_map(|(address, identity, has_other_tls)| {
+            Some(Successor {
+                cluster: identity.filter(|it| it.replaces(id, address))?.id,
+                address: address.clone(),
+                has_other_tls,
+            })
+        })
+        .collect()
+}
+
+fn check_not_replaced(id: ClusterId, successors: &[Successor], reports: &[Report], dir: &Path) -> Result<()> {
     // This node's list may be outdated: the address may have left the cluster, and serve for a drill now.
     let leader = own_leader(id, reports);
-    let is_member = |report: &Report| leader.is_none_or(|leader| leader.lists(&report.address));
-    let Some((report, successor)) = successors(id, reports).find(|(report, _)| is_member(report)) else {
+    let is_member = |it: &&Successor| leader.is_none_or(|leader| leader.lists(&it.address));
+    let Some(Successor {
+        address,
+        cluster,
+        has_other_tls,
+    }) = successors.iter().find(is_member)
+    else {
         return Ok(());
     };
+    let tls = match has_other_tls {
+        true => ", whose new secret or certificates this host lacks",
+        false => "",
+    };
     let reason = format!(
-        "this node's cluster {id} was replaced by a recovery: its member's address {} now belongs to the recovered cluster \
-         {successor}. This node does not serve, because its data in {} is outdated",
-        report.address,
+        "this node's cluster {id} was replaced by a recovery: its member's address {address} now belongs to the recovered \
+         cluster {cluster}{tls}. This node does not serve, because its data in {} is outdated",
         dir.display()
     );
     if let Err(error) = cluster_identity::note_replacement(dir, id, &reason) {

@@ -13,6 +13,7 @@ use super::expiring::{Clients, SOON, WARN_AGAIN};
 use super::fault::{Reason, Rights};
 use super::loaded::{Identity, Loaded, internal};
 use super::session::Session;
+use super::signature;
 use super::source::{self, Pem, Stamp};
 use super::{PoolSource, Settings, source::now};
 use crate::error::{Error, Result};
@@ -144,6 +145,15 @@ impl Tls {
         Arc::clone(&self.current.read())
     }
 
+    /// Returns a line that proves that the owner of this certificate has made the statement.
+    pub(crate) fn sign(&self, statement: &str) -> Option<String> {
+        signature::sign(&self.current(), statement)
+    }
+
+    pub(crate) fn is_signed_by_member(&self, statement: &str, proof: &str) -> bool {
+        signature::signers_rights(&self.current(), statement, proof) == Some(Rights::Member)
+    }
+
     /// Reloads changed files and warns if the certificate expires soon, at most once per second. May block on disk I/O. If a
     /// changed file is unusable, that is logged once and the previous content stays in use.
     pub fn refresh(&self) {
@@ -239,6 +249,21 @@ impl Tls {
                 false
             }
         }
+    }
+
+    /// Describes where the certificate and the pools come from, so that processes can compare their settings.
+    pub fn origins(&self) -> String {
+        let Sources {
+            certificate,
+            pool,
+            others,
+            ..
+        } = &self.sources;
+        let own = [certificate, pool.as_ref().unwrap_or(certificate)].map(Pem::origin);
+        let others = others
+            .iter()
+            .map(|(rights, pem)| format!("{} {}", *rights as u8, pem.origin()));
+        own.into_iter().chain(others).collect::<Vec<_>>().join("\n")
     }
 
     /// Returns a counter that increases whenever the certificates are replaced.

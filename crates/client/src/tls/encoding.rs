@@ -100,7 +100,7 @@ fn is_commented_out(before: &str) -> bool {
 }
 
 /// Decodes base64 that may have quotes around it, and spaces or escaped line ends in it.
-fn decode_base64(text: &str) -> Option<Vec<u8>> {
+pub(super) fn decode_base64(text: &str) -> Option<Vec<u8>> {
     let text = text.trim().trim_matches(['"', '\'']);
     let text = text.replace("\\r", "").replace("\\n", "");
     let text: String = text.split_whitespace().collect();
@@ -108,6 +108,18 @@ fn decode_base64(text: &str) -> Option<Vec<u8>> {
     let pem = format!("{BEGIN}CERTIFICATE{DASHES}\n{text}\n-----END CERTIFICATE{DASHES}\n");
     let decoded = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
     Some(decoded.to_vec())
+}
+
+pub(super) fn encode_base64(bytes: &[u8]) -> String {
+    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+    let digits = |group: &[u8]| {
+        let bits = group.iter().fold(0, |bits, byte| (bits << 8) | usize::from(*byte)) << (8 * (3 - group.len()));
+        [0, 1, 2, 3].map(|at| match at <= group.len() {
+            true => char::from(DIGITS[(bits >> (18 - 6 * at)) & 63]),
+            false => '=',
+        })
+    };
+    bytes.chunks(3).flat_map(digits).collect()
 }
 
 fn to_der(element: AnyRef<'_>) -> Option<Vec<u8>> {

@@ -20,7 +20,7 @@ use crate::error::{Error, Result};
 /// Our own certificate and key, and the certificates trusted for cluster members. All three may share a file, so they are read
 /// together.
 pub(super) struct Identity {
-    pair: Arc<CertifiedKey>,
+    pub(super) pair: Arc<CertifiedKey>,
     pub(super) facts: Facts,
     members: Certificates,
     /// The id of the secret that our certificate comes from, and of another one that is accepted.

@@ -15,6 +15,7 @@
 //! | `loaded`, `configured` | the configurations of rustls, and their renewal when files change |
 //! | `expiring` | when the clients' certificates expire |
 //! | `session` | one connection |
+//! | `signature` | statements that a member has signed |
 //! | `fault`, `explain` | why a handshake failed |
 
 use std::sync::Arc;
@@ -36,6 +37,7 @@ mod pools;
 mod process;
 mod published;
 mod session;
+mod signature;
 mod source;
 #[cfg(test)]
 pub(crate) mod testing;

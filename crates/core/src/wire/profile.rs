@@ -13,6 +13,8 @@ const MARK: u64 = u64::from_le_bytes(*b"profile?");
 /// The magic value with which a LEADER request asks for the location of a shared memory segment. The node publishes its applied
 /// log index in that segment. [protocol 5.10]
 const SHARING_MARK: u64 = u64::from_le_bytes(*b"sharing?");
+/// The magic value with which a LEADER request asks for the node's note.
+const NOTE_MARK: u64 = u64::from_le_bytes(*b"comment?");
 
 const NEW: u64 = 1;
 const EMPTY: u64 = 2;
@@ -26,6 +28,7 @@ const LEASES: u64 = 32;
 const LOCK_BEHIND: u64 = 64;
 /// A list of extensions ends the profile.
 const EXTENSIONS: u64 = 1 << 24;
+const NOTE: u64 = 1 << 25;
 const PREFERRED: u64 = 256;
 const URGENT: u64 = 512;
 const ORDERED_FILES: u64 = 4096;
@@ -58,6 +61,8 @@ pub struct Profile {
     pub serves_leases: bool,
     /// The node's release knows format 2 of `run --files`.
     pub orders_files: bool,
+    /// The node's program has set a note. It takes another request, because every connection asks for the profile.
+    pub has_note: bool,
     /// The identity of the node's cluster as text. Empty if the node does not know it.
     pub identity: String,
     pub leader_priority: LeaderPriority,
@@ -70,6 +75,30 @@ pub struct Profile {
 }
 
 impl Profile {
+    /// A note of this many bytes fits into GLUE_PROFILE_SIZE.
+    pub const LONGEST_NOTE: usize = 8000;
+
+    pub fn encode_note_request(out: &mut Vec<u8>) {
+        encode_marked(NOTE_MARK, out);
+    }
+
+    pub fn encode_note(note: &str, out: &mut Vec<u8>) {
+        put_text(note.as_bytes(), out);
+    }
+
+    /// Decodes the response to `encode_note_request`.
+    pub fn decode_note(body: &[u8]) -> Result<Option<String>, Malformed> {
+        let text = appendix(body)?.map(|mut from| from.text("note")).transpose()?;
+        Ok(text
+            .filter(|it| !it.is_empty())
+            .map(|it| String::from_utf8_lossy(it).into_owned()))
+    }
+
+    /// Appends a LEADER request that asks whether the node's cluster was recovered from the one with this short id.
+    pub fn encode_recovery_request(cluster: u64, out: &mut Vec<u8>) {
+        encode_marked(cluster, out);
+    }
+
     /// Appends a LEADER request that also asks the node for a description of itself (its `Profile`).
     pub fn encode_request(out: &mut Vec<u8>) {
         encode_marked(MARK, out);
@@ -116,6 +145,7 @@ impl Profile {
             (true, DELTAS),
             (self.serves_leases, LEASES),
             (self.orders_files, ORDERED_FILES),
+            (self.has_note, NOTE),
             (true, LOCK_BEHIND),
         ];
         put_u64(flags.iter().filter(|(set, _)| *set).map(|(_, bit)| bit).sum(), out);
@@ -188,6 +218,7 @@ impl Profile {
             accepts_plain: flags & PLAIN != 0,
             serves_leases: flags & LEASES != 0,
             orders_files: flags & ORDERED_FILES != 0,
+            has_note: flags & NOTE != 0,
             leader_priority: match flags & (PREFERRED | URGENT) {
                 0 => LeaderPriority::Normal,
                 PREFERRED => LeaderPriority::Preferred,

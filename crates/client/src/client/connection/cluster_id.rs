@@ -5,9 +5,11 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::SystemTime;
 
 use crate::error::{Error, Result};
+use crate::log;
+use crate::tls::Tls;
 
 /// The maximum length in bytes of an `Identity` as text, which must fit into the `Profile` that a node sends. To fit, the oldest
-/// entries of `Identity::replaced` are dropped.
+/// proofs are dropped, and then the oldest entries of `Identity::replaced`.
 const LONGEST_TEXT: usize = 4000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +29,11 @@ impl ClusterId {
     /// Returns the low 64 bits of the id, or 1 if they are all zero.
     pub(super) fn short(self) -> u64 {
         (self.0 as u64).max(1)
+    }
+
+    /// The statement that a recovering member signs. Other releases check it, so the text never changes.
+    fn replacement(self) -> String {
+        format!("dqlitepy: a recovery has replaced the cluster {self}")
     }
 
     pub fn parse(text: &str) -> Result<Self> {
@@ -52,6 +59,8 @@ pub struct Identity {
     /// The members of this cluster's predecessors, as (cluster id, address), newest cluster first. A cluster gets a predecessor
     /// when it is created by a forced recovery from another cluster's data.
     replaced: Vec<(ClusterId, String)>,
+    /// Signatures of `ClusterId::replacement` for those predecessors, newest first.
+    proofs: Vec<String>,
 }
 
 impl Identity {
@@ -61,8 +70,11 @@ impl Identity {
     }
 
     pub fn of(id: ClusterId) -> Self {
-        let replaced = Vec::new();
-        Self { id, replaced }
+        Self {
+            id,
+            replaced: Vec::new(),
+            proofs: Vec::new(),
+        }
     }
 
     /// Creates the identity of a cluster recovered from `former`, with a new random id. `addresses` are the former cluster's
@@ -72,10 +84,47 @@ impl Identity {
         let mut identity = Self::random();
         identity.replaced = addresses.into_iter().map(|address| (former.id, address)).collect();
         identity.replaced.extend(former.replaced);
-        while identity.to_string().len() > LONGEST_TEXT {
-            identity.replaced.pop();
-        }
+        identity.proofs = former.proofs;
+        identity.shorten();
         identity
+    }
+
+    fn shorten(&mut self) {
+        while self.to_string().len() > LONGEST_TEXT {
+            if self.proofs.pop().is_none() {
+                self.replaced.pop();
+            }
+        }
+    }
+
+    /// Adds a proof of the last recovery, for lost members that will not accept this cluster's later certificates. A copy that
+    /// is recovered at a new `address` signs nothing, because the original cluster may still be in use.
+    pub fn sign_recovery(&mut self, address: &str, tls: &Tls) {
+        let former = self.replaced.first().map(|(id, _)| *id);
+        let Some(former) = former.filter(|id| *id != ClusterId::UNKNOWN && self.replaces(*id, address)) else {
+            return;
+        };
+        if let Some(proof) = tls.sign(&former.replacement()) {
+            self.proofs.insert(0, proof);
+            self.shorten();
+        }
+        if self.proofs.is_empty() {
+            log::warn(format_args!(
+                "the certificate is too large to sign the recovery. Erase the lost members before you change the authority"
+            ));
+        }
+    }
+
+    /// Returns true if the owner of a certificate that `tls` accepts for members has signed the recovery from `former`.
+    pub(super) fn proves_recovery(&self, former: ClusterId, tls: &Tls) -> bool {
+        self.proofs
+            .iter()
+            .any(|proof| tls.is_signed_by_member(&former.replacement(), proof))
+    }
+
+    /// Returns true if this cluster was recovered from the one with this short id.
+    pub fn descends_from(&self, short_id: u64) -> bool {
+        self.recovered_from().iter().any(|id| id.short() == short_id)
     }
 
     pub fn is_recovered(&self) -> bool {
@@ -105,8 +154,12 @@ impl Identity {
             let (id, address) = line.strip_prefix("replaces ")?.split_once(' ')?;
             Some((ClusterId::parse(id).ok()?, address.to_owned()))
         };
+        let proofs = lines
+            .clone()
+            .filter_map(|line| Some(line.strip_prefix("proof ")?.to_owned()))
+            .collect();
         let replaced = lines.filter_map(member).collect();
-        (id != ClusterId::UNKNOWN && text.len() <= LONGEST_TEXT).then_some(Self { id, replaced })
+        (id != ClusterId::UNKNOWN && text.len() <= LONGEST_TEXT).then_some(Self { id, replaced, proofs })
     }
 }
 
@@ -115,13 +168,16 @@ impl fmt::Display for Identity {
         writeln!(f, "{}", self.id)?;
         self.replaced
             .iter()
-            .try_for_each(|(id, address)| writeln!(f, "replaces {id} {address}"))
+            .try_for_each(|(id, address)| writeln!(f, "replaces {id} {address}"))?;
+        self.proofs.iter().try_for_each(|proof| writeln!(f, "proof {proof}"))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tls::Settings;
+    use crate::tls::testing::Authority;
 
     #[test]
     fn a_recovered_cluster_replaces_its_predecessors_at_their_addresses_only() {
@@ -131,6 +187,27 @@ mod tests {
         assert_eq!(Identity::parse(&format!("{third}later line\n")).as_ref(), Some(&third));
         assert!(third.replaces(first.id, "b:1") && third.replaces(second.id, "c:1"));
         assert!(!third.replaces(first.id, "c:1") && !first.replaces(second.id, "a:1"));
+    }
+
+    #[test]
+    fn only_a_trusted_members_signature_proves_a_recovery() {
+        let [ours, theirs, clients] = [(); 3].map(|()| Authority::new());
+        let settings = Settings {
+            clients: Some(clients.pem()),
+            ..ours.settings(&["b"])
+        };
+        let (lost, first) = (Tls::new(&settings).unwrap(), Identity::random());
+        let signed = |authority: &Authority, address| {
+            let mut identity = Identity::recovered(Some(first.clone()), vec!["a:1".to_owned()]);
+            identity.sign_recovery(address, &Tls::new(&authority.settings(&["a"])).unwrap());
+            Identity::parse(&identity.to_string()).unwrap()
+        };
+        let second = signed(&ours, "a:1");
+        assert!(second.proves_recovery(first.id, &lost) && !second.proves_recovery(second.id, &lost));
+        assert!(Identity::recovered(Some(second), Vec::new()).proves_recovery(first.id, &lost));
+        for (authority, address) in [(&theirs, "a:1"), (&clients, "a:1"), (&ours, "drill:1")] {
+            assert!(!signed(authority, address).proves_recovery(first.id, &lost));
+        }
     }
 
     #[test]

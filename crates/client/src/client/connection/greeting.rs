@@ -22,7 +22,7 @@ impl Conn {
     /// Sends the first requests of a session at once. The next call of each type gets the stored answer.
     pub(crate) fn greet_and_open(&mut self, open: &Request<'_>, deadline: Instant) -> Result<(), Broken> {
         let requests = [Request::Leader, Request::Cluster { format: 1 }, *open];
-        self.queue_profile_request()?;
+        self.queue_marked(Profile::encode_request)?;
         requests[1..].iter().try_for_each(|it| self.queue(it, When::Always))?;
         self.flush(Request::Leader.name(), deadline)?;
         for request in requests {
@@ -65,23 +65,38 @@ impl Conn {
         self.answer(request.name(), deadline)
     }
 
-    fn queue_profile_request(&mut self) -> Result<(), Broken> {
+    fn queue_marked(&mut self, encode: impl FnOnce(&mut Vec<u8>)) -> Result<(), Broken> {
         self.make_room_for(&Request::Leader)?;
-        Profile::encode_request(&mut self.out);
+        encode(&mut self.out);
         self.requests_queued += 1;
         Ok(())
     }
 
     /// Sends a LEADER request that also asks for the node's `Profile`. Call `read_profile` next.
     pub(crate) fn ask_for_profile(&mut self, deadline: Instant) -> Result<Response<'_>, Broken> {
+        match self.was_sent_early(&Request::Leader) {
+            true => self.answer(Request::Leader.name(), deadline),
+            false => self.call_marked(Profile::encode_request, deadline),
+        }
+    }
+
+    /// Sends the LEADER request that `encode` writes.
+    pub(super) fn call_marked(
+        &mut self,
+        encode: impl FnOnce(&mut Vec<u8>),
+        deadline: Instant,
+    ) -> Result<Response<'_>, Broken> {
         let name = Request::Leader.name();
-        if !self.was_sent_early(&Request::Leader) {
-            self.queue_profile_request()?;
-            if !self.took_shortcut() {
-                self.flush(name, deadline)?;
-            }
+        self.queue_marked(encode)?;
+        if !self.took_shortcut() {
+            self.flush(name, deadline)?;
         }
         self.answer(name, deadline)
+    }
+
+    pub(crate) fn ask_for_note(&mut self, deadline: Instant) -> Result<Option<String>, Broken> {
+        self.call_marked(Profile::encode_note_request, deadline)?;
+        Profile::decode_note(self.last_body()).map_err(|fault| garbled("LEADER", &fault))
     }
 
     /// Decodes the profile in the last answer, and notes the node's cluster and features.

@@ -4,6 +4,7 @@ pub(super) mod cluster_id;
 mod greeting;
 pub(super) mod interrupt;
 pub(super) mod queries;
+pub(super) mod recovery;
 mod shared_state;
 pub(super) mod stall;
 pub(super) mod successor;
@@ -68,6 +69,8 @@ pub struct Conn {
     pub holds: bool,
     /// Whether the leader can answer instead. A call then gives up early enough to ask it.
     pub(crate) has_fallback: bool,
+    /// Whether the last request runs a statement, whose silence is no sign of a fault.
+    runs_statement: bool,
     /// Whether a call stopped waiting because another node leads, while this connection was still open.
     pub is_abandoned: bool,
     is_distant: OnceLock<bool>,
@@ -144,6 +147,7 @@ impl Conn {
             takes_deltas: false,
             holds: false,
             has_fallback: false,
+            runs_statement: false,
             is_abandoned: false,
             is_distant: OnceLock::new(),
             early: Vec::new(),
@@ -222,6 +226,7 @@ impl Conn {
     }
 
     fn make_room_for(&mut self, request: &Request<'_>) -> Result<(), Broken> {
+        self.runs_statement = matches!(request, Request::Query { .. } | Request::QuerySql { .. });
         let size = request.room();
         self.out.try_reserve(size).map_err(|_| {
             self.drop_queued();
@@ -471,7 +476,7 @@ impl Conn {
 
     /// Waits for data and reads what is available. While waiting, periodically checks whether the leader was replaced.
     fn read(&mut self, deadline: Instant) -> Result<usize, Broken> {
-        let deadline = if self.has_fallback {
+        let deadline = if self.has_fallback && !self.runs_statement {
             before_fallback(deadline)
         } else {
             deadline

@@ -23,6 +23,7 @@ pub struct Status {
     /// The state of the node's page store. None if the node runs go-dqlite or version 0.2 of this library.
     pub store: Option<StoreReport>,
     pub profile: Option<Profile>,
+    pub note: Option<String>,
     pub cluster_id: Option<ClusterId>,
     pub recovered_from: Vec<ClusterId>,
 }
@@ -73,6 +74,10 @@ impl Client {
                 None
             },
             more,
+            note: match node.profile.as_ref().is_some_and(|it| it.has_note) {
+                true => conn.ask_for_note(deadline).map_err(Broken::into_error)?,
+                false => None,
+            },
             cluster_id: node.cluster_id(),
             recovered_from: node.identity.as_ref().map(Identity::recovered_from).unwrap_or_default(),
             profile: node.profile,
