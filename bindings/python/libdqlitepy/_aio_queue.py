@@ -43,7 +43,8 @@ class _Pending:
 class Queue:
     """Where the requests of a connection go, and their results come from.
 
-    An event loop watches it only while tasks wait. So it can move to another loop, and no loop keeps it from being collected.
+    An event loop watches it only while tasks wait, and until they have run. So it can move to another loop, and no loop keeps
+    it from being collected.
     """
 
     def __init__(self) -> None:
@@ -55,7 +56,8 @@ class Queue:
         self._waiting: dict[int, _Pending] = {}
         self._results, self._count = (Completion * 16)(), c_uint64()
         self._token, self._process = 0, os.getpid()
-        self._loop: asyncio.AbstractEventLoop | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None  # of the waiting tasks
+        self._watchers: set[asyncio.AbstractEventLoop] = set()
 
     async def request(
         self,
@@ -80,16 +82,18 @@ class Queue:
         pending = _Pending(loop)
         check(function(self._handle, token, *arguments))
         self._waiting[token] = pending
-        if not self._loop:
-            loop.add_reader(self._descriptor, self._take_results)
-            self._loop = loop
+        self._loop = loop
+        if loop not in self._watchers:
+            loop.add_reader(self._descriptor, self._take_results, loop)
+            self._watchers.add(loop)
         try:
             await pending.wakeup
         except asyncio.CancelledError:
             if runs_on and token in self._waiting:
                 del self._waiting[token]
                 if not self._waiting:
-                    self._leave_loop()
+                    self._loop = None
+                    self._leave(loop)
                 raise
             lib.dqlitepy_queue_cancel(self._handle, token)
             while not pending.has_ended:  # soon, and the connection is free only then
@@ -103,7 +107,10 @@ class Queue:
             return pending.outcome
         raise pending.outcome
 
-    def _take_results(self) -> None:
+    def _take_results(self, loop: asyncio.AbstractEventLoop) -> None:
+        if loop is not self._loop:
+            self._leave(loop)
+            return
         results, count = self._results, self._count
         check(lib.dqlitepy_queue_poll(self._handle, results, len(results), count))
         for result in results[: count.value]:
@@ -115,12 +122,15 @@ class Queue:
             else:
                 pending.end(errors.from_code(result.code, result.sqlite_code, message))
         if not self._waiting:
-            self._leave_loop()
-
-    def _leave_loop(self) -> None:
-        if self._loop:
-            self._loop.remove_reader(self._descriptor)
             self._loop = None
+            # The task runs first, and often submits its next request. Watching anew would add a third to a short query.
+            loop.call_soon(self._leave, loop)
+
+    def _leave(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Ends the watch of a loop in which no task waits."""
+        if loop is not self._loop and loop in self._watchers:
+            self._watchers.discard(loop)
+            loop.remove_reader(self._descriptor)
 
     def cancel_all(self) -> None:
         """Ends the requests that tasks wait for. Their results arrive as usual."""
@@ -139,9 +149,10 @@ class Queue:
     def close(self) -> None:
         """Ends what is under way."""
         if self._process != os.getpid():
-            self._loop = None  # a forked child shares that loop's descriptors with its parent
-        self._handle, loop = 0, self._loop
-        self._leave_loop()
+            self._loop, self._watchers = None, set()  # a forked child shares those loops' descriptors with its parent
+        self._handle, loop, self._loop = 0, self._loop, None
+        for watcher in self._watchers.copy():
+            self._leave(watcher)
         self._close()
         waiting, self._waiting = self._waiting, {}
         if loop and not loop.is_closed():

@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import os
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from support import CLIENT_TIMEOUT, NODE_TIMEOUT, before_timer, run_python, wait_until
@@ -164,3 +165,15 @@ async def main():
 asyncio.run(main())
 """
     assert run_python(code, address, tmp_path) == (0, "[(1,)]\n", "")
+
+
+def test_another_loop_takes_over_before_the_first_one_has_run_again(node, database):
+    async def main():
+        for _ in range(2):  # the second connection gets the descriptors of the first
+            async with aio.connect(node, database) as connection:
+                assert await connection.execute_fetchall("SELECT 1") == [(1,)]
+                with ThreadPoolExecutor(1) as thread:
+                    assert thread.submit(asyncio.run, connection.execute_fetchall("SELECT 2")).result() == [(2,)]
+                assert await connection.execute_fetchall("SELECT 3") == [(3,)]
+
+    asyncio.run(main())
