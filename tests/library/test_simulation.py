@@ -47,6 +47,12 @@ def test_programs_with_several_databases():
     assert "passed: 210 runs" in output, output[-6000:]
 
 
+@pytest.mark.long
+def test_sessions_with_replay():
+    output = simulate("--replay", "--seconds", 800, "--runs", 1000)
+    assert "passed: 1000 runs" in output, output[-6000:]
+
+
 def test_the_first_seeds_pass_and_reach_every_transition():
     counts = Counter()
     # A rare transition may need more seeds.
@@ -163,6 +169,8 @@ BUGS = {
     "older_term": "committed entry",
     "other_cluster": "lost update|stale pages|wrong pages",
     "pending_grant": "former instance",
+    "replay_of_unknown_commit": "wrong outcome",
+    "replay_without_last_result": "lost update|stale pages|wrong pages",
     "unconfirmed_base": "wrong pages",
     "unproven_commit": "stale answer|stale pages",
     "unproven_empty_commit": "stale pages",
@@ -179,4 +187,5 @@ def test_each_bug_can_be_planted(patch):
 @pytest.mark.long
 @pytest.mark.parametrize(("bug", "violation"), BUGS.items())
 def test_it_finds_a_planted_bug(bug, violation):
-    find(violation, *(["--leases"] if "instance" in violation else []), bug=bug)
+    options = ["--leases"] if "instance" in violation else ["--replay"] if bug.startswith("replay") else []
+    find(violation, *options, bug=bug)

@@ -13,7 +13,7 @@
 
 struct settings settings;
 static bool checks_progress = true;
-static bool is_always_calm, has_always_databases, has_always_files, has_always_leases, has_always_readers;
+static bool is_always_calm, has_always_databases, has_always_files, has_always_leases, has_always_readers, has_always_replay;
 
 /* The trace of a failure shows every message of so many last steps. */
 enum { DETAILED_STEPS = 200 };
@@ -82,6 +82,9 @@ static void create_cluster(void)
 static void simulate(uint64_t seed)
 {
 	seed_random(seed);
+	/* From here on, the seed's remainders only choose the kind of run. */
+	enum { WITH_REPLAY = 13 };
+	seed = has_always_replay ? WITH_REPLAY : seed;
 	bool has_option = has_always_databases || has_always_files || has_always_leases || has_always_readers || !checks_progress;
 	if (is_always_calm || (seed % 64 == 21 && !has_option)) {
 		draw_calm_settings();
@@ -95,6 +98,7 @@ static void simulate(uint64_t seed)
 	settings.has_instances = (seed % 16 == 3 || has_always_leases) && !settings.has_readers && !has_always_databases;
 	settings.has_databases = has_always_databases || (seed % 16 == 11 && !settings.has_readers && !has_always_leases);
 	settings.has_pages = (seed % 4 == 1 && !settings.has_readers) || settings.has_instances || settings.has_databases;
+	settings.has_replay = seed % 16 == WITH_REPLAY;
 	settings.stalls = chance(300) ? (unsigned)between(2, 50) : 0;
 	settings.file_mode = 500 * (unsigned)below(3);
 	settings.has_files = (has_always_files || seed % 8 == 7) && !settings.has_pages;
@@ -153,7 +157,7 @@ static bool passes(uint64_t seed)
 static void usage(void)
 {
 	puts("usage: simulate [--seed FIRST] [--seconds TIME] [--runs MOST] [--safety-only] [--readers] [--files] [--databases] "
-	     "[--leases] [--availability] [--trace]");
+	     "[--leases] [--replay] [--availability] [--trace]");
 	exit(2);
 }
 
@@ -191,6 +195,8 @@ int main(int argc, char **argv)
 			has_always_databases = true;
 		} else if (strcmp(argv[i], "--leases") == 0) {
 			has_always_leases = true;
+		} else if (strcmp(argv[i], "--replay") == 0) {
+			has_always_replay = true;
 		} else if (strcmp(argv[i], "--availability") == 0) {
 			is_always_calm = true;
 		} else if (strcmp(argv[i], "--trace") == 0) {
@@ -199,6 +205,9 @@ int main(int argc, char **argv)
 		} else {
 			usage();
 		}
+	}
+	if (has_always_replay && (is_always_calm || has_always_databases || has_always_leases || has_always_readers)) {
+		usage();
 	}
 	report = mmap(NULL, sizeof *report, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
 	if (report == MAP_FAILED) {
@@ -218,7 +227,7 @@ int main(int argc, char **argv)
 		printf("FAIL seed %" PRIu64 "; for every message: tests/simulation/run --seed %" PRIu64 "%s%s%s%s --trace\n", seed, seed,
 		       is_always_calm ? " --availability" : !checks_progress ? " --safety-only" : "",
 		       has_always_readers ? " --readers" : "", has_always_files ? " --files" : "",
-		       has_always_databases ? " --databases" : has_always_leases ? " --leases" : "");
+		       has_always_databases ? " --databases" : has_always_leases ? " --leases" : has_always_replay ? " --replay" : "");
 		return 1;
 	}
 	print_transitions();

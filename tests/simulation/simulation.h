@@ -94,6 +94,7 @@ struct settings {
 	bool has_instances; /* the programs are those of `run --one-instance` */
 	bool has_files;	   /* the nodes have the real log store */
 	unsigned refusals; /* per mille of its writes */
+	bool has_replay;    /* some sessions replay their transactions */
 	bool has_databases; /* the programs use several, in all read modes */
 	bool is_calm;	    /* nothing happens that would excuse an error (availability.c) */
 	bool has_pages;
@@ -332,6 +333,10 @@ bool has_recovered(micros since);
 	X(BOUNDED_VERSION, "version read in bounded mode") \
 	X(FOLLOWER_READ, "version read from a follower") \
 	X(STATEMENTS_DONE, "transaction of a session acknowledged") \
+	X(REPLAYED, "transaction replayed") \
+	X(COMMIT_REPLAYED, "transaction replayed after a lost commit") \
+	X(REPLAY_DIFFERED, "replay has had another result") \
+	X(UNKNOWN_NOT_REPLAYED, "unknown outcome reported despite replay") \
 	X(WRITER_HELD, "statement held before a transfer") \
 	X(NESTED_DONE, "transaction over several databases acknowledged") \
 	X(PLANNED_CHANGE, "leader changed or stopped without an error") \

@@ -183,6 +183,12 @@ static void end_statement(struct exec *exec)
 	}
 	if (gateway->close_cb != NULL) {
 		close_leader(gateway);
+	} else if (exec->status == RAFT_OK && gateway->leader->conn->tells_caller) {
+		/* The stamp takes the place of the row id. */
+		uint64_t *words = buffer__advance(req->buffer, 2 * sizeof *words);
+		words[0] = gateway->leader->conn->found;
+		words[1] = (uint64_t)gateway->leader->conn->changes;
+		req->cb(req, 0, DQLITE_RESPONSE_RESULT, 0);
 	} else if (exec->status == RAFT_OK) {
 		*(uint64_t *)buffer__advance(req->buffer, sizeof(uint64_t)) = 0;
 		req->cb(req, 0, DQLITE_RESPONSE_EMPTY, 0);
@@ -254,7 +260,9 @@ static void check_answer(const struct link *link)
 	}
 	if (conn->request.type == DQLITE_REQUEST_EXEC_SQL) {
 		bool continues = link->sqlite->in_transaction && link->sqlite->pager.is_writing == link->had_write_lock;
-		if (continues || strcmp((const char *)conn->read.data + 2 * sizeof(uint64_t), "ROLLBACK") == 0) {
+		const char *sql = (const char *)conn->read.data + 2 * sizeof(uint64_t);
+		/* Without the write lock, COMMIT does the same as ROLLBACK. */
+		if (continues || strcmp(sql, "ROLLBACK") == 0 || (strcmp(sql, "COMMIT") == 0 && !link->had_write_lock)) {
 			return;
 		}
 	}

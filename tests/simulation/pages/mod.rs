@@ -7,6 +7,7 @@ mod instances;
 mod local_reads;
 pub(crate) mod model;
 mod programs;
+mod replays;
 mod session;
 mod shared_state;
 mod storage;

@@ -49,6 +49,8 @@ struct Transaction {
     /// The history and the version that its commit has produced.
     place: Option<(usize, usize)>,
     has_failed: bool,
+    /// Its caller reports the reads and writes, and the nodes' reports are ignored.
+    is_as_seen: bool,
     /// Identifies its handle, if that has bounded reads.
     handle: usize,
 }
@@ -113,6 +115,13 @@ impl Model {
         self.transactions.push(Transaction::default());
         let id = self.transactions.len() as u64 - 1;
         self.demand_newest(id);
+        id
+    }
+
+    /// Begins a session's transaction that is judged by the results that its caller has received.
+    pub(crate) fn begin_as_seen(&mut self) -> u64 {
+        let id = self.begin();
+        self.transactions[id as usize].is_as_seen = true;
         id
     }
 
@@ -274,6 +283,11 @@ pub(crate) extern "C" fn first_stamp(history: u32, number: u32) -> u64 {
         1 => stamp(u64::from(u32::MAX - history), 4),
         _ => stamp(u64::from(u32::MAX - history), number),
     }
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn model_follows_caller(id: u64) -> bool {
+    model().transactions[id as usize].is_as_seen
 }
 
 #[unsafe(no_mangle)]

@@ -46,6 +46,8 @@ struct sqlite3 {
 	uint64_t transaction; /* its number in the model */
 	bool in_transaction, is_session;
 	bool may_commit; /* the last request has produced pages for the log */
+	bool tells_caller; /* the results go to the caller instead of the model */
+	uint64_t found;	   /* the stamp that the last statement has read */
 	int changes;
 	struct writes written;
 };
@@ -135,6 +137,7 @@ bool shared_state_covers(const struct glue_publisher *publisher, bool has_ended,
 uint64_t first_stamp(unsigned history, uint32_t number);
 void write_page(uint32_t number, uint64_t stamp, uint8_t *page);
 uint64_t stamp_of(const uint8_t *page);
+bool model_follows_caller(uint64_t transaction);
 /* A statement of a session begins a transaction, perhaps for the second time; reads a page; writes one. */
 void model_forget(uint64_t transaction);
 void model_read(uint64_t transaction, uint32_t number, uint64_t stamp);
@@ -143,6 +146,10 @@ void model_write(uint64_t transaction, uint32_t number, uint64_t stamp);
 void model_apply(unsigned history, uint64_t index, const uint64_t *transactions, size_t count, const uint64_t *stamps);
 void start_programs(unsigned node_count);
 void start_programs_of_databases(unsigned node_count);
+
+/* ---- replays.rs ---- */
+
+void start_replaying_sessions(void);
 
 /* ---- availability.rs ---- */
 

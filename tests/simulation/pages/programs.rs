@@ -21,12 +21,12 @@ use crate::world::{
 };
 
 /// Returns a number from 1 to `most`.
-fn up_to(most: u32) -> u32 {
+pub(super) fn up_to(most: u32) -> u32 {
     1 + below(most.into()) as u32
 }
 
 /// Threads often act in bursts, and sometimes stand still for longer than an election takes.
-fn pause() {
+pub(super) fn pause() {
     thread_idle(match chance(80) {
         true => between(election_time() / 4, 4 * election_time()),
         false => between(20, election_time() / 10),

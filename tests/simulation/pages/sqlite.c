@@ -75,10 +75,12 @@ static void access_page(const sqlite3_stmt *stmt)
 	uint64_t stamp = exists ? stamp_seen(conn, stmt->page) : 0;
 	conn->transaction = stmt->transaction;
 	conn->is_session = true;
-	if (!conn->in_transaction) {
+	conn->tells_caller = model_follows_caller(stmt->transaction);
+	conn->found = stamp;
+	if (!conn->tells_caller && !conn->in_transaction) {
 		model_forget(stmt->transaction);
 	}
-	if (!has(&conn->written, stmt->page)) {
+	if (!conn->tells_caller && !has(&conn->written, stmt->page)) {
 		model_read(stmt->transaction, (uint32_t)stmt->page, stamp);
 	}
 	exists &= condition_holds(conn->glue.file, stmt->transaction, stamp, (unsigned)here->id, clock_of(here));
@@ -88,7 +90,9 @@ static void access_page(const sqlite3_stmt *stmt)
 	conn->changes = exists;
 	if (exists && stmt->stamp != 0 && stamp != stmt->stamp) {
 		put(&conn->written, stmt->page, stmt->stamp);
-		model_write(stmt->transaction, (uint32_t)stmt->page, stmt->stamp);
+		if (!conn->tells_caller) {
+			model_write(stmt->transaction, (uint32_t)stmt->page, stmt->stamp);
+		}
 	}
 }
 

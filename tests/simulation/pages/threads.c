@@ -321,5 +321,10 @@ void start_page_clients(void)
 			in_world(below(2 * SECONDS + 20 * election_time()), replace_cluster, NULL, 0);
 		}
 	}
-	start_programs(settings.nodes);
+	if (settings.has_replay) {
+		start_replaying_sessions();
+	}
+	if (!settings.has_replay || chance(700)) {
+		start_programs(settings.nodes);
+	}
 }
