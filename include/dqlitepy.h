@@ -279,6 +279,11 @@ extern "C" {
 #define DQLITEPY_FOREIGN_KEYS_OFF 2
 
 /**
+ * The usual limit for dqlitepy_session_set_replay: 1 MiB. Since 0.6.0.
+ */
+#define DQLITEPY_REPLAY_LIMIT 1048576
+
+/**
  * Metrics format: JSON. Since 0.2.0.
  */
 #define DQLITEPY_METRICS_JSON 0
@@ -926,6 +931,7 @@ int dqlitepy_node_change_address(dqlitepy_handle handle);
 
 /**
  * Transfers the node's leadership and its voter role to other members. In a single-node cluster this succeeds at once.
+ * A shared node keeps its role while it has other handles.
  *
  * @param handle the node
  * @note Blocks for the node's timeout at most.
@@ -936,7 +942,8 @@ int dqlitepy_node_change_address(dqlitepy_handle handle);
 int dqlitepy_node_handover(dqlitepy_handle handle);
 
 /**
- * Stops the node, for every handle that refers to it. It can be started again.
+ * Stops the node, for every handle that refers to it. It can be started again. A shared node (dqlitepy_node_set_shared) stops
+ * only for this handle.
  *
  * Running calls return DQLITEPY_SHUTDOWN, or DQLITEPY_UNKNOWN if they may have changed something.
  *
@@ -1008,6 +1015,18 @@ int dqlitepy_node_open_db(dqlitepy_handle handle,
  * @since 0.2.0
  */
 int dqlitepy_node_set_read_mode(dqlitepy_handle handle, int mode, unsigned int max_age_ms);
+
+/**
+ * Lets the transactions of dqlitepy_node_exec and dqlitepy_node_query survive a lost leader. Sessions have their own setting.
+ *
+ * @param handle a node that does not run
+ * @param max_bytes as for dqlitepy_session_set_replay
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node runs)
+ * @since 0.6.0
+ */
+int dqlitepy_node_set_replay(dqlitepy_handle handle,
+                             uint64_t max_bytes);
 
 /**
  * Executes any number of SQL statements. Result rows are discarded, which the log says once.
@@ -1082,6 +1101,7 @@ int dqlitepy_node_query_exact(dqlitepy_handle handle,
  * is stopped, starting, joining, running, removed (from its cluster) or failed. A failed node does not serve again until it is
  * stopped and started; `error` says why. `founded` is true if the node created the cluster when it last started. `cluster_id` is
  * null until the node knows it. After a start that has failed, the state is stopped, and dqlitepy_node_last_error says why.
+ * With dqlitepy_node_set_shared, the further member `runs_here` is true while this handle runs the node.
  *
  * @param handle the node
  * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
@@ -1402,6 +1422,25 @@ int dqlitepy_node_set_storage(dqlitepy_handle handle,
                               int mode);
 
 /**
+ * Lets several processes of a host, such as the workers of a web server, use one node. See docs/using/workers.md.
+ *
+ * Each process creates and starts a handle with the same address, directory and settings. The first one runs the node, and the
+ * others connect to it. When that process ends or stops its handle, another one restarts the node. Sessions continue as after a
+ * lost leader. A forked child creates a handle of its own.
+ *
+ * dqlitepy_node_start fails with DQLITEPY_INVALID if the settings differ from those of the other processes, and with
+ * DQLITEPY_INTERNAL if the node runs without this setting. A start that fails may leave an empty directory.
+ *
+ * @param handle a node that is not running
+ * @param enabled 0 to disable, any other value to enable; default: enabled if the environment has DQLITEPY_SHARED=yes
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
+ * @since 0.6.0
+ */
+int dqlitepy_node_set_shared(dqlitepy_handle handle,
+                             int enabled);
+
+/**
  * Loads a SQLite extension, whose functions, collations and virtual tables then serve all statements that this node runs. Give
  * every member the same extensions, 16 at most. See docs/using/node-extensions.md.
  *
@@ -1482,7 +1521,7 @@ int dqlitepy_node_release_clients(dqlitepy_handle handle);
  * @param handle a node, which may be running
  * @param priority DQLITEPY_PRIORITY_NORMAL (default), DQLITEPY_PRIORITY_PREFERRED or DQLITEPY_PRIORITY_URGENT
  * @note Does not block.
- * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is starting)
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is starting, or is shared and running)
  * @since 0.4.0
  */
 int dqlitepy_node_set_leader_priority(dqlitepy_handle handle,
@@ -1732,6 +1771,7 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
  * Since 0.5.0, `ordered_files` is true if the node's release knows format 2 of `dqlitepy run --files`.
  *
  * Since 0.6.0, `unreached_voter` is null, or the id of a voter to which this voter has no working connection.
+ * `note` is null, or the text of `dqlitepy_node_set_note`.
  *
  * @param handle the client
  * @param address NUL-terminated UTF-8 "host:port" of the node
@@ -1744,6 +1784,19 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
 int dqlitepy_client_status(dqlitepy_handle handle,
                            const char *address,
                            char **json_out);
+
+/**
+ * Sets a text that dqlitepy_client_status returns for this node, such as the version or the settings of its program.
+ *
+ * The note is neither stored nor replicated. Every client may read it, so it must hold no secret.
+ *
+ * @param handle a node, which may be running
+ * @param text NUL-terminated UTF-8 of at most 8000 bytes, or "" for no note (default)
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
+ * @since 0.6.0
+ */
+int dqlitepy_node_set_note(dqlitepy_handle handle, const char *text);
 
 /* ======== Operators: list, end and limit the sessions of a cluster ======== */
 
@@ -2096,7 +2149,7 @@ int dqlitepy_session_set_busy_timeout(dqlitepy_handle session,
  * A read also goes to the leader if the local copy is not fresh enough. That happens when the node has just started, is cut off,
  * lags behind or is a spare (holds no data). With DQLITEPY_READ_LOCAL_ONLY such a read returns DQLITEPY_STALE instead.
  *
- * Sessions without a node in this process always read from the leader. docs/using/reads.md helps to choose a mode.
+ * Sessions that were opened by address always read from the leader. docs/using/reads.md helps to choose a mode.
  *
  * @param session the session
  * @param mode DQLITEPY_READ_LEADER (default), DQLITEPY_READ_LINEARIZABLE or DQLITEPY_READ_BOUNDED, optionally combined with the
@@ -2206,6 +2259,24 @@ int dqlitepy_session_set_deferred_prepare(dqlitepy_handle session, int deferred)
  */
 int dqlitepy_session_set_foreign_keys(dqlitepy_handle session,
                                       int mode);
+
+/**
+ * Lets the session's transactions survive a lost leader.
+ *
+ * The session records a transaction's statements, their values and a hash of their results. If the leader is lost and the
+ * transaction is known not to be committed, the session runs it again on the next leader. If every result is the same, the call
+ * continues. Otherwise it returns DQLITEPY_TRANSACTION_LOST. See docs/using/replay.md.
+ *
+ * @param session a session without an open transaction
+ * @param max_bytes the limit of the record, such as DQLITEPY_REPLAY_LIMIT; a larger transaction is not replayed. 0 switches
+ *   replay off, which is the default unless the environment variable DQLITEPY_REPLAY is set
+ * @note Blocks only while another thread uses the session.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_TIMEOUT or DQLITEPY_MISUSE (the session has a transaction or
+ *   unread rows)
+ * @since 0.6.0
+ */
+int dqlitepy_session_set_replay(dqlitepy_handle session,
+                                uint64_t max_bytes);
 
 /**
  * Returns the address of the leader that the session is connected to. It connects first if necessary.

@@ -13,6 +13,9 @@ use crate::statement::{Statement, count};
 use crate::tls::Tls;
 use crate::value::Value;
 
+/// The usual limit for [`Connection::set_replay`]: 1 MiB. Since 0.6.
+pub const REPLAY_LIMIT: u64 = ffi::REPLAY_LIMIT as u64;
+
 /// A connection to the leader with one database open. It follows the leadership when that changes.
 #[derive(Debug)]
 pub struct Connection {
@@ -195,6 +198,13 @@ impl Connection {
     pub fn set_foreign_keys(&self, mode: ForeignKeys) -> Result<()> {
         // SAFETY: the function takes any numbers.
         check(unsafe { ffi::dqlitepy_session_set_foreign_keys(self.session, mode as i32) })
+    }
+
+    /// Lets transactions with up to `limit` bytes of SQL and values survive a lost leader (docs/using/replay.md). [`REPLAY_LIMIT`]
+    /// is the usual limit, and `None` switches replay off. Fails inside a transaction. Since 0.6.
+    pub fn set_replay(&self, limit: Option<u64>) -> Result<()> {
+        // SAFETY: the function takes any numbers.
+        check(unsafe { ffi::dqlitepy_session_set_replay(self.session, limit.unwrap_or(0)) })
     }
 
     /// Limits the bytes of one statement's rows; 0, the default, means no limit. A larger result fails with SQLite's code 18.

@@ -45,6 +45,7 @@ pub(crate) const READ_LOCAL_ONLY: c_int = 256;
 pub(crate) const FOREIGN_KEYS_DEFAULT: c_int = 0;
 pub(crate) const FOREIGN_KEYS_KEEP_ROWS: c_int = 1;
 pub(crate) const FOREIGN_KEYS_OFF: c_int = 2;
+pub(crate) const REPLAY_LIMIT: c_int = 1048576;
 pub(crate) const METRICS_JSON: c_int = 0;
 pub(crate) const METRICS_PROMETHEUS: c_int = 1;
 pub(crate) const VOTER: c_int = 0;
@@ -172,6 +173,7 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_node_set_caller_threads(handle: u64, enabled: c_int) -> c_int;
     pub(crate) fn dqlitepy_node_set_memory_limit(handle: u64, bytes: u64) -> c_int;
     pub(crate) fn dqlitepy_node_set_storage(handle: u64, mode: c_int) -> c_int;
+    pub(crate) fn dqlitepy_node_set_shared(handle: u64, enabled: c_int) -> c_int;
     pub(crate) fn dqlitepy_node_add_extension(handle: u64, path: *const c_char, entry_point: *const c_char) -> c_int;
     pub(crate) fn dqlitepy_node_add_linked_extension(handle: u64, name: *const c_char, entry: ExtensionEntry) -> c_int;
     pub(crate) fn dqlitepy_node_set_reader_extensions(handle: u64, enabled: c_int) -> c_int;
@@ -192,6 +194,7 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_client_describe(handle: u64, address: *const c_char, failure_domain_out: *mut u64, weight_out: *mut u64) -> c_int;
     pub(crate) fn dqlitepy_client_set_weight(handle: u64, address: *const c_char, weight: u64) -> c_int;
     pub(crate) fn dqlitepy_client_status(handle: u64, address: *const c_char, json_out: *mut *mut c_char) -> c_int;
+    pub(crate) fn dqlitepy_node_set_note(handle: u64, text: *const c_char) -> c_int;
     pub(crate) fn dqlitepy_client_sessions(handle: u64, json_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_client_end_session(handle: u64, session_id: u64) -> c_int;
     pub(crate) fn dqlitepy_client_cancel_statement(handle: u64, session_id: u64) -> c_int;
@@ -219,6 +222,7 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_session_set_max_result(session: u64, bytes: u64) -> c_int;
     pub(crate) fn dqlitepy_session_set_deferred_prepare(session: u64, deferred: c_int) -> c_int;
     pub(crate) fn dqlitepy_session_set_foreign_keys(session: u64, mode: c_int) -> c_int;
+    pub(crate) fn dqlitepy_session_set_replay(session: u64, max_bytes: u64) -> c_int;
     pub(crate) fn dqlitepy_session_leader(session: u64, address_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_statement_parameter_count(statement: u64, count_out: *mut c_int) -> c_int;
     pub(crate) fn dqlitepy_statement_parameter_index(statement: u64, name: *const c_char, index_out: *mut c_int) -> c_int;
