@@ -1,31 +1,26 @@
-"""A web service of three processes that goes on when one of them dies: FastAPI and SQLAlchemy, each with a node inside.
+"""An ordinary web service of FastAPI and SQLAlchemy, which continues when a worker or a host dies.
 
     pip install libdqlitepy fastapi uvicorn sqlalchemy[asyncio]
-    python web.py 127.0.0.1:8001 127.0.0.1:9001 data1 127.0.0.1:9001,127.0.0.1:9002,127.0.0.1:9003
-    python web.py 127.0.0.1:8002 127.0.0.1:9002 data2 127.0.0.1:9001,127.0.0.1:9002,127.0.0.1:9003
-    python web.py 127.0.0.1:8003 127.0.0.1:9003 data3 127.0.0.1:9001,127.0.0.1:9002,127.0.0.1:9003
-    curl -X PUT '127.0.0.1:8001/notes/first?text=hello'; curl 127.0.0.1:8002/notes
+    export CLUSTER=127.0.0.1:9001,127.0.0.1:9002,127.0.0.1:9003
+    NODE=127.0.0.1:9001 DATA=data1 uvicorn web:app --workers 4 --port 8001 &
+    NODE=127.0.0.1:9002 DATA=data2 uvicorn web:app --workers 4 --port 8002 &
+    NODE=127.0.0.1:9003 DATA=data3 uvicorn web:app --workers 4 --port 8003 &
+    curl -X POST '127.0.0.1:8001/notes?text=hello'; curl 127.0.0.1:8002/notes
 
-The caller names a note, so a PUT can be repeated: that is what makes it safe when a node dies before it has answered.
+With `shared`, the workers of a host use one node. With `replay`, their transactions outlive its process and the leader.
 """
 
 import asyncio
-import sys
-from collections.abc import AsyncIterator, Awaitable, Callable
+import os
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import TypeVar
 
-import uvicorn
-from fastapi import FastAPI, HTTPException
+from fastapi import FastAPI
 from sqlalchemy import select
-from sqlalchemy.dialects.sqlite import insert
-from sqlalchemy.exc import DBAPIError
-from sqlalchemy.ext.asyncio import AsyncConnection, create_async_engine
+from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 import libdqlitepy
-
-Result = TypeVar("Result")
 
 
 class Base(DeclarativeBase):
@@ -34,32 +29,21 @@ class Base(DeclarativeBase):
 
 class Note(Base):
     __tablename__ = "note"
-    name: Mapped[str] = mapped_column(primary_key=True)
+    id: Mapped[int] = mapped_column(primary_key=True)
     text: Mapped[str]
 
 
-server, address, directory, cluster = sys.argv[1:]
-node = libdqlitepy.Node(address, directory, cluster=cluster.split(","))
-engine = create_async_engine("libdqlitepy:///notes.db", connect_args={"node": node})
-
-
-async def transaction(work: Callable[[AsyncConnection], Awaitable[Result]]) -> Result:
-    """Runs work that can be repeated, again if the leader was lost on the way."""
-    for pause in (0.1, 0.5, 1, 2):
-        try:
-            async with engine.begin() as connection:
-                return await work(connection)
-        except DBAPIError as error:
-            if not isinstance(error.orig, libdqlitepy.OperationalError):
-                raise
-        await asyncio.sleep(pause)
-    raise HTTPException(503, "the database has no leader now")
+node = libdqlitepy.Node(os.environ["NODE"], os.environ["DATA"], cluster=os.environ["CLUSTER"].split(","), shared=True)
+engine = create_async_engine("libdqlitepy:///notes.db?replay=true", connect_args={"node": node})
+Session = async_sessionmaker(engine, expire_on_commit=False)
 
 
 @asynccontextmanager
 async def lifespan(_: FastAPI) -> AsyncIterator[None]:
     await asyncio.to_thread(node.start)
-    await transaction(lambda connection: connection.run_sync(Base.metadata.create_all))
+    # Workers start together, and only one may find the table missing.
+    async with engine.execution_options(isolation_level="SERIALIZABLE").begin() as connection:
+        await connection.run_sync(Base.metadata.create_all)
     yield
     await engine.dispose()
     await asyncio.to_thread(node.close)
@@ -68,18 +52,16 @@ async def lifespan(_: FastAPI) -> AsyncIterator[None]:
 app = FastAPI(lifespan=lifespan)
 
 
-@app.put("/notes/{name}")
-async def put(name: str, text: str) -> None:
-    change = insert(Note).values(name=name, text=text).on_conflict_do_update(index_elements=["name"], set_={"text": text})
-    await transaction(lambda connection: connection.execute(change))
+@app.post("/notes")
+async def add(text: str) -> int:
+    note = Note(text=text)
+    async with Session.begin() as session:
+        session.add(note)
+    return note.id
 
 
 @app.get("/notes")
-async def notes() -> dict[str, str]:
-    rows = await transaction(lambda connection: connection.execute(select(Note.name, Note.text)))
-    return {row.name: row.text for row in rows}
-
-
-if __name__ == "__main__":
-    host, port = server.split(":")
-    uvicorn.run(app, host=host, port=int(port), log_level="warning")
+async def notes(after: int = 0) -> dict[int, str]:
+    async with Session() as session:
+        page = await session.scalars(select(Note).where(Note.id > after).order_by(Note.id).limit(50))
+        return {note.id: note.text for note in page}

@@ -13,6 +13,17 @@ impl LockFile {
         fs::metadata(dir.join("dqlite-lock")).map(|found| Self(found.dev(), found.ino()))
     }
 
+    pub(crate) fn open(dir: &Path) -> io::Result<(fs::File, Self)> {
+        let file = fs::File::open(dir.join("dqlite-lock"))?;
+        let found = file.metadata()?;
+        Ok((file, Self(found.dev(), found.ino())))
+    }
+
+    /// Returns true if `dir` has another lock file, or none.
+    pub(crate) fn is_gone_from(self, dir: &Path) -> bool {
+        Self::of(dir).map_or_else(|error| error.kind() == io::ErrorKind::NotFound, |now| now != self)
+    }
+
     /// Returns true if `dir` has a lock file other than this one.
     pub(crate) fn is_replaced_in(self, dir: &Path) -> bool {
         Self::of(dir).is_ok_and(|now| now != self)

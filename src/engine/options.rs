@@ -1,5 +1,6 @@
 //! Defines the settings for starting a node in dqlite's C code.
 
+use std::fmt;
 use std::path::Path;
 
 use super::extensions::Extensions;
@@ -53,6 +54,12 @@ pub(crate) enum Trailing {
     /// The log keeps `Snapshots::trailing` entries after a snapshot, but fewer if their total size would exceed the snapshot's
     /// size.
     Dynamic,
+}
+
+impl fmt::Display for Snapshots {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {} {}", self.threshold, self.trailing, self.strategy as u8)
+    }
 }
 
 impl Snapshots {

@@ -1,14 +1,13 @@
 //! Presents a replicated database as a file of pages to the host, which is the application's own SQLite
 //! (docs/using/extension.md). `ffi::extension` builds the VFS on this module.
 
+mod access;
 mod database;
 mod file;
 mod guessed_locks;
 mod handover;
-mod holder;
 mod host;
 mod journal;
-mod keeper;
 mod locking;
 mod lookup;
 mod openers;

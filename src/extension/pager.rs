@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use super::access::Access;
 use super::file::{File, Level};
 use super::host::{Host, Intent, Place, Running};
-use super::keeper::Keeper;
 use super::settings::Settings;
 use crate::client::Connector;
 use crate::error::{Error, Result};
@@ -33,7 +33,7 @@ impl Pager {
     /// The pagers with the same `node` share their caches and sessions.
     pub(crate) fn open(node: u64, connector: Arc<Connector>, database: &str, fences: &str) -> Result<Self> {
         let settings = Settings::of_node(node, database, fences)?;
-        Keeper::of(&settings.cluster)?.adopt(connector);
+        Access::of(&settings.cluster)?.adopt(connector);
         Ok(Self(Mutex::new(State {
             file: File::open(settings, false)?,
             level: Level::None,

@@ -23,6 +23,7 @@ pub const DQLITEPY_PROBE_READY: c_int = 2;
 /// is stopped, starting, joining, running, removed (from its cluster) or failed. A failed node does not serve again until it is
 /// stopped and started; `error` says why. `founded` is true if the node created the cluster when it last started. `cluster_id` is
 /// null until the node knows it. After a start that has failed, the state is stopped, and dqlitepy_node_last_error says why.
+/// With dqlitepy_node_set_shared, the further member `runs_here` is true while this handle runs the node.
 ///
 /// @param handle the node
 /// @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
@@ -40,13 +41,14 @@ pub unsafe extern "C" fn dqlitepy_node_state(handle: dqlitepy_handle, json_out: 
         with(unsafe { args::out_text(json_out, "json_out") }, |out| {
             let state = object::<Node>(handle)?.state();
             let optional = |text: Option<String>| text.map_or(Tree::Null, Tree::Text);
-            let tree = Tree::Object(vec![
+            let mut fields = vec![
                 ("state", Tree::text(state.name)),
                 ("error", optional(state.error.map(|error| error.to_string()))),
                 ("founded", Tree::Flag(state.founded)),
                 ("cluster_id", optional(state.cluster_id.map(|id| id.to_string()))),
-            ]);
-            *out = alloc::handed_over(tree.into_json())?;
+            ];
+            fields.extend(state.runs_here.map(|it| ("runs_here", Tree::Flag(it))));
+            *out = alloc::handed_over(Tree::Object(fields).into_json())?;
             Ok(())
         }),
     )

@@ -23,7 +23,7 @@ pub const DQLITEPY_PRIORITY_URGENT: c_int = 2;
 /// @param handle a node, which may be running
 /// @param priority DQLITEPY_PRIORITY_NORMAL (default), DQLITEPY_PRIORITY_PREFERRED or DQLITEPY_PRIORITY_URGENT
 /// @note Does not block.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is starting)
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is starting, or is shared and running)
 /// @since 0.4.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_leader_priority(handle: dqlitepy_handle, priority: c_int) -> c_int {

@@ -171,6 +171,7 @@ pub extern "C" fn dqlitepy_node_change_address(handle: dqlitepy_handle) -> c_int
 }
 
 /// Transfers the node's leadership and its voter role to other members. In a single-node cluster this succeeds at once.
+/// A shared node keeps its role while it has other handles.
 ///
 /// @param handle the node
 /// @note Blocks for the node's timeout at most.
@@ -182,7 +183,8 @@ pub extern "C" fn dqlitepy_node_handover(handle: dqlitepy_handle) -> c_int {
     guard_on(handle, || object::<Node>(handle)?.handover())
 }
 
-/// Stops the node, for every handle that refers to it. It can be started again.
+/// Stops the node, for every handle that refers to it. It can be started again. A shared node (dqlitepy_node_set_shared) stops
+/// only for this handle.
 ///
 /// Running calls return DQLITEPY_SHUTDOWN, or DQLITEPY_UNKNOWN if they may have changed something.
 ///
@@ -275,6 +277,18 @@ pub extern "C" fn dqlitepy_node_set_read_mode(handle: dqlitepy_handle, mode: c_i
         object::<Node>(handle)?.set_read_mode(mode, local_only);
         Ok(())
     })
+}
+
+/// Lets the transactions of dqlitepy_node_exec and dqlitepy_node_query survive a lost leader. Sessions have their own setting.
+///
+/// @param handle a node that does not run
+/// @param max_bytes as for dqlitepy_session_set_replay
+/// @note Does not block.
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node runs)
+/// @since 0.6.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_node_set_replay(handle: dqlitepy_handle, max_bytes: u64) -> c_int {
+    guard_on(handle, || object::<Node>(handle)?.set_replay(max_bytes))
 }
 
 /// Executes any number of SQL statements. Result rows are discarded, which the log says once.

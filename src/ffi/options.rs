@@ -444,6 +444,28 @@ pub extern "C" fn dqlitepy_node_set_storage(handle: dqlitepy_handle, mode: c_int
     })
 }
 
+/// Lets several processes of a host, such as the workers of a web server, use one node. See docs/using/workers.md.
+///
+/// Each process creates and starts a handle with the same address, directory and settings. The first one runs the node, and the
+/// others connect to it. When that process ends or stops its handle, another one restarts the node. Sessions continue as after a
+/// lost leader. A forked child creates a handle of its own.
+///
+/// dqlitepy_node_start fails with DQLITEPY_INVALID if the settings differ from those of the other processes, and with
+/// DQLITEPY_INTERNAL if the node runs without this setting. A start that fails may leave an empty directory.
+///
+/// @param handle a node that is not running
+/// @param enabled 0 to disable, any other value to enable; default: enabled if the environment has DQLITEPY_SHARED=yes
+/// @note Does not block.
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
+/// @since 0.6.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_node_set_shared(handle: dqlitepy_handle, enabled: c_int) -> c_int {
+    configure(handle, |config| {
+        config.is_shared = enabled != 0;
+        Ok(())
+    })
+}
+
 pub(super) fn configure(handle: dqlitepy_handle, change: impl FnOnce(&mut Config) -> Result<()>) -> c_int {
     guard_on(handle, || object::<Node>(handle)?.configure(change))
 }

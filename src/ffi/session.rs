@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::client::{Connector, WakeSlot};
 use crate::db::{ForeignKeyMode, Mode, SharedSession};
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::ffi::guard::{guard, guard_always_on, guard_code, guard_on, guard_value, last_of, with};
 use crate::ffi::{alloc, args, dqlitepy_handle, object, ret, rows_handle};
 use crate::handle;
@@ -253,19 +253,21 @@ pub unsafe extern "C" fn dqlitepy_session_prepare(
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_begin(session: dqlitepy_handle, mode: c_int) -> c_int {
     guard_on(session, || {
-        let mode = match mode {
-            ret::DQLITEPY_DEFERRED => Mode::Deferred,
-            ret::DQLITEPY_IMMEDIATE => Mode::Immediate,
-            ret::DQLITEPY_EXCLUSIVE => Mode::Exclusive,
-            ret::DQLITEPY_READ_ONLY => Mode::ReadOnly,
-            unknown => {
-                return Err(Error::invalid(format!(
-                    "mode {unknown} is none of the kinds of transaction"
-                )));
-            }
-        };
+        let mode = transaction_mode(mode)?;
         object::<SharedSession>(session)?.begin(mode)
     })
+}
+
+pub(super) fn transaction_mode(mode: c_int) -> Result<Mode> {
+    match mode {
+        ret::DQLITEPY_DEFERRED => Ok(Mode::Deferred),
+        ret::DQLITEPY_IMMEDIATE => Ok(Mode::Immediate),
+        ret::DQLITEPY_EXCLUSIVE => Ok(Mode::Exclusive),
+        ret::DQLITEPY_READ_ONLY => Ok(Mode::ReadOnly),
+        unknown => Err(Error::invalid(format!(
+            "mode {unknown} is none of the kinds of transaction"
+        ))),
+    }
 }
 
 /// Commits the transaction.

@@ -26,6 +26,10 @@ impl Hold {
         *self.exception.lock() = Some(exception.to_owned());
     }
 
+    pub(crate) fn is_on(&self) -> bool {
+        self.exception.lock().is_some()
+    }
+
     pub(crate) fn end(&self) {
         *self.exception.lock() = None;
     }

@@ -107,8 +107,8 @@ impl Live {
 
     /// Returns true if the node's member list differs from `members`. The node may then legitimately stop serving.
     fn was_changed(&self, members: &[(u64, Role)]) -> bool {
-        let now = self.node.running().map(|running| running.instance.members());
-        matches!(now, Ok(Ok(now)) if !now.iter().map(|it| (it.id, it.role)).eq(members.iter().copied()))
+        let now = self.node.instance().map(|instance| instance.members());
+        matches!(now, Some(Ok(now)) if !now.iter().map(|it| (it.id, it.role)).eq(members.iter().copied()))
     }
 }
 
@@ -225,7 +225,7 @@ pub(crate) fn statement(data: &[u8]) {
 pub(crate) fn link(data: &[u8]) {
     const MOST: usize = 20;
     with_node(&LINK, Live::of_two, |live| {
-        let Ok(instance) = live.node.running().map(|running| Arc::clone(&running.instance)) else {
+        let Some(instance) = live.node.running().ok().and_then(|it| it.backend.instance()) else {
             return false;
         };
         let Ok(mut stream) = TcpStream::connect(&live.address) else {

@@ -15,11 +15,14 @@ mod start;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub(crate) use config::{Bootstrap, Config};
+pub(crate) use config::{Bootstrap, Config, Goal};
+pub(crate) use directory::claims::STARTS;
 pub(crate) use directory::files::{Entry, load_info};
+pub(crate) use directory::holder;
 pub(crate) use directory::inspect::{Directory, Extraction, addresses, extract, inspect, verify};
 pub(crate) use handle::Node;
 pub(crate) use handle::health::Probe;
+pub(crate) use handle::keeper::{Keeper, Place};
 pub(crate) use handle::metrics::{figures, metrics_of_all};
 
 pub(crate) use crate::wire::LeaderPriority;

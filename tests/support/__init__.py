@@ -9,7 +9,7 @@
     program.py       the command-line program, and members that it runs
     nodes.py         nodes in the test's own process
     sql_threads.py   on which threads those nodes run statements
-    interpreters.py  Python code in another process
+    interpreters.py  Python code in another process; sharing.py has processes that take commands and fork
     checkers.py      what must hold for the records of writers
     wire.py          a raw client of the wire protocol
     godqlite.py      go-dqlite's programs

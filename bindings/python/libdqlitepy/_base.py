@@ -81,7 +81,7 @@ def session_target(node: AnyNode | None, addresses: str | Iterable[str] | None) 
     means something else. So is a node that stayed in the parent of a forked process.
     """
     if node is not None and addresses is None and hasattr(node, "address"):
-        handle = node.handle if isinstance(node, Node) and not node._is_inherited else 0
+        handle = node._session_handle() if isinstance(node, Node) else 0
         return handle, addresses_csv(node.address)
     if node is None and addresses is not None:
         return 0, addresses_csv(addresses)

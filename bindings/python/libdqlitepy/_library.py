@@ -166,6 +166,7 @@ _NEWER_SIGNATURES: dict[str, list[Any]] = {
     "statement_column_info": [Handle, c_int, POINTER(RawColumn)],
     "node_add_extension": [Handle, c_char_p, c_char_p],
     "node_set_reader_extensions": [Handle, c_int],
+    "node_set_shared": [Handle, c_int],
     "lease_open": [Handle, c_char_p, c_char_p, c_uint, _HANDLE_OUT],
     "lease_acquire": [Handle, c_uint, POINTER(c_uint64)],
     "lease_remaining": [Handle, POINTER(c_uint)],

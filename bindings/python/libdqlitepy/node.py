@@ -5,8 +5,9 @@ from __future__ import annotations
 import gc
 import json
 import os
+import threading
 import weakref
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from ctypes import byref
 from pathlib import Path
@@ -71,6 +72,8 @@ class _Started(NamedTuple):
 
 # Neither the collector nor the interpreter's exit destroys these handles: other members and threads may be using the node.
 _running: dict[int, _Started] = {}
+# By process, because a fork may copy a lock that is held.
+_reopening: dict[int, threading.Lock] = {}
 
 
 def _destroy(handle: int) -> None:
@@ -86,6 +89,9 @@ class Node:
     of dqlitepy_node_set_... in include/dqlitepy.h; None leaves the library's default.
 
     `extensions` lists SQLite extensions: absolute paths, or pairs of a path and an entry point.
+
+    With `shared`, all processes that name the same address and directory use one node, and one takes it over when the process that
+    runs it ends. A forked child can use its parent's object. See docs/using/workers.md. Since 0.6.0.
     `replay` and `replay_limit` are the defaults of connect() for this node.
     """
 
@@ -120,10 +126,17 @@ class Node:
         sticky_leader: bool = False,
         extensions: Iterable[str | os.PathLike[str] | tuple[str | os.PathLike[str], str]] = (),
         reader_extensions: bool | None = None,
+        shared: bool | None = None,
         replay: bool | None = None,
         replay_limit: int | None = None,
     ) -> None:
         self._replay = replay_bytes(replay, replay_limit)
+        # A forked child makes a shared node again from the same arguments.
+        cluster = list(cluster) if isinstance(cluster, Iterator) else cluster
+        extensions = list(extensions) if isinstance(extensions, Iterator) else extensions
+        self._arguments = {**locals(), "data_dir": Path(data_dir).absolute()}
+        del self._arguments["self"]
+        self._database: str | None = None
         self.address, self.data_dir, self.bind_address = address, Path(data_dir), bind_address
         encoded, directory, handle = text(address, "the address"), text(self.data_dir, "the directory"), Handle()
         self.id: int = lib.dqlitepy_generate_node_id(encoded) if node_id is None else node_id
@@ -176,6 +189,11 @@ class Node:
             check(lib.dqlitepy_node_set_leader_priority(self._handle, _PRIORITY_PREFERRED))
         if sticky_leader:
             check(lib.dqlitepy_node_set_sticky_leader(self._handle, 1))
+        if shared is not None:
+            if shared not in (True, False):
+                raise errors.ProgrammingError(f"shared is True or False, not {shared!r}")
+            check(lib.dqlitepy_node_set_shared(self._handle, shared))
+        self._is_shared = "runs_here" in self.state()
         if tls:
             check(lib.dqlitepy_node_set_tls(self._handle, *tls.encode()))
 
@@ -189,7 +207,32 @@ class Node:
         """The library's handle, for calls by ctypes."""
         if not self._handle:
             raise errors.ProgrammingError("the node is closed")
+        if self._is_inherited and self._is_shared:
+            self._reopen(start=self.is_running)
         return self._handle
+
+    def _reopen(self, *, start: bool) -> None:
+        """Replaces the parent's handle of a shared node by one of this process."""
+        with _reopening.setdefault(os.getpid(), threading.Lock()):
+            if not self._is_inherited:
+                return
+            twin = Node(**{**self._arguments, "shared": True})
+            if start:
+                try:
+                    twin.start()
+                    if self._database is not None:
+                        twin.open_db(self._database)
+                except BaseException:
+                    twin.close()
+                    raise
+                _running[twin._handle] = _running[twin._handle]._replace(owner=weakref.ref(self))
+            self._handle, self._closer, self._process = twin._handle, twin._closer, twin._process
+
+    def _session_handle(self) -> int:
+        """Returns 0 in a forked child that can only be a client: of a node that is not shared, or that another user owns."""
+        if self._is_inherited and not (self._is_shared and os.access(self._directory, os.R_OK | os.W_OK, effective_ids=True)):
+            return 0
+        return self.handle
 
     @property
     def _is_inherited(self) -> bool:
@@ -214,6 +257,8 @@ class Node:
         self._start(lib.dqlitepy_node_change_address)
 
     def _start(self, function: Callable[[int], int]) -> None:
+        if self._handle and self._is_inherited and self._is_shared:
+            self._reopen(start=False)
         handle = self.handle
         try:
             interruptible(lambda: check(function(handle)), lambda: lib.dqlitepy_node_interrupt(handle))
@@ -243,7 +288,9 @@ class Node:
         check(lib.dqlitepy_node_handover(self.handle))
 
     def stop(self) -> None:
-        """Stops the node, if it runs; it can be started again."""
+        """Stops the node, if it runs; it can be started again. A shared node continues for its other users."""
+        if self._is_inherited and self._is_shared:
+            _running.pop(self._handle, None)
         if self.is_running:
             check(lib.dqlitepy_node_stop(self.handle))
             _running.pop(self._handle, None)
@@ -252,7 +299,8 @@ class Node:
     def close(self) -> None:
         """Makes a handover if the cluster has a leader, and stops the node for good.
 
-        The node continues only if the program still refers to another Node that it has started on the same directory.
+        The node continues only if the program still refers to another Node that it has started on the same directory, or if
+        other processes share it.
         """
         if not (handle := self._handle):
             return
@@ -293,6 +341,7 @@ class Node:
     def open_db(self, db_name: str = "db.sqlite") -> None:
         """Opens the database that exec and query work on."""
         check(lib.dqlitepy_node_open_db(self.handle, text(db_name, "the database's name")))
+        self._database = db_name
 
     def exec(self, sql: str) -> tuple[int, int]:
         """Runs statements: the id of the last insert and the number of changed rows."""

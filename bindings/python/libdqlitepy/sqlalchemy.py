@@ -124,6 +124,8 @@ class Dialect(SQLiteDialect):
                 options[name] = int(value[-1])
             elif name == "node":
                 options[name] = get_registered_node(value[-1])
+            elif name == "shared":
+                raise exc.ArgumentError("a URL starts no node: pass connect_args={'node': Node(..., shared=True)}")
             else:
                 known = "host, node, timeout, busy_timeout, replay, replay_limit"
                 raise exc.ArgumentError(f"the URL has the unknown option {name!r}: there are {known}")

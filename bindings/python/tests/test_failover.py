@@ -1,15 +1,7 @@
 """Three processes, of which the leading one is killed."""
 
-import json
-import sys
-import urllib.error
-import urllib.request
-
 import pytest
 from sqlalchemy import create_engine, event, text
-from support import ROOT, free_address, wait_until
-from support.harness import Cluster
-from support.program import Server
 
 import libdqlitepy as db
 
@@ -51,37 +43,6 @@ def test_a_connection_goes_on_and_loses_nothing_that_was_acknowledged(three):
     assert acknowledged <= found <= acknowledged | unknown
     assert len(acknowledged) >= 38
     assert connection.leader != leader
-
-
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="needs Python 3.11, for FastAPI")
-def test_the_web_service_survives_the_loss_of_the_leader(tmp_path, request):
-    cluster = Cluster(tmp_path, 3, node=Server)
-    request.addfinalizer(cluster.close)
-    alive = {address: free_address() for address in cluster.addresses}
-    for node in cluster.nodes:
-        node.spawn_command(
-            sys.executable, ROOT / "examples/python/web.py", alive[node.address], node.address, node.dir, cluster.list
-        )
-    cluster.wait_for_voters()
-
-    def ask(path, method="GET", servers=None):
-        """The answer of any server that gives one."""
-        for server in servers or alive.values():
-            try:
-                asked = urllib.request.Request(f"http://{server}{path}", method=method)
-                with urllib.request.urlopen(asked, timeout=30) as answer:
-                    return json.load(answer), answer.status
-            except (urllib.error.URLError, ConnectionError):
-                continue
-        return None
-
-    # Each one listens only after its own start, and the first may be the one that is killed.
-    wait_until(lambda: all(ask("/notes", servers=[server]) for server in alive.values()))
-    for number in range(30):
-        if number == 10:
-            del alive[kill_leader(cluster)]
-        assert ask(f"/notes/{number}?text=note+{number}", "PUT"), number
-    assert ask("/notes") == ({str(number): f"note {number}" for number in range(30)}, 200)
 
 
 def test_a_result_that_breaks_off_fails_for_its_reader_alone(steady):

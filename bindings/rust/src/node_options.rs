@@ -114,6 +114,13 @@ impl Node {
         check(unsafe { ffi::dqlitepy_node_set_sticky_leader(self.handle, enabled.into()) })
     }
 
+    /// Lets all processes with the same address, directory and settings use one node, which one of them runs at a time. By default
+    /// the environment variable `DQLITEPY_SHARED` decides. Since 0.6.0.
+    pub fn set_shared(&self, enabled: bool) -> Result<()> {
+        // SAFETY: no pointers.
+        check(unsafe { ffi::dqlitepy_node_set_shared(self.handle, enabled.into()) })
+    }
+
     /// Sets the one-way latency from which raft's timers are derived. Use the same value on every member.
     pub fn set_network_latency(&self, latency: Duration) -> Result<()> {
         // SAFETY: the function takes any numbers.
@@ -195,6 +202,13 @@ impl Node {
         let id = c_string(id, "the cluster's id")?;
         // SAFETY: the string lives through the call.
         check(unsafe { ffi::dqlitepy_node_set_cluster_id(self.handle, id.as_ptr()) })
+    }
+
+    /// Sets a text of up to 8000 bytes that every client finds in the node's status. The node may be running. Since 0.6.0.
+    pub fn set_note(&self, text: &str) -> Result<()> {
+        let text = c_string(text, "the note")?;
+        // SAFETY: the string lives through the call.
+        check(unsafe { ffi::dqlitepy_node_set_note(self.handle, text.as_ptr()) })
     }
 
     /// Sets the number of log entries between two snapshots, and how many are kept after one. By default sizes decide.

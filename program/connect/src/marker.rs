@@ -44,6 +44,7 @@ impl Marker {
         };
         let cluster = self.get("cluster").unwrap_or_default();
         let node = Node::new(dqlitepy::generate_node_id(address)?, address, &dir, &[cluster])?;
+        node.set_shared(false)?;
         if let Some(bind) = self.get("bind") {
             node.set_bind_address(bind)?;
         }

@@ -15,7 +15,7 @@ use super::http_places::HttpPlaces;
 use super::options::ServerOptions;
 use super::service::{Hold, Service, failure_of, is_in};
 use super::status::StatusPage;
-use super::{http, manager, secret};
+use super::{http, manager, note, secret};
 use crate::backup::NodeBackup;
 
 /// The time after which a start logs what it waits for.
@@ -57,6 +57,7 @@ impl<'a> Server<'a> {
         backup.hold_clients(&node)?;
         let service = Service::new(&node);
         service.add_metrics(backup.metrics());
+        note::publish(&service, options)?;
         if let Some((file, secrets)) = options.tls_secret.clone().zip(secrets) {
             secret::follow(&service, file, secrets, directory.into())?;
         }
@@ -126,8 +127,15 @@ impl<'a> Server<'a> {
         }
         held.take();
         let is_new = !std::path::Path::new(self.directory).join("info.yaml").exists();
-        Ok(start(&self.node, &self.service, is_new)?
-            && self.backup.start(&self.node, &is_stopping, self.patience, &waiting)?)
+        let with_advice = |failure: Failure| match manager::rejoining(&failure, self.directory.as_ref(), &self.address)
+        {
+            Some(advice) => Failure::with_cause(failure.cause, format!("{failure}. What to do: {advice}")),
+            None => failure,
+        };
+        let is_started = start(&self.node, &self.service, is_new).map_err(with_advice)?
+            && self.backup.start(&self.node, &is_stopping, self.patience, &waiting)?;
+        self.service.add_note_source(self.backup.note_source());
+        Ok(is_started)
     }
 
     /// Returns whether `--service` turns this failure of `start` into the exit code 78.
@@ -196,6 +204,8 @@ fn create(directory: &str, options: &ServerOptions, address: &str) -> Result<Nod
         options.cluster.is_empty() && !address.ends_with(":0") && address.starts_with(char::is_alphabetic);
     let cluster = if lists_itself { address } else { &options.cluster };
     let node = Node::new(id, address, directory, &[cluster])?;
+    // DQLITEPY_SHARED is meant for an application in the same environment.
+    node.set_shared(false)?;
     node.set_start_timeout(START)?;
     node.set_bootstrap(options.bootstrap.into())?;
     if let Some(id) = &options.cluster_id {

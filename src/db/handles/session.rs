@@ -39,6 +39,17 @@ pub(crate) enum Mode {
     ReadOnly,
 }
 
+impl Mode {
+    pub(super) fn sql(self) -> &'static str {
+        match self {
+            Self::Deferred => "BEGIN DEFERRED",
+            Self::Immediate => "BEGIN IMMEDIATE",
+            Self::Exclusive => "BEGIN EXCLUSIVE",
+            Self::ReadOnly => "BEGIN READ ONLY",
+        }
+    }
+}
+
 /// A registered callback for the next change of a database.
 pub(crate) struct Subscription {
     index: Arc<ReadIndex>,
@@ -337,12 +348,7 @@ impl SharedSession {
     }
 
     pub(crate) fn begin(&self, mode: Mode) -> Result<()> {
-        self.run(match mode {
-            Mode::Deferred => "BEGIN DEFERRED",
-            Mode::Immediate => "BEGIN IMMEDIATE",
-            Mode::Exclusive => "BEGIN EXCLUSIVE",
-            Mode::ReadOnly => "BEGIN READ ONLY",
-        })
+        self.run(mode.sql())
     }
 
     pub(crate) fn commit(&self) -> Result<()> {

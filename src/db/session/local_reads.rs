@@ -89,7 +89,7 @@ impl Reads {
 
     /// Records that the leader has just answered a statement. Later reads from this node's replica must be current as of this
     /// time, so that they never see older data than that statement did.
-    pub(super) fn note_leader(&self) {
+    pub(in crate::db) fn note_leader(&self) {
         if self.setting.load(Ordering::Relaxed) != 0 {
             self.leader_at.advance(BootTime::now());
         }
@@ -122,7 +122,7 @@ impl ReadMode {
 
 /// A connection to this node's replica of a database.
 pub(crate) struct LocalCopy {
-    /// None if another process runs the node.
+    /// None if the node is shared, or another process runs it.
     index: Option<Arc<ReadIndex>>,
     session: Session,
 }
@@ -153,9 +153,11 @@ impl Session {
             return Answer::Leader;
         };
         let answer = copy.read(mode, &reads, statement, deadline, taken, attempt);
+        let has_found_leader = answer.is_err() && copy.index.is_none() && copy.leads();
         self.keep_copy(copy);
         match answer {
             Ok(done) => Answer::Local(done),
+            Err(_) if has_found_leader => Answer::Leader,
             Err(reason) if local_only => Answer::Local(Err(reason)),
             Err(_) => Answer::Redirected,
         }
@@ -247,6 +249,12 @@ impl Session {
                 copy.reach(mode, &reads, &read, deadline)?;
                 let own = &mut copy.session;
                 own.attempts(&begin, deadline, |own| own.exec_sql(&begin, deadline))?;
+                if copy.index.is_none() {
+                    // BEGIN may have connected again, to a restarted node that has applied less.
+                    let reached = copy.reach(mode, &reads, &read, deadline);
+                    reached.inspect_err(|_| copy.session.take_back(deadline))?;
+                }
+                let own = &mut copy.session;
                 own.attempts(&read, deadline, |own| own.exec_prepared(&read, Params::NONE, deadline))
                     .inspect_err(|_| own.take_back(deadline))
             };
@@ -363,7 +371,11 @@ impl LocalCopy {
             let was_connected = self.session.conn.is_some();
             return match self.session.attempt_once(statement, deadline, attempt) {
                 Ok(done) => Ok(Ok(done)),
-                // Only the extension reads through another process, and all of its reads may be repeated.
+                Err(Failed::NotRun(error) | Failed::Ended(error))
+                    if self.index.is_none() && (taken.get() || Instant::now() >= deadline) =>
+                {
+                    Ok(Err(error))
+                }
                 Err(Failed::NotRun(error) | Failed::Ended(error)) if self.index.is_none() => {
                     if error.kind() == Kind::Timeout {
                         self.note_silence();

@@ -409,9 +409,12 @@ pub(crate) fn identity(dir: &Path) -> Option<(u64, u64)> {
     }
 }
 
+pub(crate) const SHARING: &str = "an application's workers can use one node if all of them set `shared` \
+    (shared=True, dqlitepy_node_set_shared or DQLITEPY_SHARED=yes)";
+
 pub(crate) fn in_use(dir: &Path) -> Error {
     Error::internal(format!(
-        "data_dir {} is in use by another node (in this or another process); stop that node first",
+        "data_dir {} is in use by another node (in this or another process); stop that node first; {SHARING}",
         dir.display()
     ))
 }

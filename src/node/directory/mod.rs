@@ -1,13 +1,16 @@
 //! Reads and writes the files of a data directory.
 
 pub(super) mod busy;
+pub(super) mod claims;
 pub(super) mod cluster_identity;
 mod copies;
 pub(super) mod disk_probe;
 pub(super) mod doubt;
 pub(super) mod extension_settings;
 pub(super) mod files;
+pub(crate) mod holder;
 pub(super) mod inspect;
+pub(super) mod lock_watch;
 pub(super) mod node_id;
 mod reading;
 pub(super) mod storage_settings;

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use crate::client::{self, Conn};
+use crate::engine::Status;
 use crate::engine::store::files::PAGES;
 use crate::error::Result;
 use crate::limits;
 use crate::metrics::{Families, Snapshot, nodes};
 use crate::node::directory::files;
-use crate::node::handle::{Node, Phase};
+use crate::node::handle::Node;
 use crate::node::instance::Instance;
 use crate::pages::{DiskState, StoreFigures};
 use crate::sessions::Monitor;
@@ -65,17 +66,15 @@ impl Node {
         ran_as.unwrap_or_else(|| (config.id, config.address.to_string()))
     }
 
-    fn instance(&self) -> Option<Arc<Instance>> {
-        match &*self.phase() {
-            Phase::Running(running) if !running.instance.is_stopped() => Some(Arc::clone(&running.instance)),
-            _ => None,
-        }
-    }
-
     fn describe(&self, labels: &Labels, counted: &Snapshot, into: &mut Families) {
         counted.describe("dqlitepy_node", labels, into);
         let instance = self.instance();
-        let up = u64::from(instance.as_ref().is_some_and(|it| it.callbacks().check().is_ok()));
+        let shared = self
+            .running()
+            .ok()
+            .filter(|it| instance.is_none() && it.backend.own().is_none());
+        let remote = shared.and_then(|it| it.backend.status().ok());
+        let up = u64::from(remote.is_some() || instance.as_ref().is_some_and(|it| it.callbacks().check().is_ok()));
         into.gauge("dqlitepy_node_up", "Whether the node runs.", labels.clone(), up);
         let dir = match &instance {
             Some(instance) => instance.dir().to_owned(),
@@ -85,6 +84,10 @@ impl Node {
         if let Some(Some((sizes, space))) = self.look.within(limits::DIRECTORY_LOOK, look) {
             directory(sizes, labels, into);
             disk(space, labels, into);
+        }
+        if let Some(status) = remote {
+            progress(&status, labels, into);
+            pages(&status.store, labels, into);
         }
         if let Some(instance) = instance {
             raft(&instance, labels, into);
@@ -142,13 +145,6 @@ fn raft(instance: &Instance, labels: &Labels, into: &mut Families) {
             has_it,
         );
     }
-    let leads = u64::from(status.leads);
-    into.gauge(
-        "dqlitepy_node_leads",
-        "Whether the node leads its cluster.",
-        labels.clone(),
-        leads,
-    );
     if status.leader != 0 {
         let members = instance.members().unwrap_or_default();
         let help = "The members of its cluster, including spares.";
@@ -171,17 +167,33 @@ fn raft(instance: &Instance, labels: &Labels, into: &mut Families) {
             u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
         );
     }
+    progress(&status, labels, into);
+    let help = "The term in which the last entry of the log was made.";
+    into.gauge("dqlitepy_node_last_term", help, labels.clone(), status.last_term);
+    into.counter(
+        "dqlitepy_node_snapshot_failures_total",
+        "Attempts to take a snapshot that have failed. The log grows until one succeeds.",
+        labels.clone(),
+        status.snapshot_failures,
+    );
+    memory(&status.memory, labels, into);
+    pages(&status.store, labels, into);
+    work(instance, labels, into);
+}
+
+/// Adds the raft metrics that a node also reports to other processes.
+fn progress(status: &Status, labels: &Labels, into: &mut Families) {
     for (name, help, number) in [
+        (
+            "dqlitepy_node_leads",
+            "Whether the node leads its cluster.",
+            u64::from(status.leads),
+        ),
         ("dqlitepy_node_term", "The term of raft.", status.term),
         (
             "dqlitepy_node_last_index",
             "The last entry of the log.",
             status.last_index,
-        ),
-        (
-            "dqlitepy_node_last_term",
-            "The term in which the last entry of the log was made.",
-            status.last_term,
         ),
         (
             "dqlitepy_node_applied_index",
@@ -196,15 +208,6 @@ fn raft(instance: &Instance, labels: &Labels, into: &mut Families) {
     ] {
         into.gauge(name, help, labels.clone(), number);
     }
-    into.counter(
-        "dqlitepy_node_snapshot_failures_total",
-        "Attempts to take a snapshot that have failed. The log grows until one succeeds.",
-        labels.clone(),
-        status.snapshot_failures,
-    );
-    memory(&status.memory, labels, into);
-    pages(&status.store, labels, into);
-    work(instance, labels, into);
 }
 
 fn memory(figures: &crate::memory::Figures, labels: &Labels, into: &mut Families) {

@@ -1,9 +1,12 @@
 //! Implements `Node`, the handle through which a caller configures, starts, uses and stops a node. Several handles may share one
 //! running node.
 
+mod backend;
 mod databases;
 pub(super) mod health;
+pub(super) mod keeper;
 pub(super) mod metrics;
+mod shared_node;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,11 +22,12 @@ use crate::limits::{self, Timeout};
 use crate::log;
 use crate::metrics::Metrics;
 use crate::net::Address;
-use crate::node::config::{Config, Goal, Options};
+use crate::node::config::{Config, Goal, Options, is_shared_by_environment};
 use crate::node::directory::disk_probe::DiskProbe;
 use crate::node::directory::{files, tls_settings};
+use crate::node::handle::backend::Backend;
 use crate::node::instance::Instance;
-use crate::node::launch::Launch;
+use crate::node::launch::{Launch, Started};
 use crate::wire::LeaderPriority;
 
 pub(crate) struct Node {
@@ -43,6 +47,8 @@ pub(crate) struct Node {
     look: DiskProbe,
     /// The setting that decides whether the leader or the local replica answers this handle's own queries.
     reads: Arc<Reads>,
+    /// The limit for the replay of this handle's own transactions; 0 if replay is off.
+    replay_limit: Mutex<u64>,
     /// The database that was current at the last `stop`, until the next start takes it.
     kept_database: Mutex<Option<String>>,
 }
@@ -50,7 +56,7 @@ pub(crate) struct Node {
 enum Phase {
     Configured,
     /// The node is starting. If that fails, the handle returns to the phase stored in `Before`.
-    Starting(Arc<Launch>, Before),
+    Starting(Arc<Launch<Backend>>, Before),
     Running(Arc<Running>),
     Stopped,
     Destroyed,
@@ -64,7 +70,7 @@ enum Before {
 
 /// The per-handle state of a running node.
 pub(super) struct Running {
-    pub(super) instance: Arc<Instance>,
+    pub(super) backend: Backend,
     connector: Arc<Connector>,
     /// Interrupts all calls through this handle, including those of its sessions.
     wake: Arc<WakeSlot>,
@@ -77,6 +83,7 @@ pub(super) struct Running {
     previous_database: Option<String>,
     call_timeout: Timeout,
     busy_timeout: Duration,
+    replay_limit: u64,
     reads: Arc<Reads>,
     /// Whether a `start` call has returned success since the node last started. Until then, calling `start` again is not an
     /// error.
@@ -108,8 +115,14 @@ impl Node {
             accepts_plain: None,
             goal: Goal::Serve,
             hold: Arc::default(),
+            is_shared: is_shared_by_environment()?,
+            is_complete: false,
         };
         files::check_dir(&config.dir)?;
+        Self::of(config)
+    }
+
+    fn of(config: Config) -> Result<Self> {
         Ok(Self {
             config: Mutex::new(config),
             phase: Mutex::new(Phase::Configured),
@@ -121,6 +134,7 @@ impl Node {
             ran_as: Mutex::default(),
             look: DiskProbe::default(),
             reads: Arc::new(Reads::of_environment()?),
+            replay_limit: Mutex::new(crate::db::replay_of_environment()?),
             kept_database: Mutex::default(),
         })
     }
@@ -152,7 +166,16 @@ impl Node {
                     "the node is starting; set its priority before or after that",
                 ));
             }
-            Phase::Running(running) => running.instance.background().set_leader_priority(priority),
+            Phase::Running(running) => {
+                let shared =
+                    || Error::misuse("all processes of a shared node need the same priority; set it before the start");
+                running
+                    .backend
+                    .own()
+                    .ok_or_else(shared)?
+                    .background()
+                    .set_leader_priority(priority);
+            }
             _ => {}
         }
         self.config.lock().options.leader_priority = priority;
@@ -173,6 +196,13 @@ impl Node {
     /// node's local replica cannot answer it.
     pub(crate) fn set_read_mode(&self, mode: ReadMode, local_only: bool) {
         self.reads.set(mode, local_only);
+    }
+
+    pub(crate) fn set_replay(&self, limit: u64) -> Result<()> {
+        self.configure(|_| {
+            *self.replay_limit.lock() = limit;
+            Ok(())
+        })
     }
 
     /// Interrupts the calls that are running on this handle. If one of them is starting the node, the startup continues in the
@@ -207,9 +237,11 @@ impl Node {
                 launch.outcome().transpose()?;
             }
             let running = self.running().map_err(stopped_meanwhile)?;
-            running.instance.check().map_err(stopped_meanwhile)?;
-            let joined = running.instance.background().wait_joined(call, deadline);
-            joined.map_err(|error| unlisted(running.instance.config(), error))?;
+            running.backend.check().map_err(stopped_meanwhile)?;
+            if let Some(instance) = running.backend.own() {
+                let joined = instance.background().wait_joined(call, deadline);
+                joined.map_err(|error| unlisted(instance.config(), error))?;
+            }
             running.announced.store(true, Ordering::Release);
             Ok(())
         })
@@ -218,32 +250,33 @@ impl Node {
     /// Returns the warning that the node's startup produced. None if there was none or the node is not running.
     pub(crate) fn warning(&self) -> Option<String> {
         let running = self.running().ok()?;
-        running.instance.warning().map(str::to_owned)
+        running.backend.instance()?.warning().map(str::to_owned)
     }
 
     /// Begins starting the node and returns the `Launch` to wait on. Reuses a `Launch` that is already in progress.
     ///
     /// Returns None if the node is already running but its startup is incomplete. Either an earlier `start` call left it running
     /// without succeeding, or it is still joining a cluster. The caller then only has to wait until the node has joined.
-    fn launch(&self, goal: Goal, deadline: Instant) -> Result<Option<Arc<Launch>>> {
+    fn launch(&self, goal: Goal, deadline: Instant) -> Result<Option<Arc<Launch<Backend>>>> {
         let _changing = self.change(deadline)?;
         let mut phase = self.phase();
         let before = match &*phase {
             Phase::Starting(launch, _) if goal == Goal::Serve => return Ok(Some(Arc::clone(launch))),
             Phase::Starting(..) => return Err(Error::misuse(format!("the node is starting{}", goal.advice()))),
             // Another handle has stopped it.
-            Phase::Running(running) if running.instance.is_stopped() => Before::Stopped,
+            Phase::Running(running) if running.backend.own().is_some_and(|it| it.is_stopped()) => Before::Stopped,
             // The start before this one ended without a result, be it while the node was still waiting to join.
             Phase::Running(running)
                 if goal == Goal::Serve
-                    && (running.instance.background().waits() || !running.announced.load(Ordering::Acquire)) =>
+                    && (running.backend.own().is_some_and(|it| it.background().waits())
+                        || !running.announced.load(Ordering::Acquire)) =>
             {
                 return Ok(None);
             }
             Phase::Running(running) => {
                 return Err(Error::misuse(format!(
                     "the node at {} is running already{}",
-                    running.instance.me().address,
+                    running.backend.me().address,
                     goal.advice()
                 )));
             }
@@ -274,7 +307,7 @@ impl Node {
             && launch.outcome().is_some()
         {
             *phase = match (launch.take(), before) {
-                (Some(instance), _) => Phase::Running(Arc::new(self.running_with(instance))),
+                (Some(backend), _) => Phase::Running(Arc::new(self.running_with(backend))),
                 (None, Before::Configured) => Phase::Configured,
                 (None, Before::Stopped) => Phase::Stopped,
             };
@@ -282,19 +315,20 @@ impl Node {
         phase
     }
 
-    fn running_with(&self, instance: Arc<Instance>) -> Running {
+    fn running_with(&self, backend: Backend) -> Running {
         let options = self.config.lock().options.clone();
-        let me = instance.me();
+        let me = backend.me();
         crate::metrics::nodes::count_for(me.id, &me.address, &self.metrics);
         *self.ran_as.lock() = Some((me.id, me.address.clone()));
         let (wake, own) = (Arc::new(WakeSlot::default()), Arc::default());
         // Whoever calls is told if it has been lost or stopped meanwhile.
-        let _ = wake.adopt(&own).and_then(|()| instance.register(&wake));
-        let uncounted = Arc::new(instance.connector(Metrics::new()));
+        let _ = wake.adopt(&own).and_then(|()| backend.register(&wake));
+        let uncounted = Arc::new(backend.connector(Metrics::new()));
+        let dir = backend.own().map_or(backend.config().dir.as_path(), |it| it.dir());
         Running {
-            connector: Arc::new(instance.connector(Arc::clone(&self.metrics))),
-            like_indexes: LikeIndexes::new(uncounted, Arc::clone(&wake), instance.dir()),
-            instance,
+            connector: Arc::new(backend.connector(Arc::clone(&self.metrics))),
+            like_indexes: LikeIndexes::new(uncounted, Arc::clone(&wake), dir),
+            backend,
             wake,
             own,
             databases: Mutex::new(HashMap::new()),
@@ -303,6 +337,7 @@ impl Node {
             call_timeout: options.call_timeout,
             busy_timeout: Duration::from_millis(options.busy_timeout_ms.into()),
             reads: Arc::clone(&self.reads),
+            replay_limit: *self.replay_limit.lock(),
             announced: AtomicBool::new(false),
             calls: RwLock::new(()),
         }
@@ -311,8 +346,19 @@ impl Node {
     /// Transfers this node's leadership and voter role to other members, if any can take them.
     pub(crate) fn handover(&self) -> Result<()> {
         self.call(|running| {
-            let instance = &running.instance;
-            let (me, deadline) = (instance.me().id, running.deadline());
+            let (me, deadline) = (running.backend.me().id, running.deadline());
+            // The node stays for its other processes, and the cluster must not lose a voter whenever a worker ends.
+            let stays = match &running.backend {
+                Backend::Own(_) => false,
+                Backend::Shared(shared) if !shared.is_serving() => return Ok(()),
+                Backend::Shared(shared) => shared.claims.sees_handles(),
+            };
+            let Some(instance) = &running.backend.instance().filter(|_| !stays) else {
+                let address = &running.backend.me().address;
+                return running
+                    .own
+                    .call(|call| client::give_lead_away(&running.connector.for_call(call), me, address, 0, deadline));
+            };
             instance.background().set_leader_priority(LeaderPriority::Normal);
             let Some(_given) = instance.background().give_vote_away(instance, deadline) else {
                 return Err(Error::new(
@@ -326,7 +372,7 @@ impl Node {
         })
     }
 
-    /// Stops the node, for all its handles. It can be started again.
+    /// Stops the node, for all its handles. It can be started again. A shared node continues for its other handles.
     pub(crate) fn stop(&self) -> Result<()> {
         let deadline = Instant::now() + self.stop_timeout.get();
         let _changing = self.change(deadline)?;
@@ -340,12 +386,15 @@ impl Node {
             Kind::Shutdown,
             format!(
                 "the node at {} was stopped: start it, then open its databases and sessions anew",
-                running.instance.me().address
+                running.backend.me().address
             ),
         );
         running.end_calls(stopped, deadline);
         *self.kept_database.lock() = running.database_to_keep();
-        running.instance.stop(deadline)
+        match &running.backend {
+            Backend::Own(instance) => instance.stop(deadline),
+            Backend::Shared(shared) => shared.leave(deadline),
+        }
     }
 
     /// Destroys this handle and cancels its calls. Also stops the node if this was its last handle.
@@ -360,13 +409,13 @@ impl Node {
         let phase = std::mem::replace(&mut *self.phase(), Phase::Destroyed);
         if let Phase::Running(running) = phase {
             running.end_calls(destroyed(), deadline);
-            running.instance.leave(deadline);
+            running.backend.leave(deadline);
         }
     }
 
     /// If the node is starting, sets the handle's state to `then` and returns the `Launch` in progress, so that the caller can
     /// cancel it. Otherwise does nothing and returns None.
-    fn unstarted(&self, then: Phase) -> Option<Arc<Launch>> {
+    fn unstarted(&self, then: Phase) -> Option<Arc<Launch<Backend>>> {
         let mut phase = self.phase();
         let Phase::Starting(launch, _) = &*phase else {
             return None;
@@ -394,7 +443,7 @@ impl Node {
     }
 
     /// Registers `wake` to be called when the running node fails or any handle stops it.
-    pub(crate) fn at_end(&self, wake: Box<dyn client::Wake>) -> Result<()> {
+    fn at_end(&self, wake: Box<dyn client::Wake>) -> Result<()> {
         self.call(|running| running.wake.watch(wake))
     }
 
@@ -406,18 +455,21 @@ impl Node {
         Ok(Connector::new(None, addresses).secured(config.tls))
     }
 
-    /// Returns true if another node has locked the data directory. Call it only while this node is not running.
-    pub(crate) fn is_held_elsewhere(&self) -> bool {
-        files::check_unlocked(&self.config.lock().dir).is_err()
+    /// Returns the node if this handle runs it.
+    pub(super) fn instance(&self) -> Option<Arc<Instance>> {
+        self.running().ok()?.backend.instance().filter(|it| !it.is_stopped())
     }
 
     /// Runs `call` on the running node. `stop` and `destroy` wait until `call` has returned.
     fn call<T>(&self, call: impl FnOnce(&Running) -> Result<T>) -> Result<T> {
         let running = self.running()?;
         let _inside = running.calls.read();
-        running.instance.check()?;
+        running.backend.check()?;
         running.wake.check()?;
-        call(&running).map_err(|error| running.instance.explain(error))
+        call(&running).map_err(|error| match running.backend.own() {
+            Some(instance) => instance.explain(error),
+            None => error,
+        })
     }
 
     pub(super) fn running(&self) -> Result<Arc<Running>> {
@@ -440,8 +492,10 @@ impl Running {
 
     /// Tries to transfer leadership before the node stops, to avoid an election timeout. A failure is only logged.
     fn give_lead_away(&self, deadline: Instant) {
-        let (me, began) = (self.instance.me(), Instant::now());
-        let status = self.instance.status().unwrap_or_default();
+        // The keeper does it for a shared node.
+        let Some(instance) = self.backend.own() else { return };
+        let (me, began) = (instance.me(), Instant::now());
+        let status = instance.status().unwrap_or_default();
         let (heir, lacks) = (status.heir, status.heir_lacks);
         // The stop itself needs time too.
         let half = deadline.saturating_duration_since(began) / 2;
@@ -452,7 +506,7 @@ impl Running {
         let given = if lacks > limits::HEIR_LACKS {
             Err(Error::internal(format!("node {heir} lacks {lacks} bytes of the log")))
         } else {
-            give(status.drain_ms).or_else(|error| match self.instance.status() {
+            give(status.drain_ms).or_else(|error| match instance.status() {
                 // A transaction has begun just before the request arrived.
                 Ok(later) if later.drain_ms > status.drain_ms => give(later.drain_ms),
                 _ => Err(error),

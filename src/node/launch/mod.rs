@@ -18,22 +18,29 @@ use crate::node::config::{Config, Goal};
 use crate::node::directory::busy::DirectoryGuard;
 use crate::node::instance::Instance;
 use crate::sys;
+pub(super) use steps::complete;
 
 /// The retry interval of a start that waits for name resolution or for other nodes.
 const RETRY: Duration = Duration::from_millis(200);
 
-pub(crate) struct Launch {
+/// The result of a start.
+pub(crate) trait Started: Sized + Send + 'static {
+    fn start(launch: &Launch<Self>, config: &Config) -> Result<Self>;
+    /// Releases the node, which stops if it has no other user.
+    fn leave(&self, deadline: Instant);
+}
+
+pub(crate) struct Launch<T> {
     place: String,
     dir: PathBuf,
-    state: Mutex<State>,
+    state: Mutex<State<T>>,
     changed: Condvar,
 }
 
-#[derive(Default)]
-struct State {
+struct State<T> {
     outcome: Option<Result<()>>,
     /// The started node, until `take` removes it.
-    instance: Option<Arc<Instance>>,
+    instance: Option<T>,
     unwanted: bool,
     /// The error of the last failed attempt to start. It tells what the node is still waiting for.
     obstacle: Option<Error>,
@@ -41,12 +48,18 @@ struct State {
     rung: u64,
 }
 
-impl Launch {
+impl<T: Started> Launch<T> {
     pub(crate) fn begin(config: Config) -> Result<Arc<Self>> {
         let launch = Arc::new(Self {
             place: config.address.to_string(),
             dir: config.dir.clone(),
-            state: Mutex::default(),
+            state: Mutex::new(State {
+                outcome: None,
+                instance: None,
+                unwanted: false,
+                obstacle: None,
+                rung: 0,
+            }),
             changed: Condvar::new(),
         });
         let doing = Arc::clone(&launch);
@@ -56,10 +69,11 @@ impl Launch {
     }
 
     fn run(&self, config: &Config) {
-        let turn = DirectoryGuard::wait(&config.dir, || self.state.lock().unwanted);
+        // A shared node is started by its keeper, whose own launch takes the guard.
+        let turn = (!config.is_shared).then(|| DirectoryGuard::wait(&config.dir, || self.state.lock().unwanted));
         let outcome = match turn {
-            None => Err(self.given_up()),
-            Some(_) => catch_unwind(AssertUnwindSafe(|| self.start(config))).unwrap_or_else(|_| {
+            Some(None) => Err(self.given_up()),
+            _ => catch_unwind(AssertUnwindSafe(|| T::start(self, config))).unwrap_or_else(|_| {
                 Err(Error::internal(
                     "a bug in libdqlitepy: the start panicked; please report it",
                 ))
@@ -85,22 +99,25 @@ impl Launch {
 
     /// Starts the node. A normal start (`Goal::Serve`) is retried while it fails with `Kind::NoLeader`, which means that the
     /// node's host name does not resolve yet or that the configured peers do not answer. Such a failure has no side effects.
-    fn start(&self, config: &Config) -> Result<Arc<Instance>> {
+    pub(crate) fn start_here(&self, config: &Config) -> Result<Arc<Instance>> {
         loop {
             let obstacle = match steps::start_or_attach(config) {
                 Err(error) if error.kind() == Kind::NoLeader && config.goal == Goal::Serve => error,
                 done => return done,
             };
-            let mut state = self.state.lock();
-            if state.obstacle.is_none() {
+            if self.obstacle().is_none() {
                 log::info(format_args!("{obstacle}"));
             }
-            state.obstacle = Some(obstacle);
-            self.changed.wait_while_for(&mut state, |state| !state.unwanted, RETRY);
-            if state.unwanted {
-                return Err(self.given_up());
-            }
+            self.pause(obstacle, RETRY)?;
         }
+    }
+
+    /// Records what the start waits for, and sleeps. Fails if the start is cancelled.
+    pub(crate) fn pause(&self, obstacle: Error, time: Duration) -> Result<()> {
+        let mut state = self.state.lock();
+        state.obstacle = Some(obstacle);
+        self.changed.wait_while_for(&mut state, |state| !state.unwanted, time);
+        if state.unwanted { Err(self.given_up()) } else { Ok(()) }
     }
 
     /// Returns the error that last made the node retry its startup, if any.
@@ -121,7 +138,7 @@ impl Launch {
     }
 
     /// Takes the started node. Returns None if it has not started or was already taken.
-    pub(crate) fn take(&self) -> Option<Arc<Instance>> {
+    pub(crate) fn take(&self) -> Option<T> {
         self.state.lock().instance.take()
     }
 
@@ -187,9 +204,9 @@ impl Launch {
 }
 
 /// Wakes the threads that wait for a node to finish starting.
-struct LaunchWaker(Weak<Launch>);
+struct LaunchWaker<T>(Weak<Launch<T>>);
 
-impl Wake for LaunchWaker {
+impl<T: Started> Wake for LaunchWaker<T> {
     fn wake(&self) {
         if let Some(launch) = self.0.upgrade() {
             launch.state.lock().rung += 1;

@@ -35,10 +35,20 @@ pub(crate) fn start_or_attach(config: &Config) -> Result<Arc<Instance>> {
     Instance::attach_to_running(config)?.map_or_else(|| start(config).map_err(name_holder), Ok)
 }
 
+/// Adds the settings that come from the environment, the process and the directory's certificates.
+pub(crate) fn complete(config: &Config) -> Result<Config> {
+    if config.is_complete {
+        return Ok(config.clone());
+    }
+    let mut config = extension_settings::decide(storage_settings::decide(tls_settings::decide(config)?)?)?;
+    config.is_complete = true;
+    Ok(config)
+}
+
 /// Starts a node, repairing damaged files if possible. If the engine fails to start in a new directory, the files created so far
 /// are removed.
 fn start(config: &Config) -> Result<Arc<Instance>> {
-    let config = &extension_settings::decide(storage_settings::decide(tls_settings::decide(config)?)?)?;
+    let config = &complete(config)?;
     let mut warnings = Vec::from_iter(healing::restore_own_files(&config.dir)?);
     let known = files::load_info(&config.dir)?;
     occupied::check(config, known.as_ref())?;

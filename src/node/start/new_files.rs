@@ -60,11 +60,19 @@ pub(crate) fn listen(config: &Config, known: Option<&Entry>) -> Result<(ListenSo
         Some(bind) => bind.clone(),
         None => address.clone(),
     };
-    let (listener, bound) = net::listen(&bind).map_err(|error| await_name(config, &bind, error))?;
+    let (listener, bound) = net::listen(&bind).map_err(|error| await_name(config, &bind, name_sharing(error)))?;
     if address.port() == 0 {
         address = address.with_port(bound.port());
     }
     Ok((listener, bind.with_port(bound.port()), address.to_string()))
+}
+
+/// Workers that start together meet at the port, before any of them has locked the directory.
+fn name_sharing(error: Error) -> Error {
+    match error.message().contains("is in use by another socket") {
+        true => error.with(files::SHARING),
+        false => error,
+    }
 }
 
 /// Makes a failure to bind to a host name retryable, by converting `error` to `Kind::NoLeader`. This applies only if the node is

@@ -37,7 +37,7 @@ impl Cluster {
             })
             .collect();
         let voters = || {
-            let members = nodes[0].1.running().unwrap().instance.members().unwrap_or_default();
+            let members = nodes[0].1.instance().unwrap().members().unwrap_or_default();
             members.iter().filter(|member| member.role == Role::Voter).count()
         };
         let until = Instant::now() + Duration::from_secs(60);

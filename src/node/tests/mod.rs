@@ -45,7 +45,7 @@ pub(super) fn rows(node: &Node, sql: &str) -> String {
 }
 
 pub(super) fn instance(node: &Node) -> Arc<Instance> {
-    Arc::clone(&node.running().unwrap().instance)
+    node.running().unwrap().backend.instance().unwrap()
 }
 
 /// Retries `ask` until it succeeds. `Instance::status` and `Instance::members` time out after half a second, which a busy machine

@@ -94,6 +94,22 @@ fn a_node_reports_its_health_and_starts_again() -> TestResult {
 }
 
 #[test]
+fn a_connection_outlives_the_handle_that_ran_its_shared_node() -> TestResult {
+    let (directory, address) = (tempfile::tempdir()?, free_address()?);
+    let first = Node::new(1, &address, &directory, &[])?;
+    let second = Node::new(1, &address, &directory, &[])?;
+    for node in [&first, &second] {
+        node.set_shared(true)?;
+        node.launch()?;
+    }
+    let connection = second.open("test.db")?;
+    connection.execute_batch("CREATE TABLE t (a)")?;
+    first.stop()?;
+    connection.execute_batch("INSERT INTO t VALUES (1)")?;
+    Ok(())
+}
+
+#[test]
 fn waits_for_an_absent_cluster_can_be_interrupted() -> TestResult {
     let (directory, address, absent) = (tempfile::tempdir()?, free_address()?, free_address()?);
     let node = Node::new(2, &address, &directory, &[&absent, &address])?;

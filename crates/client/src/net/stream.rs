@@ -509,6 +509,14 @@ impl Waker {
         self.0.strong_count() > 0
     }
 
+    /// Ends the connection as if the peer had closed it.
+    pub fn disconnect(&self) {
+        if let Some(shared) = self.0.upgrade() {
+            // It may have ended already.
+            let _ = SockRef::from(&shared.socket).shutdown(std::net::Shutdown::Both);
+        }
+    }
+
     /// Makes all current and future calls on the stream fail. Does nothing if the stream was dropped.
     pub fn wake(&self) {
         if let Some(shared) = self.0.upgrade() {

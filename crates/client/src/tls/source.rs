@@ -56,6 +56,23 @@ impl Pem {
         fs::read(path).map_err(|error| self.failed(what, error))
     }
 
+    /// Returns a text that is the same in all processes with this setting, also after a file has been renewed. It contains no key.
+    pub(super) fn origin(&self) -> String {
+        match self {
+            Self::File(path) => {
+                let path = std::path::absolute(path).unwrap_or_else(|_| path.clone());
+                // The file itself may be a link that each renewal changes.
+                let resolved = || Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
+                resolved().unwrap_or_else(|| path.clone()).display().to_string()
+            }
+            Self::Text(_) => {
+                let all = certificates(self, "certificate").unwrap_or_default();
+                all.iter().map(|it| it.escape_ascii().to_string()).collect()
+            }
+            Self::Socket(_) => "secret".to_owned(),
+        }
+    }
+
     fn failed(&self, what: &str, why: impl fmt::Display) -> Error {
         Error::invalid(format!("{what} {self}: {why}"))
     }

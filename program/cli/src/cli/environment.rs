@@ -15,7 +15,7 @@ use super::values::{Kind, SECONDS};
 const PREFIX: &str = "DQLITEPY_";
 
 /// The variables that no option stands for.
-pub(super) const WITHOUT_OPTION: [(&str, Kind); 15] = [
+pub(super) const WITHOUT_OPTION: [(&str, Kind); 16] = [
     (crate::config::VARIABLE, Kind::File),
     ("DQLITEPY_ASSERT", Kind::Word),
     ("DQLITEPY_METADATA_SERVICE", Kind::Word),
@@ -23,6 +23,7 @@ pub(super) const WITHOUT_OPTION: [(&str, Kind); 15] = [
     ("DQLITEPY_REPLAY", Kind::Word),
     ("DQLITEPY_RUN_PARTS", Kind::Folder),
     ("DQLITEPY_SCRUB_SECONDS", SECONDS),
+    ("DQLITEPY_SHARED", Kind::Word),
     ("DQLITEPY_STORAGE", Kind::Word),
     ("DQLITEPY_TLS_ADMIN_CA", Kind::File),
     ("DQLITEPY_TLS_CA", Kind::File),

@@ -129,6 +129,7 @@ fn move_to(address: &str, directory: &str, leader: &str, options: &Recover) -> R
     if done {
         confirm(&explanation, options.confirm.yes)?;
         let node = Node::new(id, address, directory, &[])?;
+        node.set_shared(false)?;
         node.change_address()?;
         node.stop()?;
     }
@@ -351,6 +352,7 @@ impl Plan {
             .to_str()
             .ok_or_else(|| Failure::new("the directory's name is not UTF-8"))?;
         let node = Node::new(self.id, &self.address, name, &[])?;
+        node.set_shared(false)?;
         if self.address == self.before
             && let Some(loopback) = loopback_instead_of(&self.address)
         {

@@ -129,6 +129,7 @@ fn change_address(path: &Path, id: u64, address: &str, bind: Option<&str>) -> Re
         return Ok(status.map_err(file_failed(path))?.code().unwrap_or(1));
     }
     let node = Node::new(id, address, utf8(path)?, &[])?;
+    node.set_shared(false)?;
     bind.map(|bind| node.set_bind_address(bind)).transpose()?;
     node.change_address()?;
     node.stop()?;

@@ -91,11 +91,12 @@ impl Place {
         let (root, name) = (Record::read(&directory)?.folder, utf8(&directory)?);
         let is_stopped = dqlitepy::inspect_directory(&directory)?["running"] != true;
         let node = match &dqlitepy::directory_addresses(&directory)?[..] {
-            [address] if is_stopped => Some(Arc::new(Node::start(
-                dqlitepy::generate_node_id(address)?,
-                address,
-                name,
-            )?)),
+            [address] if is_stopped => {
+                let node = Node::new(dqlitepy::generate_node_id(address)?, address, name, &[])?;
+                node.set_shared(false)?;
+                node.launch()?;
+                Some(Arc::new(node))
+            }
             _ => None,
         };
         let addresses = connect::prepare(name, &Connect::default())?;

@@ -1,5 +1,6 @@
 //! Sends requests to one node and receives its responses, in order.
 
+mod ahead;
 pub(super) mod cluster_id;
 mod greeting;
 pub(super) mod interrupt;
@@ -75,6 +76,8 @@ pub struct Conn {
     pub is_abandoned: bool,
     is_distant: OnceLock<bool>,
     early: Vec<greeting::EarlyAnswer>,
+    /// The type and size of the request that `send_ahead` has sent.
+    ahead: Option<(u8, usize)>,
 }
 
 /// An owned message body, moved out of the connection's buffer.
@@ -151,6 +154,7 @@ impl Conn {
             is_abandoned: false,
             is_distant: OnceLock::new(),
             early: Vec::new(),
+            ahead: None,
         }
     }
 
@@ -212,6 +216,9 @@ impl Conn {
     /// Queues a request for the next `flush`. The caller must read the response to every queued request. If memory runs out, all
     /// queued requests are dropped.
     pub fn queue(&mut self, request: &Request<'_>, when: When) -> Result<(), Broken> {
+        if self.has_request_ahead() {
+            return Err(ahead::out_of_order(request));
+        }
         self.make_room_for(request)?;
         request.encode_when(when, &mut self.out);
         self.requests_queued += 1;
@@ -318,6 +325,9 @@ impl Conn {
 
     /// Sends a request without waiting. The caller must read the response.
     pub fn send(&mut self, request: &Request<'_>, deadline: Instant) -> Result<(), Broken> {
+        if self.has_request_ahead() {
+            return self.catch_up(request);
+        }
         if self.was_sent_early(request) {
             return Ok(());
         }

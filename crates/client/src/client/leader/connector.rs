@@ -201,7 +201,12 @@ impl Connector {
         }
         let sure = found.as_ref().ok().filter(|found| !found.hearsay);
         *self.remembered.lock() = sure.map(|found| found.address.clone());
-        found.map(|Found { conn, address, .. }| (conn, address))
+        found
+            .map(|Found { conn, address, .. }| (conn, address))
+            .map_err(|error| {
+                let local = self.dialer.local.as_ref().filter(|_| error.kind() == Kind::NoLeader);
+                local.and_then(|it| it.obstacle()).into_iter().fold(error, Error::with)
+            })
     }
 
     /// Connects to the leader that has replaced the one at `former`, if a call has found one and it still leads. A leader that is
@@ -243,7 +248,12 @@ impl Connector {
         let mut conn = self.dialer.dial(&node.address, deadline)?;
         let introduction = introduce(&mut conn, deadline)?;
         node.note_answer();
-        if self.choice.excludes(&introduction) {
+        let ids = self
+            .dialer
+            .local
+            .as_ref()
+            .and_then(|it| it.cluster_id().zip(introduction.cluster_id()));
+        if self.choice.excludes(&introduction) || ids.is_some_and(|(ours, theirs)| ours != theirs) {
             return unused("belongs to another cluster");
         }
         // A leader may have founded a cluster of its own, so it has to pass the checks of the search.
@@ -404,7 +414,12 @@ impl Connector {
     fn ask_for_successor(&self, silent: &SilentLeader, wanted: &dyn Fn() -> bool, deadline: Instant) -> Option<String> {
         let address = silent.address.as_str();
         let informants: Vec<String> = match &self.dialer.local {
-            Some(local) => vec![local.address().to_owned()],
+            Some(local) if local.is_in_process() => vec![local.address().to_owned()],
+            // The process of a shared node may be suspended.
+            Some(local) => {
+                let peers = local.peers().into_iter().map(|peer| peer.to_string());
+                [local.address().to_owned()].into_iter().chain(peers).collect()
+            }
             None => self.addresses.iter().map(ToString::to_string).collect(),
         };
         // A member that is down must not delay the first questions, and a distant one needs time for several round trips.

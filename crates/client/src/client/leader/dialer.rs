@@ -13,10 +13,14 @@ use crate::metrics::Metrics;
 use crate::net::{self, Address, Stream};
 use crate::tls::Tls;
 
-/// The node that runs in this process. Connections to it bypass its listening socket.
+/// The node that this process runs or shares. Connections within the process bypass its listening socket.
 pub trait Local: Send + Sync {
     /// Returns the node's address in the cluster.
     fn address(&self) -> &str;
+    /// Returns false while another process runs the node, which is then reached at its address.
+    fn is_in_process(&self) -> bool {
+        true
+    }
     fn dial(&self) -> Result<Stream>;
     /// Returns the addresses of nodes that may know the leader: the other members and the configured addresses.
     fn peers(&self) -> Vec<Address>;
@@ -29,6 +33,10 @@ pub trait Local: Send + Sync {
     fn cluster_id(&self) -> Option<ClusterId>;
     /// Returns the node's `ReadIndex`, which tracks the freshness of its replica, or None if the node has stopped.
     fn read_index(&self) -> Option<Arc<ReadIndex>>;
+    /// Returns a hint for the error of a search that has found no leader.
+    fn obstacle(&self) -> Option<String> {
+        None
+    }
 }
 
 /// Opens connections to nodes. Each thread that asks a node gets a clone.
@@ -48,7 +56,7 @@ impl Dialer {
 
     pub fn dial(&self, address: &str, deadline: Instant) -> Result<Conn> {
         let stream = match &self.local {
-            Some(local) if local.address() == address => local.dial()?,
+            Some(local) if local.address() == address && local.is_in_process() => local.dial()?,
             _ => Stream::connect(&Address::parse_peer(address, "address")?, self.tls.as_deref(), deadline)?,
         };
         Ok(Conn::counted(stream, Arc::clone(&self.metrics)))

@@ -91,6 +91,18 @@ impl Inquirer {
     /// The leader's member list must contain the local node. It must also contain another member of the local node's cluster. The
     /// reason is that the local node may have lost its data and created a new cluster, while its old leader still lists it.
     fn check_ours(&self, mut leader: Conn, address: &str, node: &Introduction, deadline: Instant) -> Result<Conn> {
+        // Any node may have taken the port of a shared node between two of its processes.
+        let shared = self
+            .dialer
+            .local
+            .as_ref()
+            .filter(|it| it.address() == address && !it.is_in_process());
+        if shared
+            .and_then(|it| it.cluster_id().zip(node.cluster_id()))
+            .is_some_and(|(ours, theirs)| ours != theirs)
+        {
+            return Err(Error::internal("leads another cluster than that of the data directory"));
+        }
         if let Some(local) = self.dialer.local.as_ref().filter(|local| local.address() != address) {
             let its_members = members(&mut leader, deadline)?;
             let lists = |address: &str| its_members.iter().any(|member| member.address == address);

@@ -7,7 +7,7 @@ use std::process;
 
 /// Returns a message that names the process running the node in `dir`, with advice for when it hangs. Returns None if no other
 /// process is found.
-pub(super) fn describe(dir: &Path) -> Option<String> {
+pub(crate) fn describe(dir: &Path) -> Option<String> {
     let pid = locker(&dir.join("dqlite-lock")).or_else(|| locker(dir));
     let pid = pid.filter(|pid| *pid != process::id())?;
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();

@@ -1,7 +1,6 @@
-//! Elects one process per machine to run the node. The other processes connect as clients, and one takes over when the elected
-//! process exits.
+//! Chooses how this process reaches a cluster, and follows the host's node when it moves between processes.
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,30 +10,25 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
+use super::directory;
 use super::handover::Handover;
 use super::settings::{Cluster, NodeSettings};
-use super::{directory, holder};
-use crate::client::{Connector, Wake};
+use crate::client::Connector;
 use crate::engine;
 use crate::error::{Error, Kind, Result};
 use crate::fork::{self, PerProcess};
-use crate::log;
 use crate::net::{self, Address};
-use crate::node::Node;
+use crate::node::{Goal, Keeper, Node, Place, holder};
 use crate::sys;
 use crate::tls::{self, Tls};
 
-/// The interval between attempts to start the node, and between checks that it is still running.
+/// How long a process that cannot run the node waits for its port.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The initial retry interval for starting the node while another process has locked the data directory. It is short because that
-/// process may be exiting, in which case the directory is free a moment later.
-const FIRST_PAUSE: Duration = Duration::from_millis(2);
+static ALL: PerProcess<Mutex<Vec<Arc<Access>>>> = PerProcess::new();
 
-static KEEPERS: PerProcess<Mutex<Vec<Arc<Keeper>>>> = PerProcess::new();
-
-/// Manages how this process reaches one cluster: through an in-process node, or as a network client. A `Keeper` is never dropped.
-pub(super) struct Keeper {
+/// Manages how this process reaches one cluster: through an in-process node, or as a network client. It is never dropped.
+pub(super) struct Access {
     cluster: Cluster,
     /// The connector through which this process currently reaches the cluster, or the error with which the in-process node failed
     /// to start. None while that node starts for the first time.
@@ -53,11 +47,11 @@ pub(super) struct Keeper {
     obstacle: OnceLock<Error>,
 }
 
-impl Keeper {
+impl Access {
     /// Returns the object that manages this process's access to `cluster`, creating it if necessary. If the process is configured
     /// to run a node of that cluster, this call does not wait for the node to start.
     pub(super) fn of(cluster: &Cluster) -> Result<Arc<Self>> {
-        let mut all = KEEPERS.get().lock();
+        let mut all = ALL.get().lock();
         if let Some(known) = all.iter().find(|known| known.cluster == *cluster) {
             return Ok(Arc::clone(known));
         }
@@ -71,7 +65,7 @@ impl Keeper {
                 ours.display()
             )));
         }
-        let keeper = Arc::new(Self {
+        let access = Arc::new(Self {
             cluster: cluster.clone(),
             route: Mutex::new(None),
             decided: Condvar::new(),
@@ -81,10 +75,10 @@ impl Keeper {
             obstacle: OnceLock::new(),
         });
         if cluster.adopted.is_none() {
-            keeper.begin()?;
+            access.begin()?;
         }
-        all.push(Arc::clone(&keeper));
-        Ok(keeper)
+        all.push(Arc::clone(&access));
+        Ok(access)
     }
 
     pub(super) fn changes(&self) -> u64 {
@@ -92,7 +86,7 @@ impl Keeper {
     }
 
     /// Returns true if this process's node has stopped since a given SQL session was created. `route` is the value of
-    /// `Keeper::changes` at the session's creation.
+    /// `Access::changes` at the session's creation.
     pub(super) fn has_ended(&self, route: u64) -> bool {
         route < self.ended.load(Ordering::Acquire)
     }
@@ -135,7 +129,7 @@ impl Keeper {
         self.decided.notify_all();
     }
 
-    /// Reaches the cluster through a node that the caller runs.
+    /// Reaches the cluster through `connector` from now on.
     pub(super) fn adopt(&self, connector: Arc<Connector>) {
         let is_known = matches!(&*self.route.lock(), Some(Ok(known)) if Arc::ptr_eq(known, &connector));
         if !is_known {
@@ -143,9 +137,19 @@ impl Keeper {
         }
     }
 
-    fn fall_back(&self, client: &Arc<Connector>) {
-        self.set(Ok(Arc::clone(client)));
-        self.ended.store(self.changes(), Ordering::Release);
+    fn follow(&self, place: &Place, client: &Arc<Connector>) {
+        match place {
+            Place::Undecided => {}
+            Place::Here(connector) => self.set(Ok(Arc::clone(connector))),
+            Place::Failed(error) | Place::Ended(error) => self.set(Err(error.clone().at("the node does not run"))),
+            Place::Elsewhere | Place::Unshared => {
+                let was_here = matches!(&*self.route.lock(), Some(Ok(known)) if !Arc::ptr_eq(known, client));
+                self.adopt(Arc::clone(client));
+                if was_here {
+                    self.ended.store(self.changes(), Ordering::Release);
+                }
+            }
+        }
     }
 
     fn begin(self: &Arc<Self>) -> Result<()> {
@@ -167,13 +171,12 @@ impl Keeper {
             return Ok(());
         }
         let failed = |error| Error::invalid(format!("dir {}: {error}", settings.dir.display()));
-        let (keeper, directory) = (Arc::clone(self), directory::open(&settings.dir).map_err(failed)?);
+        directory::open(&settings.dir).map_err(failed)?;
         let _ = self
             .handover
             .set(Arc::new(Handover::open(&settings.dir).map_err(failed)?));
-        sys::spawn("dqlite-keeper", move || keeper.keep(&node, &directory, &client))
-            .map(drop)
-            .map_err(|error| Error::internal(format!("no thread for the node: {error}")))
+        let access = Arc::clone(self);
+        Keeper::begin(node, Goal::Serve, move |place| access.follow(place, &client)).map(drop)
     }
 
     /// Connects as a network client, because the node's data directory belongs to another user. `obstacle` is the error that
@@ -205,67 +208,6 @@ impl Keeper {
         let connector = Connector::new(None, addresses).secured(tls);
         self.set(Ok(Arc::new(connector.with_host_node(Some(settings.address.clone())))));
         Ok(())
-    }
-
-    /// Waits until this process gets the file lock on the data directory, and then keeps the node running. Never returns.
-    ///
-    /// The directory's lock decides which process runs the node. dqlite's own lock file cannot decide this, because dqlite binds
-    /// the node's port before locking that file.
-    fn keep(self: &Arc<Self>, node: &Node, directory: &File, client: &Arc<Connector>) {
-        // Where directories cannot be locked, the processes compete for the engine's lock.
-        if let Err(TryLockError::WouldBlock) = directory.try_lock() {
-            self.set(Ok(Arc::clone(client)));
-            let _ = directory.lock();
-        }
-        let (mut is_client, mut pause) = (false, FIRST_PAUSE);
-        loop {
-            if !node.is_held_elsewhere() {
-                (is_client, pause) = (false, PAUSE);
-                self.run(node, client);
-            } else if !std::mem::replace(&mut is_client, true) {
-                // A program that does not use the extension, such as `dqlitepy serve`, runs the node.
-                self.set(Ok(Arc::clone(client)));
-            }
-            thread::sleep(pause);
-            pause = PAUSE.min(2 * pause);
-        }
-    }
-
-    /// Starts the node and blocks until it stops. Also returns if the start fails.
-    fn run(self: &Arc<Self>, node: &Node, client: &Arc<Connector>) {
-        self.handover().inspect(|handover| handover.announce_start());
-        match node.start().and_then(|()| node.connector()) {
-            Ok(connector) => self.set(Ok(connector)),
-            Err(_) if node.is_held_elsewhere() => return,
-            Err(error) => {
-                log::error(format_args!("the node of the SQLite extension does not run: {error}"));
-                return self.set(Err(error.at("the node does not run")));
-            }
-        }
-        let fallback = Fallback(Arc::clone(self), Arc::clone(client));
-        let mut runs = node.at_end(Box::new(fallback)).inspect_err(|_| self.fall_back(client));
-        while runs.is_ok() {
-            thread::sleep(PAUSE);
-            runs = node.connector().map(drop);
-        }
-        if let Err(error) = runs {
-            log::error(format_args!("the node of the SQLite extension has ended: {error}"));
-        }
-        let _ = node.stop();
-    }
-}
-
-/// A callback that makes the `Keeper` connect over the network as soon as the in-process node stops. Polling the node's state could
-/// miss the stop, because other code in the process may start a new node between two checks.
-struct Fallback(Arc<Keeper>, Arc<Connector>);
-
-impl Wake for Fallback {
-    fn wake(&self) {
-        self.0.fall_back(&self.1);
-    }
-
-    fn is_alive(&self) -> bool {
-        true
     }
 }
 

@@ -1,0 +1,221 @@
+"""Applications that start a shared node, under real web servers."""
+
+import http.client
+import itertools
+import json
+import os
+import random
+import signal
+import subprocess
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+
+import pytest
+from support import ROOT, free_address, host_and_port, wait_until
+from support.sharing import runner
+
+import libdqlitepy as db
+
+needs_uvicorn = pytest.mark.skipif(sys.version_info < (3, 11), reason="needs Python 3.11, for FastAPI")
+# On a busy machine, uvicorn would kill workers that are slow to start.
+UVICORN = "uvicorn --host {host} --port {port} --timeout-worker-healthcheck 120 --no-access-log"
+
+VISITS = """
+import json, os
+import libdqlitepy as db
+
+node = db.Node(os.environ["NODE"], "node")
+node.start()
+
+def visit():
+    connection = db.connect(node, autocommit=True)
+    connection.execute("CREATE TABLE IF NOT EXISTS visit (a)")
+    return json.dumps([connection.execute("INSERT INTO visit VALUES (1)").lastrowid, os.getpid()]).encode()
+
+def wsgi(_environment, respond):
+    respond("200 OK", [])
+    return [visit()]
+
+async def asgi(_scope, _receive, send):
+    await send({"type": "http.response.start", "status": 200})
+    await send({"type": "http.response.body", "body": visit()})
+
+def create_app():
+    import flask
+    app = flask.Flask(__name__)
+    app.get("/")(visit)
+    return app
+"""
+
+
+class WebServer:
+    def __init__(self, command, folder, **variables):
+        self.command, self.folder, self.address = command, folder, free_address()
+        # gunicorn keeps files in the home folder.
+        self.variables = {**os.environ, "HOME": str(folder), "PYTHONDONTWRITEBYTECODE": "1", **variables}
+        folder.mkdir(exist_ok=True)
+        self.start()
+
+    def start(self):
+        host, port = host_and_port(self.address)
+        command = [sys.executable, "-m", *self.command.format(host=host, port=port).split()]
+        with open(self.folder / "log", "a") as log:
+            self.log_start = log.tell()
+            self.process = subprocess.Popen(
+                command,
+                cwd=self.folder,
+                env=self.variables,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+            )
+
+    def log(self):
+        return (self.folder / "log").read_text()
+
+    def wait_for(self, text, count=1):
+        wait_until(lambda: self.log()[self.log_start :].count(text) >= count or "Traceback" in self.log(), 120, self.log)
+        assert "Traceback" not in self.log(), self.log()
+
+    def ask(self, path="/", method="GET"):
+        with closing(http.client.HTTPConnection(self.address, timeout=120)) as connection:
+            connection.request(method, path)
+            answer = connection.getresponse()
+            assert answer.status == 200, self.log()
+            return json.load(answer)
+
+    def kill_runner(self):
+        pid = wait_until(lambda: runner(self.folder / "node"))
+        assert os.getpgid(pid) == self.process.pid
+        os.kill(pid, signal.SIGKILL)
+        wait_until(lambda: runner(self.folder / "node") != pid)
+
+    def close(self):
+        if self.process.returncode is None:
+            os.killpg(self.process.pid, signal.SIGKILL)
+            self.process.wait()
+
+
+def visits(command, folder):
+    (folder / "visits.py").write_text(VISITS)
+    return closing(WebServer(command, folder, NODE=free_address(), DQLITEPY_SHARED="yes"))
+
+
+def test_flask_with_its_reloader(tmp_path):
+    with visits("flask --app visits run --debug --host {host} --port {port}", tmp_path) as server:
+        server.wait_for("Debugger is active")
+        assert server.ask()[0] == 1
+        (tmp_path / "visits.new").write_text(VISITS + "\n")
+        (tmp_path / "visits.new").replace(tmp_path / "visits.py")
+        server.wait_for("Debugger is active", 2)
+        assert server.ask()[0] == 2
+
+
+@pytest.mark.long
+@needs_uvicorn
+def test_uvicorn_with_two_workers(tmp_path):
+    with visits(UVICORN + " --workers 2 --lifespan off visits:asgi", tmp_path) as server:
+        server.wait_for("Started server process", 2)
+        server.kill_runner()
+        server.wait_for("Started server process", 3)
+        assert [server.ask()[0] for _ in range(10)] == list(range(1, 11))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("option", ["", "--preload"])
+def test_gunicorn_that_replaces_its_workers(tmp_path, option):
+    with visits("gunicorn --bind {host}:{port} --workers 2 --max-requests 2 visits:wsgi " + option, tmp_path) as server:
+        server.wait_for("Listening at")
+        numbers, workers = zip(*(server.ask() for _ in range(12)), strict=True)
+        assert numbers == tuple(range(1, 13)) and len(set(workers)) >= 6
+
+
+class Example:
+    """examples/python/web.py on three hosts."""
+
+    READY = "Application startup complete"
+
+    def __init__(self, work, workers):
+        addresses = [free_address() for _ in range(3)]
+        command = f"{UVICORN} --workers {workers} web:app"
+        variables = {"DATA": "node", "CLUSTER": ",".join(addresses), "UVICORN_APP_DIR": str(ROOT / "examples/python")}
+        self.hosts = {it: WebServer(command, work / str(number), NODE=it, **variables) for number, it in enumerate(addresses)}
+        self.started = dict.fromkeys(self.hosts.values(), workers)
+        self.client = db.Client(addresses)
+
+    def settle(self):
+        """Returns the leader's host."""
+        for host, workers in self.started.items():
+            host.wait_for(self.READY, workers)
+        wait_until(lambda: [member.role for member in self.client.cluster()] == [db.VOTER] * 3, 30)
+        return self.hosts[self.client.leader()]
+
+    def close(self):
+        self.client.close()
+        for host in self.hosts.values():
+            host.close()
+
+
+@needs_uvicorn
+def test_the_web_service_survives_the_loss_of_the_leader(tmp_path):
+    with closing(Example(tmp_path, 1)) as example:
+        leader, alive = example.settle(), list(example.hosts.values())
+        for number in range(1, 31):
+            if number == 10:
+                leader.close()
+                alive.remove(leader)
+            assert alive[number % len(alive)].ask(f"/notes?text=note+{number}", "POST") == number
+        assert alive[0].ask("/notes") == {str(number): f"note {number}" for number in range(1, 31)}
+
+
+@pytest.mark.long
+@pytest.mark.alone
+@needs_uvicorn
+def test_the_web_service_answers_every_request_while_workers_and_hosts_are_killed(tmp_path):
+    seed, kills = map(int, os.environ.get("DQLITEPY_TEST_WEB", "1 6").split())
+    chance, ended, texts = random.Random(seed), threading.Event(), map(str, itertools.count())
+    acknowledged, unanswered, struck = {}, set(), []
+
+    def post(host):
+        while not ended.wait(0.05):
+            text, earlier = next(texts), max(len(struck) - 1, 0)
+            try:
+                acknowledged[text] = host.ask(f"/notes?text={text}", "POST")
+                assert host.ask(f"/notes?after={acknowledged[text] - 1}")[str(acknowledged[text])] == text
+            except (ConnectionError, http.client.IncompleteRead):
+                assert host in struck[earlier:]
+                unanswered.add(text)
+
+    def wait_for_notes():
+        wanted = len(acknowledged) + 30
+        wait_until(lambda: len(acknowledged) >= wanted or any(client.done() for client in clients), 60)
+
+    with closing(Example(tmp_path, 4)) as example, ThreadPoolExecutor(6) as pool:
+        leader, hosts = example.settle(), list(example.hosts.values())
+        clients = [pool.submit(post, host) for host in hosts * 2]
+        try:
+            for kill in range(kills):
+                wait_for_notes()
+                struck.append(host := chance.choice([leader] * 3 + hosts))
+                if kill % 3 < 2:
+                    host.kill_runner()
+                    example.started[host] += 1
+                else:
+                    host.close()
+                    wait_for_notes()
+                    host.start()
+                    example.started[host] = 4
+                leader = example.settle()
+        finally:
+            ended.set()
+        for client in clients:
+            client.result()
+        with closing(db.connect(addresses=list(example.hosts), database="notes.db")) as connection:
+            rows = connection.execute("SELECT text, id FROM note").fetchall()
+    stored = dict(rows)
+    print(f"seed {seed}: {len(acknowledged)} notes through {kills} kills")
+    assert len(stored) == len(rows) and acknowledged.items() <= stored.items()
+    assert stored.keys() <= acknowledged.keys() | unanswered

@@ -1,0 +1,296 @@
+//! Elects one process of a host to run a node, and lets another one take over when it ends. The SQLite extension and shared handles
+//! each have a `Keeper`.
+//!
+//! An `flock` on the data directory decides. dqlite's own lock file cannot, because dqlite binds the node's port before locking it.
+
+use std::fs::{File, TryLockError};
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::{Duration, Instant};
+
+use dqlitepy_common::directory;
+use parking_lot::{Condvar, Mutex};
+
+use crate::client::{Connector, Wake};
+use crate::engine::lock_file::LockFile;
+use crate::engine::store::StorageMode;
+use crate::error::{Error, Kind, Result};
+use crate::log;
+use crate::node::config::Goal;
+use crate::node::directory::claims::Claims;
+use crate::node::directory::{files, lock_watch};
+use crate::node::handle::{Node, Phase, destroyed};
+use crate::sys;
+
+/// The interval between attempts to start the node.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// The initial retry interval while another process has the node's port or files. It is short because that process may be exiting,
+/// in which case they are free a moment later.
+const FIRST_PAUSE: Duration = Duration::from_millis(2);
+
+/// Where the node runs, as one keeper knows it.
+#[derive(Clone, Default)]
+pub(crate) enum Place {
+    #[default]
+    Undecided,
+    Here(Arc<Connector>),
+    /// Another keeper runs the node, or a takeover is in progress.
+    Elsewhere,
+    /// A program without a keeper, such as `dqlitepy serve`, has the node's files.
+    Unshared,
+    /// The last start has failed. The keeper tries again.
+    Failed(Error),
+    /// The keeper will not start the node again.
+    Ended(Error),
+}
+
+pub(crate) struct Keeper {
+    pub(super) node: Node,
+    dir: PathBuf,
+    /// Its descriptor also takes the `flock`.
+    pub(super) claims: Claims,
+    watched: Arc<File>,
+    /// The lock file of the only data on which the node may start. It stays open, so that no new file gets its inode.
+    pinned: OnceLock<(File, LockFile)>,
+    on_move: Box<dyn Fn(&Place) + Send + Sync>,
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    place: Place,
+    /// Whether the event has happened for which the thread waits.
+    is_due: bool,
+    /// The deadline for stopping the node, once the keeper has been told to leave.
+    leaves_by: Option<Instant>,
+    has_left: bool,
+}
+
+impl Keeper {
+    /// Starts a thread that runs `node` whenever no other process does. `goal` applies to the first start. `on_move` must not block.
+    pub(crate) fn begin(node: Node, goal: Goal, on_move: impl Fn(&Place) + Send + Sync + 'static) -> Result<Arc<Self>> {
+        let dir = node.config.lock().dir.clone();
+        node.config.lock().is_shared = false;
+        let open = || directory::open(&dir).map_err(|error| Error::invalid(format!("dir {}: {error}", dir.display())));
+        let keeper = Arc::new(Self {
+            node,
+            claims: Claims(open()?),
+            watched: Arc::new(open()?),
+            dir,
+            pinned: OnceLock::new(),
+            on_move: Box::new(on_move),
+            state: Mutex::default(),
+            changed: Condvar::new(),
+        });
+        let own = Arc::clone(&keeper);
+        sys::spawn("dqlite-keeper", move || {
+            if let Err(error) = own.keep(goal) {
+                own.set(Place::Ended(error));
+            }
+            own.finish();
+        })
+        .map_err(|error| Error::internal(format!("no thread for the node: {error}")))?;
+        Ok(keeper)
+    }
+
+    pub(super) fn place(&self) -> Place {
+        self.state.lock().place.clone()
+    }
+
+    /// Allows later starts only on the data that the directory has now. Open sessions must not continue on an empty node.
+    pub(super) fn pin_data(&self) -> Result<()> {
+        let opened = LockFile::open(&self.dir)
+            .map_err(|error| Error::internal(format!("opening the lock file in {}: {error}", self.dir.display())))?;
+        self.pinned.get_or_init(|| opened);
+        Ok(())
+    }
+
+    pub(super) fn check_data(&self) -> Result<()> {
+        match self.pinned.get() {
+            Some((_, pinned)) if pinned.is_gone_from(&self.dir) => Err(Error::internal(format!(
+                "the node is lost: its data directory {} was deleted, moved or replaced while it was shared",
+                self.dir.display()
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Tells the thread to end, and to leave the node to the other processes.
+    pub(super) fn dismiss(&self, deadline: Instant) {
+        self.change(|state| state.leaves_by = state.leaves_by.or(Some(deadline)));
+        self.node.starts.close(destroyed());
+    }
+
+    pub(super) fn leave(&self, deadline: Instant) -> Result<()> {
+        self.dismiss(deadline);
+        let mut state = self.state.lock();
+        self.changed
+            .wait_while_until(&mut state, |state| !state.has_left, deadline);
+        if state.has_left {
+            return Ok(());
+        }
+        let late = "did not stop before the deadline; it continues to stop in the background";
+        Err(Error::new(
+            Kind::Timeout,
+            format!("the node in {} {late}", self.dir.display()),
+        ))
+    }
+
+    fn keep(self: &Arc<Self>, mut goal: Goal) -> Result<()> {
+        let mut pause = FIRST_PAUSE;
+        while !self.is_leaving() {
+            self.check_data()?;
+            // Where directories cannot be locked, the processes compete for the engine's lock.
+            let is_elected = !matches!(self.claims.0.try_lock(), Err(TryLockError::WouldBlock));
+            if goal != Goal::Serve && (!is_elected || self.is_in_use()) {
+                let (dir, advice) = (self.dir.display(), goal.advice());
+                return Err(Error::misuse(format!("another process runs the node in {dir}{advice}")));
+            }
+            if !is_elected {
+                self.wait_for_lock();
+                pause = FIRST_PAUSE;
+                continue;
+            }
+            match (!self.is_in_use()).then(|| self.run(goal)) {
+                None => self.set(Place::Unshared),
+                Some(Ok(())) => (goal, pause) = (Goal::Serve, PAUSE),
+                Some(Err(error)) if goal != Goal::Serve || self.is_leaving() => return Err(error),
+                Some(Err(error)) if pause < PAUSE && error.message().contains("is in use by another") => {}
+                Some(Err(error)) => {
+                    self.fail(error);
+                    pause = PAUSE;
+                }
+            }
+            self.sleep(pause);
+            pause = PAUSE.min(2 * pause);
+        }
+        Ok(())
+    }
+
+    pub(super) fn has_node(&self) -> bool {
+        matches!(*self.node.phase(), Phase::Starting(..) | Phase::Running(_))
+    }
+
+    fn is_in_use(&self) -> bool {
+        !self.has_node() && files::check_unlocked(&self.dir).is_err()
+    }
+
+    fn wait_for_lock(self: &Arc<Self>) {
+        // The other process may fail for the same reason, so callers keep getting that reason until it has the node.
+        if matches!(self.place(), Place::Failed(_)) && !self.is_in_use() {
+            return self.sleep(PAUSE / 4);
+        }
+        self.set(Place::Elsewhere);
+        match lock_watch::when_free(&self.watched, Box::new(Event(Arc::downgrade(self)))) {
+            Ok(()) => self.wait_for_event(),
+            Err(_) => self.sleep(PAUSE),
+        }
+    }
+
+    /// Starts the node, and blocks until it stops or the keeper leaves.
+    fn run(self: &Arc<Self>, goal: Goal) -> Result<()> {
+        self.claims.announce_start();
+        self.node.start_to(goal)?;
+        let running = self.node.running()?;
+        if let Some(instance) = running.backend.instance() {
+            let mut config = instance.config().clone();
+            config.options.storage = instance.storage().map(|it| match it.store.is_in_files() {
+                true => StorageMode::File,
+                false => StorageMode::Memory,
+            });
+            self.claims.announce_serving(&config);
+            self.set(Place::Here(Arc::clone(&running.connector)));
+        }
+        match self.node.at_end(Box::new(Event(Arc::downgrade(self)))) {
+            Ok(()) => self.wait_for_event(),
+            Err(_) => self.set(Place::Elsewhere),
+        }
+        self.claims.withdraw();
+        if let Err(error) = self.node.connector() {
+            log::error(format_args!(
+                "the shared node in {} has ended: {error}",
+                self.dir.display()
+            ));
+            // Another start in this process may be stopping it, and has to protect its own files first.
+            self.sleep(PAUSE);
+            let _ = self.node.stop();
+        }
+        Ok(())
+    }
+
+    fn fail(&self, error: Error) {
+        log::error(format_args!(
+            "the shared node in {} does not run: {error}",
+            self.dir.display()
+        ));
+        if self.node.running().is_ok_and(|it| it.backend.check().is_err()) {
+            let _ = self.node.stop();
+        }
+        // The cause may be this process's own, such as its rights or its limits.
+        if !self.has_node() {
+            self.release();
+        }
+        self.set(Place::Failed(error));
+    }
+
+    fn finish(&self) {
+        let deadline = self.state.lock().leaves_by;
+        if let (Ok(running), Some(deadline)) = (self.node.running(), deadline) {
+            running.give_lead_away(deadline);
+        }
+        self.node.destroy();
+        self.release();
+        self.change(|state| state.has_left = true);
+    }
+
+    fn release(&self) {
+        self.claims.withdraw();
+        // It fails only where locking has failed too.
+        let _ = self.claims.0.unlock();
+    }
+
+    fn set(&self, place: Place) {
+        self.state.lock().place = place.clone();
+        (self.on_move)(&place);
+    }
+
+    fn change(&self, change: impl FnOnce(&mut State)) {
+        change(&mut self.state.lock());
+        self.changed.notify_all();
+    }
+
+    fn is_leaving(&self) -> bool {
+        self.state.lock().leaves_by.is_some()
+    }
+
+    fn sleep(&self, time: Duration) {
+        let mut state = self.state.lock();
+        self.changed
+            .wait_while_for(&mut state, |state| state.leaves_by.is_none(), time);
+    }
+
+    fn wait_for_event(&self) {
+        let mut state = self.state.lock();
+        self.changed
+            .wait_while(&mut state, |state| !state.is_due && state.leaves_by.is_none());
+        state.is_due = false;
+    }
+}
+
+/// Tells a keeper that its node has ended, or that the lock is free. The place changes at once, so that no caller gets a stopped node.
+struct Event(Weak<Keeper>);
+
+impl Wake for Event {
+    fn wake(&self) {
+        if let Some(keeper) = self.0.upgrade() {
+            keeper.set(Place::Elsewhere);
+            keeper.change(|state| state.is_due = true);
+        }
+    }
+
+    fn is_alive(&self) -> bool {
+        self.0.strong_count() > 0
+    }
+}

@@ -1,0 +1,303 @@
+//! Connects a handle with the setting `shared` to its node, in whichever process that runs (docs/using/workers.md).
+
+use std::fs::File;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::client::{ClusterId, Conn, Connector, Local, ReadIndex, Wake, WakeSlot, introduce};
+use crate::error::{Error, Kind, Result};
+use crate::limits;
+use crate::metrics::Metrics;
+use crate::net::{Address, Stream, Waker};
+use crate::node::config::Config;
+use crate::node::directory::claims::Claims;
+use crate::node::directory::cluster_identity::ClusterIdentity;
+use crate::node::directory::disk_probe::DiskProbe;
+use crate::node::directory::files::{self, Entry};
+use crate::node::directory::{holder, node_id};
+use crate::node::handle::keeper::{Keeper, Place};
+use crate::node::handle::{Node, Phase};
+use crate::node::instance::Instance;
+use crate::node::launch::complete;
+use crate::node::start::{Plan, plan};
+
+/// The interval at which a start checks whether the node serves.
+const POLL: Duration = Duration::from_millis(10);
+/// How long a copy of the directory's list of members is used.
+const FRESH: Duration = Duration::from_millis(200);
+
+pub(crate) struct SharedNode {
+    pub(super) config: Config,
+    pub(super) me: Entry,
+    pub(super) keeper: Arc<Keeper>,
+    pub(super) claims: Claims,
+    /// Is closed when the node is lost for good.
+    pub(super) calls: Arc<WakeSlot>,
+    stored: Mutex<Stored>,
+    disk: DiskProbe,
+}
+
+/// The node's cluster, as its directory describes it.
+#[derive(Clone)]
+struct Stored {
+    read_at: Instant,
+    members: Vec<Entry>,
+    cluster_id: Option<ClusterId>,
+}
+
+impl Stored {
+    fn read(dir: &Path) -> Self {
+        Self {
+            members: files::load_cluster(dir),
+            cluster_id: ClusterIdentity::load(dir).id(),
+            read_at: Instant::now(),
+        }
+    }
+}
+
+impl SharedNode {
+    /// Blocks until the node serves. `pause` gets the reason for each wait, and fails if the start was cancelled.
+    pub(super) fn start(config: &Config, pause: impl Fn(Error, Duration) -> Result<()>) -> Result<Arc<Self>> {
+        if config.hold.is_on() {
+            return Err(Error::invalid(
+                "a shared node cannot hold its clients, because its own processes are among them: restore without `shared`",
+            ));
+        }
+        let config = complete(config)?;
+        node_id::decide(&config, files::load_info(&config.dir).ok().flatten().as_ref())?;
+        files::make_dir(&config.dir)?;
+        let unusable = |error| Error::invalid(format!("data_dir {}: {error}", config.dir.display()));
+        let claims = Claims(File::open(&config.dir).map_err(unusable)?);
+        claims.enter(&config)?;
+        let (node, calls) = (Node::of(config.clone())?, Arc::new(WakeSlot::default()));
+        // The caller's own deadlines apply.
+        node.set_start_timeout(u32::MAX);
+        node.set_stop_timeout(u32::MAX);
+        let ended = Arc::clone(&calls);
+        let keeper = Keeper::begin(node, config.goal, move |place| {
+            if let Place::Ended(error) = place {
+                ended.close(error.clone());
+            }
+        })?;
+        let me = wait_until_serving(&config, &keeper, &claims, pause).inspect_err(|_| {
+            // The first error says more.
+            let _ = keeper.leave(Instant::now() + limits::STOP.get());
+        })?;
+        Ok(Arc::new(Self {
+            stored: Mutex::new(Stored::read(&config.dir)),
+            disk: DiskProbe::default(),
+            config,
+            me,
+            keeper,
+            claims,
+            calls,
+        }))
+    }
+
+    /// Returns the node if this handle runs it.
+    pub(super) fn instance(&self) -> Option<Arc<Instance>> {
+        self.keeper.node.instance().filter(|it| it.check().is_ok())
+    }
+
+    /// Creates a connector that stays valid when the node moves.
+    pub(super) fn connector(self: &Arc<Self>, metrics: Arc<Metrics>) -> Connector {
+        Connector::counted(Some(Arc::<Self>::clone(self)), Vec::new(), metrics)
+            .secured(self.config.tls.clone())
+            .with_host_node(Some(self.me.address.clone()))
+    }
+
+    pub(super) fn leave(&self, deadline: Instant) -> Result<()> {
+        self.claims.withdraw();
+        self.keeper.leave(deadline)
+    }
+
+    /// Returns the reason why no process runs the node, if this one has tried to.
+    pub(super) fn failure(&self) -> Option<Error> {
+        match self.keeper.place() {
+            Place::Failed(error) if !self.claims.is_serving() => Some(error),
+            _ => self.calls.check().err(),
+        }
+    }
+
+    pub(super) fn is_serving(&self) -> bool {
+        self.claims.is_serving() || (matches!(self.keeper.place(), Place::Unshared) && !self.keeper.has_node())
+    }
+
+    /// Does not wait for the disk.
+    pub(super) fn last_cluster_id(&self) -> Option<ClusterId> {
+        self.stored.lock().cluster_id
+    }
+
+    fn stored(&self) -> Stored {
+        if self.stored.lock().read_at.elapsed() > FRESH {
+            let (keeper, dir) = (Arc::clone(&self.keeper), self.config.dir.clone());
+            let read = move || keeper.check_data().map(|()| Stored::read(&dir));
+            match self.disk.within(limits::QUICK, read) {
+                Some(Ok(stored)) => *self.stored.lock() = stored,
+                Some(Err(lost)) => self.calls.close(lost),
+                None => self.stored.lock().read_at = Instant::now(),
+            }
+        }
+        self.stored.lock().clone()
+    }
+}
+
+impl Drop for SharedNode {
+    fn drop(&mut self) {
+        self.keeper.dismiss(Instant::now() + limits::STOP.get());
+    }
+}
+
+fn wait_until_serving(
+    config: &Config,
+    keeper: &Keeper,
+    claims: &Claims,
+    pause: impl Fn(Error, Duration) -> Result<()>,
+) -> Result<Entry> {
+    let dir = config.dir.display();
+    if !keeper.claims.sees_handles() {
+        return Err(Error::invalid(format!(
+            "the file system of {dir} does not lock directories, which `shared` needs: choose one on a local disk"
+        )));
+    }
+    let (began, mut runner) = (Instant::now(), None);
+    let waiting = |reason: &str| {
+        Error::new(
+            Kind::NoLeader,
+            format!("the shared node in {dir} does not serve yet: {reason}"),
+        )
+    };
+    let me = loop {
+        let obstacle = match keeper.place() {
+            Place::Failed(error) | Place::Ended(error) => return Err(error),
+            Place::Here(_) => match keeper.node.instance() {
+                Some(instance) => break instance.me().clone(),
+                None => waiting("it restarts"),
+            },
+            // A process that is exiting may still have the files, but it does not answer.
+            Place::Unshared if greet(config).is_ok() && !keeper.has_node() => return Err(files::in_use(&config.dir)),
+            Place::Elsewhere if claims.is_serving() => {
+                // A suspended process would keep the greeting waiting.
+                runner = runner.or_else(|| holder::describe(&config.dir));
+                pause(
+                    waiting(runner.as_deref().unwrap_or("it has not answered")),
+                    Duration::ZERO,
+                )?;
+                match greet(config) {
+                    Ok(me) => break me,
+                    Err(error) if matches!(error.kind(), Kind::Invalid | Kind::Misuse) => return Err(error),
+                    Err(error) => runner.iter().fold(waiting(error.message()), Error::with),
+                }
+            }
+            Place::Undecided | Place::Elsewhere | Place::Unshared => match &*keeper.node.phase() {
+                Phase::Starting(launch, _) => launch.obstacle().unwrap_or_else(|| waiting("it reads its data")),
+                Phase::Running(running) => {
+                    let reason = running.backend.instance().and_then(|it| it.background().why_unjoined());
+                    waiting(reason.as_ref().map_or("it starts", Error::message))
+                }
+                _ => waiting(
+                    "another process has the directory, and reads its data, waits for other members or does not share it",
+                ),
+            },
+        };
+        pause(obstacle, (began.elapsed() / 8).clamp(POLL, FRESH))?;
+    };
+    claims.check(config)?;
+    node_id::decide(config, Some(&me))?;
+    if !keeper.has_node() {
+        plan::check_pinned(config, Plan::Restart)?;
+    }
+    keeper.pin_data()?;
+    Ok(me)
+}
+
+/// Connects to the directory's node as any client does, and returns its id and address.
+fn greet(config: &Config) -> Result<Entry> {
+    let me = files::load_info(&config.dir)?.ok_or_else(|| Error::internal("info.yaml is missing"))?;
+    let (address, deadline) = (
+        Address::parse_peer(&me.address, "address")?,
+        Instant::now() + limits::PROBE,
+    );
+    let stream = Stream::connect(&address, config.tls.as_deref(), deadline)?;
+    introduce(&mut Conn::new(stream), deadline).map(|_| me)
+}
+
+impl Local for SharedNode {
+    fn address(&self) -> &str {
+        &self.me.address
+    }
+
+    fn is_in_process(&self) -> bool {
+        self.instance().is_some()
+    }
+
+    fn dial(&self) -> Result<Stream> {
+        let restarts = || Error::new(Kind::Retry, format!("the node at {} restarts", self.me.address));
+        let stream = self.instance().ok_or_else(restarts)?.dial_stream()?;
+        let watched = self.keeper.node.at_end(Box::new(Disconnect(stream.waker())));
+        watched.map(|()| stream).map_err(|_| restarts())
+    }
+
+    fn peers(&self) -> Vec<Address> {
+        let mut peers = self.members();
+        for listed in &self.config.cluster {
+            if listed.to_string() != self.me.address && !peers.contains(listed) {
+                peers.push(listed.clone());
+            }
+        }
+        peers
+    }
+
+    fn members(&self) -> Vec<Address> {
+        if let Some(instance) = self.instance() {
+            return instance.callbacks().others();
+        }
+        let others = self
+            .stored()
+            .members
+            .into_iter()
+            .filter(|it| it.address != self.me.address);
+        others
+            .filter_map(|it| Address::parse_peer(&it.address, "address").ok())
+            .collect()
+    }
+
+    fn is_other_cluster(&self, address: &str) -> bool {
+        self.instance()
+            .is_some_and(|it| it.callbacks().is_other_cluster(address))
+    }
+
+    fn cluster_id(&self) -> Option<ClusterId> {
+        self.instance()
+            .map_or_else(|| self.stored().cluster_id, |it| it.callbacks().identity().id())
+    }
+
+    /// A `ReadIndex` ends with its node, and sessions outlive that.
+    fn read_index(&self) -> Option<Arc<ReadIndex>> {
+        None
+    }
+
+    fn obstacle(&self) -> Option<String> {
+        let dir = self.config.dir.clone();
+        let failure = self
+            .failure()
+            .map(|error| format!("this host's node does not run: {error}"));
+        failure.or_else(|| self.disk.within(limits::QUICK, move || holder::describe(&dir))?)
+    }
+}
+
+/// Ends a connection to a node of this process that has failed, so that its session continues as after a killed process.
+struct Disconnect(Waker);
+
+impl Wake for Disconnect {
+    fn wake(&self) {
+        self.0.disconnect();
+    }
+
+    fn is_alive(&self) -> bool {
+        self.0.is_alive()
+    }
+}
