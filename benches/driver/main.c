@@ -203,6 +203,14 @@ static void threads(const struct library *library, handle node, const char *name
 	timing_print(&all, name, "library", extra);
 }
 
+static void threads_on_one_handle(const struct library *library, handle node)
+{
+	threads(library, node, "select1_1thread", "SELECT 1", false, 1);
+	threads(library, node, "select1_8threads", "SELECT 1", false, 8);
+	threads(library, node, "insert_1thread", INSERT, false, 1);
+	threads(library, node, "insert_8threads", INSERT, false, 8);
+}
+
 /* Past the first segments of the log, so slowly that it is no load: what is measured is a node that has run for a while. */
 static void run_in_log(const struct library *library, handle node)
 {
@@ -249,9 +257,7 @@ static int mode_calls(const struct library *library, const char *dir)
 	if (all.plain != NULL) {
 		sqlite.close(sqlite.db);
 	}
-	threads(library, node, "select1_8threads", "SELECT 1", false, 8);
-	threads(library, node, "insert_1thread", INSERT, false, 1);
-	threads(library, node, "insert_8threads", INSERT, false, 8);
+	threads_on_one_handle(library, node);
 	if (library->session_open != NULL) {
 		threads(library, node, "insert_1session", INSERT, true, 1);
 		threads(library, node, "insert_32sessions", INSERT, true, 32);
@@ -328,6 +334,9 @@ static int mode_count(const struct library *library, const char *dir, const char
 	}
 	for (const struct kind *kind = kinds; kind->name != NULL; kind++) {
 		for (int i = 0; strcmp(kind->name, name) == 0 && i < atoi(count); i++) {
+			if (kind->inside && i % kind->block == 0) {
+				run(library, node, i == 0 ? "BEGIN" : "ROLLBACK; BEGIN");
+			}
 			call_library(library, node, kind);
 		}
 	}

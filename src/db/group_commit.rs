@@ -16,7 +16,7 @@ use crate::limits;
 
 /// A statement that is queued for group commit, with the condition variable on which its thread waits for the result.
 pub(super) struct Ticket {
-    sql: Box<str>,
+    pub(super) sql: Box<str>,
     turn: Mutex<Option<Assignment>>,
     told: Condvar,
 }
@@ -147,17 +147,10 @@ impl Ticket {
     }
 }
 
-/// Runs the queued statements in `tickets`, and delivers each result to the thread that waits for it. Returns the result of
-/// `own`, the calling thread's statement.
-pub(super) fn serve(
-    session: &mut Session,
-    tickets: &[Arc<Ticket>],
-    own: &Arc<Ticket>,
-    deadline: Instant,
-) -> Result<Changes> {
-    let sqls: Vec<&str> = tickets.iter().map(|ticket| &*ticket.sql).collect();
+/// Delivers each result to the thread that waits for it. Returns the result of `own`, the calling thread's statement.
+pub(super) fn deliver(tickets: &[Arc<Ticket>], results: Vec<Result<Changes>>, own: &Arc<Ticket>) -> Result<Changes> {
     let mut mine = Err(Error::internal("the leader of a group has no result"));
-    for (ticket, result) in tickets.iter().zip(run(session, &sqls, deadline)) {
+    for (ticket, result) in tickets.iter().zip(results) {
         if Arc::ptr_eq(ticket, own) {
             mine = result;
         } else {

@@ -154,11 +154,13 @@ impl Database {
                 let locked = self.lock(interrupts, deadline);
                 let mut session = locked.inspect_err(|_| self.group.resign(&ticket))?;
                 let taken = self.group.take(&ticket, deadline);
-                let changes = endable(&mut session, |session| {
-                    group_commit::serve(session, &taken, &ticket, deadline)
-                });
+                let sqls: Vec<&str> = taken.iter().map(|ticket| &*ticket.sql).collect();
+                let results = endable(&mut session, |session| Ok(group_commit::run(session, &sqls, deadline)));
                 self.private.store(is_private(&session), Ordering::Release);
-                changes
+                // Waking the others takes as long as their statements, so the next group begins meanwhile.
+                drop(session);
+                let results = results.unwrap_or_else(|error| vec![Err(error); taken.len()]);
+                group_commit::deliver(&taken, results, &ticket)
             }
             None => Err(self.too_busy()),
         }

@@ -102,7 +102,7 @@ impl Session {
             conn.queue(&exec_sql(statement.text), When::InTransaction)
                 .map_err(broken)?;
         }
-        conn.flush("EXEC_SQL", deadline).map_err(broken)?;
+        conn.flush_directly("EXEC_SQL", deadline).map_err(broken)?;
         // All answers are read, whatever they say, so that the connection can go on.
         let response = conn.answer("EXEC_SQL", deadline).map_err(broken)?;
         let opened = changes(&response, begin, "EXEC_SQL");
@@ -223,7 +223,7 @@ impl Session {
     }
 }
 
-fn exec_sql(sql: &str) -> Request<'_> {
+pub(super) fn exec_sql(sql: &str) -> Request<'_> {
     Request::ExecSql {
         db: 0,
         sql: sql.as_bytes(),

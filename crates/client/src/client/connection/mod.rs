@@ -377,6 +377,43 @@ impl Conn {
     /// Sends the queued requests. All earlier requests must have been answered.
     pub fn flush(&mut self, name: &str, deadline: Instant) -> Result<(), Broken> {
         self.check_silent()?;
+        self.write_queued(name, deadline)
+    }
+
+    /// Like `flush`, but passes the requests directly to a node in this process for as long as that node answers at once. Each
+    /// request but the last must have an answer of one message.
+    pub fn flush_directly(&mut self, name: &str, deadline: Instant) -> Result<(), Broken> {
+        if !self.stream.has_shortcut() || !self.filled.is_empty() {
+            return self.flush(name, deadline);
+        }
+        self.make_room();
+        let mut passed = 0;
+        while let Some(header) = self.out[passed..].first_chunk().map(Header::parse)
+            && let Some(request) = self.out[passed..].get(..HEADER_LEN + header.body_len() as usize)
+            && let Some(came) = self.stream.ask(request, &mut self.buffer[self.filled.end..])
+        {
+            passed += request.len();
+            // After an interrupt the read fails, as in `discard_failure`. A later answer must not overtake one on the socket.
+            if came == 0 || self.stream.is_woken() {
+                break;
+            }
+            self.filled.end += came;
+        }
+        if passed == 0 {
+            return self.flush(name, deadline);
+        }
+        self.count(Count::BytesReceived, self.filled.len());
+        self.count(Count::BytesSent, passed);
+        self.out.drain(..passed);
+        if self.out.is_empty() {
+            self.note_sent();
+            return Ok(());
+        }
+        self.write_queued(name, deadline)
+            .map_err(|broken| Broken { sent: true, ..broken })
+    }
+
+    fn write_queued(&mut self, name: &str, deadline: Instant) -> Result<(), Broken> {
         // A request that exceeds the socket's buffer waits here if the leader has vanished.
         let mut probe = Probe::default();
         let mut check = || match self.leader.as_ref().and_then(|it| probe.poll(it, deadline)) {
