@@ -3,7 +3,6 @@
 //! This matters for applications that put values into the SQL text instead of binding parameters.
 
 use dqlitepy_common::sql::{Class, Tokens, first};
-use memchr::memchr3;
 
 /// Mixes `bytes` into `hash`, eight at a time.
 #[inline]
@@ -43,7 +42,7 @@ pub(super) fn exact(sql: &[u8]) -> u32 {
 pub(crate) fn kind(sql: &[u8], database: &[u8]) -> u32 {
     // The tokens before the first digit or string need not be scanned, unless a name in quotes may contain that byte.
     let start = match sql.iter().position(|&byte| byte.is_ascii_digit() || byte == b'\'') {
-        Some(at) if memchr3(b'"', b'`', b'[', &sql[..at]).is_some() => 0,
+        Some(at) if sql[..at].iter().any(|byte| matches!(byte, b'"' | b'`' | b'[')) => 0,
         Some(at) => sql[..at].iter().rposition(|&byte| byte == b' ').unwrap_or(0),
         None => sql.len(),
     };

@@ -11,14 +11,14 @@ pub(crate) const LONGEST_ROW_VERB: usize = "REPLACE".len();
 
 /// Returns true if the text begins with a keyword that reads or changes rows (`ROW_VERBS`). Leading whitespace is not skipped.
 pub(crate) fn works_on_rows(sql: &[u8]) -> bool {
-    ROW_VERBS.iter().any(|verb| has_prefix(sql, verb))
+    ROW_VERBS.iter().any(|verb| has_verb(sql, verb))
 }
 
 /// Returns true if the statement may change how other statements compile. That is assumed for all statements except those that
 /// read or change rows and those that control transactions.
 pub(super) fn may_change_programs(sql: &[u8]) -> bool {
     let sql = from_verb(sql);
-    !works_on_rows(sql) && !TRANSACTION_VERBS.iter().any(|verb| has_prefix(sql, verb))
+    !works_on_rows(sql) && !TRANSACTION_VERBS.iter().any(|verb| has_verb(sql, verb))
 }
 
 /// Returns true if the statement may create a temporary object or attach a database: it contains "temp" or "attach" and is not a
@@ -54,18 +54,19 @@ fn pragma_name(sql: &[u8]) -> Option<&[u8]> {
 /// Returns true if the statement may be uninterruptible, because it may do all its work in one SQLite VM instruction. That is
 /// assumed for a DELETE without WHERE, and for anything other than a query or a row change, such as a PRAGMA or a schema change.
 pub(crate) fn is_one_step(sql: &[u8]) -> bool {
-    let verb = verb(sql);
-    if verb.eq_ignore_ascii_case(b"DELETE") {
-        return !contains(sql, "WHERE");
-    }
-    !ROW_VERBS
-        .iter()
-        .any(|known| verb.eq_ignore_ascii_case(known.as_bytes()))
+    let sql = from_verb(sql);
+    !works_on_rows(sql) || (has_verb(sql, "DELETE") && !contains(sql, "WHERE"))
 }
 
 /// Returns true if the statement may be an ALTER TABLE that adds a column using REGEXP.
 pub(crate) fn alters_with_regexp(sql: &[u8]) -> bool {
     begins_with(sql, b"ALTER") && contains(sql, "regexp")
+}
+
+/// A faster `has_prefix` for a `verb` of capital letters.
+#[inline]
+fn has_verb(sql: &[u8], verb: &str) -> bool {
+    sql.len() >= verb.len() && verb.bytes().zip(sql).all(|(letter, byte)| letter == byte & !0x20)
 }
 
 pub(super) fn has_prefix(text: &[u8], word: &str) -> bool {

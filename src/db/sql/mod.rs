@@ -259,7 +259,13 @@ pub(super) fn parameters(sql: &str) -> Vec<Option<String>> {
 /// Returns the first placeholder that needs a value. Those of an EXPLAIN need none, and a virtual table's arguments are not SQL.
 pub(super) fn first_placeholder(sql: &str) -> Option<&str> {
     // Most texts need not be split.
-    memchr3(b'?', b':', b'@', sql.as_bytes()).or_else(|| memchr2(b'$', b'#', sql.as_bytes()))?;
+    match sql.len() {
+        // Too short for vector instructions.
+        ..16 => sql
+            .bytes()
+            .position(|byte| matches!(byte, b'?' | b':' | b'@' | b'$' | b'#')),
+        _ => memchr3(b'?', b':', b'@', sql.as_bytes()).or_else(|| memchr2(b'$', b'#', sql.as_bytes())),
+    }?;
     let find = |text| Tokens::<&str>::new(text).find(|token| token.class == Class::Variable);
     find(sql)?;
     let needs_values = |statement: &Statement<'_>| {
