@@ -7,6 +7,7 @@ import sys
 import time
 import uuid
 from contextlib import suppress
+from pathlib import Path
 
 from support import PROGRAM, wait_until
 
@@ -41,6 +42,15 @@ def after_boot(host):
     change_boot_id(host)
     wait_until(lambda: time.time() > now + 2, 5, "the boot's time, which has whole seconds, follows all changes")
     return "unshare", "--time", f"--boottime=-{int(time.clock_gettime(time.CLOCK_BOOTTIME))}"
+
+
+def open_beneath(host, name):
+    """Opens a file beneath the mount, through the descriptor by which `run` reaches the folder."""
+    for link in Path(f"/proc/{host.worker.process.pid}/fd").iterdir():
+        with suppress(FileNotFoundError):
+            if link.readlink() == host.folder:
+                return open(link / name, "r+b")
+    raise FileNotFoundError(name)
 
 
 def is_active(host):

@@ -1,6 +1,7 @@
 """Bounds the room that `run --files` takes by the live data."""
 
 import time
+from contextlib import contextmanager
 
 from support import PROGRAM, wait_until
 
@@ -22,6 +23,18 @@ FIGURES = """
 def poll(ready, seconds, what):
     """Is `wait_until` for a condition that starts a process, and so should be tested seldom."""
     return wait_until(lambda: ready() or time.sleep(0.5), seconds, what)
+
+
+@contextmanager
+def small_disk(host, megabytes):
+    """Puts the data directory on a disk of this size."""
+    host.dir.mkdir(exist_ok=True)
+    execute("mount", "-t", "tmpfs", "-o", f"size={megabytes}m,mode=700", "none", host.dir)
+    try:
+        yield
+    finally:
+        host.kill()
+        execute("umount", "-l", host.dir)
 
 
 def page_file(host):

@@ -10,7 +10,7 @@ import signal
 from contextlib import contextmanager
 
 import pytest
-from support import PROGRAM
+from support import PROGRAM, wait_until
 from support.harness import Process
 
 from .file_hosts import active, script, start, switch
@@ -85,10 +85,17 @@ class Model:
 
     def check(self, store, rows):
         host = active(start(self.hosts(1)[1], "--restore-from", store).ready())
+        self.check_folder(host, rows)
+        # A restore into a running cluster has another plan, which lacks the catalog.
+        execute(PROGRAM, "restore", host.dir, store, "--yes", cwd=host.cluster.work)
+        wait_until(lambda: host.log().count("the instance runs") > 1, 90, "the program starts again")
+        self.check_folder(active(host), rows)
+        host.kill()
+
+    def check_folder(self, host, rows):
         assert sorted(host.rows("app.db")) == rows
         assert [name for name in rows if not (host.folder / name).exists()] == [], "rows lack their files"
         assert all((host.folder / name).read_text() == name * 999 for name in rows)
-        host.kill()
 
     def complete(self, store):
         self.back_up(store)
@@ -100,6 +107,17 @@ class Model:
         rows = self.rows
         self.back_up(store, "--database", "app.db")
         self.disturb()
+        self.back_up(store, "--database", "dqlitepy-files")
+        self.check(store, rows)
+
+    def complete_then_files(self, store):
+        """No fault comes in between, because each would make the host keep all files."""
+        wait_for_plans(self.active, 2)
+        self.work()
+        rows = self.work()
+        self.back_up(store)
+        self.work()
+        wait_for_plans(self.active, 3)
         self.back_up(store, "--database", "dqlitepy-files")
         self.check(store, rows)
 
@@ -126,7 +144,7 @@ class Model:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("kind", ["complete", "by_name", "continuous", "paused"])
+@pytest.mark.parametrize("kind", ["complete", "by_name", "complete_then_files", "continuous", "paused"])
 def test_each_restored_row_has_its_file(hosts, tmp_path, kind):
     """Each kind has its own cluster, because one backup would keep the deleted files for the others."""
     model = Model(hosts, random.Random(f"{SEED} {kind}"))

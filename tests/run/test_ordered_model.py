@@ -20,7 +20,7 @@ import pytest
 from support import PROGRAM, wait_until
 
 from .disks import KEPT, on_disks
-from .file_hosts import active, after_boot, change_boot_id, set_aside, switch
+from .file_hosts import active, after_boot, change_boot_id, open_beneath, set_aside, switch
 from .hosts import execute, unmount_below
 from .ordered_steps import PUNCH_HOLE, Steps
 from .room import wait_for_room
@@ -28,7 +28,7 @@ from .stored_states import StoredStates, connect, is_local, read_folder, summari
 
 OPTIONS = ("--one-instance", "--mount", "--lease", "6s", "--files", "*", "--except", "local")
 NAMED = ("sh", "-c", "echo process $$: the instance runs; exec sleep 7200")
-FAULTS = ["switch", "host", "program", "run", "power", "waiting", "restore", "none", "outage", "crash"]
+FAULTS = ["switch", "host", "program", "run", "power", "waiting", "restore", "none", "outage", "crash", "edit", "stop"]
 FILES = ["a", "b", "c", "a", "b", "d/a", "e/a", "local", "d/local", "d/f/local/a"]
 # What entry points and volume managers do to a folder after a boot.
 PREPARATIONS = {"nothing": "true", "owners": "chown -hR $1:$1 .", "times": "find . -exec touch -h {} +"}
@@ -90,6 +90,7 @@ class Model:
         print("seed", seed)
         self.cluster, self.chance, self.bug, self.count = cluster, random.Random(seed), bug, 0
         self.kept = None  # chooses what the disks keep
+        self.edited = None  # the content that an operator has given a killed host's file
         self.plain = cluster.work / "plain"
         for host in cluster.nodes:
             host.start(*OPTIONS, program=NAMED)
@@ -148,6 +149,8 @@ class Model:
             answers = [program.stdout.readline() for _ in range(self.chance.randint(0, len(steps) - awaited))]
             if fault in ("host", "run", "power", "outage", "crash"):
                 self.active.kill()
+            elif fault == "edit":
+                self.kill_and_edit()
             program.kill()
             answers += program.stdout.readlines()
         late = [it[1] for it, answer in zip(planned[awaited:], answers, strict=False) if it[2] and answer == "0\n"]
@@ -244,9 +247,38 @@ class Model:
             saved = self.save_a_file(former)
             former.start(*OPTIONS, program=NAMED).ready()
             assert set_aside(former).get("saved") == saved, "the file that an operator has saved is lost"
+        elif fault == "edit":
+            active(*others)
+            if self.chance.random() < 0.3:
+                change_boot_id(former)
+            former.start(*OPTIONS, program=NAMED).ready()
+            is_kept = set_aside(former).get(UNSYNCED) == self.edited
+            assert is_kept, "an edit was overwritten without a copy"
+        elif fault == "stop":
+            self.stop_and_lose_power(former)
         elif fault == "run":
             former.start(*OPTIONS, program=NAMED).ready()
         self.active = active(*self.cluster.nodes)
+
+    def kill_and_edit(self):
+        """The edit follows the program's last write at once, and may keep the file's size and time."""
+        with open_beneath(self.active, UNSYNCED) as file:
+            self.active.kill()
+            before = os.fstat(file.fileno())
+            os.pwrite(file.fileno(), b"an edit", self.chance.choice([0, before.st_size]))
+            if self.chance.random() < 0.5:
+                os.utime(file.fileno(), ns=(before.st_atime_ns, before.st_mtime_ns))
+            self.edited = file.read()
+
+    def stop_and_lose_power(self, host):
+        """A stop flushes the folder, or logs that the disk was too slow for that."""
+        earlier = len(host.log())
+        host.stop()
+        left = summarize(read_folder(host.folder))
+        host.lose_power("synced", self.chance.choice(list(KEPT)))
+        assert summarize(read_folder(host.folder)) == left or "was not flushed" in host.log()[earlier:]
+        change_boot_id(host)
+        host.start(*OPTIONS, program=NAMED).ready()
 
     def save_a_file(self, host):
         """Renames one of the killed host's files as an operator would, and returns its content."""
@@ -303,7 +335,7 @@ def test_each_stored_state_has_existed(hosts):
 
 @pytest.mark.long
 def test_each_stored_state_has_existed_through_all_faults(hosts, namespaces):
-    seed, rounds, pause, *limit = map(int, os.environ.get("DQLITEPY_TEST_ORDERED", "2 10 0").split())
+    seed, rounds, pause, *limit = map(int, os.environ.get("DQLITEPY_TEST_ORDERED", "2 12 0").split())
     end = time.monotonic() + min(limit, default=float("inf"))
     with on_disks(hosts, 3) as cluster:
         model = Model(cluster, seed)
@@ -323,6 +355,28 @@ def test_a_single_host_returns_to_a_stored_moment_whatever_its_disks_keep(hosts,
         model = Model(cluster, 4)
         for model.kept in itertools.product(KEPT, ("all", "synced")):
             model.round("outage")
+
+
+@pytest.mark.long
+def test_a_stopped_host_has_its_folder_on_the_disk(hosts, namespaces):
+    with on_disks(hosts, 1) as cluster:
+        model = Model(cluster, 5)
+        for _ in range(4):
+            model.round("stop")
+
+
+@pytest.mark.long
+def test_an_edit_right_after_a_kill_gets_a_copy(hosts):
+    model = Model(hosts(3), 1)
+    for _ in range(2):
+        model.round("edit", model.unsynced_write())
+
+
+@pytest.mark.long
+def test_a_single_host_needs_room_only_for_its_live_data(hosts):
+    model = Model(hosts(1), 1)
+    model.round("none")
+    model.check_room()
 
 
 @pytest.mark.long

@@ -1,12 +1,14 @@
 """`run --files`: what a host keeps, repairs and sets aside after a boot, a failover or a switch."""
 
+import errno
 import json
 import os
 import shutil
 from pathlib import Path
 
 import pytest
-from support import PROGRAM, wait_until
+from support import PROGRAM, ROOT, wait_until
+from support.storage import faulty_disk
 
 from .disks import on_disks
 from .file_hosts import (
@@ -94,6 +96,20 @@ def test_a_stop_flushes_the_folder_so_all_edits_after_a_boot_stay(hosts):
         assert texts(host) == {"data": "saved", "settings": "saved"}
         execute("sh", "-ec", "printf edit | tee settings added", cwd=host.folder)
         assert texts(active(start(host, "--mount"))) == {"data": "saved", "settings": "edit", "added": "edit"}
+
+
+@pytest.mark.long
+def test_a_file_whose_flush_has_failed_once_is_repaired_after_a_boot(host, tmp_path):
+    preload = faulty_disk(tmp_path, (ROOT / "tests/support/failing_calls.c").read_text())
+    preload |= {"DQLITEPY_TEST_FAULTY_DIR": str(host.folder), "DQLITEPY_TEST_WITHOUT_AIO": ""}
+    host.folder.with_suffix(".fault").write_text(f"sync data {errno.EIO} 0 1")
+    (host.folder / "data").write_text("stored")
+    host.start("--one-instance", "--files", "*", program=ANNOUNCED, **preload)
+    wait_until(active(host).folder.with_suffix(".calls").exists, 60, "the first flush")
+    host.stop()
+    change_boot_id(host)
+    (host.folder / "data").write_text("damage")
+    assert texts(active(start(host))) == {"data": "stored"}
 
 
 def test_deleted_and_renamed_directories_with_excepted_paths_stay_away(hosts):

@@ -1,15 +1,15 @@
 """`run --files`: the room of deleted files returns, unless a backup needs them."""
 
+import json
 import os
 import random
-import subprocess
 
 import pytest
 from support import PROGRAM, wait_until
 
-from .file_hosts import ANNOUNCED, active, is_active, script, start, stored, switch, tree, wait_for_tree
+from .file_hosts import ANNOUNCED, active, is_active, script, start, stored, stored_paths, switch, tree, wait_for_tree
 from .hosts import execute
-from .room import MIB, expire, full_backup, page_file, poll, wait_for_room
+from .room import MIB, expire, full_backup, page_file, poll, small_disk, wait_for_room
 from .test_ordered_files import both_ways, start_pair
 
 EARLIER = os.environ.get("DQLITEPY_EARLIER_PROGRAM")
@@ -104,6 +104,7 @@ def wait_for_plans(host, count):
     "event",
     [
         "restart",
+        pytest.param("clock set back", marks=pytest.mark.long),
         pytest.param("sparse file", marks=pytest.mark.long),
         pytest.param("earlier backup", marks=[pytest.mark.long, pytest.mark.release(since="0.4")]),
     ],
@@ -115,10 +116,14 @@ def test_deleted_content_stays_for_a_backup_of_single_databases(hosts, tmp_path,
     if event == "restart":
         host.kill()
         active(start(host))
+    elif event == "clock set back":
+        stored(host, "UPDATE entries SET created = created + 3600000000000")
     script(host, "db.execute('DELETE FROM t'); os.remove('a'); commit()")
     if event == "sparse file":
         script(host, "Path('b').write_text('b'); os.truncate('b', 10**12); commit(); os.remove('b'); commit()")
     wait_for_plans(host, 3)
+    if event == "clock set back":
+        stored(host, "UPDATE entries SET created = created - 3600000000000")
     execute(PROGRAM, "backup", host.dir, store, "--database", "dqlitepy-files")
     rebuilt = active(start(hosts(1)[1], "--restore-from", store))
     assert rebuilt.rows("app.db") == ["a"] and (rebuilt.folder / "a").read_text() == "needed"
@@ -153,16 +158,72 @@ def test_room_returns_beside_a_continuous_backup(hosts, tmp_path):
 @pytest.mark.long
 @both_ways
 def test_no_sync_fails_for_the_room_of_deleted_files(host, way, tmp_path):
-    host.dir.mkdir(exist_ok=True)
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=90m,mode=700", "none", host.dir], check=True)
-    try:
+    with small_disk(host, 90):
         script(active(start(host, *way)), "commit()")
         execute(PROGRAM, "backup", host.dir, tmp_path / "store", "--database", "app.db")
         script(host, CHURN)
         assert "cannot be stored" not in host.log()
-    finally:
-        host.kill()
-        subprocess.run(["umount", "-l", host.dir], check=True)
+
+
+# What a program may do to the stored file $1, and whether its deletion may be stored ahead of the other changes.
+FATES = {
+    "rm $1": True,
+    "rm $1; echo other > $1.other": True,
+    "mv $1 $1.new; rm $1.new": True,
+    "mv $1 $1.new": False,
+    "mv $1 $1.new; echo more >> $1.new": False,
+    "mkdir $1.d; mv $1 $1.d": False,
+    "ln $1 $1.new; rm $1": False,
+    "echo new > $1.new; mv $1.new $1": False,
+    "rm $1; echo new > $1": False,
+}
+
+
+@pytest.mark.long
+@both_ways
+def test_deleting_other_files_makes_room_for_one_that_does_not_fit(hosts, way, tmp_path):
+    host, fates = hosts(1)[1], random.Random(len(way)).choices(list(FATES), k=20) + list(FATES)
+    fates = {f"file{number:02}": fate for number, fate in enumerate(fates)}
+    with small_disk(host, 135):
+        script(active(start(host, *way)), f"for name in {[*fates]}: Path(name).write_text(name)\ncommit()")
+        store_file(host, "old", 35 * MIB)
+        store_file(host, "culprit", 20 * MIB)
+        with open(host.folder / "culprit", "ab") as file:
+            file.write(random.randbytes(40 * MIB))
+        assert script(host, "commit('lost')", check=False).returncode
+        host.wait_for_log("culprit cannot be stored")
+        status = execute(PROGRAM, "status", "--check", host.dir, check=False)
+        assert status.returncode and "culprit cannot be stored" in status.stdout + status.stderr
+
+        execute("sh", "-ec", "\n".join(fate.replace("$1", name) for name, fate in fates.items()), cwd=host.folder)
+        assert script(host, "commit('lost')", check=False).returncode
+        assert stored_paths(host) == ["culprit", *(name for name, fate in fates.items() if not FATES[fate]), "old"]
+
+        script(host, "os.remove('old'); commit('kept')")
+        execute(PROGRAM, "backup", host.dir, tmp_path / "store")
+        restored = active(start(hosts(1)[1], "--restore-from", tmp_path / "store").ready())
+        assert restored.rows("app.db") == ["x", "kept"] and tree(restored.folder) == tree(host.folder)
+
+
+@pytest.mark.long
+def test_a_restore_tells_of_the_files_that_it_cannot_bring_back(hosts, tmp_path):
+    host, store = hosts(1)[1], tmp_path / "store"
+    with small_disk(host, 90):
+        store_file(active(start(host)), "a", 20 * MIB)
+        script(host, "commit('a')")
+        execute(PROGRAM, "backup", host.dir, store, "--database", "app.db")
+        script(host, "os.remove('a'); commit()")
+        wait_for_room(host, [host], expires=False)
+        execute(PROGRAM, "backup", host.dir, store, "--database", "dqlitepy-files")
+        rebuilt = active(start(hosts(1)[1], "--restore-from", store))
+        assert 'the file "a" is missing' in rebuilt.log()
+
+        # A full disk also makes the host forget the names of deleted files.
+        script(host, "Path('b').write_bytes(b'b' * (60 << 20)); commit()", check=False)
+        script(host, "os.remove('b'); commit()")
+        execute(PROGRAM, "backup", host.dir, store, "--database", "dqlitepy-files")
+    done = execute(PROGRAM, "restore", rebuilt.dir, store, "--yes", "--json", cwd=tmp_path)
+    assert all("files that were deleted between" in it for it in (done.stderr, json.loads(done.stdout)["losses"][-1]))
 
 
 @pytest.mark.long

@@ -161,7 +161,7 @@ impl Store {
     /// the state that the previous backup read, so that unchanged pages can be skipped.
     pub fn pin(&self, name: &[u8], since: Version) -> Option<Pin> {
         let mut catalog = self.catalog.lock();
-        catalog.folder_reads.note_separate(name);
+        catalog.folder_reads.note_separate();
         let held = Held::of(&mut catalog.databases.get(name)?.inner.lock());
         Some(Pin::new(held, catalog.applied.0, since))
     }
@@ -191,7 +191,7 @@ impl Store {
             .iter()
             .filter_map(Weak::upgrade)
             .find(|hold| hold.index == index)?;
-        self.catalog.lock().folder_reads.note_held(&hold, name, since);
+        self.catalog.lock().folder_reads.note_held();
         let held = match hold.databases.get(name) {
             Some(held) if since.index <= index => held.clone(),
             held => Held::unrelated(held.map_or(&self.blank, |held| &held.tree)),

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use super::database::Inner;
@@ -56,59 +55,32 @@ pub(super) struct Hold {
     pub(super) databases: BTreeMap<Name, Held>,
 }
 
-/// When backups last read the catalog or the files of `dqlitepy run`. The node notes that itself, because backups of earlier
-/// releases and those with a reader's certificate could not announce it.
+/// When backups last read a database, which may name files of `dqlitepy run`. The node notes that itself, because backups of
+/// earlier releases and those with a reader's certificate could not announce it.
+///
+/// A complete backup counts too, because a later one may add only the files to its store.
 #[derive(Default)]
 pub(super) struct FolderReads {
     separate: Option<Instant>,
-    /// The last read of changes from a hold, which only a continuous backup makes.
-    continued: Option<Instant>,
-    /// The holds that were read, and whether their backup has left the files out so far.
-    holds: Vec<(Weak<Hold>, bool)>,
+    held: Option<Instant>,
 }
 
 impl FolderReads {
-    const FILES: &[u8] = b"dqlitepy-files";
-    const DATABASES: [&[u8]; 2] = [b"dqlitepy-run", Self::FILES];
     const REMEMBERED: Duration = Duration::from_secs(600);
 
-    pub(super) fn note_separate(&mut self, database: &[u8]) {
-        if Self::DATABASES.contains(&database) {
-            self.separate = Some(Instant::now());
-        }
+    pub(super) fn note_separate(&mut self) {
+        self.separate = Some(Instant::now());
     }
 
-    pub(super) fn note_held(&mut self, hold: &Arc<Hold>, database: &[u8], since: Version) {
-        self.note_ended_holds();
-        if Self::DATABASES.contains(&database) && since.lineage != 0 {
-            self.continued = Some(Instant::now());
-        }
-        // A continuous backup reads the files only if they have changed.
-        let lacks_files = since.lineage == 0 && database != Self::FILES && hold.databases.contains_key(Self::FILES);
-        let hold = Arc::downgrade(hold);
-        match self.holds.iter_mut().find(|(known, _)| known.ptr_eq(&hold)) {
-            Some((_, has_lacked)) => *has_lacked &= lacks_files,
-            None => self.holds.push((hold, lacks_files)),
-        }
+    pub(super) fn note_held(&mut self) {
+        self.held = Some(Instant::now());
     }
 
-    /// A backup of 0.5 with `--database` uses a hold too, and another command may copy the files later.
-    fn note_ended_holds(&mut self) {
-        self.holds.retain(|(hold, lacks_files)| {
-            let has_ended = hold.strong_count() == 0;
-            if has_ended && *lacks_files {
-                self.separate = Some(Instant::now());
-            }
-            !has_ended
-        });
-    }
-
-    pub(super) fn backups(&mut self, has_hold: bool) -> FolderBackups {
-        self.note_ended_holds();
+    pub(super) fn backups(&self, has_hold: bool) -> FolderBackups {
         let is_recent = |read: Option<Instant>| read.is_some_and(|at| at.elapsed() < Self::REMEMBERED);
         if is_recent(self.separate) {
             FolderBackups::Separate
-        } else if has_hold || is_recent(self.continued) {
+        } else if has_hold || is_recent(self.held) {
             FolderBackups::Together
         } else {
             FolderBackups::None

@@ -281,10 +281,6 @@ impl Source for Remote {
 
     fn hold(&self, cluster: ClusterId) -> Result<Option<Hold>> {
         let (session, asked) = (self.open(cluster, CATALOG)?, Moment::now());
-        if self.named.is_some() {
-            // Another command may copy the files later. A read without a hold makes `run` keep the deleted ones for that.
-            let _ = self.open(cluster, CATALOG)?.read_pages(None, |_| false);
-        }
         match session.hold_databases() {
             Err(error) if error.kind() == NO_PAGES => Ok(None),
             index => Ok(Some(Hold::new(index?, asked, Some(session)))),

@@ -13,7 +13,6 @@ use crate::archive::history::{History, State};
 use crate::archive::scope::Scope;
 use crate::clock::Time;
 use crate::format::names::ClusterId;
-use crate::format::paths::CATALOG;
 use crate::ownership::owners::Owners;
 use crate::ownership::roster;
 use crate::store::Store;
@@ -79,8 +78,7 @@ fn unchanged_until(plan: &Plan, database: &Choice, time: Option<Time>) -> Time {
     };
     let seen = time.unwrap_or(files.state.time).min(files.state.time);
     // An unfinished cycle may have stored the files, and not yet the database's changes.
-    let last_cycle = (plan.choices.iter()).find(|it| it.database == CATALOG && it.completes_cycle == Some(true));
-    let seen = last_cycle.map_or(seen, |catalog| seen.min(catalog.state.confirmed));
+    let seen = plan.complete_until.map_or(seen, |until| seen.min(until));
     let is_idle = database.is_open_ended && seen.since(state.time) > LONGEST_LAG;
     if is_idle {
         state.confirmed.max(seen.minus(PRECISION))
@@ -90,9 +88,12 @@ fn unchanged_until(plan: &Plan, database: &Choice, time: Option<Time>) -> Time {
 }
 
 /// Undoes the deletions that followed the restored databases or `time`. `session` is on the restored files. It may be repeated.
-pub fn complete(plan: &Plan, time: Option<Time>, session: &mut Session) -> Result<()> {
+///
+/// Returns warnings about the files that cannot be brought back.
+pub fn complete(plan: &Plan, time: Option<Time>, session: &mut Session) -> Result<Vec<String>> {
     if plan.is_one_moment {
-        return Ok(dqlitepy_files::revive(session, 0, 0)?);
+        dqlitepy_files::revive(session, 0, 0)?;
+        return Ok(Vec::new());
     }
     let created_before = databases(plan).map(|choice| choice.state.time).chain(time).max();
     let deleted_after = databases(plan)
@@ -100,5 +101,19 @@ pub fn complete(plan: &Plan, time: Option<Time>, session: &mut Session) -> Resul
         .chain(time)
         .min();
     let [created_before, deleted_after] = [created_before, deleted_after].map(|time| time.unwrap_or_default().0);
-    Ok(dqlitepy_files::revive(session, created_before, deleted_after)?)
+    let unrevived = dqlitepy_files::revive(session, created_before, deleted_after)?;
+    let since = Time(deleted_after);
+    let mut warnings: Vec<_> = (unrevived.paths.iter())
+        .map(|path| format!("the file {path:?} is missing: it was deleted after {since}, and cannot be brought back"))
+        .collect();
+    warnings.extend(unrevived.forgotten_until.map(Time).map(|until| {
+        format!("any files that were deleted between {since} and {until} are missing, and their names are unknown")
+    }));
+    if let Some(last) = warnings.last_mut() {
+        last.push_str(
+            ". The restored databases may refer to such files. What to do: restore an earlier backup into a new folder, and \
+             copy them from there",
+        );
+    }
+    Ok(warnings)
 }

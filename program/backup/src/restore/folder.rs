@@ -152,6 +152,11 @@ pub fn plan(
         paths: &paths,
     });
     let mut plan = Plan::anchored(store, &names, &required, time, cluster, anchor)?;
+    plan.complete_until = completes_cycle.map(|completes| match completes {
+        true => catalog.state.confirmed,
+        // In a backup that lags, a database without new states need not be idle.
+        false => Time::default(),
+    });
     if completes_cycle == Some(false) {
         let warning =
             "the databases and files may be of different moments, because the backup has stored each on its own then";

@@ -338,7 +338,9 @@ fn restore(origin: &Origin, member: &Member<'_>, claim: &Session) -> Result<()> 
         choice.warning().inspect(|warning| log::info!("{warning}"));
     }
     if plan.choices.iter().any(|choice| choice.target == FILES) {
-        files::complete(&plan, origin.time, &mut open(member, FILES)?)?;
+        for warning in files::complete(&plan, origin.time, &mut open(member, FILES)?)? {
+            log::warn!("{warning}");
+        }
     }
     let has_source = plan.cluster.known().is_some() || !plan.choices.is_empty();
     if member.continuation.is_some() && has_source {

@@ -65,6 +65,8 @@ pub struct Plan {
     pub(super) deletions: Vec<Deletion>,
     /// All states are those of one index of the log.
     pub is_one_moment: bool,
+    /// Up to this time the backup has certainly stored the changes of all databases. None if it has made no cycles.
+    pub(super) complete_until: Option<Time>,
 }
 
 /// A database that is left out, with a sentence that names it and says why.
@@ -127,6 +129,7 @@ impl Plan {
             paths: None,
             deletions: Vec::new(),
             is_one_moment: false,
+            complete_until: None,
             cluster: succession.cluster,
             warning: unrelated.map(|previous| descent::warning(store, succession.cluster, previous)),
         };

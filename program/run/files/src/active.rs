@@ -12,7 +12,8 @@ use dqlitepy_base::failure::Failure;
 use dqlitepy_folder::{Event, lock};
 
 use crate::cut::Cut;
-use crate::entry::Known;
+use crate::early_deletions::store_deletions;
+use crate::entry::{Known, now};
 use crate::hazards::Hazards;
 use crate::kinds::is_sqlite;
 use crate::order::Pause;
@@ -20,6 +21,7 @@ use crate::replica::{Fault, Replica};
 use crate::round::Round;
 use crate::store::set_moving;
 use crate::tidy::Tidy;
+use crate::tree::parent;
 use crate::turns::{Flow, Turns};
 use crate::upload::{Base, Upload};
 use crate::watcher::{Look, Paths, mark};
@@ -50,6 +52,10 @@ pub(crate) struct Active<'a> {
     unreadable: BTreeMap<PathBuf, String>,
     /// Why the cluster has refused the last round, the file that is blamed, and when the next attempt is due.
     refusal: Option<(String, PathBuf, Instant)>,
+    /// That refusal was for a full disk.
+    lacks_room: bool,
+    /// The time at which a round has last stored a change, or at which the program has started.
+    last_stored: i64,
     logged: Option<String>,
     recorded: Option<String>,
     audited: PathBuf,
@@ -71,6 +77,8 @@ impl<'a> Active<'a> {
             resting: BTreeMap::new(),
             unreadable: BTreeMap::new(),
             refusal: None,
+            lacks_room: false,
+            last_stored: now(),
             logged: None,
             recorded: None,
             audited: PathBuf::new(),
@@ -81,7 +89,7 @@ impl<'a> Active<'a> {
 
     pub(crate) fn run(mut self, mut tidy: Tidy) {
         // Otherwise all files from before the first plan would count as known to a backup.
-        tidy.retention.update(&self.writer.session);
+        tidy.retention.update(&self.writer);
         let gate = Arc::clone(&self.replica.gate);
         let mut ticked = Instant::now();
         while self.replica.proceed().is_ok() && !gate.is_superseded.load(Ordering::SeqCst) {
@@ -140,7 +148,13 @@ impl<'a> Active<'a> {
                     self.hazards.look(self.replica, is_awaited);
                 }
             }
+            self.lacks_room = false;
             self.store_changes();
+            // After a failure the refusal stays, and its next attempt tries this again.
+            if self.lacks_room && store_deletions(self.replica, &mut self.writer, self.last_stored).unwrap_or(false) {
+                self.refusal = None;
+                self.store_changes();
+            }
         }
         if self.refusal.is_none() && moving != self.moving {
             match self.writer.write(&|session| set_moving(session, moving.as_ref())) {
@@ -203,7 +217,7 @@ impl<'a> Active<'a> {
     }
 
     fn store(&mut self, paths: Paths, uploaded: Option<(&Path, Known)>, pause: Option<Pause<'_>>) {
-        let (began, waited) = (Instant::now(), self.writer.waited);
+        let (began, waited, position) = (Instant::now(), self.writer.waited, self.replica.index.position);
         let mut round = Round::new(self.replica, &mut self.writer, &mut self.background);
         round.suspects = self.cut.is_none().then_some(&mut self.hazards.suspects);
         round.cut = self.cut.as_mut();
@@ -214,6 +228,9 @@ impl<'a> Active<'a> {
         let stored = round.pursue(paths).and_then(|()| round.publish(pause));
         let mut report = round.report;
         self.unreadable.append(&mut report.failed);
+        if self.replica.index.position != position {
+            self.last_stored = now();
+        }
         if let Err(error) = stored {
             let blamed = report
                 .largest
@@ -234,7 +251,9 @@ impl<'a> Active<'a> {
         self.writer.discard();
         self.replica.gate.order.update(Turns::refuse);
         self.replica.watcher.open.extend(self.background.take().map(|it| it.0));
-        if error.cause == FULL {
+        self.lacks_room = error.cause == FULL;
+        if self.lacks_room {
+            let _ = self.writer.trim();
             let _ = self.writer.prune(Duration::ZERO);
             while self.writer.free_all().unwrap_or(false) {}
         }
@@ -317,9 +336,16 @@ impl<'a> Active<'a> {
             index, root, watcher, ..
         } = &mut *self.replica;
         let from = std::mem::take(&mut self.audited);
+        // Most files share their directory with the previous one, and opening it takes two calls for each level.
+        let (mut above, mut directory) = (None, None);
         for (number, (path, known)) in index.after(&from).take(count).enumerate() {
+            if above.replace(parent(path)) != Some(parent(path)) {
+                directory = root.open(parent(path)).ok().flatten();
+            }
             if !known.entry.is_directory()
-                && matches!(root.find(path), Ok(Some((_, found))) if !known.is_unchanged(&found))
+                && let Some((directory, name)) = directory.as_ref().zip(path.file_name())
+                && let Ok(found) = directory.path().join(name).symlink_metadata()
+                && !known.is_unchanged(&found)
             {
                 watcher.open.insert(path.to_path_buf());
             }

@@ -37,8 +37,8 @@ pub(crate) fn is_edited(replica: &Replica, path: &Path, boot: i64) -> bool {
 /// The cluster has had all that was synced of them, unless it was restored or recovered since.
 pub(crate) fn unsynced_files(replica: &Replica) -> HashSet<u64> {
     let (index, busy) = (&replica.index, lock(&replica.gate.order.busy));
-    // A boot may have lost the last `until`, and may have set the clock back.
-    if index.has_booted || busy.until == 0 || busy.may_have(WATCHED) {
+    // A power loss may have kept the bytes of an edit, and lost its ctime.
+    if index.has_booted || !busy.may_discard || busy.may_have(WATCHED) {
         return HashSet::new();
     }
     index.inodes().filter(|inode| busy.has(*inode)).collect()
@@ -46,11 +46,10 @@ pub(crate) fn unsynced_files(replica: &Replica) -> HashSet<u64> {
 
 /// Returns true for one of those files that nobody has touched afterwards. Only the ctime shows that, since `cp -p` sets the mtime.
 pub(crate) fn has_only_unsynced_writes(replica: &Replica, path: &Path, place: &Place, found: &Metadata) -> bool {
-    let until = lock(&replica.gate.order.busy).until;
     replica.unsynced.as_ref().is_some_and(|it| it.contains(&found.ino()))
         && replica.index.get(path).is_some_and(|it| it.inode == found.ino())
         && found.is_file()
-        && changed(found) <= until
+        && lock(&replica.gate.order.busy).is_as_left(found)
         // A file that is about to be imported may have been synced to this disk only.
         && !is_sqlite(place, found)
 }

@@ -1,18 +1,18 @@
 //! Notes in `run.busy` which files this host is about to change. After a power loss, that tells their damage from an edit.
 //!
 //! The index knows the changes that were stored. This file adds those that may have reached only the folder's disk. It has
-//! numbers of 8 bytes: the cluster, `until`, and then inodes and the keys below.
+//! pairs of 8-byte numbers: the cluster and `may_discard`, and then each inode or key below with the ctime of its note.
 
 use std::collections::{HashMap, HashSet};
-use std::fs::{self, File};
+use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use dqlitepy_folder::protocol::TEMPORARY_PREFIX;
 
-use crate::entry::{SECOND, now};
+use crate::entry::changed;
 
 const FILE: &str = "run.busy";
 /// The program has run with the mount's order.
@@ -23,10 +23,20 @@ pub(crate) const WATCHED: u64 = u64::MAX - 1;
 pub(crate) const ATTRIBUTES: u64 = u64::MAX - 2;
 /// Notes were lost.
 const EVERYTHING: u64 = u64::MAX - 3;
-/// How far `until` is set ahead, so that few changes have to write it.
-const LEAD: i64 = SECOND / 4;
+/// The bytes of a pair.
+const PAIR: u64 = 16;
 /// A plain disk has unsynced writes after this time, and programs rely on that.
 const LONG_FAILURE: Duration = Duration::from_secs(30);
+
+#[derive(Default)]
+struct Note {
+    /// The value of `flushes` at the key's last use.
+    used: u64,
+    /// The offset of its pair in the file.
+    at: u64,
+    /// The ctime that the mount's last edit has given the file, or 0.
+    changed: i64,
+}
 
 #[derive(Default)]
 pub(crate) struct Busy {
@@ -35,8 +45,7 @@ pub(crate) struct Busy {
     file: Option<File>,
     length: u64,
     needs_sync: bool,
-    /// Each key, with the value of `flushes` at its last use.
-    keys: HashMap<u64, u64>,
+    keys: HashMap<u64, Note>,
     flushes: u64,
     /// `ORDERED` or `WATCHED` while this host is active.
     role: Option<u64>,
@@ -44,11 +53,13 @@ pub(crate) struct Busy {
     resting: HashSet<u64>,
     /// A hash of the id of the cluster with which the folder was last compared, or 0.
     pub(crate) cluster: u64,
-    /// The mount has changed no file after this time. Is 0 if the unstored changes have to be kept.
-    pub(crate) until: i64,
+    /// False if the unstored changes have to be kept when another host takes over.
+    pub(crate) may_discard: bool,
     failing_since: Option<Instant>,
     /// The folder was stored since `begin`. Until then it may hold edits from before the start.
     was_stored: bool,
+    /// The program has ended since `begin`.
+    has_ended: bool,
 }
 
 impl Busy {
@@ -62,7 +73,12 @@ impl Busy {
             .copied()
             .map(u64::from_le_bytes)
             .collect();
-        let ([cluster, until], keys) = numbers.split_first_chunk().unwrap_or((&[0, 0], &[EVERYTHING]));
+        let pairs = numbers.as_chunks::<2>().0;
+        let ([cluster, may_discard], notes) = pairs.split_first().unwrap_or((&[0, 0], &[[EVERYTHING, 0]]));
+        let keys = notes.iter().zip(1..).map(|(&[key, changed], number)| {
+            let (at, changed) = (number * PAIR, changed as i64);
+            (key, Note { used: 0, at, changed })
+        });
         Self {
             directory: directory.to_owned(),
             file: File::options()
@@ -70,12 +86,12 @@ impl Busy {
                 .open(path)
                 .ok()
                 .filter(|_| numbers.len() >= 2),
-            length: 8 * numbers.len() as u64,
+            length: PAIR * pairs.len() as u64,
             // A killed process may have left notes that are not on the disk.
             needs_sync: true,
-            keys: keys.iter().map(|key| (*key, 0)).collect(),
+            keys: keys.collect(),
             cluster: *cluster,
-            until: *until as i64,
+            may_discard: *may_discard == 1,
             ..Self::default()
         }
     }
@@ -95,20 +111,26 @@ impl Busy {
 
     /// Must precede the program's start. `inodes` are those of the index.
     pub(crate) fn begin(&mut self, role: u64, cluster: u64, inodes: impl Iterator<Item = u64>) -> io::Result<()> {
-        (self.role, self.cluster, self.until) = (Some(role), cluster, 0);
-        self.was_stored = false;
+        (self.role, self.cluster, self.may_discard) = (Some(role), cluster, false);
+        (self.was_stored, self.has_ended) = (false, false);
+        self.keys.values_mut().for_each(|note| note.changed = 0);
         self.keys.remove(&EVERYTHING);
         self.rewrite(inodes)
     }
 
     pub(crate) fn end(&mut self) {
-        self.keys.extend(self.role.take().map(|role| (role, self.flushes)));
-        self.resting = HashSet::new();
+        self.renew_role();
+        (self.role, self.resting) = (None, HashSet::new());
+    }
+
+    fn renew_role(&mut self) {
+        if let Some(role) = self.role {
+            self.keys.entry(role).or_default().used = self.flushes;
+        }
     }
 
     /// Notes that the mount is about to change an inode. The note counts after `sync`.
     pub(crate) fn note_change(&mut self, inode: u64, only_attributes: bool) -> io::Result<()> {
-        self.prolong();
         match self.resting.contains(&inode) {
             true if only_attributes && !self.has(inode) => self.note(ATTRIBUTES, true),
             is_resting => self.note(inode, is_resting),
@@ -116,12 +138,15 @@ impl Busy {
     }
 
     pub(crate) fn note(&mut self, key: u64, needs_sync: bool) -> io::Result<()> {
-        if self.keys.insert(key, self.flushes).is_some() {
+        let (used, at) = (self.flushes, self.length);
+        if let Some(note) = self.keys.get_mut(&key) {
+            note.used = used;
             return Ok(());
         }
+        self.keys.insert(key, Note { used, at, changed: 0 });
         self.needs_sync |= needs_sync;
-        self.length += 8;
-        self.write(self.length - 8, &[key])
+        self.length += PAIR;
+        self.write(at, [key, 0])
     }
 
     pub(crate) fn sync(&mut self) -> io::Result<()> {
@@ -132,56 +157,79 @@ impl Busy {
         Ok(())
     }
 
-    pub(crate) fn prolong(&mut self) {
-        if self.was_stored && !self.has_failed_long() && now() + LEAD / 2 > self.until {
-            self.set_header(self.cluster, now() + LEAD);
+    /// Notes the state in which an edit of the mount has left a file.
+    pub(crate) fn note_result(&mut self, found: &Metadata) {
+        if let Some(note) = self
+            .keys
+            .get_mut(&found.ino())
+            .filter(|it| it.changed != changed(found))
+        {
+            note.changed = changed(found);
+            let (at, pair) = (note.at, [found.ino(), note.changed as u64]);
+            // An outdated ctime only costs a copy.
+            let _ = self.write(at, pair);
         }
+    }
+
+    /// Returns true if the last change of a file was the mount's. A ctime of whole seconds cannot prove that.
+    pub(crate) fn is_as_left(&self, found: &Metadata) -> bool {
+        found.ctime_nsec() != 0
+            && self
+                .keys
+                .get(&found.ino())
+                .is_some_and(|it| it.changed == changed(found))
     }
 
     /// Takes whether files cannot be stored at present.
     pub(crate) fn set_failing(&mut self, is_failing: bool) {
         self.was_stored |= !is_failing;
         self.failing_since = is_failing.then(|| self.failing_since.unwrap_or_else(Instant::now));
-        if self.has_failed_long() {
-            self.keep_unstored();
-        }
+        let has_failed_long = self.failing_since.is_some_and(|it| it.elapsed() > LONG_FAILURE);
+        self.set_header(self.cluster, self.was_stored && !self.has_ended && !has_failed_long);
     }
 
-    fn has_failed_long(&self) -> bool {
-        self.failing_since.is_some_and(|it| it.elapsed() > LONG_FAILURE)
-    }
-
-    /// Has the unstored changes set aside if another host takes over.
+    /// Has the unstored changes set aside if another host takes over before they are stored.
     pub(crate) fn keep_unstored(&mut self) {
-        self.set_header(self.cluster, 0);
+        self.was_stored = false;
+        self.set_header(self.cluster, false);
     }
 
-    pub(crate) fn set_header(&mut self, cluster: u64, until: i64) {
-        if (cluster, until) != (self.cluster, self.until) {
-            (self.cluster, self.until) = (cluster, until);
+    /// A program that has ended by itself need not have synced what it saved.
+    pub(crate) fn note_program_end(&mut self) {
+        self.has_ended = true;
+        self.keep_unstored();
+    }
+
+    pub(crate) fn set_header(&mut self, cluster: u64, may_discard: bool) {
+        if (cluster, may_discard) != (self.cluster, self.may_discard) {
+            (self.cluster, self.may_discard) = (cluster, may_discard);
             // An outdated header loses no synced data.
-            let _ = self.write(0, &[cluster, until as u64]);
+            let _ = self.write(0, [cluster, may_discard.into()]);
         }
     }
 
     /// Follows a flush of the folder. A key goes if it was last used before the previous flush ended, or if no change can follow.
     pub(crate) fn expire(&mut self, is_final: bool, inodes: impl Iterator<Item = u64>) -> io::Result<()> {
-        self.keys.retain(|_, used| !is_final && *used == self.flushes);
+        self.keys.retain(|_, note| !is_final && note.used == self.flushes);
         self.flushes += 1;
         self.rewrite(inodes)
     }
 
-    fn write(&mut self, at: u64, numbers: &[u64]) -> io::Result<()> {
-        match self.file.as_ref().map(|file| file.write_all_at(&encode(numbers), at)) {
+    fn write(&mut self, at: u64, pair: [u64; 2]) -> io::Result<()> {
+        match self.file.as_ref().map(|file| file.write_all_at(&encode(pair), at)) {
             Some(Err(_)) => self.give_up(),
             _ => Ok(()),
         }
     }
 
     fn rewrite(&mut self, inodes: impl Iterator<Item = u64>) -> io::Result<()> {
-        self.keys.extend(self.role.map(|role| (role, self.flushes)));
+        self.renew_role();
         self.resting = inodes.take_while(|_| self.role == Some(ORDERED)).collect();
-        let bytes = encode([self.cluster, self.until as u64].iter().chain(self.keys.keys()));
+        let mut bytes = encode([self.cluster, self.may_discard.into()]);
+        for (key, note) in &mut self.keys {
+            note.at = bytes.len() as u64;
+            bytes.extend(encode([*key, note.changed as u64]));
+        }
         let write = || -> io::Result<File> {
             let mut draft = tempfile::NamedTempFile::with_prefix_in(TEMPORARY_PREFIX, &self.directory)?;
             draft.write_all(&bytes)?;
@@ -204,6 +252,6 @@ impl Busy {
     }
 }
 
-fn encode<'a>(numbers: impl IntoIterator<Item = &'a u64>) -> Vec<u8> {
-    numbers.into_iter().flat_map(|number| number.to_le_bytes()).collect()
+fn encode(pair: [u64; 2]) -> Vec<u8> {
+    pair.map(u64::to_le_bytes).concat()
 }

@@ -29,17 +29,19 @@ type Synced = Vec<(Arc<Path>, Option<u64>)>;
 pub(crate) struct Checkpoints {
     began: Option<Instant>,
     running: Option<JoinHandle<io::Result<Synced>>>,
+    /// The disk has lost a write. Linux reports that once, so a later sync would succeed without the data.
+    has_lost_writes: bool,
 }
 
 impl Checkpoints {
     /// Does not wait for the folder's disk. Call it only while the index has all but the latest changes of the folder.
     pub(crate) fn advance(&mut self, root: &Directory, index: &mut Index, busy: &Mutex<Busy>) {
-        if let Some(Ok(Ok(synced))) = self.running.take_if(|it| it.is_finished()).map(JoinHandle::join) {
+        if let Some(synced) = self.take_result() {
             // After a failure the files keep counting as unflushed.
             let _ = complete(index, busy, synced, false);
             self.began = None;
         }
-        let is_due = self.began.get_or_insert_with(Instant::now).elapsed() >= PAUSE;
+        let is_due = !self.has_lost_writes && self.began.get_or_insert_with(Instant::now).elapsed() >= PAUSE;
         if is_due && self.running.is_none() && (index.awaits_flush() || lock(busy).awaits_flush()) {
             index.begin_flush();
             let (root, paths) = (root.0.try_clone().map(Directory), index.unflushed());
@@ -50,14 +52,33 @@ impl Checkpoints {
             self.began = None;
         }
     }
-}
 
-/// Makes the last checkpoint, when the program has ended and all of its changes are stored.
-pub(crate) fn conclude(root: &Directory, index: &mut Index, busy: &Mutex<Busy>) -> io::Result<()> {
-    lock(busy).end();
-    index.begin_flush();
-    let synced = flush(root, &index.unflushed(), LONGEST_AT_STOP)?;
-    complete(index, busy, synced, true)
+    /// Makes the last checkpoint, when the program has ended and all of its changes are stored.
+    pub(crate) fn conclude(&mut self, root: &Directory, index: &mut Index, busy: &Mutex<Busy>) -> io::Result<()> {
+        lock(busy).end();
+        index.begin_flush();
+        let synced = flush(root, &index.unflushed(), LONGEST_AT_STOP)?;
+        self.take_result();
+        if self.has_lost_writes {
+            return Err(io::Error::from_raw_os_error(libc::EIO));
+        }
+        complete(index, busy, synced, true)
+    }
+
+    /// Returns what the running flush has synced, once it has succeeded.
+    fn take_result(&mut self) -> Option<Synced> {
+        let result = self.running.take_if(|it| it.is_finished())?.join().ok()?;
+        if let Err(error) = &result
+            && matches!(error.raw_os_error(), Some(libc::EIO | libc::ENOSPC | libc::EDQUOT))
+        {
+            self.has_lost_writes = true;
+            log::warn!(
+                "the folder's disk has failed a sync: {error}. What to do: check the disk and reboot this host, which then \
+                 repairs its files from the cluster"
+            );
+        }
+        result.ok()
+    }
 }
 
 fn complete(index: &mut Index, busy: &Mutex<Busy>, synced: Synced, is_final: bool) -> io::Result<()> {

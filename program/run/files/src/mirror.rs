@@ -272,6 +272,6 @@ fn reconcile(replica: &mut Replica, writer: i64) -> Result<()> {
     replica.index.end_repair();
     replica.unsynced = Some(HashSet::new());
     let cluster = replica.cluster();
-    lock(&replica.gate.order.busy).set_header(cluster, 0);
+    lock(&replica.gate.order.busy).set_header(cluster, false);
     Ok(())
 }

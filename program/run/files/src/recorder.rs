@@ -122,7 +122,11 @@ impl Recorder {
         let call = || {
             let result = call();
             if flow != Flow::Off && !is_local {
-                lock(&order.busy).prolong();
+                let mut busy = lock(&order.busy);
+                // Under the lock, so that the last of two concurrent edits counts.
+                if let Ok(found) = file.metadata() {
+                    busy.note_result(&found);
+                }
             }
             result
         };

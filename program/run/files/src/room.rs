@@ -87,6 +87,26 @@ pub(crate) fn collect(session: &Session, except: Unfinished) -> Result<()> {
     Ok(())
 }
 
+/// Returns the contents that an abandoned upload has continued beyond their published size, each with that size.
+pub(crate) fn overlong(session: &Session) -> Result<Vec<[i64; 2]>> {
+    let sql = "SELECT content, published FROM (SELECT content, max(size) AS published FROM entries \
+               WHERE size > 0 AND id <= (SELECT head FROM state) GROUP BY content) AS file \
+               WHERE EXISTS (SELECT 1 FROM chunks WHERE content = file.content AND start >= published)";
+    session
+        .prepare(sql)?
+        .query_map(&[], |row| Ok([row.get(0)?, row.get(1)?]))?
+        .collect()
+}
+
+/// Deletes some of the last rows beyond a content's size. Returns how many.
+pub(crate) fn trim(session: &Session, [content, size]: [i64; 2]) -> Result<u64> {
+    let sql = format!(
+        "DELETE FROM chunks WHERE rowid IN \
+         (SELECT rowid FROM chunks WHERE content = ? AND start >= ? ORDER BY start DESC LIMIT {COLLECTED})"
+    );
+    session.execute(&sql, params![content, size])
+}
+
 pub(crate) struct Pages {
     pub(crate) used: i64,
     pub(crate) free: i64,

@@ -14,7 +14,6 @@ use dqlitepy_folder::{Barrier, Databases, Event, Host, Patterns, Rule, Waiting, 
 use crate::active::Active;
 use crate::aside::Aside;
 use crate::busy::{ORDERED, WATCHED};
-use crate::checkpoint::conclude;
 use crate::first_start::FirstStart;
 use crate::gate::Gate;
 use crate::kinds::{accompanies_database, is_placeholder, is_sqlite};
@@ -199,8 +198,7 @@ impl Files {
 
     /// Stores all that the ended program has left. Does nothing unless the host is active.
     pub fn finish(&self) -> std::result::Result<(), String> {
-        // A program that has ended by itself need not have synced what it saved.
-        lock(&self.gate.order.busy).keep_unstored();
+        lock(&self.gate.order.busy).note_program_end();
         self.gate.is_finishing.store(true, Ordering::SeqCst);
         self.gate.queue().or_else(|_| self.problem().map_or(Ok(()), Err))
     }
@@ -269,11 +267,15 @@ impl Drop for Files {
     fn drop(&mut self) {
         self.halt();
         let Replica {
-            root, selection, index, ..
+            root,
+            selection,
+            index,
+            checkpoints,
+            ..
         } = &mut *lock(&self.replica);
         if index.is_intact
             && index.is_finished
-            && let Err(error) = conclude(root, index, &self.gate.order.busy)
+            && let Err(error) = checkpoints.conclude(root, index, &self.gate.order.busy)
         {
             log::warn!("{} was not flushed to its disk: {error}", selection.root.display());
         }

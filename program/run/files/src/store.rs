@@ -242,11 +242,20 @@ pub(crate) fn rename(session: &Session, [from, to]: &[String; 2]) -> Result<()> 
     batch::run(session, &publishing())
 }
 
+/// The deleted files that a restore cannot bring back.
+#[derive(Default)]
+pub struct Unrevived {
+    /// The files whose content was freed or overwritten, or whose directory has become a file.
+    pub paths: Vec<PathBuf>,
+    /// Files that were deleted up to this time, in milliseconds since 1970, have left no entry.
+    pub forgotten_until: Option<u64>,
+}
+
 /// Completes a restore of `DATABASE`: brings back the files that were created before one time and deleted after another, both
 /// in milliseconds since 1970. The hosts then keep what the restore takes from them.
-pub fn revive(session: &mut Session, created_before: u64, deleted_after: u64) -> Result<()> {
+pub fn revive(session: &mut Session, created_before: u64, deleted_after: u64) -> Result<Unrevived> {
     if !matches!(format(session)?, Some(1..=FORMAT)) {
-        return Ok(());
+        return Ok(Unrevived::default());
     }
     let [created, deleted] = [created_before, deleted_after].map(|time| (time as i64).saturating_mul(1_000_000));
     session.run_transaction(|session| {
@@ -255,21 +264,31 @@ pub fn revive(session: &mut Session, created_before: u64, deleted_after: u64) ->
             "UPDATE state SET origin = random(), stamp = random(), writer = random(), problem = NULL",
             &[],
         )?;
+        let sql =
+            "SELECT max(time) / 1000000 FROM rounds WHERE head <= (SELECT pruned FROM state) AND time >= ? AND ? > 0";
+        let mut unrevived = Unrevived {
+            paths: Vec::new(),
+            forgotten_until: session.query_row(sql, params![deleted, created], |row| row.get(0))?,
+        };
         let mut query =
-            session.prepare("SELECT id, path FROM entries WHERE created <= ? AND deleted >= ? AND size >= 0")?;
-        let found: Result<Vec<(i64, Vec<u8>)>> = query
-            .query_map(params![created, deleted], |row| Ok((row.get(0)?, row.get(1)?)))?
+            session.prepare("SELECT id, path, size >= 0 FROM entries WHERE created <= ? AND deleted >= ?")?;
+        let found: Result<Vec<(i64, Vec<u8>, bool)>> = query
+            .query_map(params![created, deleted], |row| {
+                Ok((row.get(0)?, row.get(1)?, row.get(2)?))
+            })?
             .collect();
-        'files: for (id, path) in found? {
+        for (id, path, mut can_return) in found? {
             let path = PathBuf::from(OsString::from_vec(path));
             for above in parents(&path) {
-                if mode(session, above)?.is_some_and(|mode| mode & libc::S_IFMT != libc::S_IFDIR) {
-                    continue 'files;
-                }
+                can_return &= mode(session, above)?.is_none_or(|mode| mode & libc::S_IFMT == libc::S_IFDIR);
             }
-            // The new origin makes each host read all entries.
-            session.execute("UPDATE entries SET deleted = NULL WHERE id = ?", params![id])?;
+            if can_return {
+                // The new origin makes each host read all entries.
+                session.execute("UPDATE entries SET deleted = NULL WHERE id = ?", params![id])?;
+            } else {
+                unrevived.paths.push(path);
+            }
         }
-        Ok(())
+        Ok(unrevived)
     })
 }

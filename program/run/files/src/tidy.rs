@@ -65,7 +65,7 @@ impl Tidy {
         self.most_sent = writer.sent + room.max(UNUSABLE / 2) / 4;
         // A full disk may refuse this, and needs the rest all the more.
         let _ = writer.prune(KEEP_DELETED);
-        self.retention.update(&writer.session);
+        self.retention.update(writer);
         let deleted = room::deleted(&writer.session)?;
         // The program's databases need room too, and their commits cannot wait for it.
         let is_tight = deleted.iter().map(|it| it.size).fold(0, u64::saturating_add) > room / 2;

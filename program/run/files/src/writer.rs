@@ -1,9 +1,10 @@
 //! Writes the database in small transactions, each of which succeeds only directly after the previous one.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
@@ -55,7 +56,7 @@ pub(crate) struct Writer {
     pub(crate) state: State,
     /// The stamp of the present transaction. None is used twice, because a failed one may still be on its way.
     stamp: i64,
-    last_content: i64,
+    pub(crate) last_content: i64,
     unfinished: Unfinished,
     /// About how many bytes were sent in all.
     pub(crate) sent: u64,
@@ -231,16 +232,37 @@ impl Writer {
     }
 
     pub(crate) fn add_entry(&mut self, path: &Path, entry: &Entry, is_deleted: bool) -> Result<()> {
-        let (path, content) = (path.as_os_str().as_bytes(), entry.content);
-        self.make_room(2 * path.len())?;
-        let attributes = params![path, entry.mode, entry.user, entry.group, entry.modified].to_vec();
-        self.entries.push(
-            [
-                &attributes[..],
-                params![content.id, content.size, content.hash, entry.link, now(), is_deleted],
-            ]
-            .concat(),
-        );
+        self.make_room(2 * path.as_os_str().len())?;
+        self.entries.push(entry_row(path, entry, is_deleted));
+        Ok(())
+    }
+
+    /// Publishes these deletions between two rounds. A full disk admits that, because the transaction also frees chunks.
+    pub(crate) fn delete_and_free(&mut self, files: &[(PathBuf, Entry)]) -> Result<Position> {
+        let rows = files.iter().map(|(path, entry)| entry_row(path, entry, true));
+        let calls: Vec<Call> = rows
+            .map(|row| (INSERT_ENTRY.as_str(), row))
+            .chain(store::publishing())
+            .collect();
+        let contents: Vec<_> = files.iter().map(|(_, entry)| entry.content.id).collect();
+        let except = self.unfinished;
+        self.write(&|session| {
+            batch::run(session, &calls)?;
+            room::release(session, &contents)?;
+            room::collect(session, except)
+        })?;
+        self.is_full = false;
+        Ok(self.state.position)
+    }
+
+    /// Frees what a discarded round has appended. Otherwise the next one would need the room for a second copy of those files.
+    pub(crate) fn trim(&mut self) -> Result<()> {
+        for content in room::overlong(&self.session)? {
+            let deleted = Cell::new(COLLECTED);
+            while deleted.take() == COLLECTED {
+                self.write(&|session| room::trim(session, content).map(|rows| deleted.set(rows as usize)))?;
+            }
+        }
         Ok(())
     }
 
@@ -450,6 +472,20 @@ impl Writer {
         }
         Err(Failure::interrupted())
     }
+}
+
+fn entry_row(path: &Path, entry: &Entry, is_deleted: bool) -> Vec<Value> {
+    let (path, content) = (path.as_os_str().as_bytes(), entry.content);
+    let mut row = params![path, entry.mode, entry.user, entry.group, entry.modified].to_vec();
+    row.extend_from_slice(params![
+        content.id,
+        content.size,
+        content.hash,
+        entry.link,
+        now(),
+        is_deleted
+    ]);
+    row
 }
 
 fn superseded() -> Failure {

@@ -10,7 +10,7 @@ use rustix::fs::FallocateFlags;
 
 use crate::beneath::{self, announced_size, fail};
 use crate::connection::{Caller, INDEX, WAL};
-use crate::handle::{Handle, OpenFile, Writing, is_like_sqlite};
+use crate::handle::{Handle, OpenFile, Writing, is_like_sqlite, is_writable};
 use crate::limits;
 use crate::lookup::is_superseded;
 use crate::processes::{has_writer, is_exiting, is_same_process};
@@ -307,7 +307,10 @@ impl Tree {
         {
             self.context.gate.leave(id);
         }
-        if let Some(open) = handle.as_deref().and_then(Handle::file) {
+        // The inode can keep the descriptor of an ordinary reader, which spares two system calls.
+        if let Some(open) = handle.as_deref().and_then(Handle::file)
+            && (open.may_connect || is_writable(open.flags))
+        {
             self.nodes.lock().return_file(id, &open.file);
         }
         self.release_node(id);

@@ -17,7 +17,6 @@ use crate::continuous::upkeep::Allowance;
 use crate::format::notes::LONGEST_CYCLE;
 use crate::format::paths::CATALOG;
 use crate::moment::Moment;
-use crate::writing::files_first::FILES;
 use crate::writing::snapshot::Snapshot;
 use crate::writing::writer::Origin;
 
@@ -156,13 +155,6 @@ impl Supervisor {
             return Ok(());
         };
         let previous = self.gate.released.as_deref();
-        if previous.is_none() && before.find(FILES).is_some_and(Listed::has_tables) {
-            // To the leader, a first cycle looks like a single backup. A read without a hold makes `run` keep deleted files.
-            let source = &self.job.source;
-            source.read(before.cluster, CATALOG, None, None, &mut |_, _| Ok(()), &mut |_, _| {
-                true
-            })?;
-        }
         let known = previous.and_then(|it| it.reading.version);
         let has_changed = !known.is_some_and(|known| origin.survey.shows_no_change(CATALOG, known.index));
         let snapshot = has_changed.then(|| Snapshot::take(&self.job, before, Some(&hold), previous));

@@ -126,9 +126,14 @@ pub(super) fn restore(options: &Restore) -> Result<i32> {
         return run.copy_missing_rows();
     }
     let later = run.later_paths()?;
+    let mut losses = run.plan.losses.clone();
     let copies = match &options.output {
         Some(path) => run.write_file(path).map(|()| Vec::new())?,
-        None => run.fill_cluster(&connect::connection(&options.first, &options.connect, 600)?, &later)?,
+        None => run.fill_cluster(
+            &connect::connection(&options.first, &options.connect, 600)?,
+            &later,
+            &mut losses,
+        )?,
     };
     if options.json {
         let mut databases: Vec<Value> = run.plan.choices.iter().map(Choice::json).collect();
@@ -140,7 +145,7 @@ pub(super) fn restore(options: &Restore) -> Result<i32> {
             "databases": databases,
             "omitted": run.plan.omission_reasons(),
             "warning": run.plan.warning,
-            "losses": run.plan.losses,
+            "losses": losses,
             "one_moment": run.plan.is_one_moment,
             "deleted_paths": later,
         }))?;
@@ -272,8 +277,13 @@ impl Run<'_> {
         }
     }
 
-    /// Replaces the cluster's databases, and returns the name of each one's safety copy.
-    fn fill_cluster(&self, connection: &Connection, later: &[String]) -> Result<Vec<Option<String>>> {
+    /// Replaces the cluster's databases, and returns the name of each one's safety copy. Adds missing files to `losses`.
+    fn fill_cluster(
+        &self,
+        connection: &Connection,
+        later: &[String],
+        losses: &mut Vec<String>,
+    ) -> Result<Vec<Option<String>>> {
         let choices = &self.plan.choices;
         let destinations = choices
             .iter()
@@ -325,7 +335,12 @@ impl Run<'_> {
                     })?;
                 if *name == FILES {
                     let mut session = connect::open(connection, FILES, false)?;
-                    dqlitepy_backup::restore::files::complete(&self.plan, self.options.time, &mut session)?;
+                    for warning in
+                        dqlitepy_backup::restore::files::complete(&self.plan, self.options.time, &mut session)?
+                    {
+                        eprintln!("Warning: {}.", for_terminal(&warning));
+                        losses.push(warning);
+                    }
                 }
                 // A closed output must not end the restore between two databases.
                 let _ = self.say(&match &copy {
