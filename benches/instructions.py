@@ -20,10 +20,13 @@ import run
 LIMITS = Path(__file__).with_name("instructions.json")
 # The kind of call, and two counts: their difference leaves the start of the node out.
 KINDS = {"select1": (200, 1200), "insert": (100, 400), "rows_10": (200, 700), "rows_10000": (2, 6)}
+# A statement in a transaction of 50, without and with replay, and the most that replay may add.
+INSIDE, REPLAY, REPLAY_COST = "insert_inside", "insert_replay", 1.05
+KINDS |= {INSIDE: (200, 1200), REPLAY: (200, 1200)}
 # What a count may grow: threads meet in different ways in each run, which the client's part hardly feels.
 SLACK = {"client": 1.03, "all": 1.10}
 # The node would move these statements to another thread whenever valgrind makes them too slow.
-QUICK = ("select1", "insert")
+QUICK = ("select1", "insert", INSIDE, REPLAY)
 SLOW_CLOCK = run.BUILD / "slow_clock.so"
 
 
@@ -33,8 +36,10 @@ def count(library, kind, calls, only_client):
         command = ["valgrind", "--tool=callgrind", "--callgrind-out-file=/dev/null"]
         if only_client:
             command += ["--toggle-collect=dqlitepy_node_query", "--toggle-collect=dqlitepy_node_exec"]
-        command += [run.BUILD / "driver", "count", library, f"{folder}/node", kind, str(calls)]
+        command += [run.BUILD / "driver", "count", library, f"{folder}/node", INSIDE if kind == REPLAY else kind, str(calls)]
         environment = {**os.environ, "LD_PRELOAD": str(SLOW_CLOCK)} if kind in QUICK else None
+        if kind == REPLAY:
+            environment["DQLITEPY_REPLAY"] = "yes"
         done = subprocess.run(command, env=environment, stderr=subprocess.PIPE, text=True, timeout=600)
         said = done.stderr
         if done.returncode:
@@ -50,7 +55,7 @@ def measure(library, kinds):
     for kind in kinds:
         few, many = KINDS[kind]
         found[kind] = {}
-        for part in ("client", "all") if kind != "insert" else ("all",):
+        for part in ("client", "all") if not kind.startswith("insert") else ("all",):
             both = [count(library, kind, calls, part == "client") for calls in (few, many)]
             found[kind][part] = round((both[1] - both[0]) / (many - few))
     return found
@@ -91,6 +96,10 @@ def main():
     if failed:
         print("instructions: more than committed in benches/instructions.json. What to do: find what the last change added, "
               "or make bench-instructions WRITE=--write if it is worth that.")
+    if INSIDE in found and REPLAY in found:
+        cost = found[REPLAY]["all"] / found[INSIDE]["all"]
+        failed += cost > REPLAY_COST
+        print(f"replay adds {cost - 1:.1%} to a statement in a transaction; the target is at most {REPLAY_COST - 1:.0%}")
     return 1 if failed else 0
 
 

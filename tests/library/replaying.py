@@ -5,6 +5,7 @@ import re
 
 import libdqlitepy
 import support
+from support import wire
 
 from .test_receipts import Proxy
 
@@ -13,11 +14,12 @@ class Cutter(Proxy):
     def __init__(self, address, target):
         # Each number is a count of messages that pass before the next one is lost.
         self.countdowns = []
+        self.counts_only_rows = False
         super().__init__(address, target)
 
     def answers(self, server):
         for answer in Proxy.answers(server):
-            if countdowns := self.countdowns:
+            if (countdowns := self.countdowns) and (answer[0] == wire.ROWS or not self.counts_only_rows):
                 countdowns[0] -= 1
                 if countdowns[0] < 0:
                     countdowns.pop(0)
@@ -43,5 +45,5 @@ def proxied_node(folder, **options):
             yield node
 
 
-def metric(name):
-    return sum(map(int, re.findall(rf"^dqlitepy_{name}_total(?:{{.*}})? (\d+)", libdqlitepy.metrics(), re.M)))
+def metric(name, labels=""):
+    return sum(map(int, re.findall(rf"^dqlitepy_{name}_total{labels} (\d+)", libdqlitepy.metrics(), re.M)))

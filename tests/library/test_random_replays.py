@@ -164,12 +164,16 @@ def test_lost_connections(tmp_path, seed):
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(2))
 def test_killed_leaders(tmp_path, seed):
+    """If CLUSTER_EARLIER_LIBRARY is set, the first leader returns with that release."""
+    earlier = [library for library in [os.environ.get("CLUSTER_EARLIER_LIBRARY")] if library]
     before = metric("replays")
 
     async def disturb(step, *_):
         if step % 25 == 24:
             leader = members.settle()
             leader.kill()
+            if earlier:
+                leader.library = earlier.pop()
             leader.start()
 
     with voters(tmp_path, 3) as members:

@@ -2,6 +2,7 @@
 
 import ctypes
 import itertools
+import json
 import time
 from contextlib import ExitStack, closing
 
@@ -11,7 +12,7 @@ import pytest
 import sqlalchemy
 import support
 from libdqlitepy import TransactionLostError
-from libdqlitepy._library import lib
+from libdqlitepy._library import lib, text_from
 from support import wire
 from support.harness import voters
 
@@ -81,6 +82,10 @@ def scene(node):
     assert not unused, "the fault did not happen"
 
 
+def counters():
+    return metric("replays"), metric("replay_mismatches"), metric("errors", '{kind="transaction_lost"}')
+
+
 def attempt(call, *arguments):
     try:
         return list(call(*arguments))
@@ -117,12 +122,12 @@ RESULTS = {
 def test_each_part_of_a_result_is_compared(scene, part):
     (call, change), db = RESULTS[part], scene.begin()
     attempt(call, db) if callable(call) else attempt(db.execute, call)
-    before = [metric(name) for name in ("replays", "replay_mismatches", "errors")]
+    replays, mismatches, errors = counters()
     scene.proxy.cut("'lost'", lambda: scene.other.execute("CREATE TABLE unrelated(a)"))
     assert db.execute("SELECT 'lost'").fetchall() == [("lost",)]
-    assert (metric("replays"), metric("errors")) == (before[0] + 1, before[2])
+    assert counters() == (replays + 1, mismatches, errors)
     scene.fail("had another result", lambda: scene.other.execute(change))
-    assert metric("replay_mismatches") == before[1] + 1
+    assert counters()[:2] == (replays + 1, mismatches + 1) and counters()[2] > errors
 
 
 def test_a_random_value_matters_only_if_the_caller_has_seen_it(scene):
@@ -386,7 +391,7 @@ def test_a_writer_that_had_no_lock_leaves_it_to_the_replay_first(tmp_path):
         assert time.monotonic() - began >= 0.25
 
 
-@pytest.mark.parametrize("package", ["dqlitepy", "libdqlitepy"])
+@pytest.mark.parametrize("package", ["dqlitepy", pytest.param("libdqlitepy", marks=pytest.mark.long)])
 def test_a_transaction_on_a_follower_outlives_the_leader(tmp_path, monkeypatch, package):
     with voters(tmp_path, 3) as members, ExitStack() as stack:
         members.make_leader(members[1])
@@ -414,3 +419,38 @@ def test_a_transaction_on_a_follower_outlives_the_leader(tmp_path, monkeypatch, 
         assert query(LONG) == rows and len(rows) == 10
         execute("COMMIT")
         assert len(query("SELECT * FROM t")) == 3
+
+
+def test_the_json_of_a_nodes_handle_continues_where_it_was_lost(tmp_path):
+    with proxied_node(tmp_path / "leader") as leader:
+        node = libdqlitepy.Node(support.free_address(), tmp_path / "follower", cluster=[leader.address])
+        handle = ctypes.c_uint64(node.handle)
+        assert lib.dqlitepy_node_set_replay(handle, ctypes.c_uint64(4096)) == 0
+
+        def query(sql):
+            return json.loads(text_from(lambda own, out: lib.dqlitepy_node_query(own, sql.encode(), out), handle))
+
+        with node:
+            assert lib.dqlitepy_node_set_replay(handle, ctypes.c_uint64(0)) == libdqlitepy.errors.MISUSE
+            assert lib.dqlitepy_node_open_db(handle, b"app.db") == 0
+            for sql in ("BEGIN", *SCHEMA.split(";")):
+                assert query(sql) == []
+            rows, before = query(LONG), metric("replays")
+            leader.proxy.counts_only_rows, leader.proxy.countdowns = True, [2]
+            assert query(LONG) == rows and metric("replays") == before + 1
+
+
+@pytest.mark.long
+def test_a_transaction_with_unread_rows_outlasts_a_transfer(tmp_path):
+    with voters(tmp_path, 3) as members:
+        members.make_leader(members[1])
+        with closing(libdqlitepy.connect(addresses=members.addresses, database="app.db", replay=True)) as db:
+            db.executescript(SCHEMA)
+            db.execute("INSERT INTO mark VALUES (1)")
+            cursor = db.execute(LONG.replace("n < 10", "n < 1000"))
+            assert cursor.fetchone()[0] == 1
+            members.make_leader(members[2])
+            assert [row[0] for row in cursor] == list(range(2, 1001))
+            members.make_leader(members[3])
+            db.commit()
+            assert db.execute("SELECT m FROM mark").fetchall() == [(1,)]

@@ -12,6 +12,20 @@ fn change(what: &str, mut call: impl FnMut() -> dqlitepy::Result<()>) -> TestRes
 }
 
 #[test]
+fn a_transaction_with_replay_outlasts_a_restart() -> TestResult {
+    let first = single()?;
+    let db = dqlitepy::Connection::open(&[&first.address], "test.db")?;
+    db.set_replay(Some(dqlitepy::REPLAY_LIMIT))?;
+    db.execute_batch("BEGIN; INSERT INTO t VALUES (1)")?;
+    assert_eq!(kind(db.set_replay(None)), Some(ErrorKind::Misuse));
+    first.node.stop()?;
+    let _node = Node::start(1, &first.address, first.directory.path().join("node"))?;
+    db.execute_batch("INSERT INTO t VALUES (2); COMMIT")?;
+    assert_eq!(content(&db)?, "1,2");
+    Ok(())
+}
+
+#[test]
 fn members_join_read_move_lead_and_leave() -> TestResult {
     let first = single()?;
     first.db.execute_batch("INSERT INTO t VALUES (1)")?;
