@@ -98,6 +98,6 @@ class Site(Lab):
         active = self.settle()
         for host in self.running():
             if host is not active:
-                host.sh(f"dqlitepy activate {host.ip}:9001")
+                host.sh(f"sed -n 's/^address = //p' {CONFIG} | xargs dqlitepy activate")
                 assert self.upload() is host
         self.settle()

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use dqlitepy_base::failure::Result;
+use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_base::terminal::warn;
 use dqlitepy_folder::{Record, data_directory};
 use rustix::process::geteuid;
@@ -41,6 +41,11 @@ pub(super) fn complete(place: &Place, arguments: &mut [OsString]) -> Result<()> 
             is_state || is_same_path(named, dir) || settings.get("databases").is_some_and(|it| is_same_path(named, it))
         }
     });
+    if place.is_named && directory.is_none() {
+        return Err(Failure::new(
+            "--attach and --config do not name the same data directory. What to do: give only one of the two paths",
+        ));
+    }
     let is_configured = directory.is_some() && (place.is_named || record.is_none());
     if let Some(directory) = &directory
         && !as_service::set_value(arguments, "attach", directory)

@@ -1,9 +1,10 @@
 //! Checks that the settings fit this host, before anything is written.
 
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs, UdpSocket};
+use std::io::Read;
+use std::net::{SocketAddr, TcpListener, TcpStream, ToSocketAddrs, UdpSocket};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dqlitepy_base::failure::{Failure, Result, quoted};
 use dqlitepy_connect::authority::MEMBER;
@@ -114,6 +115,10 @@ pub(super) fn existing_node(settings: &Settings, secrets: &TlsSecrets) -> Result
     let Ok(known) = dqlitepy::directory_addresses(dir.join("info.yaml")) else {
         return Ok(());
     };
+    // A node that was never admitted has no data, and takes any address and secret.
+    if std::fs::read(dir.join("join")).is_ok_and(|it| it == b"new\n") {
+        return Ok(());
+    }
     let has_others = dqlitepy::directory_addresses(&dir).is_ok_and(|members| members.len() > 1);
     let problem = match trusts(&dir, secrets) {
         _ if has_others && known.first() != settings.get("address").as_ref() => {
@@ -158,6 +163,43 @@ pub(super) fn rejecting_member(settings: &Settings, secrets: &TlsSecrets) -> Res
         }
     }
     Ok(rejecting)
+}
+
+/// Returns the first member if it calls this host with TLS. Until it has founded the cluster, it only calls and does not listen.
+pub(super) fn calling_founder(settings: &Settings) -> Option<String> {
+    /// Two rounds of its calls, if each waits for a host that is down.
+    const PATIENCE: Duration = Duration::from_secs(5);
+    const TLS_HANDSHAKE: [u8; 1] = [22];
+    let founder = settings
+        .members()
+        .into_iter()
+        .next()
+        .filter(|it| settings.get("address").as_ref() != Some(it))?;
+    let (listener, origins, began) = (
+        TcpListener::bind(bind(settings).1).ok()?,
+        resolve(&founder),
+        Instant::now(),
+    );
+    listener.set_nonblocking(true).ok()?;
+    while began.elapsed() < PATIENCE {
+        let Ok((mut stream, peer)) = listener.accept() else {
+            std::thread::sleep(Duration::from_millis(20));
+            continue;
+        };
+        let (ip, mut first) = (peer.ip().to_canonical(), [0]);
+        if origins
+            .iter()
+            .any(|it| it.ip() == ip || it.ip().is_loopback() && ip.is_loopback())
+            && stream
+                .set_read_timeout(Some(PATIENCE))
+                .and_then(|()| stream.read_exact(&mut first))
+                .is_ok()
+            && first == TLS_HANDSHAKE
+        {
+            return Some(founder);
+        }
+    }
+    None
 }
 
 pub(super) fn is_in_folder(settings: &Settings, file: &Path) -> bool {

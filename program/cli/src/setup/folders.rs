@@ -78,9 +78,16 @@ fn device(path: &Path) -> Option<u64> {
     Some(path.metadata().ok()?.dev())
 }
 
-/// Refuses a folder in which the program still works as it did before. Its later writes would be lost.
-pub(super) fn unused(folder: &str) -> Result<()> {
+/// Refuses a folder of another service, or one in which the program still works as it did before.
+pub(super) fn unused(user: &User, folder: &str) -> Result<()> {
     let folder = real_path(folder);
+    let is_dead = || user.passes(r#"LC_ALL=C stat -f "$1" 2>&1 | grep -q 'not connected$'"#, &folder);
+    if dqlitepy_mount::is_mounted(&folder) && !is_dead() {
+        return Err(Failure::new(format!(
+            "another service has mounted {}. What to do: give each service its own --databases",
+            folder.display()
+        )));
+    }
     let entries = |path: PathBuf| fs::read_dir(path).into_iter().flatten().flatten();
     for process in entries("/proc".into()) {
         let Ok(pid) = process.file_name().to_string_lossy().parse::<u32>() else {

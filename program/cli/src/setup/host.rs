@@ -144,7 +144,7 @@ impl<'a> Host<'a> {
         let Some(folder) = settings.get("databases").filter(|_| is_new) else {
             return Ok(());
         };
-        folders::unused(&folder)?;
+        folders::unused(&self.user, &folder)?;
         if settings.has("mount") {
             trial::mount(&self.user, &folder).map_err(|failure| {
                 Failure::new(format!(
@@ -164,20 +164,23 @@ impl<'a> Host<'a> {
 
     /// Refuses a secret with which this host would wait for the others for ever.
     fn check_members(&self, settings: &Settings, secrets: &TlsSecrets, invites: bool) -> Result<()> {
-        let Some(member) = checks::rejecting_member(settings, secrets)? else {
-            return Ok(());
-        };
+        checks::rejecting_member(settings, secrets)?.map_or(Ok(()), |member| Err(self.other_secret(&member, invites)))
+    }
+
+    pub(super) fn other_secret(&self, member: &str, invites: bool) -> Failure {
         let [invite, join, uninit] = ["invite", "join FILE", "uninit"].map(|it| self.config.command(it));
         let rejected = format!("{member} runs with another secret, and only one host may run init. What to do:");
-        Err(Failure::new(match (invites, self.config.path.exists()) {
+        Failure::new(match (invites, self.config.path.exists()) {
             (false, _) => format!(
-                "{member} does not accept the invitation's secret. What to do: write a new invitation there, with {invite}"
+                "{member} does not accept the invitation's secret. What to do: write a new invitation there, with {invite}; \
+                 or if that host has run init by mistake, run {uninit} there"
             ),
             (true, false) => format!("{rejected} run {invite} there, copy the invitation to this host, and run {join}"),
             (true, true) => format!(
-                "{rejected} keep the host that has your data, or any one. On the others, run {uninit}, and {join} with its invitation"
+                "{rejected} keep the host that has your data, or any one. Run {uninit} on all others, and then {join} with \
+                 its invitation"
             ),
-        }))
+        })
     }
 
     /// Returns the service's command.

@@ -84,9 +84,13 @@ pub(crate) fn init(Init { given, setup }: Init, config: &Place) -> Result<i32> {
         .or(earlier.map(|path| path.to_string_lossy().into_owned().into()))
     {
         Some(secret) => TlsSecrets::read(&secret)?,
-        None => TlsSecrets {
-            signing: TlsSecret::generate()?,
-            other: None,
+        None => match checks::calling_founder(&settings) {
+            // No host can have a secret that is generated now.
+            Some(founder) => return Err(host.other_secret(&founder, true)),
+            None => TlsSecrets {
+                signing: TlsSecret::generate()?,
+                other: None,
+            },
         },
     };
     host.install(&settings, &secrets, None)

@@ -78,6 +78,10 @@ pub(crate) fn uninit(options: &Uninit, config: &Place) -> Result<i32> {
     }
     moves.carry_out()?;
     report::line("The set-up is undone. `dqlitepy init` or `dqlitepy join` continues with this host's data.")?;
+    // A node that waits to found its cluster has not locked its directory yet.
+    if !has_unit {
+        report::line("This set-up had no unit. Stop its command if that still waits for other hosts.")?;
+    }
     if let Some(address) = settings.get("address").filter(|_| settings.members().len() > 1) {
         report::line(&format!(
             "If this host is a member and leaves for good, run `dqlitepy remove {address}` on another one."

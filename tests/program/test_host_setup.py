@@ -1,0 +1,176 @@
+"""The environment file, the trials and `uninit` without systemd. tests/run/mistakes_of_setup.py has them with it."""
+
+import os
+import shutil
+import socket
+import subprocess
+import tempfile
+from pathlib import Path
+
+import pytest
+from stores import fails, ok
+from support import LIBRARY, PROGRAM, free_address
+from support.harness import Cluster
+from support.network import host_and_port
+from support.program import Server, run
+
+pytestmark = pytest.mark.usefixtures("isolated")
+INIT = ("init", "--no-systemd", "--yes", "--config=a.toml")
+JOIN = ("join", "--no-systemd", "--yes", "--config=b.toml", "a.invitation")
+
+
+def private(name, text):
+    Path(name).write_text(text)
+    os.chmod(name, 0o600)
+
+
+def test_the_invitation_carries_the_variables_that_all_hosts_need():
+    first, second = free_address(), f"--address={free_address()}"
+    private("a.env", f"APP_KEY = 'hidden \"$x'\r\n# OLD=1\nDQLITEPY_ADDRESS={first}\nDQLITEPY_FAILURE_DOMAIN=1\n")
+    shown = [ok(*INIT, "--address", first), ok("invite", "--config=a.toml")]
+    private("b.env", "APP_KEY=own")
+    shown += [fails(*JOIN, second), ok(*JOIN, second, "--keep-variables")]
+    assert Path("b.env").read_text() == "APP_KEY=own"
+    os.remove("b.env")
+    shown += [ok(*JOIN, second), ok(*JOIN, second)]
+    assert all("APP_KEY" in it and "hidden" not in it for it in shown)
+    assert Path("b.env").read_text() == 'APP_KEY="hidden \\"\\$x"\n' and os.stat("b.env").st_mode & 0o777 == 0o600
+
+
+def test_invitations_without_variables_keep_the_form_of_release_0_5():
+    ok("secret", "secret")
+    first, second, secret = free_address(), free_address(), Path("secret").read_text()
+    settings = f'address = "{first}"\nbootstrap = "unanimous"\ncluster = ["{first}", "{second}"]\n'
+    private("a.invitation", f'{settings}user = "dqlitepy"\nsecret = """\n{secret}"""\n')
+    ok(*JOIN, "--address", second)
+    ok("invite", "--config=b.toml")
+    assert not os.path.exists("b.env") and "variables" not in Path("b.invitation").read_text()
+
+
+def test_commands_get_the_variables_of_the_service(monkeypatch):
+    private("a.toml", 'databases = "app"\nprogram = ["printenv", "APP_DATA", "APP_MODE", "APP_KEY"]')
+    private("a.env", f"APP_DATA=file\nAPP_MODE=file\nAPP_KEY=k\nDQLITEPY_BACKUP={Path.cwd()}/store\n")
+    monkeypatch.setenv("APP_MODE", "shell")
+    assert ok("run", "--config=a.toml").split() == ["file", "shell", "k"]
+    assert "dqlitepy-run" in ok("backup", "--list", "--config=a.toml")
+    attached = ("env", "-u", "APP_DATA", "-u", "APP_KEY", PROGRAM, "run", "--config=a.toml", "--attach", "--", "env")
+    shown = ok("run", "--config=a.toml", "--", *attached)
+    assert "APP_DATA=file" in shown and "APP_KEY" not in shown
+    os.chmod("a.env", 0o666)
+    assert "other users can write" in fails("run", "--config=a.toml", code=78)
+
+
+@pytest.mark.needs("age")
+def test_a_backup_into_the_store_of_the_service_is_encrypted_like_it(node):
+    subprocess.run(["age-keygen", "-o", "key"], check=True, capture_output=True)
+    recipient = subprocess.check_output(["age-keygen", "-y", "key"], text=True).strip()
+    private("a.toml", f'dir = "{node[1].dir}"\nbackup = "store"\nbackup-recipient = "{recipient}"\nrestore-identity = "key"')
+    ok("--create", node.list, "app.db", "CREATE TABLE t(a)")
+    ok("backup", "--config=a.toml", "store")
+    assert "encrypted" in fails("restore", "store", "--output=copy.db")
+    ok("restore", "--config=a.toml", "--output=copy.db")
+
+
+@pytest.mark.needs("root")
+def test_root_reads_its_keys_and_becomes_the_user_of_the_service():
+    # Other users reach neither tmp_path nor the build.
+    with tempfile.TemporaryDirectory(dir="/tmp") as top:
+        os.chmod(top, 0o755)
+        shutil.copytree(Path(PROGRAM).with_name("dqlitepy-run"), f"{top}/dqlitepy-run")
+        shutil.copy(LIBRARY, f"{top}/libdqlitepy.so")
+        program = (shutil.copy(PROGRAM, top), f"--config={top}/a.toml")
+        subprocess.run(["chmod", "-R", "a+rX", top], check=True)
+        options = ("--user=nobody", f"--address={free_address()}", f"--databases={top}/app")
+        subprocess.run([*program, *INIT[:3], *options, "--", "/bin/sh", "-c", "echo $USER"], check=True, capture_output=True)
+        of_root = shutil.copy(f"{top}/a.secret", Path.cwd())
+        assert subprocess.check_output([*program, "run", "--tls-secret", of_root], timeout=120) == b"nobody\n"
+        assert all(path.stat().st_uid for path in Path(top, "a.data").rglob("*"))
+
+
+def test_init_tries_the_ports_and_the_script():
+    taken, free = free_address(), free_address()
+    Path("start").write_text("#!/no/such/python\n")
+    os.chmod("start", 0o755)
+    init = (*INIT, f"--address={free_address()}", "--databases=app")
+    with socket.create_server(host_and_port(taken)):
+        for options, words in {
+            f"--http={taken} -- true": "give --http another port",
+            f"--http={free} --check=http://{free}/ -- true": "the program's port",
+            f"--cluster={free},{free} -- true": "twice",
+            "-- sh /no/such/script": "is missing",
+            "-- env -C /usr A=1 sh start.sh": "/usr/start.sh is missing",
+            "-- ./start": "first line",
+        }.items():
+            assert words in fails(*init, *options.split())
+    for program in ("sh -c app.sh", "true /new.py", "env --chdir=/bin ./sh"):
+        ok(*init, "--dry-run", "--", *program.split())
+    assert not os.path.exists("a.toml")
+
+
+@pytest.mark.long
+def test_init_leads_to_join_and_uninit_leaves_a_running_node_alone(tmp_path):
+    with Cluster(tmp_path, 2, node=Server) as cluster:
+        first, second = cluster.nodes
+        ok(*INIT, "--cluster", cluster.list, "--address", first.address)
+        first.spawn_command(PROGRAM, "serve", "--config", Path("a.toml").absolute())
+        first.wait_for_log("goes on trying")
+        assert "dqlitepy join" in fails(*INIT, "--config=b.toml", "--cluster", cluster.list, "--address", second.address)
+        ok(*JOIN, "--address", second.address)
+        second.spawn_command(PROGRAM, "serve", "--config", Path("b.toml").absolute())
+        first.wait_for_log(" serves ")
+        assert "a node runs" in fails("uninit", "--config=a.toml", "--yes")
+
+
+def test_a_corrected_init_keeps_the_data_and_its_secret():
+    init, uninit = (*INIT, f"--address={free_address()}", "--databases=app", "--", "sqlite3"), ("uninit", "--config=a.toml")
+    database = Path("app/app.db").absolute()
+    ok(*init, database, "CREATE TABLE t AS SELECT 7")
+    ok("run", "--config=a.toml")
+    secret = Path("a.secret").read_text()
+    ok(*uninit, "--dry-run")
+    assert "--yes" in fails(*uninit)
+    assert "dqlitepy uninit --config" in fails(*init, database, "SELECT * FROM t")
+    for _ in range(2):
+        ok(*uninit, "--yes")
+    assert sorted(os.listdir("a.undone-1")) == ["a.invitation", "a.secret", "a.toml"]
+    ok(*init, database, "SELECT * FROM t")
+    assert ok("run", "--config=a.toml") == "7\n" and Path("a.secret").read_text() == secret
+
+
+def test_a_failed_service_tells_systemd_why(monkeypatch):
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind("")
+        monkeypatch.setenv("NOTIFY_SOCKET", "@" + systemd.getsockname()[1:].decode())
+        run("run", "--databases=app", "--import-from=127.0.0.1:1", "--", "true")
+        systemd.sendto(b"end", systemd.getsockname())
+        assert list(iter(lambda: systemd.recv(4096), b"end"))[-1].startswith(b"STATUS=failed: --import-from")
+
+
+def test_the_address_of_every_interface_is_refused_with_an_option():
+    assert fails("serve", "data", "--address=0.0.0.0:9001").endswith("with --bind\n")
+
+
+def test_ordinary_spellings_of_a_time():
+    store = shutil.copytree(Path(__file__).with_name("store-of-0.2"), "store")
+    restore = ("restore", store, "--database=app.db", "--output=copy.db", "--dry-run", "--time")
+    # The store begins between 06:33 and 06:34.
+    for text in (
+        "2024-12-27 06:{minute} UTC",
+        "2024-12-27T07:{minute}+01:00",
+        "2024-12-26 10:{minute}pm -0800",
+        "20241227T06{minute}00.000Z",
+        "@{seconds}",
+        "27.12.2024 07:{minute} UTC+01:00",
+        "27-Dec-2024 06:{minute}:00 +0000 UTC",
+        "Friday, December 27th, 2024 at 6:{minute} AM GMT",
+        "2024-12-27 07:{minute}:00 +0100 CET",
+        "Fri Dec 27 2024 07:{minute}:00 GMT+0100 (Central European Standard Time)",
+    ):
+        assert "earliest backup" in fails(*restore, text.format(minute=33, seconds=1735281180))
+        ok(*restore, text.format(minute=34, seconds=1735281240))
+    for text in ("now", "1 Week, 2 Days and an hour Ago", "1.5H ago", "yesterday 0:00 -0500"):
+        ok(*restore, text)
+    times = ("--stop-timeout=2 Minutes", "--slow-statement-ms=1S")
+    ok(*INIT, "--dry-run", f"--address={free_address()}", *times, "--databases=app", "--", "true")
+    for text in ("2020-01-31 12:00", "01/02/2020 12:00 UTC", "31.01.20 12:00 UTC", "5M ago", "1,5h ago", "today 1:00 +1:00"):
+        fails(*restore, text, code=2)
