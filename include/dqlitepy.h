@@ -242,6 +242,11 @@ extern "C" {
 #define DQLITEPY_READ_ONLY 3
 
 /**
+ * For dqlitepy_statement_set_begin: the statement begins no transaction. Since 0.6.0.
+ */
+#define DQLITEPY_AUTOCOMMIT -1
+
+/**
  * Read mode: the leader answers (default). Since 0.2.0.
  */
 #define DQLITEPY_READ_LEADER 0
@@ -2495,6 +2500,22 @@ int dqlitepy_statement_reset(dqlitepy_handle statement);
  * @since 0.2.0
  */
 int dqlitepy_statement_finalize(dqlitepy_handle statement);
+
+/**
+ * Makes each later execution of the statement begin a transaction first, unless one is open. The caller ends that transaction.
+ *
+ * The effect is that of dqlitepy_session_begin before the execution: if BEGIN fails the statement does not run, and if the
+ * statement fails the transaction stays open. With a leader on another host, a change of rows saves a round trip. This suits
+ * drivers that begin transactions implicitly. The setting also applies to batches and to the requests of a queue.
+ *
+ * @param statement the statement
+ * @param mode DQLITEPY_DEFERRED, DQLITEPY_IMMEDIATE, DQLITEPY_EXCLUSIVE, or DQLITEPY_AUTOCOMMIT (default)
+ * @note Does not block.
+ * @return as dqlitepy_statement_bind_null
+ * @since 0.6.0
+ */
+int dqlitepy_statement_set_begin(dqlitepy_handle statement,
+                                 int mode);
 
 /**
  * Executes the statement with its bound values. Result rows are discarded.

@@ -34,6 +34,7 @@ enum { DQLITEPY_DEFERRED = 0 };
 enum { DQLITEPY_IMMEDIATE = 1 };
 enum { DQLITEPY_EXCLUSIVE = 2 };
 enum { DQLITEPY_READ_ONLY = 3 };
+enum { DQLITEPY_AUTOCOMMIT = -1 };
 enum { DQLITEPY_READ_LEADER = 0 };
 enum { DQLITEPY_READ_LINEARIZABLE = 1 };
 enum { DQLITEPY_READ_BOUNDED = 2 };
@@ -206,6 +207,7 @@ int dqlitepy_statement_bind_values(dqlitepy_handle statement, const dqlitepy_val
 int dqlitepy_statement_clear_bindings(dqlitepy_handle statement);
 int dqlitepy_statement_reset(dqlitepy_handle statement);
 int dqlitepy_statement_finalize(dqlitepy_handle statement);
+int dqlitepy_statement_set_begin(dqlitepy_handle statement, int mode);
 int dqlitepy_statement_exec(dqlitepy_handle statement, int64_t *last_insert_id_out, int64_t *rows_affected_out);
 int dqlitepy_statement_query(dqlitepy_handle statement, dqlitepy_handle *rows_out);
 int dqlitepy_statement_add_batch(dqlitepy_handle statement);

@@ -105,6 +105,8 @@ pub const DQLITEPY_EXCLUSIVE: c_int = 2;
 
 /// Transaction mode: only reads, from one snapshot of the database. Since 0.2.0.
 pub const DQLITEPY_READ_ONLY: c_int = 3;
+/// For dqlitepy_statement_set_begin: the statement begins no transaction. Since 0.6.0.
+pub const DQLITEPY_AUTOCOMMIT: c_int = -1;
 
 /// Read mode: the leader answers (default). Since 0.2.0.
 pub const DQLITEPY_READ_LEADER: c_int = 0;

@@ -5,7 +5,8 @@ use std::ffi::{c_char, c_double, c_int, c_uint, c_void};
 use crate::db::{PreparedStatement, Value};
 use crate::error::Result;
 use crate::ffi::guard::{guard_always_on, guard_on, with};
-use crate::ffi::{alloc, args, dqlitepy_handle, dqlitepy_value, object, rows_handle};
+use crate::ffi::session::transaction_mode;
+use crate::ffi::{alloc, args, dqlitepy_handle, dqlitepy_value, object, ret, rows_handle};
 use crate::handle;
 
 /// Runs `call` on the statement behind `handle`, and stores any error as the last error of its session.
@@ -306,6 +307,27 @@ pub extern "C" fn dqlitepy_statement_reset(statement: dqlitepy_handle) -> c_int 
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_statement_finalize(statement: dqlitepy_handle) -> c_int {
     guard_always_on(statement, || handle::remove::<PreparedStatement>(statement).map(drop))
+}
+
+/// Makes each later execution of the statement begin a transaction first, unless one is open. The caller ends that transaction.
+///
+/// The effect is that of dqlitepy_session_begin before the execution: if BEGIN fails the statement does not run, and if the
+/// statement fails the transaction stays open. With a leader on another host, a change of rows saves a round trip. This suits
+/// drivers that begin transactions implicitly. The setting also applies to batches and to the requests of a queue.
+///
+/// @param statement the statement
+/// @param mode DQLITEPY_DEFERRED, DQLITEPY_IMMEDIATE, DQLITEPY_EXCLUSIVE, or DQLITEPY_AUTOCOMMIT (default)
+/// @note Does not block.
+/// @return as dqlitepy_statement_bind_null
+/// @since 0.6.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_statement_set_begin(statement: dqlitepy_handle, mode: c_int) -> c_int {
+    guard_always_on(statement, || {
+        self::statement(statement, |statement| match mode {
+            ret::DQLITEPY_AUTOCOMMIT => statement.set_begin(None),
+            _ => statement.set_begin(Some(transaction_mode(mode)?)),
+        })
+    })
 }
 
 /// Executes the statement with its bound values. Result rows are discarded.

@@ -25,11 +25,23 @@ pub(crate) struct BoundStatement {
     session: Arc<SharedSession>,
     sql: Arc<OwnedStatement>,
     sets: Vec<Vec<Owned>>,
+    /// The BEGIN that runs first, unless a transaction is open.
+    begin: Option<&'static str>,
 }
 
 impl BoundStatement {
-    pub(crate) fn new(session: Arc<SharedSession>, sql: Arc<OwnedStatement>, sets: Vec<Vec<Owned>>) -> Self {
-        Self { session, sql, sets }
+    pub(crate) fn new(
+        session: Arc<SharedSession>,
+        sql: Arc<OwnedStatement>,
+        sets: Vec<Vec<Owned>>,
+        begin: Option<&'static str>,
+    ) -> Self {
+        Self {
+            session,
+            sql,
+            sets,
+            begin,
+        }
     }
 
     /// Copies the single statement in `text` and its parameter sets. The number of parameters is not checked until the statement
@@ -54,7 +66,7 @@ impl BoundStatement {
         let sets = sets.map(|set| memory::collect(set.enumerate().map(copy), "values"));
         let sets = memory::collect(sets, "sets of values")?;
         let sql = Arc::new(OwnedStatement::new(&statement)?);
-        Ok(Self::new(Arc::clone(session), sql, sets))
+        Ok(Self::new(Arc::clone(session), sql, sets, None))
     }
 
     pub(crate) fn session(&self) -> &Arc<SharedSession> {
@@ -62,16 +74,16 @@ impl BoundStatement {
     }
 
     pub(crate) fn exec(&self) -> Result<Changes> {
-        exec(&self.session, &self.sql, self.first())
+        exec(&self.session, &self.sql, self.first(), self.begin)
     }
 
     pub(crate) fn query(&self) -> Result<ResultRows> {
-        query(&self.session, &self.sql, self.first())
+        query(&self.session, &self.sql, self.first(), self.begin)
     }
 
     /// Runs the statement once per parameter set, atomically. Returns the total number of changed rows.
     pub(crate) fn exec_batch(&self) -> Result<i64> {
-        exec_batch(&self.session, &self.sql, &self.sets)
+        exec_batch(&self.session, &self.sql, &self.sets, self.begin)
     }
 
     fn first(&self) -> &[Owned] {
@@ -79,25 +91,48 @@ impl BoundStatement {
     }
 }
 
-pub(crate) fn exec(session: &SharedSession, sql: &OwnedStatement, values: &[Owned]) -> Result<Changes> {
+pub(crate) fn exec(
+    session: &SharedSession,
+    sql: &OwnedStatement,
+    values: &[Owned],
+    begin: Option<&str>,
+) -> Result<Changes> {
     check_total(values, sql.text())?;
     let values = as_values(values)?;
-    session.call(|core, deadline| core.exec_with(&sql.get(), Params::new(&values), deadline))
+    let (statement, params) = (sql.get(), Params::new(&values));
+    session.call(|core, deadline| {
+        core.after_begin(begin, &statement, params, deadline, |core| {
+            core.exec_with(&statement, params, deadline)
+        })
+    })
 }
 
-pub(crate) fn query(session: &Arc<SharedSession>, sql: &Arc<OwnedStatement>, values: &[Owned]) -> Result<ResultRows> {
+pub(crate) fn query(
+    session: &Arc<SharedSession>,
+    sql: &Arc<OwnedStatement>,
+    values: &[Owned],
+    begin: Option<&str>,
+) -> Result<ResultRows> {
     check_total(values, sql.text())?;
     let values = as_values(values)?;
-    start(session, Arc::clone(sql), &values, Keep::Yes)
+    start(session, Arc::clone(sql), &values, Keep::Yes, begin)
 }
 
 fn as_values(values: &[Owned]) -> Result<Vec<Value<'_>>> {
     memory::collect(values.iter().map(|value| Ok(value.as_value())), "values")
 }
 
-pub(crate) fn exec_batch(session: &SharedSession, sql: &OwnedStatement, sets: &[Vec<Owned>]) -> Result<i64> {
+pub(crate) fn exec_batch(
+    session: &SharedSession,
+    sql: &OwnedStatement,
+    sets: &[Vec<Owned>],
+    begin: Option<&str>,
+) -> Result<i64> {
     if sets.is_empty() {
-        return Ok(0);
+        return match begin {
+            Some(begin) if !session.in_transaction()? => session.exec(begin).map(|_| 0),
+            _ => Ok(0),
+        };
     }
     let statement = sql.get();
     if statement.controls_transaction() || statement.kind == Sql::Read {
@@ -109,9 +144,11 @@ pub(crate) fn exec_batch(session: &SharedSession, sql: &OwnedStatement, sets: &[
         check_total(set, sql.text())?;
     }
     session.call(|core, deadline| {
-        let (inside, mut repeats) = (core.in_transaction(), 0);
+        let (inside, mut repeats) = (begin.is_some() || core.in_transaction(), 0);
         loop {
-            match core.or_variant(&statement, |core, statement| run_batch(core, statement, sets, deadline)) {
+            match core.or_variant(&statement, |core, statement| {
+                run_batch(core, statement, sets, begin, deadline)
+            }) {
                 // The transaction was the batch's own, and nothing of it was kept.
                 Err(error) if !inside && error.kind() == Kind::TransactionLost => {
                     repeats += 1;
@@ -126,9 +163,15 @@ pub(crate) fn exec_batch(session: &SharedSession, sql: &OwnedStatement, sets: &[
     })
 }
 
-fn run_batch(core: &mut Session, statement: &Statement<'_>, sets: &[Vec<Owned>], deadline: Instant) -> Result<i64> {
-    let inside = core.in_transaction();
-    let (begin, end) = if inside {
+fn run_batch(
+    core: &mut Session,
+    statement: &Statement<'_>,
+    sets: &[Vec<Owned>],
+    begin: Option<&str>,
+    deadline: Instant,
+) -> Result<i64> {
+    let inside = begin.is_some() || core.in_transaction();
+    let (start, end) = if inside {
         (SAVEPOINT, RELEASE)
     } else {
         ("BEGIN IMMEDIATE", "COMMIT")
@@ -139,7 +182,11 @@ fn run_batch(core: &mut Session, statement: &Statement<'_>, sets: &[Vec<Owned>],
     };
     check_count(core.prepare(statement, deadline)?, sets.first().map_or(0, Vec::len))?;
     core.outlived = false;
-    control(core, begin)?;
+    if let Some(start) = statements(start).next() {
+        core.after_begin(begin, &start, Params::NONE, deadline, |core| {
+            core.exec(&start, deadline)
+        })?;
+    }
     if !inside {
         // The caller has seen nothing, so `exec_batch` can repeat the whole transaction.
         core.replay.stop_recording();

@@ -10,7 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::db::handles::bound_statement::{self, BoundStatement};
 use crate::db::handles::rows::ResultRows;
-use crate::db::handles::session::SharedSession;
+use crate::db::handles::session::{Mode, SharedSession};
 use crate::db::session::Changes;
 use crate::db::session::columns::Column;
 use crate::db::sql::value::{Owned, check_total};
@@ -33,6 +33,8 @@ pub(crate) struct PreparedStatement {
 struct Bound {
     values: Vec<Owned>,
     batch: Vec<Vec<Owned>>,
+    /// The BEGIN that runs first, unless a transaction is open.
+    begin: Option<&'static str>,
     /// What `describe` has found last.
     columns: Option<Vec<Column>>,
 }
@@ -79,6 +81,7 @@ impl PreparedStatement {
             bound: Mutex::new(Bound {
                 values: memory::collect(iter::repeat_with(|| Ok(Owned::Null)).take(count), "values")?,
                 batch: Vec::new(),
+                begin: None,
                 columns: None,
             }),
         })
@@ -173,28 +176,40 @@ impl PreparedStatement {
         Ok(())
     }
 
+    pub(crate) fn set_begin(&self, mode: Option<Mode>) -> Result<()> {
+        if mode == Some(Mode::ReadOnly) {
+            return Err(Error::invalid(
+                "a statement cannot begin a read-only transaction: use dqlitepy_session_begin",
+            ));
+        }
+        self.lock()?.begin = mode.map(Mode::sql);
+        Ok(())
+    }
+
     pub(crate) fn exec(&self) -> Result<Changes> {
-        bound_statement::exec(&self.session, &self.sql, &self.lock()?.values)
+        let bound = self.lock()?;
+        bound_statement::exec(&self.session, &self.sql, &bound.values, bound.begin)
     }
 
     pub(crate) fn query(&self) -> Result<ResultRows> {
-        bound_statement::query(&self.session, &self.sql, &self.lock()?.values)
+        let bound = self.lock()?;
+        bound_statement::query(&self.session, &self.sql, &bound.values, bound.begin)
     }
 
     /// Returns a copy of the statement with its current values, to be run later.
     pub(crate) fn with_values(&self) -> Result<BoundStatement> {
-        let sets = vec![copies(&self.lock()?.values)?];
-        Ok(self.with(sets))
+        let bound = self.lock()?;
+        Ok(self.with(vec![copies(&bound.values)?], bound.begin))
     }
 
     /// Moves the pending batch into a copy of the statement, to be run later.
     pub(crate) fn with_batch(&self) -> Result<BoundStatement> {
-        let sets = std::mem::take(&mut self.lock()?.batch);
-        Ok(self.with(sets))
+        let mut bound = self.lock()?;
+        Ok(self.with(std::mem::take(&mut bound.batch), bound.begin))
     }
 
-    fn with(&self, sets: Vec<Vec<Owned>>) -> BoundStatement {
-        BoundStatement::new(Arc::clone(&self.session), Arc::clone(&self.sql), sets)
+    fn with(&self, sets: Vec<Vec<Owned>>, begin: Option<&'static str>) -> BoundStatement {
+        BoundStatement::new(Arc::clone(&self.session), Arc::clone(&self.sql), sets, begin)
     }
 
     /// Appends a copy of the currently bound values to the pending batch.
@@ -211,7 +226,7 @@ impl PreparedStatement {
     pub(crate) fn exec_batch(&self) -> Result<i64> {
         let mut bound = self.lock()?;
         let batch = std::mem::take(&mut bound.batch);
-        bound_statement::exec_batch(&self.session, &self.sql, &batch)
+        bound_statement::exec_batch(&self.session, &self.sql, &batch, bound.begin)
     }
 
     fn place(&self, index: i64) -> Result<usize> {

@@ -80,11 +80,15 @@ pub(crate) fn start(
     mut sql: Arc<OwnedStatement>,
     values: &[Value<'_>],
     keep: Keep,
+    begin: Option<&str>,
 ) -> Result<ResultRows> {
     let number = next_number();
     let mut part = Part::empty();
     let conn = session.lend(number, |core, deadline| {
-        let conn = core.start(&sql.get(), Params::new(values), keep, &mut part, deadline)?;
+        let (statement, params) = (sql.get(), Params::new(values));
+        let conn = core.after_begin(begin, &statement, params, deadline, |core| {
+            core.start(&statement, params, keep, &mut part, deadline)
+        })?;
         if core.select_wrote {
             sql = Arc::new(sql.to_write());
         }
@@ -121,7 +125,7 @@ impl SharedSession {
                 "a query is one statement, and this text holds more: use prepare with the offset of the rest for scripts",
             ));
         }
-        start(self, Arc::new(OwnedStatement::new(&statement)?), &[], Keep::No)
+        start(self, Arc::new(OwnedStatement::new(&statement)?), &[], Keep::No, None)
     }
 }
 

@@ -13,6 +13,7 @@ pub(super) mod columns;
 mod connect;
 pub(super) mod describe;
 pub(super) mod foreign_keys;
+mod implicit_begin;
 pub(super) mod local_reads;
 mod losses;
 mod lost_leaders;

@@ -84,7 +84,9 @@ impl Session {
     /// session needs the token to look up the outcome.
     pub(super) fn renew_token(&mut self, deadline: Instant) -> Attempt<()> {
         match &self.token {
-            Some(token) if token.renewed.elapsed() > RENEW => self.send_writer(0, deadline),
+            Some(token) if token.renewed.elapsed() > RENEW && !self.has_request_ahead() => {
+                self.send_writer(0, deadline)
+            }
             _ => Ok(()),
         }
     }

@@ -95,6 +95,13 @@ impl ConnectionState {
         }
     }
 
+    /// Returns true if `check_counters` may fail.
+    pub(super) fn may_refuse(&self, statement: &Statement<'_>) -> bool {
+        let counters = ["last_insert_rowid", "changes", "total_changes"];
+        (self.rowid == Rowid::Lost || self.lost_changes || self.lost_total)
+            && counters.iter().any(|name| statement.calls(name))
+    }
+
     /// Fails if the statement calls last_insert_rowid(), changes() or total_changes() and a reconnect has reset that function's
     /// value to 0. Only the first call of each function after the reconnect fails; later calls are allowed.
     fn check_counters(&mut self, statement: &Statement<'_>) -> Result<()> {

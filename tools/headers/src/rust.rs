@@ -37,6 +37,9 @@ const NOT_WRAPPED: &[&str] = &[
     "dqlitepy_session_sqlite_code",
     // Rust's parsers read integers of 64 bits exactly.
     "dqlitepy_json_quote_integers",
+    // The crate begins no transaction implicitly.
+    "dqlitepy_statement_set_begin",
+    "DQLITEPY_AUTOCOMMIT",
     // A bool is bound as the integer that SQLite stores.
     "dqlitepy_statement_bind_bool",
     // dqlitepy_rows_row returns the same values; the others suit languages that have no structs or slow calls.

@@ -81,6 +81,22 @@ impl Session {
         done
     }
 
+    /// Calls `run`, which runs `begin` in its own way, and records that statement if replay is on.
+    #[inline(never)]
+    pub(in crate::db::session) fn begin_recorded(
+        &mut self,
+        begin: &Statement<'_>,
+        deadline: Instant,
+        mut run: impl FnMut(&mut Self) -> Result<Changes>,
+    ) -> Result<()> {
+        if !self.replay.is_watching {
+            return run(self).map(drop);
+        }
+        let changes = self.survive(deadline, run)?;
+        self.record(Method::Exec, begin, [], of_changes(&changes), None);
+        Ok(())
+    }
+
     /// Adds a further message of the result that `start` has begun to the record.
     pub(in crate::db) fn note_part(&mut self, part: &Part) {
         if let Some(open) = &mut self.replay.open {

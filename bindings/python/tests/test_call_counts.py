@@ -1,0 +1,67 @@
+"""Limits the Python calls of common statements. Unlike their times, these numbers do not depend on the machine."""
+
+import asyncio
+import gc
+import sys
+from contextlib import contextmanager
+from contextvars import Context
+
+import pytest
+
+from libdqlitepy import aio
+
+SELECT, INSERT = "SELECT * FROM t WHERE rowid = ?", "INSERT INTO t VALUES (?, ?)"
+ROWS = [(number, "text") for number in range(100)]
+
+# The most calls with the native module and with ctypes. Python 3.12 needs fewer, because it inlines comprehensions.
+LOADS = {
+    "by key": (lambda it: it.execute(SELECT, (1,)).fetchone(), {"native": 9, "ctypes": 19}),
+    "fetchall": (lambda it: it.execute("SELECT * FROM t").fetchall(), {"native": 29, "ctypes": 37}),
+    "insert": (lambda it: it.execute(INSERT, ROWS[0]), {"native": 13, "ctypes": 21}),
+    "commit": (lambda it: (it.execute(INSERT, ROWS[0]), it.commit()), {"native": 19, "ctypes": 28}),
+    "executemany": (lambda it: it.executemany(INSERT, ROWS), {"native": 28, "ctypes": 730}),
+}
+
+
+@contextmanager
+def calls_of_driver():
+    calls = []
+
+    def note(frame, event, _):
+        if event == "call" and frame.f_globals.get("__package__") == "libdqlitepy":
+            calls.append(frame.f_code.co_name)
+
+    gc.disable()  # the garbage of other tests may have finalizers
+    sys.setprofile(note)
+    try:
+        yield calls
+    finally:
+        sys.setprofile(None)
+        gc.enable()
+
+
+@pytest.fixture(autouse=True)
+def table(steps, connection):
+    with connection:
+        connection.execute("CREATE TABLE t (n, name)").executemany(INSERT, ROWS)
+
+
+@pytest.mark.parametrize("load", LOADS)
+def test_blocking_calls(steps, connection, load):
+    run, most = LOADS[load]
+    run(connection)
+    with calls_of_driver() as calls:
+        Context().run(run, connection)  # without the leases that other tests have left in this thread
+    assert 0 < len(calls) <= most[steps], calls
+
+
+def test_calls_in_a_task(steps, node, database):
+    async def main():
+        async with aio.connect(node, database) as connection:
+            await connection.execute_fetchall(SELECT, (1,))
+            with calls_of_driver() as calls:
+                await (await connection.execute(SELECT, (1,))).fetchone()
+        return calls
+
+    calls = Context().run(asyncio.run, main())
+    assert 0 < len(calls) <= {"native": 58, "ctypes": 66}[steps], calls
