@@ -228,6 +228,8 @@ impl Walk {
                 let name = it.p4.split(|&byte| byte == b'(').next();
                 SHORT_FUNCTIONS.iter().any(|known| name == Some(known.as_bytes()))
             }
+            // BEGIN IMMEDIATE locks the main and the temporary database. It has waited for other writers before it runs.
+            b"Transaction" if !in_tail => it.p1 <= 1,
             b"Transaction" => {
                 self.schema = Some(it.p3);
                 it.p1 == 0

@@ -57,6 +57,11 @@ def test_what_is_short_runs_where_it_arrives(node, kind):
     assert most_run_here(node, statement.format)
 
 
+def test_begin_immediate_runs_where_it_arrives(node):
+    node.exec("CREATE TABLE t (a)")
+    assert by_pool(lambda: [node.exec("BEGIN IMMEDIATE; ROLLBACK") for _ in range(3 * EACH)]) < EACH
+
+
 LONG = {
     "many rows": ("", "INSERT INTO t(a) SELECT {0} FROM (SELECT 1 UNION ALL SELECT 2)"),
     "subquery": ("", "INSERT INTO t(a) VALUES ((SELECT count(*) FROM t))"),
