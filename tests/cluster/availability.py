@@ -33,6 +33,8 @@ HARMLESS = ("transfer", "interrupt", "distant", *BESIDE_LEADER)
 ONE_WAY = ("cut", "reject")
 # The extension's words for a transaction that has lost its lock.
 LOST_IN_EXTENSION = ("the write lock was lost", "the transaction is gone")
+# The words for those causes of docs/using/replay.md that a storm has.
+LOST_DESPITE_REPLAY = ("had another result", "interrupted", "has ended the session", "two leaders", "again and again")
 
 
 def host_of(operation: Operation) -> int:
@@ -101,6 +103,8 @@ class History:
         return any(event.began <= failed.ended and failed.began <= event.healed for event in faults)
 
     def excuse_loss(self, failed: Operation, during: list[Event]) -> str | None:
+        if failed.details.get("replay") and not any(words in (failed.error or "") for words in LOST_DESPITE_REPLAY):
+            return "a busy machine" if self.is_busy else None
         if self.has_met_fault(failed):
             return "a transaction met a fault"
         changes = [event for event in during if event.kind in PLANNED]

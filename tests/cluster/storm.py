@@ -13,6 +13,8 @@ transfers a second, and of registers, whose checker bears no more than some tens
 some calls. `--busy` only reports sessions that give up early, for a machine or a load that leaves no processor time free.
 The kind "remote" runs on a host without a node. "sqlite_nested" and "sqlite_attached" write to all databases within one transaction,
 and "sqlite_report" is a slow reader. The faults "lone writer" and "distant writer" (with `--rtt`) take a minute or more.
+The kinds "replay" and "sales" share a database, and store the values that they have read; the first has replay, and the second competes
+without it. Half of the other sessions have replay too.
 There are three databases with a bank and registers. Each process reads all of them, in every read mode.
 With an even number of nodes all of them vote; otherwise three do.
 `--snapshots 64` takes one every 64 entries and keeps as many, so that members that return get one. With `--earlier` the last node runs
@@ -64,7 +66,7 @@ LOAD = {"rows": (1, 10.0), "bank": (1, 10.0), "register": (1, 10.0), "slow": (1,
         "sqlite_rows": (1, 3.0), "sqlite_bank": (1, 3.0), "sqlite_register": (1, 3.0), "sqlite_large": (1, 0.1),
         "sqlite_copy": (1, 10.0), "sqlite_bounded": (1, 20.0), "sqlite_flag": (1, 2.0), "sqlite_vacuum": (1, 0.05),
         "sqlite_shrink": (1, 1.0), "sqlite_nested": (1, 0.3), "sqlite_attached": (1, 0.3), "sqlite_report": (1, 0.05),
-        "remote": (3, 10.0)}
+        "remote": (3, 10.0), "replay": (1, 2.0), "sales": (1, 0.3)}
 SQLITE = "sqlite_"
 DATABASES = ("test.db", "second.db", "third.db")
 # These readers run once for each database, and divide their rate among them.
@@ -73,11 +75,13 @@ IN_EACH_DATABASE = ("local", "copy", "bounded")
 IN_ONE_DATABASE = ("bank", "register")
 OF_NEIGHBOURS = ("sqlite_register", "sqlite_copy", "sqlite_bounded")
 IN_ALL_DATABASES = ("nested", "attached")
+# These writers hold the write lock for much of the time, so they have their own database.
+SALES, SALES_DATABASE = ("replay", "sales"), "sales.db"
 # Besides an unknown outcome the extension may only report SQLITE_BUSY, SQLITE_INTERRUPT and SQLITE_IOERR.
 SQLITE_ERRORS = (5, 9, 10)
 # Whose writers insert into the table of rows.
 ROWS = ("rows", "slow", "large")
-WRITES = ("insert", "slow", "large", "transaction", "transfer", "write", "cas", "increment")
+WRITES = ("insert", "slow", "large", "transaction", "transfer", "write", "cas", "increment", "sale")
 # The writes of the kinds "vacuum" and "shrink", which the report does not count.
 UPKEEP = ("vacuum", "create", "grow", "delete")
 
@@ -116,7 +120,7 @@ NAMED = ("kill leader", "pause leader", "stop leader", "unplug leader", "partiti
 
 # Each of these operations has to succeed at least once, and which kind of writer does it. The report says how many did.
 OPERATIONS = {"insert": "rows", "transaction": "rows", "transfer": "bank", "total": "bank", "read": "register", "write": "register",
-              "cas": "register", "slow": "slow", "large": "large", "local total": "bounded", "increment": "counter"}
+              "cas": "register", "slow": "slow", "large": "large", "local total": "bounded", "increment": "counter", "sale": "replay"}
 
 
 @dataclass
@@ -162,6 +166,7 @@ class Outcome:
     wrong: list = field(default_factory=list)
     unknown: Counter = field(default_factory=Counter)  # increments, by cause
     excused: Counter = field(default_factory=Counter)  # failures, by reason
+    replays: Counter = field(default_factory=Counter)
     longest: float = 0.0
     seconds: float = 0.0  # that the writers wrote
 
@@ -196,6 +201,8 @@ class Storm:
         self.events = []  # for availability.py
         self.wrong = []
         self.database_of = {}  # by writer
+        self.replays = {}  # the last counters of each process
+        self.dice = random.Random(seed)
         self.cluster, self.seed, self.load, self.say = cluster, seed, load, say
         self.net = cluster.net
         self.faults = Counter()
@@ -203,6 +210,7 @@ class Storm:
         self.paused = []  # (node, from, to)
         self.epoch = time.monotonic()
         self.wait = threading.Event().wait
+        self.has_sales = any(kind in SALES and writers for kind, (writers, _) in load.items())
         self.has_extension = any(kind.startswith(SQLITE) and writers for kind, (writers, _) in load.items())
 
     def prepare(self, go_dqlite=False):
@@ -220,6 +228,11 @@ class Storm:
             "CREATE TABLE parts(k TEXT); "
             + "".join(f"INSERT INTO accounts VALUES({number}, {BALANCE}); " for number in range(ACCOUNTS))
         )
+        if self.has_sales:
+            self.cluster[1].open_db(SALES_DATABASE).exec(
+                "CREATE TABLE items(id INTEGER PRIMARY KEY, sold); "
+                "CREATE TABLE sales(id INTEGER PRIMARY KEY, k NOT NULL, item, seen_id, seen_sold); CREATE INDEX keys ON sales(k)"
+            )
         for db in reversed(self.databases):
             self.cluster[1].open_db(db).exec(schema)
         self.epoch = time.monotonic()
@@ -260,9 +273,12 @@ class Storm:
             for db in databases * writers:
                 # The kind "shrink" has a database of its own.
                 place = {} if db == DATABASES[0] else {"db": db}
+                settings["replay"] = kind == "replay" or (not kind.startswith(("sales", SQLITE)) and self.dice.random() < 0.5)
                 self.database_of[self.cluster.write(node, kind, **place, **settings)] = db
 
     def databases_of(self, node, kind):
+        if kind in SALES:
+            return (SALES_DATABASE,)
         if kind.removeprefix(SQLITE) in IN_ONE_DATABASE:
             return (self.databases[(node.number + kind.startswith(SQLITE)) % len(self.databases)],)
         return self.databases if kind.removeprefix(SQLITE) in IN_EACH_DATABASE else self.databases[:1]
@@ -274,6 +290,7 @@ class Storm:
             if time.monotonic() > end:
                 return
             self.wait(fault.after)
+            self.count_replays()
             rng = random.Random(fault.dice)
             victims = self.choose(fault.name, rng)
             what = f"{fault.name} {[node.number for node in victims]} {fault.lasts:.2f} s"
@@ -286,6 +303,11 @@ class Storm:
             getattr(self, "do_" + fault.name.split()[0])(fault, victims, rng)
             event.ended = time.monotonic()
 
+    def count_replays(self):
+        """A killed process takes its counters with it."""
+        for node in self.processes():
+            self.replays[node.worker] = Counter(node.worker.ok("replays"))
+
     def hurry(self, kinds, processes):
         """Lets these writers make their next call now."""
         writers = [writer for writer in self.database_of if writer.split("-")[1] in kinds]
@@ -296,7 +318,7 @@ class Storm:
         """A light load would seldom have a call under way."""
         for node in self.processes() if self.pace < 1 else ():
             several = SQLITE + rng.choice(IN_ALL_DATABASES)
-            self.hurry(["remote", several, *rng.sample(sorted(self.load), 3)], [node])
+            self.hurry(["remote", "replay", several, *rng.sample(sorted(self.load), 3)], [node])
 
     def choose(self, name, rng):
         nodes = self.cluster.nodes
@@ -525,9 +547,11 @@ class Storm:
         for stop in stops:
             stop.ok(BACK)
         self.ended = time.monotonic()
+        self.count_replays()
 
     def check(self, busy):
         outcome = Outcome(faults=self.faults, wrong=self.wrong, seconds=self.ended - self.epoch)
+        outcome.replays = sum(self.replays.values(), Counter())
         records = {kind: self.cluster.all_records(kind) for kind in LOAD}
         outcome.wrong += check_extension(records, self.load)
         for kind in [kind for kind in records if kind.startswith(SQLITE)]:
@@ -544,6 +568,7 @@ class Storm:
         # What each node's database holds shows only while that node leads.
         for node in self.cluster.nodes:
             self.make_leader(node)
+            outcome.wrong += self.check_sales(node, records) if self.has_sales else []
             for db, found in snapshots.items():
                 found.append((f"node {node.number}", self.read(node, (node if is_ours(node) else self.cluster[1]).open_db(db).query)))
         for db, found in snapshots.items():
@@ -569,13 +594,23 @@ class Storm:
         outcome.wrong += too_little(outcome, self.load)
         return outcome
 
+    def check_sales(self, leader, records):
+        query = (leader if is_ours(leader) else self.cluster[1]).open_db(SALES_DATABASE).query
+        sold = {row["id"]: row["sold"] for row in query("SELECT * FROM items")}
+        wrong = checkers.check_sales([one for kind in SALES for one in records[kind]], query("SELECT * FROM sales"), sold)
+        return [f"{SALES_DATABASE}: node {leader.number}: {fault}" for fault in wrong]
+
     def check_availability(self, operations, outcome, busy):
         older = {node.number for node in self.cluster.nodes if node.library != harness.LIBRARY}
         commits = [one for one in operations if one.outcome == checkers.DONE and one.op in WRITES + UPKEEP]
         failures = sorted((one for one in operations if one.code), key=lambda one: one.ended)
-        history = availability.History(self.events, CALL, commits, older, busy, failures)
+        # A sale waits only for other sales, and holds up nobody else.
+        sales, others = (
+            availability.History(self.events, CALL, [one for one in commits if (one.op == "sale") == is_sale], older, busy, failures)
+            for is_sale in (True, False)
+        )
         for operation in failures:
-            if reason := history.excuse(operation):
+            if reason := (sales if operation.op == "sale" else others).excuse(operation):
                 outcome.excused[reason] += 1
             else:
                 when = f"at {operation.ended - self.epoch:.2f} s, after {operation.ended - operation.called:.2f} s"
@@ -644,6 +679,8 @@ class Storm:
                 if node.label == label
             )
             calls = 6 if operation.details.get("way", operation.op) in ("transaction", "transfer") else 1
+            if operation.op == "sale":
+                calls += 5
             if SQLITE in operation.writer:
                 calls += 3  # a statement waits separately for the schema, its snapshot, the lock and its commit
             if operation.ended - operation.began - paused > calls * CALL + harness.SLACK:
@@ -709,6 +746,7 @@ def report(outcome, say=print):
         f"longest time without one: {outcome.longest:.2f} s"
     )
     say(f"increments: {counts['increment done']} acknowledged, {outcome.unknown.total()} unknown: {dict(outcome.unknown)}")
+    say(f"replays: {outcome.replays['replays']} succeeded, {outcome.replays['replay_mismatches']} had another result")
     say(f"failures with a reason: {dict(outcome.excused)}")
     for fault in outcome.wrong[:20]:
         say(f"WRONG: {fault[:1500]}")

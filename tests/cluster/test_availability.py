@@ -26,3 +26,9 @@ from .availability import Event, History
 def test_a_failure_during_a_fault_of_the_first_host(fault, host, code, seconds, is_excused):
     failed = Operation(f"node{host}-rows-1", 1, "transaction", 10, 10 + seconds, NOT, code, "", called=10)
     assert bool(History([Event(fault, {1}, 10, 18)], deadline=5).excuse(failed)) == is_excused
+
+
+@pytest.mark.parametrize(("error", "is_excused"), [("its statement 2 had another result", True), ("not leader", False)])
+def test_a_lost_leader_alone_is_no_reason_with_replay(error, is_excused):
+    failed = Operation("node2-replay-1", 1, "sale", 10, 11, NOT, 103, error, details={"replay": True}, called=10)
+    assert bool(History([Event("kill leader", {1}, 10, 18)], deadline=5).excuse(failed)) == is_excused

@@ -217,6 +217,19 @@ def test_bank():
     assert "doubled" in check_bank([transfer], 2, 10, ledger * 2, {0: 4, 1: 16})[0]
 
 
+def test_sales():
+    def faults(sold=2, outcome=DONE, **second):
+        rows = [{"id": id, "k": key, "item": 0, "seen_id": id, "seen_sold": id - 1} for id, key in ((1, "a"), (2, "b"))]
+        wrong = checkers.check_sales([operation(DONE, "a"), operation(outcome, "b")], [rows[0], rows[1] | second], {0: sold, 1: 0})
+        return [fault.split(":")[0] for fault in wrong]
+
+    assert faults() == faults(outcome=MAYBE) == []
+    assert faults(seen_id=1) == faults(seen_id=None) == faults(seen_sold=0) == ["not serializable"]
+    assert faults(sold=1) == ["lost update"]
+    assert faults(outcome=NOT) == ["refused, but there"]
+    assert "doubled" in faults(k="a")
+
+
 def test_records_are_read_back(tmp_path):
     records = [
         {"w": "x", "n": 1, "e": "attach", "code": 5, "error": "no", "t": 0.5},

@@ -113,6 +113,20 @@ def check_bank(operations, accounts, balance, ledger, balances):
     return wrong
 
 
+def check_sales(operations, rows, sold):
+    """The sales are serializable in the order of their ids, by the values that their callers saw.
+
+    A sale reads its item's count, inserts a row, and writes the count plus one. `rows`: {id, k, item, seen_id, seen_sold}, where the
+    caller has stored the row id and the count that it received. `sold`: {item: count}.
+    """
+    wrong, before = check_rows(operations, [row["k"] for row in rows]), Counter()
+    for row in sorted(rows, key=lambda row: row["id"]):
+        if (row["seen_id"], row["seen_sold"]) != (row["id"], before[row["item"]]):
+            wrong.append(f"not serializable: {row} follows {before[row['item']]} sales of its item")
+        before[row["item"]] += 1
+    return wrong + [f"lost update: the counts are {sold}, not {dict(before)}"] * (Counter(sold) != before)
+
+
 def check_counters(operations, values):
     """Each increment happens exactly once. `values`: {counter: n}. Only the last increment of a counter may be unknown."""
     wrong, done, unknown = [], Counter(), Counter()

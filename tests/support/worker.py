@@ -21,6 +21,8 @@ from pathlib import Path
 
 OK, INTERNAL, SHUTDOWN, STOPPED, UNKNOWN = 0, 8, 6, 7, 101
 PROBE_READY = 2
+CONSTRAINT = 1019
+REPLAY_LIMIT = 1 << 20
 
 LIBRARY = ctypes.CDLL(os.environ["DQLITEPY_LIBRARY"])
 HANDLE = c_ulonglong
@@ -49,9 +51,11 @@ node_open_db = declare("node_open_db", HANDLE, c_char_p)
 node_exec = declare("node_exec", HANDLE, c_char_p, POINTER(c_int64), POINTER(c_int64))
 node_interrupt = declare("node_interrupt", HANDLE)
 node_set_read_mode = declare("node_set_read_mode", HANDLE, c_int, c_uint)
+node_set_replay = declare("node_set_replay", HANDLE, c_ulonglong)
 node_query = declare("node_query", HANDLE, c_char_p, POINTER(c_void_p))
 session_open_addresses = declare("session_open_addresses", c_char_p, c_char_p, POINTER(HANDLE))
 session_set_timeout = declare("session_set_timeout", HANDLE, c_uint)
+session_set_replay = declare("session_set_replay", HANDLE, c_ulonglong)
 session_exec = declare("session_exec", HANDLE, c_char_p, c_int64, c_void_p, c_void_p)
 session_close = declare("session_close", HANDLE)
 client_create = declare("client_create", c_char_p, POINTER(HANDLE))
@@ -65,6 +69,7 @@ client_cluster = declare("client_cluster", HANDLE, POINTER(c_void_p))
 client_status = declare("client_status", HANDLE, c_char_p, POINTER(c_void_p))
 node_probe = declare("node_probe", HANDLE, c_int, POINTER(c_void_p))
 node_metrics = declare("node_metrics", HANDLE, c_int, POINTER(c_void_p))
+process_metrics = declare("metrics", c_int, POINTER(c_void_p))
 generate_node_id = declare("generate_node_id", c_char_p, result=c_ulonglong)
 last_error = declare("last_error", result=c_void_p)
 free = declare("free", c_void_p, result=None)
@@ -235,6 +240,15 @@ class Process:
         check(node_metrics(self.nodes[name], 0, byref(text)))
         return json.loads(take_text(text.value))
 
+    def replays(self):
+        """The process's counters of replays. An earlier release has none."""
+        if not node_set_replay:
+            return {}
+        text = c_void_p()
+        check(process_metrics(0, byref(text)))
+        metrics = json.loads(take_text(text.value))
+        return {name: metrics[f"dqlitepy_{name}_total"]["samples"][0]["value"] for name in ("replays", "replay_mismatches")}
+
     def probe(self, name="node"):
         text = c_void_p()
         check(node_probe(self.nodes[name], PROBE_READY, byref(text)))
@@ -361,6 +375,7 @@ class Writer(threading.Thread):
         rate = settings.get("rate", 20)
         self.pause = 1.0 / rate if rate else 0.0
         self.settings = settings
+        self.replays = bool(settings.get("replay") and node_set_replay)
         self.random = random.Random(f"{settings.get('seed', 0)}/{name}")
         self.stopping = threading.Event()
         self.hurried = threading.Event()
@@ -406,6 +421,8 @@ class Writer(threading.Thread):
                     return
                 handle = make_node(**self.process.config, options=self.options)
                 try:
+                    if self.replays:
+                        check(node_set_replay(handle, REPLAY_LIMIT))
                     check(node_start(handle))
                 except Failed:
                     node_destroy(handle)
@@ -427,6 +444,7 @@ class Writer(threading.Thread):
 
     def do(self, op, action, **details):
         """Record that `action` is about to run, run it, record what came of it."""
+        details |= {"replay": True} if self.replays else {}
         self.record(e="call", op=op, t=time.monotonic(), **details)
         self.phase, self.called = op, time.monotonic()
         try:
@@ -525,6 +543,8 @@ class Remote(Rows):
     def attach(self):
         try:
             self.handle = open_session(self.settings["addresses"], self.db, self.options["timeout"])
+            if self.replays:
+                check(session_set_replay(self.handle, REPLAY_LIMIT))
         except Failed:
             self.stopping.wait(0.05)
 
@@ -564,6 +584,45 @@ class Bank(Writer):
             f"INSERT INTO ledger(k, source, target, amount) VALUES('{key}', {source}, {target}, {amount})",
         ]
         self.do("transfer", lambda: self.transaction(statements), keys=[key])
+
+
+class Sales(Writer):
+    """Computes its writes from a count and a row id that it has received, as an ORM does. Its transactions stay open for a while,
+    so that faults meet them."""
+
+    def think(self):
+        self.stopping.wait(self.random.uniform(0, min(self.pause / 12, 0.15)))
+        self.called = time.monotonic()
+
+    def statements(self, key):
+        item = self.random.randrange(5)
+        self.think()
+        sold = sum(row["sold"] for row in self.query(f"SELECT sold FROM items WHERE id = {item}"))
+        self.think()
+        insert = f"INSERT INTO sales(k, item, seen_sold) VALUES('{key}', {item}, {sold})"
+        id = self.exec(insert)[0] if self.random.randrange(2) else self.query(insert + " RETURNING id")[0]["id"]
+        if self.random.randrange(3) == 0:
+            yield from self.detour(key)
+        self.think()
+        yield f"UPDATE sales SET seen_id = {id} WHERE k = '{key}'"
+        yield f"REPLACE INTO items VALUES({item}, {sold + 1})"
+        self.think()
+
+    def detour(self, key):
+        """Leaves no trace, unless a replay mishandles the savepoint or the failed statement."""
+        yield "SAVEPOINT detour"
+        yield f"UPDATE sales SET seen_sold = -1 WHERE k = '{key}'"
+        self.called = time.monotonic()
+        try:
+            self.exec("INSERT INTO sales(k) VALUES(NULL)")
+        except Failed as failed:
+            if failed.code != CONSTRAINT:
+                raise
+        yield "ROLLBACK TO detour"
+
+    def operate(self):
+        key = f"{self.writer}.{self.number}"
+        self.do("sale", lambda: self.transaction(self.statements(key)), keys=[key], way="transaction")
 
 
 class Register(Writer):
@@ -810,6 +869,7 @@ KINDS = {
     "bounded": BoundedBank,
 }
 KINDS |= {f"sqlite_{kind}": type(kind, (ThroughSqlite, writer), {}) for kind, writer in KINDS.items()}
+KINDS |= {"replay": Sales, "sales": Sales}
 KINDS |= {"remote": Remote, "sqlite_nested": Nested, "sqlite_attached": Attached, "sqlite_report": Report}
 
 
