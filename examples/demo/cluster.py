@@ -4,7 +4,8 @@
     cluster.py node NUMBER DIRECTORY ADDRESSES      one of the three, which the story starts
 
 Each process inserts rows of its own as fast as it gets answers and reports what was acknowledged. In the end every
-acknowledged row has to be there, once. Only dqlitepy's own classes are used, unmodified from PyPI.
+acknowledged row has to be there, once. Then they restart with DQLITEPY_REPLAY=yes, and a transaction outlives its leader.
+Only dqlitepy's own classes are used, unmodified from PyPI.
 """
 
 import collections
@@ -39,6 +40,20 @@ def write(node, name, stopping):
         os.write(1, f"acknowledged {key} {began} {time.monotonic()}\n".encode())
 
 
+def transfer(node):
+    """An ordinary transaction without any error handling. It waits halfway, while its leader is killed."""
+    node.exec("CREATE TABLE accounts (name TEXT, balance INTEGER)")
+    node.exec("INSERT INTO accounts VALUES ('Ada', 100), ('Bob', 0)")
+    node.begin()
+    node.exec("UPDATE accounts SET balance = balance - 30 WHERE name = 'Ada'")
+    print("halfway", flush=True)
+    if not sys.stdin.readline():
+        return
+    node.exec("UPDATE accounts SET balance = balance + 30 WHERE name = 'Bob'")
+    node.commit()
+    print("committed", ", ".join(f"{row['name']} has {row['balance']}" for row in node.query("SELECT * FROM accounts")), flush=True)
+
+
 def serve(number, directory, addresses):
     """The node and its writer; lines of stdin are commands, and with the end of stdin it all ends."""
     logging.getLogger("dqlitepy").setLevel(logging.CRITICAL + 1)
@@ -59,6 +74,8 @@ def serve(number, directory, addresses):
             stopping.set()
             writer.join()
             print("quiet", flush=True)
+        elif command == "transfer\n":
+            transfer(node)
         elif command == "stop\n":
             node.stop()
             return
@@ -175,6 +192,23 @@ class Cluster:
         unknown = len(there) - len(acknowledged)
         say(f"all {len(acknowledged)} acknowledged rows are there, each once; {unknown} others too")
 
+    def outlive_leader(self):
+        """Start with replay, and kill the leader amid a transaction of another process."""
+        os.environ["DQLITEPY_REPLAY"] = "yes"
+        self.start(1, 2, 3)
+        for process in self.running.values():
+            process.answer("quiet", "quiet")
+        with Client(self.addresses) as client:
+            leader = self.addresses.index(client.leader()) + 1
+        survivor = self.running[leader % 3 + 1]
+        survivor.answer("halfway", "transfer")
+        say(f"DQLITEPY_REPLAY=yes: node {survivor.number} begins to move 30 of Ada's 100 to Bob")
+        self.running.pop(leader).end()
+        balances = survivor.answer("committed", "continue")
+        if balances != "Ada has 70, Bob has 30":
+            raise SystemExit(f"demo: FAILED: after the transfer {balances}")
+        say(f"kill -9 of the leader halfway; COMMIT succeeds: {balances}")
+
     def stop(self):
         for process in self.running.values():
             process.process.stdin.write("stop\n")
@@ -196,6 +230,8 @@ def story(directory, host, rounds):
         for _ in range(rounds):
             cluster.lose_leader()
         cluster.compare()
+        cluster.stop()
+        cluster.outlive_leader()
         cluster.stop()
     finally:
         cluster.end()

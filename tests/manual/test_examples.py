@@ -81,8 +81,9 @@ def test_cluster_of_the_demo(tmp_path):
     host = f"127.62.{os.getpid() >> 8 & 255}.{os.getpid() & 255}"
     result = run(sys.executable, ROOT / "examples/demo/cluster.py", tmp_path, host, "1", env=dict(os.environ))
     assert (result.returncode, result.stderr) == (0, ""), result.stdout
-    first, killed, last = result.stdout.splitlines()
+    first, killed, last, _, replayed = result.stdout.splitlines()
     # Node 1 leads at first, but on a busy machine the lead may move before the kill.
     gone, heir = re.search(r"node ([123]), the leader: node ([123]) leads", killed).groups()
     assert gone != heir
     assert "acknowledged rows are there, each once" in last
+    assert "COMMIT succeeds: Ada has 70, Bob has 30" in replayed
