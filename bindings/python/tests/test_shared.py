@@ -59,7 +59,8 @@ def local_reads(node):
 @pytest.mark.parametrize("end", ["kill", "node.close()", "node.stop()"])
 def test_a_transaction_outlives_the_process_that_runs_the_node(worker, end):
     first, second = worker(), worker()
-    assert first(RUNS) and not second(RUNS)
+    assert first(RUNS)
+    assert not second(RUNS)
     second("c.execute('BEGIN'); c.execute('INSERT INTO t VALUES (1)')")
     first.kill() if end == "kill" else first(end)
     second("c.execute('INSERT INTO t VALUES (2)'); c.execute('COMMIT')")
@@ -111,9 +112,10 @@ def test_wrong_uses_of_the_setting_are_refused(place, monkeypatch):
         db.Node(*place, shared="no")
     with pytest.raises(exc.ArgumentError, match="shared=True"):
         create_engine("libdqlitepy:///a.db?shared=true")
-    with closing(db.Node(*place, shared=True)) as node, pytest.raises(db.Error, match="hold its clients"):
+    with closing(db.Node(*place, shared=True)) as node:
         call("hold_clients", node, b"")
-        node.start()
+        with pytest.raises(db.Error, match="hold its clients"):
+            node.start()
     monkeypatch.setenv("DQLITEPY_SHARED", "perhaps")
     with pytest.raises(db.Error, match="yes or no"):
         db.Node(*place)
@@ -122,9 +124,7 @@ def test_wrong_uses_of_the_setting_are_refused(place, monkeypatch):
 def test_a_takeover_keeps_the_certificate(place, tmp_path):
     def certificate(name):
         files = db.Tls(str(tmp_path / f"{name}.crt"), str(tmp_path / f"{name}.key"))
-        command = (
-            "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=a -addext subjectAltName=DNS:a"
-        )
+        command = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=a -addext subjectAltName=DNS:a"
         subprocess.run([*command.split(), "-out", files.certificate, "-keyout", files.key], check=True, capture_output=True)
         return files
 
@@ -167,7 +167,8 @@ def test_a_handle_works_without_running_the_node(worker, place):
                 start()
         node.start()
         assert node.query("SELECT a FROM t") == [{"a": 1}]
-    assert first(RUNS) and first(ROWS) == [1]
+    assert first(RUNS)
+    assert first(ROWS) == [1]
     first("node.stop(); node.recover()")
     assert worker()(ROWS) == [1]
 
@@ -187,6 +188,17 @@ def test_a_takeover_does_not_begin_with_an_empty_directory(worker, place):
     with pytest.raises(Raised, match="deleted, moved or replaced"):
         second(ROWS)
     assert second("node.state()['state']") == "failed"
+    assert not os.path.exists(place[1])
+
+
+@pytest.mark.long
+def test_a_node_that_loses_its_directory_fails_in_all_processes(worker, place):
+    workers = [worker(), worker()]
+    os.rename(place[1], place[1] + ".moved")
+    for process in workers:
+        wait_until(lambda process=process: process("node.state()['state']") == "failed", 60)
+        with pytest.raises(Raised, match="deleted, moved or replaced"):
+            process(ROWS)
     assert not os.path.exists(place[1])
 
 

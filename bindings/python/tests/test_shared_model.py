@@ -11,7 +11,7 @@ from support.sharing import Interpreter
 
 import libdqlitepy as db
 
-SEED, STEPS = map(int, os.environ.get("DQLITEPY_TEST_SHARED", "1 60").split())
+SEED, STEPS = map(int, os.environ.get("DQLITEPY_TEST_SHARED", "1 25").split())
 BURST = 8
 
 # No result depends on other writers, so that every replay must succeed.

@@ -19,8 +19,8 @@ from support.sharing import runner
 import libdqlitepy as db
 
 needs_uvicorn = pytest.mark.skipif(sys.version_info < (3, 11), reason="needs Python 3.11, for FastAPI")
-# On a busy machine, uvicorn would kill workers that are slow to start.
-UVICORN = "uvicorn --host {host} --port {port} --timeout-worker-healthcheck 120 --no-access-log"
+# On a busy machine, uvicorn would kill workers that are slow to start. It may need as long to replace a killed one.
+UVICORN = "uvicorn --host {host} --port {port} --timeout-worker-healthcheck 20 --no-access-log"
 
 VISITS = """
 import json, os
@@ -130,7 +130,8 @@ def test_gunicorn_that_replaces_its_workers(tmp_path, option):
     with visits("gunicorn --bind {host}:{port} --workers 2 --max-requests 2 visits:wsgi " + option, tmp_path) as server:
         server.wait_for("Listening at")
         numbers, workers = zip(*(server.ask() for _ in range(12)), strict=True)
-        assert numbers == tuple(range(1, 13)) and len(set(workers)) >= 6
+        assert numbers == tuple(range(1, 13))
+        assert len(set(workers)) >= 6
 
 
 class Example:
@@ -217,5 +218,6 @@ def test_the_web_service_answers_every_request_while_workers_and_hosts_are_kille
             rows = connection.execute("SELECT text, id FROM note").fetchall()
     stored = dict(rows)
     print(f"seed {seed}: {len(acknowledged)} notes through {kills} kills")
-    assert len(stored) == len(rows) and acknowledged.items() <= stored.items()
+    assert len(stored) == len(rows)
+    assert acknowledged.items() <= stored.items()
     assert stored.keys() <= acknowledged.keys() | unanswered

@@ -31,7 +31,7 @@ pub(crate) fn when_free(directory: &Arc<File>, waiter: Box<dyn Wake>) -> io::Res
             let directory = Arc::clone(directory);
             sys::spawn("dqlite-watch", move || {
                 // After a failure the waiters try the lock themselves.
-                let _ = directory.lock_shared().and_then(|()| directory.unlock());
+                let _ = directory.lock().and_then(|()| directory.unlock());
                 let waiters = WAITERS.get().lock().remove(&key);
                 waiters.iter().flatten().for_each(|waiter| waiter.wake());
             })?;

@@ -144,9 +144,14 @@ impl Keeper {
             self.check_data()?;
             // Where directories cannot be locked, the processes compete for the engine's lock.
             let is_elected = !matches!(self.claims.0.try_lock(), Err(TryLockError::WouldBlock));
-            if goal != Goal::Serve && (!is_elected || self.is_in_use()) {
+            if goal != Goal::Serve && self.is_in_use() {
                 let (dir, advice) = (self.dir.display(), goal.advice());
                 return Err(Error::misuse(format!("another process runs the node in {dir}{advice}")));
+            }
+            if !is_elected && goal != Goal::Serve {
+                // The lock's owner either only watches it, or is about to run the node.
+                self.sleep(PAUSE / 10);
+                continue;
             }
             if !is_elected {
                 self.wait_for_lock();
