@@ -13,6 +13,7 @@ use dqlitepy_connect::{self as connect, Cluster, LeaderWatch, Paths};
 use dqlitepy_folder::CATALOG;
 use serde::Serialize;
 
+use super::findings::{backup_summary, findings};
 use super::leases::Leases;
 use super::survey::{Database, Member, PATIENCE_MS, Survey};
 use super::verdict::{self, Verdict};
@@ -24,7 +25,7 @@ pub struct Status {
     /// Show it anew every so many seconds
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "2")]
     watch: Option<u32>,
-    /// Exit with 1 if a member is unreachable, cannot reach another voter, lags, is in doubt, belongs to another cluster, has an address that leads to another node, has damaged or differing data, or a full or failing disk; or if the program of `run` works on no host, cannot be taken over by a waiting host, or has files that need --mount
+    /// Exit with 1 if a member is unreachable, cannot reach another voter, lags, is in doubt, belongs to another cluster, has an address that leads to another node, has damaged or differing data, or a full or failing disk; if settings that must agree differ, a backup fails, or a secret's file is unusable; or if the program of `run` works on no host, cannot be taken over by a waiting host, has its databases outside the folder, or has files that need --mount
     #[arg(long, conflicts_with = "watch")]
     check: bool,
 }
@@ -139,6 +140,9 @@ fn show(found: &Report, as_json: bool) -> Result<()> {
         lines.push(format!("What to do: {advice}"));
     }
     lines.extend(verdict::advice(members));
+    let mistakes = findings(members).into_iter().filter(|it| it.is_fault);
+    lines.extend(mistakes.map(|it| format!("Fault: {it}")));
+    lines.extend(backup_summary(members).map(|state| format!("Backup: {state}")));
     lines.extend(program.iter().map(|program| format!("Program: {}", program.describe())));
     let blocked = program.iter().flat_map(super::leases::Program::blocked_hosts);
     lines.extend(blocked.map(|text| format!("{text}. What to do: {}", super::leases::BLOCKED_REMEDY)));

@@ -10,6 +10,7 @@ use dqlitepy_folder::fence::LEASES;
 use serde::{Deserialize, Serialize};
 
 use super::leases::{Leases, Program};
+use super::note::Note;
 
 /// A member that does not answer within this time counts as unreachable.
 pub(super) const PATIENCE_MS: u32 = 3000;
@@ -75,6 +76,8 @@ pub struct Answer {
     #[serde(skip_serializing_if = "Option::is_none")]
     unreached_voter: Option<u64>,
     storage: Option<Storage>,
+    #[serde(default, skip_serializing, deserialize_with = "Note::parse")]
+    pub note: Option<Note>,
 }
 
 #[derive(Clone, Default, Deserialize, Serialize)]

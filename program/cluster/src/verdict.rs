@@ -6,6 +6,7 @@ use std::fmt;
 use serde::Serialize;
 
 use super::expiry::{EXPIRY_REMEDY, expiring};
+use super::findings::findings;
 use super::leases::Program;
 use super::survey::{Disk, Member, Survey, leader_of};
 
@@ -135,6 +136,8 @@ impl Verdict {
         if program.as_ref().is_some_and(|it| it.one_instance) {
             faults.extend(members.iter().filter_map(ignored_lease));
         }
+        let (mistakes, risks): (Vec<_>, Vec<_>) = findings(members).into_iter().partition(|it| it.is_fault);
+        faults.extend(mistakes.into_iter().map(|it| it.text));
         let one_copy = only_copy(members).map(|address| {
             format!(
                 "of {} members, only {address} holds the databases. What to do: start the other members, and let them be voters \
@@ -155,6 +158,7 @@ impl Verdict {
                 .chain(modes)
                 .chain(certificates)
                 .chain(mixed_extensions(members))
+                .chain(risks.iter().map(ToString::to_string))
                 .collect(),
         }
     }

@@ -1,6 +1,7 @@
 //! The options of `dqlitepy serve` for backups, and what they do before, at and after the node's start.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
@@ -25,6 +26,7 @@ use dqlitepy_backup::time_arguments::{parse_date, parse_duration};
 use dqlitepy_backup::writing::job::{Job, Target};
 use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_base::terminal::notify;
+use dqlitepy_cluster::{BackupState, Note};
 use dqlitepy_common::secret::Secret;
 use dqlitepy_connect::{self as connect, Connect};
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -97,6 +99,23 @@ pub struct NodeOptions {
 impl NodeOptions {
     pub fn restores(&self) -> bool {
         self.restore_from.is_some()
+    }
+
+    /// Adds the settings that members compare. A store's name may reveal an account.
+    pub(crate) fn describe(&self, note: &mut Note) {
+        let Some(store) = &self.backup else {
+            return note.set("backup", "none");
+        };
+        note.set_hidden("backup", store.trim_end_matches('/'));
+        note.set(
+            "backup-keep",
+            self.backup_keep.map_or("none".to_owned(), |it| format!("{it:?}")),
+        );
+        let recipients = BTreeSet::from_iter(self.backup_recipient.iter().map(|it| it.trim()));
+        match recipients.is_empty() {
+            true => note.set("backup-recipient", "none"),
+            false => note.set_hidden("backup-recipient", &Vec::from_iter(recipients).join(",")),
+        }
     }
 
     /// Returns the stores that are folders, and the file with the secret key.
@@ -179,6 +198,19 @@ impl NodeBackup {
     pub(crate) fn metrics(&self) -> impl Fn() -> String + Send + Sync + use<> {
         let metrics = self.job.as_ref().map(|job| Arc::clone(&job.metrics));
         move || metrics.as_ref().map(|metrics| metrics.text()).unwrap_or_default()
+    }
+
+    /// Returns a function that adds the backup's state to the note. The wait for the other members before this call is no delay.
+    pub(crate) fn note_source(&self) -> impl Fn(&mut Note) + Send + Sync + use<> {
+        let (metrics, began) = (self.job.as_ref().map(|job| Arc::clone(&job.metrics)), Instant::now());
+        move |note| {
+            note.backup = metrics.as_ref().map(|it| BackupState {
+                age_seconds: it.confirmed().map_or(began.elapsed(), |at| at.elapsed()).as_secs(),
+                has_succeeded: it.confirmed().is_some(),
+                has_failed: it.has_failed(),
+                has_conflict: it.has_conflict(),
+            });
+        }
     }
 
     /// Returns what the status page needs, if the node has `--backup`.

@@ -8,6 +8,7 @@ mod extensions;
 mod http;
 mod http_places;
 mod manager;
+mod note;
 mod options;
 mod secret;
 mod server;

@@ -5,9 +5,9 @@ use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{env, process, thread};
+use std::{env, fs, process, thread};
 
-use dqlitepy_base::failure::{Cause, Failure, Result};
+use dqlitepy_base::failure::{Cause, Failure, Result, quoted};
 use dqlitepy_base::terminal::{notify, notify_status};
 
 use super::service::Service;
@@ -78,4 +78,24 @@ pub(super) fn is_permanent(failure: &Failure, directory: &Path, address: &str) -
         Cause::Library(dqlitepy::ErrorKind::Misuse) => directory.join("replaced").exists(),
         _ => false,
     }
+}
+
+/// Returns the name of the systemd unit that runs this process, unless it is a user's.
+pub(super) fn system_unit() -> Option<String> {
+    env::var_os("NOTIFY_SOCKET")?;
+    let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
+    let mut paths = groups.lines().filter(|line| line.contains("/system.slice/"));
+    paths.find_map(|path| Some(path.rsplit('/').next()?.strip_suffix(".service")?.to_owned()))
+}
+
+/// Returns the commands with which a host that `init` or `join` has set up enters the cluster that has replaced its own.
+pub(super) fn rejoining(failure: &Failure, directory: &Path, address: &str) -> Option<String> {
+    let unit =
+        system_unit().filter(|_| failure.cause != Cause::Invalid && is_permanent(failure, directory, address))?;
+    let config = format!("/etc/dqlitepy/{}.toml", unit.strip_prefix("dqlitepy-").unwrap_or(&unit));
+    let (data, kept) = (quoted(directory), quoted(&directory.with_extension("replaced")));
+    Path::new(&config).exists().then(|| format!(
+        "copy a new invitation from a member, and run `dqlitepy uninit --config {config}`, `mv -T {data} {kept}` and \
+         `dqlitepy join INVITATION --address {address} --config {config}`"
+    ))
 }

@@ -18,7 +18,7 @@ pub(super) fn follow(service: &Arc<Service>, file: Secret, mut used: TlsSecrets,
         return Ok(());
     }
     let (mut last, mut logged) = (None, None);
-    service.repeat("secret", LOOK, move |_| {
+    service.repeat("secret", LOOK, move |service| {
         let read = TlsSecrets::read(&file);
         // Only a content that is seen twice counts, because `cp` and `scp` write into the file.
         let content = read.as_ref().ok().map(TlsSecrets::file_content);
@@ -41,6 +41,7 @@ pub(super) fn follow(service: &Arc<Service>, file: Secret, mut used: TlsSecrets,
         if let Some(problem) = problem.as_ref().filter(|_| problem != logged) {
             log::warn!("the node keeps its certificates: {problem}");
         }
+        service.edit_note(|note| note.has_bad_secret = problem.is_some());
         logged = problem;
     })
 }

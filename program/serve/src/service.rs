@@ -1,4 +1,4 @@
-//! The state of `serve` that its HTTP pages report.
+//! The state of `serve` that its HTTP pages and its note report.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use dqlitepy::{MetricsFormat, Node, NodeState, Probe};
 use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_cluster::Note;
 
 type Metrics = Box<dyn Fn() -> String + Send + Sync>;
+type NoteSource = Box<dyn Fn(&mut Note) + Send + Sync>;
 type ProgramProbe = Box<dyn Fn() -> Result<()> + Send + Sync>;
 
 pub struct Service {
@@ -18,6 +20,8 @@ pub struct Service {
     /// Why the service is not ready, whatever the node's state is.
     holds: Mutex<Vec<String>>,
     metrics: Mutex<Vec<Metrics>>,
+    note: Mutex<Note>,
+    note_sources: Mutex<Vec<NoteSource>>,
     program: OnceLock<ProgramProbe>,
 }
 
@@ -34,6 +38,8 @@ impl Service {
             stopping: AtomicBool::new(false),
             holds: Mutex::default(),
             metrics: Mutex::default(),
+            note: Mutex::default(),
+            note_sources: Mutex::default(),
             program: OnceLock::new(),
         })
     }
@@ -85,6 +91,29 @@ impl Service {
     /// Appends the text that `source` returns to every answer of /metrics.
     pub fn add_metrics(&self, source: impl Fn() -> String + Send + Sync + 'static) {
         lock(&self.metrics).push(Box::new(source));
+    }
+
+    /// Changes the note that `status` gets from this node.
+    pub fn edit_note(&self, edit: impl FnOnce(&mut Note)) {
+        let mut note = lock(&self.note);
+        edit(&mut note);
+        if let (Some(node), Ok(text)) = (self.node(), serde_json::to_string(&*note))
+            && let Err(error) = node.set_note(&text)
+        {
+            log::warn!("the status of this host is outdated: {error}");
+        }
+    }
+
+    /// Lets `source` edit the note now, and then every few seconds.
+    pub fn add_note_source(&self, source: impl Fn(&mut Note) + Send + Sync + 'static) {
+        self.edit_note(&source);
+        lock(&self.note_sources).push(Box::new(source));
+    }
+
+    pub(super) fn refresh_note(&self) {
+        lock(&self.note_sources)
+            .iter()
+            .for_each(|source| self.edit_note(source));
     }
 
     /// Sets what /active asks.

@@ -19,6 +19,8 @@ pub struct Metrics {
     /// The store has every write up to this index of the raft log.
     index: AtomicU64,
     failures: AtomicU64,
+    /// An attempt has failed since `confirmed` last advanced.
+    has_failed: AtomicBool,
     has_conflict: AtomicBool,
 }
 
@@ -29,6 +31,7 @@ impl Metrics {
             confirmed: Mutex::new(None),
             index: AtomicU64::new(0),
             failures: AtomicU64::new(0),
+            has_failed: AtomicBool::new(false),
             has_conflict: AtomicBool::new(false),
         }
     }
@@ -38,6 +41,7 @@ impl Metrics {
         let mut confirmed = self.confirmed.lock().unwrap_or_else(PoisonError::into_inner);
         if confirmed.is_none_or(|confirmed| confirmed.is_before(moment)) {
             *confirmed = Some(moment);
+            self.has_failed.store(false, Ordering::Relaxed);
         }
     }
 
@@ -69,6 +73,11 @@ impl Metrics {
 
     pub fn count_failure(&self) {
         self.failures.fetch_add(1, Ordering::Relaxed);
+        self.has_failed.store(true, Ordering::Relaxed);
+    }
+
+    pub fn has_failed(&self) -> bool {
+        self.has_failed.load(Ordering::Relaxed)
     }
 
     pub fn text(&self) -> String {

@@ -10,6 +10,7 @@ use crate::host::lock;
 use crate::lent::RecordLocks;
 use crate::machine::Request;
 use crate::ordinary::{Barrier, around_rename};
+use crate::outside::Outside;
 use crate::plain::{self, is_sqlite, keep};
 use crate::protocol::{self, Content, Message, Purpose};
 use crate::pruned::Pruned;
@@ -24,6 +25,7 @@ use crate::{directories, listing};
 pub(crate) struct Answers {
     pub(crate) folder: Arc<Folder>,
     pub(crate) guard: Arc<Guard>,
+    pub(crate) outside: Arc<Outside>,
     /// The extension's settings besides the database's name: keys and values in turn.
     pub(crate) settings: Vec<String>,
     pub(crate) snapshots: Snapshots,
@@ -145,7 +147,11 @@ impl Answers {
             task.mode = crate::placeholder::mode(&file).or_else(|| client?.private_mode());
             task.owner = task.mode.and(client).and_then(Client::owner);
         }
-        perform(folder, &mut task, &mut Local(&file))
+        let reply = perform(folder, &mut task, &mut Local(&file))?;
+        if matches!(reply, Reply::Database(_)) {
+            self.outside.note_use_of_folder();
+        }
+        Ok(reply)
     }
 
     /// Returns the database that a program gets in place of the file.

@@ -12,7 +12,7 @@
 //! | `snapshots`, `replacements`, `directories`, `upkeep` | read and write databases as files; rename directories; background work |
 //! | `requests` | takes a request to its end, with its import or export |
 //! | `follow` | applies the other hosts' changes |
-//! | `steps`, `observe` | carry out the machine's plans; describe a path for it |
+//! | `steps`, `observe`, `outside` | carry out the machine's plans; describe a path for it; databases beyond the folder |
 //! | `folder`, `permissions` | this host's state and placeholders; their modes and owners |
 //! | `flocks`, `tail` | keep programs' locks when a file is replaced; the bytes after a database's last page |
 //! | `plain`, `journal`, `placeholder`, `lent`, `catalog`, `refusal` | SQLite files; their stand-ins; the list of databases; programs' errors |
@@ -42,6 +42,7 @@ mod listing;
 mod machine;
 mod observe;
 mod ordinary;
+mod outside;
 mod permissions;
 mod placeholder;
 mod plain;
@@ -73,6 +74,7 @@ pub use guard::ADVICE;
 pub use host::{Event, Host, Options, lock};
 pub use listing::{Listed, list, list_served};
 pub use ordinary::{Barrier, Databases};
+pub use outside::Outside;
 pub use record::{Record, data_directory, utf8};
 pub use rule::{Patterns, Rule, with_suffix};
 pub use served::Served;

@@ -1,5 +1,6 @@
 //! The folder rule: decides which paths are replicated, and lists the files at them.
 
+use std::collections::BTreeSet;
 use std::fs::{self, Metadata};
 use std::os::unix::fs::FileExt;
 use std::path::{Component, Path, PathBuf};
@@ -56,6 +57,13 @@ impl Patterns {
             tied,
             names,
         })
+    }
+
+    /// Lists the patterns in a form that depends neither on their order nor on the folder's path.
+    pub fn canonical(&self) -> String {
+        let tied = self.tied.iter().map(|it| format!("./{it}"));
+        let all: BTreeSet<_> = tied.chain(self.names.iter().map(Pattern::to_string)).collect();
+        format!("{:?}", Vec::from_iter(all))
     }
 
     /// Returns whether a pattern names the folder itself, and so no path in it.

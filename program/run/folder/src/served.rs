@@ -13,6 +13,7 @@ use crate::guard::Guard;
 use crate::host::{Host, Options, lock};
 use crate::lent::RecordLocks;
 use crate::ordinary::{Barrier, Databases};
+use crate::outside::Outside;
 use crate::record::Record;
 use crate::rule::Rule;
 use crate::socket::Socket;
@@ -50,6 +51,7 @@ impl Served {
         let answers = Arc::new(Answers {
             folder: Arc::clone(&folder),
             guard,
+            outside: Outside::new(&folder),
             settings: options.extension,
             barrier: OnceLock::new(),
             closed: Mutex::default(),
@@ -61,7 +63,6 @@ impl Served {
             folder: Arc::clone(&folder),
             answers: Arc::clone(&answers),
             record: record.clone(),
-            outside: Mutex::default(),
         };
         socket.listen()?;
         Ok(Self {
@@ -75,6 +76,10 @@ impl Served {
     pub fn set_fence(&self, fence: &str) {
         fence.clone_into(&mut lock(&self.folder.fence));
         self.answers.guard.repeat_jobs();
+    }
+
+    pub fn outside(&self) -> Arc<Outside> {
+        Arc::clone(&self.answers.outside)
     }
 
     pub fn direct(&self) -> Direct {

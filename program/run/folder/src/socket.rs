@@ -1,6 +1,5 @@
 //! Listens for the preloaded library and for `run --attach`, and answers each connection on a thread of its own.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
@@ -23,8 +22,6 @@ use crate::record::Record;
 const PATIENCE: Duration = Duration::from_secs(60);
 /// How long an alarm may wait for a `run --attach` that does not read.
 const ALARM_PATIENCE: Duration = Duration::from_secs(1);
-/// How many databases outside the folder are logged.
-const MOST_OUTSIDE: usize = 100;
 /// How many threads stay for later connections.
 const MOST_IDLE: usize = 4;
 
@@ -32,8 +29,6 @@ pub(crate) struct Socket {
     pub(crate) folder: Arc<Folder>,
     pub(crate) answers: Arc<Answers>,
     pub(crate) record: Record,
-    /// The databases outside the folder that have been logged.
-    pub(crate) outside: Mutex<BTreeSet<String>>,
 }
 
 /// Each thread answers the connection that it has accepted, because starting a thread takes longer than most answers.
@@ -109,7 +104,7 @@ impl Socket {
         match &request {
             // The sender waits for the end of the connection, so that its warning precedes its exit.
             Message::Warning(text) => log::warn!("{text}"),
-            Message::Outside(path) => self.log_outside(path),
+            Message::Outside(path) => self.answers.outside.add(path, path.as_ref()),
             Message::AwaitFiles | Message::FileSignal { .. } => {
                 ordinary::answer(self.answers.barrier.get(), &request, Client(link))?;
             }
@@ -124,19 +119,6 @@ impl Socket {
             },
         }
         Ok(())
-    }
-
-    fn log_outside(&self, path: &str) {
-        let mut logged = lock(&self.outside);
-        if logged.len() < MOST_OUTSIDE && logged.insert(path.to_owned()) {
-            let folder = self.folder.rule.root.display();
-            let text = format!("the program has opened {path}, which is outside {folder} and so NOT replicated");
-            if self.folder.catalog.live().is_ok_and(|live| live.is_empty()) {
-                log::warn!("{text}. That folder has no database yet: check --databases");
-            } else {
-                log::info!("{text}");
-            }
-        }
     }
 
     /// Sends alarms until the attached program has ended, and then those that its last actions cause.

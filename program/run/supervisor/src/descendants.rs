@@ -82,7 +82,7 @@ pub(super) fn has_foreign_proc() -> bool {
 }
 
 /// Returns the chosen children of this process and their descendants, as far as they have not ended.
-fn descendants(is_chosen: fn(Pid) -> bool) -> Vec<Pid> {
+pub(super) fn descendants(is_chosen: fn(Pid) -> bool) -> Vec<Pid> {
     let own = getpid().as_raw_pid();
     if has_foreign_proc() {
         return Vec::new();

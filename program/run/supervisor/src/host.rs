@@ -26,7 +26,7 @@ use super::parts::Parts;
 use super::reporter::Reporter;
 use super::status::{Exit, NODE_FAILED};
 use super::supervisor::Supervisor;
-use super::{attach, deadlines, files, leaving, mode, privacy, program, starting};
+use super::{attach, deadlines, files, leaving, mode, privacy, program, settings, starting, strays};
 
 /// The ports for a node without `--address`. They lie below those that the kernel hands out.
 const PORTS: std::ops::Range<u16> = 19_000..20_000;
@@ -71,6 +71,7 @@ pub(super) fn run(mut options: Run) -> std::result::Result<i32, Exit> {
     }
     let directory = utf8(&rule.directory)?.to_owned();
     let mut server = Server::new(&directory, &options.node)?;
+    settings::publish(&server, &options, &rule.shown)?;
     server.patience = REFUSED_FOR;
     server.has_balancer = options.instance.is_supervised();
     let service = Arc::clone(&server.service);
@@ -201,6 +202,16 @@ fn host(
         .mount
         .then(|| Mounted::start(server, options, &folder, files.as_deref(), supervisor.waker()))
         .transpose()?;
+    // The folder refers to the service and the node, which a strong reference would keep for ever.
+    let outside = Arc::downgrade(&folder.outside());
+    server.service.add_note_source(move |note| {
+        if let Some(outside) = outside.upgrade() {
+            note.set_outside(&outside.paths());
+            note.uses_folder = outside.uses_folder();
+        }
+    });
+    let watch = || strays::watch(folder.outside(), Arc::clone(&activity), options.node.service);
+    let _strays = options.mount.then(watch).transpose()?;
     let mut companions: Vec<&dyn Companion> = Vec::new();
     companions.extend(files.as_deref().map(|files| files as &dyn Companion));
     companions.extend(mounted.as_ref().map(|mount| mount as &dyn Companion));

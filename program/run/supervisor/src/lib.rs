@@ -6,7 +6,7 @@
 //! | --- | --- |
 //! | `host`, `attach`, `manage` | the commands `run`, `run --attach` and `folder` |
 //! | `instances` | starts and restarts the program when this host may run it |
-//! | `files` | connects `--files` |
+//! | `files`, `settings`, `strays` | connect `--files`; publish the settings; find databases outside a mount |
 //! | `tenant`, `mode`, `leaving` | keep a lease; agree on `--one-instance`, and report to the cluster; keep the node for the others' last writes |
 //! | `supervisor` | waits for the program and passes signals on |
 //! | `reaper` | the process that ends the program's processes, also if `run` dies |
@@ -44,8 +44,10 @@ mod privacy;
 mod program;
 mod reaper;
 mod reporter;
+mod settings;
 mod starting;
 mod status;
+mod strays;
 mod supervisor;
 mod tenant;
 mod tether;

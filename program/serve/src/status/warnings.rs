@@ -6,7 +6,7 @@ use dqlitepy::NodeState;
 use dqlitepy_base::report::size;
 use dqlitepy_cluster::leases::{BLOCKED_REMEDY, Program};
 use dqlitepy_cluster::{
-    EXPIRY_REMEDY, MIXED_MODES_REMEDY, Member, expiring, leader_of, member_fault, mixed_modes, only_copy,
+    EXPIRY_REMEDY, MIXED_MODES_REMEDY, Member, expiring, findings, leader_of, member_fault, mixed_modes, only_copy,
 };
 use serde::Serialize;
 
@@ -63,6 +63,11 @@ fn warning(text: &str, remedy: &'static str) -> Warning {
         text: text.to_owned(),
         remedy: remedy.to_owned(),
     }
+}
+
+fn sentence(text: &str) -> String {
+    let (first, rest) = text.split_at_checked(1).unwrap_or(("", text));
+    format!("{}{rest}.", first.to_uppercase())
 }
 
 fn rounded(seconds: f64) -> String {
@@ -139,6 +144,11 @@ pub(super) fn of_members(members: &[Member]) -> Vec<Warning> {
                 .map(|it| warning(&format!("{address} {it}."), it.remedy()).with("MEMBER", address)),
         );
     }
+    found.extend(findings(members).into_iter().map(|it| Warning {
+        level: if it.is_fault { Level::Critical } else { Level::Warning },
+        text: sentence(&it.text),
+        remedy: sentence(&it.remedy),
+    }));
     for (has_expired, text) in expiring(members) {
         let level = if has_expired { critical } else { warning };
         found.push(level(&format!("The certificate of {text}."), EXPIRY_REMEDY));

@@ -1,0 +1,219 @@
+//! Finds an operator's mistakes in the members' notes. Members without a note, such as those before 0.6, are left out.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use super::note::{BackupState, HIDDEN, Note};
+use super::survey::Member;
+
+/// The age at which a backup is a fault, and that age after a failed attempt.
+const LATE_SECONDS: u64 = 60;
+const FAILING_SECONDS: u64 = 30;
+
+#[derive(Clone, Copy, PartialEq)]
+enum Rule {
+    /// A difference can cost data.
+    Must,
+    /// The same, among the members with one backup store.
+    MustForStore,
+    /// The operator may have chosen the difference.
+    Should,
+}
+
+/// The keys of the settings that have to agree. Only the members that have a key are compared.
+const SETTINGS: [(&str, Rule); 16] = [
+    ("files", Rule::Must),
+    ("except", Rule::Must),
+    ("keep-deleted", Rule::Must),
+    ("voters", Rule::Must),
+    ("standbys", Rule::Must),
+    ("folder-variables", Rule::Must),
+    ("folder-argument", Rule::Must),
+    ("backup-keep", Rule::MustForStore),
+    ("backup-recipient", Rule::MustForStore),
+    ("backup", Rule::Should),
+    ("databases", Rule::Should),
+    ("program", Rule::Should),
+    ("mount", Rule::Should),
+    ("sticky-leader", Rule::Should),
+    ("reader-extensions", Rule::Should),
+    ("idle-transaction-timeout-ms", Rule::Should),
+];
+
+pub struct Finding {
+    /// Otherwise it is a warning.
+    pub is_fault: bool,
+    pub text: String,
+    /// Has commands between backticks.
+    pub remedy: String,
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}. What to do: {}", self.text, self.remedy)
+    }
+}
+
+/// A member's address and note.
+type Host<'a> = (&'a str, &'a Note);
+
+fn hosts(members: &[Member]) -> Vec<Host<'_>> {
+    let mut hosts: Vec<_> = members
+        .iter()
+        .filter_map(|it| Some((it.address.as_str(), it.answer.as_ref()?.note.as_ref()?)))
+        .collect();
+    hosts.sort_by_key(|(address, _)| *address);
+    hosts
+}
+
+pub fn findings(members: &[Member]) -> Vec<Finding> {
+    let (hosts, mut found) = (hosts(members), Vec::new());
+    for (key, rule) in SETTINGS {
+        match rule {
+            Rule::MustForStore => found.extend(
+                grouped(&hosts, "backup")
+                    .values()
+                    .filter_map(|it| difference(it, key, rule)),
+            ),
+            _ => found.extend(difference(&hosts, key, rule)),
+        }
+    }
+    found.extend(
+        hosts
+            .iter()
+            .flat_map(|host| [outside(host), backup(host), secret(host)])
+            .flatten(),
+    );
+    if hosts.len() == members.len() {
+        found.extend(lone_program(&hosts));
+    }
+    found
+}
+
+/// Describes the most recent backup, if a member makes one.
+pub(super) fn backup_summary(members: &[Member]) -> Option<String> {
+    let states = hosts(members).into_iter().filter_map(|(_, note)| note.backup.as_ref());
+    let best = states.min_by_key(|it| (!it.has_succeeded, it.age_seconds))?;
+    Some(match best.has_succeeded {
+        true => format!("{} s old", best.age_seconds),
+        false => "none has succeeded since the start".to_owned(),
+    })
+}
+
+fn grouped<'a>(hosts: &[Host<'a>], key: &str) -> BTreeMap<&'a str, Vec<Host<'a>>> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for &(address, note) in hosts {
+        if let Some(value) = note.settings.get(key) {
+            groups.entry(value.as_str()).or_default().push((address, note));
+        }
+    }
+    groups
+}
+
+fn difference(hosts: &[Host<'_>], key: &str, rule: Rule) -> Option<Finding> {
+    let mut groups = Vec::from_iter(grouped(hosts, key));
+    // The minority comes first, because it probably has the mistake.
+    groups.sort_by_key(|(_, hosts)| hosts.len());
+    let (_, note) = groups.first().filter(|_| groups.len() > 1)?.1.first()?;
+    let parts = groups.iter().zip(1..).map(|((value, hosts), number)| {
+        // The status page has no authentication, so it gets no digest either.
+        let value = match value.starts_with(HIDDEN) {
+            true => &format!("{HIDDEN} {number}"),
+            false => *value,
+        };
+        format!(
+            "{value} on {}",
+            Vec::from_iter(hosts.iter().map(|it| it.0)).join(" and ")
+        )
+    });
+    let (subject, change) = match key {
+        "folder-variables" => ("the variables that name the folder differ".to_owned(), "variables"),
+        "folder-argument" => ("the program's arguments differ".to_owned(), "program and folder"),
+        _ => (format!("the setting {key} differs"), "value"),
+    };
+    Some(Finding {
+        is_fault: rule != Rule::Should,
+        text: format!("{subject}: {}", Vec::from_iter(parts).join(", but ")),
+        remedy: format!(
+            "give all hosts the same {change}, and on each changed one {}",
+            restart(note)
+        ),
+    })
+}
+
+/// A program that also uses the folder probably keeps only a cache or a copy elsewhere.
+fn outside((address, note): &Host<'_>) -> Option<Finding> {
+    (!note.outside.is_empty()).then(|| Finding {
+        is_fault: !note.uses_folder,
+        text: format!("the program on {address} writes {} outside the folder, where nothing is replicated", note.outside.join(" and ")),
+        remedy: format!(
+            "point the program to the folder of --databases, or add the name of a file that may be lost to --except. Then {}. \
+             Data that was written outside stays there",
+            restart(note)
+        ),
+    })
+}
+
+fn backup((address, note): &Host<'_>) -> Option<Finding> {
+    let &BackupState {
+        age_seconds,
+        has_succeeded,
+        has_failed,
+        has_conflict,
+    } = note.backup.as_ref()?;
+    let log = unit(note).map_or("that host's log".to_owned(), |unit| {
+        format!("`journalctl -u {unit}` on that host")
+    });
+    let repair = format!("correct the store, its keys or its permissions; {log} has the cause");
+    let (state, remedy) = match has_succeeded {
+        _ if has_conflict => (
+            "goes to a store that another cluster uses".to_owned(),
+            format!("give this cluster a store of its own, and {}", restart(note)),
+        ),
+        _ if age_seconds < if has_failed { FAILING_SECONDS } else { LATE_SECONDS } => return None,
+        true => (format!("has not succeeded for {age_seconds} s"), repair),
+        false => (
+            format!("has never succeeded since its start {age_seconds} s ago"),
+            repair,
+        ),
+    };
+    Some(Finding {
+        is_fault: true,
+        text: format!("the backup of {address} {state}"),
+        remedy,
+    })
+}
+
+fn secret((address, note): &Host<'_>) -> Option<Finding> {
+    note.has_bad_secret.then(|| Finding {
+        is_fault: true,
+        text: format!("the host of {address} cannot use the file of its TLS secret, so its next start would fail"),
+        remedy: "copy that file from another member if it is damaged or missing, and run `chown USER FILE` and `chmod 600 FILE` \
+                 with the service's user".to_owned(),
+    })
+}
+
+/// Only `run` has the setting `except`.
+fn lone_program(hosts: &[Host<'_>]) -> Option<Finding> {
+    let mut running = hosts.iter().filter(|(_, note)| note.settings.contains_key("except"));
+    let (address, _) = running.next()?;
+    (hosts.len() > 1 && running.next().is_none()).then(|| Finding {
+        is_fault: false,
+        text: format!("only {address} has a program, so no host can take it over"),
+        remedy: "start another member with the same options and program".to_owned(),
+    })
+}
+
+/// People copy the name into a shell.
+fn unit(note: &Note) -> Option<&str> {
+    let is_plain = |name: &&str| {
+        !name.starts_with('-') && name.chars().all(|it| it.is_ascii_alphanumeric() || "-_.@".contains(it))
+    };
+    note.unit.as_deref().filter(is_plain)
+}
+
+fn restart(note: &Note) -> String {
+    unit(note).map_or("restart dqlitepy".to_owned(), |unit| {
+        format!("run `systemctl restart {unit}`")
+    })
+}
