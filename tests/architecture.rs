@@ -140,7 +140,10 @@ const PARTS: &[(&str, &[&str])] = &[
 /// The layers inside crates of the program, from the bottom up. A module may use those before it.
 const PROGRAM_LAYERS: &[(&str, &[&str])] = &[
     ("program/base/src", &["failure", "output", "terminal", "report", "lib"]),
-    ("program/cli/src", &["config", "commands", "setup", "cli", "main"]),
+    (
+        "program/cli/src",
+        &["config", "variables", "setup", "commands", "cli", "main"],
+    ),
 ];
 
 /// The modules of crates/os, and the two that it uses itself.
