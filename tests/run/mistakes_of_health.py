@@ -121,7 +121,7 @@ def lost_hosts_return_after_a_recovery_and_a_rotation(site):
     for host in lost:
         host.wait_for_boot()
         host.wait_for_unit("ActiveState", "failed")
-        assert host.unit("ExecMainStatus") == "78" and "this host is active" not in host.sh("journalctl -bu dqlitepy")
+        assert host.unit("ExecMainStatus") == "78" and "this host is active" not in host.sh("journalctl -b -u dqlitepy")
     for host in lost:
-        message = host.sh("journalctl -bu dqlitepy | grep 'replaced by a recovery' | tail -n 1")
+        message = host.sh("journalctl -b -u dqlitepy | grep 'replaced by a recovery' | tail -n 1")
         site.follow(host, message, INVITATION="dqlitepy.invitation", ADDRESS=f"{host.ip}:9001")
