@@ -71,6 +71,7 @@ def test_a_backup_into_the_store_of_the_service_is_encrypted_like_it(node):
     ok("restore", "--config=a.toml", "--output=copy.db")
 
 
+@pytest.mark.long
 @pytest.mark.needs("root")
 def test_root_reads_its_keys_and_becomes_the_user_of_the_service():
     # Other users reach neither tmp_path nor the build.
