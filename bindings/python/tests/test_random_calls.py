@@ -281,10 +281,10 @@ def outcome(side, step, state=STATE):
     return result, connection.in_transaction, connection.isolation_level, run_statement(side, state, ())
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", [*SEEDS[:3], *(pytest.param(seed, marks=pytest.mark.long) for seed in SEEDS[3:])])
 @pytest.mark.parametrize("driver", [Driver, AsyncDriver])
 def test_random_calls(steps, node, database, driver, seed):
-    choose, history = random.Random(f"{driver.__name__} {seed}"), []
+    choose, history = random.Random(f"{driver.__name__} {2 * seed + (steps == 'ctypes')}"), []
     with closing(Reference()) as theirs, closing(driver(node, database)) as ours:
         for side in (theirs, ours):
             side.executescript(SCHEMA)
