@@ -14,6 +14,7 @@ import asyncio
 import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from uuid import UUID, uuid4
 
 from fastapi import FastAPI
 from sqlalchemy import select
@@ -22,6 +23,8 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 import libdqlitepy
 
+FIRST = UUID(int=0)
+
 
 class Base(DeclarativeBase):
     pass
@@ -29,7 +32,9 @@ class Base(DeclarativeBase):
 
 class Note(Base):
     __tablename__ = "note"
-    id: Mapped[int] = mapped_column(primary_key=True)
+    # A replay fails if another writer has taken its row id meanwhile, as can happen on an overloaded host. This table has none.
+    __table_args__ = ({"sqlite_with_rowid": False},)
+    id: Mapped[UUID] = mapped_column(primary_key=True, default=uuid4)
     text: Mapped[str]
 
 
@@ -53,7 +58,7 @@ app = FastAPI(lifespan=lifespan)
 
 
 @app.post("/notes")
-async def add(text: str) -> int:
+async def add(text: str) -> UUID:
     note = Note(text=text)
     async with Session.begin() as session:
         session.add(note)
@@ -61,7 +66,7 @@ async def add(text: str) -> int:
 
 
 @app.get("/notes")
-async def notes(after: int = 0) -> dict[int, str]:
+async def notes(first: UUID = FIRST) -> dict[UUID, str]:
     async with Session() as session:
-        page = await session.scalars(select(Note).where(Note.id > after).order_by(Note.id).limit(50))
+        page = await session.scalars(select(Note).where(Note.id >= first).order_by(Note.id).limit(50))
         return {note.id: note.text for note in page}

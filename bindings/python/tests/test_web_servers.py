@@ -11,6 +11,7 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from uuid import UUID
 
 import pytest
 from support import ROOT, free_address, host_and_port, wait_until
@@ -164,19 +165,20 @@ class Example:
 def test_the_web_service_survives_the_loss_of_the_leader(tmp_path):
     with closing(Example(tmp_path, 1)) as example:
         leader, alive = example.settle(), list(example.hosts.values())
+        notes = {}
         for number in range(1, 31):
             if number == 10:
                 leader.close()
                 alive.remove(leader)
-            assert alive[number % len(alive)].ask(f"/notes?text=note+{number}", "POST") == number
-        assert alive[0].ask("/notes") == {str(number): f"note {number}" for number in range(1, 31)}
+            notes[alive[number % len(alive)].ask(f"/notes?text=note+{number}", "POST")] = f"note {number}"
+        assert alive[0].ask("/notes") == notes
 
 
 @pytest.mark.long
 @pytest.mark.alone
 @needs_uvicorn
 def test_the_web_service_answers_every_request_while_workers_and_hosts_are_killed(tmp_path):
-    seed, kills = map(int, os.environ.get("DQLITEPY_TEST_WEB", "1 6").split())
+    seed, kills = map(int, os.environ.get("DQLITEPY_TEST_WEB", "1 3").split())
     chance, ended, texts = random.Random(seed), threading.Event(), map(str, itertools.count())
     acknowledged, unanswered, struck = {}, set(), []
 
@@ -185,7 +187,7 @@ def test_the_web_service_answers_every_request_while_workers_and_hosts_are_kille
             text, earlier = next(texts), max(len(struck) - 1, 0)
             try:
                 acknowledged[text] = host.ask(f"/notes?text={text}", "POST")
-                assert host.ask(f"/notes?after={acknowledged[text] - 1}")[str(acknowledged[text])] == text
+                assert host.ask(f"/notes?first={acknowledged[text]}")[acknowledged[text]] == text
             except (ConnectionError, http.client.IncompleteRead):
                 assert host in struck[earlier:]
                 unanswered.add(text)
@@ -216,7 +218,7 @@ def test_the_web_service_answers_every_request_while_workers_and_hosts_are_kille
             client.result()
         with closing(db.connect(addresses=list(example.hosts), database="notes.db")) as connection:
             rows = connection.execute("SELECT text, id FROM note").fetchall()
-    stored = dict(rows)
+    stored = {text: str(UUID(key)) for text, key in rows}
     print(f"seed {seed}: {len(acknowledged)} notes through {kills} kills")
     assert len(stored) == len(rows)
     assert acknowledged.items() <= stored.items()

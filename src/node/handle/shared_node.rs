@@ -234,6 +234,10 @@ impl Local for SharedNode {
         self.instance().is_some()
     }
 
+    fn is_restarting(&self) -> bool {
+        !self.is_serving()
+    }
+
     fn dial(&self) -> Result<Stream> {
         let restarts = || Error::new(Kind::Retry, format!("the node at {} restarts", self.me.address));
         let stream = self.instance().ok_or_else(restarts)?.dial_stream()?;

@@ -64,7 +64,9 @@ impl Session {
         let replay = &mut self.replay;
         replay.origin = survey.filter(|_| !replay.is_replaying).map(|it| (it.origin, now));
         if std::mem::replace(&mut replay.surveyed_connection, replay.connections) != replay.connections {
-            let time = time_to_yield(survey.and_then(|it| it.leader_age), replay.connections > 1, voters);
+            // Other sessions may have outlived the restart of a shared node, even if this one is new.
+            let follows_loss = replay.connections > 1 || self.connector.host_node().is_some();
+            let time = time_to_yield(survey.and_then(|it| it.leader_age), follows_loss, voters);
             replay.yields_until = (!time.is_zero()).then(|| now + time);
         }
     }

@@ -242,6 +242,9 @@ impl Connector {
 
     fn dial_host_node(&self, node: &HostNode, deadline: Instant) -> Result<Conn> {
         let unused = |why| Err(Error::new(Kind::Stale, format!("the node at {} {why}", node.address)));
+        if self.dialer.local.as_ref().is_some_and(|local| local.is_restarting()) {
+            return unused("restarts");
+        }
         if node.is_avoided() {
             return unused("has not answered lately");
         }
@@ -342,7 +345,9 @@ impl Connector {
         if let ([only], true) = (&*self.addresses, next.is_empty()) {
             next.push_back(only.to_string());
         }
-        let mut asked = Vec::new();
+        // Its port is open long before it answers. A replay that waited there would find the write lock taken.
+        let restarting = self.dialer.local.iter().filter(|local| local.is_restarting());
+        let mut asked: Vec<_> = restarting.map(|local| local.address().to_owned()).collect();
         while let Some(address) = next.pop_front() {
             if asked.contains(&address) || asked.len() == QUICK_QUESTIONS {
                 continue;

@@ -21,6 +21,10 @@ pub trait Local: Send + Sync {
     fn is_in_process(&self) -> bool {
         true
     }
+    /// Returns true while a shared node is between two processes, or loads its data.
+    fn is_restarting(&self) -> bool {
+        false
+    }
     fn dial(&self) -> Result<Stream>;
     /// Returns the addresses of nodes that may know the leader: the other members and the configured addresses.
     fn peers(&self) -> Vec<Address>;
