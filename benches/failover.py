@@ -1,6 +1,7 @@
 """Measures the time from a fault until the next write through a survivor, with default timers. Needs root.
 
-takeover.py has the cases in which a program moves to another host, and leases.py those of leases.
+takeover.py has the cases in which a program moves to another host, leases.py those of leases, and replays.py
+those that count failed transactions.
 Exits with 1 if a median or a maximum is above its target, so run it on a quiet machine.
 """
 
@@ -18,6 +19,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
 from leases import LEASES
 from orm import orm_table
+from replays import REPLAYS
 from support.harness import OK, Cluster, Node
 from support.network import Namespaces
 from support.waiting import wait_until
@@ -121,14 +123,15 @@ def measure(case: Case, rounds: int) -> list[float]:
 
 
 def main() -> int:
+    others = TAKEOVERS | LEASES | REPLAYS
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--case", action="append", choices=[*CASES, *TAKEOVERS, *LEASES], help="default: all")
+    parser.add_argument("--case", action="append", choices=[*CASES, *others], help="default: all")
     parser.add_argument("--rounds", default=20, type=int)
     given = parser.parse_args()
     missed = False
-    for name in given.case or [*CASES, *TAKEOVERS, *LEASES]:
+    for name in given.case or [*CASES, *others]:
         if name not in CASES:
-            missed |= not (TAKEOVERS | LEASES)[name](name, given.rounds)
+            missed |= not others[name](name, given.rounds)
             continue
         case = CASES[name]
         times = measure(case, given.rounds)
