@@ -236,6 +236,29 @@ def test_no_replay_after_an_operators_end(scene, sql):
     scene.check_lost()
 
 
+def test_no_replay_after_an_operators_end_in_the_middle_of_rows(scene):
+    scene.db = scene.stack.enter_context(closing(libdqlitepy.connect(scene.node, scene.name, autocommit=True, replay=True)))
+    # Without the proxy, no buffer can take one of these rows. So the leader keeps sending.
+    cursor = scene.begin().execute(NUMBERS + "SELECT zeroblob(8000000) FROM s")
+    with libdqlitepy.Client([scene.node.address]) as client:
+        (holder,) = support.wait_until(
+            lambda: [it for it in client.sessions().sessions if (it.database, it.state) == (scene.name, "sending")]
+        )
+        client.end_session(holder.id)
+    with pytest.raises(TransactionLostError, match="an operator"):
+        cursor.fetchall()
+    scene.check_lost()
+
+
+@pytest.mark.parametrize("sql", ["PRAGMA main.data_version;", "SELECT * FROM pragma_data_version", None])
+def test_no_replay_after_the_caller_has_checked_that_the_database_is_unchanged(scene, sql):
+    db = scene.begin()
+    db.execute(sql).fetchall() if sql else db.database_version()
+    scene.fail("database's version", lambda: scene.other.execute(CHANGE))
+    scene.begin().execute("SELECT 1 AS data_version")
+    scene.commit()
+
+
 def test_no_replay_after_the_limit_for_idle_transactions(tmp_path):
     with proxied_node(tmp_path, idle_transaction_timeout_ms=50) as node, ExitStack() as stack:
         scene, client = Scene(node, stack), stack.enter_context(libdqlitepy.Client([node.address]))

@@ -70,6 +70,10 @@ pub enum Obstacle {
     Stopped,
     /// Repeating a refused COMMIT could commit a part of the transaction.
     RefusedCommit,
+    /// An operator or a limit has ended the session, whose connection closed without that reason.
+    Ended,
+    /// The caller has asked whether the database has changed, and a new connection cannot confirm the answer.
+    SawVersion,
     TemporaryState,
     LeaseLost,
     /// The `Origin` could not be read.
@@ -88,6 +92,8 @@ impl fmt::Display for Obstacle {
             Self::NoMemory => f.write_str("there was no memory to record it"),
             Self::Stopped => f.write_str("one of its statements was interrupted or met a limit"),
             Self::RefusedCommit => f.write_str("an earlier COMMIT of it was refused"),
+            Self::Ended => write!(f, "an operator or the limit for idle transactions {SESSION_ENDED}"),
+            Self::SawVersion => f.write_str("it has read the database's version"),
             Self::TemporaryState => f.write_str("temporary tables or other state were lost with the connection"),
             Self::LeaseLost => f.write_str("the session's lease is lost"),
             Self::UnknownOrigin => f.write_str("the leader did not report the database's schema version"),
@@ -217,6 +223,13 @@ impl<C: Copy> Record<C> {
             obstacle,
             ..Self::new(self.limit)
         };
+    }
+
+    /// Returns the SQL of each step.
+    pub fn texts(&self) -> impl Iterator<Item = &str> {
+        self.entries.iter().scan(0, |start, entry| {
+            self.sql.get(std::mem::replace(start, entry.sql_end)..entry.sql_end)
+        })
     }
 
     pub fn obstacle(&self) -> Option<&Obstacle> {

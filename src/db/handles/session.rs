@@ -279,6 +279,10 @@ impl SharedSession {
 
     /// Returns the database's version, a Raft log index at or after its last change. Checks with the leader that it is current.
     pub(crate) fn database_version(&self) -> Result<u64> {
+        // If another thread is in a call, this one only watches beside that thread's transaction.
+        if let Some(mut core) = self.core.try_lock() {
+            core.replay.note_version_read();
+        }
         self.changes()?
             .confirmed_version(&self.database)
             .inspect(|_| self.note_change())

@@ -29,6 +29,9 @@ impl Session {
         if let Some(conn) = self.conn.take() {
             self.has_abandoned_leader = conn.is_abandoned;
         }
+        if self.is_inside() && self.token.is_some() {
+            self.replay.lost_writer = self.writer();
+        }
         self.token = None;
         self.cache.clear();
         self.conditional = None;

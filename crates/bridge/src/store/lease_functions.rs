@@ -25,7 +25,7 @@ struct Function {
     run: fn(&mut File, &[u8], Duration) -> Option<i64>,
 }
 
-static FUNCTIONS: [Function; 10] = [
+static FUNCTIONS: [Function; 11] = [
     Function {
         name: c"dqlitepy_lease_fence",
         arguments: 1,
@@ -85,6 +85,15 @@ static FUNCTIONS: [Function; 10] = [
         arguments: 0,
         needs_write_lock: false,
         run: |file, _, _| file.connection.last_deletion().1.try_into().ok(),
+    },
+    Function {
+        name: c"dqlitepy_was_ended",
+        arguments: 1,
+        needs_write_lock: false,
+        run: |file, writer, _| {
+            let writer = str::from_utf8(writer).ok()?.parse().ok()?;
+            Some(file.storage.ended_writers.lock().contains(&writer).into())
+        },
     },
     Function {
         name: c"dqlitepy_leader_age",

@@ -17,6 +17,7 @@ mod snapshots;
 pub mod transactions;
 mod vfs;
 
+use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -64,6 +65,8 @@ pub struct Storage {
     catch_up: Mutex<catch_up::CatchUp>,
     /// When a statement last had to wait for the disk, in seconds since the machine's boot. 0: never.
     last_miss: AtomicU64,
+    /// The writer ids of the last sessions that an operator or a limit has ended, newest first.
+    ended_writers: Mutex<VecDeque<u64>>,
     /// Whether this node's dqlite instance has stopped. The data directory must not be accessed afterwards, because another node
     /// may be using it.
     is_closed: AtomicBool,
@@ -109,6 +112,7 @@ impl Storage {
             prepared: Mutex::default(),
             catch_up: Mutex::default(),
             last_miss: AtomicU64::new(0),
+            ended_writers: Mutex::default(),
             is_closed: AtomicBool::new(false),
         })
     }

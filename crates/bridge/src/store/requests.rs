@@ -320,6 +320,18 @@ extern "C" fn glue_file_writes_without_lease(file: &mut File) -> bool {
     or_default(|| file.connection.has_write_lock() && file.connection.has_lost_lease() == Ok(true))
 }
 
+/// Remembers that a session was ended. Its connection may close before the client learns that, and the client must not replay.
+// SAFETY: the C code defines no function of this name.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_note_ended_writer(storage: &Storage, writer: u64) {
+    const KEPT: usize = 1024;
+    or_default(|| {
+        let mut ended = storage.ended_writers.lock();
+        ended.truncate(KEPT - 1);
+        ended.push_front(writer);
+    });
+}
+
 /// Tells the timers of leases that the node leads in `term`. `now` counts milliseconds from the machine's boot.
 // SAFETY: the C code defines no function of this name.
 #[unsafe(no_mangle)]

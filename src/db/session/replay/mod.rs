@@ -10,7 +10,7 @@ mod survey;
 use std::env;
 use std::time::Instant;
 
-use dqlitepy_session::replay::{DEFAULT_LIMIT, Origin, Record, is_lost_leader};
+use dqlitepy_session::replay::{DEFAULT_LIMIT, Obstacle, Origin, Record, is_lost_leader};
 
 use crate::db::session::failure::Failed;
 use crate::db::session::foreign_keys::{ForeignKeyMode, ForeignKeys};
@@ -19,6 +19,7 @@ use crate::db::session::state::ConnectionState;
 use crate::db::session::{Keep, Session};
 use crate::db::sql::Variant;
 use crate::error::{Error, Result};
+use crate::wire::Writer;
 
 const VARIABLE: &str = "DQLITEPY_REPLAY";
 /// A smaller number in the variable is more likely a mistake than a limit.
@@ -43,6 +44,8 @@ pub(in crate::db) struct Replay {
     is_replaying: bool,
     open: Option<Box<Recording>>,
     lost_leaders: LostLeaders,
+    /// The last connection that was closed inside a transaction.
+    pub(super) lost_writer: Option<Writer>,
     pub(in crate::db) lease: Option<LeaseCheck>,
     /// The number of connections so far, and that number at the last survey.
     pub(super) connections: u64,
@@ -114,6 +117,13 @@ impl Replay {
     /// Leaves the open transaction without replay.
     pub(in crate::db) fn stop_recording(&mut self) {
         self.open = None;
+    }
+
+    /// Rules out a replay of the open transaction, whose writes may depend on the database being unchanged.
+    pub(in crate::db) fn note_version_read(&mut self) {
+        if let Some(open) = &mut self.open {
+            open.record.forbid(Obstacle::SawVersion);
+        }
     }
 
     /// Returns true if the caller will not see the result of the present statement, so that the metrics omit it.

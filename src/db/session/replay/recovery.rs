@@ -10,6 +10,7 @@ use super::{Call, Method, Recording};
 use crate::client::Conn;
 use crate::db::session::Session;
 use crate::db::session::attempt::receive_part;
+use crate::db::session::failure::Failed;
 use crate::db::session::part::Part;
 use crate::db::session::transaction::Transaction;
 use crate::db::sql::{Kind as Sql, Statement, statements};
@@ -97,12 +98,16 @@ impl Session {
         let origin = match open.record.obstacle() {
             Some(obstacle) => Err(obstacle.clone()),
             None if self.state.has_objects => Err(Obstacle::TemporaryState),
+            None if open.record.texts().any(reads_data_version) => Err(Obstacle::SawVersion),
             None => open.origin.ok_or(Obstacle::UnknownOrigin),
         }?;
         (self.state, self.foreign_keys, self.transaction) = (open.state.clone(), open.foreign_keys, Transaction::None);
         self.reconnect(deadline).map_err(Obstacle::Failed)?;
         if self.replay.lease.as_ref().is_some_and(|is_held| !is_held()) {
             return Err(Obstacle::LeaseLost);
+        }
+        if self.was_ended(deadline).map_err(Obstacle::Failed)? {
+            return Err(Obstacle::Ended);
         }
         let (mut rest, mut has_lock) = (None, open.has_written);
         open.record.replay(|step| {
@@ -137,6 +142,22 @@ impl Session {
         self.replay
             .lost_leaders
             .check(&self.address, term, &self.connector, deadline)
+    }
+
+    /// Asks whether the leader has closed the lost connection on purpose. In the middle of rows it cannot send the reason.
+    fn was_ended(&mut self, deadline: Instant) -> Result<bool> {
+        let term = self.writer().map(|writer| writer.term);
+        let Some(lost) = self.replay.lost_writer.filter(|lost| Some(lost.term) == term) else {
+            return Ok(false);
+        };
+        let sql = format!("SELECT dqlitepy_was_ended('{}')", lost.id);
+        self.attempts(&statement_of(&sql)?, deadline, |session| {
+            match session.integers(&sql, deadline) {
+                // The leader is older, or this client may only read.
+                Err(Failed::Refused(_) | Failed::Misreported) => Ok(false),
+                answer => Ok(answer? == [1]),
+            }
+        })
     }
 
     /// Repeats the statement that has begun the transaction, and sets `has_lock` if that takes the write lock.
@@ -229,6 +250,12 @@ impl Session {
         }
         Ok(())
     }
+}
+
+/// Each connection counts this version by itself, so an equal result would not show that the database is unchanged.
+fn reads_data_version(sql: &str) -> bool {
+    statements(sql).any(|it| it.kind == Sql::Pragma && it.last_name() == "data_version")
+        || sql.to_ascii_lowercase().contains("pragma_data_version")
 }
 
 fn statement_of(sql: &str) -> Result<Statement<'_>> {
