@@ -8,6 +8,7 @@ import tempfile
 from pathlib import Path
 
 import pytest
+from mock_store import MockStore
 from stores import fails, ok
 from support import LIBRARY, PROGRAM, free_address
 from support.harness import Cluster
@@ -60,6 +61,29 @@ def test_commands_get_the_variables_of_the_service(monkeypatch):
     assert "other users can write" in fails("run", "--config=a.toml", code=78)
 
 
+def test_an_attached_program_gets_paths_but_no_passwords():
+    plain = ["VALKEY_DIR=/var/lib/app", "TOKEN_DB=/var/lib/app/t.db", "DB=file:/var/lib/app/keys.db?_foreign_keys=on"]
+    secret = ["MYSQL_PWD=hunter2", "API_KEYS=/hunter2/x", "KEY2=hunter2", "DSN=host=a password=hunter2", "U=x://a?token=hunter2"]
+    private("a.toml", 'databases = "app"')
+    private("a.env", "\n".join(plain + secret))
+    shown = ok("run", "--databases=app", "--", PROGRAM, "run", "--config=a.toml", "--attach", "--", "env").splitlines()
+    assert [it for it in plain + secret if it in shown] == plain
+
+
+@pytest.mark.parametrize("prefix", ["", "DQLITEPY_BACKUP_"])
+def test_the_profile_of_the_caller_outranks_the_keys_of_the_service(monkeypatch, prefix):
+    os.mkdir(".aws")
+    private(".aws/credentials", "[admin]\naws_access_key_id=admin\naws_secret_access_key=x\n")
+    private("a.toml", 'backup = "s3://backups/db"')
+    private("a.env", f"{prefix}AWS_ACCESS_KEY_ID=service\n{prefix}AWS_SECRET_ACCESS_KEY=x\n")
+    with MockStore() as mock:
+        monkeypatch.setenv("AWS_ENDPOINT_URL", mock.url)
+        for signer in ("service", "admin"):
+            run("backup", "--list", "--config=a.toml")
+            assert f"Credential={signer}/" in mock.requests[-1].headers["Authorization"]
+            monkeypatch.setenv("AWS_PROFILE", "admin")
+
+
 @pytest.mark.needs("age")
 def test_a_backup_into_the_store_of_the_service_is_encrypted_like_it(node):
     subprocess.run(["age-keygen", "-o", "key"], check=True, capture_output=True)
@@ -86,6 +110,13 @@ def test_root_reads_its_keys_and_becomes_the_user_of_the_service():
         of_root = shutil.copy(f"{top}/a.secret", Path.cwd())
         assert subprocess.check_output([*program, "run", "--tls-secret", of_root], timeout=120) == b"nobody\n"
         assert all(path.stat().st_uid for path in Path(top, "a.data").rglob("*"))
+
+        os.chmod(".", 0o700)
+        refused = subprocess.run([*program, "run", "--restore-from=store"], capture_output=True, text=True, timeout=120)
+        # Root may run the service itself with another user's secret, as in a container.
+        subprocess.run(["chown", "-R", "root", f"{top}/a.data", f"{top}/app"], check=True)
+        as_root = subprocess.run([*program, "run", "--", "id", "-u"], stdout=subprocess.PIPE, timeout=120)
+        assert ("has a relative path" in refused.stderr, as_root.stdout) == (True, b"0\n")
 
 
 def test_init_tries_the_ports_and_the_script():

@@ -225,6 +225,7 @@ def root_works_in_the_folder(site):
     assert active.sh("tar -xf copy.tar ./app.db; sqlite3 app.db 'SELECT * FROM upload'").strip() == upload
     assert "0" not in active.sh(f"{attach} grep -E '^(Uid|Gid|Groups):' /proc/self/status").split()
     active.sh(f"{attach} runuser -u dqlitepy -- ls {FOLDER}")
+    active.sh(f"{attach} nice sh -c 'runuser -u dqlitepy -- ls {FOLDER} > /root/listing'")
 
     restore = "dqlitepy restore /root/store --yes --database app.db --as"
     active.sh(f"dqlitepy backup /root/store; {restore} restored.db")

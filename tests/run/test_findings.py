@@ -1,10 +1,12 @@
 """`status --check` names settings that differ, databases outside the folder, and backups that fail."""
 
+import ctypes
 import json
 import sys
 
 import pytest
-from support import PROGRAM
+from libdqlitepy import Node
+from support import LIBRARY, PROGRAM, free_address
 
 from .hosts import execute
 from .recipes import wait_slowly
@@ -35,7 +37,7 @@ def wait_for_status(host, code, *words):
     return wait_slowly(shown, 20, check)
 
 
-def test_settings_are_compared_and_can_change_host_by_host(hosts):
+def test_settings_are_compared_and_can_change_host_by_host(hosts, tmp_path):
     first, second = hosts(2).nodes
     common = ("--service", "--one-instance")
     program = ("sh", "-c", "exec sleep 3600", "password=hunter2")
@@ -54,7 +56,8 @@ def test_settings_are_compared_and_can_change_host_by_host(hosts):
 
     second.stop()
     respelled = ("--except=uploads/", f"--except={second.folder}/a/b", "--voters=3", "--keep-deleted=168h")
-    second.start(*common, *respelled, program=program, DATA=str(second.folder)).ready()
+    (tmp_path / "link").symlink_to(second.folder)
+    second.start(*common, *respelled, program=program, DATA=f"sqlite:///{tmp_path}/link/new.db").ready()
     assert "program differs" not in wait_for_status(first, 0)
 
 
@@ -78,6 +81,16 @@ def test_a_database_outside_the_folder_is_named(host, tmp_path, options, manner)
     wait_for_status(host, 0, f"Warning: {text}")
     (home / "app.db").unlink()
     wait_slowly(lambda: "Warning" not in wait_for_status(host, 0), 20, "the end of the warning")
+
+
+def test_a_long_copy_is_only_a_warning(tmp_path):
+    address = free_address()
+    with Node(address, tmp_path / "node") as node:
+        for age, has_failed, word in ((600, False, "Warning"), (3600, False, "Fault"), (30, True, "Fault")):
+            note = json.dumps({"backup": {"age_seconds": age, "has_failed": has_failed}})
+            assert ctypes.CDLL(str(LIBRARY)).dqlitepy_node_set_note(ctypes.c_uint64(node._handle), note.encode()) == 0
+            done = execute(PROGRAM, "status", "--check", address, check=False)
+            assert f"{word}: the backup of {address}" in done.stderr and done.returncode == (word == "Fault")
 
 
 @LONG

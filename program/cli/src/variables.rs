@@ -112,19 +112,24 @@ pub(crate) fn is_of_store(name: &str) -> bool {
             .any(|it| plain.starts_with(it))
 }
 
-/// Judges by the words of the name, and by a password in a URL.
+/// Judges by the words of the name, and by a password in a URL or a connection string.
 pub(crate) fn is_secret(name: &str, value: &str) -> bool {
-    const ENDINGS: [&str; 8] = [
-        "SECRET",
-        "KEY",
-        "TOKEN",
-        "PASS",
-        "PASSWD",
-        "PASSWORD",
-        "PASSPHRASE",
-        "IDENTITY",
-    ];
-    let name = name.to_ascii_uppercase();
+    let mut parameters = value.rsplit('=').skip(1);
     let host = value.split_once("://").and_then(|(_, rest)| rest.split('/').next());
-    name.split('_').any(|word| ENDINGS.iter().any(|it| word.ends_with(it))) || host.is_some_and(|it| it.contains('@'))
+    // Without a path such as VALKEY_DIR or TOKEN_DB, a job would use another database.
+    let top = value.strip_prefix('/').and_then(|it| it.split('/').next());
+    let is_path = top.is_some_and(|it| !it.is_empty() && Path::new("/").join(it).is_dir());
+    names_secret(name) && !is_path
+        || parameters.any(|it| it.rsplit(['?', '&', ';']).next().is_some_and(names_secret))
+        || host.is_some_and(|it| it.contains('@'))
+}
+
+fn names_secret(name: &str) -> bool {
+    const ENDINGS: &str = "SECRET SECRETS KEY KEYS TOKEN PASS PASSWD PASSWORD PASSPHRASE PWD CREDENTIALS SALT IDENTITY";
+    let name = name.to_ascii_uppercase();
+    // The URL of a SQLite database often has a parameter for foreign keys.
+    !name.contains("FOREIGN")
+        && name
+            .split(|c: char| !c.is_ascii_alphabetic())
+            .any(|word| ENDINGS.split(' ').any(|it| word.ends_with(it)))
 }

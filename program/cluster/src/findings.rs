@@ -6,8 +6,10 @@ use std::fmt;
 use super::note::{BackupState, HIDDEN, Note};
 use super::survey::Member;
 
-/// The age at which a backup is a fault, and that age after a failed attempt.
+/// The age at which a backup gets a warning. A full copy of large databases can take much longer.
 const LATE_SECONDS: u64 = 60;
+/// The age at which a backup is a fault, as in the alert `DqlitepyBackupOld`, and that age after a failed attempt.
+const OLD_SECONDS: u64 = 3600;
 const FAILING_SECONDS: u64 = 30;
 
 #[derive(Clone, Copy, PartialEq)]
@@ -164,7 +166,11 @@ fn backup((address, note): &Host<'_>) -> Option<Finding> {
     let log = unit(note).map_or("that host's log".to_owned(), |unit| {
         format!("`journalctl -u {unit}` on that host")
     });
-    let repair = format!("correct the store, its keys or its permissions; {log} has the cause");
+    let is_fault = has_conflict || has_failed || age_seconds >= OLD_SECONDS;
+    let repair = match is_fault {
+        true => format!("correct the store, its keys or its permissions; {log} has the cause"),
+        false => format!("wait if a large copy is under way, because no attempt has failed there; otherwise see {log}"),
+    };
     let (state, remedy) = match has_succeeded {
         _ if has_conflict => (
             "goes to a store that another cluster uses".to_owned(),
@@ -178,7 +184,7 @@ fn backup((address, note): &Host<'_>) -> Option<Finding> {
         ),
     };
     Some(Finding {
-        is_fault: true,
+        is_fault,
         text: format!("the backup of {address} {state}"),
         remedy,
     })

@@ -14,7 +14,7 @@ use dqlitepy_base::failure::{Failure, Result};
 pub use interface::{Listing, PARALLEL, Store, Upload};
 use name::Location;
 pub use remote::network::Network;
-pub use remote::own_variables;
+pub use remote::{has_other_keys, own_variables};
 
 /// Opens a store, and contacts it only if its name looks mistaken. `create` makes a missing folder.
 pub fn open(name: &str, create: bool) -> Result<Box<dyn Store>> {

@@ -95,7 +95,7 @@ pub(super) fn become_user_with_keys(user: &User, arguments: &mut [OsString]) -> 
         ("tls-secret", SECRET_VARIABLE),
         ("restore-identity", "DQLITEPY_RESTORE_IDENTITY"),
     ];
-    let inputs = inputs.map(|(key, variable)| {
+    let contents = inputs.map(|(key, variable)| {
         let path = value_of(arguments, key).or_else(|| env::var(variable).ok())?;
         let text = config::read_text(path.as_ref())
             .ok()
@@ -103,13 +103,25 @@ pub(super) fn become_user_with_keys(user: &User, arguments: &mut [OsString]) -> 
         Some((key, variable, path, text))
     });
     become_user(user)?;
-    for (key, variable, path, text) in inputs.into_iter().flatten() {
+    for (key, variable, path, text) in contents.into_iter().flatten() {
         if File::open(path).is_err() && !set_value(arguments, key, &text) {
             environment::set(variable.as_ref(), &text);
         }
     }
     // Many programs fail in a directory that they cannot read, such as /root. The service starts in /.
     if access(".", Access::EXEC_OK).is_err() {
+        for key in config::PATHS {
+            let is_relative = |it: &String| !it.starts_with('/') && !it.contains("://");
+            if !inputs.iter().any(|(input, _)| *input == key)
+                && value_of(arguments, key).is_some_and(|it| is_relative(&it))
+            {
+                return Err(Failure::new(format!(
+                    "--{key} has a relative path, and the service's user {} cannot enter this directory. What to do: give the \
+                     whole path of a place that this user can reach",
+                    user.name
+                )));
+            }
+        }
         env::set_current_dir("/").map_err(|error| Failure::new(format!("entering /: {error}")))?;
     }
     Ok(())

@@ -1,6 +1,6 @@
 //! Chooses the data directory, the variables and the user for the program of `run --attach`.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -16,7 +16,7 @@ use crate::setup::{User, service_user};
 use crate::variables::is_secret;
 
 /// These programs need root, to choose the user themselves.
-const CHANGE_USER: [&str; 5] = ["runuser", "setpriv", "su", "sudo", "gosu"];
+const CHANGE_USER: &str = "runuser setpriv su sudo doas gosu su-exec chpst setuidgid s6-setuidgid systemd-run docker";
 
 pub(super) fn complete(place: &Place, arguments: &mut [OsString]) -> Result<()> {
     let named = as_service::value_of(arguments, "attach");
@@ -54,9 +54,13 @@ pub(super) fn complete(place: &Place, arguments: &mut [OsString]) -> Result<()> 
         *flag = format!("--attach={directory}").into();
     }
 
-    let program = arguments.iter().skip_while(|word| *word != "--").nth(1);
+    // Existing jobs name the directory, and may have `runuser` behind `flock`, `nice` or `sh -c`.
+    let program = arguments.iter().skip_while(|word| *word != "--").skip(1);
+    let needs_root = program
+        .take(if is_configured { 1 } else { usize::MAX })
+        .any(|it| changes_user(it));
     let user = match &record {
-        _ if program.is_some_and(|it| CHANGE_USER.iter().any(|name| Path::new(it).ends_with(name))) => None,
+        _ if needs_root => None,
         // Where root can use the folder, existing jobs rely on staying root.
         Some(record) if shuts_root_out(record) => Some(User::find(&record.user.to_string())?),
         _ if is_configured => service_user(place)?,
@@ -76,6 +80,12 @@ pub(super) fn complete(place: &Place, arguments: &mut [OsString]) -> Result<()> 
         _ => {}
     }
     Ok(())
+}
+
+fn changes_user(argument: &OsStr) -> bool {
+    let text = argument.to_string_lossy();
+    text.split(|c: char| c.is_whitespace() || ";&|(".contains(c))
+        .any(|word| CHANGE_USER.split(' ').any(|name| Path::new(word).ends_with(name)))
 }
 
 /// The kernel admits only its own user to an ordinary user's mount.

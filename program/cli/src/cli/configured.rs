@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::Arg;
+use dqlitepy_backup::store::has_other_keys;
 use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_base::terminal::warn;
 use dqlitepy_connect::Marker;
@@ -99,11 +100,11 @@ pub(super) fn complete(place: &Place, given: &Given<'_>, arguments: &mut Vec<OsS
     if has_node && !is_unit {
         take_user(place, arguments)?;
     }
-    // Another store has other keys, and perhaps another endpoint.
+    // Another store has other keys, and perhaps another endpoint. The caller's own keys may have more rights than the service's.
     as_service::export(&variables, |name, _| {
         has_node
             || if is_of_store(name) {
-                uses_store
+                uses_store && !has_other_keys(name)
             } else {
                 name.starts_with("DQLITEPY_")
             }

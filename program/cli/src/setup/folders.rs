@@ -18,7 +18,7 @@ pub(super) fn written(settings: &Settings) -> impl Iterator<Item = (&'static str
     folders.filter(|(_, folder)| !folder.contains("://"))
 }
 
-fn existing_part(path: &Path) -> &Path {
+pub(super) fn existing_part(path: &Path) -> &Path {
     // Root cannot look at another user's mount.
     path.ancestors()
         .find(|it| it.try_exists().unwrap_or(true))

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use dqlitepy_base::failure::{Failure, Result};
 
+use super::folders::existing_part;
 use super::user::User;
 use crate::config::{Place, is_same_path};
 
@@ -49,7 +50,18 @@ pub(crate) fn service_user(config: &Place) -> Result<Option<User>> {
             .ok()
             .and_then(|it| User::find(&it.uid().to_string()).ok()),
     };
-    Ok(user.filter(|user| !user.is_current()))
+    Ok(user.filter(|user| !user.is_current() && can_have_data(user, config)))
+}
+
+/// The service may have another user after all: a drop-in can override the unit, and root can use anybody's secret.
+fn can_have_data(user: &User, config: &Place) -> bool {
+    let Some(directory) = config.read().ok().flatten().and_then(|it| it.directory()) else {
+        return true;
+    };
+    let existing = existing_part(directory.as_ref());
+    // Root cannot look at another user's mount, and a killed `run` leaves its folder locked.
+    let is_of_other = |found: fs::Metadata| user.ids.is_some_and(|(id, _)| id != found.uid());
+    !existing.metadata().is_ok_and(is_of_other) || user.passes(r#"test -w "$1""#, existing)
 }
 
 /// Refuses a path that would need quotes in a unit or a shell.

@@ -35,9 +35,8 @@ pub(super) fn publish(server: &Server<'_>, options: &Run, folder: &Path) -> Resu
 fn describe_program(note: &mut Note, options: &Run, folder: &Path, address: &str) {
     let given = options.databases.as_deref().unwrap_or(folder).components().as_path();
     let names_folder = |text: &OsStr| {
-        [given, folder]
-            .iter()
-            .any(|it| has_path(&text.to_string_lossy(), &it.to_string_lossy()))
+        let text = text.to_string_lossy();
+        [given, folder].iter().any(|it| has_path(&text, &it.to_string_lossy())) || has_link_to(&text, folder)
     };
     let variables: BTreeSet<_> = env::vars_os()
         .filter(|(_, value)| names_folder(value))
@@ -58,6 +57,15 @@ fn describe_program(note: &mut Note, options: &Run, folder: &Path, address: &str
         "program",
         &hosts.iter().rfold(command, |text, host| text.replace(host, "")),
     );
+}
+
+/// `join` advises a symbolic link for a host that has the folder at another path.
+fn has_link_to(text: &str, folder: &Path) -> bool {
+    let words = text.split(|it: char| it.is_whitespace() || ":=,;?\"'".contains(it));
+    let mut paths = words
+        .filter(|it| it.starts_with('/'))
+        .flat_map(|it| Path::new(it).ancestors());
+    paths.any(|path| path.canonicalize().is_ok_and(|it| it.starts_with(folder)))
 }
 
 fn has_path(text: &str, path: &str) -> bool {

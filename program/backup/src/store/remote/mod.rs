@@ -37,7 +37,7 @@ use super::interface::{Listing, Store, Upload};
 use super::name::{BucketLocation, Service, mistaken_prefix};
 use crate::temporary;
 use answer::Fault;
-pub use variables::own_variables;
+pub use variables::{has_other_keys, own_variables};
 
 /// Larger files are uploaded in parts of this size, or in `MOST_PARTS` larger ones.
 const PART: u64 = 16 << 20;

@@ -30,6 +30,13 @@ pub fn own_variables() -> impl Iterator<Item = String> {
     twinned().map(|name| format!("{OWN}{name}"))
 }
 
+/// Returns whether this variable says who signs the requests to a service for which the environment already says so.
+pub fn has_other_keys(name: &str) -> bool {
+    let mut rows = KEYS.into_iter().map(str::split_whitespace);
+    rows.find(|row| row.clone().any(|it| it == name.trim_start_matches(OWN)))
+        .is_some_and(|mut row| row.any(|it| variable(&[it]).is_some()))
+}
+
 /// Returns the value of the first of these variables that is set and not empty. Their twins come first.
 pub(super) fn variable(names: &[&str]) -> Option<String> {
     let own = |name: &str| value(&format!("{OWN}{name}")).filter(|_| twinned().any(|it| it == name));
