@@ -81,6 +81,15 @@ def _destroy(handle: int) -> None:
     _running.pop(handle, None)
 
 
+def _identity(directory: str) -> tuple[int, int] | None:
+    """Returns the device and inode of a data directory's lock file, which a started shared node keeps open."""
+    try:
+        found = os.stat(os.path.join(directory, "dqlite-lock"))
+    except OSError:
+        return None
+    return found.st_dev, found.st_ino
+
+
 class Node:
     """A node of a cluster. It runs from start(), which `with` calls, until stop() or close(), whether it is referred to or not.
 
@@ -138,6 +147,7 @@ class Node:
         self._arguments = {**locals(), "data_dir": Path(data_dir).absolute()}
         del self._arguments["self"]
         self._database: str | None = None
+        self._started_on: tuple[int, int] | None = None
         self.address, self.data_dir, self.bind_address = address, Path(data_dir), bind_address
         encoded, directory, handle = text(address, "the address"), text(self.data_dir, "the directory"), Handle()
         self.id: int = lib.dqlitepy_generate_node_id(encoded) if node_id is None else node_id
@@ -220,6 +230,9 @@ class Node:
             twin = Node(**{**self._arguments, "shared": True})
             if start:
                 try:
+                    if _identity(twin._directory) != self._started_on:
+                        lost = f"the node is lost: its data directory {self._directory} was deleted, moved or replaced"
+                        raise errors.from_code(errors.INTERNAL, 0, lost)
                     twin.start()
                     if self._database is not None:
                         twin.open_db(self._database)
@@ -271,6 +284,8 @@ class Node:
             raise
         _running[handle] = _Started((self._process, self._directory), weakref.ref(self))
         self._closer.disarm()
+        if self._is_shared:
+            self._started_on = _identity(self._directory)
         if self.address.endswith(":0"):  # the kernel has chosen the port
             self.address = self.metrics()["dqlitepy_node_calls_total"]["samples"][0]["labels"]["address"]
 

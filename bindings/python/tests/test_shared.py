@@ -238,6 +238,19 @@ def test_a_forked_child_uses_the_object_of_its_parent_and_takes_over(worker):
     assert child(ROWS) == [1]
 
 
+@pytest.mark.parametrize("use", ["db.connect(node)", "node.state()"])
+def test_a_forked_child_does_not_begin_with_an_empty_directory(worker, place, use):
+    parent = worker()
+    child = parent.fork()
+    parent.kill()
+    os.rename(place[1], place[1] + ".moved")
+    os.mkdir(place[1])
+    with pytest.raises(Raised, match="deleted, moved or replaced"):
+        child(use)
+    assert os.listdir(place[1]) == []
+    child("node.stop(); node.start()")
+
+
 @pytest.mark.needs("root")
 def test_another_user_stays_a_client(origin, address):
     with tempfile.TemporaryDirectory() as private:
@@ -250,14 +263,35 @@ def test_another_user_stays_a_client(origin, address):
         origin("node.close()")
 
 
-def test_handles_and_the_extension_take_the_node_over_from_each_other(origin, worker, place):
-    def extension():
+@pytest.fixture
+def extension(origin, place):
+    """Starts a process with a connection `c` through the extension."""
+
+    def start():
         process = origin.fork()
         uri = f"file:db.sqlite?vfs=dqlitepy&address={place[0]}&dir={place[1]}"
         process(f"import sqlite3; db.register_vfs(); c = sqlite3.connect({uri!r}, uri=True, isolation_level=None)")
         process("c.execute('CREATE TABLE IF NOT EXISTS t (a)')")
         return process
 
+    return start
+
+
+def test_the_extension_does_not_take_over_with_other_settings(extension, worker):
+    first, other, second = worker(weight=3), extension(), worker(weight=3)
+    second.pause()
+    first("node.close()")
+    # The extension is the only process that can take over, and gets the time of a few starts for that.
+    with pytest.raises(Raised, match="NoLeaderError"):
+        first("db.connect(addresses=node.address, timeout=1).execute('SELECT 1')")
+    third = worker(weight=3)
+    other("c.execute('INSERT INTO t VALUES (1)')")
+    second.kill()
+    third.kill()
+    assert other(ROWS) == [1]
+
+
+def test_handles_and_the_extension_take_the_node_over_from_each_other(extension, worker):
     first, second = extension(), worker()
     first.kill()
     second("c.execute('INSERT INTO t VALUES (1)')")

@@ -248,13 +248,13 @@ impl Session {
             let begin_on = |copy: &mut LocalCopy| {
                 copy.reach(mode, &reads, &read, deadline)?;
                 let own = &mut copy.session;
+                let proven = own.replay.connections;
                 own.attempts(&begin, deadline, |own| own.exec_sql(&begin, deadline))?;
-                if copy.index.is_none() {
-                    // BEGIN may have connected again, to a restarted node that has applied less.
-                    let reached = copy.reach(mode, &reads, &read, deadline);
-                    reached.inspect_err(|_| copy.session.take_back(deadline))?;
+                // A restarted node may have applied less. A second `reach` could reconnect, and lose the transaction unnoticed.
+                if copy.index.is_none() && own.replay.connections != proven {
+                    own.take_back(deadline);
+                    return Err(freshness::behind("it has restarted"));
                 }
-                let own = &mut copy.session;
                 own.attempts(&read, deadline, |own| own.exec_prepared(&read, Params::NONE, deadline))
                     .inspect_err(|_| own.take_back(deadline))
             };

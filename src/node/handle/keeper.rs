@@ -20,6 +20,7 @@ use crate::node::config::Goal;
 use crate::node::directory::claims::Claims;
 use crate::node::directory::{files, lock_watch};
 use crate::node::handle::{Node, Phase, destroyed};
+use crate::node::launch::complete;
 use crate::sys;
 
 /// The interval between attempts to start the node.
@@ -158,11 +159,18 @@ impl Keeper {
                 pause = FIRST_PAUSE;
                 continue;
             }
-            match (!self.is_in_use()).then(|| self.run(goal)) {
+            let yields = self.contradicts_handles();
+            match (!yields && !self.is_in_use()).then(|| self.run(goal)) {
+                None if yields => {
+                    self.release();
+                    self.set(Place::Elsewhere);
+                }
                 None => self.set(Place::Unshared),
                 Some(Ok(())) => (goal, pause) = (Goal::Serve, PAUSE),
                 Some(Err(error)) if goal != Goal::Serve || self.is_leaving() => return Err(error),
-                Some(Err(error)) if pause < PAUSE && error.message().contains("is in use by another") => {}
+                // The other process is exiting, or has no keeper and has started at the same time.
+                Some(Err(error))
+                    if error.message().contains("is in use by another") && (pause < PAUSE || self.is_in_use()) => {}
                 Some(Err(error)) => {
                     self.fail(error);
                     pause = PAUSE;
@@ -180,6 +188,14 @@ impl Keeper {
 
     fn is_in_use(&self) -> bool {
         !self.has_node() && files::check_unlocked(&self.dir).is_err()
+    }
+
+    /// Returns true if the extension would start the node with other settings than its shared handles have, such as without TLS.
+    fn contradicts_handles(&self) -> bool {
+        let config = self.node.config.lock().clone();
+        // A handle has completed and compared its settings at its start.
+        let is_due = !config.is_complete && !self.has_node() && self.claims.sees_handles();
+        is_due && complete(&config).is_ok_and(|config| self.claims.check(&config).is_err())
     }
 
     fn wait_for_lock(self: &Arc<Self>) {
