@@ -79,6 +79,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "features",
             "files",
             "folder",
+            "mount",
             "repl",
             "serve",
             "supervisor",
