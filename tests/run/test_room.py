@@ -165,31 +165,46 @@ def test_no_sync_fails_for_the_room_of_deleted_files(host, way, tmp_path):
         assert "cannot be stored" not in host.log()
 
 
-# What a program may do to the stored file $1, and whether its deletion may be stored ahead of the other changes.
-FATES = {
-    "rm $1": True,
-    "rm $1; echo other > $1.other": True,
-    "mv $1 $1.new; rm $1.new": True,
-    "mv $1 $1.new": False,
-    "mv $1 $1.new; echo more >> $1.new": False,
-    "mkdir $1.d; mv $1 $1.d": False,
-    "ln $1 $1.new; rm $1": False,
-    "echo new > $1.new; mv $1.new $1": False,
-    "rm $1; echo new > $1": False,
-}
+# What a program may do to the stored file $1. A full disk can fail a sync or a close, and not every program checks that.
+FATES = [
+    "rm $1",
+    "cp $1 $1.new; rm $1",
+    "cp $1 $1.new; sync $1.new || true; rm $1",
+    "cat $1 >> culprit || true; rm $1",
+    "rm $1; echo other > $1.other",
+    "mv $1 $1.new; rm $1.new",
+    "mv $1 $1.new",
+    "mv $1 $1.new; echo more >> $1.new",
+    "mkdir $1.d; mv $1 $1.d",
+    "ln $1 $1.new; rm $1",
+    "echo new > $1.new; mv $1.new $1",
+    "rm $1; echo new > $1",
+]
+
+
+def fill_disk(host, left):
+    disk = os.statvfs(host.dir)
+    with open(host.dir / "filler", "wb") as file:
+        os.posix_fallocate(file.fileno(), 0, disk.f_bavail * disk.f_frsize - left)
 
 
 @pytest.mark.long
 @both_ways
-def test_deleting_other_files_makes_room_for_one_that_does_not_fit(hosts, way, tmp_path):
-    host, fates = hosts(1)[1], random.Random(len(way)).choices(list(FATES), k=20) + list(FATES)
+def test_no_deletion_is_stored_ahead_of_a_change_that_does_not_fit(hosts, way, tmp_path):
+    host, fates = hosts(1)[1], random.Random(len(way)).sample(FATES, len(FATES))
     fates = {f"file{number:02}": fate for number, fate in enumerate(fates)}
+
+    def successor(name):
+        execute(PROGRAM, "backup", host.dir, tmp_path / name)
+        return active(start(hosts(1)[1], "--restore-from", tmp_path / name).ready())
+
     with small_disk(host, 135):
-        script(active(start(host, *way)), f"for name in {[*fates]}: Path(name).write_text(name)\ncommit()")
-        store_file(host, "old", 35 * MIB)
-        store_file(host, "culprit", 20 * MIB)
+        script(active(start(host, *way)), f"for name in {[*fates]}: Path(name).write_text(name * 9999)\ncommit()")
+        store_file(host, "culprit", MIB)
+        before = tree(host.folder)
+        fill_disk(host, 22 * MIB)
         with open(host.folder / "culprit", "ab") as file:
-            file.write(random.randbytes(40 * MIB))
+            file.write(random.randbytes(16 * MIB))
         assert script(host, "commit('lost')", check=False).returncode
         host.wait_for_log("culprit cannot be stored")
         status = execute(PROGRAM, "status", "--check", host.dir, check=False)
@@ -197,12 +212,28 @@ def test_deleting_other_files_makes_room_for_one_that_does_not_fit(hosts, way, t
 
         execute("sh", "-ec", "\n".join(fate.replace("$1", name) for name, fate in fates.items()), cwd=host.folder)
         assert script(host, "commit('lost')", check=False).returncode
-        assert stored_paths(host) == ["culprit", *(name for name, fate in fates.items() if not FATES[fate]), "old"]
+        found = tree(successor("full").folder)
+        assert [fate for name, fate in fates.items() if found.get(name) != before[name]] == []
 
-        script(host, "os.remove('old'); commit('kept')")
-        execute(PROGRAM, "backup", host.dir, tmp_path / "store")
-        restored = active(start(hosts(1)[1], "--restore-from", tmp_path / "store").ready())
+        (host.dir / "filler").unlink()
+        poll(lambda: not script(host, "commit('kept')", check=False).returncode, 120, "the next attempt succeeds")
+        restored = successor("enlarged")
         assert restored.rows("app.db") == ["x", "kept"] and tree(restored.folder) == tree(host.folder)
+
+
+@pytest.mark.long
+@both_ways
+def test_deleting_a_file_empties_a_disk_that_admits_no_growth(host, way):
+    with small_disk(host, 135):
+        script(active(start(host, *way)), "commit()")
+        store_file(host, "old", 20 * MIB)
+        fill_disk(host, 6 * MIB)
+        # This uses up the room that the log gives back, and the allowance for small transactions.
+        inserts = "for _ in range(4000): commit(bytes(40000))"
+        assert "full" in script(host, inserts, check=False).stderr
+        (host.folder / "old").unlink()
+        poll(lambda: not script(host, "commit(bytes(99999))", check=False).returncode, 60, "the room returns")
+        assert stored_paths(host) == []
 
 
 @pytest.mark.long
@@ -217,6 +248,8 @@ def test_a_restore_tells_of_the_files_that_it_cannot_bring_back(hosts, tmp_path)
         execute(PROGRAM, "backup", host.dir, store, "--database", "dqlitepy-files")
         rebuilt = active(start(hosts(1)[1], "--restore-from", store))
         assert 'the file "a" is missing' in rebuilt.log()
+        done = execute(PROGRAM, "restore", rebuilt.dir, store, "--yes", "--json", cwd=tmp_path, check=False)
+        assert done.returncode == 1 and 'the file "a" is missing' in json.loads(done.stdout)["losses"][-1]
 
         # A full disk also makes the host forget the names of deleted files.
         script(host, "Path('b').write_bytes(b'b' * (60 << 20)); commit()", check=False)

@@ -87,13 +87,19 @@ fn unchanged_until(plan: &Plan, database: &Choice, time: Option<Time>) -> Time {
     }
 }
 
+/// The deleted files that a restore could not bring back.
+#[derive(Default)]
+pub struct Missing {
+    pub warnings: Vec<String>,
+    /// How many are known by name. A period whose deletions are forgotten may have had none.
+    pub count: usize,
+}
+
 /// Undoes the deletions that followed the restored databases or `time`. `session` is on the restored files. It may be repeated.
-///
-/// Returns warnings about the files that cannot be brought back.
-pub fn complete(plan: &Plan, time: Option<Time>, session: &mut Session) -> Result<Vec<String>> {
+pub fn complete(plan: &Plan, time: Option<Time>, session: &mut Session) -> Result<Missing> {
     if plan.is_one_moment {
         dqlitepy_files::revive(session, 0, 0)?;
-        return Ok(Vec::new());
+        return Ok(Missing::default());
     }
     let created_before = databases(plan).map(|choice| choice.state.time).chain(time).max();
     let deleted_after = databases(plan)
@@ -115,5 +121,6 @@ pub fn complete(plan: &Plan, time: Option<Time>, session: &mut Session) -> Resul
              copy them from there",
         );
     }
-    Ok(warnings)
+    let count = unrevived.paths.len();
+    Ok(Missing { warnings, count })
 }

@@ -338,7 +338,7 @@ fn restore(origin: &Origin, member: &Member<'_>, claim: &Session) -> Result<()> 
         choice.warning().inspect(|warning| log::info!("{warning}"));
     }
     if plan.choices.iter().any(|choice| choice.target == FILES) {
-        for warning in files::complete(&plan, origin.time, &mut open(member, FILES)?)? {
+        for warning in files::complete(&plan, origin.time, &mut open(member, FILES)?)?.warnings {
             log::warn!("{warning}");
         }
     }

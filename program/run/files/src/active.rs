@@ -12,8 +12,7 @@ use dqlitepy_base::failure::Failure;
 use dqlitepy_folder::{Event, lock};
 
 use crate::cut::Cut;
-use crate::early_deletions::store_deletions;
-use crate::entry::{Known, now};
+use crate::entry::Known;
 use crate::hazards::Hazards;
 use crate::kinds::is_sqlite;
 use crate::order::Pause;
@@ -52,10 +51,6 @@ pub(crate) struct Active<'a> {
     unreadable: BTreeMap<PathBuf, String>,
     /// Why the cluster has refused the last round, the file that is blamed, and when the next attempt is due.
     refusal: Option<(String, PathBuf, Instant)>,
-    /// That refusal was for a full disk.
-    lacks_room: bool,
-    /// The time at which a round has last stored a change, or at which the program has started.
-    last_stored: i64,
     logged: Option<String>,
     recorded: Option<String>,
     audited: PathBuf,
@@ -77,8 +72,6 @@ impl<'a> Active<'a> {
             resting: BTreeMap::new(),
             unreadable: BTreeMap::new(),
             refusal: None,
-            lacks_room: false,
-            last_stored: now(),
             logged: None,
             recorded: None,
             audited: PathBuf::new(),
@@ -148,13 +141,7 @@ impl<'a> Active<'a> {
                     self.hazards.look(self.replica, is_awaited);
                 }
             }
-            self.lacks_room = false;
             self.store_changes();
-            // After a failure the refusal stays, and its next attempt tries this again.
-            if self.lacks_room && store_deletions(self.replica, &mut self.writer, self.last_stored).unwrap_or(false) {
-                self.refusal = None;
-                self.store_changes();
-            }
         }
         if self.refusal.is_none() && moving != self.moving {
             match self.writer.write(&|session| set_moving(session, moving.as_ref())) {
@@ -217,7 +204,7 @@ impl<'a> Active<'a> {
     }
 
     fn store(&mut self, paths: Paths, uploaded: Option<(&Path, Known)>, pause: Option<Pause<'_>>) {
-        let (began, waited, position) = (Instant::now(), self.writer.waited, self.replica.index.position);
+        let (began, waited) = (Instant::now(), self.writer.waited);
         let mut round = Round::new(self.replica, &mut self.writer, &mut self.background);
         round.suspects = self.cut.is_none().then_some(&mut self.hazards.suspects);
         round.cut = self.cut.as_mut();
@@ -228,9 +215,6 @@ impl<'a> Active<'a> {
         let stored = round.pursue(paths).and_then(|()| round.publish(pause));
         let mut report = round.report;
         self.unreadable.append(&mut report.failed);
-        if self.replica.index.position != position {
-            self.last_stored = now();
-        }
         if let Err(error) = stored {
             let blamed = report
                 .largest
@@ -251,8 +235,7 @@ impl<'a> Active<'a> {
         self.writer.discard();
         self.replica.gate.order.update(Turns::refuse);
         self.replica.watcher.open.extend(self.background.take().map(|it| it.0));
-        self.lacks_room = error.cause == FULL;
-        if self.lacks_room {
+        if error.cause == FULL {
             let _ = self.writer.trim();
             let _ = self.writer.prune(Duration::ZERO);
             while self.writer.free_all().unwrap_or(false) {}

@@ -188,16 +188,10 @@ impl Busy {
         self.set_header(self.cluster, self.was_stored && !self.has_ended && !has_failed_long);
     }
 
-    /// Has the unstored changes set aside if another host takes over before they are stored.
-    pub(crate) fn keep_unstored(&mut self) {
-        self.was_stored = false;
-        self.set_header(self.cluster, false);
-    }
-
     /// A program that has ended by itself need not have synced what it saved.
     pub(crate) fn note_program_end(&mut self) {
         self.has_ended = true;
-        self.keep_unstored();
+        self.set_header(self.cluster, false);
     }
 
     pub(crate) fn set_header(&mut self, cluster: u64, may_discard: bool) {

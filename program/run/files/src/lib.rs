@@ -7,7 +7,6 @@
 //! | `service` | changes between waiting and being active; exports the files |
 //! | `first_start`, `active` | unite the hosts' files; decide when the active host stores what |
 //! | `round`, `mirror` | store the changes of some paths; make the folder equal to the stored files |
-//! | `early_deletions` | stores deletions ahead of a round that does not fit |
 //! | `rescue` | copies the stored files that a changed folder is about to replace |
 //! | `placing` | writes, removes or sets aside one file |
 //! | `upload`, `cut`, `download` | send one file's content; send only its marked blocks; fetch it |
@@ -41,7 +40,6 @@ mod checkpoint;
 mod chunks;
 mod cut;
 mod download;
-mod early_deletions;
 mod entry;
 mod first_start;
 mod gate;

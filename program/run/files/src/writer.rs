@@ -1,10 +1,11 @@
 //! Writes the database in small transactions, each of which succeeds only directly after the previous one.
 
 use std::cell::Cell;
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
@@ -237,24 +238,6 @@ impl Writer {
         Ok(())
     }
 
-    /// Publishes these deletions between two rounds. A full disk admits that, because the transaction also frees chunks.
-    pub(crate) fn delete_and_free(&mut self, files: &[(PathBuf, Entry)]) -> Result<Position> {
-        let rows = files.iter().map(|(path, entry)| entry_row(path, entry, true));
-        let calls: Vec<Call> = rows
-            .map(|row| (INSERT_ENTRY.as_str(), row))
-            .chain(store::publishing())
-            .collect();
-        let contents: Vec<_> = files.iter().map(|(_, entry)| entry.content.id).collect();
-        let except = self.unfinished;
-        self.write(&|session| {
-            batch::run(session, &calls)?;
-            room::release(session, &contents)?;
-            room::collect(session, except)
-        })?;
-        self.is_full = false;
-        Ok(self.state.position)
-    }
-
     /// Frees what a discarded round has appended. Otherwise the next one would need the room for a second copy of those files.
     pub(crate) fn trim(&mut self) -> Result<()> {
         for content in room::overlong(&self.session)? {
@@ -315,10 +298,28 @@ impl Writer {
                     done => return done,
                 }
             }
-            writer.commit(&|session| batch::run(session, &calls))
+            match writer.commit(&|session| batch::run(session, &calls)) {
+                Err(error) if error.cause == FULL && publishes => writer.publish_and_free(&calls),
+                done => done,
+            }
         })?;
         self.is_full &= !publishes;
         Ok(())
+    }
+
+    /// Frees deleted content in the transaction that publishes a round, because a full disk admits only one that frees pages.
+    ///
+    /// Deletions must never be stored ahead of their round: its other files may have the only copy of the deleted data.
+    fn publish_and_free(&mut self, calls: &[Call]) -> Result<State> {
+        let except = self.unfinished;
+        self.commit(&|session| {
+            batch::run(session, calls)?;
+            let mut deleted = room::deleted(session)?;
+            deleted.sort_by_key(|it| Reverse(it.size));
+            let largest: Vec<_> = deleted.iter().take(COLLECTED).map(|it| it.content).collect();
+            room::release(session, &largest)?;
+            room::collect(session, except)
+        })
     }
 
     /// Fails for a full disk only when nothing is left to free. The round continues, so the mount keeps its writers waiting.

@@ -7,6 +7,7 @@ use dqlitepy_backup::archive::catalog::databases as stored_databases;
 use dqlitepy_backup::clock::Time;
 use dqlitepy_backup::format::codec::Identities;
 use dqlitepy_backup::format::names::ClusterId;
+use dqlitepy_backup::restore::files::{Missing, complete};
 use dqlitepy_backup::restore::folder as stored_folder;
 use dqlitepy_backup::restore::plan::{Choice, Plan};
 use dqlitepy_backup::store::{self, Store};
@@ -126,13 +127,13 @@ pub(super) fn restore(options: &Restore) -> Result<i32> {
         return run.copy_missing_rows();
     }
     let later = run.later_paths()?;
-    let mut losses = run.plan.losses.clone();
+    let mut missing = Missing::default();
     let copies = match &options.output {
         Some(path) => run.write_file(path).map(|()| Vec::new())?,
         None => run.fill_cluster(
             &connect::connection(&options.first, &options.connect, 600)?,
             &later,
-            &mut losses,
+            &mut missing,
         )?,
     };
     if options.json {
@@ -140,6 +141,7 @@ pub(super) fn restore(options: &Restore) -> Result<i32> {
         for (index, database) in databases.iter_mut().enumerate() {
             database["safety_copy"] = json!(copies.get(index));
         }
+        let losses: Vec<_> = run.plan.losses.iter().chain(&missing.warnings).collect();
         report::json(&json!({
             "restored": !options.dry_run,
             "databases": databases,
@@ -149,6 +151,10 @@ pub(super) fn restore(options: &Restore) -> Result<i32> {
             "one_moment": run.plan.is_one_moment,
             "deleted_paths": later,
         }))?;
+    }
+    if missing.count > 0 {
+        eprintln!("The restore is finished, but lacks the files that are named above.");
+        return Ok(1);
     }
     Ok(0)
 }
@@ -277,12 +283,12 @@ impl Run<'_> {
         }
     }
 
-    /// Replaces the cluster's databases, and returns the name of each one's safety copy. Adds missing files to `losses`.
+    /// Replaces the cluster's databases, and returns the name of each one's safety copy. Sets `missing` if it restores files.
     fn fill_cluster(
         &self,
         connection: &Connection,
         later: &[String],
-        losses: &mut Vec<String>,
+        missing: &mut Missing,
     ) -> Result<Vec<Option<String>>> {
         let choices = &self.plan.choices;
         let destinations = choices
@@ -335,11 +341,9 @@ impl Run<'_> {
                     })?;
                 if *name == FILES {
                     let mut session = connect::open(connection, FILES, false)?;
-                    for warning in
-                        dqlitepy_backup::restore::files::complete(&self.plan, self.options.time, &mut session)?
-                    {
-                        eprintln!("Warning: {}.", for_terminal(&warning));
-                        losses.push(warning);
+                    *missing = complete(&self.plan, self.options.time, &mut session)?;
+                    for warning in &missing.warnings {
+                        eprintln!("Warning: {}.", for_terminal(warning));
                     }
                 }
                 // A closed output must not end the restore between two databases.
