@@ -212,6 +212,9 @@ class Connection(BlockingConnection):
 
     def execute(self, sql: str, parameters: Parameters = ()) -> Cursor:
         """Runs one statement on a new cursor, and returns that cursor."""
+        # A subclass may have cursors of its own.
+        if type(self) is not Connection:
+            return self.cursor().execute(sql, parameters)
         cursor = Cursor(self)
         self._locked(cursor._execute, sql, parameters)
         return cursor

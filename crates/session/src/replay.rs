@@ -98,7 +98,7 @@ impl fmt::Display for Obstacle {
             Self::LeaseLost => f.write_str("the session's lease is lost"),
             Self::UnknownOrigin => f.write_str("the leader did not report the database's schema version"),
             Self::OtherDatabase => f.write_str("the database may have been deleted or restored"),
-            Self::Mismatch(step) => write!(f, "its statement {step} had another result"),
+            Self::Mismatch(step) => write!(f, "its statement {step}, counting BEGIN, had another result"),
             Self::Failed(error) => f.write_str(crate::failure::cause_of(error)),
         }
     }

@@ -93,7 +93,7 @@ pub(super) fn rejoining(failure: &Failure, directory: &Path, address: &str) -> O
     let unit =
         system_unit().filter(|_| failure.cause != Cause::Invalid && is_permanent(failure, directory, address))?;
     let config = format!("/etc/dqlitepy/{}.toml", unit.strip_prefix("dqlitepy-").unwrap_or(&unit));
-    let (data, kept) = (quoted(directory), quoted(&directory.with_extension("replaced")));
+    let (data, kept) = (quoted(directory), quoted(directory.with_extension("replaced")));
     Path::new(&config).exists().then(|| format!(
         "copy a new invitation from a member, and run `dqlitepy uninit --config {config}`, `mv -T {data} {kept}` and \
          `dqlitepy join INVITATION --address {address} --config {config}`"
