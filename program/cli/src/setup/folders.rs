@@ -40,6 +40,10 @@ pub(super) fn usable(user: &User, home: &str, folder: &str, patterns: Option<Vec
         false => r#"test -d "$1" -a -x "$1""#,
     };
     let tried = match patterns.filter(|_| exists) {
+        _ if existing.is_file() => Err(Failure::new(format!(
+            "the folder {}, which is a file",
+            existing.display()
+        ))),
         _ if !user.passes(script, existing) => Err(Failure::new(format!("the folder {}", existing.display()))),
         Some(patterns) => trial::attempt(user, "files", &[patterns, vec![folder.to_owned()]].concat()),
         None => Ok(()),
