@@ -15,6 +15,8 @@ class Cutter(Proxy):
         # Each number is a count of messages that pass before the next one is lost.
         self.countdowns = []
         self.counts_only_rows = False
+        # For a column's name, a function that runs after the first message with it. The proxy reads no rows meanwhile.
+        self.amid_rows = {}
         super().__init__(address, target)
 
     def answers(self, server):
@@ -25,6 +27,9 @@ class Cutter(Proxy):
                     countdowns.pop(0)
                     raise ConnectionResetError
             yield answer
+            for name in list(self.amid_rows):
+                if answer[0] == wire.ROWS and name in answer[2]:
+                    self.amid_rows.pop(name)()
 
     def cut(self, marker, meanwhile=lambda: None):
         """Loses the next request with `marker`. `meanwhile` can take the write lock before the client notices."""

@@ -1,7 +1,8 @@
 """Runs random transactions with replay and on plain SQLite, while connections and leaders are lost.
 
 Sometimes another writer gets between a loss and its replay. The model then repeats the transaction itself: the session must fail
-if and only if a result differs. Every other error is needless, and fails the test.
+if and only if a result differs, or the transaction has read the database's version. A transaction that an operator has ended must
+fail too. Every other error is needless, and fails the test.
 """
 
 import asyncio
@@ -15,6 +16,7 @@ from contextlib import ExitStack, closing
 import libdqlitepy
 import pytest
 from libdqlitepy import aio
+from support import wait_until
 from support.harness import voters
 
 from .replaying import metric, proxied_node
@@ -24,6 +26,9 @@ SEEDS = int(os.environ.get("REPLAY_SEEDS", "8"))
 SCHEMA = "CREATE TABLE t(id INTEGER PRIMARY KEY, k UNIQUE, v); CREATE TABLE log(id INTEGER PRIMARY KEY)"
 TABLES = ("SELECT * FROM t ORDER BY id", "SELECT * FROM log")
 ALL = 10_000
+VERSIONS = ("PRAGMA data_version", 'pragma main."DATA_VERSION"; -- why', "SELECT * FROM pragma_data_version()", None, None)
+# The first row fills a message. The others exceed a socket's buffers, so the leader keeps sending.
+FLOOD = "SELECT zeroblob(column1) AS flood FROM (VALUES (1e5), (12e6), (12e6), (12e6), (12e6))"
 
 
 def random_call(dice):
@@ -80,8 +85,11 @@ async def done(result):
 class Pair:
     """One database, and its model."""
 
-    def __init__(self, db, other, model):
-        self.db, self.other, self.model, self.calls = db, other, model, []
+    def __init__(self, name, db, other, model):
+        self.name, self.db, self.other, self.model = name, db, other, model
+        self.calls, self.saw_version = [], False
+        # The number of the other writer's changes, and that number when each version was first read.
+        self.changes, self.versions = 0, {}
         other.executescript(SCHEMA)
         model.executescript(SCHEMA)
 
@@ -97,6 +105,26 @@ class Pair:
         except libdqlitepy.Error as error:
             assert isinstance(expected, str) and expected in str(error), call
         assert self.db.in_transaction == self.model.in_transaction, call
+        self.saw_version &= self.model.in_transaction
+
+    async def fetch(self, sql):
+        cursor = await done(self.db.execute(sql))
+        return await done(cursor.fetchall()) if cursor.description else None
+
+    async def read_version(self, dice):
+        sql = dice.choice(VERSIONS)
+        version = await done(self.fetch(sql) if sql else self.db.database_version())
+        # The table's values hold only within one connection (docs/using/sql.md).
+        if not (sql and sql.startswith("SELECT")):
+            assert self.versions.setdefault(repr(version), self.changes) == self.changes, "a version hides a change"
+        self.saw_version = self.model.in_transaction
+
+    async def check_lost(self):
+        with pytest.raises(libdqlitepy.TransactionLostError):
+            await self.fetch("INSERT INTO log VALUES (-1)")
+        await done(self.db.rollback())
+        self.model.rollback()
+        self.saw_version = False
 
     async def step(self, dice):
         if not self.model.in_transaction:
@@ -109,20 +137,49 @@ class Pair:
             await self.run(*random_call(dice))
 
     async def meet_other_writer(self, dice, proxy):
-        """Returns whether the transaction has survived."""
+        """Returns the transaction's fate."""
         key = dice.randrange(60)
         write = dice.choice([f"REPLACE INTO t (k) VALUES ({key})", f"UPDATE t SET v = 'other' WHERE k % 9 = {key % 9}"])
         self.model.rollback()
+        rows = self.model.execute(TABLES[0]).fetchall()
         self.model.execute(write)
+        self.changes += rows != self.model.execute(TABLES[0]).fetchall()
         is_same = all(expect(self.model, *call) == seen for call, seen in self.calls)
         proxy.cut("'lost'", lambda: self.other.execute(write))
-        if is_same:
+        if is_same and not self.saw_version:
             await self.run("execute", "SELECT 'lost'", (), ALL)
+            return "survived"
+        with pytest.raises(libdqlitepy.TransactionLostError, match="version" if self.saw_version else "another result|UNIQUE"):
+            await self.fetch("SELECT 'lost'")
+        await self.check_lost()
+        return "saw version" if is_same else "differed"
+
+    async def meet_operator(self, dice, proxy, client):
+        """Returns the transaction's fate."""
+
+        def sessions():
+            return [it for it in client.sessions().sessions if it.database == self.name and it.transaction_ms is not None]
+
+        def end(is_sending):
+            # The leader may not have noticed yet that an earlier connection is closed.
+            (own,) = wait_until(lambda: [it.state == "sending" for it in sessions()] == [is_sending] and sessions())
+            client.end_session(own.id)
+            proxy.countdowns = countdowns
+
+        fate = dice.choice(["ended", "ended unheard", "ended amid rows"])
+        # The answer with the reason is lost. The second loss often hits the session's question about its old connection.
+        countdowns = [0, dice.randrange(8)] if fate == "ended unheard" else []
+        sql = dice.choice(["SELECT 1", "DELETE FROM t", "SAVEPOINT b", "COMMIT"])
+        await self.run("execute", TABLES[1], (), ALL)
+        if fate == "ended amid rows":
+            sql, proxy.amid_rows[b"flood"] = FLOOD, lambda: end(True)
         else:
-            with pytest.raises(libdqlitepy.TransactionLostError, match="another result|UNIQUE"):
-                await done(self.db.execute("SELECT 'lost'"))
-            await self.run("execute", "ROLLBACK", (), 0) if self.model.in_transaction else await done(self.db.rollback())
-        return is_same
+            end(False)
+        with pytest.raises(libdqlitepy.Error, match="an operator|version" if self.saw_version else "an operator"):
+            await self.fetch(sql)
+        proxy.countdowns = []
+        await self.check_lost()
+        return fate
 
 
 async def play(seed, steps, addresses, connect_other, disturb):
@@ -135,7 +192,7 @@ async def play(seed, steps, addresses, connect_other, disturb):
             pairs = []
             for db, name in ((blocking, "a.db"), (queued, "b.db")):
                 model = stack.enter_context(closing(sqlite3.connect(":memory:", isolation_level=None)))
-                pairs.append(Pair(db, stack.enter_context(closing(connect_other(name))), model))
+                pairs.append(Pair(name, db, stack.enter_context(closing(connect_other(name))), model))
             for step in range(steps):
                 pair = dice.choice(pairs)
                 await disturb(step, dice, pair)
@@ -146,19 +203,26 @@ async def play(seed, steps, addresses, connect_other, disturb):
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, SEEDS))])
 def test_lost_connections(tmp_path, seed):
-    survivals, before = Counter(), metric("replays")
+    fates, before = Counter(), metric("replays")
 
     async def disturb(_, dice, pair):
         node.proxy.countdowns, draw = [], dice.random()
-        if draw < 0.1 and pair.model.in_transaction:
-            survivals[await pair.meet_other_writer(dice, node.proxy)] += 1
+        if draw > 0.96:
+            await pair.read_version(dice)
+        elif draw > 0.92 and pair.model.in_transaction:
+            fates[await pair.meet_operator(dice, node.proxy, client)] += 1
+        elif draw < (0.5 if pair.saw_version else 0.1) and pair.model.in_transaction:
+            fates[await pair.meet_other_writer(dice, node.proxy)] += 1
         elif draw < 0.5:
             # The second loss often hits the replay.
             node.proxy.countdowns = [dice.choice([0, 0, 1, 2, 3]), dice.randrange(30)]
 
-    with proxied_node(tmp_path) as node:
-        asyncio.run(play(seed, 400, [node.address], lambda name: libdqlitepy.connect(node, name, autocommit=True), disturb))
-    assert survivals[True] and survivals[False] and metric("replays") > before + 40
+    with proxied_node(tmp_path) as node, libdqlitepy.Client([node.address]) as client:
+        asyncio.run(play(seed, 500, [node.address], lambda name: libdqlitepy.connect(node, name, autocommit=True), disturb))
+    print(fates)
+    # The default seed must meet every fate.
+    assert len(fates) >= (4 if seed else 6) and fates["survived"] and fates["differed"]
+    assert metric("replays") > before + 40
 
 
 @pytest.mark.long

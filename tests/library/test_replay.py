@@ -259,6 +259,34 @@ def test_no_replay_after_the_caller_has_checked_that_the_database_is_unchanged(s
     scene.commit()
 
 
+def test_no_replay_after_a_wait_has_found_no_change(scene):
+    since, session = ctypes.c_uint64(scene.db.database_version()), ctypes.c_uint64(scene.begin()._open())
+    assert lib.dqlitepy_session_set_timeout(session, 1) == 0
+    assert lib.dqlitepy_session_await_change(session, since, ctypes.byref(since)) == libdqlitepy.errors.TIMEOUT
+    assert lib.dqlitepy_session_set_timeout(session, 30_000) == 0
+    scene.fail("database's version", lambda: scene.other.execute(CHANGE))
+
+
+@pytest.mark.parametrize("replay", [False, True])
+def test_data_version_shows_a_commit_between_two_connections(scene, replay):
+    def version():
+        scene.db.execute("SELECT * FROM t WHERE id = 1").fetchall()
+        cursor = scene.db.execute("PRAGMA data_version")
+        assert cursor.description[0][0] == "data_version"
+        return cursor.fetchall()
+
+    scene.connect(replay=replay)
+    first = version()
+    if replay:
+        scene.begin()
+    scene.proxy.cut("id = 1", lambda: scene.other.execute(CHANGE))
+    second = version()
+    scene.db.commit()
+    assert first != second == version()
+    scene.other.execute("DELETE FROM t")
+    assert version() not in (first, second)
+
+
 def test_no_replay_after_the_limit_for_idle_transactions(tmp_path):
     with proxied_node(tmp_path, idle_transaction_timeout_ms=50) as node, ExitStack() as stack:
         scene, client = Scene(node, stack), stack.enter_context(libdqlitepy.Client([node.address]))

@@ -269,6 +269,7 @@ impl SharedSession {
             .call(|call| match index.replica().wait_changed(name, since, call, deadline) {
                 // A node that is cut off, or was made a spare a moment ago, hears of no change either.
                 Err(unchanged) if unchanged.kind() == Kind::Timeout => {
+                    self.note_version_read();
                     let version = index.confirmed_version(name)?;
                     if version > since { Ok(version) } else { Err(unchanged) }
                 }
@@ -279,13 +280,17 @@ impl SharedSession {
 
     /// Returns the database's version, a Raft log index at or after its last change. Checks with the leader that it is current.
     pub(crate) fn database_version(&self) -> Result<u64> {
+        self.note_version_read();
+        self.changes()?
+            .confirmed_version(&self.database)
+            .inspect(|_| self.note_change())
+    }
+
+    fn note_version_read(&self) {
         // If another thread is in a call, this one only watches beside that thread's transaction.
         if let Some(mut core) = self.core.try_lock() {
             core.replay.note_version_read();
         }
-        self.changes()?
-            .confirmed_version(&self.database)
-            .inspect(|_| self.note_change())
     }
 
     /// Subscribes to the first database version above `since`. Returns `Ok(Ok(version))` if that version exists already. Otherwise

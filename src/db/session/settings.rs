@@ -63,6 +63,13 @@ impl Session {
             Some(Setting::GetSynchronous) => "SELECT 2 AS synchronous".into(),
             // SQLite ignores a PRAGMA that it does not know, and returns no rows.
             Some(Setting::SetSynchronous) => "PRAGMA dqlitepy_nothing".into(),
+            Some(Setting::GetDataVersion) if self.replay.connections <= 1 => statement.text.into(),
+            // Each connection counts from the same value, which would hide the commits between two connections.
+            Some(Setting::GetDataVersion) => {
+                const VERSIONS_PER_CONNECTION: u64 = 1_000_000_000;
+                let first = (self.replay.connections - 1).saturating_mul(VERSIONS_PER_CONNECTION);
+                format!("SELECT data_version + {first} AS data_version FROM pragma_data_version").into()
+            }
             Some(Setting::BusyTimeout(time)) => {
                 format!("SELECT {} AS timeout", time.unwrap_or(self.busy.time()).as_millis()).into()
             }

@@ -82,12 +82,13 @@ pub(super) fn foreign_keys<'a>(mut rest: impl Iterator<Item = Token<&'a str>>) -
     Some(matches!(&*value, "on" | "yes" | "true") || i32::from_str_radix(digits, radix).is_ok_and(|it| it != 0))
 }
 
-/// A PRAGMA that the session emulates, because the server refuses it.
+/// A PRAGMA that the session emulates, because the server refuses it or its value must outlast a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::db) enum Setting {
     SetJournalMode,
     GetSynchronous,
     SetSynchronous,
+    GetDataVersion,
     /// `PRAGMA busy_timeout`: None reads the timeout, and Some sets it.
     BusyTimeout(Option<Duration>),
 }
@@ -122,6 +123,7 @@ pub(super) fn setting<'a>(rest: impl Iterator<Item = Token<&'a str>>) -> Option<
         ("synchronous", Some(level)) if is_one_of(&level, "0 1 2 3 off normal full extra on no yes false true") => {
             Some(Setting::SetSynchronous)
         }
+        ("data_version", None) => Some(Setting::GetDataVersion),
         ("busy_timeout", None) => Some(Setting::BusyTimeout(None)),
         ("busy_timeout", Some(ms)) => {
             let ms = ms.parse::<i64>().ok()?.clamp(0, i32::MAX.into());
