@@ -16,10 +16,9 @@ import support
 
 from .django_sites import database, environment, manage
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.needs("registries")]
 
 VERSION = "2.0.31"
-pytestmark = pytest.mark.needs("registries")
 
 
 @pytest.fixture(scope="module")

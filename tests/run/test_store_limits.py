@@ -34,6 +34,7 @@ def installed(part):
     return folder, {"PYTHONPATH": str(folder), "LD_LIBRARY_PATH": ":".join(map(str, libraries))}
 
 
+@pytest.mark.downloads
 def test_rocksdb_writes_far_more_than_its_disk_holds(host, tmp_path):
     folder, variables = installed("rocksdb")
     sizes = "--num=100 --value_size=40000 --writes=1000 --batch_size=10 --write_buffer_size=2000000 --compression_type=none"
@@ -89,6 +90,7 @@ def test_lmdb_with_a_map_of_a_terabyte_starts_again_after_a_kill(host):
 
 
 @pytest.mark.needs("root")
+@pytest.mark.downloads
 def test_pg_basebackup_works_beside_files_that_are_set_aside(host):
     folder, variables = installed("postgresql")
     (programs,) = folder.glob("usr/lib/postgresql/*/bin")
