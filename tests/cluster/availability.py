@@ -126,7 +126,9 @@ class History:
     def outages(self, host: int, failed: Operation) -> Iterator[tuple[float, float]]:
         """Yields the times in which that call could not succeed."""
         faults = [event for event in self.events if event.kind not in HARMLESS and event.healed >= failed.called]
-        if failed.op not in READS and "no leader found" not in (failed.error or ""):
+        # A writer that has queued on several leaders gets this message too, if its deadline falls between two of them.
+        is_between = any(event.kind == "transfer" and event.began <= failed.ended <= event.ended for event in self.events)
+        if failed.op not in READS and (is_between or "no leader found" not in (failed.error or "")):
             # The writers before it in the queue. A lock that is held without a commit is no reason.
             # Each new leader begins a new queue.
             changes = [event.ended for event in self.events if event.kind in PLANNED and event.began <= failed.ended]

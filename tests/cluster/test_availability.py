@@ -1,7 +1,7 @@
 """The storms' check of availability accepts the failures that the manual lists, and no others."""
 
 import pytest
-from support.checkers import NOT, Operation
+from support.checkers import DONE, NOT, Operation
 
 from .availability import Event, History
 
@@ -32,3 +32,10 @@ def test_a_failure_during_a_fault_of_the_first_host(fault, host, code, seconds, 
 def test_a_lost_leader_alone_is_no_reason_with_replay(error, is_excused):
     failed = Operation("node2-replay-1", 1, "sale", 10, 11, NOT, 103, error, details={"replay": True}, called=10)
     assert bool(History([Event("kill leader", {1}, 10, 18)], deadline=5).excuse(failed)) == is_excused
+
+
+@pytest.mark.parametrize("commits", [0, 4])
+def test_a_deadline_between_two_transfers_needs_a_queue_of_writers(commits):
+    failed = Operation("node2-rows-1", 1, "insert", 10, 15, NOT, 5, "no leader found", called=10)
+    others = [Operation("node3-rows-1", number, "insert", 10, 11 + number, DONE) for number in range(commits)]
+    assert bool(History([Event("transfer leader", {1}, 10, 18)], 5, others).excuse(failed)) == bool(commits)
