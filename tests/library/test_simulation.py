@@ -55,10 +55,10 @@ def test_sessions_with_replay():
 
 def test_the_first_seeds_pass_and_reach_every_transition():
     counts = Counter()
-    # A rare transition may need more seeds.
-    for first in range(1, 5000, 1000):
-        output = simulate("--seed", first, "--seconds", 800, "--runs", 1000)
-        assert "passed: 1000 runs" in output, output[-6000:]
+    # Few default runs are calm enough for the leadership to follow a writer. Another rare transition may need more seeds.
+    for runs, *options in [(25, "--availability", "--seed", 1), *((1000, "--seed", first) for first in range(1, 5000, 1000))]:
+        output = simulate(*options, "--seconds", 800, "--runs", runs)
+        assert f"passed: {runs} runs" in output, output[-6000:]
         counts.update({name: int(count) for count, name in re.findall(r"^ *(\d+)  (.+)$", output, re.MULTILINE)})
         if all(counts.values()):
             break
