@@ -191,7 +191,8 @@ def test_the_process_is_the_sum_of_all(started):
     before = parsed(lib.dqlitepy_metrics, only=started.address)
     remote = db.connect(addresses=started.address, database="a.db", autocommit=True)
     remote.execute("CREATE TABLE t (a)")
-    cursor = remote.execute("SELECT 1 UNION SELECT 2")
+    # The driver closes a short result at once.
+    cursor = remote.execute("WITH s(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE n < 20000) SELECT n FROM s")
     during = moved(before, parsed(lib.dqlitepy_metrics, only=started.address))
     assert during[("dqlitepy_handles", "session")] == 1 and during[("dqlitepy_handles", "result")] == 1
     assert during[("dqlitepy_calls_total", "write")] == 1
