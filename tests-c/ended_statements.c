@@ -26,7 +26,7 @@ static __thread void *(*end_call)(void *);
 int watched_poll(struct pollfd *entries, nfds_t n, int timeout_ms) __asm__("poll");
 int watched_poll(struct pollfd *entries, nfds_t n, int timeout_ms)
 {
-	if (end_call != NULL && n == 1 && entries[0].events == POLLRDHUP) {
+	if (end_call != NULL && n == 1 && (entries[0].events & POLLRDHUP) != 0) {
 		CHECK_INT(pthread_create(&other, NULL, end_call, NULL), 0);
 		end_call = NULL;
 		timeout_ms = 20000;
