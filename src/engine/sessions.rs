@@ -145,7 +145,8 @@ extern "C" fn glue_monitor_log_stop(node: Node, view: &View, cause: c_uint) {
     });
 }
 
-// SAFETY: as above.
+/// Decides whether the glue ends a session's idle transaction, keeps checking the session, or stops checking it.
+// SAFETY: no other symbol begins with glue_monitor_.
 #[unsafe(no_mangle)]
 extern "C" fn glue_monitor_check(node: Node, view: &View, times: &mut Times) -> Verdict {
     with(node, |monitor| monitor.check(&view.facts, times, || view.texts()))

@@ -10,7 +10,7 @@ use crate::connection::Connection;
 use crate::error::{ErrorKind, Result};
 use crate::ffi;
 
-/// The limits of `run_transaction`. The transaction itself may be what ends its connection.
+/// `run_transaction` stops repeating at these limits, because the transaction itself may cause each loss of the connection.
 const MOST_ATTEMPTS: u32 = 10;
 const REPEAT_TIME: Duration = Duration::from_secs(30);
 

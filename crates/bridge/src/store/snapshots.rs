@@ -232,7 +232,8 @@ struct Job {
     content: Option<Box<Image>>,
 }
 
-/// On a thread for the disk.
+/// Stores the node's own state or a received snapshot, and puts the content of the snapshot's file into `job`. The call can wait
+/// for the disk, so the glue makes it on a worker thread.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_write_snapshot(storage: &Storage, job: &mut Job, reason: Reason) -> Outcome {

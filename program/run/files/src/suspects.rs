@@ -11,7 +11,7 @@ const MEMORY: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(crate) struct Suspects {
-    /// The number of a file's inexact rounds, and the time of the last.
+    /// For each file: in how many rounds it changed while it was being copied, and when that last happened.
     inexact: BTreeMap<PathBuf, (u32, Instant)>,
     /// The directories in which something with the name of Git's references has changed.
     repositories: BTreeSet<PathBuf>,
