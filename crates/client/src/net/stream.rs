@@ -69,7 +69,8 @@ pub struct Stream {
     /// The total number of bytes written to the socket.
     sent: AtomicU64,
     shortcut: Option<Box<dyn Shortcut>>,
-    secure: Option<Secure>,
+    /// Boxed, because a query moves its connection a dozen times, and the state of TLS takes over 1 KB.
+    secure: Option<Box<Secure>>,
 }
 
 /// A stream's unencrypted socket, with a deadline.
@@ -265,7 +266,7 @@ impl Stream {
         if let Some(tls) = tls {
             let shaken = shake_hands(&Below(&stream, deadline), tls, &address.host());
             match shaken.map_err(|error| error.at(format!("connecting to {address}")))? {
-                Some(session) => stream.secure = Some(Secure::new(session)),
+                Some(session) => stream.secure = Some(Box::new(Secure::new(session))),
                 None => return Ok(Self::new(dial()?.into(), true)),
             }
         }
