@@ -44,6 +44,10 @@ def test_the_messages_of_the_troubleshooting_page_exist():
 
 
 def test_only_the_page_on_upgrades_tells_users_of_older_versions():
-    pages = [*DOCS.glob("using/*.md"), *DOCS.glob("operating/*.md"), DOCS / "reference/limits.md", DOCS / "reference/errors.md"]
-    version = re.compile(r"(?<![\d.])0\.[23](?!\.?\d|\s+(m?s|million)\b)")
-    assert [page.name for page in pages if version.search(page.read_text())] == ["upgrades.md"]
+    pages = [*DOCS.glob("using/*.md"), *DOCS.glob("operating/*.md")]
+    pages += [DOCS / f"reference/{name}.md" for name in ("environment", "errors", "glossary", "limits", "performance")]
+    code_or_figure = re.compile(r"^```(?s:.*?)^```|^    .*|\| [\d.]+ (?=\|)", re.MULTILINE)
+    version = re.compile(r".{0,30}(?<![\d.])0\.[2-9](?:\.\d)?(?!\.?\d|\s*%|\s+(?:[mu]?s|[kKMG]i?B|million|times|of|to \d)\b)")
+    found = {page.name: version.findall(code_or_figure.sub("", page.read_text())) for page in pages}
+    assert found.pop("upgrades.md")
+    assert {name: places for name, places in found.items() if places} == {}
