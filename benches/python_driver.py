@@ -89,6 +89,17 @@ class Subject:
         execute, sql = self.blocking.execute, INSERT.format(table).replace("?", self.placeholder)
         return lambda keys: [(execute(sql, ROWS[key]).rowcount, end()) for key in keys]
 
+    def insert_alone(self, table: str) -> Run:
+        name, value = ("isolation_level", None) if self.placeholder == "?" else ("autocommit", True)
+
+        def run(keys: range) -> None:
+            former = getattr(self.blocking, name)
+            setattr(self.blocking, name, value)
+            self.insert(table, int)(keys)
+            setattr(self.blocking, name, former)
+
+        return run
+
     def get(self, keys: range) -> None:
         with Session(self.engine) as session:
             for key in keys:
@@ -114,6 +125,7 @@ LOADS: dict[str, tuple[int, float | None, Callable[[Subject], Run | None]]] = {
     "`fetchall` of 1,000 rows": (5, 0.8, Subject.scan),
     "`executemany` of 1,000 rows": (2, 1.4, lambda it: it.insert_many("log")),
     "`executemany` with a key and two indexes": (2, 1.4, lambda it: it.insert_many("indexed_log")),
+    "INSERT there, in autocommit": (100, 2.2, lambda it: it.insert_alone("indexed_log")),
     "INSERT there, and `commit`": (100, 2.2, lambda it: it.insert("indexed_log", it.blocking.commit)),
     "INSERT there, inside a transaction": (300, None, lambda it: it.insert("indexed_log", int)),
     "SQLAlchemy's `get`": (50, 1.1, lambda it: it.get),
