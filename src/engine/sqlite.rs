@@ -404,8 +404,7 @@ mod tests {
         assert_eq!(unsafe { sql_functions::define(ours.raw.as_ptr()) }, ffi::SQLITE_OK);
         let config = Config {
             cases: 3_000,
-            failure_persistence: None,
-            ..Config::default()
+            ..dqlitepy_random::properties()
         };
         proptest!(config, |(a in value(), b in value(), c in value())| {
             let calls = ["trim({a}, {b})", "ltrim({a}, {b})", "rtrim({a}, {b})", "instr({a}, {b})", "unhex({a}, {b})",

@@ -92,15 +92,14 @@ impl Journal {
 
 #[cfg(test)]
 mod tests {
+    use dqlitepy_random::{Random, chosen_seed};
+
     use super::*;
 
     #[test]
     fn it_behaves_like_a_vector_beyond_its_memory() {
-        let (mut journal, mut model, mut seed) = (Journal::default(), Vec::new(), 1_u64);
-        let mut below = |limit: usize| {
-            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            (seed >> 33) as usize % limit
-        };
+        let (mut journal, mut model, mut random) = (Journal::default(), Vec::new(), Random::new(chosen_seed(1)));
+        let mut below = |limit| random.index(limit);
         for turn in 0..3000 {
             let bytes: Vec<u8> = [turn as u8, below(256) as u8, 7].repeat(below(16_000));
             let at = if turn % 4 == 3 {

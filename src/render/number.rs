@@ -136,7 +136,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+        #![proptest_config(dqlitepy_random::properties())]
 
         #[test]
         fn reals_are_as_short_as_can_be(digits in 0_u64..10_u64.pow(16), decimals in 0_u32..5, nudge in -2_i64..3) {

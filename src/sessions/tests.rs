@@ -93,6 +93,8 @@ fn values_are_removed_and_names_stay() {
 }
 
 proptest! {
+    #![proptest_config(dqlitepy_random::properties())]
+
     #[test]
     fn no_string_is_left_wherever_the_text_is_cut(value in "[-'\"`/*\\[\\]x1eä\n §]{0,12}", cut in 0usize..80) {
         let sql = format!("UPDATE \"t'\" /* ' */ SET [a'] = '§{}§' -- '\n, b = 1", value.replace('\'', "''"));

@@ -287,9 +287,8 @@ fn hostile_text() -> impl Strategy<Value = Vec<u8>> {
 proptest! {
     #![proptest_config(ProptestConfig {
         cases: 2_000,
-        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
-        failure_persistence: None,
-        ..ProptestConfig::default()
+        rng_seed: proptest::test_runner::RngSeed::Fixed(dqlitepy_random::chosen_seed(1)),
+        ..dqlitepy_random::properties()
     })]
 
     /// No input makes the text functions panic. A panic in them would fail the node.

@@ -32,8 +32,9 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("crates/client", &["session", "os", "core", "common"]),
     ("crates/os", &["core", "common"]),
     ("crates/common", &[]),
-    ("crates/core", &[]),
+    ("crates/core", &["random"]),
     ("crates/features", &[]),
+    ("crates/random", &[]),
     ("program/run/files", &["rust", "base", "folder"]),
     ("program/run/folder", &["rust", "base", "protocol"]),
     ("tools/headers", &[]),
@@ -103,9 +104,12 @@ fn crates_depend_only_on_the_crates_below_them() {
     }
     for (folder, allowed) in MAY_DEPEND_ON {
         let manifest = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder).join("Cargo.toml");
-        for rest in fs::read_to_string(manifest).unwrap().split(" path = \"").skip(1) {
-            let used = rest.split('"').next().unwrap().rsplit('/').next().unwrap();
-            assert!(allowed.contains(&used), "{folder} depends on {used}");
+        for section in fs::read_to_string(manifest).unwrap().split("\n[") {
+            for rest in section.split(" path = \"").skip(1) {
+                let used = rest.split('"').next().unwrap().rsplit('/').next().unwrap();
+                let is_for_tests = used == "random" && section.starts_with("dev-dependencies]");
+                assert!(is_for_tests || allowed.contains(&used), "{folder} depends on {used}");
+            }
         }
     }
 }

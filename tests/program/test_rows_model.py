@@ -37,6 +37,7 @@ def test_the_model_finds_a_planted_bug(bug, tmp_path):
     (crate / "Cargo.toml").write_text(
         '[workspace]\n[package]\nname = "planted"\nedition = "2024"\n'
         f'[dependencies]\ndqlitepy-common.path = "{ROOT}/crates/common"\n'
+        f'dqlitepy-random.path = "{ROOT}/crates/random"\n'
     )
     shutil.copy(ROOT / "Cargo.lock", crate)
     place = ["--manifest-path", crate / "Cargo.toml", "--target-dir", ROOT / "target"]

@@ -62,7 +62,7 @@ fn expect<T>(result: Result<T, impl Display>) -> T {
 }
 
 fn random() -> Random {
-    Random(below(u64::MAX))
+    Random::at(below(u64::MAX))
 }
 
 #[unsafe(no_mangle)]

@@ -67,8 +67,7 @@ fn any_sql() -> impl Strategy<Value = String> {
 fn config() -> ProptestConfig {
     ProptestConfig {
         cases: 2000,
-        failure_persistence: None,
-        ..ProptestConfig::default()
+        ..dqlitepy_random::properties()
     }
 }
 

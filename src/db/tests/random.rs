@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use dqlitepy_random::{Random, chosen_seeds};
 use parking_lot::Mutex;
 
 use crate::db::tests::fake::*;
@@ -13,18 +14,6 @@ use crate::db::*;
 use crate::fake_replies::{failure, message, number};
 use crate::net::parse_csv;
 use crate::wire::{Header, Request, Response};
-
-/// A seeded random number generator.
-struct Dice(u64);
-
-impl Dice {
-    fn below(&mut self, most: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0 % most
-    }
-}
 
 /// The fake leader's state for one connection.
 #[derive(Default)]
@@ -41,7 +30,7 @@ struct Side {
 }
 
 struct World {
-    dice: Dice,
+    dice: Random,
     sides: HashMap<usize, Side>,
     kept: HashMap<u64, u32>,
     /// The percentage of requests that fail.
@@ -319,7 +308,7 @@ fn returning(session: &Arc<SharedSession>, ids: &[u64]) -> Result<()> {
 }
 
 /// Writes the rows through a randomly chosen API.
-fn write(session: &Arc<SharedSession>, dice: &mut Dice, ids: &[u64]) -> Result<()> {
+fn write(session: &Arc<SharedSession>, dice: &mut Random, ids: &[u64]) -> Result<()> {
     match dice.below(5) {
         0 => session.exec(&insert(ids)).map(drop),
         // What ends the call while it reads leaves the rows there.
@@ -335,7 +324,7 @@ fn is_inside(session: &SharedSession) -> bool {
 }
 
 /// Runs a transaction of random writes, and records its reported outcome.
-fn transaction(session: &Arc<SharedSession>, dice: &mut Dice, record: &Record) {
+fn transaction(session: &Arc<SharedSession>, dice: &mut Random, record: &Record) {
     let mut inside = Vec::new();
     let mut going = session.begin(Mode::Immediate).is_ok();
     for _ in 0..dice.below(5) {
@@ -378,7 +367,7 @@ impl Drop for End<'_> {
 }
 
 fn one_session(address: &str, seed: u64, rounds: u32, record: &Record) {
-    let mut dice = Dice(seed);
+    let mut dice = Random::new(seed);
     let open = || {
         // A busy machine may need longer for the connection.
         let session = session(address, 20_000);
@@ -390,7 +379,7 @@ fn one_session(address: &str, seed: u64, rounds: u32, record: &Record) {
     let over = AtomicBool::new(false);
     thread::scope(|scope| {
         scope.spawn(|| {
-            let mut dice = Dice(seed + 1);
+            let mut dice = Random::new(seed + 1);
             while !over.load(Ordering::Relaxed) {
                 thread::sleep(Duration::from_micros(dice.below(20_000)));
                 let session = Arc::clone(&current.lock());
@@ -439,7 +428,7 @@ fn group(address: &str, seed: u64, rounds: u32, record: &Record) {
         for writer in 0..4 {
             let (database, wake) = (&database, &wake);
             scope.spawn(move || {
-                let mut dice = Dice(seed + writer);
+                let mut dice = Random::new(seed + writer);
                 for round in 0..rounds {
                     // The node is stopped in the middle of what the others do.
                     if writer == 0 && round == rounds - 1 {
@@ -466,9 +455,9 @@ fn group(address: &str, seed: u64, rounds: u32, record: &Record) {
 fn what_is_said_of_writes_is_so() {
     // OUTCOMES=1000 cargo test ... for as many.
     let seeds = std::env::var("OUTCOMES").map_or(3, |count| count.parse().unwrap());
-    for (seed, faults) in (7..7 + seeds).zip([5, 15, 40].into_iter().cycle()) {
+    for (seed, faults) in chosen_seeds(7..7 + seeds).zip([5, 15, 40].into_iter().cycle()) {
         let world = Arc::new(Mutex::new(World {
-            dice: Dice(seed),
+            dice: Random::new(seed),
             sides: HashMap::new(),
             kept: HashMap::new(),
             faults,

@@ -49,6 +49,8 @@ fn later(bytes: &[u8]) -> Result<(), Refused> {
 }
 
 proptest! {
+    #![proptest_config(dqlitepy_random::properties())]
+
     #[test]
     fn a_good_request_is_taken_to_its_last_byte(
         request in request(),

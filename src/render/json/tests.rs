@@ -251,7 +251,7 @@ fn any_bytes() -> impl Strategy<Value = Vec<u8>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(dqlitepy_random::properties())]
 
     #[test]
     fn every_finite_real_comes_back(bits: u64) {

@@ -89,6 +89,8 @@ impl Fence {
 
 #[cfg(test)]
 mod tests {
+    use dqlitepy_random::{Random, chosen_seed};
+
     use super::*;
     use crate::pages::records::{INTERIOR, LEAF};
 
@@ -103,13 +105,11 @@ mod tests {
     /// tests/extension/test_fences.py compares the results on real pages with SELECT.
     #[test]
     fn malformed_pages_end_the_search() {
-        let (fence, mut seed) = (&Fence::parse_list("a/2/1/3=text").unwrap()[0], 1_u64);
+        let fence = &Fence::parse_list("a/2/1/3=text").unwrap()[0];
+        let mut random = Random::new(chosen_seed(1));
         for _ in 0..3000 {
             let held = fence.holds(u32::MAX, |_, page| {
-                page.fill_with(|| {
-                    seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-                    [0, 0, 1, 1, INTERIOR, LEAF, 0x81, 0xff][(seed >> 61) as usize]
-                });
+                page.fill_with(|| [0, 0, 1, 1, INTERIOR, LEAF, 0x81, 0xff][random.index(8)]);
                 Ok::<(), ()>(())
             });
             assert_eq!(held, Ok(false));

@@ -6,6 +6,8 @@ use std::io::ErrorKind;
 use std::mem::take;
 use std::sync::Arc;
 
+use dqlitepy_random::seeds_in;
+
 use super::entries::{CHANGE, LogEntry, word};
 use super::simulated::{FAILED, Image, Process, Random, SimulatedDisk, Snapshot};
 use super::{Append, Disk, Files, Job, Loaded, LogStore, Queue, Step, Trailing};
@@ -67,7 +69,7 @@ struct World {
 
 impl World {
     fn new(seed: u64) -> Self {
-        let mut random = Random(seed << 32);
+        let mut random = Random::at(seed << 32);
         let disk = SimulatedDisk::new(Image::default(), 2048 << random.below(3), random.fork());
         LogStore::new(Arc::new(disk.clone())).found(&MEMBERS).unwrap();
         disk.state.lock().history = Some(Vec::new());
@@ -152,7 +154,7 @@ impl World {
             let killed = (at < changes).then(|| image.clone());
             for left in killed.into_iter().chain([image.after_power_loss(&mut self.random)]) {
                 let (disk, trailing) = (
-                    SimulatedDisk::new(left, self.disk.segment_size(), Random(0)),
+                    SimulatedDisk::new(left, self.disk.segment_size(), Random::at(0)),
                     self.trailing(),
                 );
                 let loaded = LogStore::new(Arc::new(disk.clone())).load(|_| trailing, 0);
@@ -361,10 +363,8 @@ fn run(seed: u64) -> Verdict<u64> {
 
 #[test]
 fn a_crash_after_any_request_keeps_what_was_acknowledged() {
-    let seeds = std::env::var("DQLITEPY_TEST_LOG_SEEDS").unwrap_or_else(|_| "0..10".to_owned());
-    let (first, end) = seeds.split_once("..").unwrap();
     let run = |seed| run(seed).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
-    let starts: u64 = (first.parse().unwrap()..end.parse().unwrap()).map(run).sum();
+    let starts: u64 = seeds_in("DQLITEPY_TEST_LOG_SEEDS", 0..10).map(run).sum();
     eprintln!("{starts} starts");
 }
 
@@ -467,7 +467,7 @@ fn on_a_full_disk_an_append_waits_for_the_running_snapshot() {
 #[test]
 fn a_stray_segment_within_the_log_deletes_nothing() {
     let disk = World::new(0).disk;
-    let (mut process, _) = Process::start(&disk, Trailing::Entries(0), Random(0)).unwrap();
+    let (mut process, _) = Process::start(&disk, Trailing::Entries(0), Random::at(0)).unwrap();
     let entry = Entry {
         term: 1,
         ..Entry::default()

@@ -233,8 +233,7 @@ fn rows_message(values: &[Value<'_>], end: u8) -> Vec<u8> {
 }
 
 proptest! {
-    // Failures are for the report, not for files next to the sources.
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(dqlitepy_random::properties())]
 
     #[test]
     fn requests_come_back(n in 1u64.., sql in vec(1u8.., 1..70), owned in vec(value(), 0..40)) {

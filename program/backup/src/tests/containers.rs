@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dqlitepy::Version;
-use twox_hash::XxHash3_64;
+use dqlitepy_random::Random;
 
 use super::catalog_file::{self, Entry};
 use super::simulation::{Address, Cluster, Database, World, for_each_seed, pools, work};
@@ -42,8 +42,7 @@ struct Node {
 }
 
 struct Model {
-    seed: u64,
-    draws: u64,
+    random: Random,
     /// The databases after each entry of the log.
     log: RefCell<BTreeMap<u64, moments::Values>>,
     has_old_leader: bool,
@@ -75,6 +74,9 @@ fn job(world: &World, id: ClusterId) -> Arc<Job> {
 
 impl Model {
     fn new(seed: u64) -> Self {
+        let mut random = Random::new(seed);
+        // The unique numbers of this model begin at 2.
+        random.unique();
         let (world, id) = (World::new(), ClusterId(1));
         world.state().clusters.insert(id, Cluster::default());
         let node = Node {
@@ -83,8 +85,7 @@ impl Model {
             job: job(&world, id),
         };
         let mut model = Self {
-            seed,
-            draws: 1,
+            random,
             log: RefCell::default(),
             has_old_leader: false,
             world,
@@ -101,12 +102,11 @@ impl Model {
     }
 
     fn unique(&mut self) -> u64 {
-        self.draws += 1;
-        self.draws
+        self.random.unique()
     }
 
     fn below(&mut self, limit: u64) -> u64 {
-        XxHash3_64::oneshot_with_seed(self.seed, &self.unique().to_le_bytes()) % limit
+        self.random.below(limit)
     }
 
     fn set(&self, id: ClusterId, name: &str, value: Option<u64>) {

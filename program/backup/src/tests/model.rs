@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use dqlitepy::Version;
 use dqlitepy_base::failure::{Failure, Result};
-use twox_hash::XxHash3_64;
+use dqlitepy_random::Random;
 
 use super::simulation::{Address, Cluster, Database, Stored, World, for_each_seed, pools, work};
 use crate::archive::catalog;
@@ -54,7 +54,7 @@ struct Site {
 
 struct Model {
     seed: u64,
-    draws: u64,
+    random: Random,
     world: World,
     sites: [Site; 2],
     staging: Staging,
@@ -78,7 +78,7 @@ impl Model {
         };
         let mut model = Self {
             seed,
-            draws: 0,
+            random: Random::new(seed),
             sites: [site(), site()],
             world,
             staging: Staging::Absent,
@@ -93,8 +93,7 @@ impl Model {
     }
 
     fn below(&mut self, limit: u64) -> u64 {
-        self.draws += 1;
-        XxHash3_64::oneshot_with_seed(self.seed, &self.draws.to_le_bytes()) % limit
+        self.random.below(limit)
     }
 
     fn id(&self, site: usize) -> ClusterId {
@@ -114,8 +113,8 @@ impl Model {
 
     /// Gives a database a new value, or deletes it.
     fn write(&mut self, site: usize, name: &'static str, exists: bool) {
-        self.draws += 1;
-        self.set(site, name, exists.then_some(self.draws));
+        let content = self.random.unique();
+        self.set(site, name, exists.then_some(content));
     }
 
     fn set(&mut self, site: usize, name: &'static str, value: Option<u64>) {

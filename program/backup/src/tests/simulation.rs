@@ -352,7 +352,7 @@ pub(super) fn work(pools: &Pools) {
 
 pub(super) fn for_each_seed(test: fn(u64)) {
     let number = |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().unwrap());
-    let first = number("DQLITEPY_BACKUP_SEED", 1);
+    let first = number("DQLITEPY_BACKUP_SEED", dqlitepy_random::chosen_seed(1));
     for seed in first..first + number("DQLITEPY_BACKUP_SEEDS", 2) {
         // Each seed has a thread, whose name a failed assertion shows.
         let run = std::thread::Builder::new()

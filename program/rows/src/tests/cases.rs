@@ -4,6 +4,8 @@ use std::cell::Cell;
 use std::path::Path;
 use std::{fs, io};
 
+use dqlitepy_random::{Random, chosen_seed};
+
 use super::model::{changes, open};
 use super::sqlite::Sqlite;
 use super::workload::{DEFAULTS, Dice, TYPES};
@@ -110,7 +112,8 @@ fn malformed_pages_give_errors() {
     for entry in fs::read_dir(&corpus).unwrap() {
         fuzz::run(&fs::read(entry.unwrap().path()).unwrap());
     }
-    let (valid, mut dice) = (fs::read(corpus.join("tables")).unwrap(), Dice(1));
+    let valid = fs::read(corpus.join("tables")).unwrap();
+    let mut dice = Dice(Random::new(chosen_seed(1)));
     assert!(fuzz::run(&valid));
     // Page 2 is an interior page. This makes it its own last child.
     let mut cycle = valid.clone();

@@ -1,7 +1,8 @@
 //! Checks after each random step that the changes turn the old result of SELECT into the new one, and that none is needless.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::env;
+
+use dqlitepy_random::{Random, seeds_in};
 
 use super::sqlite::{Content, Sqlite};
 use super::workload::Dice;
@@ -84,7 +85,7 @@ fn check(
 }
 
 fn run(seed: usize) -> usize {
-    let (mut dice, sqlite) = (Dice(seed as u64), Sqlite::new(&format!("seed-{seed}")));
+    let (mut dice, sqlite) = (Dice(Random::new(seed as u64)), Sqlite::new(&format!("seed-{seed}")));
     let page_size = [512, 512, 1024, 512, 4096, 2048, 8192, 16384, 32768, 65536][seed % 10];
     let (encoding, name) = [
         (Encoding::Utf8, "8"),
@@ -132,9 +133,8 @@ pub(super) fn open<'a>(old: &'a dyn crate::Source, new: &'a dyn crate::Source) -
 
 #[test]
 fn changes_agree_with_select() {
-    let seeds = env::var("DQLITEPY_TEST_ROWS_SEEDS").unwrap_or_else(|_| "0..10".to_owned());
-    let (first, end) = seeds.split_once("..").expect("DQLITEPY_TEST_ROWS_SEEDS=FIRST..END");
-    let total: usize = (first.parse().unwrap()..end.parse().unwrap()).map(run).sum();
-    println!("seeds {seeds}: {total} changes");
+    let seeds = seeds_in("DQLITEPY_TEST_ROWS_SEEDS", 0..10);
+    let total: usize = seeds.clone().map(|seed| run(seed as usize)).sum();
+    println!("seeds {seeds:?}: {total} changes");
     assert!(total > 100);
 }

@@ -1,5 +1,7 @@
 //! Generates random schemas and statements.
 
+use dqlitepy_random::Random;
+
 pub(super) const TYPES: [&str; 8] = [
     "",
     "INTEGER",
@@ -45,15 +47,11 @@ const VALUES: [&str; 11] = [
     "zeroblob(value % 90)",
 ];
 
-pub(super) struct Dice(pub(super) u64);
+pub(super) struct Dice(pub(super) Random);
 
 impl Dice {
     pub(super) fn below(&mut self, end: usize) -> usize {
-        self.0 = self
-            .0
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) as usize % end
+        self.0.index(end)
     }
 
     pub(super) fn pick<T: Copy>(&mut self, items: &[T]) -> T {

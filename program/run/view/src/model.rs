@@ -5,20 +5,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use dqlitepy_random::{Random, chosen_seeds};
+
 use crate::view::{CHECKPOINT, FIRST_READER, SHARED_BYTE, WRITER};
 use crate::wal::checksum;
 use crate::{Database, Failure, Guesses, Lock, Notice, PAGE_SIZE, Result, Snapshot, Spool, View, WAL_HEADER};
 
 const FRAME: u64 = PAGE_SIZE as u64 + 24;
-
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, limit: usize) -> usize {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (self.0 >> 33) as usize % limit
-    }
-}
 
 /// Each page is filled with one byte.
 #[derive(Clone, Default)]
@@ -312,15 +305,15 @@ impl Sqlite {
         } else {
             style
         };
-        (0..random.below(4)).try_for_each(|_| self.append(spill, 1, random.below(4) as u8, 0))?;
+        (0..random.index(4)).try_for_each(|_| self.append(spill, 1, random.index(4) as u8, 0))?;
         self.frames.truncate(self.header[1] as usize);
         for at in (1..new.len()).filter(|at| old.get(*at) != new.get(*at)) {
             self.append(style, at as u32 + 1, new[at], 0)?;
         }
         self.append(style, 1, new[0], new.len() as u32)?;
         // Padding.
-        (0..random.below(2)).try_for_each(|_| self.append(Style::HeaderFirst, 1, new[0], new.len() as u32))?;
-        (0..random.below(2)).try_for_each(|_| self.view.sync_wal())?;
+        (0..random.index(2)).try_for_each(|_| self.append(Style::HeaderFirst, 1, new[0], new.len() as u32))?;
+        (0..random.index(2)).try_for_each(|_| self.view.sync_wal())?;
         self.publish([self.header[0] + 1, self.frames.len() as u32, new.len() as u32]);
         self.cache.clear();
         Ok(())
@@ -347,15 +340,15 @@ fn write(cluster: &Rc<RefCell<Cluster>>, sqlite: &mut Sqlite, old: &[u8], random
         return sqlite.end();
     }
     assert_eq!(cluster.borrow().state.pages, old, "a writer has an outdated snapshot");
-    let new: Vec<u8> = (0..=random.below(5)).map(|_| random.below(4) as u8).collect();
+    let new: Vec<u8> = (0..=random.index(5)).map(|_| random.index(4) as u8).collect();
     let style = [
         Style::HeaderFirst,
         Style::WithoutChecksum,
         Style::PageFirst,
         Style::PageFirstWithoutChecksum,
         Style::Unknown,
-    ][random.below(5)];
-    let fault = [Fault::BeforeCommit, Fault::AfterCommit].get(random.below(10)).copied();
+    ][random.index(5)];
+    let fault = [Fault::BeforeCommit, Fault::AfterCommit].get(random.index(10)).copied();
     cluster.borrow_mut().fault = fault;
     let committed = sqlite
         .commit(style, old, &new, random)
@@ -375,19 +368,19 @@ fn write(cluster: &Rc<RefCell<Cluster>>, sqlite: &mut Sqlite, old: &[u8], random
     assert!(now == new || now == old, "a failed commit is torn");
     sqlite.end();
     if matches!(committed, Err(Failure::Fatal(_))) {
-        *sqlite = Sqlite::open(cluster, 3 + random.below(1 << 30));
+        *sqlite = Sqlite::open(cluster, 3 + random.index(1 << 30));
     }
 }
 
 #[test]
 fn views_agree_with_a_list_of_pages() {
-    for seed in 0..100 {
+    for seed in chosen_seeds(0..100) {
         println!("seed {seed}");
-        let (cluster, random) = (Rc::default(), &mut Random(seed));
+        let (cluster, random) = (Rc::default(), &mut Random::new(seed));
         let mut all = [0, 1, 2].map(|id| Sqlite::open(&cluster, id));
         for _ in 0..500 {
-            let sqlite = &mut all[random.below(3)];
-            match (random.below(10), sqlite.expected.clone()) {
+            let sqlite = &mut all[random.index(3)];
+            match (random.index(10), sqlite.expected.clone()) {
                 (0..=2, _) => sqlite.reclaim(),
                 (3, _) => sqlite.view.tick(),
                 (4, None) => sqlite.checkpoint(),

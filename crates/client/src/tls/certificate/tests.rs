@@ -32,6 +32,8 @@ fn years_before_1970_are_read() {
 }
 
 proptest! {
+    #![proptest_config(dqlitepy_random::properties())]
+
     #[test]
     fn any_bytes_are_read_without_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         let _ = Facts::read(&bytes);

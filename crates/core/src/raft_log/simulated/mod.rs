@@ -13,27 +13,10 @@ use super::segments::Job;
 use super::snapshots::NewSnapshot;
 use super::trailer::Content;
 pub use disk::{Image, SimulatedDisk, State};
+pub use dqlitepy_random::Random;
 
 /// The status of everything that fails.
 pub const FAILED: i32 = 1;
-
-/// A seeded generator of random numbers.
-pub struct Random(pub u64);
-
-impl Random {
-    pub fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_add(1);
-        twox_hash::XxHash3_64::oneshot(&self.0.to_le_bytes()) % bound
-    }
-
-    pub fn chance(&mut self, per_mille: u64) -> bool {
-        self.below(1000) < per_mille
-    }
-
-    pub fn fork(&mut self) -> Self {
-        Self(self.below(u64::MAX))
-    }
-}
 
 #[derive(Default)]
 pub struct Snapshot {

@@ -14,18 +14,11 @@ mod transfers;
 mod world;
 mod writers;
 
-use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-use world::{Faults, World};
+use dqlitepy_random::seeds_in;
 
-fn seeds(usual: u64) -> Range<u64> {
-    let Ok(text) = std::env::var("DQLITEPY_STORE_SEEDS") else {
-        return 0..usual;
-    };
-    let (first, end) = text.split_once("..").expect("DQLITEPY_STORE_SEEDS is FIRST..END");
-    first.parse().unwrap()..end.parse().unwrap()
-}
+use world::{Faults, World};
 
 /// Runs `steps` operations for each seed, and checks that the runs have reached all `expected` events.
 fn run(faults: Faults, usual_seeds: u64, steps: usize, expected: &[&str]) {
@@ -38,7 +31,8 @@ fn run(faults: Faults, usual_seeds: u64, steps: usize, expected: &[&str]) {
 
 fn for_seeds(usual_seeds: u64, expected: &[&str], test: impl Fn(u64)) {
     let mut reached = std::collections::BTreeMap::<&str, usize>::new();
-    for seed in seeds(usual_seeds) {
+    let seeds = seeds_in("DQLITEPY_STORE_SEEDS", 0..usual_seeds);
+    for seed in seeds.clone() {
         model::seed_random(seed);
         let ended = catch_unwind(AssertUnwindSafe(|| test(seed)));
         let events = model::take_events();
@@ -51,7 +45,7 @@ fn for_seeds(usual_seeds: u64, expected: &[&str], test: impl Fn(u64)) {
     println!("{reached:#?}");
     let missed: Vec<_> = expected.iter().filter(|event| !reached.contains_key(*event)).collect();
     assert!(
-        missed.is_empty() || seeds(usual_seeds) != (0..usual_seeds),
+        missed.is_empty() || seeds != (0..usual_seeds),
         "never reached: {missed:?}"
     );
 }

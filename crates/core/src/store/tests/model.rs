@@ -20,6 +20,7 @@ pub(super) fn seed_random(seed: u64) {
     RANDOM.set(seed.wrapping_mul(0x2545_f491_4f6c_dd1d));
 }
 
+/// `SplitMix64`, with whose sequence the default seeds reach all the events that the tests expect.
 pub(super) fn below(limit: usize) -> usize {
     RANDOM.set(RANDOM.get().wrapping_add(0x9e37_79b9_7f4a_7c15));
     let mixed = (RANDOM.get() ^ RANDOM.get() >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);

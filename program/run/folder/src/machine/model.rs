@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use dqlitepy_random::{Random, chosen_seeds};
+
 use super::*;
 
 const PATHS: [&str; 3] = ["a", "b", "c"];
@@ -45,7 +47,7 @@ enum End {
 
 #[derive(Default)]
 struct World {
-    random: u64,
+    random: Random,
     has_faults: bool,
     databases: Vec<Database>,
     hosts: [BTreeMap<String, Local>; 3],
@@ -68,8 +70,7 @@ fn apply_plain(plain: &mut Contents, operation: Operation) -> Result<(), Reason>
 
 impl World {
     fn below(&mut self, limit: usize) -> usize {
-        self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (self.random >> 33) as usize % limit
+        self.random.index(limit)
     }
 
     fn has_fault(&mut self) -> bool {
@@ -223,7 +224,8 @@ impl World {
 
     fn operate(&mut self, host: usize, has_faults: bool) {
         let first = self.below(3);
-        let (path, other, content) = (PATHS[first], PATHS[(first + 1 + self.below(2)) % 3], self.random);
+        let (path, other) = (PATHS[first], PATHS[(first + 1 + self.below(2)) % 3]);
+        let content = self.random.unique();
         let is_used = self.find(path).is_some_and(|at| self.databases[at].is_used);
         let operation = match self.below(8) {
             0 => Operation::Write(path, content),
@@ -285,10 +287,10 @@ impl World {
 
 #[test]
 fn three_hosts_behave_like_one_folder() {
-    for seed in 0..300 {
+    for seed in chosen_seeds(0..300) {
         println!("seed {seed}");
         let mut world = World {
-            random: seed,
+            random: Random::new(seed),
             ..World::default()
         };
         for _ in 0..100 {

@@ -3,6 +3,8 @@
 //! The decisions are the product's. The cluster is a record that works while a majority of the nodes runs. Each host makes one
 //! request at a time, and pauses at random between them.
 
+use dqlitepy_random::{Random, chosen_seeds};
+
 use super::*;
 use crate::{Candidate, Lease, Move};
 
@@ -39,7 +41,7 @@ struct World {
     /// Otherwise each host runs a program, and there is no lease.
     is_one_instance: bool,
     lease: Lease,
-    random: u64,
+    random: Random,
     now: Duration,
     commits: u64,
     uploaded: u64,
@@ -49,11 +51,7 @@ type Decide = fn(&Outlook, Stage, Duration) -> Step;
 
 impl World {
     fn below(&mut self, limit: u64) -> u64 {
-        self.random = self
-            .random
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1_442_695_040_888_963_407);
-        (self.random >> 33) % limit
+        self.random.below(limit)
     }
 
     fn has_majority(&self) -> bool {
@@ -147,7 +145,7 @@ fn run(seed: u64, is_one_instance: bool, decide: Decide) -> Result<(), &'static 
         hosts: Vec::new(),
         is_one_instance,
         lease,
-        random: seed,
+        random: Random::new(seed),
         now: Duration::ZERO,
         commits: 0,
         uploaded: 0,
@@ -191,7 +189,7 @@ fn run(seed: u64, is_one_instance: bool, decide: Decide) -> Result<(), &'static 
 
 #[test]
 fn no_order_of_stops_loses_a_write() {
-    for seed in 0..RUNS {
+    for seed in chosen_seeds(0..RUNS) {
         assert_eq!(run(seed, true, Outlook::decide), Ok(()), "seed {seed}");
         assert_eq!(run(seed, false, Outlook::decide), Ok(()), "seed {seed} without a lease");
     }

@@ -4,6 +4,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
+use dqlitepy_random::{Random, chosen_seed};
 use dqlitepy_view::Lock;
 
 use super::errno;
@@ -28,11 +29,8 @@ fn set(locks: &Locks, claim: Claim, request: Option<u64>) -> Option<i32> {
 
 #[test]
 fn record_locks_agree_with_a_table_of_bytes() {
-    let mut state = 1_u64;
-    let mut below = |limit: usize| {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (state >> 33) as usize % limit
-    };
+    let mut random = Random::new(chosen_seed(1));
+    let mut below = |limit| random.index(limit);
     let (locks, mut files) = (Locks::default(), [[[Lock::None; 8]; 3]; 2]);
     for step in 0..20_000 {
         let (file, owner, start) = (below(2), below(3), below(8));

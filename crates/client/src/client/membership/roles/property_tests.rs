@@ -94,7 +94,7 @@ fn check_settled(targets: Targets, peers: &[Peer]) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 20_000, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 20_000, ..dqlitepy_random::properties() })]
 
     #[test]
     fn changes_come_to_an_end_and_never_cost_the_majority(

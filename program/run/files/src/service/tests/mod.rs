@@ -7,6 +7,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::os::unix::net::UnixListener;
 
 use dqlitepy::MetricsFormat;
+use dqlitepy_random::{Random, chosen_seed};
 
 use crate::store::open_session;
 use crate::{Edit, FirstStart, INDEX_FILE, revive};
@@ -76,11 +77,8 @@ fn random_cuts_of_any_size_give_the_file() {
     let mut cluster = Cluster::new();
     cluster.is_mounted = true;
     cluster.write("a/file", "");
-    let (files, mut state) = (cluster.activate("a"), 1_u64);
-    let mut below = |limit: u64| {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (state >> 33) % limit
-    };
+    let (files, mut random) = (cluster.activate("a"), Random::new(chosen_seed(1)));
+    let mut below = |limit| random.below(limit);
     for cut in 0..30 {
         // The large ones need a transaction of several requests.
         for _ in 0..if cut % 5 == 4 { 60 } else { 3 } {
