@@ -504,6 +504,66 @@ void check_is_benchmark(void)
 		check_skip("a benchmark: make bench-counts");
 }
 
+unsigned long chosen_seed(unsigned long default_seed)
+{
+	const char *text = getenv("DQLITEPY_TEST_SEED");
+	if (text == NULL)
+		return default_seed;
+	unsigned long number = strtoul(text, NULL, 10);
+	if (text[strspn(text, "0123456789")] != '\0' || number > UINT32_MAX) {
+		fprintf(stderr, "DQLITEPY_TEST_SEED is %s, and must be a number from 0 to 4294967295\n", text);
+		exit(EXIT_FAILED);
+	}
+	return default_seed + number * 1000000;
+}
+
+uint64_t random_state(uint64_t seed)
+{
+	return seed * 0x9e3779b97f4a7c15 | 1;
+}
+
+/* xorshift64 with a final multiplication. */
+uint64_t next_random(uint64_t *state)
+{
+	*state ^= *state << 13, *state ^= *state >> 7, *state ^= *state << 17;
+	return *state * 0x2545f4914f6cdd1d >> 16;
+}
+
+long status_number(const char *key)
+{
+	char line[200];
+	long value = -1;
+	FILE *file = fopen("/proc/self/status", "r");
+	CHECK(file != NULL);
+	while (fgets(line, sizeof line, file))
+		if (strncmp(line, key, strlen(key)) == 0)
+			value = atol(line + strlen(key));
+	fclose(file);
+	CHECK(value >= 0);
+	return value;
+}
+
+#ifndef CHECK_WITHOUT_LIBRARY
+long long metric_value(dqlitepy_handle node, const char *format, ...)
+{
+	char *text = NULL, start[300] = "\n";
+	va_list arguments;
+	va_start(arguments, format);
+	vsnprintf(start + 1, sizeof start - 1, format, arguments);
+	va_end(arguments);
+	CHECK_OK(node ? dqlitepy_node_metrics(node, DQLITEPY_METRICS_PROMETHEUS, &text)
+		      : dqlitepy_metrics(DQLITEPY_METRICS_PROMETHEUS, &text));
+	char *line = strstr(text, start);
+	long long value = -1;
+	if (line != NULL) {
+		*strchrnul(line + 1, '\n') = '\0';
+		value = atoll(strrchr(line, ' '));
+	}
+	dqlitepy_free(text);
+	return value;
+}
+#endif
+
 double now(void)
 {
 	struct timespec t;

@@ -7,6 +7,7 @@
 #define DQLITEPY_TESTS_CHECK_H
 
 #include <stddef.h>
+#include <stdint.h>
 #include <sys/types.h>
 
 #include "dqlitepy.h"
@@ -78,6 +79,17 @@ const char *free_address(void);
 /* A TCP socket connected to, or listening on, such an address. */
 int tcp_connect(const char *address);
 int tcp_listen(const char *address);
+
+/* A test's default seed, moved by DQLITEPY_TEST_SEED as in tests/support/seeds.py. */
+unsigned long chosen_seed(unsigned long default_seed);
+/* The first state of a generator, and its next number, which has 48 bits. */
+uint64_t random_state(uint64_t seed);
+uint64_t next_random(uint64_t *state);
+
+/* A number of /proc/self/status, such as "Threads:", or "VmRSS:" in kilobytes. */
+long status_number(const char *key);
+/* The value of the first sample whose line begins with this text, or -1. The node 0 stands for the whole process. */
+long long metric_value(dqlitepy_handle node, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
 double now(void);
 /* What this process has computed so far; and whether it has been at it since, for more than a moment. */

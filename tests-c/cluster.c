@@ -328,12 +328,7 @@ static void one_and_one(dqlitepy_handle node, int i)
 /* Returns -1 while the node is too busy to report it. */
 static long long reported_index(int i)
 {
-	char *json = NULL;
-	CHECK_OK(dqlitepy_node_metrics(cluster.nodes[i], DQLITEPY_METRICS_JSON, &json));
-	const char *family = strstr(json, "\"dqlitepy_node_applied_index\""), *value = family ? strstr(family, "\"value\":") : NULL;
-	long long index = value != NULL ? atoll(value + strlen("\"value\":")) : -1;
-	dqlitepy_free(json);
-	return index;
+	return metric_value(cluster.nodes[i], "dqlitepy_node_applied_index{");
 }
 
 static long long applied(int i)

@@ -103,8 +103,7 @@ static uint64_t state;
 
 static long long random_below(long long limit)
 {
-	state ^= state << 13, state ^= state >> 7, state ^= state << 17;
-	return (long long)(state % (uint64_t)limit);
+	return (long long)(next_random(&state) % (uint64_t)limit);
 }
 
 /* Takes one line of the victim into account; true if it says that the start is over. */
@@ -184,7 +183,7 @@ static int round_of(const char *dir, const char *address, enum moment moment, do
 }
 
 static int rounds_wanted = 16;
-static unsigned long seed = 1;
+static unsigned long seed;
 
 static void kill_again_and_again(void)
 {
@@ -192,7 +191,7 @@ static void kill_again_and_again(void)
 	int starting = 0;
 	double began = now(), longest = 0;
 	long long writes = 0;
-	state = seed * 0x9e3779b97f4a7c15 + 1;
+	state = random_state(seed);
 	for (int round = 0; round < rounds_wanted; round++)
 		starting += round_of(dir, address, round % 4 != 3 ? WRITING : round % 8 == 3 ? STARTING : LOADING, &longest);
 	CHECK(starting > 0 || rounds_wanted < 8);
@@ -213,6 +212,7 @@ int main(int argc, char **argv)
 	static const struct test tests[] = { { "kill_again_and_again", kill_again_and_again, 36000 }, { NULL, NULL, 0 } };
 	if (argc == 5 && strcmp(argv[1], "--helper") == 0)
 		return run_victim(argv[3], argv[4]);
+	seed = chosen_seed(1);
 	if (getenv("KILL9"))
 		sscanf(getenv("KILL9"), "%d %lu", &rounds_wanted, &seed);
 	return check_main(argc, argv, tests);

@@ -28,7 +28,8 @@
 
 enum { MOST_ARGUMENTS = 8, ARRAY = 4, TIMEOUT_MS = 300 };
 
-static unsigned long seed = 1;
+static unsigned long seed;
+static uint64_t dice;
 static long each = 200;
 
 typedef void (*function)(void);
@@ -653,15 +654,6 @@ static void call(const struct callee *callee, const int *choice)
 
 /* ---- all of them ---- */
 
-static uint64_t next_random(void)
-{
-	static uint64_t state;
-	if (state == 0)
-		state = seed * 0x9e3779b97f4a7c15 | 1;
-	state ^= state << 13, state ^= state >> 7, state ^= state << 17;
-	return state * 0x2545f4914f6cdd1d >> 16;
-}
-
 static void combinations(const struct callee *callee)
 {
 	int counts[MOST_ARGUMENTS] = { 0 }, choice[MOST_ARGUMENTS] = { 0 }, places = (int)strlen(callee->signature) - 1;
@@ -687,7 +679,7 @@ static void combinations(const struct callee *callee)
 		}
 	for (; made < each; made++) {
 		for (int p = 0; p < places; p++) /* the first is likelier, else a wrong handle hides the rest */
-			choice[p] = next_random() % 3 == 0 ? 0 : (int)(next_random() % (uint64_t)counts[p]);
+			choice[p] = next_random(&dice) % 3 == 0 ? 0 : (int)(next_random(&dice) % (uint64_t)counts[p]);
 		call(callee, choice);
 	}
 }
@@ -1100,8 +1092,10 @@ int main(int argc, char **argv)
 	const char *numbers_asked = getenv("MATRIX");
 	char path[] = "/tmp/dqlitepy-matrix-XXXXXX";
 	int is_child = argc > 1 && strcmp(argv[1], "--test") == 0, fd = -1;
+	seed = chosen_seed(1);
 	if (numbers_asked)
 		sscanf(numbers_asked, "%lu %ld", &seed, &each);
+	dice = random_state(seed);
 	if (!is_child && (fd = mkstemp(path)) >= 0) {
 		close(fd);
 		setenv("MATRIX_REPORT", path, 1);

@@ -72,11 +72,7 @@ static void give_back(struct block *all)
 
 static rlim_t address_space(void)
 {
-	unsigned long pages = 0;
-	FILE *file = fopen("/proc/self/statm", "r");
-	CHECK(file != NULL && fscanf(file, "%lu", &pages) == 1);
-	fclose(file);
-	return (rlim_t)pages * 4096;
+	return (rlim_t)status_number("VmSize:") * 1024;
 }
 
 static void limit_to(rlim_t bytes)

@@ -57,14 +57,10 @@ static void figures(void)
 /* Whether the node whose figures come first runs. */
 static int is_up(void *unused)
 {
-	char *text = NULL;
 	(void)unused;
-	CHECK_OK(dqlitepy_metrics(DQLITEPY_METRICS_PROMETHEUS, &text));
-	const char *up = strstr(text, "\ndqlitepy_node_up{");
-	CHECK(up != NULL);
-	int runs = strncmp(strchr(up, '}'), "} 1\n", 4) == 0;
-	dqlitepy_free(text);
-	return runs;
+	long long up = metric_value(0, "dqlitepy_node_up{");
+	CHECK(up >= 0);
+	return up == 1;
 }
 
 /* It is up although nobody has waited for its start to end, and another handle of it was never started. */
@@ -85,14 +81,8 @@ static void started_in_the_background(void)
 /* The value of the node's counter of calls that write. */
 static long long writes(const char *address)
 {
-	char *text = NULL, line[300];
-	CHECK_OK(dqlitepy_metrics(DQLITEPY_METRICS_PROMETHEUS, &text));
-	snprintf(line, sizeof line, "dqlitepy_node_calls_total{id=\"1\",address=\"%s\",about=\"write\"} ", address);
-	const char *found = strstr(text, line);
-	if (found == NULL)
-		check_fail(__FILE__, __LINE__, "%s is not in %.3000s", line, text);
-	long long value = atoll(found + strlen(line));
-	dqlitepy_free(text);
+	long long value = metric_value(0, "dqlitepy_node_calls_total{id=\"1\",address=\"%s\",about=\"write\"}", address);
+	CHECK(value >= 0);
 	return value;
 }
 

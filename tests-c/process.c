@@ -555,12 +555,7 @@ static void descriptors(void)
 /* The one that running_node opens, and the written one. */
 static int holds_two_databases(void *node)
 {
-	char *text = NULL;
-	CHECK_OK(dqlitepy_node_metrics(*(dqlitepy_handle *)node, DQLITEPY_METRICS_PROMETHEUS, &text));
-	const char *line = strstr(text, "\ndqlitepy_node_databases{");
-	int two = line != NULL && strncmp(strchr(line, '}'), "} 2\n", 4) == 0;
-	dqlitepy_free(text);
-	return two;
+	return metric_value(*(dqlitepy_handle *)node, "dqlitepy_node_databases{") == 2;
 }
 
 /* Whoever opens a name makes a database. With its last client it goes again, unless something was written to it. */
@@ -583,19 +578,6 @@ static void names_that_nobody_writes_to(void)
 	CHECK_OK(dqlitepy_session_exec(session, "INSERT INTO t VALUES (1)", -1, NULL, NULL));
 	CHECK_OK(dqlitepy_session_close(session));
 	dqlitepy_node_destroy(node);
-}
-
-static long status_number(const char *key)
-{
-	char line[200];
-	long value = -1;
-	FILE *f = fopen("/proc/self/status", "r");
-	CHECK(f != NULL);
-	while (fgets(line, sizeof line, f))
-		if (strncmp(line, key, strlen(key)) == 0)
-			value = atol(line + strlen(key));
-	fclose(f);
-	return value;
 }
 
 static int no_more_threads(void *most)

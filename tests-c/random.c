@@ -17,7 +17,7 @@
 #include <string.h>
 #include <unistd.h>
 
-static unsigned long seed = 1;
+static unsigned long seed;
 static long calls = 1500, seconds = 2, rounds = 20;
 
 static void tell(const char *format, ...) __attribute__((format(printf, 1, 2)));
@@ -31,12 +31,6 @@ static void tell(const char *format, ...)
 	vfprintf(report, format, arguments);
 	va_end(arguments);
 	fclose(report);
-}
-
-static uint64_t next_random(uint64_t *state)
-{
-	*state ^= *state << 13, *state ^= *state >> 7, *state ^= *state << 17;
-	return *state * 0x2545f4914f6cdd1d >> 16;
 }
 
 /* ---- one thread and a model ---- */
@@ -438,7 +432,7 @@ static void wrong_handle(void)
 
 static void prepare_model(void)
 {
-	state = seed * 0x9e3779b97f4a7c15 + 1;
+	state = random_state(seed);
 	for (int n = 0; n < NODES; n++) {
 		nodes[n].dir = path_in_test_dir(n ? "b" : "a");
 		nodes[n].address = free_address();
@@ -682,7 +676,7 @@ static int call_something(uint64_t *mine, const char *path)
 static void *call_anything(void *argument)
 {
 	char name[20];
-	uint64_t mine = (seed + (uint64_t)(uintptr_t)argument) * 0x9e3779b97f4a7c15 + 1;
+	uint64_t mine = random_state(seed + (uint64_t)(uintptr_t)argument);
 	snprintf(name, sizeof name, "dump%d", (int)(uintptr_t)argument);
 	const char *path = path_in_test_dir(name);
 	while (now() < end) {
@@ -692,19 +686,6 @@ static void *call_anything(void *argument)
 		atomic_fetch_add(&made, 1);
 	}
 	return NULL;
-}
-
-static long status_number(const char *key)
-{
-	char line[200];
-	long value = -1;
-	FILE *f = fopen("/proc/self/status", "r");
-	CHECK(f != NULL);
-	while (fgets(line, sizeof line, f))
-		if (strncmp(line, key, strlen(key)) == 0)
-			value = atol(line + strlen(key));
-	fclose(f);
-	return value;
 }
 
 static int descriptors(void)
@@ -860,6 +841,7 @@ int main(int argc, char **argv)
 	};
 	if (argc == 8 && strcmp(argv[1], "--helper") == 0)
 		return be_members(argv + 3);
+	seed = chosen_seed(1);
 	if (getenv("RANDOM_CALLS"))
 		sscanf(getenv("RANDOM_CALLS"), "%lu %ld %ld %ld", &seed, &calls, &seconds, &rounds);
 	return check_main(argc, argv, tests);

@@ -63,14 +63,8 @@ static long long number(dqlitepy_handle session, const char *sql)
 /* A counter of the node, over all its handles. */
 static long long counted(int node, const char *what)
 {
-	char *text = NULL, start[200];
-	CHECK_OK(dqlitepy_metrics(DQLITEPY_METRICS_PROMETHEUS, &text));
-	snprintf(start, sizeof start, "dqlitepy_node_%s{id=\"%d\",address=\"%s\"} ", what, node + 1, addresses[node]);
-	const char *found = strstr(text, start);
-	if (found == NULL)
-		check_fail(__FILE__, __LINE__, "%s is not there", start);
-	long long value = atoll(found + strlen(start));
-	dqlitepy_free(text);
+	long long value = metric_value(0, "dqlitepy_node_%s{id=\"%d\",address=\"%s\"}", what, node + 1, addresses[node]);
+	CHECK(value >= 0);
 	return value;
 }
 

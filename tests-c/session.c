@@ -297,16 +297,6 @@ static void streaming(void)
 	dqlitepy_node_destroy(node);
 }
 
-/* Kilobytes of memory that this process holds. */
-static long resident(void)
-{
-	long pages = 0, all = 0;
-	FILE *f = fopen("/proc/self/statm", "r");
-	CHECK(f && fscanf(f, "%ld %ld", &all, &pages) == 2);
-	fclose(f);
-	return pages * (sysconf(_SC_PAGESIZE) / 1024);
-}
-
 /* Half a million rows, or as many as DQLITEPY_STREAM_ROWS says, in no more memory than the first of them. */
 static void flat_memory(void)
 {
@@ -329,9 +319,9 @@ static void flat_memory(void)
 			sum += values[4 * i].integer;
 		seen += (long long)n;
 		if (first == 0 && seen > 20000)
-			first = resident();
-		if (seen % 1024 < 256 && resident() > most)
-			most = resident();
+			first = status_number("VmRSS:");
+		if (seen % 1024 < 256 && status_number("VmRSS:") > most)
+			most = status_number("VmRSS:");
 	}
 	double took = now() - start;
 	CHECK(seen == total && sum == total * (total + 1) / 2);
@@ -570,13 +560,9 @@ static void *run_call(void *argument)
 
 static long long sent(dqlitepy_handle node)
 {
-	char *text = NULL;
-	CHECK_OK(dqlitepy_node_metrics(node, DQLITEPY_METRICS_PROMETHEUS, &text));
-	const char *found = strstr(text, "dqlitepy_node_sent_bytes_total{");
-	CHECK(found != NULL);
-	long long bytes = atoll(strchr(found, '}') + 1);
-	dqlitepy_free(text);
-	return bytes;
+	long long value = metric_value(node, "dqlitepy_node_sent_bytes_total{");
+	CHECK(value >= 0);
+	return value;
 }
 
 static int is_under_way(void *argument)

@@ -938,17 +938,11 @@ static _Atomic bool writes_take; /* for as long as that is so */
 /* How many more segments it makes; the next one takes until there are more. */
 static _Atomic unsigned segments_left = 1000000;
 
-static uint64_t next_random(uint64_t *state)
-{
-	*state ^= *state << 13, *state ^= *state >> 7, *state ^= *state << 17;
-	return *state * 0x2545f4914f6cdd1d >> 16;
-}
-
 /* Half of all that it does is quick, and little takes long. */
 static void take_time(void)
 {
 	static _Atomic uint64_t times;
-	uint64_t state = ++times * 0x9e3779b97f4a7c15;
+	uint64_t state = random_state(++times);
 	unsigned slowness = (unsigned)(next_random(&state) % 100);
 	if (is_slow && slowness >= 50) {
 		usleep(slowness * (slowness < 90 ? 20 : 150));
@@ -1608,7 +1602,7 @@ static int be_storage(char **arguments)
 	model = mmap(NULL, sizeof *model, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
 	CHECK(model != MAP_FAILED);
 	if (model->random == 0) {
-		model->random = strtoull(arguments[1], NULL, 10) * 0x9e3779b97f4a7c15 | 1;
+		model->random = random_state(strtoull(arguments[1], NULL, 10));
 	}
 	if (setjmp(guard.env) != 0) {
 		check_fail(__FILE__, __LINE__, "%s", node->reason); /* none of these faults may fail a node */
@@ -1684,7 +1678,7 @@ static void run_seeds(unsigned long first)
 static void random_operations(void)
 {
 	const char *seed = getenv("STORAGE_SEED"), *seconds = getenv("STORAGE_SECONDS");
-	unsigned long next = seed != NULL ? strtoul(seed, NULL, 10) : 1;
+	unsigned long next = seed != NULL ? strtoul(seed, NULL, 10) : chosen_seed(1);
 	unsigned long end = next + 80;
 	double until = now() + (seconds != NULL ? atof(seconds) : 0);
 	do {

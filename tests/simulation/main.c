@@ -177,6 +177,10 @@ static uint64_t number_in(const char *text)
 int main(int argc, char **argv)
 {
 	uint64_t first = 1, seconds = 60, most_runs = UINT64_MAX, runs = 0;
+	const char *chosen = getenv("DQLITEPY_TEST_SEED");
+	if (chosen != NULL && chosen[0] != '\0') {
+		first += number_in(chosen) * 1000000; /* as in tests/support/seeds.py */
+	}
 	setvbuf(stdout, NULL, _IOLBF, 0);
 	for (int i = 1; i < argc; i++) {
 		if (strcmp(argv[i], "--seed") == 0) {
