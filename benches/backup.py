@@ -25,6 +25,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
 from support import ROOT, free_address, wait_until
+from support.memory import memory_bytes
 
 ROW_BYTES = 1000
 
@@ -58,7 +59,7 @@ def running(*command: object) -> Iterator[subprocess.Popen[bytes]]:
 
 
 def resident_mb(pid: int) -> float:
-    return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * 4096 / 1e6
+    return memory_bytes("VmRSS", pid=pid) / 1e6
 
 
 def is_idle(pid: int) -> bool:

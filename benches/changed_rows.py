@@ -24,6 +24,7 @@ from statistics import median
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
 from backup import Bench, create_database, is_idle, running, timed
 from support import ROOT, wait_until
+from support.memory import memory_bytes
 
 SMALL_MEGABYTES = 10
 SAMPLES = 21
@@ -95,8 +96,8 @@ def measure_memory(bench: Bench) -> dict[str, float]:
     with following(bench, "app.db") as process:
         if read_step(process) != bench.rows:
             sys.exit("changed_rows: the step does not have all rows")
-        peak = int(Path(f"/proc/{process.pid}/status").read_text().split("VmHWM:")[1].split()[0])
-    return {"a step that changes all rows, s": time.perf_counter() - start, "its memory, MB (target <= 200)": peak * 1024 / 1e6}
+        peak = memory_bytes("VmHWM", pid=process.pid)
+    return {"a step that changes all rows, s": time.perf_counter() - start, "its memory, MB (target <= 200)": peak / 1e6}
 
 
 def main() -> None:

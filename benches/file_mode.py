@@ -146,7 +146,7 @@ def three(cluster: Cluster, megabytes: int) -> Rows:
 
     def catch_up(node: Call) -> None:
         index = first("metric", "last_index")
-        wait_until(lambda: node("metric", "applied_index") >= index and node("metric", "role", 'role="voter"'))
+        wait_until(lambda: node("metric", "applied_index") >= index and node("metric", "role", {"role": "voter"}))
 
     with limited(cluster, 0) as first, limited(cluster, 1) as second:
         with limited(cluster, 2) as third:
@@ -204,7 +204,7 @@ def interrupted(cluster: Cluster, megabytes: int) -> Rows:
         nodes[number]("start", first_write)
 
     def settle() -> int:
-        wait_until(lambda: all(node("metric", "role", 'role="voter"') for node in nodes.values()))
+        wait_until(lambda: all(node("metric", "role", {"role": "voter"}) for node in nodes.values()))
         wait_until(lambda: len({node("metric", "applied_index") for node in nodes.values()}) == 1)
         return next(number for number, node in nodes.items() if node("metric", "leads"))
 

@@ -26,6 +26,8 @@ from orm import orm_table
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
 import support
+from support.memory import memory_bytes
+from support.metrics import metric_values
 
 TOP = support.ROOT
 MB = 1_000_000
@@ -97,13 +99,13 @@ class Node:
             times.append(time.perf_counter() - began)
         return times
 
-    def metric(self, name: str, text: str = "") -> float:
-        """Returns the sum of the metric's samples that contain the text."""
+    def metric(self, name: str, labels: dict[str, str] | None = None) -> float:
+        """Returns the sum of the metric's samples that have these labels."""
         out = ctypes.c_char_p()
         self._call("node_metrics", self.node, 1, ctypes.byref(out))
-        lines = (out.value or b"").decode().splitlines()
+        text = (out.value or b"").decode()
         self.library.dqlitepy_free(out)
-        return sum(float(line.split()[-1]) for line in lines if line.startswith(f"dqlitepy_node_{name}{{") and text in line)
+        return sum(metric_values(text, f"node_{name}", **(labels or {})))
 
     def run_until_snapshot(self, sql: str, at_once: int) -> tuple[int, float]:
         """Writes until another snapshot is complete. Returns the number of writes, and the longest one during the snapshot."""
@@ -156,9 +158,9 @@ class Node:
 
     def peak(self) -> int:
         """Returns the most resident bytes since the last call."""
-        kilobytes = int(Path("/proc/self/status").read_text().split("VmHWM:")[1].split()[0])
+        peak = memory_bytes("VmHWM")
         Path("/proc/self/clear_refs").write_text("5")
-        return kilobytes * 1024
+        return peak
 
     def written(self) -> int:
         return int(Path("/proc/self/io").read_text().split("\nwrite_bytes: ")[1].split()[0])
@@ -261,7 +263,7 @@ def many_databases(cluster: Cluster, count: int, found: Figures) -> None:
 def three_nodes(cluster: Cluster, count: int, found: Figures) -> None:
     with cluster.node(0) as first, cluster.node(1) as second, cluster.node(2) as third:
         first("start", TABLES), second("start"), third("start")
-        wait_until(lambda: all(node("metric", "role", 'role="voter"') for node in (second, third)))
+        wait_until(lambda: all(node("metric", "role", {"role": "voter"}) for node in (second, third)))
         times = sorted(first("run", INSERT, count))
         slow, median = times[count * 99 // 100], statistics.median(times)
         found["tail"] = f"{slow / median:.1f} ({slow * 1000:.2f} ms / {median * 1000:.2f} ms)"

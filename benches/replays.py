@@ -3,7 +3,6 @@
 import itertools
 import math
 import random
-import re
 import tempfile
 import threading
 import time
@@ -15,6 +14,7 @@ from typing import Any
 
 from support import checkers, wait_until
 from support.harness import Cluster
+from support.metrics import metric_value
 from support.network import Namespaces, call_in
 
 WRITERS, ITEMS, TARGET = 6, 5, 1
@@ -77,7 +77,7 @@ def lose_leader(three: Cluster, writers: list[list[checkers.Operation]], vanishe
 def replays_so_far() -> int:
     import libdqlitepy
 
-    return int(re.findall(r"^dqlitepy_replays_total (\d+)", libdqlitepy.metrics(), re.MULTILINE)[0])
+    return int(metric_value(libdqlitepy.metrics(), "replays_total"))
 
 
 def count_errors(name: str, rounds: int, *, per_round: float, vanishes: bool) -> bool:

@@ -21,7 +21,9 @@ def test_a_short_run_fills_the_table(tmp_path):
     for label in ("SELECT 1, one thread", "INSERT, one thread, disk", "100,000 rows to JSON"):
         library_us, floor_us, ratio = found[label][2], found[label][6], found[label][7]
         assert float(library_us.split()[0]) > 0 and float(floor_us.split()[0]) > 0
-        assert float(ratio) >= 0  # in a hundredth of a second anything may come between
+        # With one round, the ratio is that of the two times. They have three digits, and it has two decimals.
+        expected = float(library_us) / float(floor_us)
+        assert abs(float(ratio) - expected) <= 0.011 * expected + 0.005
     for kind in ("file", "script", "batch"):
         assert all(float(rate) > 0 for rate in found[f"loading a {kind}, disk"][2:4])
     assert float(found["the same, in the worst round"][2]) >= float(found["next write after the leader goes silent"][2]) > 0

@@ -52,6 +52,7 @@ from cluster.own_copy import neighbour  # noqa: E402
 from support import PROGRAM, checkers, harness, wait_until  # noqa: E402
 from support.harness import OK  # noqa: E402
 from support.network import Namespaces, why_not_even_unshared  # noqa: E402
+from support.seeds import fresh_seed  # noqa: E402
 from support.slow_links import SlowLinks, why_no_slow_links  # noqa: E402
 
 ACCOUNTS, BALANCE = 8, 100
@@ -756,7 +757,7 @@ def report(outcome, say=print):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seed", type=int, default=int.from_bytes(os.urandom(4), "big"))
+    parser.add_argument("--seed", type=int, default=fresh_seed())
     parser.add_argument("--seconds", type=float, default=60)
     parser.add_argument("--nodes", default="3", help="how many, or several such numbers for several clusters")
     parser.add_argument("--load", type=parse_load, default=LOAD, help="e.g. rows=6x0,bank=1x50; see above")

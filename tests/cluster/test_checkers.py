@@ -10,6 +10,7 @@ from support import checkers
 import pytest
 from . import storm
 from support.checkers import DONE, MAYBE, NOT, Event, Operation, check_bank, check_registers, check_rows, linearizable
+from support.seeds import chosen_seed
 
 
 def write(began, ended, new):
@@ -118,7 +119,7 @@ def explained_by_trial(events):
 
 
 def test_against_trial_of_all_orders():
-    rng = random.Random(1)
+    rng = random.Random(chosen_seed(1))
     outcomes = {True: 0, False: 0}
     for _ in range(1500):
         events = []
@@ -166,14 +167,14 @@ def simulated(rng, writers, length, lost=0.0):
 
 
 def test_long_histories_of_a_real_register():
-    rng = random.Random(2)
+    rng = random.Random(chosen_seed(2))
     for _ in range(5):
         assert linearizable(simulated(rng, 9, 1000)) is None
         assert linearizable(simulated(rng, 9, 600, lost=0.05)) is None
 
 
 def test_a_stale_read_in_a_long_history_is_found():
-    rng = random.Random(3)
+    rng = random.Random(chosen_seed(3))
     for _ in range(20):
         events = simulated(rng, 5, 300, lost=0.02)
         reads = [n for n, event in enumerate(events) if event.kind == "read" and event.began > 20 and event.result is not None]

@@ -17,12 +17,13 @@ from . import heartbeats, storm
 from support import before_timer, wait_until
 from support.harness import OK, SLOW_TIMERS
 from support.network import PORT, run
+from support.seeds import chosen_seed
 
 ROUNDS = int(os.environ.get("CLUSTER_ROUNDS", "5"))
 SHORT_ROUNDS = int(os.environ.get("CLUSTER_ROUNDS", "2"))  # of the tests that are not long
 LARGE_ROUNDS = int(os.environ.get("CLUSTER_LARGE_ROUNDS", "3"))
 SNAPSHOT_MB = int(os.environ.get("CLUSTER_SNAPSHOT_MB", "100"))
-SEED = int(os.environ.get("CLUSTER_SEED", "1"))  # when the leader goes amid a transaction
+SEED = int(os.environ.get("CLUSTER_SEED", chosen_seed(1)))  # when the leader goes amid a transaction
 SOAK = float(os.environ.get("CLUSTER_SOAK", "20"))  # seconds
 COUNT_TO_64 = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 64) SELECT i FROM n"
 BACK = 30.0  # within this everything must be well again
@@ -258,7 +259,7 @@ def test_links_that_flap(cluster, capsys):
     """Down and up, again and again, for half of the time and under load: nothing is lost, and a leader is replaced only
     where it was silent for as long as its members wait. TCP sends again later, so several outages may be one to it."""
     three = cluster(3)
-    writers, rng, pause = writing(three), random.Random(7), threading.Event()
+    writers, rng, pause = writing(three), random.Random(chosen_seed(7)), threading.Event()
     term, down = term_of(three.settle()), 0.0
     for number in range(4 * ROUNDS):
         node = rng.choice(three.nodes)

@@ -12,6 +12,7 @@ import pytest
 from support import NODE_TIMEOUT, before_timer, wait_until
 from support.harness import INVALID, MISUSE, NOLEADER, NOTFOUND, OK, RETRY, SHUTDOWN, SQL, STOPPED, TIMEOUT, UNKNOWN
 from support.network import PORT
+from support.seeds import chosen_seed
 
 VOTER, SPARE = 0, 2
 BOOTSTRAP_ID = 0x2DC171858C3155BE
@@ -388,7 +389,7 @@ def test_killed_while_it_founds_a_cluster(cluster, file):
 def test_killed_again_and_again_during_the_first_start(cluster):
     three = cluster(3)
     three[1].start()
-    rng = random.Random(7)
+    rng = random.Random(chosen_seed(7))
     pause = threading.Event()
     for _ in range(8):
         three[2].begin()

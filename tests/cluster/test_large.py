@@ -11,6 +11,7 @@ from support import checkers
 import pytest
 from support import wait_until
 from support.harness import OK, SQL
+from support.memory import memory_bytes
 from support.waiting import BUSY
 
 # One after another: each takes gigabytes of memory and disk.
@@ -25,9 +26,7 @@ OPTIONS = {"timeout": 60000, "start_timeout": 120000 * BUSY}
 
 def memory(node, what="VmHWM"):
     """The process's peak, or VmRSS, in MB."""
-    for line in open(f"/proc/{node.worker.process.pid}/status"):
-        if line.startswith(what):
-            return int(line.split()[1]) * 1024 // 1_000_000
+    return memory_bytes(what, pid=node.worker.process.pid) // 1_000_000
 
 
 def forget_peak(node):

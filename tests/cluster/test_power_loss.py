@@ -12,13 +12,14 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from support import wait_until
+from support.seeds import chosen_seed
 
 from . import lossy_disk
 from .lossy_disk import node_on_disk
 from .storm import ROWS, Storm
 
 ROUNDS = int(os.environ.get("ROUNDS", "3"))
-SEED = int(os.environ.get("SEED", "1"))
+SEED = int(os.environ.get("SEED", chosen_seed(1)))
 CUTS = 12  # with one data directory, which grows
 LOAD = {"rows": (3, 0), "bank": (1, 0), "large": (1, 3.0)}
 # Snapshots come and go all the time, and what a cut leaves is no damage.

@@ -3,9 +3,10 @@
 import os
 
 import pytest
+from support.seeds import chosen_seed
 from . import storm
 
-SEED = int(os.environ.get("CLUSTER_SEED", os.environ.get("STORM_SEED", "4")))
+SEED = int(os.environ.get("CLUSTER_SEED", os.environ.get("STORM_SEED", chosen_seed(4))))
 SECONDS = float(os.environ.get("CLUSTER_SECONDS", "60"))
 # Leaves processor time for the tests beside it.
 LIGHT = {kind: (writers, rate / 4) for kind, (writers, rate) in storm.LOAD.items()}

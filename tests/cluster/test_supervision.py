@@ -10,17 +10,17 @@ import time
 
 import pytest
 from support import NODE_TIMEOUT, PROGRAM, ROOT, before_timer, wait_until
+from support.metrics import metric_values
 from support.program import addresses
 
 from .hosts import WAIT
 
 
-def metric(host, name, label=""):
+def metric(host, name, **labels):
     """The engine's metrics are left out while its loop is busy."""
 
     def values():
-        lines = host.get("/metrics")[1].splitlines()
-        return [line.rpartition(" ")[2] for line in lines if line.startswith(f"dqlitepy_node_{name}{{") and label in line]
+        return metric_values(host.get("/metrics")[1], f"node_{name}", **labels)
 
     [value] = wait_until(values, WAIT, f"the metric {name}")
     return int(value)
@@ -124,7 +124,7 @@ def test_a_member_that_catches_up_is_healthy_but_not_ready(site, wiped):
     assert slow.get("/livez")[0] == 200
     site.net.limit(slow.number, None)
     slow.wait_for("/readyz")
-    assert metric(slow, "database_bytes", 'database="app.db"') > 6_000_000
+    assert metric(slow, "database_bytes", database="app.db") > 6_000_000
 
 
 @pytest.mark.parametrize("who", [pytest.param("leader", marks=pytest.mark.long), "follower"])
@@ -177,7 +177,7 @@ def test_metrics_count_the_traffic_of_clients(site):
     names = ["served_received_bytes_total", "served_sent_bytes_total", "served_errors_total", "served_connections_total"]
 
     def statements():
-        return sum(metric(host, "served_requests_total", f'request="{kind}"') for kind in ("exec", "query"))
+        return sum(metric(host, "served_requests_total", request=kind) for kind in ("exec", "query"))
 
     before, ran = [metric(host, name) for name in names], statements()
     site.sql([host], f"INSERT INTO t VALUES ('{'x' * 50_000}');" + "SELECT a FROM t;" * 5)
@@ -185,7 +185,7 @@ def test_metrics_count_the_traffic_of_clients(site):
     received, sent, errors, connections = (metric(host, name) - then for name, then in zip(names, before, strict=True))
     assert 50_000 < received < 200_000 and 250_000 < sent < 300_000 and errors >= 1 and connections >= 2
     assert statements() - ran >= 6
-    assert 50_000 < metric(host, "database_bytes", 'database="app.db"') < 100_000
+    assert 50_000 < metric(host, "database_bytes", database="app.db") < 100_000
     wait_until(lambda: metric(host, "open_connections") == 0, WAIT, "no open connection")
 
 

@@ -27,12 +27,13 @@ from pathlib import Path
 import libdqlitepy
 import pytest
 import support
+from support.seeds import chosen_seed
 
 from .hosts import Host, marker
 from .statements import Statements
 from .twins import PLAIN, REPLICATED, connect, content, digest
 
-FIRST_SEED = int(os.environ.get("DIFFERENTIAL_SEED", "1"))
+FIRST_SEED = int(os.environ.get("DIFFERENTIAL_SEED", chosen_seed(1)))
 SECONDS = float(os.environ.get("DIFFERENTIAL_SECONDS", "0"))
 ROUNDS = 8
 STEPS = 250

@@ -182,7 +182,7 @@ def test_without_a_majority_statements_fail_with_the_cause_and_work_again_later(
 def test_a_commit_whose_connection_breaks_is_applied_once(tmp_path, lost):
     address, bound = support.free_address(), support.free_address()
     proxy = Proxy(address, bound)
-    with closing(proxy.listener), Host(marker(tmp_path / "app.db", address=address, bind=bound, dir="data")) as member:
+    with closing(proxy), Host(marker(tmp_path / "app.db", address=address, bind=bound, dir="data")) as member:
         member.sql(TABLE)
         db = connect(marker(tmp_path / "client.db", database="app.db", cluster=address))
         db.execute("INSERT INTO t(a) VALUES (1), (2), (3)")

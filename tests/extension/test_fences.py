@@ -9,6 +9,7 @@ import pytest
 import support
 from support import wire
 from support.program import servers, status
+from support.seeds import chosen_seed
 
 from .hosts import Host, connect, marker, one
 
@@ -44,7 +45,7 @@ def databases(tmp_path):
 @pytest.mark.needs("sqlite_errorcode")
 def test_a_fence_holds_exactly_when_select_finds_its_row(databases):
     rules, data, fenced = databases
-    chance, accepted = random.Random(1), 0
+    chance, accepted = random.Random(chosen_seed(1)), 0
     rowids = [-(2**63), 2**63 - 1, *(chance.getrandbits(chance.randrange(1, 63)) * chance.choice([1, -1]) for _ in range(600))]
     for _ in range(6):
         rules.execute("BEGIN")

@@ -9,6 +9,7 @@ from contextlib import closing
 import libdqlitepy
 import pytest
 from support import before_timer
+from support.seeds import chosen_seed
 
 from .hosts import connect, marker, one
 
@@ -55,7 +56,7 @@ def random_script(chance):
 
 @pytest.mark.parametrize("setting", ["cache_size = 5", "synchronous = OFF", "journal_mode = MEMORY", "auto_vacuum = FULL"])
 def test_connections_and_sessions_share_a_database(path, db, session, setting):
-    chance, plain, second = random.Random(setting), connect(":memory:"), connect(path)
+    chance, plain, second = random.Random(chosen_seed(setting)), connect(":memory:"), connect(path)
     plain.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, a)")
     db.executescript(f"PRAGMA {setting}; VACUUM")
     for _ in range(150):

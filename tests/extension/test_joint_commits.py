@@ -9,6 +9,7 @@ from contextlib import closing
 import pytest
 import support
 from support import wire
+from support.seeds import chosen_seed
 
 from .hosts import Host, connect, marker, one
 
@@ -30,7 +31,7 @@ def test_random_transactions_change_all_their_databases_or_none(tmp_path, addres
     observers = {path: connect(path) for path in paths}
     for db in observers.values():
         db.execute("CREATE TABLE t AS SELECT 0 AS step, NULL AS filler")
-    chance, model, refused, steps = random.Random(journal), dict.fromkeys(paths, 0), 0, itertools.count(1)
+    chance, model, refused, steps = random.Random(chosen_seed(journal)), dict.fromkeys(paths, 0), 0, itertools.count(1)
     for _ in range(10):
         schemas = dict(zip(["main", "x", "y", "z"], chance.sample(paths, 4), strict=True))
         with closing(connect(schemas["main"])) as db:

@@ -11,6 +11,7 @@ import libdqlitepy
 import pytest
 from support import wait_until
 from support.harness import Cluster
+from support.seeds import chosen_seed
 
 from .hosts import Host, connect, marker, one
 
@@ -186,7 +187,7 @@ def actions(chance):
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("DQLITEPY_TEST_SEEDS", "1"))))
 def test_guesses_change_no_result_of_a_plain_file(path, is_locked, seed):
-    chance, plain, guesses = random.Random(seed), path.with_name("plain.db"), 0
+    chance, plain, guesses = random.Random(chosen_seed(seed)), path.with_name("plain.db"), 0
     with ExitStack() as stack:
         stack.enter_context(closing(connect(plain))).executescript(f"PRAGMA journal_mode = WAL; {CREATE}")
         threads = [stack.enter_context(ThreadPoolExecutor(1)) for _ in range(3)]

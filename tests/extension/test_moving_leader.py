@@ -1,6 +1,5 @@
 """Programs keep writing while the leader changes: at an operator's request, at a stop, and towards the only host that writes."""
 
-import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
@@ -9,6 +8,7 @@ import libdqlitepy
 import pytest
 from support import free_address, program, wait_until
 from support.harness import SLOW_TIMERS, Cluster, voters
+from support.metrics import metric_value
 
 from .hosts import Host, connect, marker, one
 
@@ -233,7 +233,7 @@ def test_it_breaks_no_restore(tmp_path):
 
 def reads_locally(open_db):
     def local_reads():
-        return re.search(r"^dqlitepy_linearizable_reads_total (\d+)", libdqlitepy.metrics(), re.MULTILINE)[1]
+        return metric_value(libdqlitepy.metrics(), "linearizable_reads_total")
 
     before = local_reads()
     with closing(open_db()) as db:

@@ -1,16 +1,15 @@
 """A transaction keeps the right state when pages return, answers are late and clusters are replaced."""
 
-import socket
 import sqlite3
-import struct
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import closing
 
 import libdqlitepy
 import pytest
 import support
 from support import wire
+from support.forwarder import Forwarder, requests
 
 from .hosts import Host, connect, marker, one
 
@@ -18,30 +17,18 @@ LOCK = 212
 COUNTER = "CREATE TABLE t AS SELECT 100 AS v"
 
 
-class Relay:
+class Relay(Forwarder):
     """Stands at a node's address. On request it takes the write lock away from a client without telling it."""
 
     def __init__(self, address, target):
-        self.target, self.holder = target, None
+        self.holder = None
         self.delays_grant, self.has_grant, self.may_deliver = False, threading.Event(), threading.Event()
-        self.listener = socket.create_server(support.host_and_port(address))
-        threading.Thread(target=self.accept, daemon=True).start()
-
-    def accept(self):
-        with suppress(OSError):
-            while True:
-                threading.Thread(target=self.serve, args=[self.listener.accept()[0]], daemon=True).start()
+        super().__init__(address, target)
 
     def serve(self, client):
-        with (
-            suppress(OSError, wire.Closed, struct.error),
-            client,
-            wire.Wire(self.target, version=client.recv(8, socket.MSG_WAITALL)) as server,
-        ):
-            while True:
-                header = client.recv(8, socket.MSG_WAITALL)
-                words, kind = struct.unpack_from("<IB", header)
-                server.send(header + client.recv(words * 8, socket.MSG_WAITALL))
+        with self.connect(client) as server:
+            for kind, header, request in requests(client):
+                server.send(header + request)
                 answer, schema, body = server.response()
                 if kind == LOCK:
                     self.holder = server
@@ -60,7 +47,7 @@ def relayed(tmp_path):
     """A program with a node, the relay before that node, and the marker of a client."""
     address, bound = support.free_address(), support.free_address()
     relay = Relay(address, bound)
-    with closing(relay.listener), Host(marker(tmp_path / "app.db", address=address, bind=bound, dir="data")) as member:
+    with closing(relay), Host(marker(tmp_path / "app.db", address=address, bind=bound, dir="data")) as member:
         member.sql(COUNTER)
         yield member, relay, marker(tmp_path / "client.db", database="app.db", cluster=address)
 

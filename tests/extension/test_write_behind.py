@@ -11,11 +11,12 @@ import libdqlitepy
 import pytest
 from support import wait_until
 from support.program import servers
+from support.seeds import chosen_seed
 
 from .hosts import connect, marker, one
 
 pytestmark = pytest.mark.needs("sqlite_3.39")
-SEED = int(os.environ.get("DIFFERENTIAL_SEED", "1"))
+SEED = int(os.environ.get("DIFFERENTIAL_SEED", chosen_seed(1)))
 SCHEMA = "CREATE TABLE t(name UNIQUE, tag, seen, filler); CREATE TABLE counter(n); INSERT INTO counter VALUES (0)"
 # Each row depends on the one before it, so the rowids give the order in which a file must get the same rows.
 INSERT = (

@@ -20,6 +20,7 @@ from pathlib import Path
 import pytest
 from support import LIBRARY, ROOT
 from support.harness import Process, die_with_parent
+from support.seeds import chosen_seed
 
 HERE = Path(__file__).parent
 LENGTH_MS = 1000
@@ -160,7 +161,7 @@ def test_each_way_freezes_once(steady, tmp_path, ways):
 @pytest.mark.long
 @pytest.mark.needs("cargo")
 def test_random_faults(three, tmp_path):
-    seed, rounds, *ways = os.environ.get("DQLITEPY_TEST_JOBS", "1 20").split()
+    seed, rounds, *ways = os.environ.get("DQLITEPY_TEST_JOBS", f"{chosen_seed(1)} 20").split()
     print("seed", seed)
     chance, ways = random.Random(int(seed)), ways or [*WAYS, "rust"]
     faults = ["freezes", "freezes in a transaction"] * 2 + ["dies", "dies in a transaction", "leaves"]

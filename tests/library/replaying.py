@@ -1,11 +1,11 @@
 """Breaks the connections of sessions with replay at chosen moments."""
 
 import contextlib
-import re
 
 import libdqlitepy
 import support
 from support import wire
+from support.metrics import metric_values
 
 from .test_receipts import Proxy
 
@@ -46,9 +46,9 @@ def proxied_node(folder, **options):
     address, bind = support.free_address(), support.free_address()
     with libdqlitepy.Node(address, folder, bind_address=bind, **options) as node:
         node.proxy = Cutter(address, bind)
-        with node.proxy.listener:
+        with contextlib.closing(node.proxy):
             yield node
 
 
-def metric(name, labels=""):
-    return sum(map(int, re.findall(rf"^dqlitepy_{name}_total{labels} (\d+)", libdqlitepy.metrics(), re.M)))
+def metric(name, **labels):
+    return sum(metric_values(libdqlitepy.metrics(), f"{name}_total", **labels))

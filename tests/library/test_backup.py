@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 import support
+from support.seeds import chosen_seed
 
 import libdqlitepy as db
 
@@ -192,7 +193,7 @@ def test_dumps_under_concurrent_writes_are_consistent(empty, fresh, tmp_path):
             failures.append(error)
 
     writers = [fresh(empty.database) for _ in range(2)]
-    threads = [threading.Thread(target=move, args=(w, random.Random(n))) for n, w in enumerate(writers)]
+    threads = [threading.Thread(target=move, args=(w, random.Random(chosen_seed(n)))) for n, w in enumerate(writers)]
     for thread in threads:
         thread.start()
     try:

@@ -6,6 +6,7 @@ import random
 import pytest
 
 import support
+from support.seeds import chosen_seed
 from support.sql_threads import by_pool, check_computed_by_pool
 from support.wire import EXEC, EXEC_SQL, PREPARE, QUERY_SQL, RESULT, STMT, Wire, message, text, word
 
@@ -201,7 +202,7 @@ def answers(wire, statements, behind):
 @pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.long)])
 def test_nobody_can_tell(node, address, seed):
     """Random statements on two databases, on one of them all by the pool: they give the same answers and the same rows."""
-    choose = random.Random(seed)
+    choose = random.Random(chosen_seed(seed))
     weights, templates = zip(*STATEMENTS)
     statements = [template.format(*(choose.randrange(30) for _ in range(4)))
                   for template in choose.choices(templates, weights, k=1500)]

@@ -16,6 +16,7 @@ import pytest
 import support
 from support import godqlite
 from support.damage import flipped, in_order, inspect, is_recorded, unrecord_last_write
+from support.seeds import chosen_seed
 
 from .test_growth import db, node_with, taken
 
@@ -162,7 +163,7 @@ def damage(tmp_path, seed, count, seconds):
 
 
 def test_damaged_files(tmp_path):
-    outcomes = damage(tmp_path, os.environ.get("DAMAGE_SEED", "1"), CASE_COUNT, 2 * CASE_COUNT)
+    outcomes = damage(tmp_path, os.environ.get("DAMAGE_SEED", str(chosen_seed(1))), CASE_COUNT, 2 * CASE_COUNT)
     assert any(case.get("said") for case in outcomes) and any("error" in case for case in outcomes)
 
 
@@ -183,7 +184,7 @@ def test_an_earlier_release_judges_damage_alike(copy, tmp_path, address):
     earlier = os.environ["CLUSTER_EARLIER_LIBRARY"]
     if b"dqlitepy_node_set_storage" not in Path(earlier).read_bytes():
         pytest.skip("the cases use the Python package, which needs a library of 0.3 or later")
-    arguments = (copy, tmp_path / "place", address, os.environ.get("DAMAGE_SEED", "2"), CASE_COUNT, 2 * CASE_COUNT)
+    arguments = (copy, tmp_path / "place", address, os.environ.get("DAMAGE_SEED", str(chosen_seed(2))), CASE_COUNT, 2 * CASE_COUNT)
     for ours, theirs in zip(run(*arguments), run(*arguments, variables={"DQLITEPY_LIBRARY": earlier}), strict=True):
         assert ours.get("rows") == theirs.get("rows"), (ours, theirs)
 
@@ -461,7 +462,7 @@ def test_doctor_finds_every_flipped_bit_of_the_term_and_the_vote(copy, address):
 @pytest.mark.parametrize("name", ["info.yaml", "cluster.yaml", "cluster-id"])
 def test_a_small_file_is_restored_from_its_copy(copy, address, name):
     whole = (copy / name).read_bytes()
-    (copy / name).write_bytes(flipped(whole, random.Random(name)))
+    (copy / name).write_bytes(flipped(whole, random.Random(chosen_seed(name))))
     assert [it["file"] for it in inspect(copy)["problems"] if it["severe"]] == [name]
     assert check_recovered(address, copy, name) == ROWS
     assert (copy / name).read_bytes() == whole

@@ -14,8 +14,9 @@ import time
 import pytest
 from support import damage, wait_until
 from support.harness import OK, SLOW_TIMERS, voters
+from support.seeds import chosen_seed
 
-SEED = int(os.environ.get("DAMAGE_SEED", "1"))
+SEED = int(os.environ.get("DAMAGE_SEED", chosen_seed(1)))
 SECONDS = float(os.environ.get("DAMAGE_SECONDS", "0"))
 PARTS = 1 + int(SECONDS // 600)  # a test has a time limit
 BRIEF = 4  # cases without DAMAGE_SECONDS

@@ -8,6 +8,7 @@ import subprocess
 import pytest
 import support
 from dqlitepy import Client, Node, NodeError
+from support.seeds import chosen_seed
 
 
 @pytest.fixture
@@ -164,7 +165,7 @@ def test_a_start_names_the_forgotten_node_that_has_its_address(start, address, t
 def test_each_start_finds_the_rows_of_its_directory(start, address, tmp_path, monkeypatch, seed, storage):
     """The model is the list of rows in the directory. A node that no step stops is forgotten and keeps running."""
     monkeypatch.setenv("DQLITEPY_STORAGE", storage)
-    choose, directory = random.Random(seed), tmp_path / "node"
+    choose, directory = random.Random(chosen_seed(seed)), tmp_path / "node"
     leave_open_segment(address, tmp_path / "killed")
     copies, rows, nodes, steps = [(tmp_path / "killed", [1] * 9)], [], [], []
     for turn in range(20):

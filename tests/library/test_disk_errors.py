@@ -15,12 +15,13 @@ import pytest
 import support
 from support import damage, wait_until
 from support.harness import OK
+from support.seeds import chosen_seed
 from support.storage import faulty_disk, stored
 
 from .test_repair import OFTEN, ROW, check, falsify, fill_and_save
 from .test_sick_members import disk
 
-FIRST, COUNT = map(int, os.environ.get("DQLITEPY_TEST_DISK_SEEDS", "1 1").split())
+FIRST, COUNT = map(int, os.environ.get("DQLITEPY_TEST_DISK_SEEDS", f"{chosen_seed(1)} 1").split())
 ALWAYS = 1 << 30
 UNSUPPORTED = [errno.ENOSYS, errno.EOPNOTSUPP, errno.EINVAL, errno.EPERM]
 # The errors that are answers, not failures. EINTR always is one, and test_file_mode.py has the disk that is full.

@@ -12,6 +12,7 @@ import pytest
 import support
 from support import godqlite
 from support.harness import Cluster
+from support.seeds import chosen_seed
 
 from .test_foreign_keys import FAMILY, REBUILD, rows
 from .test_receipts import Proxy
@@ -27,7 +28,7 @@ def leader(tmp_path_factory):
     address, bind = support.free_address(), support.free_address()
     with db.Node(address, tmp_path_factory.mktemp("node"), bind_address=bind) as node:
         node.proxy = Proxy(address, bind)
-        with node.proxy.listener:
+        with closing(node.proxy):
             yield node
 
 
@@ -179,7 +180,7 @@ def content(connection):
 def test_random_drops_do_what_they_do_on_a_file_or_nothing(leader, monkeypatch, connection, is_older, seed):
     if is_older:
         monkeypatch.setattr(leader.proxy, "unknown", b"dqlitepy_foreign_keys")
-    choose = random.Random(seed)
+    choose = random.Random(chosen_seed(seed))
     run(connection, "DROP TABLE c; DROP TABLE n; DROP TABLE p")
     set_mode(connection, KEEP_ROWS)
     with closing(sqlite3.connect(":memory:", isolation_level=None)) as plain:

@@ -5,6 +5,7 @@ from contextlib import closing
 
 import libdqlitepy
 import pytest
+from support.seeds import chosen_seed
 
 STATEMENTS = [
     "SELECT * FROM t WHERE a = 1",
@@ -28,7 +29,7 @@ def uses_index(db, sql, *values):
 
 
 def test_plans_follow_the_schema(node, sessions):
-    chance, has_index = random.Random(1), False
+    chance, has_index = random.Random(chosen_seed(1)), False
     for _ in range(60):
         sql = f"{chance.choice(['EXPLAIN', '/**/ explain query plan'])} {chance.choice(STATEMENTS)}"
         for _ in range(3):

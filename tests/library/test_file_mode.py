@@ -9,12 +9,13 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from functools import partial
-from pathlib import Path
 from types import SimpleNamespace
 
 import libdqlitepy
 import pytest
 from support import run_python, wait_until
+from support.memory import memory_bytes
+from support.seeds import chosen_seed
 from support.storage import change, content, faulty_disk, fill, stored
 
 MB = 1 << 20
@@ -22,7 +23,7 @@ MB = 1 << 20
 
 def memory(node):
     """The peak in MB."""
-    return int(Path(f"/proc/{node.worker.process.pid}/status").read_text().split("VmHWM:")[1].split()[0]) / 1024
+    return memory_bytes("VmHWM", pid=node.worker.process.pid) / 2**20
 
 
 def pages(node):
@@ -76,7 +77,7 @@ def test_an_interrupted_switch_is_completed_without_a_write(tmp_path):
 
 
 def test_a_node_switches_in_both_directions_whenever_it_is_killed(tmp_path):
-    dice = random.Random(1)
+    dice = random.Random(chosen_seed(1))
     with stored(tmp_path, ["memory"], snapshot_params=[8, 8, 0], snapshot_compression=0) as one:
         node = one[1]
         with closing(one.connect()) as connection:
@@ -323,7 +324,7 @@ def test_statements_that_miss_the_caches_give_the_results_of_plain_sqlite(tmp_pa
 
     In the last round the disk fails during some of them. What such a statement has begun must never be committed.
     """
-    dice, rows, failed = random.Random(seed), 3000, []
+    dice, rows, failed = random.Random(chosen_seed(seed)), 3000, []
 
     def statement():
         key = dice.randrange(rows)
@@ -386,6 +387,7 @@ def test_the_extension_commits_and_rolls_back_more_than_it_keeps_in_memory(tmp_p
     code = """
         import sqlite3, sys
         import libdqlitepy
+        from support.memory import memory_bytes
         from support.storage import change
         libdqlitepy.register_vfs()
         db = sqlite3.connect(f"file:test.db?vfs=dqlitepy&cluster={sys.argv[1]}", uri=True, isolation_level=None)
@@ -393,8 +395,8 @@ def test_the_extension_commits_and_rolls_back_more_than_it_keeps_in_memory(tmp_p
             db.execute("BEGIN")
             change(db, "true")
             db.execute(end)
-        peak = int(open("/proc/self/status").read().split("VmHWM:")[1].split()[0])
-        print(db.execute("SELECT sum(round) FROM t").fetchone()[0], peak >> 10)
+        peak = memory_bytes("VmHWM")
+        print(db.execute("SELECT sum(round) FROM t").fetchone()[0], peak >> 20)
     """
     with stored(tmp_path, ["file"]) as one:
         with closing(one.connect()) as connection:

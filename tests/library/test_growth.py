@@ -97,12 +97,11 @@ def small_until(connection, ready, what):
 
 RESTART = """
 import sys
-from pathlib import Path
 import libdqlitepy, support
+from support.memory import memory_bytes
 
 def megabytes(what):
-    status = Path("/proc/self/status").read_text()
-    return int(status.split(what + ":")[1].split()[0]) / 1024
+    return memory_bytes(what) / 2**20
 
 before = megabytes("VmRSS")
 node = support.start_node(sys.argv[1], sys.argv[2])

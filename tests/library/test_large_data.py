@@ -3,19 +3,18 @@
 import sqlite3
 import struct
 from contextlib import closing
-from pathlib import Path
 
 import pytest
 from support import wait_until
 from support.harness import Cluster, voters
+from support.memory import memory_bytes
 
 MB = 1 << 20
 
 
 def memory(node, what="RssAnon"):
     """In MB."""
-    status = Path(f"/proc/{node.worker.process.pid}/status").read_text()
-    return int(status.split(what + ":")[1].split()[0]) / 1024
+    return memory_bytes(what, pid=node.worker.process.pid) / 2**20
 
 
 def disk(node):

@@ -1,7 +1,6 @@
 """The leader has taken a node in, and its answer never arrives."""
 
 import socket
-import struct
 import threading
 
 import pytest
@@ -9,74 +8,40 @@ from dqlitepy import Client, Node
 
 import support
 from support import wire
+from support.forwarder import Forwarder, copy, in_background, requests
 
 
-class Forwarder:
+class AnswerLoser(Forwarder):
     """Stands before a node. The answer to the first ADD is kept back: `lost` is called then, and both ends are closed."""
 
     def __init__(self, address, bind):
-        self.bind, self.lost = bind, lambda: None
+        self.lost = lambda: None
         self.adds, self.done = 0, threading.Event()
-        self.listener = socket.create_server(support.host_and_port(address))
-        threading.Thread(target=self.accept, daemon=True).start()
+        super().__init__(address, bind)
 
-    def accept(self):
-        while True:
-            try:
-                client, _ = self.listener.accept()
-                server = socket.create_connection(support.host_and_port(self.bind), 10)
-            except OSError:
-                return
-            server.settimeout(None)
-            threading.Thread(target=self.forward, args=[client, server], daemon=True).start()
-
-    def forward(self, client, server):
+    def serve(self, client):
         keep_back = threading.Event()
-        threading.Thread(target=self.answers, args=[server, client, keep_back], daemon=True).start()
-        try:
-            server.sendall(exactly(client, 8))
-            kind = None
-            while kind != wire.CONNECT:
-                header = exactly(client, 8)
-                words, kind = struct.unpack_from("<IB", header)
-                body = exactly(client, words * 8)
-                if kind == wire.ADD:
-                    self.adds += 1
-                    if self.adds == 1:
-                        keep_back.set()
-                server.sendall(header + body)
-            while data := client.recv(1 << 16):
-                server.sendall(data)  # raft's, in another format
-        except OSError:
-            pass
-        end(client, server)
 
-    def answers(self, server, client, keep_back):
-        try:
-            while data := server.recv(1 << 16):
-                if keep_back.is_set():
-                    self.lost()
-                    self.done.set()
-                    break
-                client.sendall(data)
-        except OSError:
-            pass
-        end(client, server)
+        def may_pass():
+            if not keep_back.is_set():
+                return True
+            self.lost()
+            self.done.set()
+            return False
 
-
-def exactly(connection, n):
-    data = connection.recv(n, socket.MSG_WAITALL)
-    if len(data) < n:
-        raise ConnectionResetError
-    return data
-
-
-def end(*connections):
-    for connection in connections:
-        try:
-            connection.shutdown(socket.SHUT_RDWR)
-        except OSError:
-            pass
+        with self.connect(client) as server:
+            in_background(copy, server.socket, client, may_pass)
+            try:
+                for kind, header, body in requests(client):
+                    if kind == wire.ADD:
+                        self.adds += 1
+                        if self.adds == 1:
+                            keep_back.set()
+                    server.send(header + body)
+                    if kind == wire.CONNECT:
+                        return copy(client, server.socket)  # raft's, in another format
+            finally:
+                server.socket.shutdown(socket.SHUT_RDWR)
 
 
 @pytest.fixture
@@ -85,14 +50,14 @@ def leader(tmp_path):
     address, bind = support.free_address(), support.free_address()
     node = Node(address, tmp_path / "leader", node_id=1, bind_address=bind)
     node.start()
-    node.forwarder = Forwarder(address, bind)
+    node.forwarder = AnswerLoser(address, bind)
     yield node
-    node.forwarder.listener.close()
+    node.forwarder.close()
     support.end(node)
 
 
 def check_members(leader, address):
-    with Client([leader.forwarder.bind]) as client:
+    with Client([leader.forwarder.target]) as client:
         assert [(member.id, member.address) for member in client.cluster()] == [(1, leader.address), (2, address)]
 
 

@@ -7,6 +7,7 @@ from contextlib import closing
 import libdqlitepy
 import pytest
 from support import free_address, run_python, start_node, wait_until
+from support.seeds import chosen_seed
 
 PRELUDE = """
 import glob, os, resource, sys
@@ -58,9 +59,10 @@ def test_more_databases_than_descriptors(tmp_path, address, snapshots):
 
 def test_a_closed_database_takes_little_more_memory_than_its_pages(tmp_path, address):
     code = """
+        from support.memory import memory_bytes
+
         def kilobytes():
-            status = open("/proc/self/status").read()
-            return sum(int(status.split(name)[1].split()[0]) for name in ("RssAnon:", "RssShmem:"))
+            return memory_bytes("RssAnon", "RssShmem") / 1024
 
         node = start_node(sys.argv[1], sys.argv[2])
         for number in range(600):
@@ -75,7 +77,7 @@ def test_a_closed_database_takes_little_more_memory_than_its_pages(tmp_path, add
 
 
 def test_a_member_writes_closed_databases_as_the_leader_does(tmp_path):
-    chance, addresses = random.Random(1), [free_address(), free_address()]
+    chance, addresses = random.Random(chosen_seed(1)), [free_address(), free_address()]
     names = [f"{number}.db" for number in range(40)]
     table = "CREATE TABLE IF NOT EXISTS t(a, b)"
     changes = [

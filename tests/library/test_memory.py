@@ -1,13 +1,13 @@
 """A node whose process has no memory left for an answer: the statement fails, and the database goes on."""
 
 import resource
-from pathlib import Path
 
 import pytest
 
 import support
 from . import test_snapshots
 from support import wire
+from support.memory import memory_bytes
 from support.wire import Wire
 
 NODE = """
@@ -24,8 +24,7 @@ SIZE = 20_000_000
 
 
 def address_space(pid):
-    status = Path(f"/proc/{pid}/status").read_text()
-    return next(int(line.split()[1]) for line in status.splitlines() if line.startswith("VmSize")) << 10
+    return memory_bytes("VmSize", pid=pid)
 
 
 def insert_with_little_memory(client, pid, room):

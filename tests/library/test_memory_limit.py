@@ -9,6 +9,7 @@ from contextlib import closing
 import libdqlitepy
 import pytest
 from support import free_address, program, run_python, start_node, wait_until
+from support.metrics import metric_values
 from support.wire import Failure, Wire, word
 
 MIB = 1 << 20
@@ -25,11 +26,10 @@ def connect(node, database="a.db"):
 def metric(address, name):
     def complete():
         """The engine's figures are left out if its loop does not answer within half a second."""
-        lines = [line for line in libdqlitepy.metrics().splitlines() if f'address="{address}"' in line]
-        return any(line.startswith("dqlitepy_node_term{") for line in lines) and lines
+        text = libdqlitepy.metrics()
+        return metric_values(text, "node_term", address=address) and text
 
-    lines = wait_until(complete)
-    return next((int(line.split()[-1]) for line in lines if line.startswith(f"dqlitepy_node_{name}{{")), None)
+    return next(map(int, metric_values(wait_until(complete), f"node_{name}", address=address)), None)
 
 
 def refused(action, *arguments):

@@ -8,6 +8,7 @@ from contextlib import closing
 import libdqlitepy
 import pytest
 from support.harness import SLOW_TIMERS, voters
+from support.seeds import chosen_seed
 from support.wire import EMPTY, RESULT, Failure, Wire, word
 
 PAGE = 4096
@@ -74,7 +75,7 @@ def db(three, request):
 
 
 def test_a_hold_keeps_all_databases_at_one_index(three, db):
-    chance, index = random.Random(1), ctypes.c_uint64()
+    chance, index = random.Random(chosen_seed(1)), ctypes.c_uint64()
     with closing(three.connect("holder")) as holder, closing(three.connect("held")) as other:
         copies = [Copy(db), Copy(other)]
         for number in range(20):
@@ -96,7 +97,7 @@ def test_a_hold_keeps_all_databases_at_one_index(three, db):
 
 
 def test_changed_pages_keep_a_copy_current(three, db, tmp_path):
-    copy, chance = Copy(db), random.Random(1)
+    copy, chance = Copy(db), random.Random(chosen_seed(1))
     assert copy.update() == (db.execute("PRAGMA page_count").fetchone()[0], True)
     assert copy.update() == (0, False)
     db.execute("UPDATE t SET a = randomblob(3000) WHERE rowid = 300")

@@ -18,6 +18,7 @@ import pytest
 from libdqlitepy import aio
 from support import wait_until
 from support.harness import voters
+from support.seeds import chosen_seed
 
 from .replaying import metric, proxied_node
 
@@ -184,7 +185,7 @@ class Pair:
 
 async def play(seed, steps, addresses, connect_other, disturb):
     """The second database uses asyncio, and so the library's queues."""
-    dice, options = random.Random(seed), {"addresses": addresses, "autocommit": True, "replay": True}
+    dice, options = random.Random(chosen_seed(seed)), {"addresses": addresses, "autocommit": True, "replay": True}
     with ExitStack() as stack:
         blocking = stack.enter_context(closing(libdqlitepy.connect(database="a.db", **options)))
         queued = await aio.connect(database="b.db", **options)
@@ -221,7 +222,7 @@ def test_lost_connections(tmp_path, seed):
         asyncio.run(play(seed, 500, [node.address], lambda name: libdqlitepy.connect(node, name, autocommit=True), disturb))
     print(fates)
     # The default seed must meet every fate.
-    assert len(fates) >= (4 if seed else 6) and fates["survived"] and fates["differed"]
+    assert len(fates) >= (4 if chosen_seed(seed) else 6) and fates["survived"] and fates["differed"]
     assert metric("replays") > before + 40
 
 

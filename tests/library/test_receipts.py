@@ -7,9 +7,6 @@ import importlib
 import itertools
 import json
 import os
-import re
-import socket
-import struct
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -19,7 +16,9 @@ import libdqlitepy
 import pytest
 import support
 from support import godqlite, wire
+from support.forwarder import Forwarder, copy_both_ways, requests
 from support.harness import voters
+from support.metrics import metric_value, metric_values
 
 aio = importlib.import_module("libdqlitepy.aio")
 names = (f"receipts{number}.db" for number in itertools.count())
@@ -28,79 +27,58 @@ UNKNOWN, LEADERSHIP_LOST = 101, 10506
 KILLS = int(os.environ.get("RECEIPT_KILLS", "6"))
 
 
-def forward(source, target):
-    with contextlib.suppress(OSError):
-        while data := source.recv(1 << 16):
-            target.sendall(data)
-    with contextlib.suppress(OSError):
-        target.shutdown(socket.SHUT_RDWR)
-
-
-class Proxy:
+class Proxy(Forwarder):
     """Stands at a node's address, and breaks the connection at a request that contains a marker."""
 
     def __init__(self, address, target):
-        self.target, self.fault, self.held = target, None, []
+        self.fault, self.held = None, []
         # Answers to requests with this marker are always lost. The next connection that asks always hears "not yet".
         self.always, self.is_deposed = None, False
         # For each type of request, the code with which the next one fails.
         self.failures = {}
         # A word that the node must not understand, as if it were older.
         self.unknown = None
-        self.listener = socket.create_server(support.host_and_port(address))
-        threading.Thread(target=self.accept, daemon=True).start()
+        super().__init__(address, target)
 
     def lose(self, what, marker, meanwhile=lambda: None):
         """what: the next such "request", which is kept in `held`, or its "answer". The marker may have been prepared before."""
         self.fault = (what, marker.encode(), meanwhile)
 
-    def accept(self):
-        with contextlib.suppress(OSError):
-            while True:
-                threading.Thread(target=self.serve, args=[self.listener.accept()[0]], daemon=True).start()
-
     def serve(self, client):
-        with contextlib.suppress(OSError, wire.Closed, struct.error), client:
-            server, prepared, marked = wire.Wire(self.target, version=client.recv(8, socket.MSG_WAITALL)), {}, None
-            server.socket.settimeout(None)
-            is_deposed = False
-            try:
-                while True:
-                    header = client.recv(8, socket.MSG_WAITALL)
-                    words, kind = struct.unpack_from("<IB", header)
-                    body = client.recv(words * 8, socket.MSG_WAITALL)
-                    if self.unknown:
-                        body = body.replace(self.unknown, b"x" * len(self.unknown))
-                    if kind in (wire.CONNECT, PULSE):
-                        server.send(header + body)
-                        threading.Thread(target=forward, args=[server.socket, client], daemon=True).start()
-                        return forward(client, server.socket)
-                    if code := self.failures.pop(kind, None):
-                        client.sendall(wire.message(wire.FAILURE, wire.word(code) + wire.text("refused by the proxy")))
-                        continue
-                    if kind == OUTCOME and (is_deposed or self.is_deposed):
-                        is_deposed, self.is_deposed = True, False
-                        client.sendall(wire.message(OUTCOME, bytes(16)))
-                        continue
-                    text = prepared.get(body[4:8], b"") if kind in (wire.EXEC, wire.QUERY) else body
-                    if self.fault and kind != wire.PREPARE and self.fault[1] in text:
-                        (marked, _, meanwhile), self.fault = self.fault, None
-                    elif self.always and kind != wire.PREPARE and self.always in text:
-                        marked, meanwhile = "answer", lambda: None
-                    if marked == "request":
-                        self.held.append((server, header + body))
-                        return meanwhile()
+        server, prepared, marked, is_deposed = self.connect(client), {}, None, False
+        try:
+            for kind, header, body in requests(client):
+                if self.unknown:
+                    body = body.replace(self.unknown, b"x" * len(self.unknown))
+                if kind in (wire.CONNECT, PULSE):
                     server.send(header + body)
-                    for answer_kind, schema, answer in self.answers(server):
-                        if kind == wire.PREPARE and answer_kind != wire.FAILURE:
-                            prepared[answer[4:8]] = body
-                        if not marked:
-                            client.sendall(wire.message(answer_kind, answer, schema))
-                    if marked:
-                        return meanwhile()
-            finally:
-                if marked != "request":
-                    server.close()
+                    return copy_both_ways(client, server.socket)
+                if code := self.failures.pop(kind, None):
+                    client.sendall(wire.message(wire.FAILURE, wire.word(code) + wire.text("refused by the proxy")))
+                    continue
+                if kind == OUTCOME and (is_deposed or self.is_deposed):
+                    is_deposed, self.is_deposed = True, False
+                    client.sendall(wire.message(OUTCOME, bytes(16)))
+                    continue
+                text = prepared.get(body[4:8], b"") if kind in (wire.EXEC, wire.QUERY) else body
+                if self.fault and kind != wire.PREPARE and self.fault[1] in text:
+                    (marked, _, meanwhile), self.fault = self.fault, None
+                elif self.always and kind != wire.PREPARE and self.always in text:
+                    marked, meanwhile = "answer", lambda: None
+                if marked == "request":
+                    self.held.append((server, header + body))
+                    return meanwhile()
+                server.send(header + body)
+                for answer_kind, schema, answer in self.answers(server):
+                    if kind == wire.PREPARE and answer_kind != wire.FAILURE:
+                        prepared[answer[4:8]] = body
+                    if not marked:
+                        client.sendall(wire.message(answer_kind, answer, schema))
+                if marked:
+                    return meanwhile()
+        finally:
+            if marked != "request":
+                server.close()
 
     @staticmethod
     def answers(server):
@@ -117,7 +95,7 @@ def leader(tmp_path_factory):
     with libdqlitepy.Node(address, tmp_path_factory.mktemp("node"), bind_address=bind) as node:
         node.proxy = Proxy(address, bind)
         yield node
-        node.proxy.listener.close()
+        node.proxy.close()
 
 
 @pytest.fixture
@@ -141,7 +119,7 @@ def value(db, sql="SELECT n FROM counter"):
 
 
 def metric(name):
-    return int(re.search(rf"^dqlitepy_{name}_writes_total (\d+)", libdqlitepy.metrics(), re.M)[1])
+    return metric_value(libdqlitepy.metrics(), f"{name}_writes_total")
 
 
 lost = pytest.mark.parametrize("what", ["request", "answer"])
@@ -277,8 +255,7 @@ def test_each_writer_of_a_shared_entry_gets_its_own_result(leader, proxy):
 
     def last_index():
         """The metrics leave the index out if the node's loop does not answer within half a second."""
-        line = re.compile(rf"^dqlitepy_node_last_index{{.*{leader.address}.*}} (\d+)", re.M)
-        return int(support.wait_until(lambda: line.search(libdqlitepy.metrics()))[1])
+        return support.wait_until(lambda: metric_values(libdqlitepy.metrics(), "node_last_index", address=leader.address))[0]
 
     connections[0].execute("CREATE TABLE t(id INTEGER PRIMARY KEY, tag)")
     proxy.always, first, before = b"'lost'", last_index(), metric("resolved")
@@ -387,7 +364,7 @@ def test_a_write_of_a_node_never_arrives_after_the_next_call(tmp_path, threads, 
     address, bind = support.free_address(), support.free_address()
     proxy, library = Proxy(address, bind), libdqlitepy._library.lib
     with (
-        proxy.listener,
+        closing(proxy),
         libdqlitepy.Node(address, tmp_path / "leader", bind_address=bind),
         libdqlitepy.Node(support.free_address(), tmp_path / "follower", cluster=[address]) as node,
         ThreadPoolExecutor(threads) as pool,
@@ -457,7 +434,7 @@ def test_a_restart_between_write_and_question(tmp_path, what, snapshots):
 
     if snapshots:
         assert libdqlitepy._library.lib.dqlitepy_node_set_snapshot_params(libdqlitepy._library.Handle(node.handle), 8, 64, 0) == 0
-    with node, proxy.listener, closing(libdqlitepy.connect(addresses=[address], database="app.db", autocommit=True)) as db:
+    with node, closing(proxy), closing(libdqlitepy.connect(addresses=[address], database="app.db", autocommit=True)) as db:
         db.executescript("CREATE TABLE counter(n); INSERT INTO counter VALUES (0)")
         proxy.lose(what, "UPDATE", restart)
         assert db.execute("UPDATE counter SET n = n + 1 RETURNING n").fetchall() == [(1,)]
@@ -573,7 +550,7 @@ def test_a_member_answers_while_go_dqlite_leads(go, tmp_path, what):
     with contextlib.ExitStack() as stack:
         stack.callback(demo.end)
         proxy = Proxy(address, bind)
-        stack.enter_context(proxy.listener)
+        stack.enter_context(closing(proxy))
         ours = stack.enter_context(libdqlitepy.Node(address, tmp_path / "ours", cluster=[demo.address], bind_address=bind))
         stack.enter_context(libdqlitepy.Node(support.free_address(), tmp_path / "third", cluster=[demo.address]))
         client = stack.enter_context(libdqlitepy.Client([demo.address]))

@@ -83,7 +83,7 @@ def scene(node):
 
 
 def counters():
-    return metric("replays"), metric("replay_mismatches"), metric("errors", '{kind="transaction_lost"}')
+    return metric("replays"), metric("replay_mismatches"), metric("errors", kind="transaction_lost")
 
 
 def attempt(call, *arguments):

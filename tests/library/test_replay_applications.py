@@ -2,12 +2,13 @@
 
 import os
 import random
-import re
 import time
 from contextlib import suppress
 
 import pytest
 from support import python
+from support.metrics import metric_value
+from support.seeds import chosen_seed
 
 pytestmark = [pytest.mark.long, pytest.mark.alone]
 
@@ -146,7 +147,7 @@ def tell(program, answer):
 @pytest.mark.parametrize("code", [SCHEDULER, SHOP], ids=["apscheduler", "sqlalchemy"])
 def test_a_program_notices_no_killed_leader(three, code):
     hosts = "&".join(f"host={address}" for address in three.addresses)
-    dice = random.Random(1)
+    dice = random.Random(chosen_seed(1))
     with python(ROUNDS + code, f"libdqlitepy:///app.db?{hosts}&timeout=120&busy_timeout=100&replay=true") as program:
         try:
             for _ in range(KILLS):
@@ -161,6 +162,6 @@ def test_a_program_notices_no_killed_leader(three, code):
             program.kill()
     # APScheduler logs the errors that it survives.
     assert (program.returncode, errors) == (0, "")
-    replays = int(re.search(r"^dqlitepy_replays_total (\d+)", metrics, re.MULTILINE)[1])
+    replays = int(metric_value(metrics, "replays_total"))
     print(f"{replays} replays in {KILLS} kills")
     assert replays >= KILLS // 2

@@ -6,6 +6,7 @@ import sqlite3
 
 import pytest
 from dqlitepy import NodeError
+from support.seeds import chosen_seed
 
 TABLES = """
 CREATE TABLE t (id INTEGER PRIMARY KEY, a, "re;turning" TEXT);
@@ -21,7 +22,7 @@ TEXTS = ["x", "a;b", "it''s", "-- no comment", "/* none */", "RETURNING id", "BE
 
 class Scripts:
     def __init__(self, seed):
-        self.random = random.Random(seed)
+        self.random = random.Random(chosen_seed(seed))
         self.statements = [
             self.insert, self.insert, self.insert, self.update, self.delete, self.read, self.read, self.schema,
             self.trigger, self.transaction, self.savepoint, self.wrong, self.nothing,

@@ -15,6 +15,7 @@ import libdqlitepy as db
 import pytest
 import support
 from support import wait_until, wire
+from support.seeds import chosen_seed
 
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n)"
 SQLITE_BUSY, SQLITE_INTERRUPT, NOT_LEADER = 5, 9, 10250
@@ -365,7 +366,7 @@ def test_random_stops_lose_no_acknowledged_write_and_keep_no_failed_one(place, s
     done, outcomes = threading.Event(), {}
 
     def write(number):
-        connection, choice = place.connect(number % 2 == 0, timeout=120), random.Random(seed * 100 + number)
+        connection, choice = place.connect(number % 2 == 0, timeout=120), random.Random(chosen_seed(seed * 100 + number))
         for key in range(number, 10**9, 4):
             slow = f"{ENDLESS} INSERT INTO t SELECT {key} FROM (SELECT i FROM n LIMIT 3000) WHERE i IN (1, 3000)"
             one = f"INSERT INTO t VALUES ({key})"
@@ -380,7 +381,7 @@ def test_random_stops_lose_no_acknowledged_write_and_keep_no_failed_one(place, s
                 return
 
     writers = [place.threads.submit(write, number) for number in range(4)]
-    choice, operator = random.Random(seed), place.stack.enter_context(wire.Wire(place.node.address))
+    choice, operator = random.Random(chosen_seed(seed)), place.stack.enter_context(wire.Wire(place.node.address))
     try:
         for _ in range(stops):
             ids = [it.id for it in place.sessions() if it.database]

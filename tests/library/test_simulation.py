@@ -7,6 +7,7 @@ from collections import Counter
 from pathlib import Path
 
 import pytest
+from support.seeds import chosen_seed
 
 RUN = Path(__file__).resolve().parents[1] / "simulation/run"
 pytestmark = pytest.mark.needs("cargo")
@@ -56,7 +57,7 @@ def test_sessions_with_replay():
 def test_the_first_seeds_pass_and_reach_every_transition():
     counts = Counter()
     # Few default runs are calm enough for the leadership to follow a writer. Another rare transition may need more seeds.
-    for runs, *options in [(25, "--availability", "--seed", 1), *((1000, "--seed", first) for first in range(1, 5000, 1000))]:
+    for runs, *options in [(25, "--availability"), *((1000, "--seed", chosen_seed(first)) for first in range(1, 5000, 1000))]:
         output = simulate(*options, "--seconds", 800, "--runs", runs)
         assert f"passed: {runs} runs" in output, output[-6000:]
         counts.update({name: int(count) for count, name in re.findall(r"^ *(\d+)  (.+)$", output, re.MULTILINE)})

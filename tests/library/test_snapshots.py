@@ -5,6 +5,7 @@ import struct
 import pytest
 
 import support
+from support.memory import memory_bytes
 
 import libdqlitepy as db
 from . import test_growth
@@ -18,8 +19,7 @@ def taken(folder):
 
 
 def memory():
-    with open("/proc/self/status") as status:
-        return next(int(line.split()[1]) / 1024 for line in status if line.startswith("VmRSS"))
+    return memory_bytes("VmRSS") / 2**20
 
 
 def test_a_snapshot_of_much_is_not_written_for_little(tmp_path):

@@ -10,6 +10,7 @@ import pytest
 from libdqlitepy._library import lib
 from support import program, start_node, wait_until
 from support.harness import Cluster
+from support.metrics import metric_value, metric_values
 from support.program import Server
 
 libdqlitepy.register_vfs()
@@ -154,11 +155,11 @@ def test_the_metrics_name_the_mode(tmp_path, address, mode):
     with closing(start_node(address, tmp_path, storage=mode)):
 
         def figures():
-            lines = re.findall(rf'^dqlitepy_(\w+){{.*address="{address}",?(.*)}} (\d+)$', libdqlitepy.metrics(), re.MULTILINE)
-            found = {name + labels: int(value) for name, labels, value in lines}
-            return "node_term" in found and found
+            text = libdqlitepy.metrics()
+            return metric_values(text, "node_term", address=address) and text
 
         found = wait_until(figures)
-        assert [found[f'node_storagemode="{name}"'] for name in ("memory", "file")] == [mode == "memory", mode == "file"]
+        modes = [metric_value(found, "node_storage", address=address, mode=name) for name in ("memory", "file")]
+        assert modes == [mode == "memory", mode == "file"]
         counts = ["checksum_mismatches_total", "damaged_pages_total", "repaired_pages_total", "unrepaired_pages"]
-        assert [found[name] for name in counts] == [0, 0, 0, 0]
+        assert [metric_value(found, name, address=address) for name in counts] == [0, 0, 0, 0]

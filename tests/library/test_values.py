@@ -10,6 +10,7 @@ import pytest
 from dqlitepy._ffi import ffi, get_library
 
 import support
+from support.seeds import chosen_seed
 
 
 def raw_json(node, sql):
@@ -57,7 +58,7 @@ def same(got, want):
 
 
 def random_values(seed, n):
-    r = random.Random(seed)
+    r = random.Random(chosen_seed(seed))
     makers = [
         lambda: r.randrange(-(2**63), 2**63),
         lambda: r.choice([0, 1, -1, 2**63 - 1, -(2**63), 2**53 + 1, 2**31, -(2**31) - 1]),

@@ -7,8 +7,9 @@ from contextlib import closing
 
 import libdqlitepy
 import pytest
+from support.seeds import chosen_seed
 
-FIRST_SEED, SEEDS = (int(number) for number in os.environ.get("DQLITEPY_TEST_VIRTUAL_SEEDS", "1 4").split())
+FIRST_SEED, SEEDS = (int(number) for number in os.environ.get("DQLITEPY_TEST_VIRTUAL_SEEDS", f"{chosen_seed(1)} 4").split())
 
 # The definition of each kind of table, the columns and values of a row, and a search.
 KINDS = {
@@ -56,7 +57,7 @@ def new_name(chance):
 
 @pytest.mark.parametrize("kind", ["rtree", "fts4", "fts5"])
 def test_reads_after_a_write_in_one_transaction(twins, kind):
-    chance = random.Random(1)
+    chance = random.Random(chosen_seed(1))
     for number in range(50):
         twins.run("BEGIN")
         twins.run(f"INSERT INTO {kind} {KINDS[kind][1]}", number, number)

@@ -12,6 +12,7 @@ import pytest
 
 import support
 from support import wire
+from support.seeds import chosen_seed
 from .vectors import VECTORS
 from support.wire import Closed, Failure, Wire, message, text, word
 
@@ -312,7 +313,7 @@ def test_other_protocols(node, version):
 
 def test_two_hundred_garbage_connections(node):
     """Half of them with a good version word, closed in every way there is; nothing is kept of them."""
-    r = random.Random(200)
+    r = random.Random(chosen_seed(200))
     check_alive(node)
     before = descriptors(node)
     for i in range(200):
@@ -528,7 +529,7 @@ def test_long_column_names(node):
 
 def test_random_requests(node):
     """Two thousand requests of known types with bodies that are nearly right, on connections that go on as long as they may."""
-    r = random.Random(2000)
+    r = random.Random(chosen_seed(2000))
     pieces = [word(0), word(1), word(2), word(2**32), word(2**64 - 1), text(""), text("test.db"), text("SELECT 1")]
     pieces += [text("INSERT INTO other VALUES (9)"), text("x" * 300), b"\xff" * 8, struct.pack("<II", 0, 1)]
     members = (wire.CONNECT, wire.ADD, wire.ASSIGN, wire.REMOVE)  # these may rightly change the cluster

@@ -16,6 +16,7 @@ import sqlite_vec
 import support
 from support import program
 from support.paths import ROOT
+from support.seeds import chosen_seed
 
 from .test_foreign_keys import rows
 from .test_receipts import Proxy
@@ -45,7 +46,7 @@ def leader(tmp_path_factory, extension):
     extensions = [extension, sqlite_vec.loadable_path()]
     with db.Node(address, tmp_path_factory.mktemp("node"), bind_address=bind, extensions=extensions) as node:
         node.proxy = Proxy(address, bind)
-        with node.proxy.listener:
+        with closing(node.proxy):
             yield node
 
 
@@ -83,7 +84,7 @@ def test_all_writes_of_a_function_are_applied(leader, name, one, other):
 
 @pytest.mark.parametrize("storage", ["memory", "file"])
 def test_random_functions_do_what_they_do_on_a_file(extension, address, tmp_path, storage):
-    numbers = random.Random(1)
+    numbers = random.Random(chosen_seed(1))
     changes = ["INSERT INTO t VALUES (zeroblob({}))"] * 4 + [
         "DELETE FROM t WHERE length(a) < {}",
         "INSERT INTO u VALUES ({} % 3)",
@@ -130,7 +131,7 @@ def run_on(plain, *script):
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.filterwarnings("ignore::libdqlitepy.PortingWarning")
 def test_random_callers_do_what_they_do_on_a_file_or_nothing(one, other, seed):
-    choose = random.Random(seed)
+    choose = random.Random(chosen_seed(seed))
     content = "SELECT a FROM t UNION ALL SELECT name FROM sqlite_master UNION ALL SELECT a FROM log"
     with closing(sqlite3.connect(":memory:", isolation_level=None)) as plain:
         plain.create_function("run", -1, partial(run_on, plain))

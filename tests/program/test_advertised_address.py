@@ -3,47 +3,27 @@
 import contextlib
 import itertools
 import json
-import socket
-import threading
 import time
 
 import pytest
-from support import PROGRAM, free_address, host_and_port, wait_until
+from support import PROGRAM, free_address, wait_until
+from support.forwarder import Forwarder
 from support.program import Server, run, servers
-
-
-def copy(source, target):
-    with contextlib.suppress(OSError):
-        while data := source.recv(1 << 16):
-            target.sendall(data)
-    with contextlib.suppress(OSError):
-        target.shutdown(socket.SHUT_RDWR)
 
 
 @contextlib.contextmanager
 def proxy(target, dropped=(), delay=0.0):
     """Yields an address that leads to `target` after `delay` seconds, except for the connections with the `dropped` numbers."""
-    address = free_address()
+    numbers = itertools.count(1)
 
-    def forward(client, number):
-        with client, contextlib.suppress(OSError):
-            if number not in dropped:
+    class Unreliable(Forwarder):
+        def serve(self, client):
+            if next(numbers) not in dropped:
                 time.sleep(delay)
-                with socket.create_connection(host_and_port(target)) as server:
-                    threading.Thread(target=copy, args=[client, server], daemon=True).start()
-                    copy(server, client)
+                super().serve(client)
 
-    def accept():
-        with contextlib.suppress(OSError):
-            for number in itertools.count(1):
-                threading.Thread(target=forward, args=[listener.accept()[0], number], daemon=True).start()
-
-    with socket.create_server(host_and_port(address)) as listener:
-        threading.Thread(target=accept, daemon=True).start()
-        try:
-            yield address
-        finally:
-            listener.shutdown(socket.SHUT_RDWR)
+    with contextlib.closing(Unreliable(free_address(), target)) as forwarder:
+        yield forwarder.address
 
 
 def join(cluster, joining, address):

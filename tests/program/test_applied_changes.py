@@ -14,10 +14,11 @@ import pytest
 from changed_rows import Copy, events
 from stores import fails, listed, ok, sql
 from support.program import run
+from support.seeds import chosen_seed
 
 pytestmark = [pytest.mark.usefixtures("isolated"), pytest.mark.needs("sqlite3")]
 
-FIRST_SEED, SEEDS = map(int, os.environ.get("DQLITEPY_TEST_SCRIPT_SEEDS", "0 1").split())
+FIRST_SEED, SEEDS = map(int, os.environ.get("DQLITEPY_TEST_SCRIPT_SEEDS", f"{chosen_seed(0)} 1").split())
 # Python's module sqlite3 takes only UTF-8.
 SQLITE = ctypes.CDLL("libsqlite3.so.0")
 SQLITE.sqlite3_errmsg.restype = ctypes.c_char_p

@@ -11,7 +11,6 @@ import sqlite3
 import subprocess
 import threading
 import time
-import urllib.request
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
@@ -38,11 +37,13 @@ from stores import (
 from support import PROGRAM, free_address, wait_until
 from support.godqlite import Demo, GoDqlite
 from support.harness import Cluster
+from support.metrics import metric_value, scrape
 from support.program import Server, run, servers
+from support.seeds import chosen_seed
 
 pytestmark = pytest.mark.usefixtures("isolated")
 
-SEED = int(os.environ.get("DQLITEPY_BACKUP_SEED", "1"))
+SEED = int(os.environ.get("DQLITEPY_BACKUP_SEED", chosen_seed(1)))
 ROUNDS = int(os.environ.get("DQLITEPY_BACKUP_ROUNDS", "1"))
 SCHEMA = "CREATE TABLE log(n INTEGER PRIMARY KEY); CREATE TABLE items(k INTEGER PRIMARY KEY, v); CREATE INDEX i ON items(v)"
 
@@ -372,8 +373,7 @@ def test_restore_from_waits_for_its_store_and_fills_a_cluster_only_once(node: Cl
         assert json.loads(ok("databases", address, "--json")) == {"databases": []}
 
         def metric(name: str) -> float:
-            with urllib.request.urlopen(f"http://{http}/metrics", timeout=30) as answer:
-                return float(re.findall(rf"^dqlitepy_backup_{name} (.*)", answer.read().decode(), re.M)[0])
+            return metric_value(scrape(http), f"backup_{name}")
 
         ok("--create", address, "new.db", "CREATE TABLE t(a)")
         stored = wait_for_backup(folder, 0, "new.db")

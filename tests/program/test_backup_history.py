@@ -8,7 +8,6 @@ import re
 import shutil
 import subprocess
 import time
-import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -30,6 +29,7 @@ from stores import (
 )
 from support import PROGRAM, free_address, wait_until
 from support.harness import Cluster
+from support.metrics import metric_value, scrape
 from support.program import Server, run, servers, status
 from wrong_clock import DAY, HOUR, MINUTE, YEAR, WrongClock
 
@@ -43,12 +43,7 @@ def clock(tmp_path: Path) -> WrongClock:
 
 def metric(name: str, http: str | None = None) -> float:
     """A metric of a member, or else from the file backup.prom."""
-    if http:
-        with urllib.request.urlopen(f"http://{http}/metrics", timeout=30) as answer:
-            text = answer.read().decode()
-    else:
-        text = Path("backup.prom").read_text()
-    return float(re.findall(rf"^dqlitepy_backup_{name} (.*)", text, re.M)[0])
+    return metric_value(scrape(http) if http else Path("backup.prom").read_text(), f"backup_{name}")
 
 
 @contextmanager

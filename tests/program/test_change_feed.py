@@ -20,6 +20,7 @@ from stores import fails, ok, sql
 from support import PROGRAM, wait_until
 from support.harness import Cluster
 from support.program import all_vote, run, servers, status
+from support.seeds import chosen_seed
 
 pytestmark = pytest.mark.usefixtures("isolated")
 
@@ -39,7 +40,7 @@ def following(cluster: Cluster, *options: str) -> Iterator[None]:
 @contextmanager
 def unreliable_webhook(accepted: SimpleQueue[str]) -> Iterator[str]:
     """Refuses some requests, and accepts others without an answer."""
-    dice = random.Random(1)
+    dice = random.Random(chosen_seed(1))
 
     class Handler(BaseHTTPRequestHandler):
         def do_POST(self) -> None:
@@ -61,7 +62,7 @@ def unreliable_webhook(accepted: SimpleQueue[str]) -> Iterator[str]:
 
 
 def test_a_copy_stays_equal_through_leader_changes_a_restore_and_kills(tmp_path: Path) -> None:
-    dice, copy, accepted = random.Random(os.environ.get("CHANGES_SEED", "1")), Copy(), SimpleQueue[str]()
+    dice, copy, accepted = random.Random(os.environ.get("CHANGES_SEED", str(chosen_seed(1)))), Copy(), SimpleQueue[str]()
     Path("headers").write_text("Authorization: Bearer token\n")
 
     def write() -> None:

@@ -20,6 +20,7 @@ from stores import Folder, Follower, fails, ok, rfc3339, sql, write_and_wait
 from support import PROGRAM
 from support.harness import Cluster
 from support.program import run
+from support.seeds import chosen_seed
 
 pytestmark = pytest.mark.usefixtures("isolated")
 
@@ -41,7 +42,7 @@ def execute(path: str, script: str, query: str = "") -> list[Any]:
 
 @pytest.mark.parametrize("encoding", ["UTF-8", "UTF-16be"])
 def test_json_and_sql_turn_one_file_into_the_other(encoding: str) -> None:
-    dice, copy = random.Random(encoding), Copy()
+    dice, copy = random.Random(chosen_seed(encoding)), Copy()
     objects = "SELECT type, name, user_version FROM sqlite_schema, pragma_user_version WHERE name NOT LIKE 'sqlite%' ORDER BY 2"
     execute("new.db", f"PRAGMA encoding = '{encoding}'; CREATE TABLE t(a); DROP TABLE t")
     for migration in ["", *MIGRATIONS, ""]:
@@ -59,7 +60,7 @@ def test_json_and_sql_turn_one_file_into_the_other(encoding: str) -> None:
 
 
 def test_reals_and_invalid_texts_survive(node: Cluster) -> None:
-    dice, copy = random.Random(1), Copy()
+    dice, copy = random.Random(chosen_seed(1)), Copy()
     reals = [*struct.unpack("2000d", dice.randbytes(16000)), *(round(dice.uniform(0, 9999), n % 9) for n in range(2000))]
     Path("empty.db").touch()
     with closing(sqlite3.connect("new.db")) as db, db:

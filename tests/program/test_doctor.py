@@ -23,6 +23,7 @@ import pytest
 from support import LIBRARY, PROGRAM, free_address, wait_until
 from support.damage import KINDS, in_order, is_recorded, put, unrecord_last_write
 from support.program import all_vote, run, servers
+from support.seeds import chosen_seed
 
 ROWS = 40
 
@@ -162,13 +163,13 @@ def damage(path: Path, kind: str, rng: random.Random) -> None:
 @pytest.mark.parametrize("file", FILES)
 def test_one_damaged_file(whole: Node, tmp_path: Path, file: str, kind: str) -> None:
     node, (pattern, index) = whole.copy(tmp_path), FILES[file]
-    damage(node.files(pattern)[index], kind, random.Random(file + kind))
+    damage(node.files(pattern)[index], kind, random.Random(chosen_seed(file + kind)))
     compare(node, tmp_path)
 
 
 @pytest.mark.parametrize("seed", range(4 + int(os.environ.get("DOCTOR_ROUNDS", "0"))))
 def test_several_damaged_files(whole: Node, tmp_path: Path, seed: int) -> None:
-    node, rng = whole.copy(tmp_path), random.Random(seed)
+    node, rng = whole.copy(tmp_path), random.Random(chosen_seed(seed))
     paths = sorted({node.files(pattern)[index] for pattern, index in FILES.values()})
     for path in rng.sample(paths, 3):
         damage(path, rng.choice(list(KINDS)), rng)

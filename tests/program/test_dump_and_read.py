@@ -12,6 +12,7 @@ from contextlib import closing
 import pytest
 from support import PROGRAM, wait_until
 from support.program import run
+from support.seeds import chosen_seed
 
 
 @pytest.fixture
@@ -26,7 +27,7 @@ def inserts(values):
 
 
 def test_a_dump_keeps_every_value(alone, tmp_path):
-    pick = random.Random(1)
+    pick = random.Random(chosen_seed(1))
     pieces = [b"a", b"\0", b"\n", b"\r", b"'", b"\\", b"n", b"\\000", b"\\012", b"\\x00", b"\xfc", "é".encode(), b";"]
     texts = [b"".join(pick.choices(pieces, k=pick.randrange(7))) for _ in range(500)]
     reals = [struct.unpack("d", pick.randbytes(8))[0] for _ in range(2000)] + [pick.random() for _ in range(2000)]

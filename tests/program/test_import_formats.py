@@ -12,6 +12,7 @@ import uuid
 import pytest
 from support import PROGRAM
 from support.program import run
+from support.seeds import chosen_seed
 
 PEOPLE = [{"name": "Zoë", "city": "Köln", "born": "1815"}, {"name": "José", "city": "New York", "born": "1906"}]
 PLAIN = "name,city,born\nZoë,Köln,1815\nJosé,New York,1906\n"
@@ -162,7 +163,7 @@ def test_pipes_and_commands(alone):
 
 @pytest.mark.parametrize("seed", range(12))
 def test_what_pythons_csv_module_writes_is_read_back(load, seed):
-    pick = random.Random(seed)
+    pick = random.Random(chosen_seed(seed))
     pieces = ["a", "é", " ", ",", ";", "\t", "|", '"', "\n", "\r\n", "1"]
     rows = [{"n": str(n), **{name: "".join(pick.choices(pieces, k=pick.randrange(5))) for name in "xy"}} for n in range(50)]
     text = io.StringIO()

@@ -15,6 +15,7 @@ import pytest
 from stores import Folder, fails, ok, sql
 from support.harness import Cluster
 from support.program import run
+from support.seeds import chosen_seed
 
 pytestmark = pytest.mark.usefixtures("isolated")
 
@@ -94,7 +95,7 @@ def test_random_rows_come_back_exactly(node: Cluster, folder: Folder) -> None:
     described = ", ".join(f"typeof({name}), hex({name}), hex(quote({name}))" for name in columns)
     values = ["NULL", "0", "2", "-9223372036854775808", "0.1", "1.0", "9e999", "''", "x''", "'t'", "x'74'", "x'00ff'", "'it''s'"]
     values += ["CAST(x'610062' AS TEXT)", "CAST(x'ff' AS TEXT)", "'2026-01-31 12:00:00'", "'ü' || char(10)"]
-    choose = random.Random(45).choice
+    choose = random.Random(chosen_seed(45)).choice
     rows = ", ".join(f"({', '.join(choose(values) for _ in columns)})" for _ in range(200))
     sql(node, f"CREATE TABLE {table}(a, [b c] DATETIME, d BOOLEAN, e TEXT); INSERT INTO {table} VALUES {rows}, {rows}")
     before = content()
@@ -123,7 +124,7 @@ def test_added_columns_come_back_with_converted_defaults(node: Cluster, folder: 
 
 @pytest.mark.parametrize("conflict", ["ABORT", "REPLACE", "IGNORE", "FAIL", "ROLLBACK"])
 def test_triggers_act_as_in_sqlite_and_a_refused_row_leaves_no_trace(node: Cluster, folder: Folder, conflict: str) -> None:
-    dice = random.Random(conflict)
+    dice = random.Random(chosen_seed(conflict))
     rows = [(k, k, dice.randrange(4)) for k in range(30)]
     taken, failing = dice.sample(range(30), 2)
     before = f"""CREATE TABLE t(k INTEGER PRIMARY KEY, v UNIQUE ON CONFLICT {conflict}, tag);

@@ -5,12 +5,12 @@ import os
 import re
 import socket
 import subprocess
-import urllib.request
 import uuid
 from contextlib import contextmanager, suppress
 
 import pytest
 from support import PROGRAM, ROOT, free_address, wait_until
+from support.metrics import metric_value, scrape
 from support.program import run
 
 VARIABLES = set(re.findall(r"`(DQLITEPY_\w+)`", (ROOT / "docs/reference/environment.md").read_text()))
@@ -87,8 +87,7 @@ def test_a_blocked_stderr_stops_neither_the_backup_nor_the_stop(tmp_path, comman
         try:
             assert run("--create", "--timeout=25", address, "app.db", "CREATE TABLE t(a)").returncode == 0
             wait_until(lambda: "app.db" in run("backup", "--list", store).stdout, 60, "the backup")
-            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://{page}/metrics") as metrics:
-                assert re.search(rb"\ndqlitepy_log_waiting_bytes [1-9]", metrics.read())
+            assert metric_value(scrape(page), "log_waiting_bytes") > 0
             process.terminate()
             assert process.wait(60) == (0 if command == "serve" else 143)
         finally:
@@ -101,8 +100,7 @@ def test_a_blocked_log_is_bounded_and_reports_its_gap(tmp_path):
     slow = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 20000) SELECT max(i) AS {} FROM n;"
 
     def metric(name):
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://{page}/metrics") as metrics:
-            return int(re.search(rf"\ndqlitepy_log_{name} (\d+)", metrics.read().decode())[1])
+        return int(metric_value(scrape(page), f"log_{name}"))
 
     def overflows():
         assert run("--create", "--timeout=25", address, "app.db", slow.format("x" * 900) * 100).returncode == 0

@@ -18,6 +18,7 @@ from stores import Folder, fails, listed, ok, rfc3339, sql
 from support import PROGRAM
 from support.harness import Cluster
 from support.program import run, servers
+from support.seeds import chosen_seed
 
 pytestmark = pytest.mark.usefixtures("isolated")
 
@@ -43,7 +44,7 @@ def accident(node: Cluster, folder: Folder, before: str, mistake: str, later: st
 
 @pytest.mark.parametrize("encoding", ["UTF-8", "UTF-16le"])
 def test_random_writes_are_undone_and_redone_exactly(node: Cluster, folder: Folder, encoding: str) -> None:
-    dice = random.Random(encoding)
+    dice = random.Random(chosen_seed(encoding))
     with closing(sqlite3.connect("start.db")) as db:
         db.executescript(f"PRAGMA encoding = '{encoding}'; BEGIN; {SCHEMA} {random_writes(dice, 200)} COMMIT")
     sql(node, ".restore start.db")
@@ -189,7 +190,7 @@ def test_rows_with_random_new_keys_are_neither_lost_nor_doubled(node: Cluster, f
         compact = "UPDATE OR IGNORE @ SET k = k / 2;"
         return dice.choice([f"UPDATE OR IGNORE @ SET {one}", f"UPDATE OR IGNORE @ SET w = w + 1, {one}", swap, compact])
 
-    dice, scripts, tables = random.Random(0), ["", "", ""], [f"t{number}" for number in range(40)]
+    dice, scripts, tables = random.Random(chosen_seed(0)), ["", "", ""], [f"t{number}" for number in range(40)]
     for table in tables:
         kind = dice.choice(["INTEGER PRIMARY KEY)", "PRIMARY KEY)", "PRIMARY KEY) WITHOUT ROWID"])
         before = f"CREATE TABLE @(name, v, w, k {kind}; INSERT INTO @ VALUES {str([(n, 0, 0, 2 * n) for n in range(4)])[1:-1]};"

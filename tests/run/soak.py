@@ -23,6 +23,8 @@ from statistics import median
 from typing import Any
 
 from support.harness import Cluster
+from support.memory import memory_bytes
+from support.seeds import fresh_seed
 
 from .hosts import Host
 
@@ -75,9 +77,9 @@ def unexplained_failures(logs: list[str]) -> list[str]:
 
 
 def use_of_process(pid: int) -> dict[str, float]:
-    status = dict(re.findall(r"(\w+):\s+(\d+)", Path(f"/proc/{pid}/status").read_text()))
-    memory = sum(int(status[kind]) for kind in ("RssAnon", "RssShmem", "VmSwap")) / 1024
-    return {"memory (MiB)": memory, "descriptors": len(os.listdir(f"/proc/{pid}/fd")), "threads": int(status["Threads"])}
+    memory = memory_bytes("RssAnon", "RssShmem", "VmSwap", pid=pid) / 2**20
+    descriptors, threads = (len(os.listdir(f"/proc/{pid}/{folder}")) for folder in ("fd", "task"))
+    return {"memory (MiB)": memory, "descriptors": descriptors, "threads": threads}
 
 
 def use_of_folder(folder: Path) -> dict[str, float]:
@@ -147,7 +149,7 @@ def transfer(cluster: Any, host: Any) -> None:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seconds", type=float, default=3600)
-    parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
+    parser.add_argument("--seed", type=int, default=fresh_seed())
     parser.add_argument("--rate", type=float, default=4, help="the most steps that each host makes in a second")
     options = parser.parse_args()
     work = Path(tempfile.mkdtemp(prefix="dqlitepy-soak-"))

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 from support import PROGRAM, free_address, wait_until
+from support.seeds import chosen_seed
 
 from .hosts import execute, plain_rows
 
@@ -251,7 +252,7 @@ def test_a_staging_copy_does_not_get_the_store_during_a_restart_of_production(ho
 
 
 def test_each_reported_state_of_a_path_restores_after_random_renames(host, store):
-    chance, paths, reported = random.Random(1), ["app.db", "b.db"], []
+    chance, paths, reported = random.Random(chosen_seed(1)), ["app.db", "b.db"], []
     model = {path: [] for path in paths}
     host.start().ready()
     for step in range(8):

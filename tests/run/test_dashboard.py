@@ -1,11 +1,11 @@
 """The Grafana dashboard's queries and the status page, on two hosts under `run`."""
 
 import json
-import re
 import time
 
 import pytest
 from support import ROOT, free_address, wait_until
+from support.metrics import samples
 
 from .hosts import execute
 
@@ -39,7 +39,7 @@ def test_every_panel_has_data_and_the_page_shows_files_and_outages(hosts, tmp_pa
     wait_until(lambda: shown("files") == {"count": 2, "bytes": 10}, 30, lambda: shown("files"))
 
     def scrape():
-        found = [(host, *it) for host in pages for it in re.findall(r"^(\w+)\{?(.*?)\}? (\S+)$", get(host, "metrics"), re.M)]
+        found = [(host, *it) for host in pages for it in samples(get(host, "metrics"))]
         return any("member_lag" in it[1] for it in found) and found
 
     series = [

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 from support import PROGRAM
+from support.seeds import chosen_seed
 
 from .file_hosts import active, differences, set_aside, start, stored, switch, tree, wait_for_tree
 from .hosts import execute, need, plain_rows
@@ -75,14 +76,14 @@ class Model:
 
 
 def test_files_agree_with_a_plain_folder(hosts):
-    model = Model(hosts(3), 1)
+    model = Model(hosts(3), chosen_seed(1))
     for fault in FAULTS[:3]:
         model.round(fault)
 
 
 @pytest.mark.long
 def test_files_agree_with_a_plain_folder_for_longer(hosts):
-    seed, rounds = map(int, os.environ.get("DQLITEPY_TEST_FILES", "2 12").split())
+    seed, rounds = map(int, os.environ.get("DQLITEPY_TEST_FILES", f"{chosen_seed(2)} 12").split())
     model = Model(hosts(3), seed)
     for _ in range(0, rounds, len(FAULTS)):
         for fault in model.chance.sample(FAULTS, len(FAULTS)):

@@ -5,10 +5,10 @@ import sqlite3
 import time
 from contextlib import closing
 from pathlib import Path
-from urllib.request import urlopen
 
 import pytest
 from support import PROGRAM, free_address, wait_until
+from support.metrics import metric_values, scrape
 
 from .file_hosts import active, script, set_aside, start, stored, stored_paths, switch, tree, wait_for_tree
 from .hosts import execute, need, plain_database, plain_rows
@@ -157,8 +157,7 @@ def test_a_waiting_host_reports_a_file_that_it_cannot_write(hosts):
     start(other, "--http", other.http).ready()
 
     def is_failing():
-        with urlopen(f"http://{other.http}/metrics", timeout=20) as answer:
-            return b"\ndqlitepy_files_failing 1" in answer.read()
+        return metric_values(scrape(other.http), "files_failing") == [1]
 
     def check():
         return execute(PROGRAM, "status", "--check", first.address, check=False)

@@ -4,6 +4,7 @@ from contextlib import closing
 
 import pytest
 from support import wait_until
+from support.seeds import chosen_seed
 from support.slow_links import SlowLinks, why_no_slow_links
 
 from .distant import Program, ProgramError
@@ -103,9 +104,10 @@ def test_a_statement_does_not_run_without_its_transaction(scene):
 
 def test_random_transactions_are_those_of_sqlite3(scene):
     scene.connect("random")
+    scene.far(f"seed = {chosen_seed(1)}")
     scene.far("""
 import random
-choose, theirs = random.Random(1), sqlite3.connect(":memory:")
+choose, theirs = random.Random(seed), sqlite3.connect(":memory:")
 theirs.execute("CREATE TABLE t (a UNIQUE)")
 changes = [f"INSERT OR {it} INTO t VALUES (?)" for it in ("ABORT", "ROLLBACK", "REPLACE")] + ["DELETE FROM t WHERE a = ?"]
 

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 import pytest
 from support import PROGRAM, free_address, host_and_port, wait_until
 from support.program import all_vote, run
+from support.seeds import chosen_seed
 
 from .hosts import plain_database, plain_rows
 from .test_one_instance import ENDLESS, SHORT, active, add, events, frozen, get, is_gone, parent, start, switch, three
@@ -178,7 +179,7 @@ def test_the_lease_comes_back_after_its_database_is_deleted(host, tmp_path, monk
 @pytest.mark.long
 def test_random_faults_keep_one_history_with_a_shared_secret(hosts, tmp_path, monkeypatch):
     """The model is one program on one folder: ids without gaps or repetitions, and the last acknowledged uploads."""
-    chance = random.Random(int(os.environ.get("DQLITEPY_TEST_INSTANCE_SEED", "1")))
+    chance = random.Random(int(os.environ.get("DQLITEPY_TEST_INSTANCE_SEED", chosen_seed(1))))
     monkeypatch.chdir(tmp_path)
     assert run("secret", tmp_path / "secret").returncode == 0
     monkeypatch.setenv("DQLITEPY_TLS_SECRET", str(tmp_path / "secret"))

@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 from support import PROGRAM, wait_until
 from support.harness import Cluster
+from support.seeds import chosen_seed
 
 from .hosts import Host, execute, is_placeholder, plain_database, plain_rows, unmount_below
 from .mounts import CANTOPEN, DRIVERS, IOERR_LOCK, IOERR_WRITE, LOCKED, PERM, Connections, mount_all, with_equal_checksums
@@ -186,7 +187,7 @@ def test_descriptors_that_have_opened_an_empty_file_agree(path, tmp_path):
     """Each of SQLite's flags gets an inode of its own."""
 
     def answers(path):
-        chance = random.Random(1)
+        chance = random.Random(chosen_seed(1))
         flags = (os.O_APPEND, 0, os.O_NOFOLLOW, os.O_NOFOLLOW)
         files = [os.open(path, os.O_RDWR | os.O_CREAT | it) for it in flags]
         for _ in range(100):

@@ -2,16 +2,16 @@
 
 import os
 import random
-import re
 import sys
 import threading
 from contextlib import contextmanager, suppress
 from datetime import datetime, timezone
 from pathlib import Path
-from urllib.request import urlopen
 
 import pytest
 from support import PROGRAM, free_address, wait_until
+from support.metrics import metric_value, scrape
+from support.seeds import chosen_seed
 
 from .cached_steps import FILES, grow
 from .file_hosts import active, script, start, switch
@@ -54,12 +54,12 @@ def plain(tmp_path):
 def test_cached_files_become_databases_and_journals(host, plain):
     active(start(host, "--mount"))
     for seed in range(5):
-        compare(host, plain, seed)
+        compare(host, plain, chosen_seed(seed))
 
 
 @pytest.mark.long
 def test_cached_folders_behave_like_a_plain_one_through_imports_switches_and_restores(hosts, plain, tmp_path):
-    seed, rounds = map(int, os.environ.get("DQLITEPY_TEST_CACHES", "1 3").split())
+    seed, rounds = map(int, os.environ.get("DQLITEPY_TEST_CACHES", f"{chosen_seed(1)} 3").split())
     chance, cluster, saved = random.Random(seed), hosts(2), tmp_path / "saved"
     host = active(*[host.ready() for host in [start(host, "--mount") for host in cluster.nodes]])
     cluster.settle()
@@ -98,8 +98,7 @@ def test_only_the_active_host_caches_and_only_ordinary_files(hosts):
 
     def requests(operation, work):
         def total():
-            with urlopen(f"http://{host.http}/metrics", timeout=60) as answer:
-                return int(re.search(rf'mount_requests_total{{operation="{operation}"}} (\d+)', answer.read().decode())[1])
+            return metric_value(scrape(host.http), "mount_requests_total", operation=operation)
 
         work()
         before = total()

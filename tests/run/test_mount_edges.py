@@ -9,6 +9,7 @@ from contextlib import ExitStack
 
 import pytest
 from support import PROGRAM, wait_until
+from support.seeds import chosen_seed
 
 from . import test_mount
 from .file_hosts import ANNOUNCED, active, switch
@@ -148,7 +149,7 @@ def test_a_restore_in_pieces(mounted, path, tmp_path, case, sizing):
         import random
         new, old = open('{source}', 'rb').read(), open('{path}', 'rb').read() if {"differences" in case} else b''
         starts = [at for at in range(0, len(new), 50001) if new[at:at + 50001] != old[at:at + 50001]]
-        for at in [0, *random.Random(1).sample(starts[1:], len(starts) - 1)]:
+        for at in [0, *random.Random({chosen_seed(1)}).sample(starts[1:], len(starts) - 1)]:
             file = os.open('{path}', os.O_WRONLY | (0 if at or old else os.O_CREAT | os.O_TRUNC))
             at or os.{sizing} len(new))
             os.pwrite(file, new[at:at + 50001], at)

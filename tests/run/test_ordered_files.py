@@ -9,6 +9,7 @@ import sys
 
 import pytest
 from support import PROGRAM, ROOT, wait_until
+from support.seeds import chosen_seed
 
 from .file_hosts import ANNOUNCED, active, after_boot, script, set_aside, start, stored, stored_paths, switch, tree, wait_for_tree
 from .hosts import execute, need, unmount_below
@@ -235,5 +236,5 @@ def test_threads_that_exchange_link_and_write_the_same_files(hosts):
             return contents(first) == contents(other)
 
     for seed in range(0, 12, 4):
-        script(first, f"first_seed = {seed}{CROWD}")
+        script(first, f"first_seed = {chosen_seed(seed)}{CROWD}")
         wait_until(has_followed, 20, lambda: (contents(first), contents(other), other.log()[-2000:]))

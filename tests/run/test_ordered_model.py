@@ -18,6 +18,7 @@ from pathlib import Path
 
 import pytest
 from support import PROGRAM, wait_until
+from support.seeds import chosen_seed
 
 from .disks import KEPT, on_disks
 from .file_hosts import active, after_boot, change_boot_id, open_beneath, set_aside, switch
@@ -328,14 +329,14 @@ class Model:
 
 
 def test_each_stored_state_has_existed(hosts):
-    model = Model(hosts(3), 1)
+    model = Model(hosts(3), chosen_seed(1))
     for fault in FAULTS[:2]:
         model.round(fault)
 
 
 @pytest.mark.long
 def test_each_stored_state_has_existed_through_all_faults(hosts, namespaces):
-    seed, rounds, pause, *limit = map(int, os.environ.get("DQLITEPY_TEST_ORDERED", "2 12 0").split())
+    seed, rounds, pause, *limit = map(int, os.environ.get("DQLITEPY_TEST_ORDERED", f"{chosen_seed(2)} 12 0").split())
     end = time.monotonic() + min(limit, default=float("inf"))
     with on_disks(hosts, 3) as cluster:
         model = Model(cluster, seed)
@@ -352,7 +353,7 @@ def test_each_stored_state_has_existed_through_all_faults(hosts, namespaces):
 @pytest.mark.long
 def test_a_single_host_returns_to_a_stored_moment_whatever_its_disks_keep(hosts, namespaces):
     with on_disks(hosts, 1) as cluster:
-        model = Model(cluster, 4)
+        model = Model(cluster, chosen_seed(4))
         for model.kept in itertools.product(KEPT, ("all", "synced")):
             model.round("outage")
 
@@ -360,7 +361,7 @@ def test_a_single_host_returns_to_a_stored_moment_whatever_its_disks_keep(hosts,
 @pytest.mark.long
 def test_a_stopped_host_has_its_folder_on_the_disk(hosts, namespaces):
     with on_disks(hosts, 1) as cluster:
-        model = Model(cluster, 5)
+        model = Model(cluster, chosen_seed(5))
         for _ in range(4):
             model.round("stop")
 
@@ -395,7 +396,7 @@ def test_a_failover_leaves_no_copy_and_deleted_files_leave_no_room(hosts):
 
 @pytest.mark.long
 def test_a_single_host_continues_at_a_moment_that_has_existed(hosts):
-    model = Model(hosts(1), 3)
+    model = Model(hosts(1), chosen_seed(3))
     for fault in ("pruned", "run", "program", "pruned"):
         model.round(fault)
 

@@ -12,12 +12,13 @@ import time
 
 import pytest
 from support import PROGRAM, wait_until
+from support.seeds import chosen_seed
 from support.slow_links import SlowLinks, why_no_slow_links
 
 from .file_hosts import active, switch
 from .hosts import execute, plain_database
 
-SEED, OPERATIONS, REST = map(int, os.environ.get("DQLITEPY_TEST_PLANNED", "1 8 0").split())
+SEED, OPERATIONS, REST = map(int, os.environ.get("DQLITEPY_TEST_PLANNED", f"{chosen_seed(1)} 8 0").split())
 
 # It works while the file of its second argument exists, and finishes its transaction after TERM.
 UPLOADER = """

@@ -6,6 +6,7 @@ import random
 
 import pytest
 from support import PROGRAM, wait_until
+from support.seeds import chosen_seed
 
 from .file_hosts import ANNOUNCED, active, is_active, script, start, stored, stored_paths, switch, tree, wait_for_tree
 from .hosts import execute
@@ -16,7 +17,7 @@ EARLIER = os.environ.get("DQLITEPY_EARLIER_PROGRAM")
 # Like a store that compacts: it writes a new file, and then deletes an old one.
 CHURN = """
 import random
-chance, live = random.Random(1), []
+chance, live = random.Random(seed), []
 for number in range(35):
     with open("new", "wb") as file:
         file.write(chance.randbytes(chance.randrange(4 << 20)))
@@ -161,7 +162,7 @@ def test_no_sync_fails_for_the_room_of_deleted_files(host, way, tmp_path):
     with small_disk(host, 90):
         script(active(start(host, *way)), "commit()")
         execute(PROGRAM, "backup", host.dir, tmp_path / "store", "--database", "app.db")
-        script(host, CHURN)
+        script(host, f"seed = {chosen_seed(1)}{CHURN}")
         assert "cannot be stored" not in host.log()
 
 
@@ -191,7 +192,7 @@ def fill_disk(host, left):
 @pytest.mark.long
 @both_ways
 def test_no_deletion_is_stored_ahead_of_a_change_that_does_not_fit(hosts, way, tmp_path):
-    host, fates = hosts(1)[1], random.Random(len(way)).sample(FATES, len(FATES))
+    host, fates = hosts(1)[1], random.Random(chosen_seed(len(way))).sample(FATES, len(FATES))
     fates = {f"file{number:02}": fate for number, fate in enumerate(fates)}
 
     def successor(name):

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from support import wait_until
+from support.seeds import chosen_seed
 from support.slow_links import SlowLinks, why_no_slow_links
 
 from .distant import Program, ProgramError, leader_first, three_hosts
@@ -17,7 +18,7 @@ OPEN, PREPARE, INDEX, WRITER, VERSION, FETCH, LOCK, COMMIT, LOCK_BEHIND = (
     f"request {code}" for code in (3, 4, 202, 208, 210, 211, 212, 213, 214)
 )
 QUERY, QUERY_SQL = "request 6", "request 9"
-SEED = int(os.environ.get("RUN_SEED", "1"))
+SEED = int(os.environ.get("RUN_SEED", chosen_seed(1)))
 FILL = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 100) INSERT INTO t SELECT zeroblob(3000) FROM n"
 CONSTRAINED = """
 CREATE TABLE events(id INTEGER PRIMARY KEY AUTOINCREMENT, name NOT NULL, at DEFAULT CURRENT_TIMESTAMP);

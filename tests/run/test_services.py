@@ -3,12 +3,12 @@
 import copy
 import itertools
 import random
-import re
 import shutil
 import time
 from contextlib import suppress
 
 import pytest
+from support.metrics import metric_values
 
 from .hosts import PROGRAMS, need
 from .recipes import Balancer, Recipe, wait_slowly
@@ -56,9 +56,9 @@ class User:
 
 def backed_up_until(cluster):
     metrics = "".join(machine.visitor(9090).expect(200, "/metrics").text for machine in cluster.nodes)
-    times = re.findall(r"^dqlitepy_backup_last_success_timestamp_seconds\S* (\S+)", metrics, re.MULTILINE)
+    times = metric_values(metrics, "backup_last_success_timestamp_seconds")
     # The manual promises the writes that were acknowledged 2 s before.
-    return max(map(float, times), default=0) - 2
+    return max(times, default=0) - 2
 
 
 def survives_its_hosts(kind, cluster):

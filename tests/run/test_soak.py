@@ -6,6 +6,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from support.seeds import chosen_seed
 
 from .soak import NOISE, keeps_growing, soak, unexplained_failures, use_of_folder, use_of_process
 
@@ -50,7 +51,7 @@ def test_only_a_new_leader_or_an_own_restart_explains_a_failure():
 
 @pytest.mark.long
 def test_one_round_measures_everything(hosts):
-    series, failures = soak(hosts(3), seconds=1, seed=1, rate=4)
+    series, failures = soak(hosts(3), seconds=1, seed=chosen_seed(1), rate=4)
     assert all(max(values) > 0 for values in series.values()) and not failures
 
 

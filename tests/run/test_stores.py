@@ -14,11 +14,12 @@ from pathlib import Path
 
 import pytest
 from support import wait_until
+from support.seeds import chosen_seed
 
 from .file_hosts import active
 from .hosts import PROGRAMS, need
 
-SEED, KILLS, *CHOSEN = os.environ.get("DQLITEPY_TEST_STORES", "1 2").split()
+SEED, KILLS, *CHOSEN = os.environ.get("DQLITEPY_TEST_STORES", f"{chosen_seed(1)} 2").split()
 STORES = CHOSEN or ["lmdb", "lmdb_map", "leveldb", "git", "redis"]
 INSTALLED = PROGRAMS / "stores"
 

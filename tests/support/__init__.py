@@ -12,6 +12,9 @@
     interpreters.py  Python code in another process; sharing.py has processes that take commands and fork
     checkers.py      what must hold for the records of writers
     wire.py          a raw client of the wire protocol
+    forwarder.py     a proxy before a node, for lost and late messages
+    metrics.py       metrics in Prometheus' format; memory.py reads a process's memory use
+    seeds.py         the seeds of random tests
     godqlite.py      go-dqlite's programs
     mptest.py        SQLite's test of several processes
     tools.py         optional tools and rights, without which a test is skipped; rights.py tries the rights

@@ -13,6 +13,7 @@ from contextlib import closing
 
 import pytest
 from support import CLIENT_TIMEOUT, before_timer, run_python, wait_until
+from support.seeds import chosen_seed
 
 import libdqlitepy as db
 
@@ -46,7 +47,7 @@ def random_value(choose):
 
 @pytest.mark.smoke
 def test_values_are_those_of_the_module_sqlite3(connection):
-    choose = random.Random(19)
+    choose = random.Random(chosen_seed(19))
     types = ["", "INTEGER", "REAL", "TEXT", "BLOB", "NUMERIC", "BOOLEAN", "DATE", "DATETIME", "TIMESTAMP"]
     create = f"CREATE TABLE v ({', '.join(f'c{n} {kind}' for n, kind in enumerate(types))})"
     rows = [[random_value(choose) for _ in types] for _ in range(300)]

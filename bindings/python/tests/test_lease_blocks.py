@@ -13,6 +13,7 @@ from sqlalchemy import create_engine, exc
 from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.pool import NullPool, QueuePool
 from support import NODE_TIMEOUT, before_timer, run_python, wait_until
+from support.seeds import chosen_seed
 
 import libdqlitepy as db
 from libdqlitepy import aio
@@ -231,7 +232,7 @@ def test_a_second_waiter_on_one_object_is_refused(node, connection, database):
 @pytest.mark.parametrize("pool", [QueuePool, NullPool])
 def test_random_blocks_on_one_engine_agree_with_a_model(node, database, connection, pool, level):
     """A write succeeds exactly if its context has no grant, or one that is still valid."""
-    chance, plain = random.Random(f"{pool}{level}"), engine_of(node, database, poolclass=pool)
+    chance, plain = random.Random(chosen_seed(f"{pool}{level}")), engine_of(node, database, poolclass=pool)
     engine = plain.execution_options(isolation_level=level)
     contexts, blocks, valid, written = [(Context(), None)], {}, {None}, 0
     with engine.connect(), engine.connect():

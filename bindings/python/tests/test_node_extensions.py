@@ -12,6 +12,7 @@ import pytest
 import sqlite_vec
 from support import run_python, wait_until
 from support.program import run, servers, status
+from support.seeds import chosen_seed
 from support.tools import need
 
 import libdqlitepy as db
@@ -44,7 +45,7 @@ def sample(tmp_path_factory):
 
 
 def test_nearest_neighbours_survive_a_lost_leader_and_a_restore(tmp_path):
-    numbers = random.Random(1)
+    numbers = random.Random(chosen_seed(1))
     points = [[numbers.randrange(1000) for _ in range(4)] for _ in range(200)]
     expected = [(at,) for at in sorted(range(200), key=lambda at: math.dist(points[at], points[0]))[:5]]
     with servers(tmp_path, 3, "--extension", VEC) as cluster:

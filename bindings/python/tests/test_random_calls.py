@@ -14,6 +14,7 @@ from contextlib import closing, suppress
 
 import pytest
 from support.harness import SLOW_TIMERS, voters
+from support.seeds import chosen_seed
 
 import libdqlitepy as db
 from libdqlitepy import aio
@@ -284,7 +285,7 @@ def outcome(side, step, state=STATE):
 @pytest.mark.parametrize("seed", [*SEEDS[:3], *(pytest.param(seed, marks=pytest.mark.long) for seed in SEEDS[3:])])
 @pytest.mark.parametrize("driver", [Driver, AsyncDriver])
 def test_random_calls(steps, node, database, driver, seed):
-    choose, history = random.Random(f"{driver.__name__} {2 * seed + (steps == 'ctypes')}"), []
+    choose, history = random.Random(chosen_seed(f"{driver.__name__} {2 * seed + (steps == 'ctypes')}")), []
     with closing(Reference()) as theirs, closing(driver(node, database)) as ours:
         for side in (theirs, ours):
             side.executescript(SCHEMA)
@@ -428,7 +429,7 @@ def cluster(tmp_path_factory):
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in SEEDS[1:])])
 @pytest.mark.parametrize("driver", [Driver, AsyncDriver])
 def test_random_programs_in_a_cluster(cluster, database, driver, seed):
-    choose = random.Random(f"{driver.__name__} {seed}")
+    choose = random.Random(chosen_seed(f"{driver.__name__} {seed}"))
     with (
         closing(Reference()) as theirs,
         closing(driver(cluster.nodes[0], database)) as ours,

@@ -17,6 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 
 import pytest
+from support.seeds import chosen_seed
 
 import libdqlitepy as db
 from libdqlitepy import aio
@@ -223,7 +224,7 @@ class Program:
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("interruption", ["nested", "ctrl_c"])
 def test_calls_are_interrupted_at_any_bytecode(steps, connection, observer, interruption, seed):
-    program = Program(connection, observer, random.Random(f"{interruption} {seed}"))
+    program = Program(connection, observer, random.Random(chosen_seed(f"{interruption} {seed}")))
     with ThreadPoolExecutor(1) as other_thread:
         for step in range(STEPS):
             program.step(f"v{step}", interruption == "nested", other_thread)
@@ -322,7 +323,7 @@ ASYNC_CALLS = [
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_tasks_are_cancelled_at_any_await(steps, node, database, observer, seed):
-    choose = random.Random(seed)
+    choose = random.Random(chosen_seed(seed))
 
     async def step(connection, value):
         call, parts = choose.choice(ASYNC_CALLS)

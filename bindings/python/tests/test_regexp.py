@@ -4,12 +4,13 @@ import random
 import re
 
 import pytest
+from support.seeds import chosen_seed
 
 import libdqlitepy as db
 
 
 def test_results_are_those_of_the_module_re(connection):
-    choose = random.Random(36)
+    choose = random.Random(chosen_seed(36))
     parts = ["a", "b", "é", "É", ".", r"\w", r"\d", r"\s", "[a-b]", "[^a]", "(a|bé)", "(ab)"]
     cases = []
     for _ in range(150):
@@ -61,7 +62,7 @@ def test_nested_repetitions_do_not_take_exponential_time(connection):
 @pytest.mark.parametrize("pattern", ["a[ab]{9000}c", r"\bé[ab]*a[ab]{9000}c"])
 def test_a_long_search_ends_with_its_call(node, database, connection, pattern):
     connection.executescript("CREATE TABLE t (a)")
-    text = "é" + "".join(random.Random(1).choices("ab", k=100_000)) * 20  # takes minutes
+    text = "é" + "".join(random.Random(chosen_seed(1)).choices("ab", k=100_000)) * 20  # takes minutes
     slow, insert = db.connect(node, database, autocommit=True), "INSERT INTO t SELECT ? REGEXP ?"
     # The short limit is for the search alone: on a busy machine it could also end connecting or preparing.
     slow._statements.keep(slow._prepare(insert))

@@ -13,11 +13,12 @@ from contextlib import closing
 
 import pytest
 from support import free_address, wait_until
+from support.seeds import chosen_seed
 from support.sharing import Interpreter, Raised, runner
 
 import libdqlitepy as db
 
-SEED, STEPS = map(int, os.environ.get("DQLITEPY_TEST_SHARED", "1 25").split())
+SEED, STEPS = map(int, os.environ.get("DQLITEPY_TEST_SHARED", f"{chosen_seed(1)} 25").split())
 BURST = 8
 
 # No result depends on other writers, so that every replay must succeed.

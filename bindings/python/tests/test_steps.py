@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 from support import LIBRARY, run_python
+from support.seeds import chosen_seed
 
 import libdqlitepy as db
 from libdqlitepy import _native, _values
@@ -40,7 +41,7 @@ def random_value(choose):
 
 @pytest.mark.parametrize(("width", "height"), [(1, 0), (1, 1100), (3, 1), (3, 2), (3, 50), (1100, 2)])
 def test_random_rows_are_those_of_sqlite3(steps, connection, width, height):
-    choose = random.Random(width * height)
+    choose = random.Random(chosen_seed(width * height))
     rows = [choose.choice([list, tuple])(random_value(choose) for _ in range(width)) for _ in range(height)]
     insert = f"INSERT INTO t VALUES ({','.join('?' * width)})"
 

@@ -15,6 +15,7 @@ from uuid import UUID
 
 import pytest
 from support import ROOT, free_address, host_and_port, wait_until
+from support.seeds import chosen_seed
 from support.sharing import runner
 
 import libdqlitepy as db
@@ -178,7 +179,7 @@ def test_the_web_service_survives_the_loss_of_the_leader(tmp_path):
 @pytest.mark.alone
 @needs_uvicorn
 def test_the_web_service_answers_every_request_while_workers_and_hosts_are_killed(tmp_path):
-    seed, kills = map(int, os.environ.get("DQLITEPY_TEST_WEB", "1 3").split())
+    seed, kills = map(int, os.environ.get("DQLITEPY_TEST_WEB", f"{chosen_seed(1)} 3").split())
     chance, ended, texts = random.Random(seed), threading.Event(), map(str, itertools.count())
     acknowledged, unanswered, struck = {}, set(), []
 
