@@ -1,4 +1,4 @@
-"""The README's first steps and the tutorial work as a reader pastes them, and print what they say.
+"""The README's commands, "First steps" and the tutorial work as a reader pastes them, and print what they say.
 
 The `sh` blocks of a page run in one bash, in a network of their own. A `text` block directly after one is its output.
 """
@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from support import BUSY, PROGRAM, ROOT
+from support import BUSY, LIBRARY, PROGRAM, ROOT
 from support.tools import need
 
 STEP = re.compile(r"^```sh\n(.*?)^```\n(?:\n```text\n(.*?)^```$)?", re.DOTALL | re.MULTILINE)
@@ -28,11 +28,14 @@ def paste(script, folder):
         need(HAPROXY / "complete")
     path = os.pathsep.join(map(str, [PROGRAM.parent, Path(sys.executable).parent, HAPROXY / "usr/sbin", os.environ["PATH"]]))
     libraries = os.pathsep.join(map(str, HAPROXY.glob("usr/lib/*-gnu*")))
+    variables = {"PATH": path, "LD_LIBRARY_PATH": libraries, "TMPDIR": str(folder), "HOME": str(folder)}
+    if "libdqlitepy" in script:
+        variables |= {"PYTHONPATH": str(ROOT / "bindings/python"), "DQLITEPY_LIBRARY": str(LIBRARY)}
     command = [*SANDBOX, "bash", "-c", f"ip link set lo up\n{script}"]
     try:
         return subprocess.run(
             command,
-            env={"PATH": path, "LD_LIBRARY_PATH": libraries, "TMPDIR": str(folder), "HOME": str(folder)},
+            env=variables,
             cwd=folder,
             stdin=subprocess.DEVNULL,
             capture_output=True,
@@ -45,7 +48,7 @@ def paste(script, folder):
             print(f"---- {log}\n{log.read_text()}")
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/using/tutorial.md"])
+@pytest.mark.parametrize("page", ["README.md", "docs/using/getting-started.md", "docs/using/tutorial.md"])
 @pytest.mark.parametrize("times", [1, pytest.param(2, marks=pytest.mark.long)], ids=["once", "twice"])
 def test_the_commands_work(page, times, tmp_path):
     steps = STEP.findall((ROOT / page).read_text()) * times
