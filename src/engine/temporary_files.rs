@@ -7,13 +7,13 @@
 use std::collections::BTreeMap;
 use std::env;
 use std::ffi::{CString, c_char, c_int};
-use std::mem::MaybeUninit;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{self, Path, PathBuf};
 use std::sync::OnceLock;
 
 use libsqlite3_sys as ffi;
 use parking_lot::Mutex;
+use rustix::fs::{Access, access, statfs};
 
 use super::boundary::caught;
 use super::sqlite_heap;
@@ -102,17 +102,10 @@ unsafe extern "C" fn open(
 fn default_is_in_memory() -> bool {
     let variable = |name| CString::new(env::var_os(name)?.into_vec()).ok();
     let usual = [c"/var/tmp", c"/usr/tmp", c"/tmp"].map(CString::from);
-    // SAFETY: the path is a string.
-    let is_writable = |dir: &CString| unsafe { libc::access(dir.as_ptr(), libc::W_OK | libc::X_OK) } == 0;
+    let is_writable = |dir: &CString| access(dir, Access::WRITE_OK | Access::EXEC_OK).is_ok();
     let chosen = variable("TMPDIR").into_iter().chain(usual).find(is_writable);
     variable("SQLITE_TMPDIR").is_none()
-        && chosen.is_some_and(|dir| {
-            let mut found = MaybeUninit::<libc::statfs>::uninit();
-            // SAFETY: the path is a string, and a successful call fills the structure.
-            unsafe {
-                libc::statfs(dir.as_ptr(), found.as_mut_ptr()) == 0 && found.assume_init().f_type == libc::TMPFS_MAGIC
-            }
-        })
+        && chosen.is_some_and(|dir| statfs(dir).is_ok_and(|found| found.f_type == libc::TMPFS_MAGIC))
 }
 
 fn open_in_fallback(open_as: impl Fn(*const c_char) -> c_int) -> bool {

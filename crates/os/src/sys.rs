@@ -1,4 +1,12 @@
 //! Safe wrappers for system calls that the standard library lacks: epoll, eventfd, signal masks, and send and recv with flags.
+//!
+//! The library uses rustix, except for these calls:
+//!
+//! * `eventfd` and `memfd_create`, because rustix would bypass the linker's wrappers (tools/build-steps/linker.rs).
+//! * `fallocate`, `fstatat` and `pwritev`, because tests inject faults by these names, and rustix calls other symbols.
+//! * `SO_PEERCRED`, because rustix's result cannot hold the process id 0 of a peer in another PID namespace.
+//! * Calls on a statement's path, because rustix adds function calls, which local builds do not optimize.
+//! * Single calls that need another feature of rustix, which would lengthen the build.
 
 use std::fs::File;
 use std::io;
@@ -9,6 +17,12 @@ use std::os::unix::thread::RawPthread;
 use std::ptr;
 use std::thread;
 use std::time::{Duration, Instant};
+
+use rustix::buffer::spare_capacity;
+use rustix::event::Timespec;
+use rustix::event::epoll::{self, EventData, EventFlags};
+use rustix::fs::{fstatfs, fstatvfs};
+use rustix::io::Errno;
 
 use crate::memory;
 
@@ -126,62 +140,53 @@ pub fn this_thread() -> RawPthread {
 
 /// The epoll events to wait for, in addition to errors.
 #[derive(Clone, Copy)]
-pub struct Interest(u32);
+pub struct Interest(EventFlags);
 
 impl Interest {
-    pub const NOTHING: Self = Self(0);
-    pub const READ_LEVEL: Self = Self(libc::EPOLLIN as u32);
-    pub const WRITE_LEVEL: Self = Self(libc::EPOLLOUT as u32);
+    pub const NOTHING: Self = Self(EventFlags::empty());
+    pub const READ_LEVEL: Self = Self(EventFlags::IN);
+    pub const WRITE_LEVEL: Self = Self(EventFlags::OUT);
     /// Waits for the peer to close its sending side. The event is edge-triggered, so it is reported once.
-    pub const END: Self = Self(libc::EPOLLRDHUP as u32 | libc::EPOLLET as u32);
+    pub const END: Self = Self(EventFlags::RDHUP.union(EventFlags::ET));
 }
 
 /// One epoll event.
 #[derive(Clone, Copy)]
 pub struct Ready {
     pub token: u64,
-    flags: u32,
+    flags: EventFlags,
 }
 
 impl Ready {
-    fn has(self, flags: libc::c_int) -> bool {
-        self.flags & flags as u32 != 0
-    }
-
     /// Returns true if the peer will send no more.
     pub fn ended(self) -> bool {
-        self.has(libc::EPOLLRDHUP | libc::EPOLLHUP | libc::EPOLLERR)
+        self.flags
+            .intersects(EventFlags::RDHUP | EventFlags::HUP | EventFlags::ERR)
     }
 
     /// Returns true if the connection has failed or is closed in both directions.
     pub fn broken(self) -> bool {
-        self.has(libc::EPOLLHUP | libc::EPOLLERR)
+        self.flags.intersects(EventFlags::HUP | EventFlags::ERR)
     }
 }
 
 /// A buffer for the events of one wait.
-pub struct Events {
-    slots: Vec<libc::epoll_event>,
-    filled: usize,
-}
+pub struct Events(Vec<epoll::Event>);
 
 impl Events {
     pub fn with_capacity(slots: usize) -> Self {
-        Self {
-            slots: vec![libc::epoll_event { events: 0, u64: 0 }; slots.max(1)],
-            filled: 0,
-        }
+        Self(Vec::with_capacity(slots.max(1)))
     }
 
     pub fn len(&self) -> usize {
-        self.filled
+        self.0.len()
     }
 
     pub fn get(&self, index: usize) -> Option<Ready> {
-        let slot = self.slots[..self.filled].get(index)?;
+        let slot = self.0.get(index)?;
         Some(Ready {
-            token: slot.u64,
-            flags: slot.events,
+            token: { slot.data }.u64(),
+            flags: slot.flags,
         })
     }
 }
@@ -190,62 +195,36 @@ pub struct Epoll(OwnedFd);
 
 impl Epoll {
     pub fn new() -> io::Result<Self> {
-        // SAFETY: no pointers; the result is checked before it is owned.
-        let fd = check(unsafe { libc::epoll_create1(libc::EPOLL_CLOEXEC) })?;
-        // SAFETY: a fresh descriptor that nobody else owns.
-        Ok(Self(unsafe { OwnedFd::from_raw_fd(fd) }))
-    }
-
-    fn control(&self, operation: libc::c_int, fd: impl AsFd, token: u64, interest: Interest) -> io::Result<()> {
-        let mut event = libc::epoll_event {
-            events: interest.0,
-            u64: token,
-        };
-        // SAFETY: both descriptors are open, being borrowed; the kernel copies `event` before
-        // returning.
-        check(unsafe { libc::epoll_ctl(self.0.as_raw_fd(), operation, fd.as_fd().as_raw_fd(), &raw mut event) })
-            .map(drop)
+        Ok(Self(epoll::create(epoll::CreateFlags::CLOEXEC)?))
     }
 
     pub fn add(&self, fd: impl AsFd, token: u64, interest: Interest) -> io::Result<()> {
-        self.control(libc::EPOLL_CTL_ADD, fd, token, interest)
+        Ok(epoll::add(&self.0, fd, EventData::new_u64(token), interest.0)?)
     }
 
     /// Changes the events to wait for. If `fd` is already ready for one of them, epoll reports that event even in edge-triggered
     /// mode.
     pub fn modify(&self, fd: impl AsFd, token: u64, interest: Interest) -> io::Result<()> {
-        self.control(libc::EPOLL_CTL_MOD, fd, token, interest)
+        Ok(epoll::modify(&self.0, fd, EventData::new_u64(token), interest.0)?)
     }
 
     /// Waits for events, at most for `timeout`. A timeout is not an error.
     pub fn wait(&self, events: &mut Events, timeout: Option<Duration>) -> io::Result<()> {
-        events.filled = 0;
-        let slots = libc::c_int::try_from(events.slots.len()).unwrap_or(libc::c_int::MAX);
-        // SAFETY: the pointer leads to `slots` writable entries that outlive the call.
-        let count = check(unsafe {
-            libc::epoll_wait(
-                self.0.as_raw_fd(),
-                events.slots.as_mut_ptr(),
-                slots,
-                milliseconds(timeout),
-            )
-        });
-        match count {
-            Ok(count) => events.filled = usize::try_from(count).unwrap_or(0),
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
+        events.0.clear();
+        // rustix rounds up to milliseconds, and refuses more of them than an int holds.
+        let longest = Duration::from_millis(libc::c_int::MAX as u64);
+        let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout.min(longest)).ok());
+        match epoll::wait(&self.0, spare_capacity(&mut events.0), timeout.as_ref()) {
+            Ok(_) | Err(Errno::INTR) => Ok(()),
+            Err(error) => Err(error.into()),
         }
-        Ok(())
     }
 }
 
-/// Converts a timeout to milliseconds for epoll. Rounds up, because a wait that ended just before its deadline would make the
+/// Converts a timeout to milliseconds for poll. Rounds up, because a wait that ended just before its deadline would make the
 /// caller spin.
-fn milliseconds(timeout: Option<Duration>) -> libc::c_int {
-    timeout.map_or(-1, |timeout| {
-        let whole = timeout.as_nanos().div_ceil(1_000_000);
-        libc::c_int::try_from(whole).unwrap_or(libc::c_int::MAX)
-    })
+fn milliseconds(timeout: Duration) -> libc::c_int {
+    libc::c_int::try_from(timeout.as_nanos().div_ceil(1_000_000)).unwrap_or(libc::c_int::MAX)
 }
 
 /// An eventfd, with which one thread can wake another from an epoll wait.
@@ -307,7 +286,7 @@ fn wait_for(fd: impl AsFd, events: libc::c_short, deadline: Instant) -> io::Resu
             revents: 0,
         };
         // SAFETY: one writable entry, and the count says one.
-        match check(unsafe { libc::poll(&raw mut entry, 1, milliseconds(Some(left))) }) {
+        match check(unsafe { libc::poll(&raw mut entry, 1, milliseconds(left)) }) {
             Ok(0) if left.is_zero() => return Ok(false),
             Ok(0) => {}
             Ok(_) => return Ok(true),
@@ -422,12 +401,7 @@ pub fn has_writer(file: &File) -> bool {
     /// The `statfs` file system type of SMB2. [linux/magic.h]
     const SMB2: i64 = 0xfe53_4d42;
     let fd = file.as_raw_fd();
-    let mut system = MaybeUninit::<libc::statfs>::zeroed();
-    // SAFETY: the struct is of the right type and writable; all zeros are valid.
-    let kind = unsafe {
-        libc::fstatfs(fd, system.as_mut_ptr());
-        system.assume_init().f_type
-    };
+    let kind = fstatfs(file).map_or(0, |system| system.f_type);
     if [libc::NFS_SUPER_MAGIC, libc::SMB_SUPER_MAGIC, CIFS, SMB2].contains(&kind) {
         return false;
     }
@@ -485,12 +459,7 @@ pub struct DiskSpace {
 
 /// Returns the space of the file system that holds `dir`. It blocks while that file system hangs.
 pub fn disk_space(dir: &std::path::Path) -> Option<DiskSpace> {
-    let (dir, mut found) = (File::open(dir).ok()?, MaybeUninit::<libc::statvfs64>::zeroed());
-    // SAFETY: the struct is of the right type and writable; all zeros are valid.
-    let found = unsafe {
-        check(libc::fstatvfs64(dir.as_raw_fd(), found.as_mut_ptr())).ok()?;
-        found.assume_init()
-    };
+    let found = fstatvfs(File::open(dir).ok()?).ok()?;
     Some(DiskSpace {
         free: found.f_bavail.saturating_mul(found.f_frsize),
         size: found.f_blocks.saturating_mul(found.f_frsize),

@@ -137,8 +137,7 @@ impl Directory {
             self.may_change()?;
         }
         // As in file_owner.rs. With O_EXCL the name cannot be a link to another file of root's.
-        // SAFETY: the call has no preconditions.
-        let is_roots = flags & libc::O_EXCL != 0 && unsafe { libc::geteuid() } == 0;
+        let is_roots = flags & libc::O_EXCL != 0 && crate::sys::user() == 0;
         if is_roots && let Some(owner) = self.handle.file.metadata().ok().filter(|owner| owner.uid() != 0) {
             let _ = fchown(&file, Some(owner.uid()), Some(owner.gid()));
         }
@@ -170,12 +169,7 @@ impl Directory {
     /// On ext4 and XFS a write into space that is only allocated also changes the file system's records, which is a second write.
     fn gains_by_zeros(&self) -> bool {
         const IN_PLACE: [i128; 2] = [0xef53, 0x5846_5342];
-        let mut found = MaybeUninit::uninit();
-        // SAFETY: the call fills the structure if it succeeds.
-        unsafe {
-            libc::fstatfs(self.handle.file.as_raw_fd(), found.as_mut_ptr()) == 0
-                && IN_PLACE.contains(&found.assume_init().f_type.into())
-        }
+        rustix::fs::fstatfs(&self.handle.file).is_ok_and(|found| IN_PLACE.contains(&found.f_type.into()))
     }
 }
 

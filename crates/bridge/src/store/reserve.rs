@@ -1,11 +1,8 @@
 //! Measures the data directory's disk, and sizes the file `reserve`. `store::space` decides how large that file is.
 
-use std::ffi::CString;
 use std::fs::{self, File};
 use std::io;
-use std::mem::MaybeUninit;
 use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
@@ -40,9 +37,7 @@ fn prepared(dir: &Path) -> Option<usize> {
 }
 
 fn measure(dir: &Path) -> Option<Space> {
-    let (path, mut found) = (CString::new(dir.as_os_str().as_bytes()).ok()?, MaybeUninit::uninit());
-    // SAFETY: the path is a string, and the call fills the structure if it succeeds.
-    let found = unsafe { (libc::statvfs(path.as_ptr(), found.as_mut_ptr()) == 0).then(|| found.assume_init()) }?;
+    let found = rustix::fs::statvfs(dir).ok()?;
     let blocks = |count| (u128::from(count) * u128::from(found.f_frsize) / PAGE_SIZE as u128) as usize;
     // A copy of the file may have holes.
     let reserved = fs::metadata(dir.join(RESERVE)).map_or(0, |file| file.len().min(file.blocks() * 512));
