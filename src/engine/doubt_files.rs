@@ -147,7 +147,7 @@ unsafe fn path_of<'a>(dir: *const c_char) -> &'a Path {
 ///
 /// # Safety
 /// Both strings are NUL-terminated.
-// SAFETY: the C code does not define this name.
+// SAFETY: no other code defines the names that this file exports.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_doubt_mark(dir: *const c_char, reason: *const c_char, lost_term: bool) -> bool {
     // SAFETY: the caller's promise.
@@ -162,7 +162,6 @@ unsafe extern "C" fn glue_doubt_mark(dir: *const c_char, reason: *const c_char, 
 ///
 /// # Safety
 /// `dir` is NUL-terminated, and `reason` has room for `size` bytes, at least one.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_doubt_read(dir: *const c_char, reason: *mut u8, size: usize, lost_term: &mut bool) -> bool {
     // SAFETY: the caller's promise.
@@ -186,7 +185,6 @@ unsafe extern "C" fn glue_doubt_read(dir: *const c_char, reason: *mut u8, size: 
 ///
 /// # Safety
 /// `dir` is NUL-terminated.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_doubt_report_loss(dir: *const c_char, last_index: u64) {
     // SAFETY: the caller's promise.
@@ -200,7 +198,6 @@ unsafe extern "C" fn glue_doubt_report_loss(dir: *const c_char, last_index: u64)
 ///
 /// # Safety
 /// `dir` is NUL-terminated.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_doubt_unmark(dir: *const c_char) {
     // SAFETY: the caller's promise.
@@ -217,7 +214,6 @@ unsafe extern "C" fn glue_doubt_unmark(dir: *const c_char) {
 ///
 /// # Safety
 /// `address` is NUL-terminated, and so is `reason` unless it is NULL.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_doubt_log(id: u64, address: *const c_char, reason: *const c_char) {
     // SAFETY: the caller's promise.
@@ -246,7 +242,6 @@ unsafe extern "C" fn glue_doubt_log(id: u64, address: *const c_char, reason: *co
 ///
 /// # Safety
 /// `dir` is NUL-terminated, and `bytes` has room for `size` bytes.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_starts_read(dir: *const c_char, bytes: *mut u8, size: usize) -> bool {
     // SAFETY: the caller's promise.
@@ -266,7 +261,6 @@ unsafe extern "C" fn glue_starts_read(dir: *const c_char, bytes: *mut u8, size: 
 ///
 /// # Safety
 /// `dir` is NUL-terminated, and `bytes` points to `size` bytes.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_starts_write(dir: *const c_char, bytes: *const u8, size: usize) -> bool {
     // SAFETY: the caller's promise.
@@ -275,7 +269,6 @@ unsafe extern "C" fn glue_starts_write(dir: *const c_char, bytes: *const u8, siz
 }
 
 /// Differs between starts, also between those of copies of one directory.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_doubt_random() -> u64 {
     catch_unwind(fork::random).unwrap_or(0)

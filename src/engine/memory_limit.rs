@@ -28,32 +28,28 @@ fn admits(node: Node, reason: &mut Reason, check: impl FnOnce(&Budget) -> Result
     with(node, |budget| check(budget).map_err(refuse).is_ok()).unwrap_or(true)
 }
 
-// SAFETY: no other symbol begins with glue_budget_.
+// SAFETY: no other code defines the names that this file exports.
 #[unsafe(no_mangle)]
 extern "C" fn glue_budget_data(node: Node) -> u64 {
     with(node, Budget::data).unwrap_or(0)
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_budget_log_allowance(node: Node) -> u64 {
     with(node, Budget::log_allowance).flatten().unwrap_or(u64::MAX)
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_budget_started(node: Node, last_index: u64) {
     with(node, |budget| budget.started(last_index));
 }
 
 /// False: `reason` says why it does not fit.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_budget_admits_snapshot(node: Node, size: u64, reason: &mut Reason) -> bool {
     admits(node, reason, |budget| budget.admit_snapshot(size))
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_budget_images_fit(node: Node) -> bool {
     let fits = |budget: &Budget| {
@@ -63,21 +59,18 @@ extern "C" fn glue_budget_images_fit(node: Node) -> bool {
     with(node, fits).unwrap_or(true)
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_budget_spare(node: Node) -> u64 {
     with(node, Budget::spare).flatten().unwrap_or(u64::MAX)
 }
 
 /// False: readers may not keep so many bytes, and a warning was logged.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_budget_admits_readers(node: Node, kept: u64) -> bool {
     with(node, |budget| budget.admits_readers(kept)).unwrap_or(true)
 }
 
 /// `growing` is the connection if the statement may add to its temporary tables, and otherwise NULL.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_budget_begin_statement(node: Node, growing: *mut ffi::sqlite3, taken: u64) {
     with(node, |budget| {
@@ -98,7 +91,6 @@ unsafe extern "C" fn glue_budget_begin_statement(node: Node, growing: *mut ffi::
 }
 
 /// True: an allocation was refused.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_budget_end_statement(taken: &mut u64) -> bool {
     or_default(|| {
@@ -109,14 +101,12 @@ extern "C" fn glue_budget_end_statement(taken: &mut u64) -> bool {
     })
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_budget_explain_statement(node: Node, reason: &mut Reason) {
     admits(node, reason, |budget| Err(budget.refuse_statement()));
 }
 
 /// Whether this thread's statement may build an answer of this size.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_budget_admits_answer(size: u64) -> bool {
     or_default(|| {

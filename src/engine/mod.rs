@@ -306,12 +306,5 @@ fn c_string(bytes: &[u8], what: &str) -> Result<CString> {
     CString::new(bytes).map_err(|_| Error::invalid(format!("{what} contains a NUL byte")))
 }
 
-// The bridge crate cannot read the glue's headers.
-const _: () = {
-    assert!(sys::GLUE_MOST_FETCHED == crate::pages::MOST_FETCHED);
-    assert!(sys::GLUE_LARGEST_VERSION as usize == crate::store::LARGEST_VERSION);
-    assert!(sys::GLUE_ERRMSG_SIZE as usize == store::REASON_SIZE);
-    assert!(size_of::<sys::glue_page_commit>() == size_of::<store::requests::RawCommit>());
-    assert!(size_of::<sys::glue_record>() == size_of::<store::requests::RawRecord>());
-    assert!(size_of::<sys::glue_version>() == size_of::<store::requests::RawVersion>());
-};
+// The generator of headers cannot evaluate this constant.
+const _: () = assert!(sys::GLUE_LARGEST_VERSION as usize == crate::store::LARGEST_VERSION);

@@ -24,15 +24,17 @@ type Message = [c_char; sys::GLUE_ERRMSG_SIZE as usize];
 /// invalid UTF-8 and expands to a 3-byte replacement character.
 const SESSION_SIZE: usize = 8192;
 
-/// A client session, with the layout of C's `struct glue_session_view`. Each pointer is NULL or a C string, and `fd` is open or
-/// -1.
+/// A client session. Each pointer is NULL or a C string, and `fd` is open or -1.
 #[repr(C)]
 struct View {
     facts: Facts,
     fd: c_int,
     announcement: *const c_char,
+    /// NULL if no database is open.
     database: *const c_char,
+    /// NULL if no statement runs.
     sql: *const c_char,
+    /// The end of the statement, or NULL for the end of the text.
     tail: *const c_char,
 }
 
@@ -88,11 +90,14 @@ fn peer_process(socket: BorrowedFd<'_>) -> Option<u32> {
     u32::try_from(peer.pid).ok().filter(|id| *id != 0)
 }
 
+const CAUSE_CANCELLED: c_uint = 1;
+const CAUSE_ENDED: c_uint = 2;
+
 /// Converts a value of C's `enum glue_cause` to a `Cause`.
 fn cause_of(number: c_uint) -> Cause {
     match number {
-        1 => Cause::Cancelled,
-        2 => Cause::Ended,
+        CAUSE_CANCELLED => Cause::Cancelled,
+        CAUSE_ENDED => Cause::Ended,
         _ => Cause::Idle,
     }
 }
@@ -104,7 +109,7 @@ fn with<T: Default>(node: Node, body: impl FnOnce(&Monitor) -> T) -> T {
 }
 
 /// Returns the interval at which sessions are to be checked.
-// SAFETY: no other symbol begins with glue_monitor_.
+// SAFETY: no other code defines the names that this file exports.
 #[unsafe(no_mangle)]
 extern "C" fn glue_monitor_tick_ms(node: Node, limits_idleness: &mut bool) -> c_uint {
     let limits = with(node, Monitor::limits);
@@ -112,32 +117,27 @@ extern "C" fn glue_monitor_tick_ms(node: Node, limits_idleness: &mut bool) -> c_
     millis(Monitor::tick(limits))
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_monitor_serial_of(node: Node, id: u64) -> u64 {
     with(node, |monitor| monitor.serial_of(id))
 }
 
 /// Counts a statement that has ended. True: it is to be logged as slow.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_monitor_count_statement(node: Node, times: &Times, writes: bool) -> bool {
     with(node, |monitor| monitor.count_statement(times, writes))
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_monitor_count_sync(node: Node, took_ns: u64) {
     with(node, |monitor| monitor.count_sync(took_ns));
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_monitor_log_slow(node: Node, view: &View) {
     with(node, |monitor| monitor.log_slow(&view.facts, view.texts()));
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_monitor_log_stop(node: Node, view: &View, cause: c_uint) {
     with(node, |monitor| {
@@ -146,14 +146,12 @@ extern "C" fn glue_monitor_log_stop(node: Node, view: &View, cause: c_uint) {
 }
 
 /// Decides whether the glue ends a session's idle transaction, keeps checking the session, or stops checking it.
-// SAFETY: no other symbol begins with glue_monitor_.
 #[unsafe(no_mangle)]
 extern "C" fn glue_monitor_check(node: Node, view: &View, times: &mut Times) -> Verdict {
     with(node, |monitor| monitor.check(&view.facts, times, || view.texts()))
 }
 
 /// Writes a session's entry in the answer to SESSIONS, and returns its size; 0: error.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_monitor_encode(node: Node, view: &View, room: *mut u8) -> usize {
     with(node, |monitor| {
@@ -167,7 +165,6 @@ unsafe extern "C" fn glue_monitor_encode(node: Node, view: &View, room: *mut u8)
 }
 
 /// Writes the error message for a lock that `holder` has.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_monitor_explain_lock(node: Node, holder: &View, message: &mut Message) {
     let text = with(node, |monitor| monitor.explain_lock(&holder.facts, holder.texts()));
@@ -175,7 +172,6 @@ extern "C" fn glue_monitor_explain_lock(node: Node, holder: &View, message: &mut
 }
 
 /// Writes the error message for a stopped statement or session.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_monitor_explain_stop(node: Node, cause: c_uint, message: &mut Message) {
     let text = with(node, |monitor| monitor.explain_stop(cause_of(cause)));

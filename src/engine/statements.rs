@@ -228,7 +228,7 @@ impl Statements {
 }
 
 /// NULL: memory is short. The state has to be freed before the connection is closed.
-// SAFETY: no other symbol begins with glue_statement.
+// SAFETY: no other code defines the names that this file exports.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statements_new(conn: *mut ffi::sqlite3) -> Option<NonNull<Statements>> {
     or_default(|| {
@@ -249,7 +249,6 @@ unsafe extern "C" fn glue_statements_new(conn: *mut ffi::sqlite3) -> Option<NonN
     })
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statements_free(state: *mut Statements) {
     or_default(|| {
@@ -264,7 +263,6 @@ unsafe extern "C" fn glue_statements_free(state: *mut Statements) {
 }
 
 /// Replaces SQLite's trim, instr, replace and unhex, and removes fts3_tokenizer. Returns SQLite's code.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statements_define_functions(state: &Statements) -> c_int {
     or_fail_node(|| {
@@ -288,7 +286,6 @@ unsafe extern "C" fn glue_statements_define_functions(state: &Statements) -> c_i
 }
 
 /// Hands over the kept statement for this whole text, and sets `tail` to its end. NULL: there is none.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statements_take(
     state: &mut Statements,
@@ -306,7 +303,6 @@ unsafe extern "C" fn glue_statements_take(
 }
 
 /// sqlite3_prepare_v2, which also defines REGEXP if the statement needs it.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statements_compile(
     state: &mut Statements,
@@ -340,7 +336,6 @@ unsafe extern "C" fn glue_statements_compile(
 }
 
 /// sqlite3_finalize, which keeps the statement if its text repeats.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statements_release(state: &mut Statements, stmt: Statement) -> c_int {
     or_fail_node(|| {
@@ -358,7 +353,6 @@ unsafe extern "C" fn glue_statements_release(state: &mut Statements, stmt: State
 }
 
 /// The statement is about to run.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statements_enter(state: &mut Statements, stmt: Statement) {
     or_fail_node(|| {
@@ -368,7 +362,6 @@ unsafe extern "C" fn glue_statements_enter(state: &mut Statements, stmt: Stateme
 }
 
 /// Adds to the time that the open transaction has taken.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_statements_spent(state: &mut Statements, ns: u64) {
     or_fail_node(|| {
@@ -377,7 +370,6 @@ extern "C" fn glue_statements_spent(state: &mut Statements, ns: u64) {
 }
 
 /// The statement ends soon whatever the database holds. Only for one that runs at once, and has the write lock if it writes.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statements_is_bounded(state: &mut Statements, stmt: Statement) -> bool {
     or_fail_node(|| {
@@ -386,7 +378,6 @@ unsafe extern "C" fn glue_statements_is_bounded(state: &mut Statements, stmt: St
     })
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statements_extent(state: &Statements, stmt: Statement) -> Extent {
     caught(|| {
@@ -397,7 +388,6 @@ unsafe extern "C" fn glue_statements_extent(state: &Statements, stmt: Statement)
 }
 
 /// The statement is certain to write only to temporary or attached databases.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statements_writes_only_own(state: &Statements, stmt: Statement) -> bool {
     or_default(|| {
@@ -407,28 +397,24 @@ unsafe extern "C" fn glue_statements_writes_only_own(state: &Statements, stmt: S
 }
 
 /// The connection has temporary objects or attached databases.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_statements_has_own_objects(state: &Statements) -> bool {
     or_fail_node(|| state.bounds.has_own_objects())
 }
 
 /// The database has so few pages that counting rows takes no longer than finding one.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_statements_has_small_database(state: &Statements) -> bool {
     or_fail_node(|| program::is_small_database(&state.conn))
 }
 
 /// The last failure on the connection was a pattern of LIKE or GLOB beyond the limit.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_statements_pattern_was_long(state: &mut Statements) -> bool {
     or_fail_node(|| state.conn.pattern_was_long())
 }
 
 /// Returns the same hash for statements on a database that differ only in digits and in text between single quotes.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statement_kind(stmt: Statement, database: *const c_char) -> u32 {
     or_fail_node(|| {
@@ -438,7 +424,6 @@ unsafe extern "C" fn glue_statement_kind(stmt: Statement, database: *const c_cha
 }
 
 /// The statement may do all its work in one instruction, which nothing can interrupt.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statement_is_one_step(stmt: Statement) -> bool {
     or_fail_node(|| {
@@ -448,7 +433,6 @@ unsafe extern "C" fn glue_statement_is_one_step(stmt: Statement) -> bool {
 }
 
 /// Judges a statement in a transaction that the node has ended.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statement_after_end(stmt: Statement) -> AfterEnd {
     or_fail_node(|| {
@@ -458,7 +442,6 @@ unsafe extern "C" fn glue_statement_after_end(stmt: Statement) -> AfterEnd {
     })
 }
 
-// SAFETY: the C code defines none of the following names.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_begins_with(stmt: Statement, word: *const c_char) -> bool {
     or_fail_node(|| {
@@ -467,7 +450,6 @@ unsafe extern "C" fn glue_begins_with(stmt: Statement, word: *const c_char) -> b
     })
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_is_pragma(stmt: Statement, name: *const c_char) -> bool {
     or_fail_node(|| {
@@ -477,7 +459,6 @@ unsafe extern "C" fn glue_is_pragma(stmt: Statement, name: *const c_char) -> boo
 }
 
 /// Makes the next step of an EXPLAIN compile it under the present schema. Other statements check the schema when they run.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statement_renew_plan(stmt: Statement) {
     or_fail_node(|| {
@@ -505,7 +486,6 @@ unsafe extern "C" fn glue_statement_renew_plan(stmt: Statement) {
 }
 
 /// sqlite3_stmt_readonly, but false for PRAGMA optimize and for an announced write, and true for every EXPLAIN.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_stmt_readonly(stmt: Statement) -> bool {
     or_fail_node(|| {
@@ -520,7 +500,6 @@ unsafe extern "C" fn glue_stmt_readonly(stmt: Statement) -> bool {
 }
 
 /// The client has said that the functions of this SELECT write.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_announces_write(stmt: Statement) -> bool {
     or_fail_node(|| {
@@ -533,7 +512,6 @@ unsafe extern "C" fn glue_announces_write(stmt: Statement) -> bool {
 }
 
 /// Returns SQLITE_OK, or the code with which the SELECT has to fail. Then `message` receives a static text.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_judge_nested_writes(writes: &NestedWrites, message: &mut *const c_char) -> c_int {
     or_fail_node(|| {
@@ -545,7 +523,6 @@ extern "C" fn glue_judge_nested_writes(writes: &NestedWrites, message: &mut *con
 }
 
 /// The text begins with the verb of a statement that reads or changes rows.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_works_on_rows(sql: *const c_char) -> bool {
     or_fail_node(|| {
@@ -555,7 +532,6 @@ unsafe extern "C" fn glue_works_on_rows(sql: *const c_char) -> bool {
 }
 
 /// Takes the arguments of SQLite's authorizer.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_judge_action(action: c_int, third: *const c_char, fourth: *const c_char) -> Verdict {
     caught(|| {

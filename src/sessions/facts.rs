@@ -14,8 +14,7 @@ const COMMIT_FENCED: u8 = 213;
 const VERSION: u8 = 210;
 const FETCH: u8 = 211;
 
-/// The timestamps of a session's events, in nanoseconds of the monotonic clock. 0 means that the event has not happened. The
-/// layout matches C's `struct glue_times`.
+/// The timestamps of a session's events, in nanoseconds of the monotonic clock. 0 means that the event has not happened.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Times {
@@ -59,8 +58,7 @@ impl Times {
     }
 }
 
-/// A snapshot of a client session's state, taken at the time in the field `now`. The layout matches C's
-/// `struct glue_session_facts`.
+/// A snapshot of a client session's state, taken at the time in the field `now`.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Facts {

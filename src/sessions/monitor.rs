@@ -55,7 +55,7 @@ pub(crate) enum Cause {
 /// The values of the metric label `cause`, in the order of `Cause`.
 const CAUSES: [&str; 3] = ["cancelled", "ended", "idle"];
 
-/// The action to take after a periodic check of a session. The values match C's `enum glue_finding`.
+/// The action to take after a periodic check of a session.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Verdict {

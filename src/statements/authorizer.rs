@@ -28,7 +28,7 @@ pub(crate) enum Action<'a> {
     Attach { is_temporary: bool },
 }
 
-/// The authorizer's decision about an `Action`. The values match C's `enum glue_verdict`.
+/// The authorizer's decision about an `Action`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(C)]
 pub(crate) enum Verdict {

@@ -11,7 +11,7 @@ use dqlitepy_common::sql::UNANNOUNCED_WRITE;
 const SQLITE_ABORT: i32 = 4;
 const SQLITE_READONLY: i32 = 8;
 
-/// What has happened during one SELECT. Mirrors C's `struct glue_nested_writes`.
+/// What has happened during one SELECT.
 #[repr(C)]
 pub(crate) struct NestedWrites {
     may_write: bool,

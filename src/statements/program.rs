@@ -76,8 +76,7 @@ pub(crate) trait Connection {
 }
 
 /// The largest amount of data that one SQLite VM instruction of a statement may process. It determines whether the statement can
-/// be stopped quickly and retried, because SQLite can be interrupted only between instructions. The values match C's `enum
-/// glue_extent`.
+/// be stopped quickly and retried, because SQLite can be interrupted only between instructions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(C)]
 pub(crate) enum Extent {

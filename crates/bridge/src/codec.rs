@@ -27,20 +27,18 @@ impl Buffer {
     }
 }
 
-// SAFETY: no other symbol begins with glue_codec_.
+// SAFETY: no other code defines the names that this file exports.
 #[unsafe(no_mangle)]
 extern "C" fn glue_codec_new() -> Option<Box<Codec>> {
     or_default(|| Some(Box::default()))
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_codec_free(codec: Option<Box<Codec>>) {
     or_default(|| drop(codec));
 }
 
 /// Returns the `size` bytes that replace the message in these `n` buffers, until the next call. NULL: it is sent whole.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_codec_encode(
     codec: &mut Codec,
@@ -60,14 +58,12 @@ extern "C" fn glue_codec_encode(
 }
 
 /// Returns true if the entries of a message with deltas may have this size.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_codec_allows(size: usize) -> bool {
     or_default(|| (1..=LARGEST_ENTRIES).contains(&size))
 }
 
 /// False: the connection must be closed.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_codec_decode(
     codec: &mut Codec,
@@ -83,25 +79,21 @@ extern "C" fn glue_codec_decode(
 }
 
 /// 0: the header has no token.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_codec_token_in(header: &Buffer) -> u64 {
     or_default(|| token_in(header.bytes()).unwrap_or(0))
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_codec_accept(codec: &mut Codec, token: u64) {
     or_default(|| codec.accept(token));
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_codec_note_unsent(codec: &mut Codec, stream: *const c_void) {
     or_default(|| codec.note_unsent(stream.addr()));
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_codec_close(codec: &mut Codec, stream: *const c_void) {
     or_default(|| codec.close(stream.addr()));

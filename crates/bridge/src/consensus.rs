@@ -1,4 +1,4 @@
-//! Exposes the `consensus` module to the C glue code.
+//! Exposes the `consensus` module to the C glue code. Any thread may call these functions. Times are those of `glue_beat_now`.
 //!
 //! vendor/glue/rust_functions.h declares the functions as hidden, so the library does not export them. The C code passes only
 //! pointers that are valid during the call. It is therefore sound to declare these parameters as references.
@@ -27,7 +27,7 @@ fn lock(shared: &Shared) -> MutexGuard<'_, Rules> {
     shared.lock().unwrap_or_else(|_| resume_unwind(Box::new(())))
 }
 
-/// A cluster member, with the layout of C's `struct raft_server`. heartbeat.c asserts the layout and the role numbers.
+/// A cluster member, with the layout of C's `struct raft_server`.
 #[repr(C)]
 struct Member {
     id: u64,
@@ -38,11 +38,7 @@ struct Member {
 const STAND_BY: c_int = 0;
 const VOTER: c_int = 1;
 
-/// Asserts that `STORED_SIZE` matches `GLUE_STARTS_SIZE` in rules.h. Both give the size of the file that records the members'
-/// startups.
-const _: () = assert!(STORED_SIZE == 784);
-
-/// Raft's current state and member list, with the layout of C's `struct glue_view`.
+/// Raft's current state and member list. A view is valid only while its thread holds the loop lock.
 #[repr(C)]
 struct View {
     standing: Standing,
@@ -77,7 +73,7 @@ fn observe(rules: &mut Rules, view: &View, heard_leader: bool, now: u64) {
 }
 
 /// NULL: memory is short.
-// SAFETY: no other symbol begins with glue_rules_.
+// SAFETY: no other code defines the names that this file exports.
 #[unsafe(no_mangle)]
 extern "C" fn glue_rules_new() -> Option<Box<Shared>> {
     or_default(|| {
@@ -90,7 +86,6 @@ extern "C" fn glue_rules_new() -> Option<Box<Shared>> {
     })
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_rules_free(shared: Option<Box<Shared>>) {
     or_default(|| {
@@ -98,19 +93,16 @@ extern "C" fn glue_rules_free(shared: Option<Box<Shared>>) {
     });
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_rules_is_lease_request(previous_index: u64) -> bool {
     or_fail_node(|| is_lease_request(previous_index))
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_rules_is_question(term: u64, current_term: u64) -> bool {
     or_fail_node(|| is_question(term, current_term))
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_rules_first_term(
     term: u64,
@@ -122,32 +114,27 @@ extern "C" fn glue_rules_first_term(
     or_fail_node(|| first_term(term, last_term, has_lost_term, is_start, random))
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_rules_has_lost(own: &LogEnd, acknowledged: &LogEnd) -> bool {
     or_fail_node(|| has_lost(*own, *acknowledged))
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_rules_advance_catch_up(state: &mut CatchUp, seen: &Sighting, now: u64) -> bool {
     or_fail_node(|| state.advance(seen, now))
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_rules_has_snapshot_under_way(state: &CatchUp, now: u64) -> bool {
     or_fail_node(|| state.has_snapshot_under_way(now))
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_rules_kept_log_bytes(catches_up: bool, data: u64, spare_memory: u64) -> u64 {
     or_fail_node(|| kept_log_bytes(catches_up, data, spare_memory))
 }
 
 /// Returns true if the last field of a client's OPEN names the node at `address` as that of its host.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_rules_names_host(announcement: *const c_char, address: *const c_char) -> bool {
     or_fail_node(|| {
@@ -161,7 +148,6 @@ extern "C" fn glue_rules_names_host(announcement: *const c_char, address: *const
 /// Each body runs with the mutex locked. A panic in a body marks the node as failed.
 macro_rules! with_rules {
     ($(fn $name:ident($rules:ident $(, $argument:ident: $type:ty)*) $(-> $result:ty)? $body:block)*) => {$(
-        // SAFETY: as above.
         #[unsafe(no_mangle)]
         extern "C" fn $name(shared: &Shared $(, $argument: $type)*) $(-> $result)? {
             or_fail_node(|| {

@@ -6,14 +6,14 @@
 //! signatures sound.
 
 use std::alloc::{Layout, alloc};
-use std::ffi::{c_int, c_void};
+use std::ffi::c_void;
 use std::ptr::{self, NonNull};
 use std::slice;
 
 use crate::boundary::{or_default, or_fail_node};
 use dqlitepy_core::receipts::{Outcome, Question, Receipt, Standing, Table, trailer_size, write_trailer};
 
-/// A nullable byte slice, with the layout of C's `struct glue_bytes`.
+/// A nullable byte slice.
 #[repr(C)]
 #[derive(Clone, Copy)]
 struct Bytes {
@@ -32,7 +32,7 @@ impl Bytes {
     }
 }
 
-/// A `Receipt` with the layout of C's `struct glue_receipt`.
+/// A `Receipt` in the form that C can read.
 #[repr(C)]
 struct RawReceipt {
     writer: u64,
@@ -58,7 +58,7 @@ impl RawReceipt {
 }
 
 /// NULL: memory is short.
-// SAFETY: no other symbol begins with glue_receipts_.
+// SAFETY: no other code defines the names that this file exports.
 #[unsafe(no_mangle)]
 extern "C" fn glue_receipts_new() -> Option<Box<Table>> {
     or_default(|| {
@@ -71,7 +71,6 @@ extern "C" fn glue_receipts_new() -> Option<Box<Table>> {
     })
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_receipts_free(table: Option<Box<Table>>) {
     or_default(|| {
@@ -80,7 +79,6 @@ extern "C" fn glue_receipts_free(table: Option<Box<Table>>) {
 }
 
 /// Returns the size of the bytes that follow an entry's pages, and writes them unless `out` is NULL.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_receipts_encode(receipts: *const RawReceipt, count: usize, out: *mut u8) -> usize {
     or_fail_node(|| {
@@ -100,7 +98,6 @@ unsafe extern "C" fn glue_receipts_encode(receipts: *const RawReceipt, count: us
 }
 
 /// This entry was applied. Without a command, a snapshot has replaced all entries up to it.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_receipts_note(table: &mut Table, index: u64, command: Bytes) {
     or_fail_node(|| {
@@ -112,9 +109,19 @@ unsafe extern "C" fn glue_receipts_note(table: &mut Table, index: u64, command: 
     });
 }
 
+/// The kind of an `Outcome`. The answer to OUTCOME carries these numbers.
+#[derive(Default)]
+#[repr(C)]
+enum RawOutcome {
+    #[default]
+    NotYet = 0,
+    Applied = 1,
+    NotApplied = 2,
+    Forgotten = 3,
+}
+
 /// Sets the question's fence for GLUE_NOT_YET, and `found` for GLUE_APPLIED. `command` returns an entry of `log` if it is in
 /// memory, with a size of 0 if it is no command.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_receipts_outcome(
     table: &Table,
@@ -123,7 +130,7 @@ unsafe extern "C" fn glue_receipts_outcome(
     command: unsafe extern "C" fn(log: *mut c_void, index: u64) -> Bytes,
     log: *mut c_void,
     found: &mut RawReceipt,
-) -> c_int {
+) -> RawOutcome {
     or_fail_node(|| {
         /// A placeholder command that carries no write results. It is used for log entries that are not commands, such as
         /// membership changes.
@@ -134,7 +141,7 @@ unsafe extern "C" fn glue_receipts_outcome(
         match table.outcome(question, node, command) {
             Outcome::NotYet { fence } => {
                 question.fence = fence;
-                0
+                RawOutcome::NotYet
             }
             Outcome::Applied(receipt) => {
                 *found = RawReceipt {
@@ -148,10 +155,10 @@ unsafe extern "C" fn glue_receipts_outcome(
                         size: receipt.payload.unwrap_or_default().len(),
                     },
                 };
-                1
+                RawOutcome::Applied
             }
-            Outcome::NotApplied => 2,
-            Outcome::Forgotten => 3,
+            Outcome::NotApplied => RawOutcome::NotApplied,
+            Outcome::Forgotten => RawOutcome::Forgotten,
         }
     })
 }

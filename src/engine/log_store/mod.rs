@@ -1,7 +1,6 @@
-//! Connects the log store (`raft_log`) to vendor/glue/storage/log_*.c. log_store.h there mirrors the structures.
+//! Connects the log store (`raft_log`) to vendor/glue/storage/log_*.c.
 //!
-//! The C code passes only pointers that are valid during the call, so they are declared as references. No other symbol begins with
-//! glue_files_ or glue_queue_ and one of the names here.
+//! The C code passes only pointers that are valid during the call, so they are declared as references.
 
 mod directory;
 mod requests;
@@ -93,10 +92,12 @@ impl Append for Request {
     }
 }
 
-/// A buffer for one of raft's error messages.
-type Reason = [c_char; 256];
+const REASON_SIZE: usize = 256;
 
-/// Mirrors `enum glue_log_result`.
+/// A buffer for one of raft's error messages.
+type Reason = [c_char; REASON_SIZE];
+
+/// The result code of an operation of the log store.
 #[repr(C)]
 enum Outcome {
     Done,

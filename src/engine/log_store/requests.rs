@@ -23,7 +23,7 @@ enum Kind {
     Closed,
 }
 
-/// Mirrors `struct glue_log_step`.
+/// The glue's next action. `fd`, `offset` and `size` describe a write, and `lane` belongs to a job.
 #[derive(Default)]
 #[repr(C)]
 struct NextStep {
@@ -34,7 +34,7 @@ struct NextStep {
     lane: usize,
 }
 
-/// Mirrors `struct glue_log_snapshot`.
+/// A snapshot to store.
 #[repr(C)]
 struct Snapshot {
     term: u64,
@@ -65,7 +65,7 @@ fn vital(
     })
 }
 
-// SAFETY: see mod.rs.
+// SAFETY: no other code defines the names that this file exports.
 #[unsafe(no_mangle)]
 extern "C" fn glue_queue_append(
     log: &Log,
@@ -84,19 +84,16 @@ extern "C" fn glue_queue_append(
     })
 }
 
-// SAFETY: see mod.rs.
 #[unsafe(no_mangle)]
 extern "C" fn glue_queue_truncate(log: &Log, index: u64, reason: &mut Reason) -> Outcome {
     vital(log, reason, |queue| queue.truncate(index))
 }
 
-// SAFETY: see mod.rs.
 #[unsafe(no_mangle)]
 extern "C" fn glue_queue_snapshot(log: &Log, index: u64, replaces_log: bool) {
     with_queue(log, |queue| queue.snapshot(index, replaces_log));
 }
 
-// SAFETY: see mod.rs.
 #[unsafe(no_mangle)]
 extern "C" fn glue_queue_close(log: &Log, cancelled: c_int) {
     log.store.cancel_snapshot();
@@ -104,7 +101,6 @@ extern "C" fn glue_queue_close(log: &Log, cancelled: c_int) {
 }
 
 /// Returns the next append that has ended, or NULL.
-// SAFETY: see mod.rs.
 #[unsafe(no_mangle)]
 extern "C" fn glue_queue_take_ended(log: &Log, status: &mut c_int) -> *mut c_void {
     with_queue(log, Queue::take_ended).map_or(ptr::null_mut(), |(append, result)| {
@@ -113,7 +109,6 @@ extern "C" fn glue_queue_take_ended(log: &Log, status: &mut c_int) -> *mut c_voi
     })
 }
 
-// SAFETY: see mod.rs.
 #[unsafe(no_mangle)]
 extern "C" fn glue_queue_next_step(log: &Log) -> NextStep {
     with_queue(log, |queue| {
@@ -139,7 +134,6 @@ extern "C" fn glue_queue_next_step(log: &Log) -> NextStep {
     })
 }
 
-// SAFETY: see mod.rs.
 #[unsafe(no_mangle)]
 extern "C" fn glue_queue_fill(log: &Log, buffer: *mut u8, size: usize, reason: &mut Reason) -> Outcome {
     // SAFETY: the glue passes so many initialised bytes, which no write is using.
@@ -147,7 +141,6 @@ extern "C" fn glue_queue_fill(log: &Log, buffer: *mut u8, size: usize, reason: &
     vital(log, reason, |queue| queue.fill(buffer))
 }
 
-// SAFETY: see mod.rs.
 #[unsafe(no_mangle)]
 extern "C" fn glue_queue_write_ended(log: &Log, buffer: &Piece, status: c_int) {
     with_queue(log, |queue| {
@@ -155,7 +148,6 @@ extern "C" fn glue_queue_write_ended(log: &Log, buffer: &Piece, status: c_int) {
     });
 }
 
-// SAFETY: see mod.rs.
 #[unsafe(no_mangle)]
 extern "C" fn glue_queue_job_ended(log: &Log, lane: usize, status: c_int, reason: &mut Reason) -> Outcome {
     vital(log, reason, |queue| {
@@ -166,7 +158,6 @@ extern "C" fn glue_queue_job_ended(log: &Log, lane: usize, status: c_int, reason
     })
 }
 
-// SAFETY: see mod.rs.
 #[unsafe(no_mangle)]
 extern "C" fn glue_files_run_job(log: &Log, lane: usize, reason: &mut Reason) -> Outcome {
     reported(reason, || {
@@ -175,7 +166,6 @@ extern "C" fn glue_files_run_job(log: &Log, lane: usize, reason: &mut Reason) ->
     })
 }
 
-// SAFETY: see mod.rs.
 #[unsafe(no_mangle)]
 extern "C" fn glue_files_store_snapshot(log: &Log, snapshot: &Snapshot, reason: &mut Reason) -> Outcome {
     reported(reason, || {
@@ -209,7 +199,6 @@ extern "C" fn glue_files_store_snapshot(log: &Log, snapshot: &Snapshot, reason: 
 }
 
 /// Reports the errno of a failed write to a segment.
-// SAFETY: see mod.rs.
 #[unsafe(no_mangle)]
 extern "C" fn glue_files_write_failed(log: &Log, code: c_int) {
     or_default(|| {

@@ -20,13 +20,14 @@ use crate::fork;
 use crate::raft_log::{Access, Disk, Files, LogStore, Queue, Start, Trailing, entries};
 use crate::{log, memory};
 
-/// Mirrors `struct glue_log_found`.
+/// The state that a start has found in the data directory.
 #[repr(C)]
 struct Found {
     term: u64,
     voted_for: u64,
     first_index: u64,
     entries: usize,
+    /// The name of the snapshot's file, or empty if there is none.
     snapshot: [c_char; 256],
     snapshot_term: u64,
     snapshot_index: u64,
@@ -66,7 +67,7 @@ impl Log {
 }
 
 /// Opens the directory and removes incomplete files.
-// SAFETY: see mod.rs.
+// SAFETY: no other code defines the names that this file exports.
 #[unsafe(no_mangle)]
 extern "C" fn glue_files_open(
     dir: *const c_char,
@@ -93,7 +94,6 @@ extern "C" fn glue_files_open(
     })
 }
 
-// SAFETY: see mod.rs.
 #[unsafe(no_mangle)]
 extern "C" fn glue_files_found(log: &Log, configuration: &Piece, reason: &mut Reason) -> Outcome {
     reported(reason, || {
@@ -104,7 +104,6 @@ extern "C" fn glue_files_found(log: &Log, configuration: &Piece, reason: &mut Re
 
 /// Reads the directory. Before the snapshot it reads `entries` entries, or with 0 as many bytes as `bytes` returns for the
 /// snapshot's size. `found` is zeroed by the caller, and valid until the start or the recovery.
-// SAFETY: see mod.rs.
 #[unsafe(no_mangle)]
 extern "C" fn glue_files_load(
     log: &Log,
@@ -137,7 +136,6 @@ extern "C" fn glue_files_load(
 }
 
 /// Hands the loaded entries over. Raft frees each segment with `free`, which fits the library's allocator (src/ffi/alloc.rs).
-// SAFETY: see mod.rs.
 #[unsafe(no_mangle)]
 extern "C" fn glue_files_take_entries(log: &Log, into: *mut Entry) {
     or_fail_node(|| {
@@ -166,14 +164,12 @@ extern "C" fn glue_files_take_entries(log: &Log, into: *mut Entry) {
 }
 
 /// Appends a member list to the loaded log.
-// SAFETY: see mod.rs.
 #[unsafe(no_mangle)]
 extern "C" fn glue_files_recover(log: &Log, configuration: &Piece, reason: &mut Reason) -> Outcome {
     reported(reason, || log.store.recover(&log.take_over()?, configuration.bytes()))
 }
 
 /// Makes the first changes to the loaded directory, and accepts requests from now on.
-// SAFETY: see mod.rs.
 #[unsafe(no_mangle)]
 extern "C" fn glue_files_start(log: &Log, block_size: usize, has_direct_io: bool, reason: &mut Reason) -> Outcome {
     const STACK: usize = 256 << 10;
@@ -196,20 +192,17 @@ extern "C" fn glue_files_start(log: &Log, block_size: usize, has_direct_io: bool
     })
 }
 
-// SAFETY: see mod.rs.
 #[unsafe(no_mangle)]
 extern "C" fn glue_files_set_term(log: &Log, term: u64, reason: &mut Reason) -> Outcome {
     reported(reason, || log.store.set_term(term))
 }
 
-// SAFETY: see mod.rs.
 #[unsafe(no_mangle)]
 extern "C" fn glue_files_set_vote(log: &Log, candidate: u64, reason: &mut Reason) -> Outcome {
     reported(reason, || log.store.set_vote(candidate))
 }
 
 /// Waits until the manifest has the last facts, and ends its thread.
-// SAFETY: see mod.rs.
 #[unsafe(no_mangle)]
 extern "C" fn glue_files_flush(log: &Log) {
     or_default(|| {
@@ -219,7 +212,6 @@ extern "C" fn glue_files_flush(log: &Log) {
 }
 
 /// For a failed node: refuses further changes. Waits for nothing, and frees nothing. NULL is allowed.
-// SAFETY: see mod.rs.
 #[unsafe(no_mangle)]
 extern "C" fn glue_files_abandon(log: Option<&Log>) {
     let Some(log) = log else { return };
@@ -231,7 +223,6 @@ extern "C" fn glue_files_abandon(log: Option<&Log>) {
 }
 
 /// NULL is allowed.
-// SAFETY: see mod.rs.
 #[unsafe(no_mangle)]
 extern "C" fn glue_files_free(log: Option<Box<Log>>) {
     or_default(|| log.into_iter().for_each(|log| glue_files_flush(&log)));

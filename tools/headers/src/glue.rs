@@ -6,15 +6,17 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::Result;
+use crate::shared_types::SharedTypes;
 
+pub(crate) const SETTINGS: &str = "vendor/glue/cbindgen.toml";
 const SOURCES: [&str; 2] = ["crates/bridge/src", "src/engine"];
 
-pub(crate) fn generate() -> Result<String> {
-    let config = cbindgen::Config::from_file("vendor/glue/cbindgen.toml")?;
-    let types = forward_declarations(&config);
+pub(crate) fn generate(shared: &SharedTypes) -> Result<String> {
+    let config = cbindgen::Config::from_file(SETTINGS)?;
+    let types = forward_declarations(&config, shared);
     let mut functions = String::new();
     for folder in SOURCES {
-        for file in rust_files(Path::new(folder))? {
+        for file in files_in(folder, &["rs"])? {
             let source = fs::read_to_string(&file)?;
             if source.contains("#[unsafe(no_mangle)]") && source.contains("extern \"C\" fn glue_") {
                 let declared = declarations(&source, config_for(file.strip_prefix(folder)?, &config)?)
@@ -32,7 +34,7 @@ pub(crate) fn generate() -> Result<String> {
 #include <stddef.h>
 #include <stdint.h>
 
-#include \"rust_results.h\"
+#include \"rust_types.h\"
 
 {types}
 /* Rust exports every function that C can call. A hidden reference keeps it out of the library's symbol table. */
@@ -45,29 +47,29 @@ pub(crate) fn generate() -> Result<String> {
     ))
 }
 
-fn rust_files(folder: &Path) -> Result<BTreeSet<PathBuf>> {
+pub(crate) fn files_in(folder: impl AsRef<Path>, endings: &[&str]) -> Result<BTreeSet<PathBuf>> {
     let mut found = BTreeSet::new();
     for entry in fs::read_dir(folder)? {
         let path = entry?.path();
         if path.is_dir() {
-            found.extend(rust_files(&path)?);
-        } else if path.extension().is_some_and(|ending| ending == "rs") {
+            found.extend(files_in(path, endings)?);
+        } else if endings.iter().any(|ending| path.extension() == Some(ending.as_ref())) {
             found.insert(path);
         }
     }
     Ok(found)
 }
 
-fn forward_declarations(config: &cbindgen::Config) -> String {
+fn forward_declarations(config: &cbindgen::Config, shared: &SharedTypes) -> String {
     let lines: BTreeSet<String> = (config.export.rename.values())
-        .filter(|name| name.starts_with("struct "))
+        .filter(|name| name.starts_with("struct ") && !shared.defines(name))
         .map(|name| format!("{};\n", name.trim_end_matches([' ', '*'])))
         .collect();
     lines.into_iter().collect()
 }
 
 /// Applies the renamings `MODULE::Type` of this file. cbindgen knows no modules, and several of them have types of the same name.
-fn config_for(file: &Path, common: &cbindgen::Config) -> Result<cbindgen::Config> {
+pub(crate) fn config_for(file: &Path, common: &cbindgen::Config) -> Result<cbindgen::Config> {
     let module = file.with_extension("");
     let mut config = common.clone();
     for (rust, c) in &common.export.rename {

@@ -4,6 +4,7 @@
 mod glue;
 mod public;
 mod rust;
+mod shared_types;
 
 use std::error::Error;
 use std::process::ExitCode;
@@ -30,7 +31,10 @@ fn run() -> Result<()> {
     let declarations = public::for_ffi_parsers(&header)?;
     update("include/dqlitepy_ffi.h", &declarations, only_checks)?;
     update("bindings/rust/src/ffi.rs", &rust::generate(&declarations)?, only_checks)?;
-    update("vendor/glue/rust_functions.h", &glue::generate()?, only_checks)
+    let shared = shared_types::SharedTypes::read()?;
+    update(shared_types::TYPES, &shared.header(), only_checks)?;
+    update(shared_types::CHECKS, &shared.checks(), only_checks)?;
+    update("vendor/glue/rust_functions.h", &glue::generate(&shared)?, only_checks)
 }
 
 /// Leaves a current file untouched, because a new modification time makes cargo compile the engine again.

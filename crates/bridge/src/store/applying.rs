@@ -23,13 +23,14 @@ impl Limit for Storage {
     }
 }
 
-/// A committed log entry to apply. Mirrors `struct glue_entry_to_apply` in store_glue.h.
+/// A committed log entry to apply.
 #[repr(C)]
 struct Entry {
     index: u64,
     term: u64,
-    bytes: NonNull<u8>,
+    bytes: *const u8,
     size: usize,
+    /// The number of this node's pending transactions that the entry contains.
     own: u32,
     may_block: bool,
 }
@@ -37,21 +38,23 @@ struct Entry {
 impl Entry {
     fn bytes(&self) -> &[u8] {
         // SAFETY: the glue passes so many bytes.
-        unsafe { slice::from_raw_parts(self.bytes.as_ptr(), self.size) }
+        unsafe { slice::from_raw_parts(self.bytes, self.size) }
     }
 }
 
-/// The changes that an applied log entry has made. Mirrors `struct glue_effect` in store_glue.h.
+/// The changes that an applied log entry has made.
 #[repr(C)]
 struct Effect {
+    /// False if the entry has to wait.
     is_applied: bool,
     has_deleted: bool,
     has_first_page: bool,
+    /// The schema version in the first page.
     schema_version: u32,
     pages: u32,
 }
 
-// SAFETY: the C code defines no function whose name begins with glue_store_.
+// SAFETY: no other code defines the names that this file exports.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_close(storage: Option<NonNull<Storage>>) {
     // SAFETY: the pointer comes from `glue_store_open`, and the glue closes it once.
@@ -59,7 +62,6 @@ extern "C" fn glue_store_close(storage: Option<NonNull<Storage>>) {
 }
 
 /// After anything but GLUE_DONE with `is_applied` nothing has changed.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_apply(storage: &Storage, entry: &Entry, effect: &mut Effect, reason: Reason) -> Outcome {
     reported(reason, || {
@@ -90,20 +92,17 @@ extern "C" fn glue_store_apply(storage: &Storage, entry: &Entry, effect: &mut Ef
 }
 
 /// A job that loads what the entry needs, after GLUE_WOULD_BLOCK. NULL: there is nothing to load.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_load_for(storage: &Storage, entry: &Entry) -> Option<Box<Answer>> {
     or_default(|| storage.store.load_for(entry.bytes()).map(Box::new))
 }
 
 /// An entry of any kind was applied.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_advance(storage: &Storage, index: u64, term: u64) {
     or_fail_node(|| storage.store.advance(index, term));
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_set_members(storage: &Storage, others: *const u64, count: usize) {
     // SAFETY: the glue passes `count` ids.
@@ -112,14 +111,12 @@ extern "C" fn glue_store_set_members(storage: &Storage, others: *const u64, coun
 }
 
 /// Counts the databases that exist or are open.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_count(storage: &Storage) -> u64 {
     or_fail_node(|| storage.store.count() as u64)
 }
 
 /// Visits the databases that exist or are open.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_list(
     storage: &Storage,
@@ -134,35 +131,30 @@ extern "C" fn glue_store_list(
     });
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_is_in_files(storage: &Storage) -> bool {
     or_default(|| storage.store.is_in_files())
 }
 
 /// The bytes of replaced pages that only readers and snapshots keep in memory.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_surplus(storage: &Storage) -> u64 {
     or_default(|| storage.store.surplus())
 }
 
 /// Returns the memory of some free pages to the kernel. True: there may be more.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_trim(storage: &Storage) -> bool {
     or_default(|| storage.store.trim())
 }
 
 /// Gives up the pages below the damaged tree nodes that the entry needs. Returns false if the entry still cannot be applied.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_give_up_nodes(storage: &Storage, entry: &Entry) -> bool {
     or_fail_node(|| storage.store.give_up_nodes(entry.bytes(), false))
 }
 
 /// Returns false if the command of a log entry does not match its seal.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_is_intact(command: *const u8, size: usize) -> bool {
     // SAFETY: the glue passes so many bytes.
@@ -170,14 +162,12 @@ extern "C" fn glue_store_is_intact(command: *const u8, size: usize) -> bool {
 }
 
 /// Returns true if the disk has no room for the databases to grow. Only the simulator's nodes may lack a store.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_is_full(storage: Option<&Storage>) -> bool {
     or_default(|| storage.is_some_and(|storage| storage.store.is_full()))
 }
 
 /// Records whether this leader needs a voter with a full disk to commit.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_note_full_majority(storage: Option<&Storage>, is_full: bool) {
     or_default(|| {

@@ -68,7 +68,7 @@ impl Storage {
 
 /// If the snapshot only names an offer, has its pages fetched. GLUE_WOULD_BLOCK until that has ended, and GLUE_DONE for a whole
 /// snapshot.
-// SAFETY: the C code defines no function whose name begins with glue_store_.
+// SAFETY: no other code defines the names that this file exports.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_catch_up(
     storage: &Storage,
@@ -98,7 +98,6 @@ extern "C" fn glue_store_catch_up(
     })
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_cancel_catch_up(storage: &Storage) {
     reported(None, || {
@@ -109,7 +108,6 @@ extern "C" fn glue_store_cancel_catch_up(storage: &Storage) {
 
 /// Before `glue_store_catch_up`, newest first: an entry that is not applied, whose pages need not be fetched. False: `most` bytes
 /// are reached.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_keep_unapplied(storage: &Storage, entry: *const u8, size: usize, most: u64) -> bool {
     // SAFETY: the glue passes so many bytes.

@@ -11,7 +11,7 @@ mod heap;
 pub mod lease_functions;
 mod locks;
 mod outcome;
-pub mod requests;
+mod requests;
 mod reserve;
 mod snapshots;
 pub mod transactions;
@@ -29,7 +29,6 @@ use crate::error::{Error, Result};
 use crate::memory::Budget;
 use crate::pages::{DiskState, PAGE_SIZE};
 use files::PageFile;
-pub use outcome::REASON_SIZE;
 
 /// Where a node keeps the pages of its databases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

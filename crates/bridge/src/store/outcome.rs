@@ -7,13 +7,13 @@ use dqlitepy_core::store::{Fault, Result};
 
 use crate::boundary::{caught, write_text};
 
-/// Equals `GLUE_ERRMSG_SIZE`.
-pub const REASON_SIZE: usize = 600;
+/// The size in bytes of the glue's buffers for error messages.
+const REASON_SIZE: usize = 600;
 
 /// A C buffer of `REASON_SIZE` bytes for the message of a failure.
 pub(super) type Reason = Option<NonNull<c_char>>;
 
-/// The result code of a store operation. Mirrors `enum glue_fault` in store_glue.h.
+/// The result code of a store operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(C)]
 pub(super) enum Outcome {

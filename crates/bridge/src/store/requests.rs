@@ -12,24 +12,24 @@ use super::transactions::File;
 use crate::boundary::{caught, or_default, or_fail_node};
 use crate::pages::{Commit, FENCED_OFF, LEASE_LOST, PAGE_SIZE, Page, Position, Version};
 
-/// Mirrors `struct glue_record` in glue.h.
+/// The extent of a database's recorded changes. crates/core/src/store/history.rs explains the fields.
 #[repr(C)]
-pub struct RawRecord {
+struct RawRecord {
     lineage: u64,
     oldest: u64,
 }
 
-/// Mirrors `struct glue_version` in glue.h.
+/// A version of a database. crates/core/src/pages explains the fields.
 #[repr(C)]
-pub struct RawVersion {
+struct RawVersion {
     lineage: u64,
     index: u64,
     term: u64,
 }
 
-/// Mirrors `struct glue_page_commit` in glue.h.
+/// The pages that a client has sent for one commit. crates/core/src/pages/commit.rs explains the fields.
 #[repr(C)]
-pub struct RawCommit {
+struct RawCommit {
     old_size: u32,
     size: u32,
     last: u32,
@@ -49,28 +49,25 @@ impl Text {
 }
 
 /// In pages. 0: the database neither exists nor is open.
-// SAFETY: the C code defines no function whose name begins with glue_store_, glue_job_ or glue_pin_.
+// SAFETY: no other code defines the names that this file exports.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_size(storage: &Storage, name: Text) -> u32 {
     or_fail_node(|| storage.store.size_of(name.bytes()).unwrap_or(0))
 }
 
 /// Whether an entry after this index has changed or deleted the database.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_has_changed(storage: &Storage, name: Text, index: u64) -> bool {
     or_default(|| storage.store.has_changed(name.bytes(), index))
 }
 
 /// False: the databases differ from the other members', and nobody may use them until they are repaired.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_is_sound(storage: &Storage) -> bool {
     or_default(|| storage.store.is_sound())
 }
 
 /// Starts to keep the database's earlier states, if necessary. False: there is no such database.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_open_history(storage: &Storage, name: Text, record: &mut RawRecord) -> bool {
     or_default(|| {
@@ -81,7 +78,6 @@ extern "C" fn glue_store_open_history(storage: &Storage, name: Text, record: &mu
 }
 
 /// Writes the answer to VERSION into GLUE_LARGEST_VERSION bytes, and returns its size; 0: error.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_describe(
     storage: &Storage,
@@ -102,7 +98,6 @@ extern "C" fn glue_store_describe(
 }
 
 /// NULL: there is no such database.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_fetch(
     storage: &Storage,
@@ -115,14 +110,12 @@ extern "C" fn glue_store_fetch(
 }
 
 /// NULL: there is no such database.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_dump(storage: &Storage, name: Text) -> Option<Box<Answer>> {
     or_default(|| storage.store.dump(name.bytes()).map(Box::new))
 }
 
 /// The answer to STORE.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_report(storage: &Storage) -> Option<Box<Answer>> {
     or_default(|| Some(Box::new(storage.store.report(storage.budget.room()))))
@@ -131,7 +124,6 @@ extern "C" fn glue_store_report(storage: &Storage) -> Option<Box<Answer>> {
 /// Answers a REPLICA request, with which another member asks for this node's checksums or pages. `question` is the request's body,
 /// and has `size` bytes.
 /// The answer to REPLICA. NULL: the question is refused.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_answer(
     storage: &Storage,
@@ -150,7 +142,6 @@ extern "C" fn glue_store_answer(
 }
 
 /// The backup already has the version with this lineage and index. NULL: there is no such database.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_pin(storage: &Storage, name: Text, lineage: u64, index: u64) -> Option<Box<Pin>> {
     or_default(|| {
@@ -162,7 +153,6 @@ extern "C" fn glue_store_pin(storage: &Storage, name: Text, lineage: u64, index:
 }
 
 /// The same as of the hold with the index `at`. NULL: there is no such hold. With 0, the result is a new hold.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_pin_at(storage: &Storage, name: Text, lineage: u64, index: u64, at: u64) -> Option<Box<Pin>> {
     or_default(|| match at {
@@ -174,40 +164,34 @@ extern "C" fn glue_store_pin_at(storage: &Storage, name: Text, lineage: u64, ind
     })
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_pin_is_hold(pin: Option<&Pin>) -> bool {
     or_default(|| pin.is_some_and(Pin::is_hold))
 }
 
 /// The answer to SNAPSHOT if it `is_first`, otherwise that to PAGES.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_pin_answer(pin: &Pin, is_first: bool) -> Option<Box<Answer>> {
     or_default(|| Some(Box::new(if is_first { pin.describe() } else { pin.next_pages() })))
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_pin_is_done(pin: &Pin) -> bool {
     or_default(|| pin.is_done())
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_pin_free(pin: Option<Box<Pin>>) {
     or_default(|| drop(pin));
 }
 
 /// The bytes that the job writes at most.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_job_room(job: &Answer) -> usize {
     or_default(|| job.most)
 }
 
 /// Any thread. After GLUE_WOULD_BLOCK it runs again with `may_wait`.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_job_run(
     job: &Answer,
@@ -225,14 +209,12 @@ extern "C" fn glue_job_run(
     })
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_job_free(job: Option<Box<Answer>>) {
     or_default(|| drop(job));
 }
 
 /// Adds a page to a commit, or with NULL checks that the commit is whole. Returns a static reason for a refusal, or NULL.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_check_page(
     storage: &Storage,
@@ -258,21 +240,18 @@ extern "C" fn glue_store_check_page(
 }
 
 /// A client may get the write lock behind the pending transactions.
-// SAFETY: the C code defines no function whose name begins with glue_file_.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_offers_pending(file: &File) -> bool {
     or_default(|| file.connection.offers_pending())
 }
 
 /// Lists the pending pages that the holder of the write lock sees. NULL: one of their transactions has failed.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_pending(file: &File) -> Option<Box<Answer>> {
     or_default(|| file.connection.pending_pages().map(Box::new))
 }
 
 /// The job that turns the body of a commit with deltas into one with `count` whole pages. NULL: the request is too large.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_expand_deltas(
     file: &File,
@@ -293,35 +272,30 @@ extern "C" fn glue_file_expand_deltas(
 }
 
 /// Records the log index as of which the extension reads on this connection.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_note_read_version(file: &File, index: u64) {
     or_default(|| file.connection.note_read_version(index));
 }
 
 /// The number of pages that the connection sees.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_size(file: &File) -> u32 {
     or_fail_node(|| file.connection.size())
 }
 
 /// Sets the fences of the file's commits. Returns false if the text is malformed.
-// SAFETY: the C code defines no function whose name begins with glue_file_.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_set_fences(file: &mut File, fences: Text) -> bool {
     or_default(|| str::from_utf8(fences.bytes()).is_ok_and(|text| file.connection.fences.set(text)))
 }
 
 /// Returns true if the file has a write transaction that its session's lease will not let commit.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_writes_without_lease(file: &mut File) -> bool {
     or_default(|| file.connection.has_write_lock() && file.connection.has_lost_lease() == Ok(true))
 }
 
 /// Remembers that a session was ended. Its connection may close before the client learns that, and the client must not replay.
-// SAFETY: the C code defines no function of this name.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_note_ended_writer(storage: &Storage, writer: u64) {
     const KEPT: usize = 1024;
@@ -333,7 +307,6 @@ extern "C" fn glue_store_note_ended_writer(storage: &Storage, writer: u64) {
 }
 
 /// Tells the timers of leases that the node leads in `term`. `now` counts milliseconds from the machine's boot.
-// SAFETY: the C code defines no function of this name.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_note_leadership(storage: &Storage, term: u64, now: u64) {
     let now = std::time::Duration::from_millis(now);
@@ -344,7 +317,6 @@ const LEASE_IS_LOST: &str = "the session's lease was released or has a new holde
                              or acquire the lease again";
 
 /// Returns SQLITE_OK if the fences allow a commit now. Otherwise returns SQLite's code, and writes the reason.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_check_fences(file: &mut File, storage: &Storage, reason: Reason) -> c_int {
     or_fail_node(|| match file.connection.fences.violated(&storage.store) {
@@ -359,7 +331,6 @@ extern "C" fn glue_file_check_fences(file: &mut File, storage: &Storage, reason:
 }
 
 /// Makes all checks of a commit whose pages are staged, and reserves its room. Returns as `glue_file_check_fences` does.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_prepare(file: &mut File, storage: &Storage, commit: &RawCommit, reason: Reason) -> c_int {
     or_fail_node(|| {

@@ -175,7 +175,7 @@ impl Storage {
 }
 
 /// Loads a snapshot file for glue_store_restore.
-// SAFETY: the C code defines no function whose name begins with glue_store_ or glue_image_.
+// SAFETY: no other code defines the names that this file exports.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_load(storage: &Storage, dir: Text, name: Text, reason: Reason) -> Outcome {
     reported(reason, || {
@@ -185,7 +185,6 @@ extern "C" fn glue_store_load(storage: &Storage, dir: Text, name: Text, reason: 
 }
 
 /// Replaces all databases by the snapshot that was loaded or received last. False: there is none.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_restore(storage: &Storage) -> bool {
     or_fail_node(|| {
@@ -197,20 +196,17 @@ extern "C" fn glue_store_restore(storage: &Storage) -> bool {
 }
 
 /// `is_idle` adds the reasons that can wait for a timer.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_wants_snapshot(storage: &Storage, is_idle: bool) -> bool {
     or_fail_node(|| storage.store.wants_snapshot(is_idle))
 }
 
 /// False: no snapshot can be taken now.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_begin_snapshot(storage: &Storage) -> bool {
     or_fail_node(|| storage.store.begin_snapshot())
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_end_snapshot(storage: &Storage, has_failed: bool) {
     or_fail_node(|| {
@@ -221,20 +217,22 @@ extern "C" fn glue_store_end_snapshot(storage: &Storage, has_failed: bool) {
     });
 }
 
-/// A request to write a snapshot file. Mirrors `struct glue_snapshot_job` in store_glue.h.
+/// A request to write a snapshot file.
 #[repr(C)]
 struct Job {
     index: u64,
     term: u64,
+    /// The leader's snapshot, which is unusable afterwards, or None for the node's own.
     received: Option<NonNull<u8>>,
     size: usize,
+    /// The last number of the file's name. The call raises it above those of the other snapshots.
     id: u64,
+    /// The result, which is also set after a failure.
     content: Option<Box<Image>>,
 }
 
 /// Stores the node's own state or a received snapshot, and puts the content of the snapshot's file into `job`. The call can wait
 /// for the disk, so the glue makes it on a worker thread.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_write_snapshot(storage: &Storage, job: &mut Job, reason: Reason) -> Outcome {
     reported(reason, || {
@@ -256,7 +254,6 @@ extern "C" fn glue_store_write_snapshot(storage: &Storage, job: &mut Job, reason
 }
 
 /// Holds the applied state for a member. NULL: it must not be sent now.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_offer(storage: &Storage) -> Option<Box<Image>> {
     or_default(|| {
@@ -267,7 +264,6 @@ extern "C" fn glue_store_offer(storage: &Storage) -> Option<Box<Image>> {
 }
 
 /// Makes the bytes to send: the whole state, or only its id if it `is_fetched`. On a thread that may block.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_image_prepare(image: &mut Image, storage: &Storage, is_fetched: bool, reason: Reason) -> Outcome {
     reported(reason, || {
@@ -295,7 +291,6 @@ extern "C" fn glue_image_prepare(image: &mut Image, storage: &Storage, is_fetche
 }
 
 /// Any thread may read the bytes until the image is freed.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_image_pieces(image: &mut Image, count: &mut usize) -> *mut Piece {
     or_default(|| {
@@ -308,7 +303,7 @@ extern "C" fn glue_image_pieces(image: &mut Image, count: &mut usize) -> *mut Pi
     })
 }
 
-/// The progress of a member that is fetching a snapshot's pages. Mirrors `struct glue_fetching` in store_glue.h.
+/// The progress, in bytes, of a member that is fetching a snapshot's pages.
 #[derive(Default)]
 #[repr(C)]
 struct Fetching {
@@ -318,7 +313,6 @@ struct Fetching {
     is_done: bool,
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_image_fetching(image: &Image) -> Fetching {
     or_default(|| {
@@ -335,21 +329,18 @@ extern "C" fn glue_image_fetching(image: &Image) -> Fetching {
 }
 
 /// NULL is allowed.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_image_free(image: Option<Box<Image>>) {
     or_default(|| drop(image));
 }
 
 /// Returns true if the disk is nearly full, so that the log must stay short.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_is_tight(storage: &Storage) -> bool {
     or_default(|| storage.store.is_tight())
 }
 
 /// Frees room from the reserve for a log segment that did not fit. Returns false if it cannot. Any thread may call it.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_make_room(storage: &Storage, bytes: usize) -> bool {
     or_default(|| {

@@ -147,14 +147,13 @@ impl File {
 }
 
 /// `owner` is passed to glue_statement_must_wait.
-// SAFETY: the C code defines no function whose name begins with glue_file_ or glue_parts_.
+// SAFETY: no other code defines the names that this file exports.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_set_owner(file: &mut File, owner: *mut c_void) {
     or_default(|| file.owner = owner);
 }
 
 /// False: statements have recently had to wait for the disk.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_is_cached(file: &File) -> bool {
     or_default(|| match file.storage.last_miss.load(Relaxed) {
@@ -164,35 +163,30 @@ extern "C" fn glue_file_is_cached(file: &File) -> bool {
 }
 
 /// The connection can read the first page without waiting for the disk.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_has_first_page(file: &File) -> bool {
     or_default(|| file.connection.has_first_page())
 }
 
 /// Transactions that begin while the database `is_hidden` see an empty one.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_hide(file: &mut File, is_hidden: bool) {
     or_fail_node(|| file.connection.hide(is_hidden));
 }
 
 /// Begins or ends a period whose commits become one transaction.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_join_commits(file: &mut File, begins: bool) {
     or_fail_node(|| file.index.join_commits(&mut file.connection, begins));
 }
 
 /// SQLite has committed changes in the present such period.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_has_joined_commits(file: &File) -> bool {
     or_fail_node(|| file.index.has_joined_commits)
 }
 
 /// Lets the next transaction run on top of those that are not applied yet, or ends that. False: it has to wait for them.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_write_behind(file: &mut File, begins: bool) -> bool {
     or_fail_node(|| {
@@ -202,7 +196,6 @@ extern "C" fn glue_file_write_behind(file: &mut File, begins: bool) -> bool {
 }
 
 /// The connection has committed changes that were not polled.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_has_committed(file: &File) -> bool {
     or_fail_node(|| file.connection.has_committed())
@@ -239,7 +232,6 @@ fn list(transaction: &Transaction, polled: &mut Polled) -> bool {
 }
 
 /// Makes those changes pending, and lists them. A large transaction's list may be incomplete. Returns SQLite's code.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_poll(file: &mut File, polled: &mut Polled) -> c_int {
     let submitted = caught(|| {
@@ -256,14 +248,12 @@ extern "C" fn glue_file_poll(file: &mut File, polled: &mut Polled) -> c_int {
     submitted.map_or(ffi::SQLITE_INTERNAL, |submitted| file.code(submitted))
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_abort(file: &mut File) {
     or_fail_node(|| file.connection.abort());
 }
 
 /// False: the polled transaction exceeds a limit.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_admits_polled(file: &mut File) -> bool {
     or_fail_node(|| {
@@ -273,7 +263,6 @@ extern "C" fn glue_file_admits_polled(file: &mut File) -> bool {
 }
 
 /// Returns SQLite's code of the file's last failure, or 0, and forgets it.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_take_fault(file: &mut File, reason: Reason) -> c_int {
     let code = file.fault.as_ref().map_or(ffi::SQLITE_OK, sqlite_code);
@@ -282,7 +271,6 @@ extern "C" fn glue_file_take_fault(file: &mut File, reason: Reason) -> c_int {
 }
 
 /// Adds a page to those that the connection, which has the write lock, commits in place of SQLite's. Returns SQLite's code.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_stage(file: &mut File, number: u32, page: &Page) -> c_int {
     let staged = caught(|| {
@@ -292,27 +280,23 @@ extern "C" fn glue_file_stage(file: &mut File, number: u32, page: &Page) -> c_in
     staged.map_or(ffi::SQLITE_INTERNAL, |staged| file.code(staged))
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_has_staged(file: &File) -> bool {
     or_fail_node(|| file.connection.pages_staged() > 0)
 }
 
 /// The staged pages become a transaction when the write lock is released. Without this call they are dropped then.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_seal(file: &mut File, size: u32, replaces: bool) {
     or_fail_node(|| file.connection.seal(size, replaces));
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_unstage(file: &mut File) {
     or_fail_node(|| file.connection.unstage());
 }
 
 /// Seals the new log entry that holds the polled transaction and the `count - 1` after it. Fails if a page is damaged.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_seal_entry(
     file: &File,
@@ -336,7 +320,6 @@ struct Parts {
 }
 
 /// NULL: the polled transaction goes into one entry.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_parts(file: &File) -> Option<Box<Parts>> {
     or_fail_node(|| {
@@ -352,14 +335,12 @@ extern "C" fn glue_file_parts(file: &File) -> Option<Box<Parts>> {
     })
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_parts_room(parts: &Parts) -> usize {
     or_default(|| Transaction::part_size(&parts.database))
 }
 
 /// Writes the next entry. On a thread that may block.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_parts_next(parts: &mut Parts, room: NonNull<u8>, size: &mut usize, reason: Reason) -> Outcome {
     reported(reason, || {
@@ -371,13 +352,11 @@ extern "C" fn glue_parts_next(parts: &mut Parts, room: NonNull<u8>, size: &mut u
     })
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_parts_have_ended(parts: &Parts) -> bool {
     or_default(|| parts.next == parts.transaction.parts())
 }
 
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_parts_free(parts: Option<Box<Parts>>) {
     or_default(|| drop(parts));

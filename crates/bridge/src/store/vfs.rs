@@ -39,7 +39,7 @@ fn with(raw: Raw, method: impl FnOnce(&mut File) -> c_int) -> c_int {
     caught(|| method(unsafe { &mut *(*raw.cast::<Handle>()).file })).unwrap_or(ffi::SQLITE_INTERNAL)
 }
 
-// SAFETY: the C code defines no function whose name begins with glue_store_ or glue_file_.
+// SAFETY: no other code defines the names that this file exports.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_make_vfs(storage: *const Storage, vfs: *mut ffi::sqlite3_vfs, name: *const c_char) -> bool {
     or_default(|| {
@@ -78,7 +78,6 @@ extern "C" fn glue_store_make_vfs(storage: *const Storage, vfs: *mut ffi::sqlite
 }
 
 /// NULL: the file belongs to another VFS.
-// SAFETY: as above.
 #[unsafe(no_mangle)]
 pub(super) extern "C" fn glue_file_of(raw: Raw) -> *mut File {
     // SAFETY: the glue passes a connection's database file. It is a `Handle` if it has these methods.

@@ -20,20 +20,30 @@ pub fn kept_log_bytes(catches_up: bool, data: u64, spare_memory: u64) -> u64 {
     wanted.clamp(KEPT_BYTES, MOST_KEPT_BYTES).min(spare_memory)
 }
 
-/// The leader's values of `enum glue_stage` in vendor/glue/glue.h.
+/// The stage of a member that catches up. The member itself reports the last two, and the leader the others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(C)]
 pub enum Stage {
+    /// The leader is sending a snapshot. Progress counts bytes.
     #[default]
     Sending,
+    /// The connection has ended, and the leader will retry.
     Failed,
+    /// As `Failed`, but the leader has ended the connection to stay within its memory limit.
     BrokenOff,
+    /// The member has received the snapshot.
     Installing,
+    /// The leader is sending log entries.
     Following,
+    /// The member has all entries that existed when they were counted.
     CaughtUp,
+    /// This node is receiving a snapshot. Progress counts bytes.
+    Receiving,
+    /// The snapshot is in this node's databases.
+    Installed,
 }
 
-/// A member's progress. `struct glue_catch_up` in vendor/glue/raft/member_catchup.c has the same layout.
+/// A member's progress.
 #[derive(Default)]
 #[repr(C)]
 pub struct CatchUp {
@@ -49,7 +59,7 @@ pub struct CatchUp {
     pub target: u64,
 }
 
-/// What the leader sees of the member. `struct glue_sighting` has the same layout.
+/// What the leader sees of the member.
 #[derive(Default)]
 #[repr(C)]
 pub struct Sighting {
@@ -86,7 +96,7 @@ impl CatchUp {
                 }
                 return self.stage == Stage::Following && now < self.moved_at + FOLLOW_MS;
             }
-            Stage::Failed | Stage::BrokenOff | Stage::CaughtUp => return false,
+            Stage::Failed | Stage::BrokenOff | Stage::CaughtUp | Stage::Receiving | Stage::Installed => return false,
         }
         true
     }

@@ -1,6 +1,6 @@
 //! Holds a copy of the raft state that the `consensus` module needs, and computes majorities.
 
-/// A node's id, term and leader, copied from raft. `struct glue_standing` in vendor/glue/raft/rules.h has the same layout.
+/// A node's id, term and leader, copied from raft.
 #[derive(Clone, Copy, Default)]
 #[repr(C)]
 pub struct Standing {
@@ -13,7 +13,7 @@ pub struct Standing {
     pub election_timeout: u64,
 }
 
-/// The indexes of a node's log. `struct glue_log_state` has the same layout.
+/// The indexes of a node's log.
 #[derive(Clone, Copy, Default)]
 #[repr(C)]
 pub struct LogState {

@@ -6,7 +6,7 @@
 
 use super::cluster::{record, record_mut};
 
-/// The term and index of a log's last entry, ordered as raft compares logs. C's `struct glue_log_end` has the same layout.
+/// The term and index of a log's last entry, ordered as raft compares logs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(C)]
 pub struct LogEnd {
@@ -15,7 +15,7 @@ pub struct LogEnd {
 }
 
 /// A query that asks a peer where its log ends. It is sent as a Raft pre-vote request, which every implementation answers without
-/// changing its state. C's `struct glue_doubt_question` has the same layout.
+/// changing its state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct Question {

@@ -19,7 +19,7 @@ pub const LONGEST_DRAIN_MS: u64 = 2 * PATIENCE_MS;
 /// Slow transactions can overlap for ever. This last part of a drain lets at least the short ones come to rest.
 const CLOSING_MS: u64 = 500;
 
-/// The work that a connection would lose with its leader. `enum glue_open_work` in vendor/glue/rust_results.h has the same values.
+/// The work that a connection would lose with its leader.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[repr(C)]
 pub enum OpenWork {
@@ -33,7 +33,7 @@ pub enum OpenWork {
     Write,
 }
 
-/// `enum glue_drain_step` in vendor/glue/rust_results.h has the same values.
+/// The next action of a leader that waits for open work before a transfer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(C)]
 pub enum DrainStep {

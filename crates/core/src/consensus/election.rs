@@ -20,7 +20,7 @@ const HEAD_START_MS: u64 = 300;
 /// The time that a leader has to connect again, unless its host refuses connections.
 const RECONNECT_MS: u64 = 1500;
 
-/// What raft has to do, in this order. `struct glue_election_step` in vendor/glue/raft/rules.h has the same layout.
+/// What raft has to do, in this order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct Step {
@@ -49,7 +49,7 @@ impl Step {
     }
 }
 
-/// Raft's state when an attempt is due. `struct glue_candidacy` has the same layout.
+/// Raft's state when an attempt is due.
 #[derive(Clone, Copy, Default)]
 #[repr(C)]
 pub struct Candidacy {
@@ -61,7 +61,7 @@ pub struct Candidacy {
     pub is_writing: bool,
 }
 
-/// Another member's request for a vote. `struct glue_vote_request` has the same layout.
+/// Another member's request for a vote.
 #[derive(Clone, Copy, Default)]
 #[repr(C)]
 pub struct VoteRequest {

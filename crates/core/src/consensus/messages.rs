@@ -12,7 +12,7 @@ pub(super) const PROMISE: u64 = 8;
 pub(super) const NUMBER_BITS: u32 = 34;
 pub(super) const NUMBER_MASK: u64 = (1 << NUMBER_BITS) - 1;
 
-/// `struct glue_lease_message` in vendor/glue/raft/rules.h has the same layout.
+/// A message about a lease.
 #[derive(Clone, Copy, Debug, Default)]
 #[repr(C)]
 pub struct Message {

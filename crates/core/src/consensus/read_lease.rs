@@ -19,7 +19,7 @@ const ARRIVAL_MS: u64 = 50;
 const RETRY_MS: u64 = 250;
 const SHORTEST_REFRESH_MS: u64 = 10;
 
-/// A read that waits. `struct glue_waiting_read` in vendor/glue/raft/rules.h has the same layout.
+/// A read that waits.
 #[derive(Clone, Copy, Default)]
 #[repr(C)]
 pub struct Read {
@@ -31,7 +31,7 @@ pub struct Read {
     deadline: u64,
 }
 
-/// `enum glue_freshness` in vendor/glue/rust_results.h has the same values.
+/// Whether a follower's state is new enough for a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(C)]
 pub enum Freshness {

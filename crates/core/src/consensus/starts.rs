@@ -17,8 +17,7 @@ const WORDS: usize = 3 * KEPT + 2;
 pub const STORED_SIZE: usize = 8 * WORDS;
 
 /// The message in which two members exchange tokens. A token is the unique id of one startup of a member. If a peer remembers a
-/// token of this member that this member does not know, then this member's data directory was restored from an old copy. C's
-/// `struct glue_greeting` has the same layout.
+/// token of this member that this member does not know, then this member's data directory was restored from an old copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct Greeting {

@@ -33,9 +33,11 @@ pub enum Job {
 
 /// Each lane runs one job at a time, beside the other lanes and one write.
 #[derive(Clone, Copy)]
+#[repr(C)]
 pub enum Lane {
     Spares,
     Finishing,
+    /// Must be the last, because the glue derives the number of lanes from it.
     Changes,
 }
 

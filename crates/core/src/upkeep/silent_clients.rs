@@ -22,7 +22,7 @@ pub struct Contact {
     has_request: bool,
 }
 
-/// `enum glue_client_step` in vendor/glue/rust_results.h has the same values.
+/// The action to take after a check of a client's connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(C)]
 pub enum ClientStep {

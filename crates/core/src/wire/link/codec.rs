@@ -12,7 +12,7 @@ use crate::pages::{PAGE_SIZE, Page, delta, new_page};
 use crate::variation::{keeps, random, tunable};
 use crate::wire::cursor::{Cursor, put_u32};
 
-/// The type of an AppendEntries message with deltas. vendor/glue/raft/raft_glue.h has the same number.
+/// The type of an AppendEntries message with deltas. It has no payload, because its header holds everything.
 const WITH_DELTAS: u64 = 200;
 /// The limit for the size of the entries in such a message.
 pub const LARGEST_ENTRIES: usize = (delta::MOST_PAGES + 2) * PAGE_SIZE;
