@@ -59,7 +59,7 @@ def running(*command: object) -> Iterator[subprocess.Popen[bytes]]:
 
 
 def resident_mb(pid: int) -> float:
-    return memory_bytes("VmRSS", pid=pid) / 1e6
+    return int(memory_bytes("VmRSS", pid=pid)) / 1e6
 
 
 def is_idle(pid: int) -> bool:

@@ -16,7 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from ordinary_files import FILES, Host, wait
+from ordinary_files import FILES, Host, new_hosts, wait
 
 Figures = Iterator[tuple[str, float, float]]
 MB = 1_000_000
@@ -38,7 +38,7 @@ class Trio:
         paths = [host.folder / name for host in self.hosts]
         wait(self.hosts, lambda: len({path.exists() and path.stat().st_mtime_ns for path in paths}) == 1, 0.05)
         sockets = subprocess.run(["ss", "-tinpOH"], check=True, capture_output=True, text=True).stdout
-        return sum(map(int, re.findall(rf"pid={self.follower.process.pid},.*bytes_received:(\d+)", sockets)))
+        return sum(map(int, re.findall(rf"pid={self.follower.pid},.*bytes_received:(\d+)", sockets)))
 
     def write(self, name: str, at: int, size: int) -> int:
         """Returns the bytes that a synced write sends to the follower."""
@@ -54,11 +54,10 @@ class Trio:
 
 @contextmanager
 def trio(program: Path, work: Path, *options: str) -> Iterator[Trio]:
-    hosts = [Host(program, work / str(number)) for number in range(3)]
-    with ExitStack() as stack:
+    with new_hosts(program, work, 3) as hosts, ExitStack() as stack:
         for host in hosts:
-            stack.enter_context(host.running(*FILES, *options, "--cluster", ",".join(it.address for it in hosts)))
-        wait(hosts, lambda: any(map(Host.starts, hosts)) and all(" serves " in host.log.read_text() for host in hosts))
+            stack.enter_context(host.running(*FILES, *options, "--cluster", host.list))
+        wait(hosts, lambda: any(map(Host.starts, hosts)) and all(" serves " in host.log() for host in hosts))
         check = [str(program), "status", "--check", hosts[0].address]
         wait(hosts, lambda: subprocess.run(check, check=False, capture_output=True).returncode == 0, 0.3)
         yield Trio(hosts)
@@ -85,7 +84,7 @@ def mounted(hosts: Trio) -> Figures:
         hosts.active.commit(1)
 
     def bytes_read() -> int:
-        return int(Path(f"/proc/{hosts.active.process.pid}/io").read_text().split()[1])
+        return int(Path(f"/proc/{hosts.active.pid}/io").read_text().split()[1])
 
     hosts.active.commit(1)
     hosts.write("small", 0, MB)

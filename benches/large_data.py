@@ -158,7 +158,7 @@ class Node:
 
     def peak(self) -> int:
         """Returns the most resident bytes since the last call."""
-        peak = memory_bytes("VmHWM")
+        peak: int = memory_bytes("VmHWM")
         Path("/proc/self/clear_refs").write_text("5")
         return peak
 

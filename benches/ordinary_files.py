@@ -7,18 +7,21 @@ seven times the files.
 import argparse
 import filecmp
 import os
-import socket
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
 from file_mode import Rows, cgroup
 from orm import orm_table
+from support.harness import Cluster
+from support.memory import memory_bytes
+from support.program import Server
 
 FILES = ("--one-instance", "--files", "*")
 COMMITS = f"""
@@ -33,26 +36,27 @@ print(statistics.median(commit() for _ in range(int(sys.argv[1]))))
 """
 
 
-class Host:
-    def __init__(self, program: Path, work: Path) -> None:
-        self.program, self.folder, self.log = program, work / "folder", work / "log"
-        self.folder.mkdir(parents=True)
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            self.address = f"127.0.0.1:{free.getsockname()[1]}"
+class Host(Server):
+    program: Path
+
+    @property
+    def folder(self) -> Path:
+        return Path(self.dir, "folder")
+
+    @property
+    def pid(self) -> int:
+        return int(self.worker.process.pid)
 
     @contextmanager
     def running(self, *options: str, group: str = "") -> Iterator[None]:
         enter = ["sh", "-c", 'echo $$ > "$0/cgroup.procs" && exec "$@"', group] if group else []
-        run = [str(self.program), "run", "--databases", str(self.folder), "--address", self.address, *options]
-        with self.log.open("w") as log:
-            self.process = subprocess.Popen(
-                [*enter, *run, "--", "sh", "-c", "echo STARTED; exec sleep 1d"], stdout=log, stderr=log
-            )
+        self.folder.mkdir(parents=True)
+        run = [self.program, "run", "--databases", self.folder, "--address", self.address, *options]
+        self.spawn_command(*enter, *run, "--", "sh", "-c", "echo STARTED; exec sleep 1d")
         try:
             yield
         finally:
-            self.process.kill()
-            self.process.wait()
+            self.kill()
             wait([], lambda: not group or not Path(group, "cgroup.procs").read_text())
             for _ in ("the mount", "its cover") if "--mount" in options else ():
                 # This waits for the warden, which may still change the folder.
@@ -60,7 +64,7 @@ class Host:
                 subprocess.run(["fusermount3", "-uzq", self.folder], check=False)
 
     def starts(self) -> int:
-        return self.log.read_text().count("STARTED")
+        return int(self.log().count("STARTED"))
 
     def call(self, *words: str) -> str:
         return subprocess.run([self.program, *words], cwd=self.folder, check=True, stdout=subprocess.PIPE, text=True).stdout
@@ -69,20 +73,27 @@ class Host:
         return float(self.call("run", "--attach", ".", "--", sys.executable, "-c", COMMITS, str(count)))
 
     def peak_mib(self) -> int:
-        return int(Path(f"/proc/{self.process.pid}/status").read_text().split("VmHWM:")[1].split()[0]) >> 10
+        return int(memory_bytes("VmHWM", pid=self.pid)) >> 20
+
+
+@contextmanager
+def new_hosts(program: Path, work: Path, count: int) -> Iterator[list[Host]]:
+    with closing(Cluster(work, count, node=Host)) as cluster:
+        for host in cluster.nodes:
+            host.program = program
+        yield cluster.nodes
 
 
 def wait(hosts: list[Host], ready: Callable[[], object], pause: float = 0.01) -> None:
     deadline = time.monotonic() + 1800
     while not ready():
-        if time.monotonic() > deadline or any(host.process.poll() is not None for host in hosts):
-            raise RuntimeError("`run` has ended or hangs:\n" + "\n".join(host.log.read_text()[-2000:] for host in hosts))
+        if time.monotonic() > deadline or not all(host.alive for host in hosts):
+            raise RuntimeError("`run` has ended or hangs:\n" + "\n".join(host.log()[-2000:] for host in hosts))
         time.sleep(pause)
 
 
 def commits(program: Path, work: Path) -> Rows:
-    plain, watched = Host(program, work / "plain"), Host(program, work / "watched")
-    with plain.running(), watched.running(*FILES):
+    with new_hosts(program, work / "commits", 2) as (plain, watched), plain.running(), watched.running(*FILES):
         wait([plain, watched], lambda: plain.starts() and watched.starts())
         ratio = statistics.median(watched.commit(200) / plain.commit(200) for _ in range(11))
     return [("a commit with `--one-instance --files` against one without, on one node", f"{ratio:.2f}", "<= 1.1")]
@@ -112,12 +123,11 @@ def fill(folder: Path, count: int, megabytes: int) -> list[str]:
 
 
 def many(program: Path, work: Path, count: int, megabytes: int, options: list[str]) -> Rows:
-    hosts = [Host(program, work / str(number)) for number in range(3)]
-    with ExitStack() as stack:
+    with new_hosts(program, work, 3) as hosts, ExitStack() as stack:
         for host in hosts:
             group = stack.enter_context(cgroup())
-            stack.enter_context(host.running(*FILES, *options, "--cluster", ",".join(it.address for it in hosts), group=group))
-        wait(hosts, lambda: any(map(Host.starts, hosts)) and all(" serves " in host.log.read_text() for host in hosts))
+            stack.enter_context(host.running(*FILES, *options, "--cluster", host.list, group=group))
+        wait(hosts, lambda: any(map(Host.starts, hosts)) and all(" serves " in host.log() for host in hosts))
         hosts.sort(key=Host.starts, reverse=True)
         empty, began, folder = takeover(hosts), time.monotonic(), hosts[0].folder
         names = fill(folder, count, megabytes)

@@ -1,11 +1,13 @@
 """Reads metrics in Prometheus' text format."""
 
 import re
-from urllib.request import ProxyHandler, build_opener
 
 
 def scrape(address: str) -> str:
     """Returns the metrics of the program whose `--http` is this address."""
+    # This import takes megabytes, which would count in the benchmarks of memory.
+    from urllib.request import ProxyHandler, build_opener
+
     with build_opener(ProxyHandler({})).open(f"http://{address}/metrics", timeout=60) as answer:
         text: str = answer.read().decode()
     return text
