@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::fs;
-use std::path::{Path, PathBuf};
 
 use crate::Result;
 use crate::shared_types::SharedTypes;
+use crate::sources::{SETTINGS, config_for, files_in};
 
-pub(crate) const SETTINGS: &str = "vendor/glue/cbindgen.toml";
 const SOURCES: [&str; 2] = ["crates/bridge/src", "src/engine"];
 
 pub(crate) fn generate(shared: &SharedTypes) -> Result<String> {
@@ -47,39 +46,12 @@ pub(crate) fn generate(shared: &SharedTypes) -> Result<String> {
     ))
 }
 
-pub(crate) fn files_in(folder: impl AsRef<Path>, endings: &[&str]) -> Result<BTreeSet<PathBuf>> {
-    let mut found = BTreeSet::new();
-    for entry in fs::read_dir(folder)? {
-        let path = entry?.path();
-        if path.is_dir() {
-            found.extend(files_in(path, endings)?);
-        } else if endings.iter().any(|ending| path.extension() == Some(ending.as_ref())) {
-            found.insert(path);
-        }
-    }
-    Ok(found)
-}
-
 fn forward_declarations(config: &cbindgen::Config, shared: &SharedTypes) -> String {
     let lines: BTreeSet<String> = (config.export.rename.values())
         .filter(|name| name.starts_with("struct ") && !shared.defines(name))
         .map(|name| format!("{};\n", name.trim_end_matches([' ', '*'])))
         .collect();
     lines.into_iter().collect()
-}
-
-/// Applies the renamings `MODULE::Type` of this file. cbindgen knows no modules, and several of them have types of the same name.
-pub(crate) fn config_for(file: &Path, common: &cbindgen::Config) -> Result<cbindgen::Config> {
-    let module = file.with_extension("");
-    let mut config = common.clone();
-    for (rust, c) in &common.export.rename {
-        if let Some((scope, name)) = rust.rsplit_once("::")
-            && module.starts_with(scope.replace("::", "/"))
-        {
-            config.export.rename.insert(name.to_owned(), c.clone());
-        }
-    }
-    Ok(config)
 }
 
 fn declarations(source: &str, config: cbindgen::Config) -> Result<String> {

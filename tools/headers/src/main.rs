@@ -5,6 +5,7 @@ mod glue;
 mod public;
 mod rust;
 mod shared_types;
+mod sources;
 
 use std::error::Error;
 use std::process::ExitCode;

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use syn::{Attribute, BinOp, Expr, GenericArgument, Item, ItemEnum, ItemStruct, Lit, PathArguments, Type};
 
 use crate::Result;
-use crate::glue::{SETTINGS, config_for, files_in};
+use crate::sources::{SETTINGS, config_for, files_in};
 
 /// The name of a file's module is its path below the first of these folders that contains it.
 const MODULE_ROOTS: [&str; 4] = ["crates/bridge/src", "crates/core/src", "src/engine", "src"];
