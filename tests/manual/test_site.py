@@ -90,6 +90,8 @@ def test_an_entry_without_a_description_fails_the_build(monkeypatch, tmp_path):
 
 
 @pytest.mark.long
+@pytest.mark.downloads
+@pytest.mark.alone
 @pytest.mark.needs("chromium", "npm")
 def test_a_browser_searches_the_site_and_needs_no_other_host(tmp_path):
     subprocess.run([TOOLS / "build", tmp_path], check=True)

@@ -301,7 +301,9 @@ def threads(pid: int) -> int:
     return len(os.listdir(f"/proc/{pid}/task"))
 
 
-@pytest.mark.parametrize(("count", "descriptors"), [(150, 100), pytest.param(10_000, 1024, marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    ("count", "descriptors"), [(150, 100), pytest.param(10_000, 1024, marks=[pytest.mark.long, pytest.mark.alone])]
+)
 def test_many_databases_need_few_descriptors_and_threads(node: Cluster, folder: Folder, count: int, descriptors: int) -> None:
     limited = ["prlimit", f"--nofile={descriptors}"]
 

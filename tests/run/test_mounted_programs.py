@@ -80,6 +80,7 @@ def test_a_static_musl_program_loses_no_row_with_its_leader(machines, tmp_path):
         survivor.assert_has([row for machine in machines.nodes for row in machine.acknowledged()])
 
 
+@pytest.mark.alone  # mptest waits a fixed 10 s for a transaction that needs half of that on a mount
 def test_mptest_passes_on_a_mount(host, tmp_path):
     mptest.build(tmp_path)
     host.start("--mount").ready()
