@@ -2,7 +2,7 @@
 
 The archive gets a directory for each storage mode. In each, a node with the id 1 and a snapshot after every 8 entries has run
 STATEMENTS, and was killed. So a part of the data is in snapshots or the page file, and the rest is only in the log.
-It calls only functions that every release has. scripts/build-released builds their libraries.
+A release with leases has also granted LEASES, with the numbers 1 to 3. scripts/build-released builds the libraries.
 """
 
 import ctypes
@@ -14,6 +14,7 @@ import tarfile
 import tempfile
 
 ROWS, CHANGED = 600, 27
+LEASES = {"released": 600_000, "held": 600_000, "short": 500}  # lengths in ms
 STATEMENTS = {
     "small.db": ["CREATE TABLE t(a UNIQUE)", "INSERT INTO t VALUES ('text'), (x'00ff'), (1.5)", "PRAGMA user_version = 7"],
     "large.db": [
@@ -26,21 +27,34 @@ STATEMENTS = {
 }
 
 
+def grant_leases(call, node):
+    session, lease, number = (ctypes.c_uint64() for _ in range(3))
+    call("session_open", node, b"small.db", ctypes.byref(session))
+    for grant, (name, length) in enumerate(LEASES.items(), 1):
+        call("lease_open", session, name.encode(), b"former", length, ctypes.byref(lease))
+        call("lease_acquire", lease, 10_000, ctypes.byref(number))
+        assert number.value == grant
+        if name == "released":
+            call("lease_release", lease)
+
+
 def fill(path, directory, mode):
     os.environ["DQLITEPY_STORAGE"] = mode
     library, node = ctypes.CDLL(path), ctypes.c_uint64()
     library.dqlitepy_last_error.restype = ctypes.c_char_p
 
     def call(name, *arguments):
-        assert getattr(library, f"dqlitepy_node_{name}")(*arguments) == 0, library.dqlitepy_last_error()
+        assert getattr(library, f"dqlitepy_{name}")(*arguments) == 0, library.dqlitepy_last_error()
 
-    call("create", ctypes.c_uint64(1), b"127.0.0.77:9001", directory.encode(), ctypes.byref(node))
-    call("set_snapshot_params", node, 8, 8, 0)
-    call("start", node)
+    call("node_create", ctypes.c_uint64(1), b"127.0.0.77:9001", directory.encode(), ctypes.byref(node))
+    call("node_set_snapshot_params", node, 8, 8, 0)
+    call("node_start", node)
+    if hasattr(library, "dqlitepy_lease_open"):
+        grant_leases(call, node)
     for database, statements in STATEMENTS.items():
-        call("open_db", node, database.encode())
+        call("node_open_db", node, database.encode())
         for statement in statements:
-            call("exec", node, statement.encode(), None, None)
+            call("node_exec", node, statement.encode(), None, None)
     os.kill(os.getpid(), signal.SIGKILL)
 
 

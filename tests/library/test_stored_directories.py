@@ -11,9 +11,15 @@ from support import start_node
 from .stored_directories import CHANGED, ROWS
 
 DATA = Path(__file__).with_name("data")
+MODES = ("memory", "file")
 # Several releases share a version, so their commits name them. Those of 0.2 have storage format 1, and no file mode.
 STORED = [(release, "memory") for release in ("17726af", "14b2c6d", "04c4cbb")]
-STORED += [(release, mode) for release in ("0.3.0", "c8d048e5", "8ca97bfe", "815d2fb8") for mode in ("memory", "file")]
+STORED += [(release, mode) for release in ("0.3.0", "c8d048e5", "8ca97bfe", "815d2fb8", "f8473849") for mode in MODES]
+
+
+def unpack(release, folder):
+    with tarfile.open(DATA / f"directories-{release}.tar.xz") as archive:
+        archive.extractall(folder)
 
 
 def connect(node, database):
@@ -33,8 +39,7 @@ def check(node):
 @pytest.mark.parametrize("opened_as", [None, "memory", "file"])
 @pytest.mark.parametrize(("release", "mode"), STORED)
 def test_a_directory_has_all_its_data_and_takes_more(tmp_path, address, release, mode, opened_as):
-    with tarfile.open(DATA / f"directories-{release}.tar.xz") as archive:
-        archive.extractall(tmp_path)
+    unpack(release, tmp_path)
     assert (tmp_path / mode / "pages").exists() == (mode == "file")
     for starts in (1, 2):
         with closing(start_node(address, tmp_path / mode, node_id=1, storage=opened_as, auto_recovery=False)) as node:
@@ -42,3 +47,17 @@ def test_a_directory_has_all_its_data_and_takes_more(tmp_path, address, release,
             with connect(node, "small.db") as small:
                 small.executescript("CREATE TABLE IF NOT EXISTS starts(a); INSERT INTO starts VALUES (1)")
                 assert small.execute("SELECT count(*) FROM starts").fetchall() == [(starts,)]
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_leases_keep_their_holders_and_continue_their_numbers(tmp_path, address, mode):
+    unpack("f8473849", tmp_path)
+    with closing(start_node(address, tmp_path / mode, node_id=1)) as node, connect(node, "small.db") as small:
+        # A holder of 0.5 leaves no proof that it has ended.
+        held = small.lease("held", timeout=0)
+        assert not held.acquire() and held.status()[:2] == ("former", 2)
+        assert small.lease("released").status() is None
+        for number, name in enumerate(("released", "short", "new"), 4):
+            with small.lease(name, seconds=600, timeout=60) as lease:
+                assert lease.number == number
+                small.execute("INSERT INTO t VALUES (?)", [name])

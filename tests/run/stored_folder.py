@@ -9,13 +9,16 @@ import tarfile
 import tempfile
 
 OPTIONS = ("--one-instance", "--lease", "5s", "--files", "*")
-# Each commit waits for the files, so the stored ones are appended to, renamed and deleted.
+# Each commit waits for the files, so the stored ones are appended to, renamed and deleted. Format 2 also stores
+# the changed blocks of a file, and zeros as their number.
 SCRIPT = """
 cd folder; umask 022; mkdir sub hollow
 seq 20000 > sub/large; echo first > log; echo key > draft; chmod 600 draft; touch empty gone
 sqlite3 app.db "CREATE TABLE t(a); INSERT INTO t VALUES ('one')"
 echo second >> log; mv draft key; rm gone; ln key hard; ln -s sub/large soft; cp sub/large copy
 sqlite3 sub/other.db "CREATE TABLE t(a); INSERT INTO t VALUES ('two')"
+printf patch | dd of=copy bs=1 seek=50000 conv=notrunc status=none; truncate -s +300000 sub/large
+sqlite3 app.db "PRAGMA user_version = 1"
 echo done; exec sleep 600
 """
 

@@ -10,8 +10,9 @@ from .file_hosts import active, start, stored, tree
 
 
 @pytest.mark.parametrize("kept", ["node and folder", "node", "store"])
-def test_a_folder_of_0_4_has_all_its_files_and_takes_more(host, tmp_path, kept):
-    with tarfile.open(ROOT / "tests/library/data/folder-815d2fb8.tar.xz") as archive:
+@pytest.mark.parametrize("release", ["815d2fb8", "f8473849"])  # with files of format 1 and 2
+def test_a_folder_has_all_its_files_and_takes_more(host, tmp_path, release, kept):
+    with tarfile.open(ROOT / f"tests/library/data/folder-{release}.tar.xz") as archive:
         archive.extractall(tmp_path)
     expected = tree(tmp_path / "folder", with_times=False)
     assert set(expected) == {"sub", "sub/large", "copy", "hollow", "log", "key", "hard", "soft", "empty"}
@@ -23,6 +24,8 @@ def test_a_folder_of_0_4_has_all_its_files_and_takes_more(host, tmp_path, kept):
     active(start(host, *(["--restore-from", tmp_path / "store"] if kept == "store" else [])))
     assert tree(host.folder, with_times=False) == expected
     assert stored(host, "SELECT format FROM state") == ["2"]
+    if release != "815d2fb8":
+        assert stored(host, "SELECT max(version) > 0 AND max(zeros) > 0 FROM chunks") == ["1"]
     host.attach("sh", "-ec", "echo third >> log; printf x 1<> copy; sqlite3 app.db 'INSERT INTO t VALUES (3)'")
     expected = tree(host.folder, with_times=False)
     assert host.stop() == 143
