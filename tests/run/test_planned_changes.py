@@ -1,11 +1,12 @@
-"""A change of the leader fails no transaction that waits for the files of `run --files`."""
+"""A change of the leader fails no transaction that waits for the files of `run --files`, and none of a program that starts."""
 
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from support import wait_until
+from support.slow_links import SlowLinks, why_no_slow_links
 
-from .file_hosts import active, script, start
+from .file_hosts import active, script, start, switch
 from .soak import transfer
 
 UPLOADS = """
@@ -45,3 +46,15 @@ def test_transfers_fail_no_transaction_with_uploads(hosts, tmp_path):
             end.touch()
         for program in programs:
             program.result()
+
+
+@pytest.mark.long
+@pytest.mark.skipif(bool(why_no_slow_links()), reason=str(why_no_slow_links()))
+def test_a_distant_host_leads_before_its_program_starts(hosts):
+    cluster = hosts(3, network=SlowLinks)
+    first = active(*[host.ready() for host in [start(host) for host in cluster.nodes]])
+    cluster.wait_for_voters()
+    wait_until(lambda: cluster.leader() is first, 30, "the active host as the leader")
+    cluster.net.shape(rtt=60)
+    log = switch(next(host for host in cluster.nodes if host is not first)).log()
+    assert "this node is the leader" in log[log.rindex("this host is active") : log.rindex("the instance runs")]

@@ -257,10 +257,12 @@ impl Instances<'_> {
             .filter(|_| self.options.one_instance)
             .map(|it| Arc::clone(&it.grant));
         let fence = grant.as_ref().map(|grant| fence_of(&grant.token)).unwrap_or_default();
-        if grant.is_some() {
+        if let Some(grant) = &grant {
             log::info!("this host is active");
             self.folder.set_fence(&fence);
-            course.tenant.iter().for_each(Tenant::replace_older_leader);
+            if let Some(tenant) = &course.tenant {
+                tenant.lead_early(|| self.service.is_stopping() || !grant.is_valid());
+            }
         }
         let mut begun = Vec::new();
         let prepared = self.companions.iter().try_for_each(|companion| {
@@ -318,7 +320,7 @@ impl Instances<'_> {
             Ok(reaper) => reaper,
             Err(exit) => return Ok(End::Fatal(exit)),
         };
-        // Not earlier, because the start would wait for the transfer.
+        // A nearby leader hands over while the program starts, so that the start does not wait for the transfer.
         self.member.want_leadership(grant.is_some());
         let (began, reported) = (Instant::now(), Cell::new(""));
         let (for_systemd, for_leftovers) = (OnceCell::new(), OnceCell::new());

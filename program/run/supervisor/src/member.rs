@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dqlitepy::{Client, LeaderPriority, Node, Session, SessionState, Tls};
+use dqlitepy::{Client, LeaderPriority, Node, Role, Session, SessionState, Tls};
 use dqlitepy_base::failure::Result;
 use dqlitepy_cluster::leases::Leases;
 use dqlitepy_connect::{CERTIFICATE, KEY};
@@ -64,6 +64,19 @@ impl Member {
         };
         // It fails only for a node that is gone.
         let _ = self.node.set_leader_priority(priority);
+    }
+
+    /// Returns whether this node is a healthy voter that does not lead.
+    pub(super) fn could_take_leadership(&self) -> Result<bool> {
+        let client = self.client(PATIENCE)?;
+        let status = client.status(&self.address)?;
+        if status["leader"] == status["id"] || !status["doubt"].is_null() || status["storage"]["disk"] != "ok" {
+            return Ok(false);
+        }
+        let members = client.members()?;
+        Ok(members
+            .iter()
+            .any(|it| it.address == self.address && it.role == Role::Voter))
     }
 
     /// Returns the address of a member that answers and does not know leases.

@@ -19,6 +19,8 @@ use super::periodic::Periodic;
 const RETRY: Duration = Duration::from_millis(50);
 const MEMBERSHIP_INTERVAL: Duration = Duration::from_secs(5);
 const LONGEST_TRANSFER: Duration = Duration::from_secs(15);
+/// The round trip from which a leader counts as distant.
+const DISTANT: Duration = Duration::from_millis(20);
 const SHORT_PATIENCE: Duration = Duration::from_millis(400);
 
 pub(super) struct Tenant {
@@ -166,18 +168,35 @@ impl Tenant {
         }))
     }
 
-    /// Takes the leadership from a leader of 0.4 before the program starts, because such a leader ends open transactions when it
-    /// hands over. The wait is limited, since this node may be unable to lead.
-    pub(super) fn replace_older_leader(&self) {
-        let checked = self.leases.check_leader();
-        if checked.is_err_and(|failure| failure.cause == Cause::OldLeader) {
-            let began = Instant::now();
-            self.member.want_leadership(true);
-            while self.leases.check_leader().is_err() && began.elapsed() < LONGEST_TRANSFER {
-                std::thread::sleep(RETRY);
-            }
-            self.member.want_leadership(false);
+    /// Takes the leadership before the program starts, if a later transfer could end its transactions. A leader of 0.4 does not wait
+    /// for them at all. With a distant leader, the first ones need so many round trips that they outlast its wait.
+    ///
+    /// The start is delayed only for a limited time, since this node may be unable to lead.
+    pub(super) fn lead_early(&self, must_end: impl Fn() -> bool) {
+        let began = Instant::now();
+        let is_old = (self.leases.check_leader()).is_err_and(|failure| failure.cause == Cause::OldLeader);
+        let is_distant = began.elapsed() >= DISTANT && self.is_leader_distant();
+        if !is_old && !is_distant {
+            return;
         }
+        let is_pending = || {
+            (is_old && self.leases.check_leader().is_err())
+                || (is_distant && self.member.could_take_leadership().unwrap_or(true))
+        };
+        self.member.want_leadership(true);
+        while !must_end() && began.elapsed() < LONGEST_TRANSFER && is_pending() {
+            std::thread::sleep(RETRY);
+        }
+        self.member.want_leadership(false);
+    }
+
+    /// Asks again, because a new connection or a busy processor can delay a single answer.
+    fn is_leader_distant(&self) -> bool {
+        (0..2).all(|_| {
+            let began = Instant::now();
+            let _ = self.leases.check_leader();
+            began.elapsed() >= DISTANT
+        })
     }
 
     fn pass_deadlines(&self, grant: Arc<Grant>, interval: Duration) -> Result<Periodic> {
