@@ -89,6 +89,7 @@ def test_a_release_gets_the_cases_that_apply_to_it(tmp_path, release, chosen):
     cases = "".join(f"@pytest.mark.release({versions})\ndef test_{name}(): pass\n" for name, versions in ranges.items())
     (tmp_path / "test_it.py").write_text(f"import pytest\n{cases}")
     command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "-p", "support.selection", "--release", release]
+    command += ["--mixed-versions", "only"]
     assert re.findall(r"::test_(.)", subprocess.check_output(command, cwd=tmp_path, text=True)) == list(chosen)
 
 

@@ -227,6 +227,7 @@ def test_lost_connections(tmp_path, seed):
 
 
 @pytest.mark.long
+@pytest.mark.release(since="0.5")
 @pytest.mark.parametrize("seed", range(2))
 def test_killed_leaders(tmp_path, seed):
     """If CLUSTER_EARLIER_LIBRARY is set, the first leader returns with that release."""

@@ -66,6 +66,11 @@ def needs_released_build(item: pytest.Item) -> bool:
     return any(RELEASED_BUILD.search(mark.kwargs.get("reason", "")) for mark in item.iter_markers("skipif"))
 
 
+def uses_released_build(item: pytest.Item) -> bool:
+    """A test with only the marker takes the present build if no released one is named, so it belongs to both runs."""
+    return needs_released_build(item) or item.get_closest_marker("release") is not None
+
+
 def applies_to(item: pytest.Item, release: str) -> bool:
     def minor(version: str) -> list[int]:
         return [int(part) for part in version.split(".")[:2]]
@@ -122,7 +127,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         named = tests_of_fixes()
         choose(config, items, choice, lambda item: is_test_of_a_fix(item, named))
     if choice := config.getoption("mixed_versions"):
-        choose(config, items, choice, needs_released_build)
+        choose(config, items, choice, uses_released_build if choice == "only" else needs_released_build)
     if release := config.getoption("release"):
         choose(config, items, "only", lambda item: applies_to(item, release))
     if config.getoption("quick"):
