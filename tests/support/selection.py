@@ -16,6 +16,7 @@ from .tools import is_optional
 UNKNOWN_LONG = durations.Times(wall=120.0, processor=100.0)  # it may compile a planted bug
 SAMPLE_SECONDS = 100.0  # of processor time
 COSTLY_FIX_SECONDS = 15.0  # a fix's test that computes for longer runs only when a sample chooses it
+PROCESSORS = 2  # of CI, all of which a case with the marker `alone` occupies
 WAITING_CASES = 6  # so many cases can wait in the time that one computes
 # scripts/test sets them for each build of scripts/build-released.
 RELEASED_BUILD = re.compile("CLUSTER_EARLIER_LIBRARY|DQLITEPY_EARLIER_PROGRAM|DQLITEPY_OLD_PROGRAM")
@@ -90,7 +91,8 @@ def choose(config: pytest.Config, items: list[pytest.Item], choice: str, is_mean
 def seconds_in_sample(item: pytest.Item) -> float | None:
     """Returns None for a test that CI cannot run. A test that is longer than a sample gets one for itself."""
     wall, processor = times_of(item)
-    return None if item.get_closest_marker("downloads") else min(max(processor, wall / WAITING_CASES), SAMPLE_SECONDS)
+    waiting = wall * PROCESSORS if item.get_closest_marker("alone") else wall / WAITING_CASES
+    return None if item.get_closest_marker("downloads") else min(max(processor, waiting), SAMPLE_SECONDS)
 
 
 def choose_sample(config: pytest.Config, items: list[pytest.Item], seed: str) -> None:
