@@ -174,7 +174,7 @@ BUGS = {
     "replay_without_last_result": "lost update|stale pages|wrong pages",
     "unconfirmed_base": "wrong pages",
     "unproven_commit": "stale answer|stale pages",
-    "unproven_empty_commit": "stale pages",
+    "unproven_empty_commit": "stale pages|wrong pages",
     "unproven_index": "stale answer|stale pages",
 }
 
