@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Iterable, Iterator
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from typing import TYPE_CHECKING, Any
 
-from libdqlitepy import aio, errors
+from libdqlitepy import _lease, aio, errors
 from libdqlitepy._grants import PoolName, caller, grants
 from libdqlitepy._lease import POLL_SECONDS, Lease, Wait
 
@@ -26,7 +26,7 @@ def lease(
     holder: str | None = None,
     timeout: float | None = None,
     also: Iterable[Engine | AsyncEngine] = (),
-) -> Iterator[Lease]:
+) -> Iterator[_lease.Lease]:  # the site cannot tell a bare name from aio.Lease
     """Holds a lease in `with`, and fences each connection of the engine that the block or its tasks and threads use.
 
     The block commits its own transactions. `also` names further engines of the same cluster. The other arguments are those of
