@@ -11,7 +11,7 @@ use dqlitepy_common::sql::UNANNOUNCED_WRITE;
 const SQLITE_ABORT: i32 = 4;
 const SQLITE_READONLY: i32 = 8;
 
-/// What has happened during one SELECT.
+/// Tracks the nested writes of one SELECT.
 #[repr(C)]
 pub(crate) struct NestedWrites {
     may_write: bool,

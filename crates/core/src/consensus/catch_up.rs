@@ -59,7 +59,7 @@ pub struct CatchUp {
     pub target: u64,
 }
 
-/// What the leader sees of the member.
+/// The state of the member, as the leader sees it.
 #[derive(Default)]
 #[repr(C)]
 pub struct Sighting {

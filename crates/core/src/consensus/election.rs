@@ -20,7 +20,7 @@ const HEAD_START_MS: u64 = 300;
 /// The time that a leader has to connect again, unless its host refuses connections.
 const RECONNECT_MS: u64 = 1500;
 
-/// What raft has to do, in this order.
+/// The steps that raft has to take, in this order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct Step {

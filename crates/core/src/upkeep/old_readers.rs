@@ -22,7 +22,7 @@ pub fn must_end(began: u64, oldest: u64, now: u64) -> bool {
     began <= oldest.midpoint(now)
 }
 
-/// What becomes of a statement in an ended transaction.
+/// The treatment of a statement in an ended transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(C)]
 pub enum AfterEnd {
