@@ -11,6 +11,7 @@ LAST_COMMITS = 10
 AREAS = {
     ("bindings/python/",): ("bindings/python/tests/",),
     ("program/run/",): ("tests/run/",),
+    ("program/hrana/",): ("tests/hrana/",),
     ("program/",): ("tests/program/",),
     ("src/extension/", "src/ffi/extension/"): ("tests/extension/",),
     ("src/", "crates/", "vendor/"): ("tests/library/", "tests/cluster/", "tests/interop/"),
