@@ -12,6 +12,8 @@ NOT_THE_PRODUCT = re.compile(r"(^|/|_)test(s|ing)?(/|\.rs$|$)|^packaging/check|\
 READ = re.compile(r"""["'](DQLITEPY_[A-Z0-9_]+)["']|\$[{(]?(DQLITEPY_[A-Z0-9_]+)""")
 # Macros that the build defines for the C compiler.
 MACROS = {"DQLITEPY_SANITIZED"}
+# Variables that have the name of one of the header's constants.
+ALSO_CONSTANTS = {"DQLITEPY_SQL"}
 
 
 def variables_in(text):
@@ -22,7 +24,7 @@ def variables_that_are_read():
     found = (path for source in SOURCES for path in (ROOT / source, *(ROOT / source).rglob("*")))
     names = [str(path.relative_to(ROOT)) for path in found]
     files = [ROOT / name for name in names if not NOT_THE_PRODUCT.search(name) and (ROOT / name).is_file()]
-    constants = set(re.findall(r"#define (DQLITEPY_\w+)", (ROOT / "include/dqlitepy.h").read_text()))
+    constants = set(re.findall(r"#define (DQLITEPY_\w+)", (ROOT / "include/dqlitepy.h").read_text())) - ALSO_CONSTANTS
     return {name for file in files for name in variables_in(file.read_text(errors="replace"))} - constants - MACROS
 
 
