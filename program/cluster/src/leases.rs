@@ -117,14 +117,14 @@ impl Leases {
         Ok(self.0.query_row(sql, params![name], |row| row.get(0))?)
     }
 
-    /// Fails with `Cause::OldLeader` if the leader is older than 0.5.
-    pub fn check_leader(&self) -> Result<()> {
-        self.require_timer("dqlitepy_lease_remaining_in_term", "0.5")
+    /// Fails with `Cause::OldLeader` if the leader is older than 0.6, and so can end transactions when it hands over.
+    pub fn check_handover(&self) -> Result<()> {
+        self.require_function("dqlitepy_leader_age()", "0.6")
     }
 
-    /// Runs a statement whose only possible fault is that the leader lacks `function`.
-    fn require_timer(&self, function: &str, since: &str) -> Result<()> {
-        match self.0.query_row(&format!("SELECT {function}('', 0)"), &[], |_| Ok(())) {
+    /// Runs a statement whose only possible fault is that the leader lacks the function of `call`.
+    fn require_function(&self, call: &str, since: &str) -> Result<()> {
+        match self.0.query_row(&format!("SELECT {call}"), &[], |_| Ok(())) {
             Err(error) if error.kind() == SQL_ERROR => {
                 let message = format!("the leader is older than {since}. What to do: upgrade it");
                 Err(Failure::with_cause(Cause::OldLeader, message))
@@ -164,7 +164,7 @@ impl Leases {
             })
         });
         if lease.as_ref().is_err_and(|error| error.kind() == SQL_ERROR) {
-            self.require_timer("dqlitepy_lease_remaining", "0.4")?;
+            self.require_function("dqlitepy_lease_remaining('', 0)", "0.4")?;
         }
         Ok(lease.optional()?)
     }

@@ -261,7 +261,7 @@ impl Instances<'_> {
             log::info!("this host is active");
             self.folder.set_fence(&fence);
             if let Some(tenant) = &course.tenant {
-                tenant.lead_early(|| self.service.is_stopping() || !grant.is_valid());
+                tenant.lead_early(|| self.service.is_stopping() || !grant.is_valid() || grant.successor().is_some());
             }
         }
         let mut begun = Vec::new();

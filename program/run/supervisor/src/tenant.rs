@@ -168,19 +168,19 @@ impl Tenant {
         }))
     }
 
-    /// Takes the leadership before the program starts, if a later transfer could end its transactions. A leader of 0.4 does not wait
-    /// for them at all. With a distant leader, the first ones need so many round trips that they outlast its wait.
+    /// Takes the leadership before the program starts, if a later transfer could end its transactions. A leader before 0.6 hardly
+    /// waits for them. With a distant leader, the first ones need so many round trips that they outlast its wait.
     ///
     /// The start is delayed only for a limited time, since this node may be unable to lead.
     pub(super) fn lead_early(&self, must_end: impl Fn() -> bool) {
         let began = Instant::now();
-        let is_old = (self.leases.check_leader()).is_err_and(|failure| failure.cause == Cause::OldLeader);
+        let is_old = (self.leases.check_handover()).is_err_and(|failure| failure.cause == Cause::OldLeader);
         let is_distant = began.elapsed() >= DISTANT && self.is_leader_distant();
         if !is_old && !is_distant {
             return;
         }
         let is_pending = || {
-            (is_old && self.leases.check_leader().is_err())
+            (is_old && self.leases.check_handover().is_err())
                 || (is_distant && self.member.could_take_leadership().unwrap_or(true))
         };
         self.member.want_leadership(true);
@@ -194,7 +194,7 @@ impl Tenant {
     fn is_leader_distant(&self) -> bool {
         (0..2).all(|_| {
             let began = Instant::now();
-            let _ = self.leases.check_leader();
+            let _ = self.leases.check_handover();
             began.elapsed() >= DISTANT
         })
     }
