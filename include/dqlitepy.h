@@ -28,7 +28,7 @@
 #include <stdint.h>
 
 /* The library's version at compile time; dqlitepy_version_number() tells the one at run time. */
-#define DQLITEPY_VERSION "0.5.0"
+#define DQLITEPY_VERSION "0.6.0"
 
 #ifdef __cplusplus
 extern "C" {
@@ -284,6 +284,16 @@ extern "C" {
 #define DQLITEPY_FOREIGN_KEYS_OFF 2
 
 /**
+ * Restriction: SQL reaches nothing beyond the session's database. Since 0.6.0.
+ */
+#define DQLITEPY_RESTRICT_OWN_DATABASE 1
+
+/**
+ * Restriction: as DQLITEPY_RESTRICT_OWN_DATABASE, and the session cannot write. Since 0.6.0.
+ */
+#define DQLITEPY_RESTRICT_READ_ONLY 2
+
+/**
  * The usual limit for dqlitepy_session_set_replay: 1 MiB. Since 0.6.0.
  */
 #define DQLITEPY_REPLAY_LIMIT 1048576
@@ -414,6 +424,27 @@ extern "C" {
  * Leader priority: the node takes the leadership within seconds, also from a preferred leader. Since 0.4.
  */
 #define DQLITEPY_PRIORITY_URGENT 2
+
+/**
+ * Flag of dqlitepy_session_state: a transaction is open, or is lost and awaits its ROLLBACK. Since 0.6.0.
+ */
+#define DQLITEPY_STATE_TRANSACTION 1
+
+/**
+ * Flag of dqlitepy_session_state: there are temporary objects, attached databases or settings that the saved text cannot restore.
+ * Since 0.6.0.
+ */
+#define DQLITEPY_STATE_TEMPORARY 2
+
+/**
+ * Flag of dqlitepy_session_state: last_insert_rowid(), changes() or total_changes() may be other than 0. Since 0.6.0.
+ */
+#define DQLITEPY_STATE_COUNTERS 4
+
+/**
+ * Flag of dqlitepy_session_state: the latest PRAGMA foreign_keys has said OFF, even if SQLite has ignored it. Since 0.6.0.
+ */
+#define DQLITEPY_STATE_FOREIGN_KEYS_OFF 8
 
 /**
  * Flag for dqlitepy_session_restore: allows restoring into a database that already has tables, and replaces them.
@@ -746,6 +777,18 @@ int dqlitepy_json_quote_integers(const char *json,
  * @since 0.5.0
  */
 const char *dqlitepy_code_name(int code);
+
+/**
+ * Returns the name of an extended result code of SQLite, such as "SQLITE_CONSTRAINT_UNIQUE" for 2067.
+ *
+ * A code without a name of its own gets that of its primary code.
+ *
+ * @param sqlite_code a code such as dqlitepy_session_sqlite_code returns
+ * @note Does not block.
+ * @return a static string that must not be freed, or NULL if the code is no error of SQLite
+ * @since 0.6.0
+ */
+const char *dqlitepy_sqlite_code_name(int sqlite_code);
 
 /**
  * Returns the message of the last failed call on a handle of any type. It does not matter which thread made the call.
@@ -1479,8 +1522,8 @@ int dqlitepy_node_add_linked_extension(dqlitepy_handle handle,
                                        dqlitepy_extension_entry entry);
 
 /**
- * Sets whether clients whose certificate allows only reading can use the node's extensions (default: 0). An extension's functions
- * may read or write files, whoever calls them.
+ * Sets whether restricted sessions, and clients whose certificate allows only reading, can use the node's extensions (default: 0).
+ * An extension's functions may read or write files, whoever calls them.
  *
  * @param handle a node that is not running
  * @param enabled 0 to disable, any other value to enable
@@ -1684,8 +1727,8 @@ int dqlitepy_client_assign(dqlitepy_handle handle,
  *
  * @param handle the client
  * @param id the voter's id; 0: any other voter
- * @note Blocks until the leader changes, for the client's timeout at most. The old leader first waits up to 1 s for open
- *   reads and up to 1 s for write transactions. Those that take longer may fail.
+ * @note Blocks until the leader changes, for the client's timeout at most. The old leader first waits up to 2 s for each
+ *   open transaction, and 4 s in all. Those that take longer may fail.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND (unknown handle or member), DQLITEPY_INVALID, DQLITEPY_MISUSE (not a voter),
  *   DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN, DQLITEPY_RETRY (no other voter answers) or DQLITEPY_INTERNAL (the
  *   node could not take over, and the old leader continues)
@@ -2327,6 +2370,23 @@ int dqlitepy_session_error_code(dqlitepy_handle session);
  */
 int dqlitepy_session_sqlite_code(dqlitepy_handle session);
 
+/**
+ * Restricts what the session's SQL may do, including statements that are already prepared. See docs/using/restrictions.md.
+ *
+ * The nodes enforce the restriction, and neither SQL nor a later call can loosen it. The session opens a new connection. If that
+ * fails, the session is restricted all the same, and each later call tries again. A leader before 0.6 gets none of its statements.
+ *
+ * @param session a session without a transaction, unread rows, temporary objects or a lease
+ * @param restriction DQLITEPY_RESTRICT_OWN_DATABASE or DQLITEPY_RESTRICT_READ_ONLY
+ * @note Blocks until the leader has confirmed the restriction, at most for the session's timeout.
+ * @return DQLITEPY_OK, DQLITEPY_MISUSE (the session is not as described, or the leader is too old), 1014 (the database of a
+ *   read-only session does not exist), 1023 (the leader does not offer its extensions to readers), or a code of
+ *   dqlitepy_session_open
+ * @since 0.6.0
+ */
+int dqlitepy_session_restrict(dqlitepy_handle session,
+                              int restriction);
+
 /* ======== Prepared statements ======== */
 
 /**
@@ -2902,6 +2962,85 @@ int dqlitepy_lease_close(dqlitepy_handle lease);
  */
 int dqlitepy_session_set_lease(dqlitepy_handle session,
                                dqlitepy_handle lease);
+
+/* ======== Connection pools ======== */
+
+/**
+ * Prepares a session for its next user: rolls back, and discards temporary objects, attached databases, the settings of PRAGMAs,
+ * and the values of last_insert_rowid(), changes() and total_changes().
+ *
+ * Statement handles and the settings made by functions of this header stay. See docs/using/pools.md.
+ *
+ * @param session the session
+ * @note Blocks only to roll back a transaction, and while another thread uses the session.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_TIMEOUT, DQLITEPY_SHUTDOWN, DQLITEPY_STOPPED or
+ *   DQLITEPY_MISUSE (rows are still arriving). After a failure the session is not reset
+ * @since 0.6.0
+ */
+int dqlitepy_session_reset(dqlitepy_handle session);
+
+/**
+ * Reports the state that statements have left in a session.
+ *
+ * @param session the session
+ * @param flags_out receives a sum of DQLITEPY_STATE_TRANSACTION, DQLITEPY_STATE_TEMPORARY, DQLITEPY_STATE_COUNTERS and
+ *   DQLITEPY_STATE_FOREIGN_KEYS_OFF; may be NULL
+ * @param saved_out receives a text of at most 2,048 bytes for dqlitepy_session_resume, which the caller frees with dqlitepy_free;
+ *   NULL on failure. The text of a new session is empty
+ * @note Blocks only while another thread uses the session.
+ * @return as dqlitepy_session_reset
+ * @since 0.6.0
+ */
+int dqlitepy_session_state(dqlitepy_handle session,
+                           int *flags_out,
+                           char **saved_out);
+
+/**
+ * Resets a session, and lets it continue another one as if that had lost its connection without replay.
+ *
+ * PRAGMAs and last_insert_rowid() are restored. Lost counters and temporary state cause DQLITEPY_SETTINGS_LOST once. If a
+ * transaction was open, statements fail until ROLLBACK.
+ *
+ * @param session the session
+ * @param saved a text of dqlitepy_session_state, from any process. A forged one can do no more than SQL on this session
+ * @note Blocks as dqlitepy_session_reset.
+ * @return as dqlitepy_session_reset; DQLITEPY_INVALID also if the text is malformed
+ * @since 0.6.0
+ */
+int dqlitepy_session_resume(dqlitepy_handle session,
+                            const char *saved);
+
+/**
+ * Runs any statement with its bound values, as dqlitepy_statement_query does, and also counts its changes for
+ * dqlitepy_rows_changes. The result of a statement without rows has no columns.
+ *
+ * @param statement the statement
+ * @param rows_out receives the rows, which the caller closes with dqlitepy_rows_close; 0 on failure
+ * @note Blocks as dqlitepy_session_exec.
+ * @return as dqlitepy_statement_exec
+ * @since 0.6.0
+ */
+int dqlitepy_statement_run(dqlitepy_handle statement, dqlitepy_handle *rows_out);
+
+/**
+ * Returns the changes of dqlitepy_statement_run, after the last row. Success proves that the statement has succeeded, even if a
+ * step has failed because of dqlitepy_session_set_max_result.
+ *
+ * @param rows the rows
+ * @param last_insert_id_out receives last_insert_rowid() if the statement is an INSERT that has changed rows, and otherwise 0;
+ *   may be NULL
+ * @param rows_affected_out receives the number of rows that this INSERT, UPDATE or DELETE has changed; 0 for other statements;
+ *   may be NULL
+ * @param has_id_out receives 1 if the statement is an INSERT that has changed rows, and otherwise 0; may be NULL
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, the error that has ended the rows, or DQLITEPY_MISUSE (rows are still
+ *   arriving, another function has returned them, or a statement with RETURNING ran on a leader before 0.6)
+ * @since 0.6.0
+ */
+int dqlitepy_rows_changes(dqlitepy_handle rows,
+                          int64_t *last_insert_id_out,
+                          int64_t *rows_affected_out,
+                          int *has_id_out);
 
 /* ======== Copies of whole databases ======== */
 

@@ -74,7 +74,7 @@ mod tests {
     fn every_target_has_a_binary() {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/fuzz_targets");
         let binaries = fs::read_dir(dir).unwrap().count();
-        // The target `btree` belongs to program/rows.
-        assert_eq!(binaries, TARGETS.len() + 1);
+        // The targets `btree` and `hrana` belong to the program.
+        assert_eq!(binaries, TARGETS.len() + 2);
     }
 }

@@ -69,7 +69,13 @@ static const struct callee {
 	CALLEE(rows_column_info, "iriO"),
 	CALLEE(statement_describe, "imoo"),
 	CALLEE(statement_column_info, "imiO"),
+	CALLEE(session_reset, "ie"),
+	CALLEE(session_state, "ieoT"),
+	CALLEE(session_resume, "ieN"),
+	CALLEE(statement_run, "imH"),
+	CALLEE(rows_changes, "irooo"),
 	CALLEE(code_name, "ki"),
+	CALLEE(sqlite_code_name, "ki"),
 	CALLEE(node_add_extension, "infN"),
 	CALLEE(node_add_linked_extension, "inNY"),
 	CALLEE(node_set_reader_extensions, "ini"),
@@ -221,6 +227,7 @@ static const struct callee {
 	CALLEE(session_set_max_result, "ieU"),
 	CALLEE(session_set_read_mode, "ieiu"),
 	CALLEE(session_set_replay, "ieU"),
+	CALLEE(session_restrict, "iei"),
 	CALLEE(session_await_change, "ieUo"),
 	CALLEE(session_database_version, "ieo"),
 	CALLEE(session_leader, "ieT"),
@@ -522,6 +529,10 @@ static void renew(const struct callee *callee, int rc)
 	int ended = 0;
 	for (size_t i = 0; i < sizeof ends / sizeof *ends; i++)
 		ended |= strstr(callee->name, ends[i]) != NULL;
+	if (rc == 0 && strcmp(callee->name, "session_restrict") == 0) {
+		close_all();
+		make_all();
+	}
 	if (ended && (rc == 0 || callee->signature[0] == 'v')) {
 		char *json = NULL;
 		int inside = 0, fd = -1;
@@ -709,7 +720,7 @@ static void family(const char *prefix)
 		int is_meant = strncmp(callees[i].name, prefix, strlen(prefix)) == 0;
 		if (!*prefix)
 			is_meant = !strchr("ncsrq", callees[i].name[0]) || strncmp(callees[i].name, "set_", 4) == 0 ||
-				   strcmp(callees[i].name, "code_name") == 0 || strcmp(callees[i].name, "remove_log_callback") == 0;
+				   strstr(callees[i].name, "code_name") != NULL || strcmp(callees[i].name, "remove_log_callback") == 0;
 		if (is_meant)
 			combinations(&callees[i]);
 	}

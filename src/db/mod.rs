@@ -55,6 +55,7 @@ pub(crate) use backup::{Restore, Snapshot, older_member};
 pub(crate) use dqlitepy_session::paged::Wait;
 pub(crate) use name::check_name;
 
+pub(crate) use crate::statements::restriction::Restriction;
 pub(crate) use crate::wire::Value;
 
 /// SQLite's code for a text with several statements where one is expected.

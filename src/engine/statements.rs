@@ -23,7 +23,8 @@ use crate::statements::bounds::Bounds;
 use crate::statements::cache::{self, Cache};
 use crate::statements::nested_writes::NestedWrites;
 use crate::statements::program::{self, Connection, Extent, Instruction, Listing};
-use crate::statements::{hash, text};
+use crate::statements::restriction::Restriction;
+use crate::statements::{hash, resets, text};
 
 /// SQLite's optimization flag that enables the use of ANALYZE statistics.
 const USE_OF_STATISTICS: c_int = 0x800;
@@ -264,7 +265,7 @@ unsafe extern "C" fn glue_statements_free(state: *mut Statements) {
 
 /// Replaces SQLite's trim, instr, replace and unhex, and removes fts3_tokenizer. Returns SQLite's code.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn glue_statements_define_functions(state: &Statements) -> c_int {
+unsafe extern "C" fn glue_statements_define_functions(state: &Statements, restriction: Restriction) -> c_int {
     or_fail_node(|| {
         // SAFETY: the connection is open, and the name is static.
         unsafe {
@@ -278,7 +279,9 @@ unsafe extern "C" fn glue_statements_define_functions(state: &Statements) -> c_i
                 }
             }
             match sql_functions::define(state.conn.raw) {
-                ffi::SQLITE_OK => super::store::lease_functions::define(state.conn.raw),
+                ffi::SQLITE_OK => {
+                    super::store::lease_functions::define(conn, |name| restriction.allows_node_function(name))
+                }
                 code => code,
             }
         }
@@ -522,6 +525,17 @@ extern "C" fn glue_judge_nested_writes(writes: &NestedWrites, message: &mut *con
     })
 }
 
+/// `argument` may be NULL.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_pragma_outlasts_reset(name: *const c_char, argument: *const c_char) -> bool {
+    caught(|| {
+        // SAFETY: SQLite passes texts or NULL to an authorizer.
+        let bytes = |text| unsafe { c_str(text) }.to_bytes();
+        resets::pragma_outlasts_reset(bytes(name), (!argument.is_null()).then(|| bytes(argument)))
+    })
+    .unwrap_or(true)
+}
+
 /// The text begins with the verb of a statement that reads or changes rows.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_works_on_rows(sql: *const c_char) -> bool {
@@ -531,13 +545,24 @@ unsafe extern "C" fn glue_works_on_rows(sql: *const c_char) -> bool {
     })
 }
 
+/// Returns the restriction that these flags of OPEN ask for.
+#[unsafe(no_mangle)]
+extern "C" fn glue_restriction_of_flags(flags: u64) -> Restriction {
+    or_fail_node(|| Some(Restriction::of_open_flags(flags))).unwrap_or(Restriction::ReadOnly)
+}
+
 /// Takes the arguments of SQLite's authorizer.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn glue_judge_action(action: c_int, third: *const c_char, fourth: *const c_char) -> Verdict {
+unsafe extern "C" fn glue_judge_action(
+    restriction: Restriction,
+    action: c_int,
+    third: *const c_char,
+    fourth: *const c_char,
+) -> Verdict {
     caught(|| {
         // SAFETY: SQLite passes texts or NULL to an authorizer.
         let bytes = |text| unsafe { c_str(text) }.to_bytes();
-        authorizer::judge(match action {
+        let action = match action {
             ffi::SQLITE_PRAGMA => Action::Pragma {
                 name: bytes(third),
                 has_argument: !fourth.is_null(),
@@ -548,7 +573,11 @@ unsafe extern "C" fn glue_judge_action(action: c_int, third: *const c_char, four
                 is_temporary: !third.is_null() && bytes(third).is_empty(),
             },
             _ => return Verdict::Allowed,
-        })
+        };
+        match restriction.allows(action, bytes(fourth)) {
+            true => authorizer::judge(action),
+            false => Verdict::Refused,
+        }
     })
     .unwrap_or(Verdict::Refused)
 }

@@ -2,7 +2,7 @@
 
 pub(crate) mod shared_state;
 
-use std::ffi::{CStr, c_char, c_uint, c_void};
+use std::ffi::{c_uint, c_void};
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, IntoRawFd, OwnedFd};
 use std::os::unix::net::UnixStream;
@@ -51,41 +51,8 @@ pub(crate) struct Check {
     /// The callback that validates each event, and returns false to close the connection. It runs on the event loop, so it must
     /// be quick.
     pub(crate) ask: Box<dyn FnMut(Event<'_>) -> bool + Send>,
-    /// The filter that decides which PRAGMAs a read-only client may run, or None if the client may write.
-    pub(crate) read_only: Option<ReadOnly>,
-}
-
-/// Decides which PRAGMAs a read-only client may run.
-pub(crate) trait PragmaFilter {
-    fn allows(pragma: &[u8], argument: Option<&[u8]>) -> bool;
-}
-
-/// The restriction of a read-only client: the filter that decides which PRAGMAs it may run.
-#[derive(Clone, Copy)]
-pub(crate) struct ReadOnly(&'static sys::glue_pragma_filter);
-
-impl ReadOnly {
-    pub(crate) fn with<F: PragmaFilter>() -> Self {
-        Self(
-            &const {
-                sys::glue_pragma_filter {
-                    allows: Some(allows::<F>),
-                }
-            },
-        )
-    }
-}
-
-/// A C callback that returns true if the filter `F` lets a read-only client run `pragma`. Returns false if `pragma` is NULL or
-/// the filter panics.
-///
-/// # Safety
-/// Both arguments are NULL or NUL-terminated strings.
-unsafe extern "C" fn allows<F: PragmaFilter>(pragma: *const c_char, argument: *const c_char) -> bool {
-    // SAFETY: as above.
-    let bytes = |text: *const c_char| (!text.is_null()).then(|| unsafe { CStr::from_ptr(text) }.to_bytes());
-    let (pragma, argument) = (bytes(pragma), bytes(argument));
-    catch_unwind(|| pragma.is_some_and(|pragma| F::allows(pragma, argument))).unwrap_or(false)
+    /// Whether the client's certificate allows only reading.
+    pub(crate) read_only: bool,
 }
 
 impl Engine {
@@ -112,7 +79,7 @@ impl Engine {
         let failed = |error: io::Error| Error::internal(format!("connecting to the node's own engine: {error}"));
         let (ours, theirs) = UnixStream::pair().map_err(failed)?;
         let path = Path::new(self).ok_or_else(|| failed(io::ErrorKind::OutOfMemory.into()))?;
-        self.hand_over(theirs.into(), &[], ptr::null_mut(), None, path.raw.as_ptr(), None)?;
+        self.hand_over(theirs.into(), &[], ptr::null_mut(), false, path.raw.as_ptr(), None)?;
         Ok((ours, path))
     }
 
@@ -121,7 +88,7 @@ impl Engine {
         socket: OwnedFd,
         first: &[u8],
         data: *mut c_void,
-        read_only: Option<ReadOnly>,
+        read_only: bool,
         path: *mut sys::glue_path,
         session: Option<SharedSession>,
     ) -> Result<()> {
@@ -134,7 +101,7 @@ impl Engine {
             first: first.as_ptr(),
             first_size: first.len(),
             data,
-            read_only: read_only.map_or(ptr::null(), |ReadOnly(filter)| filter),
+            read_only,
             path,
             cipher: cipher::cipher(session, None),
         };

@@ -213,8 +213,8 @@ fn role_of(number: c_int) -> Result<Role> {
 ///
 /// @param handle the client
 /// @param id the voter's id; 0: any other voter
-/// @note Blocks until the leader changes, for the client's timeout at most. The old leader first waits up to 1 s for open
-///   reads and up to 1 s for write transactions. Those that take longer may fail.
+/// @note Blocks until the leader changes, for the client's timeout at most. The old leader first waits up to 2 s for each
+///   open transaction, and 4 s in all. Those that take longer may fail.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND (unknown handle or member), DQLITEPY_INVALID, DQLITEPY_MISUSE (not a voter),
 ///   DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN, DQLITEPY_RETRY (no other voter answers) or DQLITEPY_INTERNAL (the
 ///   node could not take over, and the old leader continues)

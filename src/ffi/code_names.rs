@@ -63,6 +63,86 @@ const OF_SQLITE: &[&CStr] = &[
     c"SQLITE_WARNING",
 ];
 
+/// SQLite's extended codes.
+const EXTENDED: &[(c_int, &CStr)] = &[
+    (257, c"SQLITE_ERROR_MISSING_COLLSEQ"),
+    (513, c"SQLITE_ERROR_RETRY"),
+    (769, c"SQLITE_ERROR_SNAPSHOT"),
+    (1025, c"SQLITE_ERROR_RESERVESIZE"),
+    (1281, c"SQLITE_ERROR_KEY"),
+    (1537, c"SQLITE_ERROR_UNABLE"),
+    (516, c"SQLITE_ABORT_ROLLBACK"),
+    (261, c"SQLITE_BUSY_RECOVERY"),
+    (517, c"SQLITE_BUSY_SNAPSHOT"),
+    (773, c"SQLITE_BUSY_TIMEOUT"),
+    (262, c"SQLITE_LOCKED_SHAREDCACHE"),
+    (518, c"SQLITE_LOCKED_VTAB"),
+    (264, c"SQLITE_READONLY_RECOVERY"),
+    (520, c"SQLITE_READONLY_CANTLOCK"),
+    (776, c"SQLITE_READONLY_ROLLBACK"),
+    (1032, c"SQLITE_READONLY_DBMOVED"),
+    (1288, c"SQLITE_READONLY_CANTINIT"),
+    (1544, c"SQLITE_READONLY_DIRECTORY"),
+    (266, c"SQLITE_IOERR_READ"),
+    (522, c"SQLITE_IOERR_SHORT_READ"),
+    (778, c"SQLITE_IOERR_WRITE"),
+    (1034, c"SQLITE_IOERR_FSYNC"),
+    (1290, c"SQLITE_IOERR_DIR_FSYNC"),
+    (1546, c"SQLITE_IOERR_TRUNCATE"),
+    (1802, c"SQLITE_IOERR_FSTAT"),
+    (2058, c"SQLITE_IOERR_UNLOCK"),
+    (2314, c"SQLITE_IOERR_RDLOCK"),
+    (2570, c"SQLITE_IOERR_DELETE"),
+    (2826, c"SQLITE_IOERR_BLOCKED"),
+    (3082, c"SQLITE_IOERR_NOMEM"),
+    (3338, c"SQLITE_IOERR_ACCESS"),
+    (3594, c"SQLITE_IOERR_CHECKRESERVEDLOCK"),
+    (3850, c"SQLITE_IOERR_LOCK"),
+    (4106, c"SQLITE_IOERR_CLOSE"),
+    (4362, c"SQLITE_IOERR_DIR_CLOSE"),
+    (4618, c"SQLITE_IOERR_SHMOPEN"),
+    (4874, c"SQLITE_IOERR_SHMSIZE"),
+    (5130, c"SQLITE_IOERR_SHMLOCK"),
+    (5386, c"SQLITE_IOERR_SHMMAP"),
+    (5642, c"SQLITE_IOERR_SEEK"),
+    (5898, c"SQLITE_IOERR_DELETE_NOENT"),
+    (6154, c"SQLITE_IOERR_MMAP"),
+    (6410, c"SQLITE_IOERR_GETTEMPPATH"),
+    (6666, c"SQLITE_IOERR_CONVPATH"),
+    (6922, c"SQLITE_IOERR_VNODE"),
+    (7178, c"SQLITE_IOERR_AUTH"),
+    (7434, c"SQLITE_IOERR_BEGIN_ATOMIC"),
+    (7690, c"SQLITE_IOERR_COMMIT_ATOMIC"),
+    (7946, c"SQLITE_IOERR_ROLLBACK_ATOMIC"),
+    (8202, c"SQLITE_IOERR_DATA"),
+    (8458, c"SQLITE_IOERR_CORRUPTFS"),
+    (8714, c"SQLITE_IOERR_IN_PAGE"),
+    (8970, c"SQLITE_IOERR_BADKEY"),
+    (9226, c"SQLITE_IOERR_CODEC"),
+    (267, c"SQLITE_CORRUPT_VTAB"),
+    (523, c"SQLITE_CORRUPT_SEQUENCE"),
+    (779, c"SQLITE_CORRUPT_INDEX"),
+    (270, c"SQLITE_CANTOPEN_NOTEMPDIR"),
+    (526, c"SQLITE_CANTOPEN_ISDIR"),
+    (782, c"SQLITE_CANTOPEN_FULLPATH"),
+    (1038, c"SQLITE_CANTOPEN_CONVPATH"),
+    (1294, c"SQLITE_CANTOPEN_DIRTYWAL"),
+    (1550, c"SQLITE_CANTOPEN_SYMLINK"),
+    (275, c"SQLITE_CONSTRAINT_CHECK"),
+    (531, c"SQLITE_CONSTRAINT_COMMITHOOK"),
+    (787, c"SQLITE_CONSTRAINT_FOREIGNKEY"),
+    (1043, c"SQLITE_CONSTRAINT_FUNCTION"),
+    (1299, c"SQLITE_CONSTRAINT_NOTNULL"),
+    (1555, c"SQLITE_CONSTRAINT_PRIMARYKEY"),
+    (1811, c"SQLITE_CONSTRAINT_TRIGGER"),
+    (2067, c"SQLITE_CONSTRAINT_UNIQUE"),
+    (2323, c"SQLITE_CONSTRAINT_VTAB"),
+    (2579, c"SQLITE_CONSTRAINT_ROWID"),
+    (2835, c"SQLITE_CONSTRAINT_PINNED"),
+    (3091, c"SQLITE_CONSTRAINT_DATATYPE"),
+    (279, c"SQLITE_AUTH_USER"),
+];
+
 /// Returns the name of a return code, such as "DQLITEPY_TIMEOUT" for 100 or "SQLITE_CONSTRAINT" for 1019.
 ///
 /// @param code a code that a function has returned
@@ -78,6 +158,24 @@ pub extern "C" fn dqlitepy_code_name(code: c_int) -> *const c_char {
             .chain((ret::DQLITEPY_SQL + 1..).zip(OF_SQLITE.iter().copied()));
         Ok(all
             .find(|(known, _)| *known == code)
+            .map_or(null(), |(_, name)| name.as_ptr()))
+    })
+}
+
+/// Returns the name of an extended result code of SQLite, such as "SQLITE_CONSTRAINT_UNIQUE" for 2067.
+///
+/// A code without a name of its own gets that of its primary code.
+///
+/// @param sqlite_code a code such as dqlitepy_session_sqlite_code returns
+/// @note Does not block.
+/// @return a static string that must not be freed, or NULL if the code is no error of SQLite
+/// @since 0.6.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_sqlite_code_name(sqlite_code: c_int) -> *const c_char {
+    guard_value(null(), || {
+        let mut all = EXTENDED.iter().copied().chain((1..).zip(OF_SQLITE.iter().copied()));
+        Ok(all
+            .find(|(known, _)| sqlite_code > 0 && [sqlite_code, sqlite_code & 0xff].contains(known))
             .map_or(null(), |(_, name)| name.as_ptr()))
     })
 }

@@ -32,12 +32,17 @@ mod status;
 mod sessions;
 
 mod session;
+
+mod restriction;
+
 mod statement;
 
 mod rows;
 
 mod columns;
 mod lease;
+
+mod pools;
 
 mod backup;
 mod pages;

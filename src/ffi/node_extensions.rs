@@ -87,8 +87,8 @@ pub unsafe extern "C" fn dqlitepy_node_add_linked_extension(
     })
 }
 
-/// Sets whether clients whose certificate allows only reading can use the node's extensions (default: 0). An extension's functions
-/// may read or write files, whoever calls them.
+/// Sets whether restricted sessions, and clients whose certificate allows only reading, can use the node's extensions (default: 0).
+/// An extension's functions may read or write files, whoever calls them.
 ///
 /// @param handle a node that is not running
 /// @param enabled 0 to disable, any other value to enable

@@ -126,6 +126,11 @@ pub const DQLITEPY_FOREIGN_KEYS_KEEP_ROWS: c_int = 1;
 /// Foreign key mode: all statements run without foreign keys. Since 0.6.0.
 pub const DQLITEPY_FOREIGN_KEYS_OFF: c_int = 2;
 
+/// Restriction: SQL reaches nothing beyond the session's database. Since 0.6.0.
+pub const DQLITEPY_RESTRICT_OWN_DATABASE: c_int = 1;
+/// Restriction: as DQLITEPY_RESTRICT_OWN_DATABASE, and the session cannot write. Since 0.6.0.
+pub const DQLITEPY_RESTRICT_READ_ONLY: c_int = 2;
+
 /// The usual limit for dqlitepy_session_set_replay: 1 MiB. Since 0.6.0.
 pub const DQLITEPY_REPLAY_LIMIT: c_int = 1_048_576;
 const _: () = assert!(DQLITEPY_REPLAY_LIMIT as u64 == dqlitepy_session::replay::DEFAULT_LIMIT);

@@ -1,7 +1,5 @@
-//! Lists the requests and PRAGMAs that each kind of certificate allows. Request types not listed here need a cluster member's
-//! certificate.
+//! Lists the requests that each kind of certificate allows. Request types not listed here need a cluster member's certificate.
 
-use crate::engine::visit::PragmaFilter;
 use crate::tls::Rights;
 use crate::wire::{Header, Refused};
 
@@ -13,7 +11,7 @@ fn needed(kind: u8) -> Rights {
     match kind {
         // LEADER, CLIENT, DUMP, CLUSTER, DESCRIBE, STATUS, STORE, INDEX, and reading pages.
         0 | 1 | 15 | 16 | 18 | 200 | 224 | 202 | 204 | 205 | 210 | 211 | 215 => Rights::Reader,
-        // OPEN and statements. SQLite refuses a reader's writes (vendor/glue/connections/read_only_clients.c).
+        // OPEN and statements. SQLite refuses a reader's writes (vendor/glue/connections/restricted_clients.c).
         3..=10 => Rights::Reader,
         // WRITER and OUTCOME, which a session also sends around a write that is refused.
         208 | 209 => Rights::Reader,
@@ -44,76 +42,6 @@ pub(super) fn check_request(rights: Rights, header: Header) -> Result<(), Refuse
         code: NOT_AUTHORISED,
         message: format!("the certificate of this client allows {allowed}, not {wanted}"),
     })
-}
-
-/// PRAGMAs that a read-only client may run with or without an argument. The argument selects what to report or affects only the
-/// client's own connection.
-const WITH_ARGUMENT: &[&str] = &[
-    "automatic_index",
-    "case_sensitive_like",
-    "defer_foreign_keys",
-    "dqlitepy_busy_timeout",
-    "dqlitepy_column_info",
-    "dqlitepy_foreign_keys",
-    "dqlitepy_nothing",
-    "dqlitepy_spare",
-    "foreign_key_check",
-    "foreign_key_list",
-    "foreign_keys",
-    "full_column_names",
-    "index_info",
-    "index_list",
-    "index_xinfo",
-    "integrity_check",
-    "quick_check",
-    "recursive_triggers",
-    "reverse_unordered_selects",
-    "short_column_names",
-    "table_info",
-    "table_list",
-    "table_xinfo",
-];
-
-/// PRAGMAs that are read-only when they have no argument.
-const WITHOUT_ARGUMENT: &[&str] = &[
-    "application_id",
-    "auto_vacuum",
-    "cache_size",
-    "collation_list",
-    "compile_options",
-    "data_version",
-    "database_list",
-    "encoding",
-    "freelist_count",
-    "function_list",
-    "journal_mode",
-    "max_page_count",
-    "module_list",
-    "page_count",
-    "page_size",
-    "pragma_list",
-    "query_only",
-    "schema_version",
-    "secure_delete",
-    "synchronous",
-    "temp_store",
-    "trusted_schema",
-    "user_version",
-];
-
-/// Restricts read-only clients to a list of harmless PRAGMAs. `PRAGMA query_only` is not enough, because it does not stop the
-/// many PRAGMAs that take effect during compilation.
-pub(super) struct ReaderPragmas;
-
-impl PragmaFilter for ReaderPragmas {
-    fn allows(pragma: &[u8], argument: Option<&[u8]>) -> bool {
-        let is_in = |names: &[&str], text: &[u8]| names.iter().any(|name| name.as_bytes().eq_ignore_ascii_case(text));
-        is_in(WITH_ARGUMENT, pragma)
-            || match argument {
-                None => is_in(WITHOUT_ARGUMENT, pragma),
-                Some(value) => is_in(&["query_only"], pragma) && is_in(&["1", "on", "true", "yes"], value),
-            }
-    }
 }
 
 #[cfg(test)]

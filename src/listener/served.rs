@@ -3,13 +3,12 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::engine::visit::{Check, Event, ReadOnly};
+use crate::engine::visit::{Check, Event};
 use crate::tls::Rights;
 use crate::wire::{self, Refused};
 
 use super::context::Context;
 use super::inbound::LaterRequests;
-use super::permissions::ReaderPragmas;
 use super::{Closed, ListenerState};
 
 /// SQLite's code for running out of memory.
@@ -39,7 +38,7 @@ pub(super) fn check(id: u64, rights: Rights, cx: &Context) -> Check {
     };
     Check {
         ask: Box::new(move |moment| visit.ask(moment)),
-        read_only: (rights == Rights::Reader).then(ReadOnly::with::<ReaderPragmas>),
+        read_only: rights == Rights::Reader,
     }
 }
 

@@ -80,6 +80,6 @@ pub(crate) fn writes_unannounced(sql: &[u8]) -> bool {
     text::is_pragma(sql, b"optimize") || sql.starts_with(ANNOUNCED_WRITE.as_bytes())
 }
 
-fn is_in(name: &[u8], names: &[&str]) -> bool {
+pub(super) fn is_in(name: &[u8], names: &[&str]) -> bool {
     names.iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
 }

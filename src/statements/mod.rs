@@ -11,6 +11,8 @@
 //! | `bounds` | whether a statement is certain to finish quickly on a given connection, whatever the database contains |
 //! | `cache` | which compiled statements are kept |
 //! | `authorizer` | which statements are refused while they are compiled |
+//! | `restriction` | what restricted sessions and readers may use |
+//! | `resets` | which statements leave settings on their connection |
 //! | `nested_writes` | whether a SELECT fails because of what its functions write |
 //! | `functions` | the results of `trim`, `instr`, `replace` and `unhex` |
 
@@ -21,6 +23,8 @@ pub(crate) mod functions;
 pub(crate) mod hash;
 pub(crate) mod nested_writes;
 pub(crate) mod program;
+pub(crate) mod resets;
+pub(crate) mod restriction;
 #[cfg(test)]
 mod tests;
 pub(crate) mod text;

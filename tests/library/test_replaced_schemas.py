@@ -27,11 +27,14 @@ def test_a_session_on_a_follower_reads_the_tables_of_a_new_database(tmp_path):
         follower, third = [node for node in nodes if node.address != client.leader()]
         reader = stack.enter_context(closing(libdqlitepy.connect(follower, "app", read_mode="linearizable", autocommit=True)))
         create("users", "audit")
-        for _ in range(3):
-            assert reader.execute("SELECT a FROM users WHERE a > ?", [""]).fetchall() == [("users",)]
+        limited = stack.enter_context(closing(libdqlitepy.connect(follower, "app", read_mode="linearizable", autocommit=True)))
+        limited.restrict("read_only")
+        for session in (reader, limited) * 3:
+            assert session.execute("SELECT a FROM users WHERE a > ?", [""]).fetchall() == [("users",)]
         # The reader has no connection to this leader, which therefore frees the database.
         client.transfer(next(member.id for member in client.cluster() if member.address == third.address))
         run("BEGIN IMMEDIATE", "PRAGMA delete_database", "COMMIT")
         support.wait_until(lambda: run("PRAGMA schema_version") == [(0,)], what="the leader has freed the database")
         create("audit", "users")
-        assert reader.execute("SELECT a FROM users WHERE a > ?", [""]).fetchall() == [("users",)]
+        for session in reader, limited:
+            assert session.execute("SELECT a FROM users WHERE a > ?", [""]).fetchall() == [("users",)]

@@ -21,6 +21,7 @@ from libdqlitepy._porting import NO_LASTROWID, UNPROTECTED_READ, CommitWatch, Fo
 from libdqlitepy._replay import replay_bytes
 from libdqlitepy._row import Description, Row, description_of
 from libdqlitepy._spool import ROWS_LOST, Spool
+from libdqlitepy._state import has_states, require_states, state_of
 from libdqlitepy._statement import TEMPORARY, Cache, Statement
 from libdqlitepy._values import PARSE_COLNAMES, PARSE_DECLTYPES, Values, parse_time
 from libdqlitepy.node import Node, addresses_csv, pin
@@ -202,6 +203,7 @@ class BaseConnection:
         self._pool: PoolName | None = None
         self._is_lent = False  # whether the pool has given it to another task or thread than the one that acquired its lease
         self._statements = Cache()
+        self._first_state = ""  # which reset() restores
         self._orphans: Orphans | None = None  # in a transaction without foreign keys: those at its begin
         self._has_temporary = False  # whether it may have made temporary objects
         self._watch: CommitWatch | None = None  # of the open transaction
@@ -366,6 +368,19 @@ class BaseConnection:
     def _lacks_foreign_keys(self) -> bool:
         """Whether a transaction without foreign keys has ended, in whatever way, and they are still off."""
         return self._orphans is not None and not self.in_transaction
+
+    def _keep_first_state(self) -> None:
+        """Lets the PRAGMAs that connect() has run outlast reset()."""
+        if has_states():
+            self._first_state = state_of(self._open()).saved
+
+    def _resume_session(self, saved: str) -> None:
+        """Waits for the leader only inside a transaction."""
+        require_states()
+        check(lib.dqlitepy_session_resume(self._open(), text(saved, "the saved state")))
+        self._switch_foreign_keys(off=False)
+        self._orphans, self._keys_watch = None, ForeignKeysWatch()
+        self._has_temporary = self._has_unprotected_read = False
 
     def _database_version(self) -> int:
         version = c_uint64()

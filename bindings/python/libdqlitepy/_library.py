@@ -177,6 +177,9 @@ _NEWER_SIGNATURES: dict[str, list[Any]] = {
     "remove_log_callback": [c_uint],
     "session_set_foreign_keys": [Handle, c_int],
     "session_set_replay": [Handle, c_uint64],
+    "session_state": [Handle, POINTER(c_int), _TEXT_OUT],
+    "session_resume": [Handle, c_char_p],
+    "session_restrict": [Handle, c_int],
 }
 
 
@@ -224,12 +227,24 @@ def _load() -> ctypes.CDLL:
         library.dqlitepy_engine_version.restype = c_char_p
         if hasattr(library, "dqlitepy_code_name"):
             library.dqlitepy_code_name.restype = c_char_p
+        if hasattr(library, "dqlitepy_sqlite_code_name"):
+            library.dqlitepy_sqlite_code_name.restype = c_char_p
     except AttributeError as error:
         raise ImportError(f"{library._name} is older than this package: {error}. Install both from one release.") from None
     return library
 
 
 lib = _load()
+
+
+def sqlite_code_name(code: int) -> str:
+    """The name of an extended code. A library of 0.5 knows only that of its primary code."""
+    name: bytes | None = None
+    if hasattr(lib, "dqlitepy_sqlite_code_name"):
+        name = lib.dqlitepy_sqlite_code_name(code)
+    elif hasattr(lib, "dqlitepy_code_name"):
+        name = lib.dqlitepy_code_name(errors.SQL + code % 256)
+    return name.decode() if name else "SQLITE_UNKNOWN"
 
 
 def taken(pointer: int | None) -> str | None:

@@ -38,7 +38,9 @@ from libdqlitepy._inquiries import Inquiry, count_orphans, refuse_new_orphans, t
 from libdqlitepy._lease import BaseLease
 from libdqlitepy._library import check, lib
 from libdqlitepy._repeat import Repeats
+from libdqlitepy._restriction import restrict
 from libdqlitepy._row import Row
+from libdqlitepy._state import ConnectionState, state_of
 from libdqlitepy._statement import Parameters, Statement, prepared, sql_bytes
 from libdqlitepy._values import Values, register_adapter
 from libdqlitepy.errors import (
@@ -121,6 +123,7 @@ class connect:  # noqa: N801 (it is called like a function)
         connection = Connection(queue, result.handle, options)
         if options.pragma:
             await connection._run(options.pragma)
+            connection._keep_first_state()
         return connection
 
     def __await__(self) -> Generator[object, None, Connection]:
@@ -305,6 +308,31 @@ class Connection(BaseConnection):
                 await self._run("ROLLBACK")
             self._end_watch(by_rollback=True)
 
+    async def reset(self) -> None:
+        """As reset() of a connection that waits. A cancellation takes effect only afterwards."""
+        await self.resume(self._first_state)
+
+    async def state(self) -> ConnectionState:
+        """As state() of a connection that waits."""
+        async with self._turn():
+            await self._run("")  # waits for the requests that close rows
+            return state_of(self._open())
+
+    async def resume(self, saved: str) -> None:
+        """As resume() of a connection that waits. A cancellation takes effect only afterwards."""
+        await shielded(self, lambda: self._resume(saved))
+
+    async def _resume(self, saved: str) -> None:
+        async with self._turn():
+            if not may_roll_back(self):
+                refuse_late_work(self)
+            await self._run("")  # waits for the requests that close rows
+            if self.in_transaction:
+                await on_thread(self, self._resume_session, saved)
+            else:
+                self._resume_session(saved)
+            self._end_watch(by_rollback=True)
+
     async def run_transaction(self, function: Callable[[Connection], Awaitable[T]], *, timeout: float = 30) -> T:
         """Runs function(connection) in a transaction that begins IMMEDIATE, commits, and returns the function's result.
 
@@ -329,6 +357,13 @@ class Connection(BaseConnection):
             await self._make_ready()
             statement = await self._prepare(sql)
             return await on_thread(self, describe, statement.handle) if statement else StatementInfo([], read_only=True)
+
+    async def restrict(self, restriction: str) -> None:
+        """As restrict() of a connection that waits. Since 0.6.0."""
+        async with self._turn():
+            await self._make_ready()
+            await self._run("")  # waits for the requests that close rows
+            await on_thread(self, restrict, self._open(), restriction)
 
     def lease(self, name: str, *, seconds: float = 10, holder: str | None = None, timeout: float | None = None) -> Lease:
         """As lease() of a connection that waits. Use it in `async with`."""

@@ -20,12 +20,14 @@ from libdqlitepy._base import (
 from libdqlitepy._blocking import BlockingConnection
 from libdqlitepy._columns import Column, StatementInfo, describe, register_converter
 from libdqlitepy._cursor import BlockingCursor
-from libdqlitepy._fencing import leave_ended_grants, may_roll_back
+from libdqlitepy._fencing import leave_ended_grants, may_roll_back, refuse_late_work
 from libdqlitepy._inquiries import Inquiry, count_orphans
 from libdqlitepy._lease import BaseLease, Lease, LeaseStatus
 from libdqlitepy._library import Progress, check, lib, text, text_from
 from libdqlitepy._repeat import Repeats
+from libdqlitepy._restriction import restrict
 from libdqlitepy._row import TYPE_CODE, Row
+from libdqlitepy._state import ConnectionState, state_of
 from libdqlitepy._statement import Parameters, sql_bytes
 from libdqlitepy._values import PARSE_COLNAMES, PARSE_DECLTYPES, register_adapter
 from libdqlitepy._waiting import Request, interruptible, with_progress
@@ -61,6 +63,7 @@ __all__ = [
     "Binary",
     "Column",
     "Connection",
+    "ConnectionState",
     "Cursor",
     "DataError",
     "DatabaseError",
@@ -182,6 +185,7 @@ def connect(
         connection = Connection(opening.result().handle, options)
     if options.pragma:
         connection._run(options.pragma)
+        connection._keep_first_state()
     return connection
 
 
@@ -288,6 +292,30 @@ class Connection(BlockingConnection):
         if may_roll_back(self):
             self._rollback()
 
+    def reset(self) -> None:
+        """Rolls back, and discards all state that SQL has left (docs/using/pools.md). Since 0.6.0."""
+        self.resume(self._first_state)
+
+    def state(self) -> ConnectionState:
+        """Reports the state that statements have left, without a round trip. Since 0.6.0."""
+        return self._locked(self._state)
+
+    def _state(self) -> ConnectionState:
+        self._buffer_rows()
+        return state_of(self._open())
+
+    def resume(self, saved: str) -> None:
+        """Resets the connection, and continues the one with this `state().saved` as after a lost leader. Since 0.6.0."""
+        self._locked(self._resume, saved)
+
+    def _resume(self, saved: str) -> None:
+        if not may_roll_back(self):
+            refuse_late_work(self)
+        self._send_early()
+        self._buffer_rows()
+        self._resume_session(saved)
+        self._end_watch(by_rollback=True)
+
     def run_transaction(self, function: Callable[[Connection], T], *, timeout: float = 30) -> T:
         """Runs function(connection) in a transaction that begins IMMEDIATE, commits, and returns the function's result.
 
@@ -321,6 +349,17 @@ class Connection(BlockingConnection):
     def _describe(self, sql: str) -> StatementInfo:
         statement = self._prepare(sql)
         return describe(statement.handle) if statement else StatementInfo([], read_only=True)
+
+    def restrict(self, restriction: str) -> None:
+        """Limits all later SQL to the connection's database ("own_database"), or to reading it ("read_only").
+
+        Call it right after connect(). Nothing can loosen the restriction; see docs/using/restrictions.md. Since 0.6.0.
+        """
+        self._locked(self._restrict, restriction)
+
+    def _restrict(self, restriction: str) -> None:
+        self._ready(self._open(), only_reads=True)
+        restrict(self._open(), restriction)
 
     def lease(self, name: str, *, seconds: float = 10, holder: str | None = None, timeout: float | None = None) -> Lease:
         """Returns a candidate for a lease, which one holder in the cluster has at a time. Use it in `with`.
@@ -382,8 +421,9 @@ class Connection(BlockingConnection):
     ) -> None:
         """Makes the database a copy of a SQLite file, atomically. See docs/operating/backup.md.
 
-        A database with tables needs `replace`, and is first copied to `safety_copy`, which must not exist. A file above 480 MiB
-        replaces it only with `empty_first`: other connections then see an empty database until the restore is done.
+        A database with tables needs `replace`, and is first copied to `safety_copy`, which must not exist. Unless all members use
+        file mode, a file above 480 MiB replaces it only with `empty_first`: other connections then see an empty database
+        until the restore is done.
         """
         copy = None if safety_copy is None else text(safety_copy, "the safety copy")
         flags = bool(replace) | bool(empty_first) << 1

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from libdqlitepy._error_names import error_name
-
 # The library's codes, as include/dqlitepy.h describes them.
 OK, NOMEM, INVALID, NOTFOUND, MISUSE, NOLEADER, SHUTDOWN, STOPPED, INTERNAL = range(9)
 TIMEOUT, UNKNOWN, RETRY, TRANSACTION_LOST, INTERRUPTED, FULL, SETTINGS_LOST, STALE, LEASE_LOST = range(100, 109)
@@ -37,7 +35,9 @@ class Error(Exception):
     @property
     def sqlite_errorname(self) -> str | None:
         """The name of `sqlite_errorcode`, such as "SQLITE_CONSTRAINT_UNIQUE"; None if that is 0."""
-        return error_name(self.sqlite_errorcode) if self.sqlite_errorcode else None
+        from libdqlitepy._library import sqlite_code_name  # which imports this module
+
+        return sqlite_code_name(self.sqlite_errorcode) if self.sqlite_errorcode else None
 
     @property
     def outcome_unknown(self) -> bool:

@@ -27,6 +27,8 @@ def test_the_answers_are_true(connection):
         ("PRAGMA journal_mode", "journal_mode", "wal"),
         ("PRAGMA synchronous = OFF", None, None),
         ("PRAGMA synchronous", "synchronous", 2),
+        ("PRAGMA read_uncommitted = 0", None, None),
+        ("PRAGMA read_uncommitted", "read_uncommitted", 0),
         ("PRAGMA busy_timeout", "timeout", 10000),
         ("PRAGMA busy_timeout = 250", "timeout", 250),
         ("PRAGMA busy_timeout", "timeout", 250),
@@ -35,9 +37,9 @@ def test_the_answers_are_true(connection):
     ]:
         cursor = connection.execute(sql)
         assert (cursor.description and (cursor.description[0][0], cursor.fetchall())) == (name and (name, [(value,)])), sql
-    for sql in ("PRAGMA busy_timeout = soon", "PRAGMA journal_mode = WAL WAL", "PRAGMA locking_mode = EXCLUSIVE"):
+    for pragma in ("busy_timeout = soon", "journal_mode = WAL WAL", "locking_mode = EXCLUSIVE", "read_uncommitted = 1"):
         with pytest.raises(db.DatabaseError):
-            connection.execute(sql)
+            connection.execute(f"PRAGMA {pragma}")
 
 
 def test_in_scripts_and_on_the_handle_of_a_node(node, database, connection):

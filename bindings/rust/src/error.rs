@@ -127,6 +127,16 @@ impl Error {
         (self.code > ffi::SQL).then_some(self.sqlite_code)
     }
 
+    /// The name of [`sqlite_code`](Self::sqlite_code), such as `SQLITE_CONSTRAINT_UNIQUE`. Since 0.6.
+    #[must_use]
+    pub fn sqlite_code_name(&self) -> Option<&'static str> {
+        // SAFETY: the function returns NULL or a static string.
+        unsafe {
+            let name = ffi::dqlitepy_sqlite_code_name(self.sqlite_code()?);
+            (!name.is_null()).then(|| CStr::from_ptr(name).to_str().ok())?
+        }
+    }
+
     /// The effect of the failed call on the database.
     #[must_use]
     pub fn outcome(&self) -> Outcome {

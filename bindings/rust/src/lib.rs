@@ -36,8 +36,10 @@ mod node_extensions;
 mod node_options;
 mod pager;
 mod pages;
+mod pools;
 mod process;
 mod queue;
+mod restriction;
 mod rows;
 mod sessions;
 mod statement;
@@ -59,11 +61,13 @@ pub use node_extensions::ExtensionEntry;
 pub use node_options::{Bootstrap, LeaderPriority, Storage, Trailing};
 pub use pager::{Pager, PagerLock};
 pub use pages::{PAGE_SIZE, PageRun, Snapshot, Version};
+pub use pools::{Changes, ConnectionState};
 pub use process::{
     DefaultTimeout, LogLevel, MetricsFormat, engine_version, metrics, remove_log_callback, remove_log_callback_within,
     set_default_timeout, set_log_callback, version, version_number,
 };
 pub use queue::{Completion, Queue, QueuedRows, Reply, Token};
+pub use restriction::Restriction;
 pub use rows::{Row, RowIndex, Rows, Step};
 /// The crate of the JSON reports that [`Client::status`] and [`inspect_directory`] return.
 pub use serde_json;

@@ -19,15 +19,19 @@ pub struct Statement<'a> {
 }
 
 impl<'a> Statement<'a> {
+    pub(crate) fn owning(handle: u64) -> Self {
+        Self {
+            handle,
+            connection: PhantomData,
+        }
+    }
+
     /// Takes ownership of `handle`, which the library has prepared from the first `used` bytes of `sql`.
     pub(crate) fn new(handle: u64, sql: &str, used: u64) -> Result<Self> {
         if handle == 0 {
             return Err(Error::invalid("the text contains no statement"));
         }
-        let statement = Self {
-            handle,
-            connection: PhantomData,
-        };
+        let statement = Self::owning(handle);
         match sql.get(used as usize..) {
             Some(rest) if is_blank(rest) => Ok(statement),
             _ => Err(Error::invalid(

@@ -13,6 +13,9 @@ const HIDDEN: &str = "(not shown: it looks like a secret key)";
 /// The prefix of the secrets that `dqlitepy secret` generates.
 pub const TLS_SECRET_PREFIX: &str = "DQLITEPY-SECRET-";
 
+/// The prefix of the tokens that `dqlitepy token` prints: `{"typ":"JWT"` in base64.
+const TOKEN_PREFIX: &str = "eyJ0eXAiOiJKV1Qi";
+
 /// The prefixes of secret keys of the `age` encryption tool and its plugins.
 const AGE_PREFIXES: [&str; 2] = ["AGE-SECRET-KEY-", "AGE-PLUGIN-"];
 
@@ -80,7 +83,7 @@ pub fn file_name(path: &Path) -> Cow<'_, str> {
     text
 }
 
-/// Returns the message with all keys in PEM, base64 or age format replaced by a placeholder.
+/// Returns the message with all tokens, and all keys in PEM, base64 or age format, replaced by a placeholder.
 pub fn redact(message: &str) -> Cow<'_, str> {
     let (mut clean, mut copied, mut after_word) = (String::new(), 0, false);
     for (at, character) in message.char_indices() {
@@ -109,6 +112,9 @@ fn key_length(text: &str) -> Option<usize> {
     };
     if text.starts_with(TLS_SECRET_PREFIX) {
         return Some(span(text, |c| c.is_ascii_alphanumeric() || c == '-'));
+    }
+    if text.starts_with(TOKEN_PREFIX) {
+        return Some(span(text, |c| c.is_ascii_alphanumeric() || "-_.".contains(c)));
     }
     if AGE_PREFIXES.iter().any(has_prefix) {
         let length = span(text, |c| c.is_ascii_alphanumeric() || c == '-');

@@ -9,6 +9,26 @@ use memchr::{memchr, memchr_iter, memmem};
 /// The comment with which a client begins a SELECT whose functions write. The leader then runs it as a write.
 pub const ANNOUNCED_WRITE: &str = "/* dqlitepy: write */ ";
 
+/// PRAGMAs that change no connection state even when given a value. They either use the value only as an argument, as in
+/// `table_info(t)`, or store it in the database, as in `user_version = 1`.
+pub const STATELESS_PRAGMAS: [&str; 15] = [
+    "application_id",
+    "foreign_key_check",
+    "foreign_key_list",
+    "incremental_vacuum",
+    "index_info",
+    "index_list",
+    "index_xinfo",
+    "integrity_check",
+    "optimize",
+    "quick_check",
+    "table_info",
+    "table_list",
+    "table_xinfo",
+    "user_version",
+    "wal_checkpoint",
+];
+
 /// The leader's message for a SELECT that lacks `ANNOUNCED_WRITE`, and was stopped before its first write.
 pub const UNANNOUNCED_WRITE: &std::ffi::CStr =
     c"a function of this SELECT writes; nothing was changed. Run it between BEGIN IMMEDIATE and COMMIT";

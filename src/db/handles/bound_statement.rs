@@ -6,6 +6,7 @@ use std::time::Instant;
 use crate::client::WakeSlot;
 use crate::db::handles::rows::{ResultRows, start};
 use crate::db::handles::session::SharedSession;
+use crate::db::session::attempt::numbers;
 use crate::db::session::{Changes, Keep, Session};
 use crate::db::sql::value::check_count;
 use crate::db::sql::value::{Owned, check_total};
@@ -116,6 +117,32 @@ pub(crate) fn query(
     check_total(values, sql.text())?;
     let values = as_values(values)?;
     start(session, Arc::clone(sql), &values, Keep::Yes, begin)
+}
+
+pub(super) fn run(
+    session: &Arc<SharedSession>,
+    sql: &Arc<OwnedStatement>,
+    values: &[Owned],
+    begin: Option<&str>,
+) -> Result<ResultRows> {
+    let statement = sql.get();
+    if !matches!(statement.kind, Sql::Insert | Sql::Change) {
+        return Ok(query(session, sql, values, begin)?.with_changes(Some(Changes::default())));
+    }
+    if !statement.rows {
+        let changes = exec(session, sql, values, begin)?;
+        return Ok(ResultRows::empty(Arc::clone(session), Some(Arc::clone(sql))).with_changes(Some(changes)));
+    }
+    check_total(values, sql.text())?;
+    // A request that travels together with its BEGIN cannot ask for the counters.
+    if let Some(begin) = begin
+        && !session.in_transaction()?
+    {
+        session.exec(begin)?;
+    }
+    let rows = start(session, Arc::clone(sql), &as_values(values)?, Keep::AndCount, None)?;
+    let counters = rows.look(|part| Ok(part.counters()))?;
+    Ok(rows.with_changes(counters.map(|(rowid, count)| numbers(&statement, rowid, count))))
 }
 
 fn as_values(values: &[Owned]) -> Result<Vec<Value<'_>>> {

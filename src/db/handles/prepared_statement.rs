@@ -196,6 +196,12 @@ impl PreparedStatement {
         bound_statement::query(&self.session, &self.sql, &bound.values, bound.begin)
     }
 
+    /// Runs any statement. Unlike those of `query`, the rows also report its changes.
+    pub(crate) fn run(&self) -> Result<ResultRows> {
+        let bound = self.lock()?;
+        bound_statement::run(&self.session, &self.sql, &bound.values, bound.begin)
+    }
+
     /// Returns a copy of the statement with its current values, to be run later.
     pub(crate) fn with_values(&self) -> Result<BoundStatement> {
         let bound = self.lock()?;

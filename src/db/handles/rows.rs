@@ -11,12 +11,12 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::client::Conn;
 use crate::db::handles::session::SharedSession;
-use crate::db::session::Keep;
 use crate::db::session::attempt::receive_part;
 use crate::db::session::failure::{self, Failed, may_change};
 use crate::db::session::part::Part;
+use crate::db::session::{Changes, Keep};
 use crate::db::sql::value::TOO_BIG;
-use crate::db::sql::{OwnedStatement, statements};
+use crate::db::sql::{Kind as Sql, OwnedStatement, statements};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::memory;
@@ -24,6 +24,8 @@ use crate::metrics::Count;
 use crate::wire::{Malformed, Params, Value};
 
 const SQLITE_ERROR: i32 = 1;
+const UNCOUNTED: &str = "the statement has run, but its changes were not counted: that needs dqlitepy_statement_run, and with \
+                         RETURNING a leader that runs libdqlitepy 0.6 or later";
 const LATE: &str = "the rest of the rows did not come before the deadline";
 
 /// A callback that receives (row, column, value) for each fetched value. Rows count from 0 in each `fetch` call.
@@ -51,6 +53,8 @@ pub(crate) struct ResultRows {
     /// Whether the cursor is non-blocking. If so, `step` never waits for the server, and the caller calls `load` to receive more
     /// rows.
     loaded: AtomicBool,
+    /// The statement's changes, which count only if `Stream::has_succeeded`.
+    changes: Option<Changes>,
 }
 
 struct Stream {
@@ -61,6 +65,8 @@ struct Stream {
     /// The session's connection, borrowed until the last rows have arrived.
     conn: Option<Conn>,
     failed: Option<Error>,
+    /// Whether the last part has arrived, even if its rows were discarded.
+    has_succeeded: bool,
     /// The total size of the row messages received so far, in bytes.
     size: u64,
     /// Whether the result is being closed. Rows that still arrive are discarded and do not count towards the size limit.
@@ -102,6 +108,7 @@ pub(crate) fn start(
             size: part.size() as u64,
             part,
             ahead: VecDeque::new(),
+            has_succeeded: conn.is_none(),
             conn,
             failed: None,
             closing: false,
@@ -109,6 +116,7 @@ pub(crate) fn start(
         }),
         closing: AtomicBool::new(false),
         loaded: AtomicBool::new(false),
+        changes: None,
     })
 }
 
@@ -117,7 +125,7 @@ impl SharedSession {
     pub(crate) fn query(self: &Arc<Self>, sql: &str) -> Result<ResultRows> {
         let mut all = statements(sql);
         let Some(statement) = all.next() else {
-            return Ok(ResultRows::empty(Arc::clone(self)));
+            return Ok(ResultRows::empty(Arc::clone(self), None));
         };
         if all.next().is_some() {
             return Err(Error::sql(
@@ -130,13 +138,14 @@ impl SharedSession {
 }
 
 impl ResultRows {
-    /// Creates an empty result, for SQL text that contains no statement.
-    pub(crate) fn empty(session: Arc<SharedSession>) -> Self {
+    /// Creates an empty result, for a statement that has run without rows, or for a text without a statement.
+    pub(crate) fn empty(session: Arc<SharedSession>, sql: Option<Arc<OwnedStatement>>) -> Self {
         Self {
             number: next_number(),
             session,
             stream: Mutex::new(Stream {
-                sql: None,
+                sql,
+                has_succeeded: true,
                 part: Part::empty(),
                 ahead: VecDeque::new(),
                 conn: None,
@@ -147,7 +156,25 @@ impl ResultRows {
             }),
             closing: AtomicBool::new(false),
             loaded: AtomicBool::new(false),
+            changes: None,
         }
+    }
+
+    pub(super) fn with_changes(mut self, changes: Option<Changes>) -> Self {
+        self.changes = changes;
+        self
+    }
+
+    /// Returns the changes of a statement that has succeeded, and whether it is an INSERT that has changed rows.
+    pub(crate) fn changes(&self) -> Result<(Changes, bool)> {
+        let stream = self.lock()?;
+        if !stream.has_succeeded {
+            let unread = || Error::misuse("the statement has not ended: read its rows to their end first");
+            return Err(stream.failed.clone().unwrap_or_else(unread));
+        }
+        let changes = self.changes.ok_or_else(|| Error::misuse(UNCOUNTED))?;
+        let inserts = stream.sql.as_ref().is_some_and(|sql| sql.get().kind == Sql::Insert);
+        Ok((changes, inserts && changes.rows_affected > 0))
     }
 
     pub(crate) fn session(&self) -> &Arc<SharedSession> {
@@ -350,6 +377,7 @@ impl Stream {
             }
         }
         session.note_part(&self.part);
+        self.has_succeeded = self.part.is_last();
         match self.part.is_last() {
             true => session.rows_ended(conn),
             false => self.conn = Some(conn),

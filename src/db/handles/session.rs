@@ -13,6 +13,7 @@ use crate::db::session::foreign_keys::ForeignKeyMode;
 use crate::db::session::local_reads::{ReadMode, Reads};
 use crate::db::session::part::Part;
 use crate::db::session::replay::{LeaseCheck, replay_of_environment};
+use crate::db::session::reset::StateReport;
 use crate::db::session::{Changes, Session};
 use crate::db::sql::Statement;
 use crate::error::{Error, Kind, Result};
@@ -241,6 +242,9 @@ impl SharedSession {
                     "a session's lease cannot change inside a transaction: commit or roll back first",
                 ));
             }
+            if fence.is_some() {
+                core.check_may_fence()?;
+            }
             if matches!((&core.features.fence, &fence), (Some((old, _)), Some((new, _))) if old != new) {
                 return Err(Error::misuse(
                     "the session has another lease: clear that first, or use another session",
@@ -345,6 +349,17 @@ impl SharedSession {
     pub(crate) fn in_transaction(&self) -> Result<bool> {
         self.check_open()?;
         Ok(self.in_transaction.load(Ordering::Acquire))
+    }
+
+    /// Resets the session, and gives it the state `saved`. The empty text is the state of a new session.
+    pub(crate) fn resume(&self, saved: &str) -> Result<()> {
+        self.call(|core, deadline| core.resume(saved, deadline))?;
+        *self.last_error.lock() = None;
+        Ok(())
+    }
+
+    pub(crate) fn state(&self) -> Result<StateReport> {
+        self.call(|core, _| Ok(core.report_state()))
     }
 
     pub(crate) fn leader(&self) -> Result<String> {

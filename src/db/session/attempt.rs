@@ -113,7 +113,15 @@ impl Session {
         }
         let Prepared { db, id: stmt, .. } = self.prepared(statement, deadline)?;
         let request = Request::Query { db, stmt, params };
+        if keep == Keep::AndCount {
+            self.conn()?.count_changes_of_next();
+        }
         let Err(failed) = receive_part(self.conn()?, Some(&request), statement, part, deadline) else {
+            if keep == Keep::AndCount
+                && let Some((rowid, _)) = part.counters()
+            {
+                self.state.report_rowid(rowid);
+            }
             return Ok(());
         };
         if failed.wants_exec() {

@@ -56,13 +56,13 @@ impl Session {
         if let Some(address) = self.connector.own_node() {
             process.extend(host_mark(address.as_bytes()).map(char::from));
         }
+        let purpose = match self.role {
+            Role::Copy => OPEN_LOCAL,
+            Role::Main | Role::Spare => OPEN_WRITER,
+        };
         let opening = Arc::new(Opening {
             database: self.database.clone(),
-            flags: if self.role == Role::Copy {
-                OPEN_LOCAL
-            } else {
-                OPEN_WRITER
-            },
+            flags: purpose | self.restriction.open_flag(),
             process,
         });
         loop {
@@ -85,7 +85,10 @@ impl Session {
                 continue;
             }
             match opened? {
-                Response::Db { writer, .. } => {
+                Response::Db {
+                    writer, restriction, ..
+                } => {
+                    self.check_enforced(restriction, &address)?;
                     self.token = writer.map(Token::new);
                     conn.note_term(self.token.as_ref().map(Token::term));
                     self.state.move_on();

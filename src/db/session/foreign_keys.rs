@@ -6,6 +6,7 @@
 
 use std::time::Instant;
 
+use crate::db::session::saved::{Flag, Saved};
 use crate::db::session::{Attempt, Session};
 use crate::db::sql::{Kind as Sql, Statement, Variant};
 
@@ -52,6 +53,22 @@ impl ForeignKeys {
             ForeignKeyMode::KeepRows => self.is_requested_off || !self.is_switched_on,
             ForeignKeyMode::Off => true,
         }
+    }
+
+    pub(super) fn save(&self, saved: &mut Saved) {
+        saved.add_if(Flag::KeysRequestedOff, self.is_requested_off);
+        saved.add_if(Flag::KeysSwitchedOn, self.is_switched_on);
+        saved.add_if(Flag::KeysDefaultRead, self.has_read_default);
+    }
+
+    pub(super) fn resume(&mut self, saved: &Saved) {
+        *self = Self {
+            mode: self.mode,
+            is_requested_off: saved.has(Flag::KeysRequestedOff),
+            is_switched_on: saved.has(Flag::KeysSwitchedOn),
+            has_read_default: saved.has(Flag::KeysDefaultRead),
+            may_have_violations: false,
+        };
     }
 
     /// Records a successful statement.

@@ -21,6 +21,9 @@ mod outcome;
 pub(super) mod part;
 pub(super) mod pipeline;
 pub(super) mod replay;
+pub(super) mod reset;
+mod restriction;
+mod saved;
 pub(super) mod settings;
 mod state;
 pub(super) mod texts;
@@ -47,6 +50,7 @@ use crate::db::sql::{Kind as Sql, Statement, Variant, parameters, statements};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::metrics::{Call, Count, Metrics};
+use crate::statements::restriction::Restriction;
 use crate::wire::{Params, Rows, Value, Writer};
 use foreign_keys::{ForeignKeys, Switch};
 use lost_leaders::LostLeaders;
@@ -74,6 +78,7 @@ pub(crate) struct Session {
     connector: Arc<Connector>,
     database: String,
     role: Role,
+    restriction: Restriction,
     pub(super) conn: Option<Conn>,
     /// `Conn::is_abandoned` of the last connection that has ended.
     has_abandoned_leader: bool,
@@ -101,6 +106,8 @@ pub(crate) struct Session {
     wake: Arc<WakeSlot>,
     /// How long a statement waits for another session's transaction.
     pub(super) busy: Busy,
+    /// The value of `busy` that `set_busy` has chosen. A reset restores it after PRAGMA busy_timeout.
+    chosen_busy: Duration,
     /// The busy timeout that was last sent to the leader on this connection.
     pub(super) sent_busy_limit: Option<Duration>,
     /// What the caller has asked for, and what the present connection has.
@@ -140,6 +147,8 @@ enum Role {
 pub(super) enum Keep {
     No,
     Yes,
+    /// As `Yes`, for a write with RETURNING whose rows are to begin with its `Changes`.
+    AndCount,
 }
 
 impl Session {
@@ -161,11 +170,13 @@ impl Session {
             outlived: false,
             wake,
             busy: Busy::Retries(Duration::ZERO),
+            chosen_busy: Duration::ZERO,
             sent_busy_limit: None,
             features: Features::default(),
             sent_features: Features::default(),
             most: u64::MAX,
             role: Role::Main,
+            restriction: Restriction::Unrestricted,
             reads: Arc::default(),
             copy: None,
             copy_answered: false,
@@ -250,13 +261,14 @@ impl Session {
             Arc::clone(&self.wake),
         );
         sibling.busy = self.busy;
+        sibling.restriction = self.restriction;
         sibling.features.fence.clone_from(&self.features.fence);
         sibling.undecided = Arc::clone(&self.undecided);
         sibling
     }
 
     /// Returns a new session on the same database that ignores this session's interrupts. It is used to clean up after an
-    /// interrupt.
+    /// interrupt. It has no restriction, so it must run only the library's own SQL.
     pub(super) fn uninterrupted_sibling(&self) -> Self {
         let wake = Arc::default();
         let mut sibling = Self::new(Arc::new(self.connector.for_call(&wake)), self.database.clone(), wake);
@@ -279,6 +291,7 @@ impl Session {
     /// Sets how long a statement outside a transaction is retried while the database is locked.
     pub(super) fn set_busy(&mut self, busy: Duration) {
         self.busy = Busy::Retries(busy);
+        self.chosen_busy = busy;
     }
 
     /// Sets the maximum result size of one statement, in bytes.
@@ -460,7 +473,7 @@ impl Session {
         let keep = if self.skips_prepare(statement) { Keep::No } else { keep };
         let started = self.or_variant(statement, |session, statement| {
             session.run(statement, deadline, |session| {
-                if keep == Keep::Yes && !statement.controls_transaction() {
+                if keep != Keep::No && !statement.controls_transaction() {
                     session.check_count(statement, params, deadline)?;
                 }
                 let most = session.most;
@@ -648,6 +661,11 @@ impl Session {
                 true => Error::new(
                     Kind::Unknown,
                     format!("the transaction was being committed ({reason}). Call ROLLBACK, then look what is there"),
+                ),
+                false if reason == reset::RESUMED => Error::new(
+                    Kind::TransactionLost,
+                    "the transaction is gone with its session; nothing of it was kept, unless an earlier COMMIT got no answer. \
+                     Call ROLLBACK, then begin again",
                 ),
                 false => Error::new(
                     Kind::TransactionLost,

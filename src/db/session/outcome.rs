@@ -14,6 +14,7 @@ use crate::limits;
 use crate::memory;
 use crate::metrics::Count;
 use crate::receipts::{Outcome, Question};
+use crate::statements::restriction::Restriction;
 use crate::wire::{Request, Response, Writer};
 
 /// The interval at which a connection renews its `Token`. If the response to a write is lost, the session uses the token to look up
@@ -235,6 +236,10 @@ impl Session {
     fn inquirer(&self) -> Self {
         let mut inquirer = self.sibling();
         inquirer.undecided = Arc::default();
+        // The next leader may be too old for restrictions, and the inquirer runs no SQL of the caller. A reader's must not write.
+        if self.restriction == Restriction::OwnDatabase {
+            inquirer.restriction = Restriction::Unrestricted;
+        }
         inquirer
     }
 

@@ -100,6 +100,11 @@ impl Part {
         &mut self.body
     }
 
+    /// Returns the last rowid and the number of changed rows, if this message has them.
+    pub(crate) fn counters(&self) -> Option<(i64, u64)> {
+        Rows::counters(self.body())
+    }
+
     pub(crate) fn is_last(&self) -> bool {
         self.last
     }

@@ -1,4 +1,4 @@
-//! Sends a session's settings, and emulates the PRAGMAs that the dqlite server refuses: journal_mode, synchronous and busy_timeout.
+//! Sends a session's settings, and emulates the PRAGMAs that the dqlite server refuses, such as journal_mode and busy_timeout.
 //!
 //! Each one is replaced by a statement that returns the effective value, so the emulation works with leaders of any release.
 
@@ -61,14 +61,18 @@ impl Session {
             Some(Setting::SetJournalMode) => "SELECT 'wal' AS journal_mode".into(),
             // FULL: a commit returns when a majority has it on its disks.
             Some(Setting::GetSynchronous) => "SELECT 2 AS synchronous".into(),
+            Some(Setting::GetReadUncommitted) => "SELECT 0 AS read_uncommitted".into(),
             // SQLite ignores a PRAGMA that it does not know, and returns no rows.
-            Some(Setting::SetSynchronous) => "PRAGMA dqlitepy_nothing".into(),
-            Some(Setting::GetDataVersion) if self.replay.connections <= 1 => statement.text.into(),
+            Some(Setting::SetSynchronous | Setting::ClearReadUncommitted) => "PRAGMA dqlitepy_nothing".into(),
             // Each connection counts from the same value, which would hide the commits between two connections.
             Some(Setting::GetDataVersion) => {
                 const VERSIONS_PER_CONNECTION: u64 = 1_000_000_000;
-                let first = (self.replay.connections - 1).saturating_mul(VERSIONS_PER_CONNECTION);
-                format!("SELECT data_version + {first} AS data_version FROM pragma_data_version").into()
+                let reconnects = self.replay.connections.saturating_sub(1);
+                let skipped = reconnects.saturating_mul(VERSIONS_PER_CONNECTION);
+                match skipped.saturating_add(self.state.first_data_version) {
+                    0 => statement.text.into(),
+                    first => format!("SELECT data_version + {first} AS data_version FROM pragma_data_version").into(),
+                }
             }
             Some(Setting::BusyTimeout(time)) => {
                 format!("SELECT {} AS timeout", time.unwrap_or(self.busy.time()).as_millis()).into()

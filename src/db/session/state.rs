@@ -1,7 +1,8 @@
 //! Tracks a session's connection state, and restores it after a reconnect.
 
-use std::time::Instant;
+use std::time::{Instant, UNIX_EPOCH};
 
+use super::saved::{Flag, Saved};
 use super::{Attempt, Changes, Session};
 use crate::db::session::failure::{Failed, may_change, not_run, refused};
 use crate::db::sql::{Kind as Sql, Lifetime, Statement, statements};
@@ -24,12 +25,17 @@ pub(in crate::db) struct ConnectionState {
     reported_rowid: Option<i64>,
     /// Whether a statement has changed rows since the last reconnect.
     has_changed: bool,
+    /// Whether a write was attempted. Failed writes and some DDL change the counters too.
+    has_tried_write: bool,
     /// Whether a reconnect has reset the value of changes().
     lost_changes: bool,
     /// Whether a reconnect has reset the value of total_changes().
     lost_total: bool,
     /// Whether `pragmas` and `rowid` still have to be restored on the current connection.
     is_new: bool,
+    /// The offset of `PRAGMA data_version`. Each reset takes a new one from the clock, because a pool's user may compare the value
+    /// with that of another session, and because SQLite does not count the commits of this session's other users.
+    pub(super) first_data_version: u64,
 }
 
 /// The session's knowledge of the value of SQLite's last_insert_rowid().
@@ -46,6 +52,39 @@ enum Rowid {
 impl ConnectionState {
     pub(super) fn is_default(&self) -> bool {
         self.pragmas.is_empty() && !self.has_objects
+    }
+
+    pub(super) fn has_counters(&self) -> bool {
+        self.has_tried_write || matches!(self.rowid, Rowid::Known(_))
+    }
+
+    /// Saves the state as `move_on` would leave it.
+    pub(super) fn save(&self, saved: &mut Saved) {
+        saved.set_pragmas(&self.pragmas);
+        saved.add_if(Flag::LostObjects, self.has_objects);
+        saved.add_if(Flag::LostRowid, matches!(self.rowid, Rowid::Unreported | Rowid::Lost));
+        saved.add_if(Flag::LostChanges, self.has_changed || self.lost_changes);
+        saved.add_if(Flag::LostTotal, self.has_changed || self.lost_total);
+        if let Rowid::Known(rowid) = self.rowid {
+            saved.rowid = rowid;
+        }
+    }
+
+    pub(super) fn resumed(saved: Saved) -> Self {
+        Self {
+            has_objects: saved.has(Flag::LostObjects),
+            rowid: match saved.rowid {
+                _ if saved.has(Flag::LostRowid) => Rowid::Lost,
+                0 => Rowid::Zero,
+                rowid => Rowid::Known(rowid),
+            },
+            lost_changes: saved.has(Flag::LostChanges),
+            lost_total: saved.has(Flag::LostTotal),
+            is_new: true,
+            first_data_version: UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64,
+            pragmas: saved.pragmas,
+            ..Self::default()
+        }
     }
 
     pub(in crate::db) fn report_rowid(&mut self, rowid: i64) {
@@ -152,6 +191,7 @@ impl Session {
             self.prepare_for_replay(statement, deadline)?;
         }
         if may_change(statement) {
+            self.state.has_tried_write |= matches!(statement.kind, Sql::Insert | Sql::Change | Sql::Other);
             self.renew_token(deadline)
         } else {
             Ok(())

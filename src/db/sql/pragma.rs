@@ -2,29 +2,9 @@
 
 use std::time::Duration;
 
-use dqlitepy_common::sql::{Class, Token};
+use dqlitepy_common::sql::{Class, STATELESS_PRAGMAS, Token};
 
 use crate::db::sql::Name;
-
-/// PRAGMAs that change no connection state even when given a value. They either use the value only as an argument, as in
-/// `table_info(t)`, or store it in the database, as in `user_version = 1`.
-const HARMLESS: [&str; 15] = [
-    "application_id",
-    "foreign_key_check",
-    "foreign_key_list",
-    "incremental_vacuum",
-    "index_info",
-    "index_list",
-    "index_xinfo",
-    "integrity_check",
-    "optimize",
-    "quick_check",
-    "table_info",
-    "table_list",
-    "table_xinfo",
-    "user_version",
-    "wal_checkpoint",
-];
 
 /// Returns true if the PRAGMA changes a setting of its connection.
 pub(super) fn sets_connection<'a>(rest: impl Iterator<Item = Token<&'a str>>) -> bool {
@@ -32,8 +12,8 @@ pub(super) fn sets_connection<'a>(rest: impl Iterator<Item = Token<&'a str>>) ->
     for token in rest {
         match token.class {
             Class::Word | Class::Quoted | Class::String => name = Name(token.text),
-            Class::Open => return !HARMLESS.contains(&name.key().as_str()),
-            Class::Other if token.text == "=" => return !HARMLESS.contains(&name.key().as_str()),
+            Class::Open => return !STATELESS_PRAGMAS.contains(&name.key().as_str()),
+            Class::Other if token.text == "=" => return !STATELESS_PRAGMAS.contains(&name.key().as_str()),
             _ => {}
         }
     }
@@ -88,6 +68,8 @@ pub(in crate::db) enum Setting {
     SetJournalMode,
     GetSynchronous,
     SetSynchronous,
+    GetReadUncommitted,
+    ClearReadUncommitted,
     GetDataVersion,
     /// `PRAGMA busy_timeout`: None reads the timeout, and Some sets it.
     BusyTimeout(Option<Duration>),
@@ -123,6 +105,8 @@ pub(super) fn setting<'a>(rest: impl Iterator<Item = Token<&'a str>>) -> Option<
         ("synchronous", Some(level)) if is_one_of(&level, "0 1 2 3 off normal full extra on no yes false true") => {
             Some(Setting::SetSynchronous)
         }
+        ("read_uncommitted", None) => Some(Setting::GetReadUncommitted),
+        ("read_uncommitted", Some(value)) if is_one_of(&value, "0 off no false") => Some(Setting::ClearReadUncommitted),
         ("data_version", None) => Some(Setting::GetDataVersion),
         ("busy_timeout", None) => Some(Setting::BusyTimeout(None)),
         ("busy_timeout", Some(ms)) => {

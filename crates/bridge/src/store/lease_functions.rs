@@ -14,8 +14,6 @@ use crate::boundary::caught;
 use crate::since_boot;
 
 const LONGEST_TEXT: usize = 1024;
-/// The mark of a client that may only read (vendor/glue/connections/read_only_clients.c).
-const READER: &CStr = c"dqlitepy reader";
 
 struct Function {
     name: &'static CStr,
@@ -120,26 +118,34 @@ fn expire(file: &File, token: &[u8], length: Duration) -> bool {
     file.storage.store.leases.expire(token, length, since_boot())
 }
 
-/// Registers the functions, and returns SQLite's code.
+/// Registers the functions, and returns SQLite's code. Those whose name `is_allowed` rejects always fail.
 ///
 /// # Safety
 /// `conn` is an open connection.
-pub unsafe fn define(conn: *mut ffi::sqlite3) -> c_int {
+pub unsafe fn define(conn: *mut ffi::sqlite3, is_allowed: impl Fn(&[u8]) -> bool) -> c_int {
     let mut codes = FUNCTIONS.iter().map(|function| {
         let (name, count) = (function.name.as_ptr(), function.arguments);
         let (flags, data) = (
             ffi::SQLITE_UTF8 | ffi::SQLITE_DIRECTONLY,
             ptr::from_ref(function).cast_mut().cast(),
         );
+        let call = if is_allowed(function.name.to_bytes()) {
+            call
+        } else {
+            refuse
+        };
         // SAFETY: the caller's promise; name and data are static.
         unsafe { ffi::sqlite3_create_function_v2(conn, name, count, flags, data, Some(call), None, None, None) }
     });
     codes.find(|code| *code != ffi::SQLITE_OK).unwrap_or(ffi::SQLITE_OK)
 }
 
-unsafe extern "C" {
-    /// The crate's declarations are those of an older SQLite.
-    fn sqlite3_get_clientdata(conn: *mut ffi::sqlite3, name: *const std::ffi::c_char) -> *mut std::ffi::c_void;
+/// # Safety
+/// SQLite calls it as `define` has registered it.
+unsafe extern "C" fn refuse(context: *mut ffi::sqlite3_context, _: c_int, _: *mut *mut ffi::sqlite3_value) {
+    const MESSAGE: &CStr = c"a restricted session or a client that may only read cannot use leases and fences";
+    // SAFETY: the context is valid during the call, and SQLite copies the message.
+    caught(|| unsafe { ffi::sqlite3_result_error(context, MESSAGE.as_ptr(), -1) });
 }
 
 /// # Safety
@@ -175,10 +181,7 @@ unsafe fn evaluate(
             ffi::SQLITE_FCNTL_FILE_POINTER,
             (&raw mut main).cast(),
         );
-        let file = glue_file_of(main)
-            .as_mut()
-            .filter(|_| sqlite3_get_clientdata(conn, READER.as_ptr()).is_null());
-        let file = file.ok_or(c"a client that may only read cannot use leases and fences")?;
+        let file = glue_file_of(main).as_mut().ok_or(c"the database is not replicated")?;
         if function.needs_write_lock && !file.connection.has_write_lock() {
             return Err(c"this function needs a write transaction. Use BEGIN IMMEDIATE to start one");
         }

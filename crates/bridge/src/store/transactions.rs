@@ -186,6 +186,12 @@ extern "C" fn glue_file_has_joined_commits(file: &File) -> bool {
     or_fail_node(|| file.index.has_joined_commits)
 }
 
+/// The SQL function dqlitepy_lease_fence has set a fence.
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_has_lease_fence(file: &File) -> bool {
+    or_fail_node(|| !file.connection.lease.is_empty())
+}
+
 /// Lets the next transaction run on top of those that are not applied yet, or ends that. False: it has to wait for them.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_write_behind(file: &mut File, begins: bool) -> bool {

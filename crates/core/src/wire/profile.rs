@@ -23,6 +23,7 @@ const PLAIN: u64 = 8;
 const FENCES: u64 = 16;
 const HOLDS: u64 = 1 << 20;
 const GUESSES: u64 = 1 << 21;
+const HEADER_FLAGS: u64 = 1 << 22;
 const DELTAS: u64 = 1 << 18;
 const LEASES: u64 = 32;
 const LOCK_BEHIND: u64 = 64;
@@ -142,6 +143,7 @@ impl Profile {
             (true, FENCES),
             (true, HOLDS),
             (true, GUESSES),
+            (true, HEADER_FLAGS),
             (true, DELTAS),
             (self.serves_leases, LEASES),
             (self.orders_files, ORDERED_FILES),
@@ -189,6 +191,11 @@ impl Profile {
     /// The same for guessed locks, which yield to writers.
     pub fn offers_guesses(body: &[u8]) -> bool {
         Self::has_flag(body, GUESSES)
+    }
+
+    /// The same for the flags in a request's header.
+    pub fn offers_header_flags(body: &[u8]) -> bool {
+        Self::has_flag(body, HEADER_FLAGS)
     }
 
     fn has_flag(body: &[u8], flag: u64) -> bool {

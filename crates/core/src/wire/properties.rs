@@ -88,7 +88,16 @@ fn answers(n: u64, text: &[u8], entries: usize) -> Vec<(u8, u8, Vec<u8>, String)
             list(&|at| [word(n ^ at), string.clone(), word(role(at).into())].concat()),
             said(Response::Nodes(members)),
         ),
-        (4, 0, halves(n, 0), said(Response::Db { id: low, writer: None })),
+        (
+            4,
+            0,
+            halves(n, 0),
+            said(Response::Db {
+                id: low,
+                writer: None,
+                restriction: 0,
+            }),
+        ),
         (
             5,
             0,

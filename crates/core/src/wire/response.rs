@@ -161,6 +161,8 @@ pub enum Response<'a> {
         /// The id under which the leader stores the results of this connection's writes. Present only if the OPEN request asked
         /// for it and the leader supports that.
         writer: Option<Writer>,
+        /// The number of the restriction that the node enforces; 0 unless the request asked for one. [protocol 5.17]
+        restriction: u64,
     },
     /// The statement is prepared. `tail` is the byte offset of the SQL after the first statement. It is present only in version 1
     /// of the response's layout (schema 1).
@@ -344,7 +346,8 @@ fn fixed<'a>(code: u8, from: &mut Cursor<'a>) -> Result<Response<'a>, Malformed>
             from.u32("padding of the database id")?;
             Response::Db {
                 id,
-                writer: writer(from).ok(),
+                writer: writer(from).ok().filter(|writer| writer.id != 0),
+                restriction: from.u64("restriction").unwrap_or(0),
             }
         }
         kind::RESULT => Response::Result {

@@ -26,6 +26,8 @@ pub enum End {
 const MOST_COLUMNS: usize = 32767;
 /// Set in the column count if the descriptions of the columns follow their names.
 const DESCRIBED: u64 = 1 << 32;
+/// Set in the column count if the last rowid and the number of changed rows precede the names.
+const COUNTED: u64 = 1 << 33;
 
 /// A column's declared type, table and origin.
 type Description<'a> = [Option<&'a [u8]>; 3];
@@ -55,8 +57,11 @@ impl<'a> Rows<'a> {
     pub fn parse(body: &'a [u8]) -> Result<Self, Malformed> {
         let mut cursor = Cursor::new(body);
         let count = cursor.u64("column count")?;
+        if count & COUNTED != 0 {
+            cursor.bytes(16, "counters")?;
+        }
         // Each name takes a word or more.
-        let columns = match usize::try_from(count & !DESCRIBED) {
+        let columns = match usize::try_from(count & !(DESCRIBED | COUNTED)) {
             Ok(columns) if columns <= MOST_COLUMNS.min(cursor.rest().len() / 8) => columns,
             _ => return cursor.malformed("column count"),
         };
@@ -96,6 +101,14 @@ impl<'a> Rows<'a> {
             column: columns,
             end: None,
         }
+    }
+
+    /// Returns the last rowid and the number of changed rows, if the message has them.
+    pub fn counters(body: &[u8]) -> Option<(i64, u64)> {
+        let mut cursor = Cursor::new(body);
+        let mut word = || cursor.u64("counters").ok();
+        word().filter(|count| count & COUNTED != 0)?;
+        Some((word()?.cast_signed(), word()?))
     }
 
     /// Returns true if `body` is the last ROWS message of its result, without decoding the rows.

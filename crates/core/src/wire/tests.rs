@@ -173,7 +173,14 @@ fn responses_of_fixed_layout() {
     assert_eq!(reads(v::S01), says(&Response::Node { id: 1, address }));
     let heartbeat_ms = 15000;
     assert_eq!(reads(v::S02), says(&Response::Welcome { heartbeat_ms }));
-    assert_eq!(reads(v::S03), says(&Response::Db { id: 0, writer: None }));
+    assert_eq!(
+        reads(v::S03),
+        says(&Response::Db {
+            id: 0,
+            writer: None,
+            restriction: 0
+        })
+    );
     let result = Response::Result {
         last_insert_id: 1,
         rows_affected: 1,

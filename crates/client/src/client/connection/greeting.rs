@@ -104,6 +104,7 @@ impl Conn {
         let profile = Profile::decode(self.last_body()).map_err(|fault| garbled("LEADER", &fault))?;
         self.checks_fences = Profile::offers_fences(self.last_body());
         self.holds = Profile::offers_holds(self.last_body());
+        self.takes_flags = Profile::offers_header_flags(self.last_body());
         self.takes_deltas = Profile::offers_deltas(self.last_body());
         self.revokes_guesses = Profile::offers_guesses(self.last_body());
         self.locks_behind = Profile::offers_lock_behind(self.last_body());

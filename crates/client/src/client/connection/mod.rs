@@ -2,6 +2,7 @@
 
 mod ahead;
 pub(super) mod cluster_id;
+mod flags;
 mod greeting;
 pub(super) mod interrupt;
 pub(super) mod queries;
@@ -68,6 +69,9 @@ pub struct Conn {
     takes_deltas: bool,
     /// The same for SNAPSHOT_AT.
     pub holds: bool,
+    /// The same for flags in a request's header.
+    pub(crate) takes_flags: bool,
+    next_flags: u8,
     /// Whether the leader can answer instead. A call then gives up early enough to ask it.
     pub(crate) has_fallback: bool,
     /// Whether the last request runs a statement, whose silence is no sign of a fault.
@@ -149,6 +153,8 @@ impl Conn {
             revokes_guesses: false,
             takes_deltas: false,
             holds: false,
+            takes_flags: false,
+            next_flags: 0,
             has_fallback: false,
             runs_statement: false,
             is_abandoned: false,
@@ -221,6 +227,7 @@ impl Conn {
         }
         self.make_room_for(request)?;
         request.encode_when(when, &mut self.out);
+        self.put_flags();
         self.requests_queued += 1;
         Ok(())
     }
@@ -236,6 +243,7 @@ impl Conn {
         self.runs_statement = matches!(request, Request::Query { .. } | Request::QuerySql { .. });
         let size = request.room();
         self.out.try_reserve(size).map_err(|_| {
+            self.keep_unsent_reset();
             self.drop_queued();
             no_memory(false, size, request.name())
         })
@@ -333,6 +341,7 @@ impl Conn {
         }
         self.make_room_for(request)?;
         request.encode(&mut self.out);
+        self.put_flags();
         self.requests_queued += 1;
         if self.took_shortcut() {
             return Ok(());

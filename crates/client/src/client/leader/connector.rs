@@ -237,7 +237,9 @@ impl Connector {
         let local = self.dialer.local.as_ref();
         let local = local.ok_or_else(|| Error::misuse("there is no node in this process"))?;
         let address = local.address().to_owned();
-        Ok((Conn::counted(local.dial()?, Arc::clone(&self.dialer.metrics)), address))
+        let mut conn = Conn::counted(local.dial()?, Arc::clone(&self.dialer.metrics));
+        conn.takes_flags = true;
+        Ok((conn, address))
     }
 
     fn dial_host_node(&self, node: &HostNode, deadline: Instant) -> Result<Conn> {

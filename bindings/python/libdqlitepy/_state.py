@@ -1,0 +1,48 @@
+"""The state of a connection, for pools (docs/using/pools.md)."""
+
+from __future__ import annotations
+
+from ctypes import byref, c_int, c_void_p
+from typing import NamedTuple
+
+from libdqlitepy._library import check, lib, taken
+from libdqlitepy.errors import NotSupportedError
+
+_TRANSACTION, _TEMPORARY, _COUNTERS, _FOREIGN_KEYS_OFF = 1, 2, 4, 8
+
+
+class ConnectionState(NamedTuple):
+    """The state that statements have left in a connection."""
+
+    in_transaction: bool
+    """A transaction is open, or is lost and awaits its rollback."""
+    has_temporary_state: bool
+    """There are temporary objects, attached databases or settings that `saved` cannot restore."""
+    has_counters: bool
+    """last_insert_rowid(), changes() or total_changes() may be other than 0."""
+    foreign_keys_off: bool
+    """The latest PRAGMA foreign_keys has said OFF, even if SQLite has ignored it."""
+    saved: str
+    """The argument for resume()."""
+
+
+def has_states() -> bool:
+    return hasattr(lib, "dqlitepy_session_state")
+
+
+def require_states() -> None:
+    if not has_states():
+        raise NotSupportedError("reset(), state() and resume() need libdqlitepy 0.6 or later")
+
+
+def state_of(session: int) -> ConnectionState:
+    require_states()
+    flags, saved = c_int(), c_void_p()
+    check(lib.dqlitepy_session_state(session, byref(flags), byref(saved)))
+    return ConnectionState(
+        in_transaction=bool(flags.value & _TRANSACTION),
+        has_temporary_state=bool(flags.value & _TEMPORARY),
+        has_counters=bool(flags.value & _COUNTERS),
+        foreign_keys_off=bool(flags.value & _FOREIGN_KEYS_OFF),
+        saved=taken(saved.value) or "",
+    )

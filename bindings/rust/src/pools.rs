@@ -1,0 +1,98 @@
+//! Offers what connection pools and servers need to run other programs' SQL (docs/using/pools.md).
+
+use crate::call::{c_string, check, output, size, text_output};
+use crate::connection::Connection;
+use crate::error::Result;
+use crate::ffi;
+use crate::rows::Rows;
+use crate::statement::{Statement, count};
+
+/// The state that statements have left in a connection. Since 0.6.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ConnectionState {
+    /// A transaction is open, or is lost and awaits its rollback.
+    pub in_transaction: bool,
+    /// There are temporary objects, attached databases or settings that `saved` cannot restore.
+    pub has_temporary_state: bool,
+    /// `last_insert_rowid()`, `changes()` or `total_changes()` may be other than 0.
+    pub has_counters: bool,
+    /// The latest `PRAGMA foreign_keys` has said OFF, even if SQLite has ignored it.
+    pub foreign_keys_off: bool,
+    /// At most 2,048 bytes for [`Connection::resume`]. Empty for a new connection.
+    pub saved: String,
+}
+
+/// The changes of one statement. Since 0.6.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Changes {
+    /// The number of rows that an INSERT, UPDATE or DELETE has changed; 0 for other statements.
+    pub rows: u64,
+    /// The value of `last_insert_rowid()`, if the statement is an INSERT that has changed rows.
+    pub last_insert_rowid: Option<i64>,
+}
+
+impl Connection {
+    /// Rolls back, and discards all state that SQL has left. Prepared statements and the settings made by methods stay. Only the
+    /// rollback needs a round trip. Since 0.6.
+    pub fn reset(&self) -> Result<()> {
+        // SAFETY: the function takes any number.
+        check(unsafe { ffi::dqlitepy_session_reset(self.session) })
+    }
+
+    /// Reports the connection's state without a round trip. Since 0.6.
+    pub fn state(&self) -> Result<ConnectionState> {
+        let mut flags = 0;
+        // SAFETY: the place for the flags lives through the call, and the function writes a string for us to free.
+        let saved = unsafe { text_output(|out| ffi::dqlitepy_session_state(self.session, &raw mut flags, out)) }?;
+        Ok(ConnectionState {
+            in_transaction: flags & ffi::STATE_TRANSACTION != 0,
+            has_temporary_state: flags & ffi::STATE_TEMPORARY != 0,
+            has_counters: flags & ffi::STATE_COUNTERS != 0,
+            foreign_keys_off: flags & ffi::STATE_FOREIGN_KEYS_OFF != 0,
+            saved,
+        })
+    }
+
+    /// Resets the connection, and continues the one with this [`ConnectionState::saved`] as if that had lost its leader without
+    /// replay. The text need not be trusted. Since 0.6.
+    pub fn resume(&self, saved: &str) -> Result<()> {
+        let saved = c_string(saved, "the saved state")?;
+        // SAFETY: the string lives through the call.
+        check(unsafe { ffi::dqlitepy_session_resume(self.session, saved.as_ptr()) })
+    }
+
+    /// Prepares the first statement of a text, if it has any. Also returns the rest, which is empty unless another statement
+    /// follows. Since 0.6.
+    pub fn prepare_first<'s>(&self, sql: &'s str) -> Result<Option<(Statement<'_>, &'s str)>> {
+        let mut used = 0;
+        // SAFETY: the text has the given size, and both places live through the call.
+        let handle = output(|out| unsafe {
+            ffi::dqlitepy_session_prepare(self.session, sql.as_ptr().cast(), size(sql), out, &raw mut used)
+        })?;
+        Ok((handle != 0).then(|| (Statement::owning(handle), sql.get(used as usize..).unwrap_or_default())))
+    }
+}
+
+impl<'a> Statement<'a> {
+    /// Runs any statement with the bound values, for its rows and its [changes](Rows::changes). Since 0.6.
+    pub fn run(&mut self) -> Result<Rows<'a>> {
+        // SAFETY: `output` passes a writable place. Rows may outlive their statement.
+        output(|rows| unsafe { ffi::dqlitepy_statement_run(self.handle, rows) }).and_then(Rows::new)
+    }
+}
+
+impl Rows<'_> {
+    /// Returns the changes of [`Statement::run`], after the last row. Success proves that the statement has succeeded, even if its
+    /// rows have exceeded [`Connection::set_max_result`]. Since 0.6.
+    pub fn changes(&self) -> Result<Changes> {
+        let (mut rowid, mut rows, mut has_rowid) = (0, 0, 0);
+        // SAFETY: the places live through the call.
+        check(unsafe { ffi::dqlitepy_rows_changes(self.handle, &raw mut rowid, &raw mut rows, &raw mut has_rowid) })?;
+        Ok(Changes {
+            rows: count(rows),
+            last_insert_rowid: (has_rowid != 0).then_some(rowid),
+        })
+    }
+}

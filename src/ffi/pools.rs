@@ -1,0 +1,154 @@
+//! Exports the functions for connection pools and servers, which run other programs' SQL on shared sessions.
+
+use std::ffi::{c_char, c_int};
+
+use crate::db::{PreparedStatement, ResultRows, SharedSession};
+use crate::ffi::guard::{check_memory, guard_always_on, guard_on, with};
+use crate::ffi::{alloc, args, dqlitepy_handle, object, rows, rows_handle, statement};
+
+/// Flag of dqlitepy_session_state: a transaction is open, or is lost and awaits its ROLLBACK. Since 0.6.0.
+pub const DQLITEPY_STATE_TRANSACTION: c_int = 1;
+/// Flag of dqlitepy_session_state: there are temporary objects, attached databases or settings that the saved text cannot restore.
+/// Since 0.6.0.
+pub const DQLITEPY_STATE_TEMPORARY: c_int = 2;
+/// Flag of dqlitepy_session_state: last_insert_rowid(), changes() or total_changes() may be other than 0. Since 0.6.0.
+pub const DQLITEPY_STATE_COUNTERS: c_int = 4;
+/// Flag of dqlitepy_session_state: the latest PRAGMA foreign_keys has said OFF, even if SQLite has ignored it. Since 0.6.0.
+pub const DQLITEPY_STATE_FOREIGN_KEYS_OFF: c_int = 8;
+
+/// Prepares a session for its next user: rolls back, and discards temporary objects, attached databases, the settings of PRAGMAs,
+/// and the values of last_insert_rowid(), changes() and total_changes().
+///
+/// Statement handles and the settings made by functions of this header stay. See docs/using/pools.md.
+///
+/// @param session the session
+/// @note Blocks only to roll back a transaction, and while another thread uses the session.
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_TIMEOUT, DQLITEPY_SHUTDOWN, DQLITEPY_STOPPED or
+///   DQLITEPY_MISUSE (rows are still arriving). After a failure the session is not reset
+/// @since 0.6.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_session_reset(session: dqlitepy_handle) -> c_int {
+    guard_on(session, || object::<SharedSession>(session)?.resume(""))
+}
+
+/// Reports the state that statements have left in a session.
+///
+/// @param session the session
+/// @param flags_out receives a sum of DQLITEPY_STATE_TRANSACTION, DQLITEPY_STATE_TEMPORARY, DQLITEPY_STATE_COUNTERS and
+///   DQLITEPY_STATE_FOREIGN_KEYS_OFF; may be NULL
+/// @param saved_out receives a text of at most 2,048 bytes for dqlitepy_session_resume, which the caller frees with dqlitepy_free;
+///   NULL on failure. The text of a new session is empty
+/// @note Blocks only while another thread uses the session.
+/// @return as dqlitepy_session_reset
+/// @since 0.6.0
+///
+/// # Safety
+/// Both pointers are NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_session_state(
+    session: dqlitepy_handle,
+    flags_out: *mut c_int,
+    saved_out: *mut *mut c_char,
+) -> c_int {
+    guard_always_on(session, || {
+        // SAFETY: the caller's promise.
+        let (flags, saved) = unsafe { (args::optional_out(flags_out), args::out_text(saved_out, "saved_out")?) };
+        check_memory()?;
+        let state = object::<SharedSession>(session)?.state()?;
+        *saved = alloc::handed_over(state.saved.into_bytes())?;
+        let all = [
+            (state.in_transaction, DQLITEPY_STATE_TRANSACTION),
+            (state.has_temporary_state, DQLITEPY_STATE_TEMPORARY),
+            (state.has_counters, DQLITEPY_STATE_COUNTERS),
+            (state.foreign_keys_off, DQLITEPY_STATE_FOREIGN_KEYS_OFF),
+        ];
+        args::set(
+            flags,
+            all.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum(),
+        );
+        Ok(())
+    })
+}
+
+/// Resets a session, and lets it continue another one as if that had lost its connection without replay.
+///
+/// PRAGMAs and last_insert_rowid() are restored. Lost counters and temporary state cause DQLITEPY_SETTINGS_LOST once. If a
+/// transaction was open, statements fail until ROLLBACK.
+///
+/// @param session the session
+/// @param saved a text of dqlitepy_session_state, from any process. A forged one can do no more than SQL on this session
+/// @note Blocks as dqlitepy_session_reset.
+/// @return as dqlitepy_session_reset; DQLITEPY_INVALID also if the text is malformed
+/// @since 0.6.0
+///
+/// # Safety
+/// `saved` is NULL or a NUL-terminated string.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_session_resume(session: dqlitepy_handle, saved: *const c_char) -> c_int {
+    guard_on(session, || {
+        // SAFETY: the caller's promise.
+        let saved = unsafe { args::text(saved, "saved") }?;
+        object::<SharedSession>(session)?.resume(saved)
+    })
+}
+
+/// Runs any statement with its bound values, as dqlitepy_statement_query does, and also counts its changes for
+/// dqlitepy_rows_changes. The result of a statement without rows has no columns.
+///
+/// @param statement the statement
+/// @param rows_out receives the rows, which the caller closes with dqlitepy_rows_close; 0 on failure
+/// @note Blocks as dqlitepy_session_exec.
+/// @return as dqlitepy_statement_exec
+/// @since 0.6.0
+///
+/// # Safety
+/// `rows_out` is NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_statement_run(statement: dqlitepy_handle, rows_out: *mut dqlitepy_handle) -> c_int {
+    // SAFETY: the caller's promise.
+    guard_on(
+        statement,
+        with(unsafe { args::out(rows_out, "rows_out") }, |out| {
+            *out = rows_handle(statement::statement(statement, PreparedStatement::run)?)?;
+            Ok(())
+        }),
+    )
+}
+
+/// Returns the changes of dqlitepy_statement_run, after the last row. Success proves that the statement has succeeded, even if a
+/// step has failed because of dqlitepy_session_set_max_result.
+///
+/// @param rows the rows
+/// @param last_insert_id_out receives last_insert_rowid() if the statement is an INSERT that has changed rows, and otherwise 0;
+///   may be NULL
+/// @param rows_affected_out receives the number of rows that this INSERT, UPDATE or DELETE has changed; 0 for other statements;
+///   may be NULL
+/// @param has_id_out receives 1 if the statement is an INSERT that has changed rows, and otherwise 0; may be NULL
+/// @note Does not block.
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, the error that has ended the rows, or DQLITEPY_MISUSE (rows are still
+///   arriving, another function has returned them, or a statement with RETURNING ran on a leader before 0.6)
+/// @since 0.6.0
+///
+/// # Safety
+/// The pointers are NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_rows_changes(
+    rows: dqlitepy_handle,
+    last_insert_id_out: *mut i64,
+    rows_affected_out: *mut i64,
+    has_id_out: *mut c_int,
+) -> c_int {
+    guard_always_on(rows, || {
+        // SAFETY: the caller's promise.
+        let (numbers, has_id) = unsafe {
+            (
+                args::Numbers::new(last_insert_id_out, rows_affected_out),
+                args::optional_out(has_id_out),
+            )
+        };
+        let (changes, has_inserted) = rows::rows(rows, ResultRows::changes)?;
+        numbers.set(changes);
+        args::set(has_id, has_inserted.into());
+        Ok(())
+    })
+}
