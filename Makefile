@@ -5,7 +5,7 @@ CARGO := scripts/cargo
 .NOTPARALLEL:
 .PHONY: all lib static header docs demo check test test-long asan cluster-test simulate storm soak power-loss peer-test setup fmt clean distclean help
 .PHONY: bench bench-peer bench-micro bench-instructions bench-growth bench-reads bench-extension bench-tls bench-failover bench-network bench-counts hot-functions
-.PHONY: bench-python python-module bench-wagtail cures leave-one-out fuzz-short fuzz kill9 valgrind tsan
+.PHONY: bench-http bench-python python-module bench-wagtail cures leave-one-out fuzz-short fuzz kill9 valgrind tsan
 .PHONY: shell wheel manylinux crate dist python-test install uninstall deb arm64 check-install upgrade lint demo-run test-full help-all
 
 all: lib ## the shared library (default)
@@ -161,6 +161,9 @@ bench-python: setup lib python-module ## the Python driver against sqlite3, aios
 	[ -e build/bench/python ] || build/venv/bin/python -m pip install --quiet --no-deps --target build/bench/python \
 	  aiosqlite==0.22.1 psycopg==3.3.11 psycopg-binary==3.3.11
 	build/venv/bin/python benches/python_driver.py
+
+bench-http: setup shell ## SQL over HTTP against native sessions and etcd's gateway, with targets; HTTP="--etcd PATH"
+	build/venv/bin/python benches/http_sql.py $(HTTP)
 
 bench-tls: setup shell ## what TLS costs against plain TCP, also when the leader is lost
 	build/venv/bin/python benches/tls.py

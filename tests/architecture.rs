@@ -69,6 +69,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "pages",
             "receipts",
             "freshness",
+            "statements",
             "page_cache",
         ],
     ),

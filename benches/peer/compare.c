@@ -2,6 +2,8 @@
  * Runs the commands on its standard input (see compare.py).
  *   compare node ID PORT DIR   one node of libdqlitepy on loopback, with the load in the same process
  *   compare etcd PORT          a small gRPC client for one etcd member on loopback
+ *   compare client ADDRESSES   sessions to the nodes of other processes
+ *   compare http HOST PORT REQUEST EXPECTED   repeats this HTTP request, whose answer must contain the expected text
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -32,6 +34,8 @@ struct worker {
 static struct worker workers[MOST];
 static dqlitepy_handle node;
 static int etcd_port;
+static const char *addresses, *http_request, *http_expected;
+static struct sockaddr_in server;
 static enum work work;
 static double end;
 static atomic_long next_key = 1;
@@ -54,9 +58,14 @@ static double now(void)
 
 /* ---- libdqlitepy ---- */
 
+static void open_session(dqlitepy_handle *session)
+{
+	CHECK(!(addresses ? dqlitepy_session_open_addresses(addresses, "bench.db", session) : dqlitepy_session_open(node, "bench.db", session)));
+}
+
 static void sql_open(struct worker *w)
 {
-	CHECK(!dqlitepy_session_open(node, "bench.db", &w->session));
+	open_session(&w->session);
 	CHECK(!dqlitepy_session_prepare(w->session, "INSERT INTO bench(a, b) VALUES (?, ?)", -1, &w->insert, NULL));
 	CHECK(!dqlitepy_session_prepare(w->session, "SELECT a, b FROM bench WHERE id = ?", -1, &w->select, NULL));
 }
@@ -105,6 +114,52 @@ static void sql_count(dqlitepy_handle session)
 	printf("%lld\n", (long long)count);
 }
 
+/* ---- HTTP/1.1 on connections that stay open ---- */
+
+static void set_server(const char *host, int port)
+{
+	server = (struct sockaddr_in){ .sin_family = AF_INET, .sin_port = htons(port), .sin_addr.s_addr = inet_addr(host) };
+}
+
+static void tcp_open(struct worker *w)
+{
+	int yes = 1;
+	w->fd = socket(AF_INET, SOCK_STREAM, 0);
+	CHECK(!connect(w->fd, (struct sockaddr *)&server, sizeof server) && !setsockopt(w->fd, IPPROTO_TCP, TCP_NODELAY, &yes, sizeof yes));
+}
+
+static bool is_whole_answer(const char *text)
+{
+	static const char header[] = "content-length:";
+	const char *gap = strstr(text, "\r\n\r\n"), *length = strcasestr(text, header);
+	if (!gap)
+		return false;
+	/* A chunked body ends with another empty line. */
+	return length ? strlen(gap + 4) == strtoul(length + strlen(header), NULL, 10) : strstr(gap + 4, "\r\n\r\n") != NULL;
+}
+
+/* Replaces ######## in the request by a new number. */
+static void http_once(struct worker *w, int64_t n)
+{
+	(void)n;
+	char text[4096];
+	int before = (int)strcspn(http_request, "#");
+	int size = http_request[before] ?
+			   snprintf(text, sizeof text, "%.*s%ld%s", before, http_request, 10000000 + next_key++, http_request + before + 8) :
+			   snprintf(text, sizeof text, "%s", http_request);
+	CHECK(size < (int)sizeof text && write(w->fd, text, size) == size);
+	size_t have = 0;
+	do {
+		ssize_t got = read(w->fd, text + have, sizeof text - 1 - have);
+		CHECK(got > 0);
+		text[have += got] = 0;
+	} while (!is_whole_answer(text));
+	if (!strstr(text, http_expected)) {
+		fprintf(stderr, "compare: unexpected answer: %s\n", text);
+		_exit(1);
+	}
+}
+
 /* ---- etcd: unary gRPC over HTTP/2, one call at a time on each connection ---- */
 
 enum { DATA = 0, HEADERS = 1, RESET = 3, SETTINGS = 4, PING = 6, GOAWAY = 7, WINDOW = 8 };
@@ -119,11 +174,8 @@ static ssize_t frame(unsigned char *out, int type, int flags, uint32_t stream, c
 
 static void etcd_open(struct worker *w)
 {
-	struct sockaddr_in to = { .sin_family = AF_INET, .sin_port = htons(etcd_port), .sin_addr.s_addr = htonl(INADDR_LOOPBACK) };
 	unsigned char out[64] = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-	int yes = 1;
-	w->fd = socket(AF_INET, SOCK_STREAM, 0);
-	CHECK(!connect(w->fd, (struct sockaddr *)&to, sizeof to) && !setsockopt(w->fd, IPPROTO_TCP, TCP_NODELAY, &yes, sizeof yes));
+	tcp_open(w);
 	ssize_t size = 24 + frame(out + 24, SETTINGS, 0, 0, "", 0);
 	size += frame(out + size, WINDOW, 0, 0, "\x70\0\0\0", 4);
 	CHECK(write(w->fd, out, size) == size);
@@ -171,7 +223,7 @@ static void *loop(void *data)
 	struct worker *w = data;
 	w->count = 0;
 	for (double start; (start = now()) < end; w->count++) {
-		(etcd_port ? etcd_once : sql_once)(w, (int64_t)w->count);
+		(http_request ? http_once : etcd_port ? etcd_once : sql_once)(w, (int64_t)w->count);
 		float took = (float)((now() - start) * 1e6);
 		if (w->count == w->room)
 			w->times = realloc(w->times, (w->room = 2 * w->room + 4096) * sizeof(float));
@@ -190,10 +242,10 @@ static void measure(int threads, double seconds)
 	for (int i = 0; i < threads; i++) {
 		struct worker *w = &workers[i];
 		if (!w->session && !w->fd)
-			(etcd_port ? etcd_open : sql_open)(w);
+			(http_request ? tcp_open : etcd_port ? etcd_open : sql_open)(w);
 		int mode = work == WRITE ? DQLITEPY_READ_LEADER :
 					   DQLITEPY_READ_LOCAL_ONLY | (work == LOCAL ? DQLITEPY_READ_BOUNDED : DQLITEPY_READ_LINEARIZABLE);
-		CHECK(etcd_port || !dqlitepy_session_set_read_mode(w->session, mode, work == LOCAL ? 5000 : 0));
+		CHECK(!w->session || !dqlitepy_session_set_read_mode(w->session, mode, work == LOCAL ? 5000 : 0));
 	}
 	double began = now();
 	size_t total = 0;
@@ -219,8 +271,16 @@ int main(int argc, char **argv)
 	char address[32], members[96], line[96], word[32];
 	dqlitepy_handle session = 0;
 	setvbuf(stdout, NULL, _IOLBF, 0);
-	if (argc == 3) {
+	if (argc == 6) {
+		set_server(argv[2], atoi(argv[3]));
+		http_request = argv[4];
+		http_expected = argv[5];
+	} else if (argc == 3 && !strcmp(argv[1], "client")) {
+		addresses = argv[2];
+		open_session(&session);
+	} else if (argc == 3) {
 		etcd_port = atoi(argv[2]);
+		set_server("127.0.0.1", etcd_port);
 		next_key = ROWS + 1;
 	} else {
 		CHECK(argc == 5);
@@ -228,7 +288,7 @@ int main(int argc, char **argv)
 		sprintf(address, "127.0.0.1:%d", port + id);
 		sprintf(members, "127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d", port + 1, port + 2, port + 3);
 		CHECK(!dqlitepy_node_create_with_cluster(id, address, argv[4], members, &node) && !dqlitepy_node_start(node));
-		CHECK(!dqlitepy_session_open(node, "bench.db", &session));
+		open_session(&session);
 	}
 	puts("up");
 	while (fgets(line, sizeof line, stdin)) {

@@ -53,9 +53,10 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     (
         "program/serve",
         &[
-            "rust", "backup", "base", "cluster", "common", "connect", "files", "folder",
+            "rust", "backup", "base", "cluster", "common", "connect", "files", "folder", "hrana",
         ],
     ),
+    ("program/hrana", &["rust", "base", "cluster", "common", "connect"]),
     (
         "program/changes",
         &["rust", "backup", "base", "common", "connect", "files", "folder", "rows"],
@@ -80,6 +81,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "features",
             "files",
             "folder",
+            "hrana",
             "mount",
             "repl",
             "serve",
@@ -137,6 +139,7 @@ fn only_commands_parse_arguments_and_write_to_stdout() {
         "changes",
         "cluster",
         "connect",
+        "hrana",
         "repl",
         "serve",
         "supervisor",

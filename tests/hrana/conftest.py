@@ -7,12 +7,6 @@ pytest.register_assert_rewrite("hrana.raw", "hrana.model")
 from .servers import SqlCluster, new_database  # noqa: E402
 
 
-def pytest_itemcollected(item):
-    """Gives the cases of a module that share members to one worker, so that these start once."""
-    if {"member", "running_trio"} & set(item.fixturenames):
-        item.add_marker(pytest.mark.xdist_group(item.module.__name__))
-
-
 @pytest.fixture(scope="module")
 def member(tmp_path_factory):
     """One member for all tests of a module, which must leave it running."""

@@ -69,6 +69,17 @@ class SqlCluster(Cluster):
         self.settle()
         return self
 
+    def wait_for_sessions(self, database, state, count=1):
+        """Returns these sessions, as `dqlitepy sessions` lists them."""
+        import libdqlitepy
+
+        def found():
+            with libdqlitepy.Client([it.address for it in self.nodes if it.alive]) as client:
+                sessions = [it for it in client.sessions().sessions if (it.database, it.state) == (database, state)]
+            return len(sessions) >= count and sessions
+
+        return wait_until(found, 20, f"{count} sessions are {state}")
+
     def token(self, database="app.db", read_only=False):
         options = (f"--database={database}", *["--read-only"] * read_only)
         if options not in self.tokens:

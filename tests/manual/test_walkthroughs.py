@@ -1,4 +1,4 @@
-"""The README's commands, "First steps" and the tutorial work as a reader pastes them, and print what they say.
+"""The README's commands, "First steps", the tutorial and "SQL over HTTP" work as a reader pastes them, and print what they say.
 
 The `sh` blocks of a page run in one bash, in a network of their own. A `text` block directly after one is its output.
 """
@@ -15,6 +15,7 @@ from support.tools import need
 
 STEP = re.compile(r"^```sh\n(.*?)^```\n(?:\n```text\n(.*?)^```$)?", re.DOTALL | re.MULTILINE)
 HAPROXY = ROOT / "build/programs/haproxy"
+HTTP_CLIENTS = ROOT / "build/http-clients"
 END_OF_STEP = "-- end of step"
 # The namespace of process ids ends whatever a failed run leaves behind.
 SANDBOX = ["unshare", *([] if os.geteuid() == 0 else ["-r"]), "--net", "--pid", "--mount-proc", "--kill-child"]
@@ -26,6 +27,9 @@ def paste(script, folder):
         pytest.skip("this system allows no namespaces")
     if "haproxy " in script:
         need(HAPROXY / "complete")
+    if "npm install" in script:
+        need("node", HTTP_CLIENTS / "package-lock.json")
+        script = f"npm() {{ ln -s '{HTTP_CLIENTS}/node_modules'; }}\n{script}"  # the sandbox reaches no registry
     path = os.pathsep.join(map(str, [PROGRAM.parent, Path(sys.executable).parent, HAPROXY / "usr/sbin", os.environ["PATH"]]))
     libraries = os.pathsep.join(map(str, HAPROXY.glob("usr/lib/*-gnu*")))
     variables = {"PATH": path, "LD_LIBRARY_PATH": libraries, "TMPDIR": str(folder), "HOME": str(folder)}
@@ -48,7 +52,7 @@ def paste(script, folder):
             print(f"---- {log}\n{log.read_text()}")
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/using/getting-started.md", "docs/using/tutorial.md"])
+@pytest.mark.parametrize("page", ["README.md", "docs/using/getting-started.md", "docs/using/tutorial.md", "docs/using/http.md"])
 @pytest.mark.parametrize("times", [1, pytest.param(2, marks=pytest.mark.long)], ids=["once", "twice"])
 def test_the_commands_work(page, times, tmp_path):
     steps = STEP.findall((ROOT / page).read_text()) * times

@@ -1,4 +1,4 @@
-//! Finds, reads and writes the configuration file. Its keys are the long options of `run`, and `program`.
+//! Finds, reads and writes the configuration file. Its keys are the long options of `run` and `serve`, and `program`.
 
 use std::env;
 use std::fs;
@@ -10,20 +10,25 @@ use clap::{Arg, ArgAction, Args, Command};
 use dqlitepy_base::failure::{Failure, Result, file_failed, quoted};
 use dqlitepy_common::setting::with_home;
 use dqlitepy_folder::protocol::DEFAULT_DIRECTORY;
+use dqlitepy_hrana::SqlOptions;
 use dqlitepy_supervisor::Run;
 use toml::{Table, Value};
 
 pub(crate) const VARIABLE: &str = "DQLITEPY_CONFIG";
 const DEFAULT: &str = "/etc/dqlitepy/dqlitepy.toml";
 const LONGEST: u64 = 1 << 20;
-pub(crate) const PATHS: [&str; 6] = [
+pub(crate) const PATHS: [&str; 8] = [
     "databases",
     "dir",
     "tls-secret",
     "backup",
     "restore-from",
     "restore-identity",
+    "sql-cert",
+    "sql-key",
 ];
+pub(crate) const SQL_NEEDS_SERVE: &str =
+    "only `dqlitepy serve` answers SQL over HTTP, because the program of `run` may assume that it is the only writer";
 
 /// Where the file is, or would be.
 pub(crate) struct Place {
@@ -117,7 +122,27 @@ pub(crate) fn options() -> Vec<Arg> {
     run.get_arguments()
         .filter(|it| it.get_id() != "attach")
         .cloned()
+        .chain(sql_options())
         .collect()
+}
+
+/// Returns the options that `serve` has and `run` refuses.
+pub(crate) fn sql_options() -> Vec<Arg> {
+    let serve = SqlOptions::augment_args(Command::new("serve"));
+    serve.get_arguments().cloned().collect()
+}
+
+/// Refuses the settings of SQL over HTTP for a node with a program. `has_variable` says whether a variable is set.
+pub(crate) fn refuse_sql(settings: &Settings, has_variable: impl Fn(&str) -> bool) -> Result<()> {
+    for option in sql_options() {
+        let (key, variable) = (key_of(&option), option.get_env().unwrap_or_default().to_string_lossy());
+        if settings.has(key) || has_variable(&variable) {
+            return Err(Failure::new(format!(
+                "{SQL_NEEDS_SERVE}. What to do: remove the setting {key}, or the variable {variable}"
+            )));
+        }
+    }
+    Ok(())
 }
 
 pub(crate) fn key_of(option: &Arg) -> &str {
@@ -225,7 +250,7 @@ impl Settings {
         let (Some((old, old_port)), Some((new, port))) = (former.rsplit_once(':'), address.rsplit_once(':')) else {
             return;
         };
-        for key in ["bind", "http", "check"] {
+        for key in ["bind", "http", "sql", "check"] {
             let Some(value) = self.get(key) else { continue };
             let (scheme, rest) = value.split_at(value.find("://").map_or(0, |at| at + 3));
             if let Some(rest) = rest.strip_prefix(old).filter(|rest| rest.starts_with([':', '/'])) {

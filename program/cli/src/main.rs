@@ -7,6 +7,7 @@
 //! | SQL and dot commands | program/repl |
 //! | `status`, `sessions`, `end`, `add`, `remove`, `assign`, `transfer`, `activate` | program/cluster |
 //! | `serve` | program/serve |
+//! | `token`, and `--sql` of `serve` | program/hrana |
 //! | `run`, `folder` | program/run/supervisor |
 //! | `diff`, `undo`, `changes` | program/changes |
 //! | `backup`, `restore`, `databases`, `delete` | `commands::backup`, on top of program/backup |
@@ -112,6 +113,7 @@ fn dispatch(invocation: invocation::Invocation) -> Result<i32> {
         Some(Command::HostTrial(trial)) => Ok(trial.run()),
         Some(Command::Completions { shell }) => manual::completions(shell),
         Some(Command::Certs(options)) => certs::certs(&options),
+        Some(Command::Token(options)) => dqlitepy_hrana::print_token(&options),
         Some(Command::Marker(options)) => marker::create(&options),
         Some(Command::Convert(options)) => marker::convert(&options),
         Some(Command::Manual) => manual::write(),

@@ -27,6 +27,9 @@ pub struct Note {
     pub has_bad_secret: bool,
     /// The name of the systemd unit.
     pub unit: Option<String>,
+    /// Where other members send SQL over HTTP. Without a host, it is that of the node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sql: Option<String>,
 }
 
 #[derive(Clone, Default, Deserialize, Serialize)]

@@ -85,6 +85,11 @@ impl Authority {
         Ok(Self { certificate, issuer })
     }
 
+    /// Returns its key as PKCS #8, for signing tokens.
+    pub fn private_key(&self) -> &[u8] {
+        self.issuer.key().serialized_der()
+    }
+
     /// Returns a certificate for `key`, as PEM. Without `days` it does not expire.
     pub fn sign(&self, kind: &Kind, title: &str, names: &[String], key: &KeyPair, days: Option<u32>) -> Result<String> {
         let mut params = params(names, title, days)?;

@@ -23,6 +23,6 @@ pub use marker::Marker;
 pub use paths::Paths;
 pub use publisher::following_identity;
 pub use replace::{copy_name, replace};
-pub use session::{Connection, client, exists, milliseconds, open, session, text_rows};
+pub use session::{Connection, check_database_name, client, exists, milliseconds, open, session, text_rows};
 pub use tls_secret::{SECRET_VARIABLE, SHARED_NAME, TlsSecret, TlsSecrets};
 pub use waiting::LeaderWatch;

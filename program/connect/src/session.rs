@@ -92,3 +92,14 @@ pub fn exists(session: &Session) -> Result<bool> {
     }
     Ok(false)
 }
+
+/// Repeats the library's rules, which it applies only when it opens the database.
+pub fn check_database_name(name: &str) -> Result<()> {
+    if name.len() > 200 || name.contains(['/', ':', '?']) || name.ends_with("-wal") || name.ends_with("-journal") {
+        return Err(Failure::new(format!(
+            "{name:?} is no name for a database: a name has at most 200 bytes, no '/', ':' or '?', and does not end in -wal or \
+             -journal. What to do: choose one with --database"
+        )));
+    }
+    Ok(())
+}

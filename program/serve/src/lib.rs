@@ -13,6 +13,7 @@ mod options;
 mod secret;
 mod server;
 mod service;
+mod sql;
 mod status;
 
 use std::sync::Arc;
@@ -35,9 +36,11 @@ const CHECK: Duration = Duration::from_secs(10);
 
 /// Runs a node until a signal ends it, or until it fails.
 pub fn serve(options: &Serve) -> Result<i32> {
+    sql::check(options)?;
     let mut server = Server::new(&options.directory, &options.node)?;
     let events = events::listen(Arc::clone(&server.service))?;
-    let is_started = match server.start() {
+    let mut sql = None;
+    let is_started = match server.start_with(|server| sql::listen(options, server).map(|it| sql = it)) {
         Err(failure) if server.forbids_restart(&failure) => {
             report_error(&failure.message);
             return Ok(NEEDS_OPERATOR);
@@ -45,10 +48,16 @@ pub fn serve(options: &Serve) -> Result<i32> {
         started => started?,
     };
     if is_started {
+        if let Some(sql) = &sql {
+            sql::open(sql, &server)?;
+        }
         server.announce()?;
         while !server.service.is_stopping() {
             let _ = events.recv_timeout(CHECK);
         }
+    }
+    if let Some(sql) = sql.filter(|_| server.service.failure().is_none()) {
+        sql.drain();
     }
     server.stop()
 }

@@ -15,6 +15,8 @@ pub struct Serve {
     pub directory: String,
     #[command(flatten)]
     pub node: ServerOptions,
+    #[command(flatten)]
+    pub sql: dqlitepy_hrana::SqlOptions,
 }
 
 #[derive(Args, Debug)]

@@ -76,6 +76,11 @@ impl<'a> Server<'a> {
 
     /// Starts the HTTP pages, the node and the backup. Returns false if a signal or a failure of the node came first.
     pub fn start(&mut self) -> Result<bool> {
+        self.start_with(|_| Ok(()))
+    }
+
+    /// Like `start`, and calls `listen` when the host has its address.
+    pub(super) fn start_with(&mut self, listen: impl FnOnce(&Self) -> Result<()>) -> Result<bool> {
         manager::report(&self.service)?;
         if self.options.service {
             manager::await_address(self.options.bind.as_ref().unwrap_or(&self.address), &self.service);
@@ -83,6 +88,7 @@ impl<'a> Server<'a> {
                 return Ok(false);
             }
         }
+        listen(self)?;
         // Before the start, which may wait for other members for a long time: the probes say so meanwhile.
         if let Some(place) = &self.options.http {
             let status = StatusPage::start(

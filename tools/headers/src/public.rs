@@ -62,6 +62,7 @@ const TOPICS: &[(&str, &str)] = &[
         "dqlitepy_lease_open",
         "Leases: one holder at a time, and a fence for its commits",
     ),
+    ("dqlitepy_session_reset", "Connection pools"),
     ("dqlitepy_session_dump", "Copies of whole databases"),
     ("dqlitepy_pager_open", "Pagers: transactions of pages, for file systems"),
     (

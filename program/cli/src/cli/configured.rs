@@ -13,7 +13,7 @@ use dqlitepy_connect::Marker;
 use super::settings::Given;
 use super::values::{self, Kind, Origin};
 use super::{as_service, attached};
-use crate::config::{Place, Settings, is_same_path, key_of};
+use crate::config::{Place, Settings, is_same_path, key_of, refuse_sql};
 use crate::setup::service_user;
 use crate::variables::{Variables, is_of_store};
 
@@ -39,6 +39,11 @@ pub(super) fn complete(place: &Place, given: &Given<'_>, arguments: &mut Vec<OsS
     if given.has("attach") {
         return attached::complete(place, arguments).map(|()| false);
     }
+    if name == "run" {
+        let has_value =
+            |name: &str| env::var(name).is_ok_and(|it| !dqlitepy_common::setting::unwrapped(&it).is_empty());
+        refuse_sql(&Settings::default(), has_value)?;
+    }
     let has_no_use = ["marker", "convert"].contains(&name);
     if has_no_use && place.is_named {
         return Err(Failure::new("this command takes no --config"));
@@ -48,6 +53,7 @@ pub(super) fn complete(place: &Place, given: &Given<'_>, arguments: &mut Vec<OsS
         "run" | "serve" => !["databases", "dir", "directory", "cluster"]
             .iter()
             .any(|key| given.has(key)),
+        "token" => !given.has("tls-secret") && !given.has("certs"),
         "certs" if given.has("tls-secret") => false,
         // Without members and an authority, only a secret can sign.
         "certs" => matches!(&given.operands[..], [dir] if !Path::new(dir).join("ca.crt").exists()),
@@ -69,6 +75,9 @@ pub(super) fn complete(place: &Place, given: &Given<'_>, arguments: &mut Vec<OsS
         true => Variables::default(),
         false => read_variables(place, &mut settings, given, missing.contains(&"backup"))?,
     };
+    if name == "run" {
+        refuse_sql(&settings, |_| false).map_err(|it| Failure::new(format!("{}: {it}", place.path.display())))?;
+    }
     let is_named = |store: String| given.operands.iter().any(|it| is_same_path(it, &store));
     let uses_store = missing.contains(&"backup") || settings.get("backup").is_some_and(is_named);
     let mut added = Vec::new();
@@ -227,7 +236,7 @@ fn options(place: &Place, settings: &Settings, given: &Given<'_>) -> Result<Vec<
     let (command, name) = (given.command, given.command.get_name());
     let applies = |key: &str| match (name, key) {
         (_, "program") | ("serve" | "export", "dir") => false,
-        ("run" | "serve" | "export", _) => true,
+        ("run" | "serve" | "export", _) | ("token", "tls-secret") => true,
         (_, "tls-secret") => !given.has("cert") && env::var_os("DQLITEPY_TLS_CERT").is_none(),
         _ => false,
     };

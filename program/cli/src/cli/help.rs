@@ -11,7 +11,7 @@ Replicate a program:
   run        Run an unmodified program, and replicate its databases and files
   activate   Move that program to another host
   folder     List, undelete, purge or export its databases
-  serve      Run a node without a program
+  serve      Run a node without a program, optionally with SQL over HTTP
   marker     Name a replicated database for the SQLite extension
   convert    Turn a SQLite file into such a database
 
@@ -43,6 +43,7 @@ Change a cluster:
   delete     Delete a database
   secret     Generate or rotate the secret that turns on TLS
   certs      Create certificates for members and clients
+  token      Print a token for SQL over HTTP
 
 Repair:
   doctor     Examine a data directory without changing it

@@ -16,7 +16,7 @@ use dqlitepy_serve::NEEDS_OPERATOR;
 
 use crate::cli::options::Options;
 use crate::cli::{configured, environment, settings};
-use crate::config::Place;
+use crate::config::{Place, SQL_NEEDS_SERVE};
 
 /// These names are commands even where a data directory has the same name. Any other command yields to such a directory, so that a
 /// new command does not change what an existing script does.
@@ -100,7 +100,7 @@ pub(crate) fn parse() -> Invocation {
     }
 }
 
-/// Replaces clap's tip for two likely mistakes with `run` and `serve`. It would suggest passing `--join` to the program.
+/// Replaces clap's tip for likely mistakes with `run` and `serve`. It would suggest passing `--join` to the program.
 fn with_advice(mut error: clap::Error, command: &OsStr) -> clap::Error {
     let (ErrorKind::UnknownArgument, Some(ContextValue::String(word))) =
         (error.kind(), error.get(ContextKind::InvalidArg))
@@ -109,6 +109,7 @@ fn with_advice(mut error: clap::Error, command: &OsStr) -> clap::Error {
     };
     let advice = match (command.to_str(), word.as_str()) {
         (Some("run" | "serve"), "--join") => "to join a cluster, list its members: --cluster HOST:PORT,HOST:PORT",
+        (Some("run"), word) if word.starts_with("--sql") => SQL_NEEDS_SERVE,
         (Some("run"), word) if !word.starts_with('-') => "write -- before the program: dqlitepy run OPTIONS -- PROGRAM",
         _ => return error,
     };

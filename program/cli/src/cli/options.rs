@@ -156,6 +156,8 @@ pub(crate) enum Command {
     Secret(SecretOptions),
     /// Create certificates for TLS: an authority, and a certificate for each member
     Certs(Certs),
+    /// Print a token with which a client of `serve --sql` uses one database
+    Token(dqlitepy_hrana::TokenOptions),
     /// Create a marker, through which a program with the SQLite extension opens a replicated database
     Marker(MarkerOptions),
     /// Turn a SQLite file into a replicated database: put a marker in its place, and keep the original

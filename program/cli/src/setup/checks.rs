@@ -9,11 +9,13 @@ use std::time::{Duration, Instant};
 use dqlitepy_base::failure::{Failure, Result, quoted};
 use dqlitepy_connect::authority::MEMBER;
 use dqlitepy_connect::{self as connect, CERTIFICATE, TlsSecrets};
-use dqlitepy_serve::listening_address;
+use dqlitepy_hrana::SqlOptions;
+use dqlitepy_serve::{HttpPlaces, listening_address};
 
 use super::trial;
 use super::user::User;
-use crate::config::{Settings, real_path};
+use crate::config::{Settings, real_path, refuse_sql};
+use crate::variables::Variables;
 
 fn resolve(address: &str) -> Vec<SocketAddr> {
     address.to_socket_addrs().into_iter().flatten().collect()
@@ -73,7 +75,7 @@ pub(super) fn ports(user: &User, settings: &Settings) -> Result<()> {
     if let Some(Ok(http)) = settings.get("http").map(|it| listening_address(&it)) {
         let has_balancer = ["one-instance", "restart", "check"].iter().any(|key| settings.has(key));
         let address = settings.get("address").unwrap_or_default();
-        let places = dqlitepy_serve::HttpPlaces::new(&http, has_balancer.then_some((&address, &bind)));
+        let places = HttpPlaces::new(&http, has_balancer.then_some((&address, &bind)));
         let check = settings.get("check").unwrap_or_default();
         let checked = resolve(check.split('/').nth(2).unwrap_or_default());
         // The service only warns if this host lacks the balancer's address, as behind NAT.
@@ -95,7 +97,52 @@ pub(super) fn ports(user: &User, settings: &Settings) -> Result<()> {
             wanted.push(format!("http={place}"));
         }
     }
+    wanted.extend(sql_address(settings).map(|address| format!("sql={address}")));
     trial::attempt(user, "listen", &wanted)
+}
+
+fn sql_address(settings: &Settings) -> Option<String> {
+    let Ok(place) = listening_address(&settings.get("sql")?);
+    Some(HttpPlaces::new(&place, None).pages)
+}
+
+/// Refuses settings of SQL over HTTP with which the service would not start.
+pub(super) fn sql(user: &User, settings: &Settings, variables: &Variables) -> Result<()> {
+    let has_variable = |name: &str| variables.values.get(name).is_some_and(|it| !it.is_empty());
+    if settings.has("program") {
+        return refuse_sql(settings, has_variable);
+    }
+    // Variables may complete the settings, so only the service can judge them then.
+    if variables.values.keys().any(|name| name.starts_with("DQLITEPY_SQL")) {
+        return Ok(());
+    }
+    let options = SqlOptions {
+        sql: sql_address(settings),
+        sql_cert: settings.get("sql-cert").map(Into::into),
+        sql_key: settings.get("sql-key").map(Into::into),
+        sql_plain: settings.has("sql-plain"),
+    };
+    options.check()?;
+    let is_local = options
+        .sql
+        .iter()
+        .flat_map(|it| resolve(it))
+        .all(|it| it.ip().is_loopback());
+    if !is_local && !options.sql_plain && options.sql_cert.is_none() {
+        return Err(Failure::new(
+            "--sql beyond loopback needs HTTPS. What to do: add --sql-cert and --sql-key, or --sql-plain if you trust the network",
+        ));
+    }
+    let mut files = options.sql_cert.iter().chain(&options.sql_key);
+    match files.find(|file| !user.passes(r#"test -r "$1""#, file)) {
+        Some(file) => Err(Failure::new(format!(
+            "the user {} cannot read {}. What to do: put the file on this host, and give it to that user; create the user first \
+             if it is missing",
+            user.name,
+            file.display()
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Returns whether the data directory has certificates of this secret, or None if it has no certificates.

@@ -9,7 +9,7 @@ use crate::config::{Place, Settings};
 use crate::variables::{Variables, is_secret};
 
 /// The variables of these options travel as settings, which `join` adapts to its host.
-const ADAPTED: [&str; 5] = ["address", "bind", "http", "dir", "cluster"];
+const ADAPTED: [&str; 6] = ["address", "bind", "http", "sql", "dir", "cluster"];
 const OF_ONE_HOST: &str = "DQLITEPY_ID DQLITEPY_FAILURE_DOMAIN DQLITEPY_PREFERRED_LEADER DQLITEPY_BOOTSTRAP DQLITEPY_CONFIG \
     DQLITEPY_TLS_SECRET DQLITEPY_TLS_CERT DQLITEPY_TLS_KEY HOSTNAME XDG_RUNTIME_DIR DBUS_SESSION_BUS_ADDRESS";
 

@@ -28,6 +28,10 @@ pub(super) struct Host<'a> {
     has_systemd: bool,
 }
 
+fn verb(settings: &Settings) -> &'static str {
+    if settings.has("program") { "run" } else { "serve" }
+}
+
 impl<'a> Host<'a> {
     pub(super) fn new(
         config: &'a Place,
@@ -206,7 +210,7 @@ impl<'a> Host<'a> {
             &settings.all("program"),
             settings.get("databases").filter(|_| gets_files).as_deref(),
         )?;
-        let verb = if settings.has("program") { "run" } else { "serve" };
+        let verb = verb(settings);
         Ok(format!(
             "{} {verb} --service --config {}",
             unit::plain(&own)?,
@@ -244,7 +248,8 @@ impl<'a> Host<'a> {
             || Ok(true),
         )?;
         let text = format!(
-            "# The keys are the options of `dqlitepy run --help`. Restart the service after a change.\n{}",
+            "# The keys are the options of `dqlitepy {} --help`. Restart the service after a change.\n{}",
+            verb(settings),
             settings.0
         );
         plan.file(path, text, Readers::All, || Ok(true))?;
@@ -314,6 +319,8 @@ impl<'a> Host<'a> {
     ) -> Result<i32> {
         let (own, invites) = (environment::read(self.config)?, carried.is_none());
         let variables = carried.unwrap_or(&own);
+        let has_own = self.config.path.with_extension("env").exists();
+        checks::sql(&self.user, settings, if has_own { &own } else { variables })?;
         let command = self.check(settings, secrets, &own, invites)?;
         let plan = self.plan(settings, secrets, variables, &command, invites)?;
         report::line("The settings:")?;

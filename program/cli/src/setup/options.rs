@@ -14,12 +14,16 @@ use dqlitepy_supervisor::Run;
 use crate::config::{self, Settings, key_of};
 
 /// The options that may differ between the hosts.
-const OF_HOST: [&str; 9] = [
+const OF_HOST: [&str; 13] = [
     "address",
     "bind",
     "databases",
     "dir",
     "http",
+    "sql",
+    "sql-cert",
+    "sql-key",
+    "sql-plain",
     "check",
     "id",
     "failure-domain",
@@ -76,7 +80,7 @@ pub(super) struct Setup {
     pub(super) confirm: Confirm,
 }
 
-/// The options of `run` as they were written: all of them, or those of one host.
+/// The options of `run` and `serve` as they were written: all of them, or those of one host.
 #[derive(Debug)]
 pub(super) struct Recorded<const ALL: bool> {
     pub(super) settings: Settings,
@@ -87,6 +91,7 @@ impl<const ALL: bool> Args for Recorded<ALL> {
     fn augment_args(command: Command) -> Command {
         let command = match ALL {
             true => Run::augment_args(command)
+                .args(config::sql_options())
                 .mut_arg("attach", |it| it.hide(true))
                 .mut_arg("program", |it| it.required(false).requires("databases"))
                 .mut_arg("tls_secret", |it| {
@@ -120,7 +125,7 @@ impl<const ALL: bool> FromArgMatches for Recorded<ALL> {
         if ALL && matches.contains_id("attach") {
             return Err(refuse("--attach is no setting of a service".to_owned()));
         }
-        let of_serve = ServerOptions::augment_args(Command::new("serve"));
+        let of_serve = ServerOptions::augment_args(Command::new("serve")).args(config::sql_options());
         let (mut settings, mut secret) = (Settings::default(), None);
         for option in config::options()
             .iter()

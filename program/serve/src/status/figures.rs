@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 
 /// The metrics of one node at one moment. Names are given without the prefix `dqlitepy_node_`.
 #[derive(Default)]
-pub(super) struct Figures(HashMap<String, Family>);
+pub(crate) struct Figures(HashMap<String, Family>);
 
 #[derive(Deserialize)]
 struct Family {
@@ -29,7 +29,7 @@ pub(super) struct Sample {
 pub(super) struct Histogram(Vec<(f64, f64)>);
 
 impl Figures {
-    pub(super) fn of(node: &Node) -> Self {
+    pub(crate) fn of(node: &Node) -> Self {
         let text = node.metrics(MetricsFormat::Json).unwrap_or_default();
         Self(serde_json::from_str(&text).unwrap_or_default())
     }
@@ -41,7 +41,7 @@ impl Figures {
     }
 
     /// Returns the largest value of a metric's samples, or None if the node does not report it.
-    pub(super) fn value(&self, name: &str) -> Option<f64> {
+    pub(crate) fn value(&self, name: &str) -> Option<f64> {
         let values = self.samples(name).iter().filter_map(|sample| sample.value);
         values.reduce(f64::max)
     }

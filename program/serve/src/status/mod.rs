@@ -21,7 +21,7 @@ use serde::Serialize;
 use super::service::{Service, lock};
 use cache::Cache;
 use content::{Backup, Databases, Listing, ThisNode};
-use figures::Figures;
+pub(crate) use figures::Figures;
 use history::{History, Point};
 use members::Cluster;
 use warnings::Warning;

@@ -113,7 +113,7 @@ impl MarkerOptions {
         let given = settings.into_iter().filter_map(|(key, value)| Some((key, value?)));
         let settings = given.map(|(key, value)| checked(key, value)).collect::<Result<_>>()?;
         let marker = Marker { path, settings };
-        check_name(marker.database())?;
+        connect::check_database_name(marker.database())?;
         for addresses in [&self.address, &self.cluster].into_iter().flatten() {
             connect::client(addresses, 1)?;
         }
@@ -125,17 +125,6 @@ impl MarkerOptions {
         marker.node()?;
         Ok(marker)
     }
-}
-
-/// Repeats the library's rules, which it applies only when it opens the database.
-fn check_name(name: &str) -> Result<()> {
-    if name.len() > 200 || name.contains(['/', ':', '?']) || name.ends_with("-wal") || name.ends_with("-journal") {
-        return Err(Failure::new(format!(
-            "{name:?} is no name for a database: a name has at most 200 bytes, no '/', ':' or '?', and does not end in -wal or \
-             -journal. What to do: choose one with --database"
-        )));
-    }
-    Ok(())
 }
 
 /// Refuses a value that would not be read back as it is.

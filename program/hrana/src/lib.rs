@@ -1,0 +1,40 @@
+//! Serves SQL over HTTP with the JSON forms of Hrana 2 and 3, the protocol of libSQL's clients (docs/using/http.md).
+//!
+//! One thread handles all sockets, and each running request has a thread for its blocking calls. A module uses only those in
+//! the rows below its own.
+//!
+//! | module | job |
+//! | --- | --- |
+//! | `server` | the start and the orderly stop |
+//! | `http` | connections, routes, bodies, and forwarding to other members |
+//! | `streams` | sessions, their pool, and the requests that run on them |
+//! | `answer`, `baton` | what a client receives |
+//! | `decode`, `token`, `tls`, `options` | what clients and operators provide |
+//! | `budget`, `fault`, `limits`, `metrics` | memory, errors and numbers |
+
+#![forbid(unsafe_code)]
+
+mod answer;
+mod baton;
+mod budget;
+mod decode;
+mod fault;
+mod http;
+mod limits;
+mod metrics;
+mod options;
+mod server;
+mod streams;
+mod tls;
+mod token;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+pub use options::SqlOptions;
+pub use server::SqlServer;
+pub use token::{TokenOptions, print_token};
+
+/// Locks a mutex even if it is poisoned: the tables stay valid after a panic.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,28 @@
+//! The limits that docs/reference/limits.md lists.
+
+use std::time::Duration;
+
+/// The bytes of a request, and of the rows in its answer.
+pub(crate) const MESSAGE_BYTES: usize = 16 << 20;
+/// The JSON objects and arrays of a request. Each needs more memory when it is decoded than as text.
+pub(crate) const OBJECTS: usize = 400_000;
+/// The requests of a pipeline, plus the steps of its batches.
+pub(crate) const STEPS: usize = 20_000;
+pub(crate) const CONDITION_DEPTH: usize = 32;
+/// The stored SQL texts of a stream.
+pub(crate) const TEXTS: usize = 1000;
+/// All buffers together, unless an eighth of the node's memory limit is less.
+pub(crate) const BUFFER_BYTES: usize = 128 << 20;
+/// The sessions of one member. The leader accepts 1,000 connections from all of them.
+pub(crate) const SESSIONS: usize = 128;
+pub(crate) const CONNECTIONS: usize = 2048;
+
+/// The time to receive a request's body, and again to run it.
+pub(crate) const REQUEST: Duration = Duration::from_secs(30);
+pub(crate) const SESSION_WAIT: Duration = Duration::from_secs(5);
+pub(crate) const IDLE_TRANSACTION: Duration = Duration::from_secs(10);
+pub(crate) const IDLE_SESSION: Duration = Duration::from_secs(60);
+/// The time for the TLS handshake and the headers of the first request with a valid token.
+pub(crate) const FIRST_REQUEST: Duration = Duration::from_secs(10);
+/// Longer than clients and load balancers keep a connection, so that no request meets its close.
+pub(crate) const IDLE_CONNECTION: Duration = Duration::from_secs(120);

@@ -1,0 +1,76 @@
+//! The counters of the process's server, in Prometheus' text format.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use crate::lock;
+
+pub(crate) struct Counter(AtomicU64);
+
+pub(crate) static FORWARDED: Counter = Counter::new();
+pub(crate) static REPEATED: Counter = Counter::new();
+pub(crate) static EXPIRED: Counter = Counter::new();
+pub(crate) static OPENED: Counter = Counter::new();
+static MICROSECONDS: Counter = Counter::new();
+static STATUSES: Mutex<BTreeMap<u16, u64>> = Mutex::new(BTreeMap::new());
+
+impl Counter {
+    const fn new() -> Self {
+        Self(AtomicU64::new(0))
+    }
+
+    pub(crate) fn add(&self, number: u64) {
+        self.0.fetch_add(number, Relaxed);
+    }
+
+    fn get(&self) -> f64 {
+        self.0.load(Relaxed) as f64
+    }
+}
+
+pub(crate) fn count_request(status: u16, time: Duration) {
+    *lock(&STATUSES).entry(status).or_default() += 1;
+    MICROSECONDS.add(time.as_micros() as u64);
+}
+
+pub(crate) fn text(connections: usize, sessions: usize, buffered: usize) -> String {
+    const PREFIX: &str = "dqlitepy_http_sql_";
+    let head = |name: &str, help: &str| {
+        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+        format!("# HELP {PREFIX}{name} {help}\n# TYPE {PREFIX}{name} {kind}\n")
+    };
+    let mut text = head("requests_total", "Answered POST requests of clients.");
+    let mut statuses = lock(&STATUSES).clone();
+    statuses.entry(200).or_default();
+    for (status, count) in statuses {
+        text += &format!("{PREFIX}requests_total{{status=\"{status}\"}} {count}\n");
+    }
+    for (name, help, value) in [
+        (
+            "request_seconds_total",
+            "Time of all requests.",
+            MICROSECONDS.get() / 1e6,
+        ),
+        ("forwarded_total", "Requests sent to another member.", FORWARDED.get()),
+        (
+            "repeated_transactions_total",
+            "Lost transactions that a batch ran again.",
+            REPEATED.get(),
+        ),
+        (
+            "expired_transactions_total",
+            "Transactions rolled back for being idle.",
+            EXPIRED.get(),
+        ),
+        ("sessions_opened_total", "Sessions opened for the pool.", OPENED.get()),
+        ("connections", "Open HTTP connections.", connections as f64),
+        ("sessions", "Open sessions, including idle ones.", sessions as f64),
+        ("buffered_bytes", "Memory of requests and answers.", buffered as f64),
+    ] {
+        text += &format!("{}{PREFIX}{name} {value}\n", head(name, help));
+    }
+    text
+}

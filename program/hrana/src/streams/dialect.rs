@@ -1,0 +1,66 @@
+//! Recognizes the few statements that libSQL's clients need treated specially. No right depends on this module.
+
+use std::borrow::Cow;
+
+use dqlitepy_common::sql::{Class, Tokens, content};
+
+/// Replaces libSQL's `BEGIN [TRANSACTION] READONLY`. SQLite would take the last word for a name, and allow writes.
+pub(super) fn translate(sql: &str) -> Cow<'_, str> {
+    let (mut translated, mut copied) = (String::new(), 0);
+    let (mut is_first, mut after_begin) = (true, None);
+    for token in Tokens::new(sql) {
+        if let Some(end) = after_begin.filter(|_| token.is("READONLY")) {
+            translated.extend([&sql[copied..end], " READ ONLY"]);
+            copied = token.end();
+        }
+        if !token.is("TRANSACTION") {
+            after_begin = (is_first && token.is("BEGIN")).then(|| token.end());
+        }
+        is_first = token.class == Class::Semicolon;
+    }
+    match copied {
+        0 => sql.into(),
+        _ => (translated + &sql[copied..]).into(),
+    }
+}
+
+pub(super) fn is_blank(sql: &str) -> bool {
+    Tokens::new(sql).all(|token| token.class == Class::Semicolon)
+}
+
+pub(super) fn is_explain(sql: &str) -> bool {
+    Tokens::new(sql).next().is_some_and(|token| token.is("EXPLAIN"))
+}
+
+/// Ignores long texts, because each step of a batch may name the same one after the request's time has ended.
+pub(super) fn is_rollback(sql: &str) -> bool {
+    let mut words = Tokens::new(sql).filter(|token| token.class != Class::Semicolon && !token.is("TRANSACTION"));
+    sql.len() < 1000 && words.next().is_some_and(|token| token.is("ROLLBACK")) && words.next().is_none()
+}
+
+pub(super) fn may_commit(sql: &str) -> bool {
+    let mut is_first = true;
+    Tokens::new(sql).any(|token| {
+        std::mem::replace(&mut is_first, token.class == Class::Semicolon)
+            && ["COMMIT", "END", "RELEASE"].iter().any(|it| token.is(it))
+    })
+}
+
+/// Returns true if `PRAGMA foreign_keys` gets a value, and only PRAGMAs follow. `before` is the result for the preceding SQL.
+pub(super) fn ends_with_foreign_keys(sql: &str, before: bool) -> bool {
+    let (mut is_first, mut is_pragma, mut is_named, mut has_value) = (true, false, false, before);
+    for token in Tokens::new(sql) {
+        if token.class == Class::Semicolon {
+            is_first = true;
+        } else if is_first {
+            (is_first, is_pragma, is_named) = (false, token.is("PRAGMA"), false);
+            has_value &= is_pragma;
+        } else if is_pragma {
+            has_value |= is_named;
+            is_named |= content(token.text.as_bytes())
+                .map(|it| it.to_ascii_lowercase())
+                .eq(*b"foreign_keys");
+        }
+    }
+    has_value
+}

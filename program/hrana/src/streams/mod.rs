@@ -1,0 +1,10 @@
+//! Runs requests. A *stream* is a client's view of one session, and lasts until the client closes it.
+
+mod arguments;
+mod dialect;
+mod pool;
+mod run;
+mod texts;
+
+pub(crate) use pool::Pool;
+pub(crate) use run::run;

@@ -1,0 +1,288 @@
+//! Runs the requests of one pipeline on a stream's session. All calls block.
+
+use std::borrow::Cow;
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+use dqlitepy::{Connection, ErrorKind, Rows};
+
+use super::pool::Stream;
+use super::texts::Texts;
+use super::{arguments, dialect};
+use crate::answer::{Answer, Outcome};
+use crate::decode::{Request, Sql, Statement, Step};
+use crate::fault::{Fault, Result};
+use crate::{limits, metrics};
+
+const LOST: &str = "DQLITEPY_TRANSACTION_LOST";
+/// How often one batch runs a lost transaction again.
+const REPEATS: u32 = 5;
+/// The time for a ROLLBACK after the request's own time has ended.
+const LATE_ROLLBACK: Duration = Duration::from_secs(3);
+
+struct Runner<'a> {
+    session: &'a Connection,
+    texts: &'a mut Texts,
+    deadline: Instant,
+    /// The stream closes before another request runs SQL.
+    is_last: bool,
+    /// The request has set `PRAGMA foreign_keys`, and has run only PRAGMAs since.
+    ends_with_foreign_keys: Cell<bool>,
+    /// The next request closes the stream.
+    precedes_close: bool,
+    is_version_2: bool,
+}
+
+pub(crate) fn run(
+    stream: &mut Stream,
+    requests: Vec<Request>,
+    answer: &mut Answer,
+    deadline: Instant,
+    is_version_2: bool,
+) {
+    let runs_sql = |it: &Request| matches!(it, Request::Execute(_) | Request::Batch(_) | Request::Sequence(_));
+    let close = requests.iter().position(|it| matches!(it, Request::Close));
+    let last = close.and_then(|close| requests[..close].iter().rposition(runs_sql));
+    for (index, request) in requests.into_iter().enumerate() {
+        let mut runner = Runner {
+            session: &stream.session,
+            texts: &mut stream.texts,
+            deadline,
+            is_last: last == Some(index),
+            ends_with_foreign_keys: Cell::new(false),
+            precedes_close: close == Some(index + 1),
+            is_version_2,
+        };
+        let start = answer.position();
+        let outcome = match close.is_some_and(|close| index > close) {
+            true => Err(Fault::new("STREAM_CLOSED", "the request follows the stream's close")),
+            false => runner.request(request, answer),
+        };
+        if let Err(fault) = outcome {
+            answer.rewind(start);
+            answer.error(&fault);
+        }
+    }
+    stream.is_closed = close.is_some();
+}
+
+impl Runner<'_> {
+    fn request(&mut self, request: Request, answer: &mut Answer) -> Result<()> {
+        match request {
+            Request::Execute(statement) => {
+                answer.response("execute", |it| self.execute(&statement, 0, true, it.result()))
+            }
+            Request::Batch(steps) => answer.response("batch", |it| self.batch(&steps, it.result())),
+            Request::Sequence(sql) => answer.response("sequence", |_| self.sequence(&sql)),
+            Request::Describe(sql) => answer.response("describe", |it| self.describe(&sql, it.result())),
+            Request::StoreSql(id, text) => answer.response("store_sql", |_| {
+                self.texts.store(id, text, self.session.in_transaction())
+            }),
+            Request::CloseSql(id) => answer.response("close_sql", |_| {
+                self.texts.remove(id);
+                Ok(())
+            }),
+            Request::GetAutocommit => answer.response("get_autocommit", |it| {
+                // Python's client applies this answer to its next stream, and would leave out the BEGIN there.
+                it.autocommit(self.precedes_close || !self.session.in_transaction());
+                Ok(())
+            }),
+            Request::Close => answer.response("close", |_| Ok(())),
+        }
+    }
+
+    /// A lost transaction that began in this batch runs again, because its client has seen nothing of it.
+    fn batch(&self, steps: &[Step], answer: &mut Answer) -> Result<()> {
+        let mut outcomes: Vec<Outcome> = Vec::with_capacity(steps.len());
+        let (mut before_begin, mut repeats) = (None, 0);
+        answer.begin_batch();
+        while let Some(step) = steps.get(outcomes.len()) {
+            let (index, start) = (outcomes.len(), answer.position());
+            let is_autocommit = !self.session.in_transaction();
+            if is_autocommit {
+                let state = self.session.state().ok().filter(|it| !it.has_temporary_state);
+                before_begin = state.map(|state| (index, start, state.saved));
+            }
+            let is_due = step
+                .condition
+                .as_ref()
+                .is_none_or(|it| it.holds(&outcomes, is_autocommit));
+            let outcome = is_due.then(|| self.execute(&step.stmt, index, index + 1 == steps.len(), answer));
+            let fault = outcome.as_ref().and_then(|it| it.as_ref().err());
+            match (fault.map(|it| it.code), &before_begin) {
+                // A COMMIT may have been applied, or this error may itself have ended the transaction.
+                (Some(code), _) if code != LOST => before_begin = None,
+                (Some(LOST), Some((first, position, state))) if repeats < REPEATS && self.limit_time().is_ok() => {
+                    // Unlike ROLLBACK, this also restores the PRAGMAs and last_insert_rowid().
+                    self.session.resume(state).map_err(Fault::unknown)?;
+                    outcomes.truncate(*first);
+                    answer.rewind(*position);
+                    repeats += 1;
+                    metrics::REPEATED.add(1);
+                    continue;
+                }
+                _ => {}
+            }
+            if fault.is_some() || !is_due {
+                answer.rewind(start);
+                answer.step_without_result(index, fault);
+            }
+            outcomes.push(outcome);
+        }
+        answer.end_batch(&outcomes);
+        Ok(())
+    }
+
+    fn execute(&self, statement: &Statement, step: usize, ends_request: bool, answer: &mut Answer) -> Result<()> {
+        // Clients ignore the error of a batch's ROLLBACK. Their next statements would then join the abandoned transaction.
+        if self.session.in_transaction()
+            && self.texts.get(&statement.sql).is_some_and(dialect::is_rollback)
+            && self.limit_time().is_err()
+        {
+            self.session.set_timeout(LATE_ROLLBACK)?;
+            self.session.execute_batch("ROLLBACK")?;
+            return answer.without_rows(step);
+        }
+        let sql = self.text(&statement.sql)?;
+        let Some(mut prepared) = self.prepare(&sql)? else {
+            return self
+                .check_foreign_keys(&sql, ends_request)
+                .and_then(|()| answer.without_rows(step));
+        };
+        arguments::bind(&mut prepared, statement)?;
+        self.limit_time()?;
+        self.guard_transaction(move || self.read(prepared.run()?, step, statement.wants_rows, answer))?;
+        self.check_foreign_keys(&sql, ends_request)
+    }
+
+    fn read(&self, mut rows: Rows<'_>, step: usize, wants_rows: bool, answer: &mut Answer) -> Result<()> {
+        let mut written = rows
+            .columns()
+            .map_err(Fault::from)
+            .and_then(|it| answer.begin_rows(step, &it));
+        // Rows that do not fit are read too, because only their end tells whether a write was applied.
+        loop {
+            match rows.next_row() {
+                Ok(Some(row)) if wants_rows && written.is_ok() => written = answer.row(row.values()),
+                Ok(Some(_)) => {}
+                Ok(None) => break,
+                Err(error) if matches!(error.kind(), ErrorKind::Sqlite(_)) => return written.and(Err(error.into())),
+                Err(error) => return Err(error.into()),
+            }
+            if Instant::now() > self.deadline {
+                return Err(Fault::unknown("its time ended while rows arrived"));
+            }
+        }
+        let changes = rows.changes().map_err(Fault::unknown)?;
+        written.map_err(|fault| match changes.rows {
+            0 => fault,
+            count => Fault::new(
+                "ROWS_OMITTED",
+                format!(
+                    "the statement has changed {count} rows, and only its result is missing: {}",
+                    fault.message
+                ),
+            ),
+        })?;
+        answer.end_rows(changes.rows, changes.last_insert_rowid);
+        Ok(())
+    }
+
+    fn sequence(&self, sql: &Sql) -> Result<()> {
+        let sql = self.text(sql)?;
+        // The guard must see a COMMIT and a later failure separately, or it would report a committed transaction as lost.
+        let (mut rest, needs_steps) = (&*sql, self.is_version_2 && dialect::may_commit(&sql));
+        while !rest.is_empty() {
+            self.limit_time()?;
+            let later = match needs_steps && self.session.in_transaction() {
+                true => self.session.prepare_first(rest)?.map_or("", |(_, later)| later),
+                false => "",
+            };
+            let has_time = |done, total| done == total || self.limit_time().is_ok();
+            self.guard_transaction(|| {
+                match self.session.execute_script(&rest[..rest.len() - later.len()], has_time) {
+                    Err(error) if error.kind() == ErrorKind::Interrupted => self.limit_time().and(Err(error.into())),
+                    outcome => Ok(outcome?),
+                }
+            })?;
+            rest = later;
+        }
+        self.check_foreign_keys(&sql, true)
+    }
+
+    fn describe(&self, sql: &Sql, answer: &mut Answer) -> Result<()> {
+        let sql = self.text(sql)?;
+        let Some(mut prepared) = self.prepare(&sql)? else {
+            return answer.description(&[], &[], false, true);
+        };
+        let (found, names) = (prepared.describe()?, arguments::parameter_names(&prepared)?);
+        answer.description(&names, &found.columns, dialect::is_explain(&sql), found.read_only)
+    }
+
+    /// SQLite ends a transaction after some errors. A client of version 2 cannot ask for that, and its next statements would
+    /// commit alone. So its transaction counts as lost until ROLLBACK.
+    fn guard_transaction(&self, run: impl FnOnce() -> Result<()>) -> Result<()> {
+        if !self.is_version_2 || !self.session.in_transaction() {
+            return run();
+        }
+        let before = self.session.state()?;
+        let outcome = run();
+        if outcome.as_ref().is_err_and(|it| it.code != "DQLITEPY_UNKNOWN") && !self.session.in_transaction() {
+            self.session.resume(&before.saved)?;
+        }
+        outcome
+    }
+
+    /// Some migration tools send this PRAGMA on a stream of its own. Their next DROP TABLE would delete the rows of child tables.
+    fn check_foreign_keys(&self, sql: &str, ends_request: bool) -> Result<()> {
+        let is_unused = self.is_last && dialect::ends_with_foreign_keys(sql, self.ends_with_foreign_keys.get());
+        self.ends_with_foreign_keys.set(is_unused);
+        if is_unused && ends_request && self.session.state()?.foreign_keys_off {
+            return Err(Fault::new(
+                "SQLITE_MISUSE",
+                "foreign keys would stay enforced, because the client closes its stream after PRAGMA foreign_keys. Send it in one batch \
+                 or script with the statements that need it",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns the SQL to run, unless the request's time has ended.
+    fn text<'s>(&'s self, sql: &'s Sql) -> Result<Cow<'s, str>> {
+        self.limit_time()?;
+        let Some(text) = self.texts.get(sql) else {
+            // If the text was lost with a transaction, the client has to learn of the transaction.
+            if self.session.in_transaction() {
+                self.session.execute_batch("SELECT 1")?;
+            }
+            return Err(Fault::new(
+                "SQL_NOT_FOUND",
+                "no SQL text is stored under this id, or it has expired",
+            ));
+        };
+        Ok(dialect::translate(text))
+    }
+
+    fn prepare(&self, sql: &str) -> Result<Option<dqlitepy::Statement<'_>>> {
+        match self.session.prepare_first(sql)? {
+            Some((_, rest)) if !dialect::is_blank(rest) => Err(Fault::new(
+                "SQL_MANY_STATEMENTS",
+                "the text contains more than one statement; send them as a batch or a script",
+            )),
+            found => Ok(found.map(|(prepared, _)| prepared)),
+        }
+    }
+
+    /// Gives the session's next call the time that is left.
+    fn limit_time(&self) -> Result<()> {
+        let left = self.deadline.saturating_duration_since(Instant::now());
+        if left < Duration::from_millis(10) {
+            let message = format!(
+                "the request has used its {:?}, so this statement did not run",
+                limits::REQUEST
+            );
+            return Err(Fault::new("DQLITEPY_TIMEOUT", message));
+        }
+        Ok(self.session.set_timeout(left)?)
+    }
+}

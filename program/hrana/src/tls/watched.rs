@@ -1,0 +1,76 @@
+//! Keeps a value that comes from files up to date, and keeps the former one while the files are unusable.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use dqlitepy_base::failure::Result;
+
+use super::sources::{Chain, Content};
+use crate::lock;
+
+/// A value that is parsed from `N` sources.
+pub(crate) struct Watched<T, const N: usize = 1> {
+    sources: [PathBuf; N],
+    parse: fn(&[Content; N]) -> Result<T>,
+    value: Mutex<Arc<T>>,
+    progress: Mutex<Progress<N>>,
+}
+
+struct Progress<const N: usize> {
+    used: [Content; N],
+    last_seen: [Content; N],
+    has_warned: bool,
+}
+
+impl Watched<Chain> {
+    pub(crate) fn pool(source: PathBuf) -> Result<Self> {
+        Self::new([source], |[content]| content.pool())
+    }
+}
+
+impl<T, const N: usize> Watched<T, N> {
+    pub(super) fn new(sources: [PathBuf; N], parse: fn(&[Content; N]) -> Result<T>) -> Result<Self> {
+        let used = sources.each_ref().map(|it| Content::read(it));
+        Ok(Self {
+            value: Mutex::new(Arc::new(parse(&used)?)),
+            progress: Mutex::new(Progress {
+                last_seen: used.clone(),
+                used,
+                has_warned: false,
+            }),
+            sources,
+            parse,
+        })
+    }
+
+    /// Never waits for a disk.
+    pub(crate) fn get(&self) -> Arc<T> {
+        Arc::clone(&lock(&self.value))
+    }
+
+    /// Returns whether the value has changed.
+    pub(crate) fn reload(&self) -> bool {
+        let (mut progress, seen) = (
+            lock(&self.progress),
+            self.sources.each_ref().map(|it| Content::read(it)),
+        );
+        // Only a content that is seen twice counts, because the first part of a file can be a valid pool or chain.
+        if seen != progress.last_seen {
+            (progress.last_seen, progress.has_warned) = (seen, false);
+        } else if seen != progress.used {
+            match (self.parse)(&seen) {
+                Ok(value) => {
+                    *lock(&self.value) = Arc::new(value);
+                    progress.used = seen;
+                    return true;
+                }
+                Err(_) if progress.has_warned => {}
+                Err(failure) => {
+                    log::warn!("the former certificates stay in use, because {failure}");
+                    progress.has_warned = true;
+                }
+            }
+        }
+        false
+    }
+}

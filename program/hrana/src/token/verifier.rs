@@ -1,0 +1,105 @@
+//! Decides which rights a token gives, by the pool whose authority has signed it.
+
+use std::collections::HashMap;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+
+use dqlitepy_base::failure::{Failure, Result};
+use rustls::pki_types::UnixTime;
+
+use super::keys::PublicKey;
+use super::{Claims, Rights, check_database};
+use crate::lock;
+use crate::tls::sources::{Chain, NodeSources};
+use crate::tls::watched::Watched;
+
+/// Enough for the longest name and the signature of the largest RSA key.
+const LONGEST_TOKEN: usize = 2048;
+const CACHED_TOKENS: usize = 1024;
+
+const UNKNOWN: &str = "the token is damaged, or none of this cluster's present authorities has signed it. What to do: get one with \
+                       `dqlitepy token`";
+const EXPIRED: &str = "the token has expired. What to do: get a new one with `dqlitepy token`";
+const BAD_DATABASE: &str = "the token names a reserved or invalid database. What to do: get one with `dqlitepy token`";
+
+pub(crate) struct Verifier {
+    readers: Watched<Chain>,
+    clients: Watched<Chain>,
+    trusted: Mutex<Arc<Trusted>>,
+}
+
+/// The cache is replaced together with the keys, so no token outlasts its authority.
+struct Trusted {
+    /// Each key, and whether its tokens are read-only.
+    keys: Vec<(PublicKey, bool)>,
+    /// The rights and the expiry of verified tokens. A signature costs more time than a short query.
+    cache: Mutex<HashMap<String, (Rights, u64)>>,
+}
+
+impl Verifier {
+    /// Reads the pools of the node with this data directory.
+    pub(crate) fn new(directory: &Path) -> Result<Self> {
+        let sources = NodeSources::find(directory)?;
+        let (readers, clients) = (Watched::pool(sources.readers)?, Watched::pool(sources.clients)?);
+        let trusted = Trusted::new(&readers.get(), &clients.get());
+        if trusted.keys.is_empty() {
+            return Err(Failure::new(
+                "--sql needs an authority of clients or readers for its tokens, and the node has neither pool. What to do: run \
+                 `dqlitepy certs DIR --client NAME`, and put clients.crt into the data directory or, with DQLITEPY_TLS_CERT, \
+                 into DQLITEPY_TLS_CLIENT_CA",
+            ));
+        }
+        Ok(Self {
+            readers,
+            clients,
+            trusted: Mutex::new(trusted),
+        })
+    }
+
+    /// Does no I/O. The reason for a refusal is static, so it cannot quote the token.
+    pub(crate) fn rights(&self, token: &str) -> std::result::Result<Rights, &'static str> {
+        let trusted = Arc::clone(&lock(&self.trusted));
+        let cached = lock(&trusted.cache).get(token).cloned();
+        let (rights, expiry) = cached.map_or_else(|| trusted.verify(token), Ok)?;
+        (UnixTime::now().as_secs() < expiry).then_some(rights).ok_or(EXPIRED)
+    }
+
+    /// Reads the pools again, which may block. An unusable pool does not delay the change of the other one.
+    pub(crate) fn reload(&self) {
+        if self.readers.reload() | self.clients.reload() {
+            *lock(&self.trusted) = Trusted::new(&self.readers.get(), &self.clients.get());
+        }
+    }
+}
+
+impl Trusted {
+    fn new(readers: &Chain, clients: &Chain) -> Arc<Self> {
+        // Readers come first, so that an authority in both pools gives the fewer rights.
+        let keys = readers
+            .iter()
+            .chain(clients)
+            .filter_map(|it| Some((PublicKey::of(it)?, readers.contains(it))));
+        Arc::new(Self {
+            keys: keys.collect(),
+            cache: Mutex::default(),
+        })
+    }
+
+    fn verify(&self, token: &str) -> std::result::Result<(Rights, u64), &'static str> {
+        if token.len() > LONGEST_TOKEN {
+            return Err(UNKNOWN);
+        }
+        let signed = self
+            .keys
+            .iter()
+            .find_map(|(key, is_read_only)| Some((key.claims(token)?, *is_read_only)));
+        let (Claims { db: database, exp }, is_read_only) = signed.ok_or(UNKNOWN)?;
+        check_database(&database).map_err(|_| BAD_DATABASE)?;
+        let (rights, mut cache) = (Rights { database, is_read_only }, lock(&self.cache));
+        if cache.len() >= CACHED_TOKENS {
+            cache.clear();
+        }
+        cache.insert(token.to_owned(), (rights.clone(), exp));
+        Ok((rights, exp))
+    }
+}
