@@ -15,7 +15,7 @@ use crate::baton::Baton;
 use crate::budget::Reservation;
 use crate::decode::Route;
 use crate::fault::{Fault, Result};
-use crate::limits::MESSAGE_BYTES;
+use crate::limits::{ERROR_BYTES, MESSAGE_BYTES};
 
 /// The outcome of a batch's step, or None if it was skipped.
 pub(crate) type Outcome = Option<Result<()>>;
@@ -24,12 +24,18 @@ pub(crate) struct Answer {
     route: Route,
     json: Vec<u8>,
     room: Reservation,
+    error_bytes: usize,
 }
 
 impl Answer {
     pub(crate) fn new(route: Route, room: Reservation) -> Self {
         let json = Vec::with_capacity(1024);
-        Self { route, json, room }
+        Self {
+            route,
+            json,
+            room,
+            error_bytes: 0,
+        }
     }
 
     pub(crate) fn position(&self) -> usize {
@@ -53,7 +59,18 @@ impl Answer {
         Ok(())
     }
 
+    /// Errors are never refused for lack of room. So after many messages, only their codes remain.
+    pub(crate) fn limit_message(&mut self, fault: &Fault) -> Fault {
+        let mut limited = fault.clone();
+        self.error_bytes += fault.message.len();
+        if self.error_bytes > ERROR_BYTES {
+            limited.message = "too many errors".to_owned();
+        }
+        limited
+    }
+
     pub(crate) fn error(&mut self, fault: &Fault) {
+        let fault = &self.limit_message(fault);
         self.element(r#"{"type":"error","error":"#).value(fault).raw("}");
         self.either("", "\n");
     }

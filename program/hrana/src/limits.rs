@@ -4,6 +4,8 @@ use std::time::Duration;
 
 /// The bytes of a request, and of the rows in its answer.
 pub(crate) const MESSAGE_BYTES: usize = 16 << 20;
+/// The error messages of one answer.
+pub(crate) const ERROR_BYTES: usize = 256 << 10;
 /// The JSON objects and arrays of a request. Each needs more memory when it is decoded than as text.
 pub(crate) const OBJECTS: usize = 400_000;
 /// The requests of a pipeline, plus the steps of its batches.

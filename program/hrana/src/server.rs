@@ -102,7 +102,7 @@ impl SqlServer {
         wait_while(NOTICE, || was_active(NOTICE / 3));
         backend.pool.close();
         wait_while(IDLE_TRANSACTION, || {
-            backend.pool.has_transactions() || backend.budget.used() > 0 || was_active(Duration::from_millis(100))
+            backend.pool.has_work() || was_active(Duration::from_millis(100))
         });
     }
 }

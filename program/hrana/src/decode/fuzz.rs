@@ -28,7 +28,11 @@ fn check(route: Route, body: &[u8]) -> Option<usize> {
     for request in &requests {
         let Request::Batch(steps) = request else { continue };
         assert!(requests.len() + steps.len() <= STEPS);
-        let outcomes: Vec<_> = [Some(Ok(())), Some(Err(())), None].into_iter().cycle().take(steps.len()).collect();
+        let outcomes: Vec<_> = [Some(Ok(())), Some(Err(())), None]
+            .into_iter()
+            .cycle()
+            .take(steps.len())
+            .collect();
         for (index, step) in steps.iter().enumerate() {
             // A condition depends only on earlier steps.
             let holds = |known: &[_]| step.condition.as_ref().map(|it| it.holds(known, true));
@@ -54,7 +58,10 @@ mod tests {
         assert!(corpus.iter().filter(|body| run(body)).count() >= 4);
         let mut random = Random::new(chosen_seed(1));
         let accepted = (0..3000).filter(|_| {
-            let (mut body, donor) = (corpus[random.index(corpus.len())].clone(), &corpus[random.index(corpus.len())]);
+            let (mut body, donor) = (
+                corpus[random.index(corpus.len())].clone(),
+                &corpus[random.index(corpus.len())],
+            );
             let (at, from) = (random.index(body.len()), random.index(donor.len()));
             if random.chance(500) {
                 body[at] ^= 1 << random.below(8);

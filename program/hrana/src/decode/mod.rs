@@ -4,6 +4,8 @@
 //! read as flat structs, because serde would buffer a tagged enum in many times its size.
 
 mod condition;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 mod shape;
 mod value;
 

@@ -3,11 +3,40 @@
 use std::collections::HashMap;
 
 use dqlitepy::ValueRef;
+use dqlitepy_common::sql::{Class, Tokens};
 
 use crate::decode::{Statement, Value};
 use crate::fault::{Fault, Result};
 
-pub(super) fn parameter_names(prepared: &dqlitepy::Statement<'_>) -> dqlitepy::Result<Vec<Option<String>>> {
+fn placeholders(sql: &str) -> impl Iterator<Item = &str> {
+    Tokens::new(sql)
+        .filter(|it| it.class == Class::Variable)
+        .map(|it| it.text)
+}
+
+/// A script has no arguments, so SQLite would use NULL for each parameter.
+pub(super) fn refuse_parameters(script: &str) -> Result<()> {
+    match placeholders(script).next() {
+        Some(name) => Err(invalid(format!(
+            "the script did not run, because it has the parameter {name}"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Unlike the library, Hrana also gives a name to `?7`.
+pub(super) fn described_names(prepared: &dqlitepy::Statement<'_>, sql: &str) -> Result<Vec<Option<String>>> {
+    let mut names = parameter_names(prepared)?;
+    for text in placeholders(sql) {
+        let number = text.strip_prefix('?').and_then(|it| it.parse::<usize>().ok());
+        if let Some(name) = number.and_then(|it| names.get_mut(it.checked_sub(1)?)) {
+            name.get_or_insert_with(|| text.to_owned());
+        }
+    }
+    Ok(names)
+}
+
+fn parameter_names(prepared: &dqlitepy::Statement<'_>) -> dqlitepy::Result<Vec<Option<String>>> {
     (1..=prepared.parameter_count()?)
         .map(|index| prepared.parameter_name(index))
         .collect()

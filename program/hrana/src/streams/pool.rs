@@ -200,8 +200,11 @@ impl Pool {
         self.permits.close();
     }
 
-    pub(crate) fn has_transactions(&self) -> bool {
-        lock(&self.idle).iter().any(|(_, it)| it.in_transaction)
+    /// Returns true while a transaction is open, or a request or its answer has a buffer.
+    pub(crate) fn has_work(&self) -> bool {
+        let idle = lock(&self.idle);
+        let stored: usize = idle.iter().map(|(_, it)| it.texts.bytes).sum();
+        self.budget.used() > stored || idle.iter().any(|(_, it)| it.in_transaction)
     }
 
     pub(crate) fn sessions(&self) -> usize {

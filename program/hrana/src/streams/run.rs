@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-use dqlitepy::{Connection, ErrorKind, Rows};
+use dqlitepy::{Connection, ErrorKind};
 
 use super::pool::Stream;
 use super::texts::Texts;
@@ -15,6 +15,8 @@ use crate::fault::{Fault, Result};
 use crate::{limits, metrics};
 
 const LOST: &str = "DQLITEPY_TRANSACTION_LOST";
+/// The library's words for a loss that an operator or a limit of the leader has caused on purpose.
+const ENDED: &str = "has ended the session";
 /// How often one batch runs a lost transaction again.
 const REPEATS: u32 = 5;
 /// The time for a ROLLBACK after the request's own time has ended.
@@ -108,10 +110,12 @@ impl Runner<'_> {
                 .as_ref()
                 .is_none_or(|it| it.holds(&outcomes, is_autocommit));
             let outcome = is_due.then(|| self.execute(&step.stmt, index, index + 1 == steps.len(), answer));
+            let was_ended = matches!(&outcome, Some(Err(fault)) if fault.message.contains(ENDED));
+            let outcome = outcome.map(|it| it.map_err(|fault| answer.limit_message(&fault)));
             let fault = outcome.as_ref().and_then(|it| it.as_ref().err());
             match (fault.map(|it| it.code), &before_begin) {
                 // A COMMIT may have been applied, or this error may itself have ended the transaction.
-                (Some(code), _) if code != LOST => before_begin = None,
+                (Some(code), _) if code != LOST || was_ended => before_begin = None,
                 (Some(LOST), Some((first, position, state))) if repeats < REPEATS && self.limit_time().is_ok() => {
                     // Unlike ROLLBACK, this also restores the PRAGMAs and last_insert_rowid().
                     self.session.resume(state).map_err(Fault::unknown)?;
@@ -151,45 +155,67 @@ impl Runner<'_> {
         };
         arguments::bind(&mut prepared, statement)?;
         self.limit_time()?;
-        self.guard_transaction(move || self.read(prepared.run()?, step, statement.wants_rows, answer))?;
+        self.guard_transaction(move || self.read(prepared, step, statement.wants_rows, answer))?;
         self.check_foreign_keys(&sql, ends_request)
     }
 
-    fn read(&self, mut rows: Rows<'_>, step: usize, wants_rows: bool, answer: &mut Answer) -> Result<()> {
+    fn read(
+        &self,
+        mut prepared: dqlitepy::Statement<'_>,
+        step: usize,
+        wants_rows: bool,
+        answer: &mut Answer,
+    ) -> Result<()> {
+        let (start, mut rows) = (answer.position(), prepared.run()?);
         let mut written = rows
             .columns()
             .map_err(Fault::from)
             .and_then(|it| answer.begin_rows(step, &it));
         // Rows that do not fit are read too, because only their end tells whether a write was applied.
-        loop {
+        let error = loop {
+            if written.is_err() {
+                // Otherwise answers that grow side by side would all fail.
+                answer.rewind(start);
+            }
             match rows.next_row() {
                 Ok(Some(row)) if wants_rows && written.is_ok() => written = answer.row(row.values()),
                 Ok(Some(_)) => {}
-                Ok(None) => break,
-                Err(error) if matches!(error.kind(), ErrorKind::Sqlite(_)) => return written.and(Err(error.into())),
-                Err(error) => return Err(error.into()),
+                Ok(None) => break None,
+                Err(error) => break Some(Fault::from(error)),
             }
             if Instant::now() > self.deadline {
                 return Err(Fault::unknown("its time ended while rows arrived"));
             }
-        }
-        let changes = rows.changes().map_err(Fault::unknown)?;
-        written.map_err(|fault| match changes.rows {
-            0 => fault,
-            count => Fault::new(
-                "ROWS_OMITTED",
-                format!(
-                    "the statement has changed {count} rows, and only its result is missing: {}",
+        };
+        let changes = match error {
+            None => rows.changes().map_err(Fault::unknown)?,
+            Some(fault) if fault.code == "SQLITE_TOOBIG" => return written.and(Err(fault)),
+            // The library has the counts if it dropped the rows of an applied write.
+            Some(fault) if fault.code == "DQLITEPY_UNKNOWN" => {
+                written = written.and(Err(fault.clone()));
+                rows.changes().map_err(|_| fault)?
+            }
+            Some(fault) => return Err(fault),
+        };
+        drop(rows);
+        match written {
+            Ok(()) => answer.end_rows(changes.rows, changes.last_insert_rowid),
+            // A write to a view counts no rows.
+            Err(fault) if changes.rows == 0 && prepared.describe().is_ok_and(|it| it.read_only) => return Err(fault),
+            Err(fault) => {
+                let message = format!(
+                    "the statement has run, and only its result is missing: {}",
                     fault.message
-                ),
-            ),
-        })?;
-        answer.end_rows(changes.rows, changes.last_insert_rowid);
+                );
+                return Err(Fault::new("ROWS_OMITTED", message));
+            }
+        }
         Ok(())
     }
 
     fn sequence(&self, sql: &Sql) -> Result<()> {
         let sql = self.text(sql)?;
+        arguments::refuse_parameters(&sql)?;
         // The guard must see a COMMIT and a later failure separately, or it would report a committed transaction as lost.
         let (mut rest, needs_steps) = (&*sql, self.is_version_2 && dialect::may_commit(&sql));
         while !rest.is_empty() {
@@ -215,7 +241,7 @@ impl Runner<'_> {
         let Some(mut prepared) = self.prepare(&sql)? else {
             return answer.description(&[], &[], false, true);
         };
-        let (found, names) = (prepared.describe()?, arguments::parameter_names(&prepared)?);
+        let (found, names) = (prepared.describe()?, arguments::described_names(&prepared, &sql)?);
         answer.description(&names, &found.columns, dialect::is_explain(&sql), found.read_only)
     }
 

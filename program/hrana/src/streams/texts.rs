@@ -9,7 +9,7 @@ use crate::limits::{MESSAGE_BYTES, TEXTS};
 
 pub(super) struct Texts {
     by_id: HashMap<i32, String>,
-    bytes: usize,
+    pub(super) bytes: usize,
     room: Reservation,
 }
 
