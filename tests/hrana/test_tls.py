@@ -99,7 +99,9 @@ def test_https_takes_a_renewed_certificate_and_no_broken_one(own_member, tmp_pat
     assert "https://" in member.client().post(CLOSE).json["message"]
     for content, reason in [(new[0].read_text()[:300], "cut off"), (new[0].read_text(), "does not belong")]:
         used[0].write_text(content)
-        wait_until(lambda reason=reason: any(KEPT in line and reason in line for line in member.log().splitlines()), 10, member.log)
+        wait_until(
+            lambda reason=reason: any(KEPT in line and reason in line for line in member.log().splitlines()), 10, member.log
+        )
         assert Client(member.sql, token, former).sql("SELECT 1") == [(1,)]
     new[1].replace(used[1])
     member.wait_for_log("uses the changed certificate")
