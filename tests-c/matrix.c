@@ -532,6 +532,7 @@ static void renew(const struct callee *callee, int rc)
 	if (rc == 0 && strcmp(callee->name, "session_restrict") == 0) {
 		close_all();
 		make_all();
+		short_patience();
 	}
 	if (ended && (rc == 0 || callee->signature[0] == 'v')) {
 		char *json = NULL;

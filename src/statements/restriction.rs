@@ -140,10 +140,8 @@ impl Restriction {
                 _ if is_in(name, &["writable_schema"]) => is_in(argument, &["reset", "0", "off", "false", "no"]),
                 _ => is_in(name, &["dqlitepy_spare"]),
             },
-            // The connection's cached statements may be those of a pool's earlier user.
-            Action::Read { table } => !is_in(table, &["sqlite_stmt"]),
             Action::Attach { .. } => may_write,
-            Action::Function { .. } => true,
+            Action::Function { .. } | Action::Read { .. } => true,
         }
     }
 

@@ -82,7 +82,7 @@ SCRIPTS = {
     "PRAGMA threads = 2": (AUTH, AUTH),
     "PRAGMA temp_store_directory": (AUTH, AUTH),
     "SELECT * FROM pragma_hard_heap_limit": (AUTH, AUTH),
-    "SELECT sql FROM sqlite_stmt": (AUTH, AUTH),
+    "SELECT sql FROM sqlite_stmt": (0, 0),
     f"CREATE TEMP VIEW w AS SELECT {RENEW}; SELECT * FROM w": (ERROR, READONLY),
     f"CREATE TEMP TABLE d(a DEFAULT ({RENEW})); INSERT INTO d DEFAULT VALUES": (ERROR, READONLY),
     f"CREATE TEMP TRIGGER g AFTER INSERT ON t BEGIN SELECT {RENEW}; END; {INSERT}": (ERROR, READONLY),
@@ -126,6 +126,7 @@ def test_a_reader_writes_by_no_call_and_waits_for_no_lock(connect, tmp_path):
         db.executescript(begin)
         assert code(db.execute, INSERT) == code(db.executescript, f"{INSERT};" * 50) == READONLY
         assert code(db.executemany, "INSERT INTO t VALUES (?)", [[1]] * 50) == READONLY
+    db.commit()
     writer = connect(OWN, busy_timeout=0)
     with pytest.raises(libdqlitepy.OperationalError, match="^database is locked$"):
         writer.execute(INSERT)
@@ -140,9 +141,10 @@ def test_a_reader_creates_no_database_and_stays_restricted(node, connect):
     name = next(names)
     db = connect(database=name)
     assert code(db.restrict, READ) == code(db.execute, "CREATE TABLE t(a)") == CANTOPEN
-    assert name not in node.metrics()
+    assert name not in str(node.metrics())
     connect(OWN, name).execute("CREATE TABLE t(a)")
     assert (count(db), code(db.execute, INSERT)) == (0, READONLY)
+    assert name in str(node.metrics())
 
 
 def test_no_state_is_lost_by_restricting(connect):
@@ -239,13 +241,13 @@ def test_local_reads_are_restricted_and_stay_local(tmp_path):
             db.execute(sql).fetchall()
             return metric("linearizable_reads") > before
 
-        support.wait_until(lambda: reads_locally("SELECT sql FROM sqlite_stmt"), 60)
+        support.wait_until(lambda: reads_locally(f"SELECT {RENEW}"), 60)
         for restriction in OWN, READ:
             db.restrict(restriction)
             support.wait_until(lambda: reads_locally("SELECT * FROM t"), 60)
             for begin in "", "BEGIN READ ONLY":
                 db.executescript(begin)
-                assert (code(db.execute, "SELECT sql FROM sqlite_stmt"), code(db.execute, f"SELECT {RENEW}")) == (AUTH, ERROR)
+                assert code(db.execute, f"SELECT {RENEW}") == ERROR
             db.rollback()
 
 

@@ -35,7 +35,7 @@ class Error(Exception):
     @property
     def sqlite_errorname(self) -> str | None:
         """The name of `sqlite_errorcode`, such as "SQLITE_CONSTRAINT_UNIQUE"; None if that is 0."""
-        from libdqlitepy._library import sqlite_code_name  # which imports this module
+        from libdqlitepy._library import sqlite_code_name  # noqa: PLC0415 (that module imports this one)
 
         return sqlite_code_name(self.sqlite_errorcode) if self.sqlite_errorcode else None
 
