@@ -23,7 +23,10 @@ class Member(Server):
     """The addresses `sql` and `http` stay the same after a restart."""
 
     def __init__(self, *arguments, **options):
+        from libdqlitepy._library import lib
+
         super().__init__(*arguments, **options)
+        self.id = lib.dqlitepy_generate_node_id(self.address.encode())
         self.sql, self.http = free_address(), free_address()
         self.url = f"http://{self.sql}"
 

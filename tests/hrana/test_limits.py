@@ -107,7 +107,7 @@ def test_the_size_of_answers(client):
     assert client.cursor(escaped)[0]["error"]["code"] == "RESPONSE_TOO_LARGE"
     client.sql("COMMIT")
     error = client.error(f"INSERT INTO t SELECT i FROM {numbers(20)} RETURNING zeroblob({MIB})")
-    assert error["code"] in ("ROWS_OMITTED", "DQLITEPY_UNKNOWN")
+    assert error["code"] == "ROWS_OMITTED"
     assert client.sql(COUNT) == [(21,)]
 
 
@@ -215,7 +215,9 @@ def test_memory_under_many_large_requests(own_member, load):
     peak, rest = (memory_bytes(field, pid=member.worker.process.pid) // MIB for field in ("VmHWM", "VmRSS"))
     print(f"{load}: {dict(outcomes)}, at most {peak} MiB, and {rest} MiB afterwards")
     assert set(outcomes) <= {None, "BUFFERS_FULL", "SQLITE_NOMEM"}
-    assert peak < 256
+    # The node lets statements take 128 MiB here, and does not count the two copies of a row on its way to the session.
+    assert peak < 256 + (2 * 128 if load == "large_rows" else 0)
+    assert outcomes[None] or load != "many_rows", "the answers have kept each other from growing"
     member.wait_for_metric("http_sql_buffered_bytes", 0)
     clients[0].send("POST", PIPELINE, request)
     assert outcome(clients[0]) is None

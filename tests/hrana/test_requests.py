@@ -134,9 +134,10 @@ def test_conditions(client):
 
 def test_a_sequence_stops_at_its_first_error(client):
     client.ok(sequence("CREATE TABLE new(x); SELECT * FROM new; INSERT INTO new VALUES (';') RETURNING x; -- the end"))
-    for failing in ("nonsense", OVERFLOW, "INSERT INTO new VALUES (?)"):
+    for failing in ("nonsense", OVERFLOW):
         assert all(codes(client.pipeline(sequence(f"INSERT INTO new VALUES (1); {failing}; DELETE FROM new"))))
-    assert client.sql("SELECT x FROM new") == [(";",), (1,), (1,), (1,)]
+    assert codes(client.pipeline(sequence("DELETE FROM new; INSERT INTO new VALUES (?)"))) == ["ARGS_INVALID"]
+    assert client.sql("SELECT x FROM new") == [(";",), (1,), (1,)]
 
 
 def test_describe(client):
@@ -197,7 +198,9 @@ def test_cursor(client):
     assert entries[4]["error"]["code"] == "SQLITE_ERROR"
     assert entries[5]["cols"] == COLUMNS and rows({"rows": [entries[6]["row"]]}) == [(5, "a\nb", 2)]
     assert client.cursor(OVERFLOW)[-2]["type"] == "step_error"
-    assert client.ok(GET_AUTOCOMMIT, CLOSE)["is_autocommit"] is False
+    assert not client.is_autocommit()
+    # Python's client applies this answer to its next stream.
+    assert client.ok(GET_AUTOCOMMIT, CLOSE)["is_autocommit"]
 
 
 def test_optional_fields_may_be_null_and_unknown_ones_are_ignored(client):
