@@ -17,6 +17,7 @@ pub(crate) enum Condition {
 }
 
 #[derive(Deserialize)]
+#[serde(expecting = "a condition with a `type`")]
 struct Fields {
     r#type: String,
     step: Option<usize>,

@@ -53,6 +53,7 @@ pub(crate) enum Request {
 }
 
 #[derive(Deserialize)]
+#[serde(expecting = "a request with a `type`")]
 struct RequestFields {
     r#type: String,
     stmt: Option<Statement>,
@@ -82,6 +83,7 @@ pub(crate) struct Statement {
 }
 
 #[derive(Deserialize)]
+#[serde(expecting = "an object with `sql`")]
 struct StatementFields {
     sql: Option<String>,
     sql_id: Option<i32>,

@@ -15,6 +15,7 @@ pub(crate) enum Value {
 }
 
 #[derive(Deserialize)]
+#[serde(expecting = "an object with `type` and `value`")]
 struct Fields<'a> {
     r#type: String,
     /// Rust's own parser reads numbers, because serde_json can be off in a float's last digit, and refuses 9e999.
@@ -44,7 +45,7 @@ impl TryFrom<Fields<'_>> for Value {
                 blob(&fields.base64.unwrap_or_default()).filter(|_| json.is_empty()),
                 "expected a blob's bytes in the field `base64`",
             ),
-            _ => (None, "unknown type of value"),
+            _ => (None, "expected the type null, integer, float, text or blob"),
         };
         value.ok_or(expected)
     }

@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
 use hyper::server::conn::http1::Builder;
@@ -73,7 +73,18 @@ async fn identify(socket: TcpStream, front: &Front) -> io::Result<(Box<dyn Socke
         .is_some_and(|mut all| all.any(|it| it == MEMBER_PROTOCOL));
     let (config, peer) = match is_member {
         true => (front.certificates.for_members(), Peer::Member),
-        false => (for_clients.ok_or(io::ErrorKind::Unsupported)?, Peer::Client),
+        false => (for_clients.ok_or_else(no_certificate)?, Peer::Client),
     };
     Ok((Box::new(start.into_stream(config).await?), peer))
+}
+
+/// The client sees only a failed handshake, so the log explains it.
+fn no_certificate() -> io::Error {
+    static LOGGED: Once = Once::new();
+    LOGGED.call_once(|| {
+        log::warn!(
+            "a client has tried HTTPS at the port of --sql. What to do: give it an http:// URL, or add --sql-cert"
+        )
+    });
+    io::ErrorKind::Unsupported.into()
 }

@@ -222,6 +222,8 @@ fn new_session(node: &Node, rights: &Rights) -> dqlitepy::Result<Connection> {
     })?;
     session.set_read_mode(ReadMode::Linearizable)?;
     session.set_replay(Some(REPLAY_LIMIT))?;
+    // A writer has to outlast the transaction of a client that has disappeared.
+    session.set_busy_timeout(2 * IDLE_TRANSACTION)?;
     session.set_column_info(true)?;
     session.set_deferred_prepare(true)?;
     session.set_max_result(MESSAGE_BYTES as u64)?;
