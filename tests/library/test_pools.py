@@ -11,7 +11,7 @@ import libdqlitepy
 import pytest
 from libdqlitepy import OutcomeUnknownError, TransactionLostError, errors
 from libdqlitepy._library import Handle, check, lib
-from support import wire
+from support import wait_until, wire
 from support.harness import Cluster
 from support.metrics import metric_value
 
@@ -86,7 +86,9 @@ def test_a_follower_reads_without_the_leader_or_a_new_connection(tmp_path):
             return {it.id: it.member for it in client.sessions().sessions if it.database == "a.db"}
 
         db.restrict("own_database")
-        db.executescript(f"CREATE TABLE t(a); SELECT * FROM t; {INSERT}")
+        db.executescript(f"CREATE TABLE t(a); {INSERT}")
+        # A copy that is slow to catch up leaves its reads to the leader.
+        wait_until(lambda: run(db, "SELECT a FROM t") and local_reads())
         before, reads = sessions(), local_reads()
         # Any request to the leader would now need a new session.
         (on_leader,) = (number for number, member in before.items() if member == nodes[0].address)
