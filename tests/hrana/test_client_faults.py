@@ -1,9 +1,10 @@
 """After a fault inside a transaction, no client stores only its later statements, even if the program ignores all errors."""
 
+import time
 from contextlib import ExitStack, closing
 
 import pytest
-from support import free_address
+from support import free_address, wait_until
 from support.forwarder import Forwarder
 
 from .clients import KINDS, PARTS, Project, Writer
@@ -122,6 +123,15 @@ def test_python_continues_after_a_pause(own_member, start):
     """This client keeps the baton of a query for its next statement, however late that comes."""
     application = start("python", own_member.start())
     application.ok("query", "SELECT * FROM parts")
-    own_member.wait_for_metric("http_sql_sessions", 0, seconds=70)
+    wait_until(lambda: own_member.metric("http_sql_sessions") == 0 or time.sleep(1), 70)
     application.ok("query", "SELECT * FROM parts")
     application.check_next_transaction()
+
+
+@pytest.mark.long
+def test_python_after_a_rollback_by_sqlite(member, start):
+    """This client runs a statement with rows as a cursor, and does not ask whether its transaction is still open."""
+    application = start("python", member)
+    application.begin()
+    assert "UNIQUE" in application.call("query", "INSERT OR ROLLBACK INTO parts(rowid) VALUES (1) RETURNING part")
+    assert LOST in application.check_loss("rollback")

@@ -7,6 +7,7 @@ import pytest
 from support import ROOT, host_and_port
 
 from .clients import Project, self_signed
+from .raw import describe, sequence
 
 pytestmark = pytest.mark.needs("node")
 
@@ -39,6 +40,19 @@ def test_values_batches_transactions_and_a_migration(project, program):
     project.run(program)
 
 
+def test_a_description_does_not_make_the_first_write_fail(member, database, client):
+    """Python's client sends these requests for each transaction."""
+    insert, other = "INSERT INTO t VALUES (1)", member.client(database)
+    other.sql("CREATE TABLE t(a)")
+    for end in ("ROLLBACK", "COMMIT"):
+        client.sql("BEGIN")
+        client.ok(describe(insert))
+        other.sql(insert)
+        client.ok(sequence(insert), describe(insert))
+        client.sql(end)
+    assert other.sql("SELECT count(*) FROM t") == [(3,)]
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("program", BASICS)
 def test_the_same_on_a_follower(trio, database, program, tmp_path):
@@ -67,8 +81,8 @@ def test_drizzle_migrates_a_table_and_keeps_its_children(project, client):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("dialect", "refusal"), [("sqlite", "foreign keys would stay enforced"), ("turso", "syntax error")])
-def test_a_push_of_drizzle_deletes_no_children(project, client, dialect, refusal):
+@pytest.mark.parametrize("dialect", ["sqlite", "turso"])
+def test_a_push_of_drizzle_deletes_no_children(project, client, dialect):
     project.run(KIT, "push")
     project.run("drizzle.mjs")
     require_names(project)
@@ -76,5 +90,5 @@ def test_a_push_of_drizzle_deletes_no_children(project, client, dialect, refusal
     schema = client.sql("SELECT sql FROM sqlite_schema")
     printed = project.attempt(KIT, "push", "--force").stdout
     assert client.sql("SELECT * FROM books") == [(1, 1), (2, 1)]
-    assert refusal in printed
+    assert {"sqlite": "foreign keys would stay enforced", "turso": "syntax error"}[dialect] in printed
     assert client.sql("SELECT sql FROM sqlite_schema") == schema

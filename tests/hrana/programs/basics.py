@@ -47,7 +47,7 @@ def batches():
         db.executemany(ADD, [(1,), (2,)])
     with fails("SQLITE_CONSTRAINT"), db:
         db.executemany(ADD, [(3,), (1,), (4,)])
-    with fails("SQLITE_CONSTRAINT"):
+    with fails("UNIQUE"):
         db.cursor().executescript("BEGIN; INSERT INTO parent VALUES (3); INSERT INTO parent VALUES (1); COMMIT")
     db.rollback()
     expect("SELECT id FROM parent", [1, 2])

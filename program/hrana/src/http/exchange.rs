@@ -117,10 +117,16 @@ impl Exchange<'_> {
         let admission = backend.pool.admit(baton.as_ref()).await?;
         let mut answer = Answer::new(self.route, reservation());
         let (pool, rights, baton) = (Arc::clone(&backend.pool), self.rights.clone(), baton.clone());
-        let is_version_2 = head.uri.path().starts_with("/v2/");
+        let guards_transactions = self.route == Route::Cursor || head.uri.path().starts_with("/v2/");
         let work = spawn_blocking(move || -> Result<_> {
             let mut stream = pool.open(admission, &rights, baton.as_ref())?;
-            streams::run(&mut stream, pipeline.requests, &mut answer, deadline, is_version_2);
+            streams::run(
+                &mut stream,
+                pipeline.requests,
+                &mut answer,
+                deadline,
+                guards_transactions,
+            );
             drop(room);
             let (baton, stream) = pool.settle(stream)?;
             Ok((answer.finish(baton.as_ref()), stream))

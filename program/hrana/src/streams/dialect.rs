@@ -32,17 +32,23 @@ pub(super) fn is_explain(sql: &str) -> bool {
     Tokens::new(sql).next().is_some_and(|token| token.is("EXPLAIN"))
 }
 
+pub(super) fn is_deferred_begin(sql: &str) -> bool {
+    let mut tokens = Tokens::new(sql);
+    tokens.next().is_some_and(|token| token.is("BEGIN"))
+        && tokens.all(|token| token.class == Class::Semicolon || token.is("DEFERRED") || token.is("TRANSACTION"))
+}
+
 /// Ignores long texts, because each step of a batch may name the same one after the request's time has ended.
 pub(super) fn is_rollback(sql: &str) -> bool {
     let mut words = Tokens::new(sql).filter(|token| token.class != Class::Semicolon && !token.is("TRANSACTION"));
     sql.len() < 1000 && words.next().is_some_and(|token| token.is("ROLLBACK")) && words.next().is_none()
 }
 
-pub(super) fn may_commit(sql: &str) -> bool {
+pub(super) fn may_end_transaction(sql: &str) -> bool {
     let mut is_first = true;
     Tokens::new(sql).any(|token| {
         std::mem::replace(&mut is_first, token.class == Class::Semicolon)
-            && ["COMMIT", "END", "RELEASE"].iter().any(|it| token.is(it))
+            && ["COMMIT", "END", "RELEASE", "ROLLBACK"].iter().any(|it| token.is(it))
     })
 }
 

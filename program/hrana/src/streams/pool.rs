@@ -3,6 +3,7 @@
 //! A stream holds a permit while it runs, and while it has a transaction, temporary state or stored texts. So the holder of the
 //! write lock never waits for a session. Sessions without a permit are closed when others need their place.
 
+use std::cell::Cell;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Instant;
 
@@ -32,6 +33,8 @@ pub(crate) struct Stream {
     pub(super) session: Connection,
     pub(super) texts: Texts,
     pub(super) is_closed: bool,
+    /// The last statement was a deferred BEGIN that succeeded.
+    pub(super) has_only_begun: Cell<bool>,
     rights: Rights,
     home: Option<Home>,
     in_transaction: bool,
@@ -108,6 +111,7 @@ impl Pool {
             session,
             texts: Texts::new(self.budget.reservation(false)),
             is_closed: false,
+            has_only_begun: Cell::new(false),
             rights: rights.clone(),
             home: None,
             in_transaction: false,

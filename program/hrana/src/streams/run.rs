@@ -25,6 +25,7 @@ const LATE_ROLLBACK: Duration = Duration::from_secs(3);
 struct Runner<'a> {
     session: &'a Connection,
     texts: &'a mut Texts,
+    has_only_begun: &'a Cell<bool>,
     deadline: Instant,
     /// The stream closes before another request runs SQL.
     is_last: bool,
@@ -32,7 +33,7 @@ struct Runner<'a> {
     ends_with_foreign_keys: Cell<bool>,
     /// The next request closes the stream.
     precedes_close: bool,
-    is_version_2: bool,
+    guards_transactions: bool,
 }
 
 pub(crate) fn run(
@@ -40,7 +41,7 @@ pub(crate) fn run(
     requests: Vec<Request>,
     answer: &mut Answer,
     deadline: Instant,
-    is_version_2: bool,
+    guards_transactions: bool,
 ) {
     let runs_sql = |it: &Request| matches!(it, Request::Execute(_) | Request::Batch(_) | Request::Sequence(_));
     let close = requests.iter().position(|it| matches!(it, Request::Close));
@@ -49,11 +50,12 @@ pub(crate) fn run(
         let mut runner = Runner {
             session: &stream.session,
             texts: &mut stream.texts,
+            has_only_begun: &stream.has_only_begun,
             deadline,
             is_last: last == Some(index),
             ends_with_foreign_keys: Cell::new(false),
             precedes_close: close == Some(index + 1),
-            is_version_2,
+            guards_transactions,
         };
         let start = answer.position();
         let outcome = match close.is_some_and(|close| index > close) {
@@ -138,6 +140,7 @@ impl Runner<'_> {
     }
 
     fn execute(&self, statement: &Statement, step: usize, ends_request: bool, answer: &mut Answer) -> Result<()> {
+        self.has_only_begun.set(false);
         // Clients ignore the error of a batch's ROLLBACK. Their next statements would then join the abandoned transaction.
         if self.session.in_transaction()
             && self.texts.get(&statement.sql).is_some_and(dialect::is_rollback)
@@ -156,6 +159,7 @@ impl Runner<'_> {
         arguments::bind(&mut prepared, statement)?;
         self.limit_time()?;
         self.guard_transaction(move || self.read(prepared, step, statement.wants_rows, answer))?;
+        self.has_only_begun.set(dialect::is_deferred_begin(&sql));
         self.check_foreign_keys(&sql, ends_request)
     }
 
@@ -214,10 +218,11 @@ impl Runner<'_> {
     }
 
     fn sequence(&self, sql: &Sql) -> Result<()> {
+        self.has_only_begun.set(false);
         let sql = self.text(sql)?;
         arguments::refuse_parameters(&sql)?;
         // The guard must see a COMMIT and a later failure separately, or it would report a committed transaction as lost.
-        let (mut rest, needs_steps) = (&*sql, self.is_version_2 && dialect::may_commit(&sql));
+        let (mut rest, needs_steps) = (&*sql, self.guards_transactions && dialect::may_end_transaction(&sql));
         while !rest.is_empty() {
             self.limit_time()?;
             let later = match needs_steps && self.session.in_transaction() {
@@ -242,13 +247,30 @@ impl Runner<'_> {
             return answer.description(&[], &[], false, true);
         };
         let (found, names) = (prepared.describe()?, arguments::described_names(&prepared, &sql)?);
+        self.release_snapshot()?;
         answer.description(&names, &found.columns, dialect::is_explain(&sql), found.read_only)
     }
 
-    /// SQLite ends a transaction after some errors. A client of version 2 cannot ask for that, and its next statements would
-    /// commit alone. So its transaction counts as lost until ROLLBACK.
+    /// A description reads the schema, and a transaction that has read cannot wait for other writers. Python's client describes
+    /// each statement, so its first write would fail beside any of them. A transaction that is still empty therefore begins again.
+    fn release_snapshot(&self) -> Result<()> {
+        if !self.has_only_begun.get() || !self.session.in_transaction() {
+            return Ok(());
+        }
+        let before = self.session.state()?;
+        if let Err(error) = self.session.execute_batch("ROLLBACK; BEGIN") {
+            // The client's next statements must not commit alone.
+            self.has_only_begun.set(false);
+            self.session.resume(&before.saved)?;
+            return Err(error.into());
+        }
+        Ok(())
+    }
+
+    /// SQLite ends a transaction after some errors. Version 2 and cursors lack `get_autocommit`, so the client's next statements
+    /// would commit alone. Its transaction therefore counts as lost until ROLLBACK.
     fn guard_transaction(&self, run: impl FnOnce() -> Result<()>) -> Result<()> {
-        if !self.is_version_2 || !self.session.in_transaction() {
+        if !self.guards_transactions || !self.session.in_transaction() {
             return run();
         }
         let before = self.session.state()?;
