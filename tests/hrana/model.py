@@ -29,12 +29,14 @@ class Model:
 
     def __init__(self, file):
         self.file = file
+        # With version 2 and cursors, a transaction that SQLite rolls back counts as lost.
+        self.is_guarded = False
         self.open()
 
     def open(self):
         self.db = sqlite3.connect(self.file, isolation_level=None, timeout=0, cached_statements=0)
         self.db.executescript("PRAGMA synchronous = OFF; PRAGMA journal_mode = WAL; PRAGMA foreign_keys = ON")
-        self.texts, self.is_lost = {}, False
+        self.texts, self.is_lost, self.guarded_losses = {}, False, 0
 
     @property
     def in_transaction(self):
@@ -55,8 +57,11 @@ class Model:
                     outcomes.append(self.execute(step["stmt"]) if is_due else None)
                 return outcomes
             case "sequence":
-                outcomes = (self.execute({"sql": sql}) for sql in request["sql"].split(";\n"))
-                return next((it for it in outcomes if isinstance(it, Failure)), None)
+                began_earlier = True
+                for sql in request["sql"].split(";\n"):
+                    began_earlier &= self.in_transaction
+                    if isinstance(result := self.execute({"sql": sql}, began_earlier), Failure):
+                        return result
             case "get_autocommit":
                 return not self.in_transaction
             case "store_sql":
@@ -78,7 +83,7 @@ class Model:
                 return (all if kind == "and" else any)(self.holds(part, outcomes) for part in condition["conds"])
         return not self.in_transaction
 
-    def execute(self, statement):
+    def execute(self, statement, may_guard=True):
         sql = statement.get("sql") or self.texts.get(statement["sql_id"])
         if self.is_lost:
             self.is_lost = sql != "ROLLBACK"
@@ -86,10 +91,16 @@ class Model:
         if sql is None:
             return Failure("SQL_NOT_FOUND")
         named = {it["name"]: decode(it["value"]) for it in statement.get("named_args", [])}
+        # SQLite would report a duplicate column from its outdated copy of the schema.
+        if sql.startswith("ALTER"):
+            self.db.execute("SELECT count(*) FROM sqlite_master").fetchall()
+        guards = may_guard and self.is_guarded and self.in_transaction
         try:
             cursor = self.db.execute(sql, named or [decode(it) for it in statement.get("args", [])])
             found = cursor.fetchall()
         except sqlite3.IntegrityError as error:
+            self.is_lost = guards and not self.in_transaction
+            self.guarded_losses += self.is_lost
             return Failure("SQLITE_CONSTRAINT", str(error))
         except sqlite3.OperationalError as error:
             return Failure("SQLITE_ERROR", str(error))

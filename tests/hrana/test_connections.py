@@ -157,6 +157,7 @@ def test_slow_and_idle_connections_are_closed(own_member):
 
 
 @pytest.mark.long
+@pytest.mark.alone
 def test_a_stop_fails_the_probes_first_and_lets_transactions_finish(own_member):
     member = own_member.start()
     holder, newcomer = member.client(), member.client()
@@ -175,6 +176,7 @@ def test_a_stop_fails_the_probes_first_and_lets_transactions_finish(own_member):
 
 
 @pytest.mark.long
+@pytest.mark.alone
 def test_a_stop_waits_neither_for_idle_streams_nor_for_ever(own_member):
     client = own_member.start().client()
     client.ok(execute(TABLE), store_sql(1, INSERT))
@@ -194,8 +196,8 @@ def test_waiting_writers_leave_a_connection_for_the_holder(own_member):
     holder, writers = member.client(), []
     holder.ok(execute(TABLE), execute("BEGIN IMMEDIATE"))
     for _ in range(48):
-        writers.append(member.client().begin(PATIENT, execute(INSERT), CLOSE))
         holder.sql(COUNT)
+        writers.append(member.client().begin(PATIENT, execute(INSERT), CLOSE))
     member.cluster.wait_for_sessions("app.db", "waiting", len(writers))
     assert member.client().post(PATIENT, execute(INSERT)).refusal == (429, "TOO_MANY_STREAMS")
     holder.move(member.sql).sql("COMMIT")

@@ -14,7 +14,6 @@ import time
 from collections import Counter
 
 import pytest
-from libdqlitepy import generate_node_id
 from support.seeds import chosen_seed
 
 from .model import Failure, Model, outcome, outcome_of_cursor
@@ -126,7 +125,7 @@ class Stream:
 
     def lives_on(self, member):
         home = self.client.baton and json.loads(base64.urlsafe_b64decode(self.client.baton + "=="))["home"]
-        return home and home["member"] == generate_node_id(member.address)
+        return home and home["member"] == member.id
 
 
 class Trial:
@@ -145,11 +144,13 @@ class Trial:
         """Returns the outcomes of the model and of the server."""
         model, before, stream.sent = stream.model, stream.sent, time.monotonic()
         self.cluster.note(f"stream {self.streams.index(stream)} at {stream.client.address}: {requests}")
+        version = self.rng.choice([2, 3])
+        model.is_guarded = as_cursor or version == 2
         if as_cursor:
             steps = requests[0]["batch"]["steps"]
             found = [outcome_of_cursor(stream.client.cursor(*steps), len(steps))]
         else:
-            found = [outcome(result) for result in stream.client.pipeline(*requests)]
+            found = [outcome(result) for result in stream.client.pipeline(*requests, path=f"/v{version}/pipeline")]
         may_have_expired = time.monotonic() - before > (IDLE_TRANSACTION if model.in_transaction else IDLE_SESSION)
         if may_have_expired and ("SQL_NOT_FOUND" in str(found) or (LOST in str(found) and not model.is_lost)):
             self.counts["expired"] += 1
@@ -185,7 +186,8 @@ class Trial:
             rivals = [it.model for it in self.streams if it is not stream and it.model.file == stream.model.file]
             requests = Requests(self.rng, not any(it.db.in_transaction for it in rivals), stream.model.texts)
             match self.rng.randrange(10):
-                case 0:
+                # A replay cannot restore the counters from before its transaction, nor the guard those of a failed script.
+                case 0 if not stream.model.in_transaction and not stream.model.guarded_losses:
                     self.compare_counter(stream)
                 case 1 | 2:
                     self.compare(stream, [requests.batch()], as_cursor=True)

@@ -77,7 +77,7 @@ def test_sessions_are_reused_without_their_state(members, database):
     for sql in [
         "INSERT INTO t VALUES (1); DELETE FROM t",
         "BEGIN; INSERT INTO t VALUES (1)",
-        "PRAGMA foreign_keys = OFF; PRAGMA query_only = ON",
+        "PRAGMA foreign_keys = OFF; PRAGMA query_only = ON; SELECT 1",
         "CREATE TEMP TABLE t AS SELECT 1",
     ]:
         client.ok(sequence(sql), CLOSE)
@@ -135,11 +135,15 @@ def test_streams_outlive_their_member_and_report_what_is_lost(trio, members, dat
     assert_reopened(streams, [it for it in members if it.alive])
 
 
+def test_a_writer_waits_longer_than_an_idle_transaction_lasts(members, database):
+    assert members[0].client(database).sql("PRAGMA busy_timeout")[0][0] == 20_000
+
+
 @pytest.mark.long
 def test_idle_streams_lose_their_session_and_never_expire(members, database):
     home = members[1]
     streams = streams_of_each_kind(home, database)
-    home.client(database).ok(execute("PRAGMA busy_timeout = 30000"), execute("DELETE FROM t"), CLOSE)
+    home.client(database).ok(execute("DELETE FROM t"), CLOSE)
     assert home.metric("http_sql_expired_transactions_total") > 0
     streams[2].sql(1)
     home.wait_for_metric("http_sql_sessions", 0, seconds=61)
@@ -190,13 +194,19 @@ def test_a_batch_repeats_its_lost_transaction(trio, members, database):
 
 
 @pytest.mark.long
-def test_a_batch_does_not_repeat_a_transaction_that_an_operator_has_ended(trio, members, database):
+@pytest.mark.parametrize("state", ["waiting", "idle_in_transaction"])
+def test_a_batch_does_not_repeat_a_transaction_that_an_operator_has_ended(trio, members, database, state):
     with closing(trio.connect(database)) as holder:
         holder.execute("BEGIN IMMEDIATE")
         steps = batch("PRAGMA busy_timeout = 30000", "BEGIN", "INSERT INTO t VALUES (1)", "INSERT INTO t VALUES (2)", "COMMIT")
         client = members[1].client(database).begin(steps, CLOSE)
-        printed("end", "--yes", members[0].dir, trio.wait_for_sessions(database, "waiting")[0].id)
-    assert all(client.finish()[0]["response"]["result"]["step_errors"][2:])
+        trio.wait_for_sessions(database, "waiting")
+        if state != "waiting":
+            members[1].worker.pause()
+            holder.execute("ROLLBACK")
+        printed("end", "--yes", members[0].dir, trio.wait_for_sessions(database, state)[0].id)
+        members[1].worker.resume()
+    assert all(client.finish()[0]["response"]["result"]["step_errors"][3:])
     assert client.sql(SELECT) == []
 
 
@@ -212,7 +222,8 @@ def test_version_2_reports_a_transaction_that_sqlite_has_rolled_back(members, da
     client, failing = members[0].client(database), "INSERT OR ROLLBACK INTO t(rowid) VALUES (9), (9)"
 
     def inside(request):
-        return codes(client.pipeline(execute("BEGIN"), execute(INSERT, 1), request, execute(INSERT, 2), CLOSE, path="/v2/pipeline"))[2:4]
+        requests = [execute("BEGIN"), execute(INSERT, 1), request, execute(INSERT, 2), CLOSE]
+        return codes(client.pipeline(*requests, path="/v2/pipeline"))[2:4]
 
     starts = ["", "SAVEPOINT s; RELEASE s;", "CREATE TRIGGER g AFTER DELETE ON t BEGIN SELECT 1; END;"]
     for request in [execute(failing), *(sequence(start + failing) for start in starts)]:
@@ -238,3 +249,16 @@ def test_forwarding_recovers_when_members_swap_their_addresses(trio, members, da
         home.sql, other.sql = other.sql, home.sql
         trio.start()
         assert [forwarded(), forwarded()] == [LOST, None]
+
+
+def test_a_pooled_session_follows_a_migration_on_another_member(members, database):
+    pooled, other = (it.client(database) for it in members[1:])
+    pooled.ok(execute("CREATE INDEX i ON t(x)"), execute(SELECT), CLOSE)
+    for migration, sql in [
+        ("ALTER TABLE t ADD y", "SELECT * FROM t UNION SELECT 1, 2"),
+        ("ALTER TABLE t ADD z", "INSERT INTO t VALUES (1, 2, 3)"),
+        ("ALTER TABLE t DROP z", "ALTER TABLE t ADD z"),
+        ("DROP INDEX i", "CREATE INDEX i ON t(x)"),
+    ]:
+        other.ok(execute(migration), CLOSE)
+        pooled.ok(execute(sql), CLOSE)
