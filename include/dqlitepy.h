@@ -447,6 +447,12 @@ extern "C" {
 #define DQLITEPY_STATE_FOREIGN_KEYS_OFF 8
 
 /**
+ * Flag of dqlitepy_session_state: do not repeat the lost transaction automatically. An operator or the limit for idle transactions
+ * has ended it, or two leaders have failed while they ran it. Since 0.6.0.
+ */
+#define DQLITEPY_STATE_STOPPED 16
+
+/**
  * Flag for dqlitepy_session_restore: allows restoring into a database that already has tables, and replaces them.
  */
 #define DQLITEPY_RESTORE_REPLACE 1
@@ -2983,8 +2989,8 @@ int dqlitepy_session_reset(dqlitepy_handle session);
  * Reports the state that statements have left in a session.
  *
  * @param session the session
- * @param flags_out receives a sum of DQLITEPY_STATE_TRANSACTION, DQLITEPY_STATE_TEMPORARY, DQLITEPY_STATE_COUNTERS and
- *   DQLITEPY_STATE_FOREIGN_KEYS_OFF; may be NULL
+ * @param flags_out receives a sum of DQLITEPY_STATE_TRANSACTION, DQLITEPY_STATE_TEMPORARY, DQLITEPY_STATE_COUNTERS,
+ *   DQLITEPY_STATE_FOREIGN_KEYS_OFF and DQLITEPY_STATE_STOPPED; may be NULL
  * @param saved_out receives a text of at most 2,048 bytes for dqlitepy_session_resume, which the caller frees with dqlitepy_free;
  *   NULL on failure. The text of a new session is empty
  * @note Blocks only while another thread uses the session.

@@ -15,6 +15,9 @@ pub const DQLITEPY_STATE_TEMPORARY: c_int = 2;
 pub const DQLITEPY_STATE_COUNTERS: c_int = 4;
 /// Flag of dqlitepy_session_state: the latest PRAGMA foreign_keys has said OFF, even if SQLite has ignored it. Since 0.6.0.
 pub const DQLITEPY_STATE_FOREIGN_KEYS_OFF: c_int = 8;
+/// Flag of dqlitepy_session_state: do not repeat the lost transaction automatically. An operator or the limit for idle transactions
+/// has ended it, or two leaders have failed while they ran it. Since 0.6.0.
+pub const DQLITEPY_STATE_STOPPED: c_int = 16;
 
 /// Prepares a session for its next user: rolls back, and discards temporary objects, attached databases, the settings of PRAGMAs,
 /// and the values of last_insert_rowid(), changes() and total_changes().
@@ -34,8 +37,8 @@ pub extern "C" fn dqlitepy_session_reset(session: dqlitepy_handle) -> c_int {
 /// Reports the state that statements have left in a session.
 ///
 /// @param session the session
-/// @param flags_out receives a sum of DQLITEPY_STATE_TRANSACTION, DQLITEPY_STATE_TEMPORARY, DQLITEPY_STATE_COUNTERS and
-///   DQLITEPY_STATE_FOREIGN_KEYS_OFF; may be NULL
+/// @param flags_out receives a sum of DQLITEPY_STATE_TRANSACTION, DQLITEPY_STATE_TEMPORARY, DQLITEPY_STATE_COUNTERS,
+///   DQLITEPY_STATE_FOREIGN_KEYS_OFF and DQLITEPY_STATE_STOPPED; may be NULL
 /// @param saved_out receives a text of at most 2,048 bytes for dqlitepy_session_resume, which the caller frees with dqlitepy_free;
 ///   NULL on failure. The text of a new session is empty
 /// @note Blocks only while another thread uses the session.
@@ -61,6 +64,7 @@ pub unsafe extern "C" fn dqlitepy_session_state(
             (state.has_temporary_state, DQLITEPY_STATE_TEMPORARY),
             (state.has_counters, DQLITEPY_STATE_COUNTERS),
             (state.foreign_keys_off, DQLITEPY_STATE_FOREIGN_KEYS_OFF),
+            (state.was_stopped, DQLITEPY_STATE_STOPPED),
         ];
         args::set(
             flags,

@@ -138,7 +138,7 @@ def test_a_saved_state_keeps_its_format(db):
     db.executescript("PRAGMA foreign_keys = OFF; PRAGMA busy_timeout = 5")
     run(db, f"{INSERT} RETURNING a")
     state = db.state()
-    assert state == (False, False, True, True, "1 112 1 5;PRAGMA foreign_keys = OFF")
+    assert state == (False, False, True, True, False, "1 112 1 5;PRAGMA foreign_keys = OFF")
     db.resume(state.saved)
     assert db.state() == state
     assert [failure(run, db, COUNTERS) for _ in range(2)] == [errors.SETTINGS_LOST] * 2

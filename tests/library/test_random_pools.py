@@ -153,7 +153,7 @@ def serve_users(pool, folder, dice, users, change_leader=lambda: None):
         if number % 15 == 14:
             change_leader()
         user.db.reset()
-        assert user.db.state() == (False, False, False, False, "")
+        assert user.db.state() == (False, False, False, False, False, "")
 
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("DQLITEPY_TEST_SEEDS", "1"))))

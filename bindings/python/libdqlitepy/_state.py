@@ -8,7 +8,7 @@ from typing import NamedTuple
 from libdqlitepy._library import check, lib, taken
 from libdqlitepy.errors import NotSupportedError
 
-_TRANSACTION, _TEMPORARY, _COUNTERS, _FOREIGN_KEYS_OFF = 1, 2, 4, 8
+_TRANSACTION, _TEMPORARY, _COUNTERS, _FOREIGN_KEYS_OFF, _STOPPED = 1, 2, 4, 8, 16
 
 
 class ConnectionState(NamedTuple):
@@ -22,6 +22,8 @@ class ConnectionState(NamedTuple):
     """last_insert_rowid(), changes() or total_changes() may be other than 0."""
     foreign_keys_off: bool
     """The latest PRAGMA foreign_keys has said OFF, even if SQLite has ignored it."""
+    was_stopped: bool
+    """Do not repeat the lost transaction automatically: an operator or a limit has ended it, or it may have crashed leaders."""
     saved: str
     """The argument for resume()."""
 
@@ -44,5 +46,6 @@ def state_of(session: int) -> ConnectionState:
         has_temporary_state=bool(flags.value & _TEMPORARY),
         has_counters=bool(flags.value & _COUNTERS),
         foreign_keys_off=bool(flags.value & _FOREIGN_KEYS_OFF),
+        was_stopped=bool(flags.value & _STOPPED),
         saved=taken(saved.value) or "",
     )

@@ -421,8 +421,8 @@ class Connection(BlockingConnection):
     ) -> None:
         """Makes the database a copy of a SQLite file, atomically. See docs/operating/backup.md.
 
-        A database with tables needs `replace`, and is first copied to `safety_copy`, which must not exist. Unless all members use
-        file mode, a file above 480 MiB replaces it only with `empty_first`: other connections then see an empty database
+        A database with tables needs `replace`, and is first copied to `safety_copy`, which must not exist. Unless all members
+        use file mode, a file above 480 MiB replaces it only with `empty_first`: other connections then see an empty database
         until the restore is done.
         """
         copy = None if safety_copy is None else text(safety_copy, "the safety copy")

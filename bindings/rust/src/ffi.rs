@@ -75,6 +75,7 @@ pub(crate) const STATE_TRANSACTION: c_int = 1;
 pub(crate) const STATE_TEMPORARY: c_int = 2;
 pub(crate) const STATE_COUNTERS: c_int = 4;
 pub(crate) const STATE_FOREIGN_KEYS_OFF: c_int = 8;
+pub(crate) const STATE_STOPPED: c_int = 16;
 pub(crate) const RESTORE_REPLACE: c_int = 1;
 pub(crate) const RESTORE_EMPTY_FIRST: c_int = 2;
 pub(crate) const LOG_DEBUG: c_int = 1;

@@ -19,6 +19,8 @@ pub struct ConnectionState {
     pub has_counters: bool,
     /// The latest `PRAGMA foreign_keys` has said OFF, even if SQLite has ignored it.
     pub foreign_keys_off: bool,
+    /// Do not repeat the lost transaction automatically: an operator or a limit has ended it, or it may have crashed leaders.
+    pub was_stopped: bool,
     /// At most 2,048 bytes for [`Connection::resume`]. Empty for a new connection.
     pub saved: String,
 }
@@ -51,6 +53,7 @@ impl Connection {
             has_temporary_state: flags & ffi::STATE_TEMPORARY != 0,
             has_counters: flags & ffi::STATE_COUNTERS != 0,
             foreign_keys_off: flags & ffi::STATE_FOREIGN_KEYS_OFF != 0,
+            was_stopped: flags & ffi::STATE_STOPPED != 0,
             saved,
         })
     }

@@ -15,3 +15,10 @@ pub mod failure;
 pub mod output;
 pub mod report;
 pub mod terminal;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Locks a mutex even if it is poisoned: the program's lists and tables stay valid after a panic.
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -28,13 +28,6 @@ mod streams;
 mod tls;
 mod token;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 pub use options::SqlOptions;
 pub use server::SqlServer;
 pub use token::{TokenOptions, print_token};
-
-/// Locks a mutex even if it is poisoned: the tables stay valid after a panic.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use crate::lock;
+use dqlitepy_base::lock;
 
 pub(crate) struct Counter(AtomicU64);
 

@@ -10,13 +10,13 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::lock;
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::kx_group;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ServerConfig};
 
-use crate::lock;
 use members::MemberVerifier;
 use sources::{Chain, Content, NodeSources};
 use watched::Watched;

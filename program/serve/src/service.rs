@@ -1,12 +1,13 @@
 //! The state of `serve` that its HTTP pages and its note report.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::thread;
 use std::time::Duration;
 
 use dqlitepy::{MetricsFormat, Node, NodeState, Probe};
 use dqlitepy_base::failure::{Failure, Result};
+pub use dqlitepy_base::lock;
 use dqlitepy_cluster::Note;
 
 type Metrics = Box<dyn Fn() -> String + Send + Sync>;
@@ -203,9 +204,4 @@ pub(super) fn failure_of(node: &Node) -> Option<Failure> {
 
 fn stopping() -> Failure {
     Failure::new("the node is stopping")
-}
-
-/// Locks a mutex even if it is poisoned: the lists stay valid after a panic.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -7,6 +7,9 @@ use crate::client::Connector;
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 
+/// The words by which the reason for a lost transaction shows this refusal.
+pub(super) const NOT_SENT_AGAIN: &str = "so it was not sent to a third";
+
 struct Leader {
     address: String,
     term: Option<u64>,
@@ -65,7 +68,7 @@ impl LostLeaders {
         Err(Error::new(
             Kind::Retry,
             format!(
-                "two leaders, at {first} and at {lost}, failed while they ran this statement, so it was not sent to a third. It \
+                "two leaders, at {first} and at {lost}, failed while they ran this statement, {NOT_SENT_AGAIN}. It \
                  may be the cause, for example by its memory: read their logs before you repeat it; nothing was changed"
             ),
         ))

@@ -6,11 +6,13 @@
 use std::time::Instant;
 
 use super::Session;
+use super::lost_leaders::NOT_SENT_AGAIN;
 use super::saved::{Flag, Saved};
 use super::settings::Busy;
 use super::state::ConnectionState;
 use super::transaction::Transaction;
 use crate::error::Result;
+use crate::wire::SESSION_ENDED;
 
 /// The reason for the loss of a resumed transaction. Its own session may have committed it after the state was saved.
 pub(super) const RESUMED: &str = "its session has ended";
@@ -21,6 +23,7 @@ pub(crate) struct StateReport {
     pub(crate) has_temporary_state: bool,
     pub(crate) has_counters: bool,
     pub(crate) foreign_keys_off: bool,
+    pub(crate) was_stopped: bool,
     pub(crate) saved: String,
 }
 
@@ -83,6 +86,10 @@ impl Session {
             has_temporary_state: saved.has(Flag::LostObjects),
             has_counters: self.state.has_counters(),
             foreign_keys_off: saved.has(Flag::KeysRequestedOff),
+            was_stopped: match &self.transaction {
+                Transaction::Lost { reason, .. } => reason.contains(SESSION_ENDED) || reason.contains(NOT_SENT_AGAIN),
+                _ => false,
+            },
             saved: saved.text(),
         }
     }

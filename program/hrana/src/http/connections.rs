@@ -4,10 +4,10 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use dqlitepy_base::lock;
 use tokio::task::{self, AbortHandle, Id};
 
 use crate::limits::{FIRST_REQUEST, IDLE_CONNECTION};
-use crate::lock;
 
 /// The size of hyper's buffer for each connection, which also limits the headers.
 pub(super) const SOCKET_BUFFER: usize = 16 << 10;

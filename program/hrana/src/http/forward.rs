@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use dqlitepy_base::lock;
 use dqlitepy_cluster::Note;
 use dqlitepy_connect::{Connect, SHARED_NAME};
 use http_body_util::{BodyExt, Full};
@@ -29,8 +30,8 @@ use super::connections::SOCKET_BUFFER;
 use crate::budget::Reservation;
 use crate::fault::{Fault, Result};
 use crate::limits::{IDLE_SESSION, REQUEST};
+use crate::metrics;
 use crate::tls::Certificates;
-use crate::{lock, metrics};
 
 /// A host that is silent for so long counts as gone.
 const SILENCE: Duration = Duration::from_secs(3);

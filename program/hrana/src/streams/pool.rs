@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Instant;
 
 use dqlitepy::{Connection, ErrorKind, Node, REPLAY_LIMIT, ReadMode, Restriction};
+use dqlitepy_base::lock;
 use ring::rand::{SystemRandom, generate};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
@@ -17,8 +18,8 @@ use crate::baton::{Baton, Home};
 use crate::budget::Budget;
 use crate::fault::{Fault, Result};
 use crate::limits::{IDLE_SESSION, IDLE_TRANSACTION, MESSAGE_BYTES, REQUEST, SESSION_WAIT, SESSIONS};
+use crate::metrics;
 use crate::token::Rights;
-use crate::{lock, metrics};
 
 pub(crate) struct Pool {
     node: Weak<Node>,

@@ -15,8 +15,6 @@ use crate::fault::{Fault, Result};
 use crate::{limits, metrics};
 
 const LOST: &str = "DQLITEPY_TRANSACTION_LOST";
-/// The library's words for a loss that an operator or a limit of the leader has caused on purpose.
-const ENDED: &str = "has ended the session";
 /// How often one batch runs a lost transaction again.
 const REPEATS: u32 = 5;
 /// The time for a ROLLBACK after the request's own time has ended.
@@ -112,12 +110,13 @@ impl Runner<'_> {
                 .as_ref()
                 .is_none_or(|it| it.holds(&outcomes, is_autocommit));
             let outcome = is_due.then(|| self.execute(&step.stmt, index, index + 1 == steps.len(), answer));
-            let was_ended = matches!(&outcome, Some(Err(fault)) if fault.message.contains(ENDED));
             let outcome = outcome.map(|it| it.map_err(|fault| answer.limit_message(&fault)));
             let fault = outcome.as_ref().and_then(|it| it.as_ref().err());
             match (fault.map(|it| it.code), &before_begin) {
                 // A COMMIT may have been applied, or this error may itself have ended the transaction.
-                (Some(code), _) if code != LOST || was_ended => before_begin = None,
+                (Some(code), _) if code != LOST || self.session.state().is_ok_and(|it| it.was_stopped) => {
+                    before_begin = None
+                }
                 (Some(LOST), Some((first, position, state))) if repeats < REPEATS && self.limit_time().is_ok() => {
                     // Unlike ROLLBACK, this also restores the PRAGMAs and last_insert_rowid().
                     self.session.resume(state).map_err(Fault::unknown)?;

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use dqlitepy_base::failure::Result;
+use dqlitepy_base::lock;
 
 use super::sources::{Chain, Content};
-use crate::lock;
 
 /// A value that is parsed from `N` sources.
 pub(crate) struct Watched<T, const N: usize = 1> {

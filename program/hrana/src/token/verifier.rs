@@ -5,11 +5,11 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::lock;
 use rustls::pki_types::UnixTime;
 
 use super::keys::PublicKey;
 use super::{Claims, Rights, check_database};
-use crate::lock;
 use crate::tls::sources::{Chain, NodeSources};
 use crate::tls::watched::Watched;
 
