@@ -129,7 +129,8 @@ def test_the_time_of_a_request(client, member, database):
         holder.execute("BEGIN IMMEDIATE")
         results = client.pipeline(execute("PRAGMA busy_timeout = 20000"), *[execute(INSERT)] * 4, execute(COUNT))
     assert all(codes(results)[1:]) and codes(results)[-1] == "DQLITEPY_TIMEOUT"
-    assert client.sql(COUNT) == [(0,)]
+    # The write that was waiting at the end may still get the lock.
+    assert client.sql(COUNT)[0][0] <= codes(results).count("DQLITEPY_UNKNOWN") <= 1
 
 
 @pytest.mark.long
@@ -151,6 +152,7 @@ def test_the_number_of_sessions(own_member):
 
 
 @pytest.mark.long
+@pytest.mark.alone
 def test_waiting_writers_starve_neither_the_holder_nor_the_probes(trio, database):
     for member in (trio.leader(), trio.followers()[0]):
         holder = member.client(database)

@@ -17,7 +17,20 @@ import pytest
 from support.seeds import chosen_seed
 
 from .model import Failure, Model, outcome, outcome_of_cursor
-from .raw import CLOSE, GET_AUTOCOMMIT, LOST, Client, batch, close_sql, execute, negated, sequence, statement, store_sql, transaction
+from .raw import (
+    CLOSE,
+    GET_AUTOCOMMIT,
+    LOST,
+    Client,
+    batch,
+    close_sql,
+    execute,
+    negated,
+    sequence,
+    statement,
+    store_sql,
+    transaction,
+)
 from .servers import new_database
 
 SEED, FAULTS = map(int, os.environ.get("DQLITEPY_TEST_HRANA", f"{chosen_seed(1)} 15").split())

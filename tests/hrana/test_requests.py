@@ -2,7 +2,25 @@
 
 import pytest
 
-from .raw import (CLOSE, CURSOR, GET_AUTOCOMMIT, PIPELINE, Client, batch, close_sql, codes, describe, execute, negated, rows, sequence, step, store_sql, succeeded, transaction)
+from .raw import (
+    CLOSE,
+    CURSOR,
+    GET_AUTOCOMMIT,
+    PIPELINE,
+    Client,
+    batch,
+    close_sql,
+    codes,
+    describe,
+    execute,
+    negated,
+    rows,
+    sequence,
+    step,
+    store_sql,
+    succeeded,
+    transaction,
+)
 
 TABLE = "CREATE TABLE t(id INTEGER PRIMARY KEY, name TEXT UNIQUE)"
 COLUMNS = [{"name": "id", "decltype": "INTEGER"}, {"name": "title", "decltype": "TEXT"}, {"name": "1+1", "decltype": None}]
@@ -169,7 +187,9 @@ def test_stored_texts_belong_to_their_stream(client, member, database):
 @pytest.mark.parametrize("begin, commit", [("BEGIN", "END"), ("SAVEPOINT a", "RELEASE a")])
 def test_a_transaction_spans_requests_and_connections(client, member, database, begin, commit):
     other = member.client(database)
-    for count, end in enumerate([execute(commit), execute("ROLLBACK"), CLOSE, execute("INSERT OR ROLLBACK INTO t VALUES (1, 1)")]):
+    for count, end in enumerate(
+        [execute(commit), execute("ROLLBACK"), CLOSE, execute("INSERT OR ROLLBACK INTO t VALUES (1, 1)")]
+    ):
         client.sql(begin)
         client.sql(INSERT)
         client.disconnect()
@@ -189,7 +209,9 @@ def test_the_read_only_transaction_of_libsql_refuses_writes(client):
 
 
 def test_cursor(client):
-    entries = client.cursor("BEGIN", step("INSERT INTO t VALUES (5, ?)", "a\nb"), "nonsense", step(INSERT, when=succeeded(2)), SELECT)
+    entries = client.cursor(
+        "BEGIN", step("INSERT INTO t VALUES (5, ?)", "a\nb"), "nonsense", step(INSERT, when=succeeded(2)), SELECT
+    )
     assert [(entry["type"], entry.get("step")) for entry in entries] == [
         *[("step_begin", 0), ("step_end", None), ("step_begin", 1), ("step_end", None), ("step_error", 2)],
         *[("step_begin", 4), ("row", None), ("step_end", None), ("replication_index", None)],

@@ -23,7 +23,13 @@ def members(trio, database):
 def assert_lost_until_rollback(client, members):
     for member in members:
         client.move(member.sql)
-        refused = [execute(INSERT, 2), sequence("INSERT INTO t VALUES (2)"), execute("COMMIT"), execute("ROLLBACK TO s"), execute(7)]
+        refused = [
+            execute(INSERT, 2),
+            sequence("INSERT INTO t VALUES (2)"),
+            execute("COMMIT"),
+            execute("ROLLBACK TO s"),
+            execute(7),
+        ]
         assert codes(client.pipeline(*refused)) == [LOST] * len(refused)
         assert [it["code"] for it in client.ok(batch("BEGIN", "INSERT INTO t VALUES (2)", "COMMIT"))["step_errors"]] == [LOST] * 3
         assert client.cursor(SELECT)[0]["error"]["code"] == LOST

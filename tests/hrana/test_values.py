@@ -7,7 +7,7 @@ from contextlib import closing
 
 from support.seeds import chosen_seed
 
-from .raw import PIPELINE, rows, execute
+from .raw import PIPELINE, execute, rows
 
 
 def assert_same(found, expected):
@@ -37,7 +37,21 @@ def test_values_agree_with_a_native_session(client, member, database):
 def test_declared_types_convert_nothing(client):
     """The wire protocol has types of its own for these columns."""
     client.sql("CREATE TABLE t(a DATETIME, b DATE, c TIMESTAMP, d BOOLEAN)")
-    values = [None, 0, 1, 2, -1, 2**63 - 1, 2460000.5, "", "2024-02-29 12:00:00", "2024-02-29T12:00:00.10Z", "true", b"", b"\0\xff"]
+    values = [
+        None,
+        0,
+        1,
+        2,
+        -1,
+        2**63 - 1,
+        2460000.5,
+        "",
+        "2024-02-29 12:00:00",
+        "2024-02-29T12:00:00.10Z",
+        "true",
+        b"",
+        b"\0\xff",
+    ]
     returned = [client.sql("INSERT INTO t VALUES (?1, ?1, ?1, ?1) RETURNING *", value)[0] for value in values]
     result = client.ok(execute("SELECT * FROM t"))
     assert [column["decltype"] for column in result["cols"]] == ["DATETIME", "DATE", "TIMESTAMP", "BOOLEAN"]
