@@ -119,7 +119,7 @@ class Load:
         counts = Counter((name.rsplit(" ", 1)[0], outcome, len(stored[name])) for name, (outcome, _) in self.outcomes.items())
         for (way, outcome, parts), count in sorted(counts.items()):
             print(f"{way}: {count} {outcome} and {'stored' if parts else 'absent'}")
-        print(*Counter(error[:150] for _, error in self.outcomes.values() if error).most_common(), sep="\n")
+        print(*Counter(error[-120:] for _, error in self.outcomes.values() if error).most_common(10), sep="\n")
         assert sum(member.metric("http_sql_forwarded_total") for member in self.cluster.nodes)
 
 
