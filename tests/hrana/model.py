@@ -37,6 +37,7 @@ class Model:
         self.db = sqlite3.connect(self.file, isolation_level=None, timeout=0, cached_statements=0)
         self.db.executescript("PRAGMA synchronous = OFF; PRAGMA journal_mode = WAL; PRAGMA foreign_keys = ON")
         self.texts, self.is_lost, self.guarded_losses = {}, False, 0
+        self.failure_has_counted = False
 
     @property
     def in_transaction(self):
@@ -95,10 +96,12 @@ class Model:
         if sql.startswith("ALTER"):
             self.db.execute("SELECT count(*) FROM sqlite_master").fetchall()
         guards = may_guard and self.is_guarded and self.in_transaction
+        total = self.db.total_changes
         try:
             cursor = self.db.execute(sql, named or [decode(it) for it in statement.get("args", [])])
             found = cursor.fetchall()
         except sqlite3.IntegrityError as error:
+            self.failure_has_counted |= self.db.total_changes != total
             self.is_lost = guards and not self.in_transaction
             self.guarded_losses += self.is_lost
             return Failure("SQLITE_CONSTRAINT", str(error))

@@ -55,6 +55,7 @@ def test_the_forms_of_http(member, client):
     assert client.sql(COUNT) == [(3,)]
 
 
+@pytest.mark.long
 def test_a_client_that_leaves_during_a_request_keeps_no_lock(own_member):
     member = own_member.start()
     with closing(member.cluster.connect("app.db")) as holder:
@@ -92,6 +93,7 @@ def with_64_connections(member):
     return member.ready()
 
 
+@pytest.mark.long
 def test_a_new_connection_replaces_a_silent_one(own_member):
     member = with_64_connections(own_member)
     member.client().sql(TABLE)

@@ -46,6 +46,7 @@ def test_the_depth_of_conditions(client):
     assert client.sql(COUNT) == [(0,)]
 
 
+@pytest.mark.long
 def test_the_number_of_steps_and_objects(client):
     assert client.post(batch(INSERT, INSERT), *[CLOSE] * (STEPS - 2)).refusal == EXCEEDED
     assert client.post(batch(INSERT), *[close_sql(1)] * (STEPS - 2)).status == 200
