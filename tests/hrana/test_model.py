@@ -182,7 +182,7 @@ class Trial:
             assert wanted == got, f"differs from sqlite3: {request}\nexpected {wanted}\nfound {got}"
 
     def compare_counter(self, stream):
-        """A counter may be reported as lost after a fault. The library does not notice that loss if only OR FAIL had changed it."""
+        """A counter may be reported as lost after a fault. The library misses that loss if only OR FAIL had changed it."""
         sql = f"SELECT {self.rng.choice(['last_insert_rowid', 'changes', 'total_changes'])}()"
         expected, found = self.exchange(stream, [execute(sql)])
         if [Failure("DQLITEPY_SETTINGS_LOST")] == found and stream.term != self.read_term():
