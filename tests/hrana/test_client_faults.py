@@ -8,8 +8,9 @@ from support import free_address, wait_until
 from support.forwarder import Forwarder
 
 from .clients import KINDS, PARTS, Project, Writer
+from .proxy import proxy_to
 from .raw import CLOSE, LOST, execute, rows
-from .servers import new_database
+from .servers import SqlCluster, new_database
 
 pytestmark = pytest.mark.needs("node")
 
@@ -135,3 +136,33 @@ def test_python_after_a_rollback_by_sqlite(member, start):
     application.begin()
     assert "UNIQUE" in application.call("query", "INSERT OR ROLLBACK INTO parts(rowid) VALUES (1) RETURNING part")
     assert LOST in application.check_loss("rollback")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("status", [401, 408, 502, 503])
+@pytest.mark.parametrize("kind", KINDS)
+def test_no_statement_commits_alone_after_an_http_error(member, start, kind, status):
+    with proxy_to(member.sql) as proxy:
+        application = start(kind, member, proxy.url)
+        application.begin()
+        proxy.next_status = status
+        assert str(status) in application.call("insert", "first", 2)
+        application.call("insert", "first", 3)
+        application.ok("rollback")
+        application.check_next_transaction()
+        assert application.stored() == []
+
+
+@pytest.mark.long
+def test_a_rollback_that_reaches_a_starting_member(member, start, tmp_path):
+    with SqlCluster(tmp_path / "waiting", 3) as waiting, proxy_to(member.sql) as proxy:
+        # This member accepts the same tokens, and keeps waiting for the rest of its cluster.
+        waiting.secret = member.cluster.secret
+        waiting[2].launch().wait_for_log("SQL: ")
+        application = start("python", member, proxy.url)
+        application.begin()
+        proxy.target = waiting[2].sql
+        assert "the member is starting" in application.call("rollback")
+        proxy.target = member.sql
+        errors = [application.call("insert", "next", 1), application.call("commit")]
+        assert application.stored() == [] and all(errors)

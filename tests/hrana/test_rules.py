@@ -86,7 +86,7 @@ def test_sessions_are_reused_without_their_state(members, database):
         "PRAGMA foreign_keys = OFF; PRAGMA query_only = ON; SELECT 1",
         "CREATE TEMP TABLE t AS SELECT 1",
     ]:
-        client.ok(sequence(sql), CLOSE)
+        client.ok(sequence(sql), execute("SELECT 1"), CLOSE)
         assert rows(client.ok(execute(state), CLOSE)) == [(0, 0, 0, 1, 0)], sql
     assert member.metric("http_sql_sessions_opened_total") == opened > 0
 

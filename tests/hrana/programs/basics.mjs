@@ -34,6 +34,9 @@ async function batches() {
 }
 
 async function transactions() {
+  // The client closes its stream after these calls.
+  await assert.rejects(db.execute("BEGIN"), { code: "SQLITE_MISUSE" });
+  await assert.rejects(db.executeMultiple("BEGIN; INSERT INTO parent VALUES (9)"), { code: "SQLITE_MISUSE" });
   for (const end of ["rollback", "close", "commit"]) {
     const transaction = await db.transaction("write");
     await transaction.execute(add(3));

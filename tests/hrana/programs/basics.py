@@ -54,6 +54,11 @@ def batches():
 
 
 def transactions():
+    # The client does not know that SAVEPOINT begins a transaction, and closes its stream.
+    with fails("SQLITE_MISUSE"):
+        db.execute("SAVEPOINT s")
+    with fails("is rolled back"):
+        db.cursor().executescript("SAVEPOINT s; INSERT INTO parent VALUES (9)")
     # After a refused COMMIT, the client must begin a new transaction for the next INSERT.
     with fails("SQLITE_CONSTRAINT"), db:
         db.execute("INSERT INTO child VALUES (9)")

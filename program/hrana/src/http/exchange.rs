@@ -68,7 +68,13 @@ impl Exchange<'_> {
         let outcome = match (self.backend, upload.receive(self.route, &self.rights, &budget).await) {
             (Some(backend), Ok(received)) => self.deliver(backend, &head, received, &mut upload.baton).await,
             (Some(_), Err(fault)) => Err(fault),
-            (None, _) => Err(Fault::unavailable("the member is starting")),
+            (None, _) => {
+                // The request may be a ROLLBACK, and the client's next transaction must not join the abandoned one.
+                if let Some(baton) = &mut upload.baton {
+                    baton.home = None;
+                }
+                Err(Fault::unavailable("the member is starting"))
+            }
         };
         let fault = match outcome {
             Err(fault) if upload.in_transaction() && fault.code != Baton::invalid().code => fault,

@@ -27,6 +27,7 @@ struct Runner<'a> {
     deadline: Instant,
     /// The stream closes before another request runs SQL.
     is_last: bool,
+    began_in_transaction: bool,
     /// The request has set `PRAGMA foreign_keys`, and has run only PRAGMAs since.
     ends_with_foreign_keys: Cell<bool>,
     /// The next request closes the stream.
@@ -51,6 +52,7 @@ pub(crate) fn run(
             has_only_begun: &stream.has_only_begun,
             deadline,
             is_last: last == Some(index),
+            began_in_transaction: stream.session.in_transaction(),
             ends_with_foreign_keys: Cell::new(false),
             precedes_close: close == Some(index + 1),
             guards_transactions,
@@ -152,14 +154,14 @@ impl Runner<'_> {
         let sql = self.text(&statement.sql)?;
         let Some(mut prepared) = self.prepare(&sql)? else {
             return self
-                .check_foreign_keys(&sql, ends_request)
+                .check_discarded_state(&sql, ends_request)
                 .and_then(|()| answer.without_rows(step));
         };
         arguments::bind(&mut prepared, statement)?;
         self.limit_time()?;
         self.guard_transaction(move || self.read(prepared, step, statement.wants_rows, answer))?;
         self.has_only_begun.set(dialect::is_deferred_begin(&sql));
-        self.check_foreign_keys(&sql, ends_request)
+        self.check_discarded_state(&sql, ends_request)
     }
 
     fn read(
@@ -237,7 +239,7 @@ impl Runner<'_> {
             })?;
             rest = later;
         }
-        self.check_foreign_keys(&sql, true)
+        self.check_discarded_state(&sql, true)
     }
 
     fn describe(&self, sql: &Sql, answer: &mut Answer) -> Result<()> {
@@ -278,6 +280,19 @@ impl Runner<'_> {
             self.session.resume(&before.saved)?;
         }
         outcome
+    }
+
+    /// Fails if the stream's close would undo what the request has just set up.
+    fn check_discarded_state(&self, sql: &str, ends_request: bool) -> Result<()> {
+        // The client would take its transaction for open, while its next statements commit alone.
+        if self.is_last && ends_request && !self.began_in_transaction && self.session.in_transaction() {
+            return Err(Fault::new(
+                "SQLITE_MISUSE",
+                "the new transaction is rolled back, because the client closes its stream after this request. Use transaction() in \
+                 JavaScript, send BEGIN before SAVEPOINT in Python, or end the script with COMMIT",
+            ));
+        }
+        self.check_foreign_keys(sql, ends_request)
     }
 
     /// Some migration tools send this PRAGMA on a stream of its own. Their next DROP TABLE would delete the rows of child tables.
