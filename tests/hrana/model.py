@@ -3,7 +3,7 @@
 import sqlite3
 from dataclasses import dataclass
 
-from .raw import LOST, decode, rows
+from .raw import CLOSE, LOST, decode, rows
 
 
 @dataclass
@@ -46,6 +46,17 @@ class Model:
     def lose_session(self):
         self.texts, self.is_lost = {}, self.in_transaction
         self.db.rollback()
+
+    def answers(self, requests):
+        """A statement fails if the close that follows it would discard its effect."""
+        results = []
+        for request, following in zip(requests, [*requests[1:], None], strict=True):
+            was_outside, result = not self.in_transaction, self.answer(request)
+            if following == CLOSE and isinstance(result, Success):
+                if (was_outside and self.in_transaction) or request["stmt"]["sql"] == "PRAGMA foreign_keys = OFF":
+                    result = Failure("SQLITE_MISUSE")
+            results.append(result)
+        return results
 
     def answer(self, request):
         match request["type"]:

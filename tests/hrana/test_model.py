@@ -126,8 +126,8 @@ class Requests:
 
     def pipeline(self):
         requests = [self.request() for _ in range(self.rng.randint(1, 3))]
-        # test_rules.py has the requests that differ directly before a close.
-        return requests + [execute(CONTENT[0]), CLOSE] * (self.rng.random() < 0.15)
+        last = self.rng.choice([CONTENT[0], "BEGIN", "SAVEPOINT s", "PRAGMA foreign_keys = OFF"])
+        return requests + [execute(last), CLOSE] * (self.rng.random() < 0.15)
 
 
 class Stream:
@@ -168,7 +168,7 @@ class Trial:
         if may_have_expired and ("SQL_NOT_FOUND" in str(found) or (LOST in str(found) and not model.is_lost)):
             self.counts["expired"] += 1
             model.lose_session()
-        expected = [model.answer(request) for request in requests]
+        expected = model.answers(requests)
         if may_have_expired:
             model.texts, stream.term = {}, None
         if CLOSE in requests:
