@@ -9,6 +9,6 @@ from pathlib import Path
 import pytest
 
 
-@pytest.mark.parametrize("name", ["setup", "fetch", "upgrade"])
+@pytest.mark.parametrize("name", [pytest.param("setup", marks=pytest.mark.long), "fetch", "upgrade"])
 def test_the_script(name):
     subprocess.check_call([Path(__file__).with_name(f"test-{name}")], stdin=subprocess.DEVNULL)

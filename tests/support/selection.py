@@ -14,7 +14,7 @@ from .sampling import changed_files, sample
 from .tools import is_optional
 
 UNKNOWN_LONG = durations.Times(wall=120.0, processor=100.0)  # it may compile a planted bug
-SAMPLE_SECONDS = 100.0  # of processor time
+SAMPLE_SECONDS = 60.0  # of processor time
 COSTLY_FIX_SECONDS = 15.0  # a fix's test that computes for longer runs only when a sample chooses it
 PROCESSORS = 2  # of CI, all of which a case with the marker `alone` occupies
 WAITING_CASES = 6  # so many cases can wait in the time that one computes
