@@ -84,7 +84,7 @@ fn no_certificate() -> io::Error {
     LOGGED.call_once(|| {
         log::warn!(
             "a client has tried HTTPS at the port of --sql. What to do: give it an http:// URL, or add --sql-cert"
-        )
+        );
     });
     io::ErrorKind::Unsupported.into()
 }

@@ -117,7 +117,7 @@ impl Runner<'_> {
             match (fault.map(|it| it.code), &before_begin) {
                 // A COMMIT may have been applied, or this error may itself have ended the transaction.
                 (Some(code), _) if code != LOST || self.session.state().is_ok_and(|it| it.was_stopped) => {
-                    before_begin = None
+                    before_begin = None;
                 }
                 (Some(LOST), Some((first, position, state))) if repeats < REPEATS && self.limit_time().is_ok() => {
                     // Unlike ROLLBACK, this also restores the PRAGMAs and last_insert_rowid().
