@@ -176,7 +176,7 @@ def test_each_leftover_in_each_way(tmp_path):
                 db.reset()
                 with open_model(tmp_path) as model:
                     for check in [*READS, INSERTS[0], *(["PRAGMA temp.user_version"] if "temp." in sql else [])]:
-                        User(db, model, random.Random(1)).compare(check)
+                        User(db, model, random.Random(chosen_seed(1))).compare(check)
                 db.reset()
 
 
@@ -184,4 +184,4 @@ def test_the_model_finds_a_node_that_ignores_resets(tmp_path):
     with watched_node(tmp_path / "node") as node, closing(open_pooled(None, "a.db", addresses=[node.address])) as db:
         node.proxy.cleared_flags = 1
         with pytest.raises(AssertionError, match="differs"):
-            serve_users([db], tmp_path, random.Random(1), 50)
+            serve_users([db], tmp_path, random.Random(chosen_seed(1)), 50)
