@@ -27,7 +27,7 @@ pub struct Note {
     pub has_bad_secret: bool,
     /// The name of the systemd unit.
     pub unit: Option<String>,
-    /// Where other members send SQL over HTTP. Without a host, it is that of the node.
+    /// The address to which other members forward SQL over HTTP. ":PORT" means the node's host.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sql: Option<String>,
 }

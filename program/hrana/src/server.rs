@@ -29,7 +29,7 @@ const NOTICE: Duration = Duration::from_secs(3);
 pub struct SqlServer {
     front: Arc<Front>,
     directory: String,
-    /// Where other members send requests. Without a host, it is that of the node.
+    /// The address to which other members forward requests. ":PORT" means the node's host.
     pub address_for_members: String,
 }
 
