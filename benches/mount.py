@@ -29,6 +29,7 @@ from orm import orm_table
 from run.hosts import PROGRAMS
 from run.recipes import Recipe
 from support import PROGRAM, free_address, wait_until
+from support.metrics import samples, scrape
 from support.tools import works
 
 POCKETBASE = PROGRAMS / "pocketbase/bin/pocketbase"
@@ -112,9 +113,9 @@ def seconds_of_scans(db: sqlite3.Connection) -> float:
 
 
 def requests(http: str) -> Counter[str]:
-    counters = re.findall(r'^dqlitepy_mount_requests_total{operation="(\w+)"} (\d+)', request(http, "/metrics"), re.MULTILINE)
+    counters = [(labels, count) for name, labels, count in samples(scrape(http)) if name == "dqlitepy_mount_requests_total"]
     assert counters
-    return Counter({name: int(count) for name, count in counters})
+    return Counter({labels.split('"')[1]: int(count) for labels, count in counters})
 
 
 def requests_of(http: str, work: Callable[[], object]) -> int:

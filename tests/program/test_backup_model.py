@@ -3,11 +3,9 @@
 import os
 import re
 import subprocess
-from pathlib import Path
 
 import pytest
-
-FOLDER = Path(__file__).resolve().parent / "backup_bugs"
+from support import ROOT
 
 # The assertions of the model that may report each bug.
 BUGS = {
@@ -30,18 +28,20 @@ MOMENT_BUGS = {"cycle_ends_early": "a restore mixes moments"}
 BUGS |= CONTAINER_BUGS | MOMENT_BUGS
 
 
-@pytest.mark.parametrize("patch", sorted(FOLDER.glob("*.patch")), ids=lambda patch: patch.stem)
-def test_each_bug_can_be_planted(patch):
-    assert patch.stem in BUGS
-    subprocess.run(["patch", "--dry-run", "--batch", "--fuzz=0", "-p1", "-i", patch], cwd=FOLDER.parents[2], check=True)
+def test_each_marked_rule_has_a_case():
+    sources = "".join(file.read_text() for file in (ROOT / "program/backup/src").rglob("*.rs"))
+    assert set(re.findall(r'keeps\("(\w+)"\)', sources)) == set(BUGS)
 
 
 @pytest.mark.long
-@pytest.mark.xdist_group("backup_bugs")
+@pytest.mark.needs("cargo")
 @pytest.mark.parametrize("bug", BUGS)
 def test_the_model_finds_a_planted_bug(bug):
-    environment = {**os.environ, "DQLITEPY_BACKUP_SEED": "1", "DQLITEPY_BACKUP_SEEDS": "60"}
+    environment = {**os.environ, "DQLITEPY_BACKUP_SEED": "1", "DQLITEPY_BACKUP_SEEDS": "60", "DQLITEPY_TEST_WITHOUT_RULE": bug}
     model = "containers" if bug in CONTAINER_BUGS else "moments" if bug in MOMENT_BUGS else "model"
-    done = subprocess.run([FOLDER / "run", bug, model], env=environment, text=True, capture_output=True, check=False)
+    # The same packages as in scripts/test, so that cargo compiles nothing again.
+    script = 'source scripts/packages.sh && scripts/cargo test --quiet --release --locked "${program[@]}" --lib "$0"'
+    command = ["bash", "-c", script, f"{model}::restores_bring_what_was_stored"]
+    done = subprocess.run(command, cwd=ROOT, env=environment, text=True, capture_output=True, check=False)
     output = done.stdout + done.stderr
     assert re.search(f"thread 'seed \\d+'.* panicked at .*\n.*{BUGS[bug]}", output), output[-4000:]

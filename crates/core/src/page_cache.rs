@@ -1,7 +1,7 @@
 //! Caches the pages of one database for all connections of a process. A commit drops only the pages that it has changed.
 
 use crate::pages::{Field, PAGE_SIZE, Page, PageSource, Position, new_page};
-use crate::variation::tunable;
+use crate::variation::{keeps, tunable};
 use crate::wire::Update;
 
 /// The cache's capacity: 64 MiB.
@@ -112,7 +112,7 @@ impl Cache {
                 size = page.map_or(0, |first| Field::Size.get(first));
             }
             // A node of 0.2 also sends the pages that were cut off.
-            self.replace(number, page.filter(|_| number <= size));
+            self.replace(number, page.filter(|_| number <= size || !keeps("cut_off_pages")));
         }
         self.state
     }

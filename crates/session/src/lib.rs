@@ -8,5 +8,5 @@ pub mod replay;
 pub mod snapshot;
 pub mod transport;
 
-use dqlitepy_core::{error, page_cache, pages, wire};
+use dqlitepy_core::{error, page_cache, pages, variation, wire};
 use dqlitepy_os::{limits, memory};

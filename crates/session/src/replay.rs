@@ -12,6 +12,7 @@ use twox_hash::XxHash3_64;
 
 use crate::error::{Error, Kind};
 use crate::failure::{Failed, code};
+use crate::variation::keeps;
 use crate::wire::{SESSION_ENDED, Value};
 pub use origin::{Origin, RESTORE_STEP, time_to_yield};
 pub use values::Values;
@@ -107,6 +108,7 @@ impl fmt::Display for Obstacle {
 /// Returns true if `failed` means that the leader or the connection was lost, and that the transaction is known not to be
 /// committed. `commits` tells whether the statement would have committed it.
 pub fn is_lost_leader(failed: &Failed, commits: bool) -> bool {
+    let commits = commits && keeps("replay_of_unknown_commit");
     let error = match failed {
         Failed::NotRun(error) => error,
         Failed::Ended(error) if error.kind() == Kind::Retry => error,
@@ -261,7 +263,8 @@ impl<C: Copy> Record<C> {
                 seen: entry.seen,
                 is_last: number == self.entries.len(),
             };
-            if run(step).map_err(Obstacle::Failed)? != entry.seen {
+            let differs = run(step).map_err(Obstacle::Failed)? != entry.seen;
+            if differs && (keeps("replay_without_last_result") || number < self.entries.len()) {
                 return Err(Obstacle::Mismatch(number));
             }
             (sql_start, values_start) = (entry.sql_end, entry.values_end);

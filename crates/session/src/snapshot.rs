@@ -11,6 +11,7 @@ use crate::page_cache::{Cache, State};
 use crate::paged::{LockKind, PagedSession, Wait};
 use crate::pages::{Field, MOST_BEHIND, MOST_FETCHED, PAGE_SIZE, Page, PageSource, delta};
 use crate::transport::Transport;
+use crate::variation::keeps;
 use crate::wire::Update;
 
 const BUSY: i32 = 5;
@@ -170,7 +171,10 @@ impl<Database: Shared> Snapshot<Database> {
         let (known, mut granted) = (self.state, None);
         let mut learn = |source, update: &Update<'_>| {
             // The answer may be late. Then the cache has changes of a later writer, which this transaction has not read.
-            let state = database.cache().learn(&known, source, update).back_at(update);
+            let mut state = database.cache().learn(&known, source, update);
+            if keeps("late_grant") {
+                state = state.back_at(update);
+            }
             granted = update.changed.is_some_and(<[_]>::is_empty).then_some(state);
         };
         self.session
@@ -270,6 +274,7 @@ impl<Database: Shared> Snapshot<Database> {
                 next = (!is_behind).then(|| database.cache().learn_own(&base, update, pages, size));
             };
             match pages {
+                [] if !keeps("unproven_empty_commit") => Ok(()),
                 [] => session.commit_nothing(base.position, deadline),
                 _ => session.commit(pages, deltas.as_deref(), &mut learn, deadline),
             }

@@ -16,7 +16,7 @@
 //! | `format` | names, compresses and encrypts files |
 //! | `store` | keeps files in a folder or a bucket |
 //! | `moment`, `temporary`, `time_arguments` | monotonic time; temporary files; times as users write them |
-//! | `clock`, `progress` | wall time; callbacks for progress |
+//! | `clock`, `progress`, `variation` | wall time; callbacks for progress; rules that tests leave out |
 
 #![forbid(unsafe_code)]
 
@@ -34,4 +34,5 @@ pub mod temporary;
 #[cfg(test)]
 mod tests;
 pub mod time_arguments;
+mod variation;
 pub mod writing;

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dqlitepy_core::pages::ANNOUNCED;
+use dqlitepy_core::variation::keeps;
 use dqlitepy_instance::{Candidate, Claim, Lease, Move, Order, Tenure};
 
 use super::database::{Database, Snapshot};
@@ -376,7 +377,13 @@ impl Runner {
                 Move::Claim(claim) => {
                     if let Some((token, (_, _, true))) = self.ask(Purpose::Claim(number, claim)) {
                         trace(|| format!("host {number} starts the instance {token:x}"));
-                        with(|state| state.hosts[number].instance = Some((token, Tenure::new(length, sent))));
+                        // A holder stops after four fifths of the length that it assumes.
+                        let assumed = if keeps("lease_without_margin") {
+                            length
+                        } else {
+                            length * 5 / 4
+                        };
+                        with(|state| state.hosts[number].instance = Some((token, Tenure::new(assumed, sent))));
                         return token;
                     }
                 }

@@ -20,6 +20,8 @@ pub use header::{Field, HEADER_SIZE, for_file, for_replication, is_in_wal_mode, 
 pub use records::definitions;
 pub use shared::{Seen, SharedState};
 
+use crate::variation::keeps;
+
 /// The page size in bytes. dqlite's C code, as used here, supports no other size.
 pub const PAGE_SIZE: usize = 4096;
 
@@ -49,7 +51,8 @@ impl Position {
     /// node. A position from another cluster gets term 0, so that it cannot match an unrelated log entry with the same index and
     /// term.
     pub fn words_for(&self, cluster: u64) -> [u64; 3] {
-        let term = if cluster == self.cluster { self.term } else { 0 };
+        let is_own = cluster == self.cluster || !keeps("other_cluster");
+        let term = if is_own { self.term } else { 0 };
         [self.lineage, self.index, term]
     }
 }

@@ -4,6 +4,8 @@
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 
+use crate::variation::keeps;
+
 /// The value of `SharedState::index` while the node's state may be changing.
 const CHANGING: u64 = 0;
 const UNKNOWN: u64 = u64::MAX;
@@ -67,8 +69,9 @@ impl SharedState {
     /// could make an expired state appear valid.
     pub fn look(&self, now: u64) -> Seen {
         let index = self.index.load(SeqCst);
-        let is_valid = now < self.valid_until.load(SeqCst);
-        if self.owner.load(SeqCst) & THREAD_ID == 0 || index == UNKNOWN || !is_valid {
+        let is_valid = now < self.valid_until.load(SeqCst) || !keeps("endless_sharing");
+        let has_ended = self.owner.load(SeqCst) & THREAD_ID == 0 && keeps("ended_publisher");
+        if has_ended || index == UNKNOWN || !is_valid {
             Seen::Unknown
         } else if index == CHANGING || index != self.index.load(SeqCst) {
             // The time may belong to a later index.

@@ -7,6 +7,7 @@ use super::Store;
 use super::blocks::Access;
 use super::fault::{Result, Wait};
 use crate::pages::Fence;
+use crate::variation::keeps;
 
 #[derive(Default)]
 pub struct Fences {
@@ -59,7 +60,7 @@ impl Fences {
             let Some(database) = database else {
                 return Ok(Some(fence));
             };
-            for with_pending in [false, true] {
+            for with_pending in [false, keeps("pending_grant")] {
                 let view = database.inner.lock().view(with_pending);
                 let (id, size) = view.id_and_size();
                 let read = |number, page: &mut _| view.read(&store.blocks, number, page, Access::cached(Wait::Disk));

@@ -16,6 +16,7 @@ use crate::moment::Moment;
 use crate::ownership::heartbeat::{self, Coverage};
 use crate::ownership::owners::Succession;
 use crate::store::{PARALLEL, Store, in_parallel};
+use crate::variation::keeps;
 use dqlitepy_base::failure::{Cause, Failure, Result};
 
 /// The longest interval between two marks of an idle database, unless there are thousands of databases.
@@ -282,7 +283,7 @@ impl Catalog {
                 // Two states at the same position are equal, so the intact one is as good. Version 1 has only times.
                 let time = (format == Format::V1).then_some(state.confirmed);
                 (
-                    found.history.last_position(state),
+                    keeps("newest_by_clock").then(|| found.history.last_position(state)),
                     time,
                     found.is_intact(),
                     state.confirmed,

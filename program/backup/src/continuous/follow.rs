@@ -27,6 +27,7 @@ use crate::format::paths::{CATALOG, is_generated};
 use crate::moment::Moment;
 use crate::ownership::claim::{Standing, Verdict};
 use crate::ownership::heartbeat::{Coverage, RENEW_EVERY, last_single_backup, note_stop, write_heartbeat};
+use crate::variation::keeps;
 use crate::writing::files_first::FILES;
 use crate::writing::job::Job;
 use crate::writing::writer::Origin;
@@ -352,7 +353,7 @@ impl Supervisor {
         let single_backup = single_backup.unwrap_or_else(|_| self.single_backup.clone());
         if !self.has_searched || single_backup != self.single_backup {
             let mut names = self.job.databases.clone();
-            if names.is_empty() {
+            if names.is_empty() && keeps("deleted_during_restart") {
                 names = catalog::databases(&*self.job.target.store)?;
             }
             names.retain(|name| self.job.databases.is_empty() || !may_be_path(name, survey));

@@ -10,6 +10,7 @@ use crate::archive::catalog::history_ids;
 use crate::cluster::source::Survey;
 use crate::format::paths::CATALOG;
 use crate::moment::Moment;
+use crate::variation::keeps;
 use crate::writing::job::Job;
 use crate::writing::snapshot::Snapshot;
 
@@ -45,7 +46,7 @@ impl Gate {
         };
         let is_stored =
             |(name, _): &(String, bool)| confirmed(name).is_some_and(|at| held.reading.answered.is_before(at));
-        if is_first || held.awaited.iter().all(is_stored) {
+        if is_first || held.awaited.iter().all(is_stored) || !keeps("catalog_first") {
             self.released = Some(Arc::new(held));
         } else {
             self.held = Some(held);

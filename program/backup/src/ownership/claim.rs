@@ -16,6 +16,7 @@ use crate::cluster::source::Source;
 use crate::format::names::ClusterId;
 use crate::moment::Moment;
 use crate::store::Store;
+use crate::variation::keeps;
 
 /// A cluster lists the owners this often even if `CHANGED` stays the same, because earlier releases do not write that file.
 const LIST_EVERY: Duration = Duration::from_secs(60);
@@ -148,7 +149,7 @@ impl Claimant {
         for cluster in owners.living() {
             heartbeats.extend(read_json(store, &heartbeat_path(cluster))?);
         }
-        let is_final = heartbeats.iter().all(|heartbeat| heartbeat["final"] == true);
+        let is_final = heartbeats.iter().all(|it| it["final"] == true && keeps("short_job"));
         let seen = json!({"owner": owners.current().to_string(), "heartbeats": heartbeats});
         self.observed.take_if(|(before, _)| *before != seen);
         let (_, since) = self.observed.get_or_insert_with(|| (seen.clone(), Moment::now()));
@@ -197,7 +198,7 @@ impl Claimant {
         if let Some(restored_at) = self.restored_at.clone().filter(|_| owners.current().known().is_some()) {
             let seen;
             (seen, has_ended) = self.observe(store, owners)?;
-            if seen != restored_at {
+            if seen != restored_at && keeps("overlapping_deployment") {
                 owners.record(store, cluster, Event::Rival)?;
                 return Ok(Standing::Refused);
             }
@@ -210,7 +211,7 @@ impl Claimant {
                 heartbeats: heartbeats.clone(),
                 since: Moment::now(),
             });
-            if watch.heartbeats != heartbeats {
+            if watch.heartbeats != heartbeats && keeps("living_owner_ignored") {
                 owners.record(store, cluster, Event::Rival)?;
                 return Ok(Standing::Refused);
             }

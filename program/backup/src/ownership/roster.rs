@@ -8,6 +8,7 @@ use super::owners::{Owners, Succession};
 use crate::clock::Time;
 use crate::format::names::ClusterId;
 use crate::store::Store;
+use crate::variation::keeps;
 
 pub const COLUMNS: [&str; 4] = ["cluster", "state", "leader", "last wrote"];
 
@@ -62,7 +63,7 @@ pub fn choose(store: &dyn Store, owners: &Owners, chosen: Option<ClusterId>) -> 
         Some(cluster) => Err(Failure::new(format!(
             "{name} has no backups of the cluster {cluster}. What to do: see `dqlitepy backup --list`"
         ))),
-        None if owners.is_shared() => {
+        None if owners.is_shared() && keeps("no_choice") => {
             let describe = |id| match last_sign(store, id) {
                 Some((time, leader)) => format!("{id} (leader {leader}, last wrote at {time})"),
                 None => id.to_string(),

@@ -10,6 +10,7 @@ use std::collections::BinaryHeap;
 use std::time::Duration;
 
 use crate::clock::Time;
+use crate::variation::keeps;
 
 /// Returns a lower bound for the age of each time. `times` must be in the order in which the clock was read.
 pub fn minimum_ages(times: &[Time], now: Time) -> Vec<Duration> {
@@ -20,7 +21,7 @@ pub fn minimum_ages(times: &[Time], now: Time) -> Vec<Duration> {
     let mut ages = vec![Duration::ZERO; times.len()];
     for (index, interval) in intervals.into_iter().enumerate().rev() {
         longest.push(Reverse(interval));
-        if longest.len() > distrusted {
+        if longest.len() > distrusted || !keeps("retention_by_clock") {
             age += longest.pop().unwrap_or_default().0;
         }
         ages[index] = age;

@@ -18,6 +18,7 @@ use crate::format::paths::{CATALOG, is_generated};
 use crate::moment::Moment;
 use crate::ownership::owners::{Owners, Succession};
 use crate::store::{PARALLEL, Store, in_parallel};
+use crate::variation::keeps;
 
 /// Deletes the histories of a database that a newer one replaces for the whole retention period, after reading that one
 /// back. Only histories of `cluster` and its predecessors are deleted. Returns how many it deleted.
@@ -33,7 +34,7 @@ pub fn apply(target: &Target, cluster: ClusterId, database: &str) -> Result<usiz
     // The owners are read after the histories, so that they include the writer of each.
     let owners = Owners::load(store)?;
     let succession = owners.succession(cluster);
-    ids.retain(|id| succession.contains(id.cluster));
+    ids.retain(|id| succession.contains(id.cluster) || !keeps("foreign_retention"));
     let mut times: Vec<Time> = ids.iter().map(|id| id.began).collect();
     let now = Moment::now().wall;
     // How long before the retention period each history began, for those that did.
@@ -64,8 +65,8 @@ pub fn apply(target: &Target, cluster: ClusterId, database: &str) -> Result<usiz
         obsolete.retain(|old| Some(old.id) != last);
     }
     let notes = Notes::load(store, database)?;
-    obsolete.retain(|old| !notes.kept.contains(&old.id));
-    let purged = if database == CATALOG {
+    obsolete.retain(|old| !notes.kept.contains(&old.id) || !keeps("setback_deleted"));
+    let purged = if database == CATALOG && keeps("replaced_database_kept") {
         free_purged(store, &succession, kept)?
     } else {
         0

@@ -24,6 +24,7 @@ use crate::ownership::heartbeat::note_single_backup;
 use crate::ownership::owners::{Event, Owners};
 use crate::progress::{NewProgress, Progress};
 use crate::store::{PARALLEL, in_parallel};
+use crate::variation::keeps;
 
 /// Databases up to this size are copied several at a time, because waiting for the store takes most of their time.
 const SMALL_BYTES: u64 = 16 << 20;
@@ -96,7 +97,10 @@ pub fn names(job: &Job, origin: &Origin) -> Result<Vec<String>> {
     if !job.databases.is_empty() {
         return Ok(job.databases.clone());
     }
-    let mut names: BTreeSet<String> = catalog::databases(&*job.target.store)?.into_iter().collect();
+    let mut names = BTreeSet::new();
+    if keeps("deleted_between_backups") {
+        names.extend(catalog::databases(&*job.target.store)?);
+    }
     names.extend(origin.survey.databases.iter().flat_map(BTreeMap::keys).cloned());
     Ok(names.into_iter().collect())
 }

@@ -17,6 +17,7 @@ use crate::continuous::upkeep::Allowance;
 use crate::format::notes::LONGEST_CYCLE;
 use crate::format::paths::CATALOG;
 use crate::moment::Moment;
+use crate::variation::keeps;
 use crate::writing::snapshot::Snapshot;
 use crate::writing::writer::Origin;
 
@@ -192,7 +193,7 @@ impl Supervisor {
             hold, origin, waiting, ..
         } = &mut cycle;
         waiting.retain(|name, stage| name == CATALOG || self.pursue(name, stage, hold, origin));
-        if waiting.keys().all(|name| name == CATALOG) {
+        if waiting.keys().all(|name| name == CATALOG) || !keeps("cycle_ends_early") {
             waiting.retain(|name, stage| self.pursue(name, stage, hold, origin));
         }
         if waiting.is_empty() {
