@@ -259,6 +259,16 @@ def test_no_replay_after_the_caller_has_checked_that_the_database_is_unchanged(s
     scene.commit()
 
 
+def test_no_replay_after_the_version_was_read_during_another_call(scene):
+    db = scene.begin()
+    scene.proxy.cut("'busy'", db.database_version)
+    db.execute("SELECT 'busy'").fetchall()
+    scene.fail("database's version", lambda: scene.other.execute(CHANGE))
+    db.database_version()
+    scene.begin()
+    scene.commit()
+
+
 def test_no_replay_after_a_wait_has_found_no_change(scene):
     since, session = ctypes.c_uint64(scene.db.database_version()), ctypes.c_uint64(scene.begin()._open())
     assert lib.dqlitepy_session_set_timeout(session, 1) == 0
