@@ -194,6 +194,8 @@ def test_syncs_and_writers_fail_without_a_leader_and_work_again_with_one(hosts):
     others = [host for host in cluster.nodes if host is not first]
     for host in others:
         kill(host)
+    # By then the thread that stores the files is in its periodic reads, each of which waits for a leader.
+    wait_until(lambda: "the cluster has had no leader" in first.log(), 60, first.log)
     errors = subprocess.check_output([sys.executable, "-c", WITHOUT_A_LEADER], cwd=first.folder, text=True, timeout=120)
     assert errors.splitlines() == ["Input/output error"] * 3
     start(others[0], "--mount", lease="300s").ready()

@@ -6,17 +6,22 @@
 use std::io::{self, PipeReader, PipeWriter, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-use dqlitepy_folder::{Barrier, Waits, lock};
+use dqlitepy_folder::{Barrier, Host, Waits, lock};
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 use rustix::fs::inotify::{self, CreateFlags};
 
 use crate::order::Order;
+use crate::outage::while_led;
 use crate::volumes::Volumes;
 
+/// The error of a wait at a gate that is not open.
+pub(crate) const INACTIVE: &str = "this host no longer stores the program's files";
+
 pub(crate) struct Gate {
+    host: Arc<dyn Host>,
     pub(crate) order: Order,
     pub(crate) inotify: OwnedFd,
     pub(crate) volumes: Volumes,
@@ -52,9 +57,10 @@ struct State {
 }
 
 impl Gate {
-    pub(crate) fn new() -> io::Result<Self> {
+    pub(crate) fn new(host: Arc<dyn Host>) -> io::Result<Self> {
         let inotify = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
         let gate = Self {
+            host,
             order: Order::default(),
             volumes: Volumes::new(&inotify)?,
             unsafe_files: AtomicUsize::new(0),
@@ -146,22 +152,33 @@ impl Gate {
         let _ = rustix::io::read(&self.alarm, &mut [0_u8; 8]);
     }
 
+    /// Waits until the mount may change the folder. Returns false if the cluster has not answered for too long.
+    pub(crate) fn await_turn(&self, adds: bool) -> bool {
+        let begin = |timeout| self.order.begin(adds, timeout);
+        self.waits.during(|| while_led(&*self.host, begin)) == Some(true)
+    }
+
     /// Takes a ticket, and waits for its answer.
     pub(crate) fn queue(&self) -> Result<(), String> {
         let mut state = lock(&self.state);
         state.asked += 1;
         let ticket = state.asked;
+        drop(state);
         self.wake();
-        let state = self.waits.during(|| {
-            self.answered
-                .wait_while(state, |state| state.is_open && state.answered < ticket)
-        });
-        let state = state.unwrap_or_else(PoisonError::into_inner);
-        match &state.problem {
+        let answer = |timeout| self.await_answer(ticket, timeout);
+        let answer = self.waits.during(|| while_led(&*self.host, answer));
+        answer.unwrap_or_else(|| Err("files cannot be stored: the cluster has no leader".to_owned()))
+    }
+
+    fn await_answer(&self, ticket: u64, timeout: Duration) -> Option<Result<(), String>> {
+        let is_pending = |state: &mut State| state.is_open && state.answered < ticket;
+        let waited = self.answered.wait_timeout_while(lock(&self.state), timeout, is_pending);
+        let (state, waited) = waited.unwrap_or_else(PoisonError::into_inner);
+        (!waited.timed_out()).then(|| match &state.problem {
             _ if state.passed >= ticket => Ok(()),
             Some(problem) => Err(problem.clone()),
-            None => Err("this host no longer stores the program's files".to_owned()),
-        }
+            None => Err(INACTIVE.to_owned()),
+        })
     }
 }
 

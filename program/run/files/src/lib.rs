@@ -19,6 +19,7 @@
 //! | `writer`, `watcher`, `index` | write the database; turn inotify's events into paths; remember what this host has |
 //! | `store`, `gate` | the database; where commits wait |
 //! | `chunks`, `order` | the rows of a content; where the mount waits |
+//! | `outage` | ends waits if the cluster lacks a leader |
 //! | `room` | the statements that free contents and pages |
 //! | `patch`, `turns` | decide what a cut sends, and when it is made, without I/O |
 //! | `batch`, `suspects` | send a transaction as one request; decide which closed files need the mount |
@@ -51,6 +52,7 @@ mod kinds;
 mod mirror;
 mod node_files;
 mod order;
+mod outage;
 mod patch;
 mod placing;
 mod recorder;

@@ -76,15 +76,14 @@ impl Order {
         !lock(&self.edited).trails.is_empty()
     }
 
-    /// Waits for a turn. Returns false if the cluster has not answered for too long.
-    pub(crate) fn begin(&self, adds: bool) -> bool {
-        let mut turns = lock(&self.turns);
-        loop {
-            match turns.begin(adds) {
-                Admission::Wait => turns = self.changed.wait(turns).unwrap_or_else(PoisonError::into_inner),
-                answer => return answer == Admission::Go,
-            }
-        }
+    /// Waits for a turn. Returns false if the cluster has not answered for too long, and None after the timeout.
+    pub(crate) fn begin(&self, adds: bool, timeout: Duration) -> Option<bool> {
+        let mut answer = Admission::Wait;
+        drop(self.changed.wait_timeout_while(lock(&self.turns), timeout, |turns| {
+            answer = turns.begin(adds);
+            answer == Admission::Wait
+        }));
+        (answer != Admission::Wait).then_some(answer == Admission::Go)
     }
 
     /// Lets a change that has its turn wait for a cut.

@@ -89,7 +89,7 @@ impl Recorder {
         if adds && self.is_on() {
             lock(&self.gate.order.busy).sync()?;
         }
-        match self.gate.waits.during(|| self.gate.order.begin(adds)) {
+        match self.gate.await_turn(adds) {
             true => Ok(Turn {
                 gate: &self.gate,
                 bytes: if adds { NAME } else { 0 },

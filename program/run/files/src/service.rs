@@ -15,7 +15,7 @@ use crate::active::Active;
 use crate::aside::Aside;
 use crate::busy::{ORDERED, WATCHED};
 use crate::first_start::FirstStart;
-use crate::gate::Gate;
+use crate::gate::{Gate, INACTIVE};
 use crate::kinds::{accompanies_database, is_placeholder, is_sqlite};
 use crate::mirror::{follow, update};
 use crate::node_files;
@@ -200,7 +200,10 @@ impl Files {
     pub fn finish(&self) -> std::result::Result<(), String> {
         lock(&self.gate.order.busy).note_program_end();
         self.gate.is_finishing.store(true, Ordering::SeqCst);
-        self.gate.queue().or_else(|_| self.problem().map_or(Ok(()), Err))
+        match self.gate.queue() {
+            Err(problem) if problem == INACTIVE => Ok(()),
+            done => done,
+        }
     }
 
     /// Stores nothing more, and follows the active host.

@@ -19,6 +19,7 @@ use crate::chunks;
 use crate::entry::{Entry, now};
 use crate::gate::Gate;
 use crate::hash::is_zero;
+use crate::outage::PATIENCE;
 use crate::patch::{CHUNK, Patch};
 use crate::room::{self, COLLECTED, Unfinished};
 use crate::store::{self, COLUMNS, DISCARD_UNPUBLISHED, Position, State, open_session};
@@ -33,8 +34,6 @@ const LARGEST_BATCH: usize = 1 << 20;
 const BATCH_TIME: Duration = Duration::from_millis(300);
 /// About what a row takes in its table and indexes.
 const ROW: usize = 200;
-/// How long commits wait for a cluster without a leader.
-const PATIENCE: Duration = Duration::from_secs(25);
 const NEXT_STAMP: &str = "UPDATE state SET stamp = ?1 WHERE stamp = ?2";
 const REQUIRE_STATE: &str =
     "SELECT RAISE(ABORT, 'unexpected state') WHERE NOT EXISTS (SELECT 1 FROM state WHERE stamp = ?1 AND head = ?2)";
