@@ -142,8 +142,8 @@ def test_a_boot_reads_no_resting_file(host, namespaces, tmp_path):
     active(host.start(*MOUNTED, program=ANNOUNCED)).attach(
         "sh", "-ec", "yes | head -c 1M > resting; yes | head -c 1M > busy; sync ."
     )
-    # Only the header and the host's role are left.
-    wait_until(lambda: (host.dir / "run.busy").stat().st_size == 24, 180, "two checkpoints")
+    # Only two pairs of numbers are left: the header and the host's role.
+    wait_until(lambda: (host.dir / "run.busy").stat().st_size == 2 * 16, 180, "two checkpoints")
     kill(host)
     expected, damage = tree(host.folder), b"x" * (1 << 20)
     (host.folder / "busy").write_bytes(damage)
