@@ -146,7 +146,10 @@ class Pair:
         self.model.execute(write)
         self.changes += rows != self.model.execute(TABLES[0]).fetchall()
         is_same = all(expect(self.model, *call) == seen for call, seen in self.calls)
-        proxy.cut("'lost'", lambda: self.other.execute(write))
+        # The proxy's thread reads the version while the session is in a call.
+        reads_version = key % 10 == 0
+        self.saw_version |= reads_version
+        proxy.cut("'lost'", lambda: (reads_version and self.db._database_version(), self.other.execute(write)))
         if is_same and not self.saw_version:
             await self.run("execute", "SELECT 'lost'", (), ALL)
             return "survived"

@@ -261,9 +261,7 @@ def test_no_replay_after_the_caller_has_checked_that_the_database_is_unchanged(s
 
 def test_no_replay_after_the_version_was_read_during_another_call(scene):
     db = scene.begin()
-    scene.proxy.cut("'busy'", db.database_version)
-    db.execute("SELECT 'busy'").fetchall()
-    scene.fail("database's version", lambda: scene.other.execute(CHANGE))
+    scene.fail("database's version", lambda: (db.database_version(), scene.other.execute(CHANGE)))
     db.database_version()
     scene.begin()
     scene.commit()

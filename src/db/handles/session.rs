@@ -85,8 +85,8 @@ pub(crate) struct SharedSession {
     streaming: AtomicU64,
     /// A copy of the transaction state of `core`, readable without its lock.
     in_transaction: AtomicBool,
-    /// The database's version was read since the last call began. Such a read cannot wait for the lock of `core`.
-    has_read_version: AtomicBool,
+    /// Is shared with the replay of `core`, because a read of the version does not wait for a running call.
+    has_read_version: Arc<AtomicBool>,
     closed: AtomicBool,
     defers_prepare: AtomicBool,
     foreign_keys: Mutex<ForeignKeyMode>,
@@ -121,6 +121,7 @@ impl SharedSession {
         Ok(Self {
             database: name.to_owned(),
             metrics: Arc::clone(core.metrics()),
+            has_read_version: Arc::clone(&core.replay.has_read_version),
             core: Mutex::new(core),
             connector,
             keeper: Mutex::default(),
@@ -131,7 +132,6 @@ impl SharedSession {
             max_result: AtomicU64::new(u64::MAX),
             streaming: AtomicU64::new(0),
             in_transaction: AtomicBool::new(false),
-            has_read_version: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             defers_prepare: AtomicBool::new(false),
             foreign_keys: Mutex::default(),
@@ -276,7 +276,7 @@ impl SharedSession {
             .call(|call| match index.replica().wait_changed(name, since, call, deadline) {
                 // A node that is cut off, or was made a spare a moment ago, hears of no change either.
                 Err(unchanged) if unchanged.kind() == Kind::Timeout => {
-                    self.has_read_version.store(true, Ordering::Relaxed);
+                    self.note_version_read();
                     let version = index.confirmed_version(name)?;
                     if version > since { Ok(version) } else { Err(unchanged) }
                 }
@@ -287,17 +287,14 @@ impl SharedSession {
 
     /// Returns the database's version, a Raft log index at or after its last change. Checks with the leader that it is current.
     pub(crate) fn database_version(&self) -> Result<u64> {
-        self.has_read_version.store(true, Ordering::Relaxed);
+        self.note_version_read();
         self.changes()?
             .confirmed_version(&self.database)
             .inspect(|_| self.note_change())
     }
 
-    /// Tells the open transaction's record of an earlier read of the version. Call it before anything that may replay.
-    fn record_version_read(&self, core: &mut Session) {
-        if self.has_read_version.swap(false, Ordering::Relaxed) {
-            core.replay.note_version_read();
-        }
+    fn note_version_read(&self) {
+        self.has_read_version.store(true, Ordering::SeqCst);
     }
 
     /// Subscribes to the first database version above `since`. Returns `Ok(Ok(version))` if that version exists already. Otherwise
@@ -445,7 +442,6 @@ impl SharedSession {
         core.foreign_keys.mode = *self.foreign_keys.lock();
         core.set_most(self.max_result());
         core.set_cached(limits::CACHED_STATEMENTS + self.statements.load(Ordering::Relaxed));
-        self.record_version_read(&mut core);
         let done = body(&mut core, deadline);
         self.leave(&mut core);
         done
@@ -520,7 +516,6 @@ impl SharedSession {
     ) -> Result<Conn> {
         let mut core = self.core.lock();
         core.give_back(conn);
-        self.record_version_read(&mut core);
         core.resume_rows(statement, failed, replays, deadline).inspect_err(|_| {
             self.streaming.store(0, Ordering::Release);
             self.leave(&mut core);

@@ -8,6 +8,8 @@ mod recovery;
 mod survey;
 
 use std::env;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use dqlitepy_session::replay::{DEFAULT_LIMIT, Obstacle, Origin, Record, is_lost_leader};
@@ -43,6 +45,8 @@ pub(in crate::db) struct Replay {
     has_lost_leader: bool,
     is_replaying: bool,
     open: Option<Box<Recording>>,
+    /// Whether any thread has asked for the database's version since the open transaction began.
+    pub(in crate::db) has_read_version: Arc<AtomicBool>,
     lost_leaders: LostLeaders,
     /// The last connection that was closed inside a transaction.
     pub(super) lost_writer: Option<Writer>,
@@ -119,10 +123,12 @@ impl Replay {
         self.open = None;
     }
 
-    /// Rules out a replay of the open transaction, whose writes may depend on the database being unchanged.
-    pub(in crate::db) fn note_version_read(&mut self) {
-        if let Some(open) = &mut self.open {
-            open.record.forbid(Obstacle::SawVersion);
+    /// Fails if the writes of the open transaction may depend on the database being unchanged.
+    fn check_version_unread(&self) -> std::result::Result<(), Obstacle> {
+        if self.has_read_version.load(Ordering::SeqCst) {
+            Err(Obstacle::SawVersion)
+        } else {
+            Ok(())
         }
     }
 

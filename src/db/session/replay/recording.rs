@@ -1,6 +1,7 @@
 //! Records the calls of a transaction, and repeats the call that has met a lost leader.
 
 use std::iter;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use dqlitepy_session::replay::{Digest, Record, is_busy};
@@ -258,6 +259,7 @@ impl Session {
 
     /// Copies the state after BEGIN, because the answer to BEGIN has the value of last_insert_rowid().
     fn begin_recording(&mut self) {
+        self.replay.has_read_version.store(false, Ordering::SeqCst);
         self.replay.open = Some(Box::new(Recording {
             record: Record::new(self.replay.limit),
             origin: self.replay.origin.map(|(origin, _)| origin),

@@ -101,6 +101,7 @@ impl Session {
             None if open.record.texts().any(reads_data_version) => Err(Obstacle::SawVersion),
             None => open.origin.ok_or(Obstacle::UnknownOrigin),
         }?;
+        self.replay.check_version_unread()?;
         (self.state, self.foreign_keys, self.transaction) = (open.state.clone(), open.foreign_keys, Transaction::None);
         self.reconnect(deadline).map_err(Obstacle::Failed)?;
         if self.replay.lease.as_ref().is_some_and(|is_held| !is_held()) {
@@ -131,6 +132,8 @@ impl Session {
         if !origin.continues_in(&survey.origin) {
             return Err(Obstacle::OtherDatabase);
         }
+        // Another thread may have read it while this one was waiting for the write lock.
+        self.replay.check_version_unread()?;
         self.note_survey(Some(&survey));
         self.replay.yields_until.take_if(|_| has_lock);
         Ok(rest)
