@@ -14,14 +14,14 @@ use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 use rustix::fs::inotify::{self, CreateFlags};
 
 use crate::order::Order;
-use crate::outage::while_led;
+use crate::outage::{NO_LEADER, Outage};
 use crate::volumes::Volumes;
 
 /// The error of a wait at a gate that is not open.
 pub(crate) const INACTIVE: &str = "this host no longer stores the program's files";
 
 pub(crate) struct Gate {
-    host: Arc<dyn Host>,
+    pub(crate) outage: Outage,
     pub(crate) order: Order,
     pub(crate) inotify: OwnedFd,
     pub(crate) volumes: Volumes,
@@ -60,7 +60,7 @@ impl Gate {
     pub(crate) fn new(host: Arc<dyn Host>) -> io::Result<Self> {
         let inotify = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
         let gate = Self {
-            host,
+            outage: Outage::new(host),
             order: Order::default(),
             volumes: Volumes::new(&inotify)?,
             unsafe_files: AtomicUsize::new(0),
@@ -155,7 +155,7 @@ impl Gate {
     /// Waits until the mount may change the folder. Returns false if the cluster has not answered for too long.
     pub(crate) fn await_turn(&self, adds: bool) -> bool {
         let begin = |timeout| self.order.begin(adds, timeout);
-        self.waits.during(|| while_led(&*self.host, begin)) == Some(true)
+        self.waits.during(|| self.outage.limit(begin)) == Some(true)
     }
 
     /// Takes a ticket, and waits for its answer.
@@ -166,8 +166,8 @@ impl Gate {
         drop(state);
         self.wake();
         let answer = |timeout| self.await_answer(ticket, timeout);
-        let answer = self.waits.during(|| while_led(&*self.host, answer));
-        answer.unwrap_or_else(|| Err("files cannot be stored: the cluster has no leader".to_owned()))
+        let answer = self.waits.during(|| self.outage.limit(answer));
+        answer.unwrap_or_else(|| Err(NO_LEADER.to_owned()))
     }
 
     fn await_answer(&self, ticket: u64, timeout: Duration) -> Option<Result<(), String>> {

@@ -454,6 +454,7 @@ impl Writer {
                 Ok(state) if state.stamp == self.stamp => {
                     (self.state, self.has_leftovers) = (state, false);
                     self.gate.order.update(|turns| turns.set_stuck(false));
+                    self.gate.outage.note_leader();
                     return Ok(());
                 }
                 Ok(_) => {

@@ -198,7 +198,7 @@ pub(super) fn export(host: Arc<dyn Host>, server: &Server<'_>, rule: &Rule, node
     dqlitepy_files::export(host, &server.node, rule, selection)
 }
 
-/// Stores the program's last changes. Without a majority that would never end, but the lease does.
+/// Stores the program's last changes. Without a majority, that could outlast the lease.
 fn finish_while(files: &Files, has_lease: &dyn Fn() -> bool) -> std::result::Result<(), String> {
     thread::scope(|scope| {
         let (done, result) = mpsc::channel();
