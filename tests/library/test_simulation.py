@@ -185,6 +185,12 @@ def test_each_bug_can_be_planted(patch):
     subprocess.run(["patch", "--dry-run", "--batch", "--fuzz=0", "-p1", "-i", patch], cwd=RUN.parents[2], check=True)
 
 
+def test_each_other_bug_is_a_marked_rule():
+    sources = "".join(file.read_text() for folder in (RUN.parents[2] / "crates", RUN.parent) for file in folder.rglob("*.rs"))
+    patched = {patch.stem for patch in RUN.parent.glob("bugs/*.patch")}
+    assert set(BUGS) - set(re.findall(r'keeps\("(\w+)"\)', sources)) == patched
+
+
 @pytest.mark.long
 @pytest.mark.parametrize(("bug", "violation"), BUGS.items())
 def test_it_finds_a_planted_bug(bug, violation):
