@@ -114,7 +114,7 @@ class Pair:
 
     async def read_version(self, dice):
         sql = dice.choice(VERSIONS)
-        # A closed cursor of asyncio may still be replaying in the background. database_version would not wait, and end that replay.
+        # A closed cursor of asyncio may still be replaying in the background. database_version would make that replay fail.
         await self.run("execute", "SELECT 1", (), ALL)
         version = await done(self.fetch(sql) if sql else self.db.database_version())
         # The table's values hold only within one connection (docs/using/sql.md).
