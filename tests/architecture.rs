@@ -95,7 +95,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("raft_log", &["consensus", "store", "variation"]),
     ("store", &["pages", "frames", "variation"]),
     ("page_cache", &["pages", "wire", "variation"]),
-    ("pages", &[]),
+    ("pages", &["variation"]),
     ("upkeep", &["variation"]),
     ("consensus", &["variation"]),
     ("net", &["tls"]),
