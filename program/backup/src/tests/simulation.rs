@@ -1,8 +1,9 @@
 //! A clock, clusters and a store in memory, which record what really happened.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io::{self, Read, Write};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::thread::{self, ThreadId};
 
 use dqlitepy::Version;
 use dqlitepy_base::failure::{Failure, Result};
@@ -76,7 +77,8 @@ pub(super) struct State {
     pub(super) images: BTreeMap<u64, Vec<u8>>,
     pub(super) listings: u64,
     pub(super) uploads: u64,
-    last_read: Option<Stored>,
+    /// By thread, because a single backup copies several databases at once.
+    last_reads: HashMap<ThreadId, Stored>,
 }
 
 impl State {
@@ -216,7 +218,7 @@ impl Upload for NewFile<'_> {
         state.files.insert(path.to_owned(), self.1);
         let answer = state.attempt("answer", path);
         if path.ends_with(".lz4") && !path.contains(CATALOG) {
-            let read = state.last_read.take().unwrap();
+            let read = state.last_reads.remove(&thread::current().id()).unwrap();
             let has_failed = answer.is_err();
             state.stored.push(Stored { has_failed, ..read });
         }
@@ -302,14 +304,15 @@ impl Source for Address {
         let databases = databases.ok_or_else(|| Failure::new("the hold is lost"))?;
         let (database, index) = (databases.get(name).copied(), at.unwrap_or(cluster.index));
         let answered = state.pass(1);
-        state.last_read = Some(Stored {
+        let read = Stored {
             cluster: pinned,
             database: name.to_owned(),
             value: database.map(|database| database.value),
             at: answered.steady,
             shown: answered.wall.0 as i64,
             has_failed: false,
-        });
+        };
+        state.last_reads.insert(thread::current().id(), read);
         let image = database.and_then(|database| state.images.get(&database.value).cloned());
         drop(state);
         let lineage = database.map_or(0, |database| database.version.lineage);
