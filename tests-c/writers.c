@@ -236,6 +236,51 @@ static void members_agree_when_the_database_shrinks(void)
 	end_cluster();
 }
 
+enum { POOL = 48 };
+
+static void *wait_for_the_lock(void *session)
+{
+	CHECK_INT(try(*(dqlitepy_handle *)session, "INSERT INTO t VALUES (1)"), DQLITEPY_SQL + 5); /* busy */
+	return NULL;
+}
+
+static long long served_connections(void)
+{
+	long long sum = 0;
+	for (int i = 0; i < NODES; i++)
+		sum += metric_value(nodes[i], "dqlitepy_node_served_connections_total");
+	return sum;
+}
+
+/* A session that waits asks the followers whether the leader was replaced. The others of its process must not ask as well. */
+static void a_waiting_pool_shares_its_questions(void)
+{
+	pthread_t threads[POOL];
+	dqlitepy_handle pool[POOL];
+	start_cluster();
+	dqlitepy_handle holder = new_session();
+	CHECK_OK(try(holder, "CREATE TABLE t(a)"));
+	for (int i = 0; i < POOL; i++) {
+		pool[i] = new_session();
+		CHECK_OK(try(pool[i], "INSERT INTO t VALUES (0); PRAGMA busy_timeout = 2000"));
+	}
+	CHECK_OK(try(holder, "BEGIN IMMEDIATE; INSERT INTO t VALUES (0)"));
+	double start = now();
+	long long before = served_connections();
+	for (int i = 0; i < POOL; i++)
+		CHECK_INT(pthread_create(&threads[i], NULL, wait_for_the_lock, &pool[i]), 0);
+	for (int i = 0; i < POOL; i++) {
+		CHECK_INT(pthread_join(threads[i], NULL), 0);
+		CHECK_OK(dqlitepy_session_close(pool[i]));
+	}
+	long long connections = served_connections() - before;
+	/* Even while an election is due, each follower is asked at most every 10 ms. */
+	if ((double)connections > (NODES - 1) * (now() - start) / 0.01)
+		check_fail(__FILE__, __LINE__, "%lld connections in %.1f s", connections, now() - start);
+	CHECK_OK(dqlitepy_session_close(holder));
+	end_cluster();
+}
+
 static void while_the_lead_moves(void)
 {
 	pthread_t threads[WRITERS];
@@ -283,6 +328,7 @@ int main(int argc, char **argv)
 		{ "each_has_its_own_result", each_has_its_own_result, 60 },
 		{ "amid_other_changes", amid_other_changes, 60 },
 		{ "members_agree_when_the_database_shrinks", members_agree_when_the_database_shrinks, 60 },
+		{ "a_waiting_pool_shares_its_questions", a_waiting_pool_shares_its_questions, 60 },
 		{ "while_the_lead_moves", while_the_lead_moves, 60 },
 		{ NULL, NULL, 0 },
 	};

@@ -15,8 +15,8 @@ const ELECTION_LOOK: Duration = Duration::from_millis(20);
 
 /// Finds out whether another node has replaced a leader.
 pub trait FindSuccessor: Send + Sync {
-    /// Returns false if another call has begun to ask within half of `interval`, and has not found a successor.
-    fn begin_probe(&self, interval: Duration) -> bool;
+    /// Returns false if another call has begun to ask about `leader` within half of `interval`, and has not found a successor.
+    fn begin_probe(&self, leader: &str, interval: Duration) -> bool;
     /// Returns the address of the leader that has replaced the silent one, if any. Gives up when `wanted` returns false.
     fn successor(&self, silent: &SilentLeader, wanted: &dyn Fn() -> bool, deadline: Instant) -> Option<String>;
 }
@@ -64,7 +64,7 @@ impl Probe {
             return found;
         }
         let waited = self.began.get_or_insert_with(Instant::now).elapsed();
-        if !leader.finder.begin_probe(self.pause()) {
+        if !leader.finder.begin_probe(&leader.address, self.pause()) {
             return None;
         }
         let describe = || SilentLeader {

@@ -17,6 +17,7 @@ use crate::client::leader::cluster_choice::{ClusterChoice, parse_list};
 use crate::client::leader::dialer::{Dialer, Local};
 use crate::client::leader::host_node::HostNode;
 use crate::client::leader::inquirer::{Answer, Inquirer, Opening};
+use crate::client::leader::probes::Probes;
 use crate::client::leader::read_index::{FindLeader, ReadIndex};
 use crate::client::leader::search::{Found, Search};
 use crate::client::leader::survey::{Report, Survey, introduce, survey};
@@ -40,20 +41,7 @@ pub struct Connector {
     patience: Patience,
     host_node: Option<Arc<HostNode>>,
     opening: Option<Arc<Opening>>,
-    probes: Arc<Mutex<Probes>>,
-}
-
-/// The questions of waiting calls for a successor of their leader.
-#[derive(Default)]
-struct Probes {
-    last_began: Option<Instant>,
-    found: Option<Succession>,
-}
-
-struct Succession {
-    former: String,
-    successor: String,
-    found_at: Instant,
+    probes: Arc<Probes>,
 }
 
 /// The timeouts for a node's response to a LEADER request.
@@ -98,11 +86,11 @@ impl Connector {
                 call: Arc::default(),
             },
             choice: Arc::new(ClusterChoice::new(&addresses, None)),
+            probes: Probes::shared(&addresses),
             addresses: addresses.into(),
             remembered: Arc::default(),
             led_last: Arc::default(),
             host_node: None,
-            probes: Arc::default(),
             opening: None,
             patience: Patience {
                 alone: limits::QUICK,
@@ -212,8 +200,7 @@ impl Connector {
     /// Connects to the leader that has replaced the one at `former`, if a call has found one and it still leads. A leader that is
     /// cut off from the members claims to lead for some seconds, and may be the first to answer a search.
     fn known_successor(&self, former: &str, waiting: &WakeSlot, deadline: Instant) -> Option<Found> {
-        let is_meant = |it: &&Succession| it.former == former && it.found_at.elapsed() < limits::PROBE;
-        let address = self.probes.lock().found.as_ref().filter(is_meant)?.successor.clone();
+        let address = self.probes.recent_successor(former)?;
         let (limit, hearsay) = (before_fallback(deadline), false);
         match self.inquirer().ask_for(waiting, &address, limits::PROBE, limit) {
             Ok(Answer::Leads(conn)) => Some(Found { conn, address, hearsay }),
@@ -392,25 +379,14 @@ impl FindLeader for Connector {
 }
 
 impl FindSuccessor for Connector {
-    /// Many writers may wait for the lock at once, and one question serves them all.
-    fn begin_probe(&self, interval: Duration) -> bool {
-        let Probes { last_began, found } = &mut *self.probes.lock();
-        let is_due = last_began.is_none_or(|at| at.elapsed() >= interval / 2)
-            || found.as_ref().is_some_and(|it| it.found_at.elapsed() < limits::PROBE);
-        if is_due {
-            *last_began = Some(Instant::now());
-        }
-        is_due
+    fn begin_probe(&self, leader: &str, interval: Duration) -> bool {
+        self.probes.begin(leader, interval)
     }
 
     fn successor(&self, silent: &SilentLeader, wanted: &dyn Fn() -> bool, deadline: Instant) -> Option<String> {
         let successor = self.ask_for_successor(silent, wanted, deadline)?;
         *self.remembered.lock() = Some(successor.clone());
-        self.probes.lock().found = Some(Succession {
-            former: silent.address.clone(),
-            successor: successor.clone(),
-            found_at: Instant::now(),
-        });
+        self.probes.note_successor(&silent.address, &successor);
         Some(successor)
     }
 }

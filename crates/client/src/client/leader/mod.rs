@@ -5,6 +5,7 @@ pub(super) mod connector;
 pub(super) mod dialer;
 mod host_node;
 pub(super) mod inquirer;
+mod probes;
 pub(super) mod read_index;
 pub(super) mod search;
 pub(super) mod survey;
