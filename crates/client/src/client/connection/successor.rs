@@ -42,6 +42,8 @@ pub(super) struct Probe {
     /// The place for the result of the thread that is asking, if any.
     result: Option<Arc<OnceLock<Option<String>>>>,
     began: Option<Instant>,
+    /// The time from `began` to this call's last own question.
+    last_asked: Duration,
 }
 
 impl Probe {
@@ -64,9 +66,12 @@ impl Probe {
             return found;
         }
         let waited = self.began.get_or_insert_with(Instant::now).elapsed();
-        if !leader.finder.begin_probe(&leader.address, self.pause()) {
+        // The other calls' questions may all fail, for example with an expired certificate.
+        let is_overdue = waited >= self.last_asked + limits::PROBE;
+        if !leader.finder.begin_probe(&leader.address, self.pause()) && !is_overdue {
             return None;
         }
+        self.last_asked = waited;
         let describe = || SilentLeader {
             address: leader.address.clone(),
             term: leader.term,
@@ -82,5 +87,37 @@ impl Probe {
         }
         self.result = None;
         leader.finder.successor(&describe(), &|| true, deadline)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct OthersAsk;
+
+    impl FindSuccessor for OthersAsk {
+        fn begin_probe(&self, _: &str, _: Duration) -> bool {
+            false
+        }
+
+        fn successor(&self, _: &SilentLeader, _: &dyn Fn() -> bool, _: Instant) -> Option<String> {
+            None
+        }
+    }
+
+    #[test]
+    fn a_call_that_never_gets_its_turn_asks_anyway() {
+        let leader = Leader {
+            address: String::new(),
+            term: None,
+            finder: Arc::new(OthersAsk),
+        };
+        let mut probe = Probe::default();
+        probe.poll(&leader, Instant::now());
+        assert!(probe.result.is_none());
+        probe.began = Instant::now().checked_sub(limits::PROBE);
+        probe.poll(&leader, Instant::now());
+        assert!(probe.result.is_some());
     }
 }

@@ -200,7 +200,7 @@ impl Connector {
     /// Connects to the leader that has replaced the one at `former`, if a call has found one and it still leads. A leader that is
     /// cut off from the members claims to lead for some seconds, and may be the first to answer a search.
     fn known_successor(&self, former: &str, waiting: &WakeSlot, deadline: Instant) -> Option<Found> {
-        let address = self.probes.recent_successor(former)?;
+        let address = self.probes.recent_successor(former).filter(|it| it.is_later)?.address;
         let (limit, hearsay) = (before_fallback(deadline), false);
         match self.inquirer().ask_for(waiting, &address, limits::PROBE, limit) {
             Ok(Answer::Leads(conn)) => Some(Found { conn, address, hearsay }),
@@ -386,7 +386,8 @@ impl FindSuccessor for Connector {
     fn successor(&self, silent: &SilentLeader, wanted: &dyn Fn() -> bool, deadline: Instant) -> Option<String> {
         let successor = self.ask_for_successor(silent, wanted, deadline)?;
         *self.remembered.lock() = Some(successor.clone());
-        self.probes.note_successor(&silent.address, &successor);
+        self.probes
+            .note_successor(&silent.address, &successor, silent.term.is_some());
         Some(successor)
     }
 }
@@ -396,7 +397,7 @@ impl Connector {
     /// Asks the local node if there is one, and otherwise each configured address in turn. Gives up when `wanted` returns false.
     fn ask_for_successor(&self, silent: &SilentLeader, wanted: &dyn Fn() -> bool, deadline: Instant) -> Option<String> {
         let address = silent.address.as_str();
-        let informants: Vec<String> = match &self.dialer.local {
+        let mut informants: Vec<String> = match &self.dialer.local {
             Some(local) if local.is_in_process() => vec![local.address().to_owned()],
             // The process of a shared node may be suspended.
             Some(local) => {
@@ -405,6 +406,10 @@ impl Connector {
             }
             None => self.addresses.iter().map(ToString::to_string).collect(),
         };
+        // The former holder of the write lock has little time to follow the call that has found the successor.
+        if let Some(found) = self.probes.recent_successor(address).filter(|it| it.is_later) {
+            informants.insert(0, found.address);
+        }
         // A member that is down must not delay the first questions, and a distant one needs time for several round trips.
         let patience = (silent.waited / 2).clamp(limits::QUICK, limits::PROBE);
         let ask = |informant: &str| self.inquirer().ask(informant, patience, deadline);

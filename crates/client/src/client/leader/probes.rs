@@ -21,13 +21,22 @@ pub(super) struct Probes(Mutex<HashMap<String, Question>>);
 #[derive(Default)]
 struct Question {
     last_began: Option<Instant>,
-    successor: Option<(String, Instant)>,
+    successor: Option<Successor>,
+}
+
+#[derive(Clone)]
+pub(super) struct Successor {
+    pub(super) address: String,
+    /// False if the call did not know its leader's term. The node may then be an earlier leader that is cut off.
+    pub(super) is_later: bool,
+    found_at: Instant,
 }
 
 impl Question {
-    fn recent_successor(&self) -> Option<&String> {
-        let (address, found_at) = self.successor.as_ref()?;
-        (found_at.elapsed() < limits::PROBE).then_some(address)
+    fn recent_successor(&self) -> Option<&Successor> {
+        self.successor
+            .as_ref()
+            .filter(|it| it.found_at.elapsed() < limits::PROBE)
     }
 }
 
@@ -60,14 +69,23 @@ impl Probes {
         is_due
     }
 
-    pub(super) fn note_successor(&self, former: &str, successor: &str) {
+    pub(super) fn note_successor(&self, former: &str, successor: &str, is_later: bool) {
         let mut questions = self.0.lock();
-        // The successor may itself have been replaced a moment ago.
-        questions.remove(successor);
-        questions.entry(former.to_owned()).or_default().successor = Some((successor.to_owned(), Instant::now()));
+        if is_later {
+            // The successor may itself have been replaced a moment ago.
+            questions.remove(successor);
+        }
+        let question = questions.entry(former.to_owned()).or_default();
+        if is_later || question.recent_successor().is_none_or(|it| !it.is_later) {
+            question.successor = Some(Successor {
+                address: successor.to_owned(),
+                is_later,
+                found_at: Instant::now(),
+            });
+        }
     }
 
-    pub(super) fn recent_successor(&self, former: &str) -> Option<String> {
+    pub(super) fn recent_successor(&self, former: &str) -> Option<Successor> {
         self.0.lock().get(former)?.recent_successor().cloned()
     }
 }
@@ -94,9 +112,12 @@ mod tests {
         let probes = Probes::default();
         assert!(probes.begin("a", HOUR) && probes.begin("b", HOUR));
         assert!(!probes.begin("a", HOUR));
-        probes.note_successor("a", "c");
+        probes.note_successor("a", "c", true);
         assert!(probes.begin("a", HOUR) && !probes.begin("b", HOUR));
-        probes.note_successor("c", "a");
-        assert_eq!(probes.recent_successor("a"), None);
+        probes.note_successor("c", "a", false);
+        probes.note_successor("a", "b", false);
+        assert_eq!(probes.recent_successor("a").unwrap().address, "c");
+        probes.note_successor("c", "a", true);
+        assert!(probes.recent_successor("a").is_none());
     }
 }

@@ -189,6 +189,38 @@ fn the_last_leader_is_asked_first_and_alone() {
 }
 
 #[test]
+fn a_successor_that_another_session_has_found_is_asked_first() {
+    let fake = Fake::new("VVV");
+    fake.world().leader = 3;
+    let (finder, other) = (connector(&fake.addresses), connector(&fake.addresses));
+    let silent = SilentLeader {
+        address: fake.addresses[0].clone(),
+        term: None,
+        waited: NEVER,
+    };
+    finder.probes.note_successor(&silent.address, &fake.addresses[2], true);
+    assert_eq!(other.successor(&silent, &|| true, soon()).unwrap(), fake.address(3));
+    assert_eq!(fake.world().asked.keys().collect::<Vec<_>>(), [&3]);
+}
+
+#[test]
+fn a_successor_of_an_unknown_term_redirects_no_other_session() {
+    let fake = Fake::new("VVV");
+    let (finder, other) = (connector(&fake.addresses), connector(&fake.addresses));
+    let silent = SilentLeader {
+        address: fake.addresses[2].clone(),
+        term: None,
+        waited: NEVER,
+    };
+    assert_eq!(finder.successor(&silent, &|| true, soon()).unwrap(), fake.address(1));
+    assert!(
+        other
+            .known_successor(&silent.address, &other.dialer.call, soon())
+            .is_none()
+    );
+}
+
+#[test]
 fn each_node_has_its_own_reason_and_the_votes_are_counted() {
     let fake = Fake::new("VVVSP");
     fake.world().leader = 0;
