@@ -93,7 +93,12 @@ void *aligned_alloc(size_t alignment, size_t size)
 		buffers_to_refuse--;
 		return NULL;
 	}
-	return posix_memalign(&block, alignment, size) == 0 ? block : NULL;
+	if (posix_memalign(&block, alignment, size) == 0)
+		return block;
+	/* The step's end waits for this write, and the kept handles may hold all memory. The node would give up after 10 s. */
+	if (!atomic_load(&running))
+		limit_to(RLIM_INFINITY);
+	return NULL;
 }
 
 /* ---- calls ---- */
@@ -410,7 +415,7 @@ static void a_write_waits_for_its_buffer(void)
 {
 	node = running_node(path_in_test_dir("node"), free_address());
 	CHECK_EXEC(node, "CREATE TABLE t (a)");
-	buffers_to_refuse = 5;
+	buffers_to_refuse = 50;
 	CHECK_EXEC(node, "INSERT INTO t VALUES (zeroblob(20000000))");
 	CHECK_INT(buffers_to_refuse, 0);
 	CHECK_EXEC(node, "INSERT INTO t VALUES (1)");
