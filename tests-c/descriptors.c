@@ -5,8 +5,10 @@
 #include "three_nodes.h"
 
 #include <dirent.h>
+#include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <poll.h>
 #include <pthread.h>
 #include <signal.h>
 #include <stdatomic.h>
@@ -14,7 +16,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/socket.h>
 #include <sys/stat.h>
+#include <sys/uio.h>
 #include <unistd.h>
 
 enum { STANDARD = 3, MOST = 1024 };
@@ -135,6 +139,34 @@ static void close_new(int fd)
 		close(fd);
 }
 
+/* Considers the other threads whose names contain `part`. */
+static int threads_sleep(void *part)
+{
+	int awake = 0;
+	DIR *tasks = opendir("/proc/self/task");
+	CHECK(tasks != NULL);
+	for (struct dirent *task; (task = readdir(tasks)) != NULL;) {
+		char path[300], name[16], state = 'S';
+		snprintf(path, sizeof path, "/proc/self/task/%s/stat", task->d_name);
+		FILE *file = task->d_name[0] != '.' && atoi(task->d_name) != getpid() ? fopen(path, "r") : NULL;
+		if (file != NULL) {
+			awake += fscanf(file, "%*d (%15[^)]) %c", name, &state) != 2 || (state != 'S' && strstr(name, part) != NULL);
+			fclose(file);
+		}
+	}
+	closedir(tasks);
+	return awake == 0;
+}
+
+/* No library can protect a number that the host takes between a thread's check and its system call. */
+static void close_while_idle(void)
+{
+	WAIT_UNTIL(10, threads_sleep, "");
+	each_descriptor(close_new);
+	/* A timer may have woken a loop just before. */
+	WAIT_UNTIL(10, threads_sleep, "dqlite-loop");
+}
+
 static const char text[] = "the host's own";
 
 static void open_files(int fds[], int files)
@@ -166,7 +198,7 @@ static void closes_all(int files)
 	dqlitepy_handle node = running_node(dir, address), other = 0, session = 0;
 	CHECK_EXEC(node, "CREATE TABLE t(a); INSERT INTO t VALUES(1)");
 	CHECK_OK(dqlitepy_session_open(node, "test.db", &session));
-	each_descriptor(close_new);
+	close_while_idle();
 	open_files(fds, files);
 	for (int i = 0; i < 3; i++) {
 		double start = now();
@@ -192,6 +224,32 @@ static void closes_all(int files)
 static void closes_everything(void) { closes_all(0); }
 static void closes_everything_and_opens_files(void) { closes_all(60); }
 
+static void closes_everything_and_opens_sockets(void)
+{
+	enum { SOCKETS = 100 };
+	int fds[SOCKETS];
+	const char *dir = path_in_test_dir("node"), *address = free_address();
+	char *json = NULL;
+	each_descriptor(note);
+	dqlitepy_handle node = running_node(dir, address);
+	CHECK_OK(dqlitepy_client_create(address, &client));
+	CHECK_OK(dqlitepy_client_cluster(client, &json));
+	dqlitepy_free(json);
+	each_descriptor(keep_open);
+	close_while_idle();
+	for (int i = 0; i < SOCKETS; i += 2)
+		CHECK_INT(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0, &fds[i]), 0);
+	CHECK_OK(dqlitepy_client_set_timeout(client, 200));
+	CHECK(dqlitepy_client_cluster(client, &json) != DQLITEPY_OK);
+	CHECK_OK(dqlitepy_client_close(client));
+	dqlitepy_node_destroy(node);
+	for (int i = 0; i < SOCKETS; i++)
+		CHECK_INT(poll(&(struct pollfd){ .fd = fds[i], .events = POLLIN | POLLRDHUP }, 1, 0), 0);
+}
+
+/* This thread's messages that went to the number of a file. A socket of the host would have accepted them. */
+static _Thread_local int misdirected;
+
 /* A statement that has proved quick runs on its caller's thread, which then writes to the followers' connections. */
 static void closes_everything_between_writes(void)
 {
@@ -205,13 +263,70 @@ static void closes_everything_between_writes(void)
 		CHECK_EXEC(nodes[0], "INSERT INTO t VALUES(1)");
 	/* As a child process would, copies keep the connections open, so that no loop wakes up. */
 	each_descriptor(keep_open);
-	each_descriptor(close_new);
+	close_while_idle();
 	open_files(fds, FILES);
 	CHECK(dqlitepy_node_exec(nodes[0], "INSERT INTO t VALUES(1)", NULL, NULL) != DQLITEPY_OK);
 	check_files(fds, FILES);
+	CHECK_INT(misdirected, 0);
 	double start = now();
 	end_cluster();
 	CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
+}
+
+/* ---- after the library's last check ---- */
+
+/* The host's file takes the number of the next socket that gets one buffer, and of the next that gets several. */
+static atomic_bool replaces[2];
+static atomic_int replacements;
+static int replacing_file;
+
+/* Returns a copy of the socket, or -1 if it stays in place. */
+static int replace_socket(int fd, size_t buffers)
+{
+	struct stat file;
+	atomic_bool *is_due = &replaces[buffers > 1];
+	if (!*is_due || fstat(fd, &file) != 0 || !S_ISSOCK(file.st_mode) || !atomic_exchange(is_due, false))
+		return -1;
+	int copy = dup(fd);
+	CHECK(copy >= 0 && dup2(replacing_file, fd) == fd);
+	return copy;
+}
+
+#define REAL(name) (__extension__(__typeof__(name) *) dlsym(RTLD_NEXT, #name))
+#define REPLACING(name, parameters, arguments, buffers)                                    \
+	ssize_t name parameters                                                            \
+	{                                                                                  \
+		int copy = replace_socket(fd, buffers);                                    \
+		ssize_t written = REAL(name) arguments;                                    \
+		misdirected += written < 0 && errno == ENOTSOCK;                           \
+		if (copy >= 0) {                                                           \
+			CHECK(dup2(copy, fd) == fd && close(copy) == 0);                   \
+			replacements++;                                                    \
+		}                                                                          \
+		return written;                                                            \
+	}
+
+REPLACING(write, (int fd, const void *bytes, size_t size), (fd, bytes, size), 1)
+REPLACING(writev, (int fd, const struct iovec *parts, int n), (fd, parts, n), (size_t)n)
+REPLACING(sendmsg, (int fd, const struct msghdr *message, int flags), (fd, message, flags), message->msg_iovlen)
+
+static int writes_after_both_replacements(void *nothing)
+{
+	(void)nothing;
+	bool were_replaced = replacements == 2;
+	return dqlitepy_node_exec(nodes[0], "INSERT INTO t VALUES(randomblob(300000))", NULL, NULL) == DQLITEPY_OK && were_replaced;
+}
+
+static void a_file_replaces_a_socket_during_a_write(void)
+{
+	start_cluster();
+	CHECK_OK(dqlitepy_node_open_db(nodes[0], "test.db"));
+	CHECK_EXEC(nodes[0], "CREATE TABLE t(a)");
+	open_files(&replacing_file, 1);
+	replaces[0] = replaces[1] = true;
+	WAIT_UNTIL(10, writes_after_both_replacements, NULL);
+	check_files(&replacing_file, 1);
+	end_cluster();
 }
 
 /* ---- children ---- */
@@ -260,6 +375,8 @@ int main(int argc, char **argv)
 		{ "closes_everything", closes_everything, 60 },
 		{ "closes_everything_and_opens_files", closes_everything_and_opens_files, 60 },
 		{ "closes_everything_between_writes", closes_everything_between_writes, 60 },
+		{ "closes_everything_and_opens_sockets", closes_everything_and_opens_sockets, 60 },
+		{ "a_file_replaces_a_socket_during_a_write", a_file_replaces_a_socket_during_a_write, 60 },
 		{ "a_child_outlives_its_host", a_child_outlives_its_host, 0 },
 		{ NULL, NULL, 0 },
 	};

@@ -110,29 +110,24 @@ ssize_t recv(int fd, void *bytes, size_t size, int flags)
 	return n;
 }
 
-ssize_t writev(int fd, const struct iovec *parts, int n)
-{
-	static unsigned cuts;
-	if (is_caller)
-		has_sent = true;
-	if (n != 2 || !strikes(SHORT_WRITE))
-		return REAL(writev)(fd, parts, n);
-	/* In turns: inside the header, behind it, and inside the entry. */
-	unsigned cut = cuts++ % 3;
-	struct iovec less[] = { { parts[0].iov_base, parts[0].iov_len - (cut == 0) }, { parts[1].iov_base, cut == 2 } };
-	return REAL(writev)(fd, less, 2);
-}
-
-/* An entry with deltas is a single buffer, which begins with the message's type. */
-ssize_t write(int fd, const void *bytes, size_t size)
+ssize_t sendmsg(int fd, const struct msghdr *message, int flags)
 {
 	static const uint64_t with_deltas = 200;
-	static unsigned cuts;
-	bool is_entry = size > 16 && memcmp(bytes, &with_deltas, 2) == 0;
+	static unsigned cuts[2];
+	const struct iovec *parts = message->msg_iov;
+	size_t n = message->msg_iovlen;
+	/* An entry with deltas is a single buffer, which begins with the message's type. */
+	bool is_entry = n > 1 || (parts[0].iov_len > 16 && memcmp(parts[0].iov_base, &with_deltas, 2) == 0);
 	if (is_caller && is_entry)
 		has_sent = true;
-	const size_t less[] = { 15, 16, size - 1 };
-	return REAL(write)(fd, bytes, is_entry && strikes(SHORT_WRITE) ? less[cuts++ % 3] : size);
+	if (!is_entry || n > 2 || !strikes(SHORT_WRITE))
+		return REAL(sendmsg)(fd, message, flags);
+	/* In turns: inside the header, behind it, and inside the entry. */
+	unsigned cut = cuts[n - 1]++ % 3;
+	const size_t single[] = { 15, 16, parts[0].iov_len - 1 };
+	struct iovec less[] = { { parts[0].iov_base, n == 1 ? single[cut] : parts[0].iov_len - (cut == 0) },
+				{ parts[n - 1].iov_base, cut == 2 } };
+	return REAL(sendmsg)(fd, &(struct msghdr){ .msg_iov = less, .msg_iovlen = n }, flags);
 }
 
 int fdatasync(int fd)

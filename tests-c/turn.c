@@ -7,6 +7,7 @@
 #include "system_calls.h"
 
 #include <dirent.h>
+#include <dlfcn.h>
 #include <errno.h>
 #include <fenv.h>
 #include <linux/magic.h>
@@ -495,11 +496,11 @@ static void links_break_in_silence(void)
 /* The next socket that libuv writes to on this thread breaks just before. */
 static __thread bool breaks_socket;
 
-ssize_t write(int fd, const void *bytes, size_t size)
+ssize_t sendmsg(int fd, const struct msghdr *message, int flags)
 {
 	if (breaks_socket && shutdown(fd, SHUT_WR) == 0)
 		breaks_socket = false;
-	return writev(fd, &(struct iovec){ (void *)bytes, size }, 1);
+	return (__extension__(__typeof__(sendmsg) *) dlsym(RTLD_NEXT, "sendmsg"))(fd, message, flags);
 }
 
 /*

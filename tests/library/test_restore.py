@@ -265,12 +265,15 @@ def test_the_restore_continues_with_the_next_leader(three, tmp_path, megabytes, 
         if leader.alive and total == size and moment != "commit" and done > moment * total:
             leader.kill()
 
+    def read_by(member):
+        with open(f"/proc/{member.worker.process.pid}/io") as counters:
+            return int(next(line for line in counters if line.startswith("rchar")).split()[1])
+
     def written():
-        with open(f"/proc/{leader.worker.process.pid}/io") as counters:
-            return int(next(line for line in counters if line.startswith("wchar")).split()[1])
+        return sum(read_by(member) for member in three.nodes if member is not leader)
 
     def kill_when_the_commit_is_written(before):
-        # The leader writes so much only when it sends the entry to a follower.
+        # The followers read so much only when the leader sends them the entry.
         support.wait_until(lambda: written() > before + size)
         leader.kill()
 

@@ -17,6 +17,7 @@ use crate::Result;
 ///   (vendor/glue/node/memory_reserve.c, docs/internals/adr/0011).
 /// * everything that opens or closes a descriptor, and `uv_async_send`: descriptors 0 to 2 stay the host's, and so do others that
 ///   it opens after it has closed the library's (vendor/glue/node/descriptors.c, wakeups.c).
+/// * `write`, `writev`, `send`, `shutdown`: the host may have reused the number of a socket (descriptors.c).
 /// * `uv_write`: a caller's thread notes and completes its writes (vendor/glue/connections/caller_writes.c).
 /// * `fsync`: some file systems cannot sync a directory (vendor/glue/storage/directory_sync.c).
 /// * `rand`, `srand`: the C library's generator is the host's, and has a lock (vendor/glue/node/random_numbers.c).
@@ -52,6 +53,10 @@ const WRAPPED: &[&str] = &[
     "uv__close_nocheckstdio",
     "uv__close_nocancel",
     "uv_async_send",
+    "write",
+    "writev",
+    "send",
+    "shutdown",
     "uv_write",
     "fsync",
     "rand",
