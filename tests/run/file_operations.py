@@ -60,8 +60,13 @@ def operate(chance, db):
         file.write_bytes(data)
 
     def database():
+        # It resembles SQLite's own file while it is empty.
+        new.with_name("inner.db-shm").touch()
+        commit()
         with closing(sqlite3.connect(new.with_name("inner.db"), timeout=60)) as inner:
             inner.execute("CREATE TABLE IF NOT EXISTS t(a)")
+        with open(new.with_name("inner.db-shm"), "ab") as side:
+            side.write(b"no index")
 
     operations = [
         *[lambda: write(new, "wb"), lambda: write(file, "ab"), new.mkdir, lambda: any_path.rename(new)] * 3,

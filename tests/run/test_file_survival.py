@@ -2,8 +2,9 @@
 
 import shutil
 import sqlite3
+import subprocess
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
@@ -266,3 +267,96 @@ def test_a_host_takes_over_after_a_wal_has_become_part_of_a_database(hosts, tmp_
     successor = switch(others[0])
     assert successor.rows("copy.db") == ["in the WAL"]
     assert not (successor.folder / "copy.db-wal").exists() and (successor.folder / "app.db-shm").read_text() == "own"
+
+
+@pytest.mark.parametrize("suffix", ["-wal", "-shm", "-journal"])
+def test_a_file_keeps_following_when_a_database_appears_beside_it(hosts, suffix):
+    first, other = start_pair(hosts)
+    script(first, f"for name in 'changed', 'deleted': Path(name + '.db{suffix}').touch(); commit()")
+    changed, deleted = (other.folder / f"{name}.db{suffix}" for name in ("changed", "deleted"))
+    wait_until(lambda: changed.exists() and deleted.exists(), 30, "the waiting host has written the files")
+    # Now only its content shows that it is the stored file, as after a boot.
+    deleted.touch()
+    script(first, "for name in 'changed', 'deleted': sqlite3.connect(name + '.db').execute('CREATE TABLE t(a)')")
+    wait_until(lambda: all((other.folder / f"{name}.db").exists() for name in ("changed", "deleted")), 30, "the placeholders")
+    code = f"""
+with open("{changed.name}", "a") as file:
+    file.write("own")
+Path("{deleted.name}").unlink()
+commit()
+"""
+    script(first, code)
+    switch(other)
+    assert (changed.read_text(), deleted.exists(), set_aside(other)) == ("own", False, {})
+
+
+@pytest.mark.parametrize("database", ["placeholder", "imported"])
+def test_a_damaged_file_is_repaired_although_it_resembles_a_side_file(hosts, tmp_path, database):
+    first, other = start_pair(hosts)
+    model = plain_database(tmp_path / "model", "uploaded")
+    script(first, f"import shutil; shutil.copyfile('{model}', 'copy.db'); commit()")
+    # Only the host that has imported the file keeps it.
+    writer, successor = (switch(other), first) if database == "imported" else (first, other)
+    script(writer, "Path('copy.db-shm').write_text('own'); commit()")
+    wait_until((successor.folder / "copy.db").exists, 30, "the database")
+    wait_for_tree(successor, tree(writer.folder))
+    file = successor.folder / "copy.db-shm"
+    file.write_bytes(bytes(3))
+    switch(successor)
+    assert (file.read_text(), stored_paths(successor)) == ("own", ["copy.db-shm"])
+
+
+def test_a_stored_file_replaces_a_stray_side_file(hosts):
+    first, other = start_pair(hosts)
+    script(first, "commit()")
+    wait_until((other.folder / "app.db").exists, 30, "the placeholder")
+    (other.folder / "app.db-shm").touch()
+    script(first, "Path('app.db-shm').write_text('own'); commit()")
+    wait_for_tree(other, tree(first.folder))
+
+
+def test_an_export_puts_no_foreign_wal_beside_a_database(host, tmp_path):
+    code = f"""
+Path("draft").write_bytes(Path("{tmp_path}/seed-wal").read_bytes())
+os.rename("draft", "new.db-wal")
+commit()
+sqlite3.connect("new.db").execute("CREATE TABLE t AS SELECT 'own' AS a")
+"""
+    with closing(sqlite3.connect(tmp_path / "seed", isolation_level=None)) as seed:
+        seed.executescript("PRAGMA journal_mode = WAL; CREATE TABLE t(a); INSERT INTO t VALUES ('foreign')")
+        lose(active(start(host)), code)
+    assert not tree(host.folder) and plain_rows(host.folder / "new.db") == ["own"]
+
+
+@pytest.mark.long
+def test_a_copy_is_imported_although_a_round_has_found_it_empty(host, tmp_path):
+    need("strace")
+    code = f"""
+import time
+data = Path("{plain_database(tmp_path / "model", "uploaded")}").read_bytes()
+with open("copy.db", "wb") as file:
+    for _ in range(3000):
+        if "copy.db" in Path("{tmp_path}/calls").read_text():
+            break
+        time.sleep(0.01)
+    file.write(data)
+    file.flush()
+    os.kill(int(Path("{tmp_path}/tracer").read_text()), signal.SIGTERM)
+    commit()  # The round ends before the close lets the folder import the file.
+commit()
+"""
+    script(active(start(host)), "commit()")
+    threads = {}
+    for task in Path(f"/proc/{host.worker.process.pid}/task").iterdir():
+        with suppress(FileNotFoundError, ProcessLookupError):
+            threads.setdefault((task / "comm").read_text().strip(), task.name)
+    # strace logs each open before it delays it, so the bytes arrive between the round's stat and its open.
+    delay = ["-e", "openat", "-e", "inject=openat:delay_enter=50000", "-o", tmp_path / "calls"]
+    with subprocess.Popen(["strace", "-p", threads["run-files"], *delay], stderr=subprocess.PIPE) as tracer:
+        try:
+            assert b"attached" in tracer.stderr.readline()
+            (tmp_path / "tracer").write_text(str(tracer.pid))
+            script(host, code)
+        finally:
+            tracer.terminate()
+    assert stored_paths(host) == [] and host.rows("copy.db") == ["uploaded"]

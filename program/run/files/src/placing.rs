@@ -10,7 +10,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, PermissionsExt, sym
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use dqlitepy_folder::protocol::TEMPORARY_PREFIX;
+use dqlitepy_folder::protocol::{TEMPORARY_PREFIX, is_hot_journal};
 use tempfile::TempPath;
 
 use crate::aside::{self, ASIDE};
@@ -68,13 +68,23 @@ impl<'a> Placing<'a> {
             }
             Some(found) if self.replica.belongs_to_database(path, &place, found) => {
                 self.replica.index.set(path, Some(Known::unplaced(entry)));
-                return Ok(());
+                // A side file may have lacked only its entry, after the folder has moved its directory.
+                return match self.replica.belongs_to_database(path, &place, found) {
+                    true => Ok(()),
+                    false => self.place(path, entry, beginning),
+                };
             }
             _ if entry.is_directory() => drop(self.directory(path)?),
             Some(found) if sibling.is_none() && self.patch(path, &place, found, &entry)? => {}
             Some(found) if sibling.is_none() && self.repair(path, &place, found, &entry)? => {}
             _ => {
                 let draft = self.link_or_draft(&place.directory, &entry, beginning, sibling)?;
+                if self.would_damage_export(path, &draft) {
+                    let shown = self.replica.display(path);
+                    log::warn!("{shown} is not exported, because SQLite would apply it to the database beside it");
+                    self.replica.index.set(path, None);
+                    return Ok(());
+                }
                 // Somebody may have written to the path during a long download.
                 if let Some(found) = place.status()?
                     && (found.is_dir() || !self.is_outdated(path, &place, &found)?)
@@ -90,6 +100,14 @@ impl<'a> Placing<'a> {
             .index
             .set(path, Some(Known::placed(entry, &fs::symlink_metadata(&place.path)?)));
         Ok(())
+    }
+
+    /// Returns true if an export meets a WAL or a journal that was stored before a new database got its name.
+    fn would_damage_export(&self, path: &Path, draft: &Path) -> bool {
+        self.replica.databases.is_none()
+            && path.extension().is_none_or(|it| it != "original")
+            && self.replica.is_companion(path)
+            && is_hot_journal(draft)
     }
 
     /// Returns another path with this entry, if the two are hard links and that one is in place.

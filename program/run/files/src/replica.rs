@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 
 use dqlitepy::{Connection as Session, Node};
 use dqlitepy_base::failure::{Cause, Failure, Result};
-use dqlitepy_folder::protocol::stamp;
+use dqlitepy_folder::protocol::{is_hot_journal, stamp};
 use dqlitepy_folder::{Databases, Host, Rule, lock};
 
 use crate::busy::{Busy, WATCHED};
@@ -301,9 +301,14 @@ impl Replica {
         let is_stored = |known: Known| self.holds(path, place, found, &known.entry).unwrap_or(false);
         // An export has no list of the databases.
         let is_database = || databases.map_or_else(|| !self.index.get(path).is_some_and(is_stored), |it| it.has(path));
+        // A stored file must follow its entry, unless the local one holds a part of a plain database.
+        let is_mirrored = || {
+            let is_beside_placeholder = || accompanies_database(&self.root, databases, path, &|_, _| true);
+            self.index.get(path).is_some() && (is_beside_placeholder() || !is_hot_journal(&place.path))
+        };
         is_placeholder(databases, path, place, found)
             || (is_sqlite(place, found) && is_database())
-            || (found.is_file() && self.is_companion(path))
+            || (found.is_file() && self.is_companion(path) && !is_mirrored())
     }
 
     /// Returns true for a file that is left out because of the database beside it. A stored `.original` is the program's own.

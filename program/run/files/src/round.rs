@@ -283,7 +283,12 @@ impl<'a> Round<'a> {
             && let Some(content) = cut.content(&self.replica.index, self.writer, place, found)?
         {
             known.entry.content = content;
-        } else if let Some((source, found)) = place.read(found)? {
+        } else if let (examined, Some((source, found))) = (shape(found), place.read(found)?) {
+            // It has just got SQLite's header. Once it is stored, it would count as rejected by the folder.
+            if shape(&found) != examined && !self.replica.rejected.contains(path) && is_sqlite(place, &found) {
+                mark(&mut self.replica.watcher.changed, path.to_owned(), Look::Content);
+                return Ok(before);
+            }
             // In format 2, a content belongs to one file. The path's former one may live on under another name.
             let is_free = |it: &Known| !self.writer.state.is_mutable || it.inode == found.ino();
             let stored = self
