@@ -8,7 +8,7 @@ import threading
 import time
 from collections.abc import Callable
 from ctypes import byref, c_int, c_uint64
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from libdqlitepy import errors
 from libdqlitepy._closer import Closer
@@ -69,6 +69,22 @@ class Request:
 
     def __exit__(self, *_: object) -> None:
         self._close()
+
+
+def open_session(opening: tuple[Any, ...], timeout_ms: int | None) -> int:
+    """Runs a request that opens a session. `timeout_ms` replaces the library's limit, which may be longer or shorter."""
+    end = time.monotonic() + (timeout_ms or 0) / 1000
+    while True:
+        with Request(*opening) as request:
+            if timeout_ms and not request.wait(end - time.monotonic()):
+                request.cancel()  # its error then names the nodes that were tried
+            try:
+                return int(request.result().handle)
+            except errors.Error as error:
+                if error.code == errors.INTERRUPTED:
+                    raise errors.from_code(errors.NOLEADER, 0, f"no leader found within {timeout_ms} ms: {error}") from None
+                if error.code != errors.NOLEADER or time.monotonic() >= end:
+                    raise
 
 
 def with_progress(call: Callable[[object], int], progress: Callable[[int, int], object], stop: Callable[[], object]) -> None:

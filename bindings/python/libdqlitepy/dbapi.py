@@ -30,7 +30,7 @@ from libdqlitepy._row import TYPE_CODE, Row
 from libdqlitepy._state import ConnectionState, state_of
 from libdqlitepy._statement import Parameters, sql_bytes
 from libdqlitepy._values import PARSE_COLNAMES, PARSE_DECLTYPES, register_adapter
-from libdqlitepy._waiting import Request, interruptible, with_progress
+from libdqlitepy._waiting import Request, interruptible, open_session, with_progress
 from libdqlitepy.errors import (
     DatabaseError,
     DataError,
@@ -50,7 +50,6 @@ from libdqlitepy.errors import (
     TransactionLostError,
     Warning,  # noqa: A004 (PEP 249 names it so)
 )
-from libdqlitepy.node import Client
 
 __all__ = [
     "BINARY",
@@ -175,14 +174,7 @@ def connect(
         isolation_level=isolation_level,
         check_same_thread=check_same_thread,
     )
-    if options.timeout_ms and not options.tls:
-        # Opening has the library's own limit. So a leader is looked for first.
-        with Client(options.members.decode(), timeout_ms=options.timeout_ms) as client:
-            client.leader()
-    with Request(*options.opening) as opening:
-        if options.timeout_ms and options.tls and not opening.wait(options.timeout_ms / 1000):
-            raise NoLeaderError(f"no leader was found within {options.timeout_ms} ms")
-        connection = Connection(opening.result().handle, options)
+    connection = Connection(open_session(options.opening, options.timeout_ms), options)
     if options.pragma:
         connection._run(options.pragma)
         connection._keep_first_state()
