@@ -107,6 +107,20 @@ def test_foreign_keys_cannot_be_switched_off_just_before_a_close(members, databa
     assert client.sql("SELECT * FROM child") == [(1,)]
 
 
+def test_drop_table_keeps_children_unless_its_own_stream_has_switched_foreign_keys_on(members, database):
+    client = members[1].client(database)
+    client.ok(execute("CREATE TABLE child(id REFERENCES parent ON DELETE CASCADE)"), CLOSE)
+    fill = "CREATE TABLE parent(id PRIMARY KEY); INSERT INTO parent VALUES (1); INSERT INTO child VALUES (1)"
+    for drop, children in [
+        ("DROP TABLE parent", 1),
+        ("PRAGMA foreign_keys = ON; DROP TABLE parent", 0),
+        ("DROP TABLE parent", 1),
+        ("BEGIN; DROP TABLE parent; COMMIT", 2),
+    ]:
+        client.ok(sequence(f"{fill}; {drop}"), CLOSE)
+        assert rows(client.ok(execute("SELECT count(*) FROM child"), CLOSE)) == [(children,)], drop
+
+
 def test_a_client_that_has_missed_an_answer_cannot_commit(members, database):
     client = members[1].client(database)
     client.sql("BEGIN")

@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Instant;
 
-use dqlitepy::{Connection, ErrorKind, Node, REPLAY_LIMIT, ReadMode, Restriction};
+use dqlitepy::{Connection, ErrorKind, ForeignKeys, Node, REPLAY_LIMIT, ReadMode, Restriction};
 use dqlitepy_base::lock;
 use ring::rand::{SystemRandom, generate};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -229,6 +229,8 @@ fn new_session(node: &Node, rights: &Rights) -> dqlitepy::Result<Connection> {
     session.set_replay(Some(REPLAY_LIMIT))?;
     // A writer has to outlast the transaction of a client that has disappeared.
     session.set_busy_timeout(2 * IDLE_TRANSACTION)?;
+    // Migration tools expect SQLite's default, in which DROP TABLE does not cascade.
+    session.set_foreign_keys(ForeignKeys::KeepRows)?;
     session.set_column_info(true)?;
     session.set_deferred_prepare(true)?;
     session.set_max_result(MESSAGE_BYTES as u64)?;

@@ -295,7 +295,7 @@ impl Runner<'_> {
         self.check_foreign_keys(sql, ends_request)
     }
 
-    /// Some migration tools send this PRAGMA on a stream of its own. Their next DROP TABLE would delete the rows of child tables.
+    /// Some migration tools send this PRAGMA on a stream of its own. Their next DELETE would still cascade to child tables.
     fn check_foreign_keys(&self, sql: &str, ends_request: bool) -> Result<()> {
         let is_unused = self.is_last && dialect::ends_with_foreign_keys(sql, self.ends_with_foreign_keys.get());
         self.ends_with_foreign_keys.set(is_unused);
@@ -303,7 +303,8 @@ impl Runner<'_> {
             return Err(Fault::new(
                 "SQLITE_MISUSE",
                 "foreign keys would stay enforced, because the client closes its stream after PRAGMA foreign_keys. Send it in one batch \
-                 or script with the statements that need it",
+                 or script with the statements that need it. To rebuild a table, leave it out: DROP TABLE keeps child rows. \
+                 With drizzle-kit, change from push to generate and migrate (docs/using/http.md#migrations)",
             ));
         }
         Ok(())
