@@ -5,7 +5,7 @@ CARGO := scripts/cargo
 .NOTPARALLEL:
 .PHONY: all lib static header docs demo check test test-long asan cluster-test simulate storm soak power-loss peer-test setup fmt clean distclean help
 .PHONY: bench bench-peer bench-micro bench-instructions bench-growth bench-reads bench-extension bench-tls bench-failover bench-network bench-counts hot-functions
-.PHONY: bench-http bench-python python-module bench-wagtail cures leave-one-out fuzz-short fuzz kill9 valgrind tsan
+.PHONY: bench-databases bench-http bench-python python-module bench-wagtail cures leave-one-out fuzz-short fuzz kill9 valgrind tsan
 .PHONY: shell wheel manylinux crate dist python-test install uninstall deb arm64 check-install upgrade lint demo-run test-full help-all
 
 all: lib ## the shared library (default)
@@ -84,8 +84,8 @@ test: setup ## quick cases of every feature; needs no privileges and no optional
 test-full: setup ## also the costly cases, and those that need the tools of scripts/fetch-tools
 	scripts/test
 
-test-long: setup ## what `make test-full` leaves out: the other cluster tests, public suites, storms, go-dqlite 2.0, mixed versions, old Rust and glibc, sanitizers (root only)
-	scripts/test long
+test-long: setup ## the parts of the release check that have not passed (root only, hours); PART=cluster runs one, AGAIN=1 ignores the record
+	scripts/release-check $(if $(filter-out 0,$(AGAIN)),--again) $(PART)
 
 python-test: setup lib python-module ## the Python package, with SQLAlchemy's own test suite
 	bindings/python/test --all
@@ -134,8 +134,18 @@ power-loss: setup lib ## power losses with a disk that forgets unflushed writes 
 peer-test: setup shell ## against go-dqlite 2.0 in a Debian 13 chroot (root only, minutes to set up the first time)
 	tests/interop/peer-test
 
-bench: setup lib ## speed against the bare engine, into build/bench; BENCH="--rounds 15 --seconds 1"
+# Some systems export NAME as the name of the host.
+ifeq ($(origin NAME),command line)
+bench: bench-$(NAME)
+else
+bench: setup lib ## speed against the bare engine, into build/bench; BENCH="--rounds 15 --seconds 1". NAME=tls runs bench-tls
 	build/venv/bin/python benches/run.py $(BENCH)
+endif
+
+bench-databases: setup shell ## 10,000 databases under run and in a backup, with 1,024 descriptors (twenty minutes)
+	DQLITEPY_TEST_DATABASES=10000 CLUSTER_TEST_SECONDS=3600 build/venv/bin/python -m pytest -q -s --durations=2 \
+	  tests/run/test_names.py::test_one_database_for_each_tenant \
+	  tests/program/test_backup_history.py::test_many_databases_need_few_descriptors_and_threads
 
 bench-peer: setup lib ## the same, and against the stand-in for the Go shim in its chroot (root only)
 	build/venv/bin/python benches/run.py --peer $(BENCH)

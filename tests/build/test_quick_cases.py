@@ -9,7 +9,6 @@ import pytest
 from support import ROOT, durations
 from support.durations import Times
 from support.mounts import mounts_below
-from support.sampling import sample
 
 
 def run_quickly(folder, cases, *before):
@@ -72,12 +71,6 @@ def test_new_and_cheap_cases_run_and_the_cheapest_of_other_files():
     times = {"a::cheap": Times(1, 0.1), "a::computes": Times(1, 1), "a::waits": Times(20, 0.1)}
     times |= {"b::first": Times(2, 2), "b::second": Times(1, 1)}
     assert durations.costly([*times, "a::new", "b::new"], times) == {"a::computes", "a::waits", "b::first"}
-
-
-def test_the_sample_prefers_the_changed_areas():
-    seconds = {f"tests/{area}/test_it.py::{n}": 1.0 for area, count in [("run", 20), ("library", 500)] for n in range(count)}
-    chosen = sample(seconds, "seed", 20, ["program/run/mount/src/lib.rs", "README.md"])
-    assert len(chosen) == 20 and 9 <= sum("/run/" in name for name in chosen) < 20
 
 
 def test_make_help_shows_ten_targets_and_leads_to_the_others():

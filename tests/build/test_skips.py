@@ -1,4 +1,4 @@
-"""A missing tool skips its tests, CI fails on such a skip, and CI's sample of the long tests can be repeated."""
+"""A missing tool skips its tests, CI fails on such a skip, and a run takes the cases that apply to it."""
 
 import os
 import re
@@ -7,7 +7,6 @@ import sys
 
 import pytest
 from support import ROOT
-from support.sampling import sample
 
 
 def judge(log, strict):
@@ -46,14 +45,6 @@ def test_the_skips_of_every_runner_are_judged(tmp_path, line, fails):
     assert judge(tmp_path / "log", strict=True).returncode == fails
 
 
-def test_a_sample_depends_only_on_its_seed_and_all_tests_get_their_turn():
-    seconds = {f"test_{number}": float(number) for number in range(1, 41)}
-    samples = [sample(seconds, str(seed), 200) for seed in range(50)]
-    assert samples[0] == sample(dict(reversed(seconds.items())), "0", 200) != samples[1]
-    assert all(160 < sum(map(seconds.get, chosen)) <= 200 for chosen in samples)
-    assert set().union(*samples) == set(seconds)
-
-
 @pytest.mark.parametrize("name", ["prefix", "debian"])
 def test_a_check_of_the_packages_reports_each_part_that_lacks_its_tool(tmp_path, name):
     parts = re.findall(r"(?ms)^if command -v .*?^(?:else [^\n]*; )?fi$", (ROOT / "packaging/checks" / name).read_text())
@@ -61,26 +52,6 @@ def test_a_check_of_the_packages_reports_each_part_that_lacks_its_tool(tmp_path,
     for part in parts:
         (tmp_path / "log").write_bytes(subprocess.check_output(["bash", "-c", f"PATH=/nonexistent\n{part}"]))
         assert judge(tmp_path / "log", strict=True).returncode == 1, part
-
-
-ELIGIBILITY = """
-from support.selection import SAMPLE_SECONDS, sample, seconds_in_sample
-def pytest_collection_finish(session):
-    seconds = {item.nodeid: seconds_in_sample(item) for item in session.items}
-    assert len(seconds) > 300 and None not in seconds.values()
-    left = set(seconds)
-    for seed in range(20000):
-        left -= sample(seconds, str(seed), SAMPLE_SECONDS)
-        if not left:
-            return
-    raise AssertionError(left)
-"""
-
-
-def test_each_long_case_without_a_download_is_in_some_sample(tmp_path):
-    (tmp_path / "eligibility.py").write_text(ELIGIBILITY)
-    command = [sys.executable, "-m", "pytest", "--collect-only", "-qq", "-p", "eligibility", "-m", "long and not downloads"]
-    subprocess.run(command, cwd=ROOT, env=os.environ | {"PYTHONPATH": f"{tmp_path}:{os.environ['PYTHONPATH']}"}, check=True)
 
 
 @pytest.mark.parametrize(("release", "chosen"), [("0.2.0", "ab"), ("0.3.1", "abd"), ("0.4.0", "acd"), ("0.10.0", "ac")])

@@ -301,9 +301,10 @@ def threads(pid: int) -> int:
     return len(os.listdir(f"/proc/{pid}/task"))
 
 
-@pytest.mark.parametrize(
-    ("count", "descriptors"), [(150, 100), pytest.param(10_000, 1024, marks=[pytest.mark.long, pytest.mark.alone])]
-)
+DATABASES = int(os.environ.get("DQLITEPY_TEST_DATABASES", 150))  # more in `make bench-databases`
+
+
+@pytest.mark.parametrize(("count", "descriptors"), [(DATABASES, min(DATABASES * 2 // 3, 1024))])
 def test_many_databases_need_few_descriptors_and_threads(node: Cluster, folder: Folder, count: int, descriptors: int) -> None:
     limited = ["prlimit", f"--nofile={descriptors}"]
 

@@ -140,7 +140,7 @@ def test_the_list_needs_no_connection_to_the_node(host):
         assert [it["path"] for it in host.listed()] == ["a.db"]
 
 
-@pytest.mark.parametrize("count", [300, pytest.param(10_000, marks=[pytest.mark.long, pytest.mark.alone])])
+@pytest.mark.parametrize("count", [int(os.environ.get("DQLITEPY_TEST_DATABASES", 300))])  # more in `make bench-databases`
 def test_one_database_for_each_tenant(host, count):
     host.spawn_command("prlimit", "--nofile=1024", *host.run_words([], IDLE))
     with Python(host.ready()) as python:

@@ -1,4 +1,4 @@
-"""Reads the recorded times of all Python and C cases, and decides which are too costly for `make test`.
+"""Reads the recorded times of all Python and C cases, and decides which are too costly for `make test` and for CI.
 
 python durations.py                prints the costly cases
 python durations.py RECORD...      takes the times of these records (records.py) into durations.txt
@@ -18,7 +18,8 @@ class Times(NamedTuple):
 
 
 QUICK = Times(wall=6.0, processor=0.25)
-# A file without a quick case still gives its cheapest one, unless that exceeds these times.
+CI = Times(wall=15.0, processor=0.6)
+# A file without such a case still gives its cheapest one, unless that exceeds these times.
 CHEAPEST = Times(wall=30.0, processor=2.0)
 
 
@@ -27,8 +28,8 @@ def read(record: Path = FILE) -> dict[str, Times]:
     return {name: Times(float(wall), float(processor)) for wall, processor, name in lines}
 
 
-def costly(names: Iterable[str], times: dict[str, Times]) -> set[str]:
-    """Returns the cases that `make test` leaves out. A case without a recorded time is never among them."""
+def costly(names: Iterable[str], times: dict[str, Times], cheap: Times = QUICK) -> set[str]:
+    """Returns the cases that a run of the cheap ones leaves out. A case without a recorded time is never among them."""
 
     def is_within(name: str, limit: Times) -> bool:
         return times[name].wall <= limit.wall and times[name].processor <= limit.processor
@@ -39,7 +40,7 @@ def costly(names: Iterable[str], times: dict[str, Times]) -> set[str]:
     found: set[str] = set()
     for cases in files.values():
         cases.sort(key=lambda name: (times[name].processor, name))
-        chosen = [name for name in cases if is_within(name, QUICK)] or [name for name in cases if is_within(name, CHEAPEST)][:1]
+        chosen = [name for name in cases if is_within(name, cheap)] or [name for name in cases if is_within(name, CHEAPEST)][:1]
         found |= set(cases) - set(chosen)
     return found
 

@@ -9,15 +9,11 @@ from pathlib import Path
 import pytest
 
 from . import durations
+from .parts import ALWAYS_IN_CI, PARTS, part_of
 from .paths import ROOT
-from .sampling import changed_files, sample
 from .tools import is_optional
 
-UNKNOWN_LONG = durations.Times(wall=120.0, processor=100.0)  # it may compile a planted bug
-SAMPLE_SECONDS = 60.0  # of processor time
-COSTLY_FIX_SECONDS = 15.0  # a fix's test that computes for longer runs only when a sample chooses it
-PROCESSORS = 2  # of CI, all of which a case with the marker `alone` occupies
-WAITING_CASES = 6  # so many cases can wait in the time that one computes
+UNKNOWN_LONG = durations.Times(wall=30.0, processor=5.0)
 # scripts/test sets them for each build of scripts/build-released.
 RELEASED_BUILD = re.compile("CLUSTER_EARLIER_LIBRARY|DQLITEPY_EARLIER_PROGRAM|DQLITEPY_OLD_PROGRAM")
 RECORDED = durations.read()
@@ -29,7 +25,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--patches", choices=["only", "without"], help="the tests that the engine's fixes name, or all others")
     group.addoption("--mixed-versions", choices=["only", "without"], help="the tests that need a released build, or all others")
     group.addoption("--release", metavar="VERSION", help="only the tests that apply to a released build of this version")
-    group.addoption("--sample", metavar="SEED", help="of the long tests, only the fixes' cheap ones and a sample by this text")
+    group.addoption("--part", choices=["ci", *PARTS], help="only the cases of CI, or of this part of the release check")
     group.addoption("--quick", action="store_true", help="only the cases of `make test`")
 
 
@@ -88,26 +84,35 @@ def choose(config: pytest.Config, items: list[pytest.Item], choice: str, is_mean
     items[:] = [item for item in items if item not in left_out]
 
 
-def seconds_in_sample(item: pytest.Item) -> float | None:
-    """Returns None for a test that CI cannot run. A test that is longer than a sample gets one for itself."""
-    wall, processor = times_of(item)
-    waiting = wall * PROCESSORS if item.get_closest_marker("alone") else wall / WAITING_CASES
-    return None if item.get_closest_marker("downloads") else min(max(processor, waiting), SAMPLE_SECONDS)
+def homes(items: list[pytest.Item]) -> dict[pytest.Item, str]:
+    """Returns "ci" or the name of a part for each case."""
+    short = {item for item in items if not item.get_closest_marker("long")}
+    costly = durations.costly((item.stash[NAME] for item in short), RECORDED, durations.CI)
+
+    def home(item: pytest.Item) -> str:
+        if needs_released_build(item):
+            return "upgrade"
+        name = item.stash[NAME]
+        is_wanted = name not in costly or name.startswith(ALWAYS_IN_CI) or item.get_closest_marker("smoke")
+        return "ci" if item in short and is_wanted else part_of(name)
+
+    return {item: home(item) for item in items}
 
 
-def choose_sample(config: pytest.Config, items: list[pytest.Item], seed: str) -> None:
-    named = tests_of_fixes()
-    always = {item for item in items if is_test_of_a_fix(item, named) and times_of(item).processor <= COSTLY_FIX_SECONDS}
-    long = {item for item in items if item.get_closest_marker("long")} - always
-    seconds = {item.stash[NAME]: estimate for item in long if (estimate := seconds_in_sample(item)) is not None}
-    chosen = sample(seconds, seed, SAMPLE_SECONDS, changed_files(seed))
-    choose(config, items, "only", lambda item: item not in long or item.stash[NAME] in chosen)
+def choose_part(config: pytest.Config, items: list[pytest.Item], part: str) -> None:
+    found = homes(items)
+    if part == "seeds":
+        random = {path for path in {item.path for item in items} if "chosen_seed(" in path.read_text()}
+        choose(config, items, "only", lambda item: found[item] == "ci" and item.path in random)
+    else:
+        choose(config, items, "only", lambda item: found[item] == part)
 
 
 def choose_quick(config: pytest.Config, items: list[pytest.Item]) -> None:
     def needs_more(item: pytest.Item) -> bool:
         tools = [tool for mark in item.iter_markers("needs") for tool in mark.args]
-        return bool(item.get_closest_marker("long")) or needs_released_build(item) or any(map(is_optional, tools))
+        is_marked = any(map(item.get_closest_marker, ("long", "alone")))
+        return is_marked or needs_released_build(item) or any(map(is_optional, tools))
 
     choose(config, items, "without", needs_more)
     costly = durations.costly((item.stash[NAME] for item in items), RECORDED)
@@ -125,6 +130,8 @@ def group_of(item: pytest.Item) -> str:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None, None, None]:
+    if part := config.getoption("part"):
+        choose_part(config, items, part)
     if choice := config.getoption("patches"):
         named = tests_of_fixes()
         choose(config, items, choice, lambda item: is_test_of_a_fix(item, named))
@@ -134,8 +141,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         choose(config, items, "only", lambda item: applies_to(item, release))
     if config.getoption("quick"):
         choose_quick(config, items)
-    if (seed := config.getoption("sample")) is not None:
-        choose_sample(config, items, seed)
     is_worker = hasattr(config, "workerinput")
     groups = {item: group_of(item) for item in items}
     for item, group in groups.items():

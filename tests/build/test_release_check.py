@@ -1,0 +1,142 @@
+"""Every case belongs to CI or to a part of the release check, whose runner records only what has passed on the present sources."""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+
+import pytest
+from support import ROOT
+from support.parts import ALWAYS_IN_CI, PARTS
+
+pytestmark = pytest.mark.needs("git")
+
+PLUGIN = """
+import json, pathlib
+from support.selection import homes, times_of
+def pytest_collection_finish(session):
+    cases = [(it.nodeid, home, *times_of(it), bool(it.get_closest_marker("alone"))) for it, home in homes(session.items).items()]
+    pathlib.Path(__file__).with_name("cases").write_text(json.dumps(cases))
+"""
+
+
+def test_each_case_has_a_place_and_each_place_has_time_for_its_cases(tmp_path):
+    (tmp_path / "lister.py").write_text(PLUGIN)
+    command = [sys.executable, "-m", "pytest", "--collect-only", "-qq", "-p", "lister"]
+    subprocess.run(command, cwd=ROOT, env=os.environ | {"PYTHONPATH": f"{tmp_path}:{os.environ['PYTHONPATH']}"}, check=True)
+    cases = json.loads((tmp_path / "cases").read_text())
+    assert {home for _, home, *_ in cases} == {"ci", "upgrade", *(name for name, part in PARTS.items() if part.cases != "$")}
+    in_ci = {name: processor for name, home, _, processor, _ in cases if home == "ci"}
+    assert [start for start in ALWAYS_IN_CI if not any(name.startswith(start) for name in in_ci)] == []
+    assert sum(in_ci.values()) < 1000, "CI would exceed 50 minutes. What to do: lower CI in durations.py"
+    for name, part in PARTS.items():
+        own = [case[2:] for case in cases if case[1] == name]
+        seconds = sum(wall if is_alone else max(wall / part.workers, processor / 2) for wall, processor, is_alone in own)
+        print(f"{name}: {len(own)} cases, {seconds / 60:.0f} minutes")
+        assert seconds < 40 * 60, f"What to do: divide the part {name}"
+
+
+class Project:
+    """A repository with the real runner and harness, two small parts, and nothing to build."""
+
+    FILES = {
+        ".gitignore": "/build\n/target\n__pycache__",
+        "Cargo.toml": 'version = "1.2.3"',
+        "src/lib.rs": "",
+        "docs/sample.md": "",
+        "docs/essay.md": "",
+        "build/bin/python3": "",
+        "target/release/libdqlitepy.so": "",
+        "pytest.ini": "[pytest]\npythonpath = tests\naddopts = -p support.selection -p support.records\nmarkers = long",
+        "tests/support/__init__.py": "",
+        "tests/support/durations.txt": "9 9 tests/run/test_a.py::test_costly",
+        "tests/library/test_b.py": "import pytest\n@pytest.mark.long\ndef test_it(): pass",
+        "tests/library/test_imported.py": 'PAGE = "docs/sample.md"',
+        "tests/run/test_a.py": """
+import os, pytest
+from library.test_imported import PAGE
+def test_of_ci(): assert False
+def test_costly(): assert os.environ["DQLITEPY_TEST_SEED"] == "10203"
+@pytest.mark.long
+def test_long(): exec(os.environ.get("FAULT", ""))
+""",
+    }
+    PARTS = 'PARTS = {"run": Part("", "tests/run/", workers=0), "library": Part("", "", workers=0, clones=True)}'
+
+    def __init__(self, top):
+        self.top = top
+        for folder in ("scripts", "tests/support"):
+            shutil.copytree(ROOT / folder, top / folder)
+        shutil.copy(ROOT / "tests/basic-tools.txt", top / "tests")
+        programs = dict.fromkeys(("scripts/cargo", "scripts/fetch-tools", "program/cli/build"), "#!/bin/sh")
+        programs["build/venv/bin/python"] = f'#!/bin/sh\nexec "{sys.executable}" "$@"'
+        for name, text in (self.FILES | programs).items():
+            (top / name).parent.mkdir(parents=True, exist_ok=True)
+            (top / name).write_text(f"{text}\n")
+            (top / name).chmod(0o755)
+        self.append("tests/support/parts.py", self.PARTS)
+        self.commit()
+
+    def append(self, name, line="# more"):
+        with (self.top / name).open("a") as file:
+            print(line, file=file)
+
+    def git(self, *words):
+        identity = ["-c", "user.name=test", "-c", "user.email=test@localhost"]
+        subprocess.run(["git", *identity, *words], cwd=self.top, env={"PATH": os.environ["PATH"]}, check=True)
+
+    def commit(self):
+        for words in ["init", "-q"], ["add", "."], ["commit", "-qm", "Change"]:
+            self.git(*words)
+
+    def check(self, *words, **variables):
+        """Returns the exit code and the states of both parts."""
+        variables |= {"PATH": os.environ["PATH"], "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_PLUGINS": "xdist.plugin"}
+        done = subprocess.run([self.top / "scripts/release-check", *words], env=variables, capture_output=True, text=True)
+        self.said = done.stdout + done.stderr
+        print(self.said)
+        return done.returncode, *re.findall(r"^(?:run|library)  +(\w+)", done.stdout, re.MULTILINE)
+
+
+@pytest.fixture
+def project(tmp_path):
+    return Project(tmp_path / "project")
+
+
+def test_a_part_resumes_and_stays_passed_until_one_of_its_inputs_changes(project, tmp_path):
+    assert project.check(FAULT="pytest.skip('no tool')") == (1, "FAILED", "passed")
+    assert project.check() == (0, "passed", "passed")
+    assert "1 passed" in project.said and "==== library" not in project.said
+
+    project.commit()
+    project.git("clone", "-q", ".", tmp_path / "clone")
+    project.top = tmp_path / "clone"
+    for file, expected in {
+        "docs/essay.md": (0, "passed", "passed"),
+        "tests/library/test_b.py": (1, "passed", "outdated"),
+        "tests/run/test_a.py": (1, "outdated", "passed"),
+        "docs/sample.md": (1, "outdated", "outdated"),
+        "src/lib.rs": (1, "outdated", "outdated"),
+        "src/new.rs": (1, "outdated", "outdated"),
+    }.items():
+        project.append(file)
+        assert project.check("--status") == expected, file
+        project.git("checkout", "-q", ".")
+
+
+@pytest.mark.long
+def test_a_failure_of_a_repeated_part_removes_its_record(project):
+    assert project.check("run") == (0, "passed", "missing")
+    for _ in range(2):
+        assert project.check("--again", FAULT="1 / 0") == (1, "FAILED", "passed")
+        assert "1 failed, 1 passed" in project.said
+    assert project.check("--status") == (1, "missing", "passed")
+
+
+def test_no_part_is_recorded_for_sources_that_it_has_not_tested(project):
+    assert project.check("nothing") == project.check(PYTEST_ADDOPTS="-k costly") == (2,)
+    assert project.check(FAULT="open('src/lib.rs', 'w').close()") == (1, "FAILED", "FAILED")
+    assert "changed while it ran" in project.said and "commit src/lib.rs first" in project.said
+    assert project.check("--status") == (1, "missing", "missing")

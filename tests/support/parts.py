@@ -1,0 +1,90 @@
+"""Divides the Python cases between CI and the parts of the release check. scripts/test has each part's steps."""
+
+import re
+from typing import NamedTuple
+
+# CI runs these cases whatever they cost, unless they are marked `long`. Each entry is the beginning of their names.
+ALWAYS_IN_CI = (
+    "tests/cluster/test_storm.py::test_strict_storm",
+    # The data of all releases.
+    "tests/library/test_stored_directories.py",
+    "tests/run/test_stored_folders.py",
+    "tests/run/test_stored_services.py",
+    # A model of each area.
+    "bindings/python/tests/test_random_calls.py::test_random_programs_in_a_cluster[Driver",
+    "bindings/python/tests/test_shared_model.py",
+    "tests/cluster/test_power_loss.py::test_a_node_keeps_what_it_acknowledged[ext4]",
+    "tests/extension/test_against_a_file.py::test_random_operations_give_the_results_of_a_file",
+    "tests/hrana/test_model.py",
+    "tests/lease_jobs/test_jobs.py::test_each_way_freezes_once",
+    "tests/library/test_damaged_member.py::test_any_damage",
+    "tests/library/test_random_pools.py",
+    "tests/library/test_random_replays.py::test_lost_connections",
+    "tests/library/test_receipts.py::test_writers_see_no_error_while_leaders_are_killed[transactions]",
+    "tests/library/test_simulation.py::test_the_first_seeds_pass",
+    "tests/program/test_backup_follow.py::test_restores_to_random_times",
+    "tests/program/test_change_feed.py::test_a_copy_stays_equal",
+    "tests/run/test_against_files.py::test_three_hosts_behave_like_one_folder",
+    "tests/run/test_file_model.py::test_files_agree_with_a_plain_folder",
+    "tests/run/test_mount_model.py::test_three_mounts_behave_like_one_file",
+    "tests/run/test_ordered_model.py::test_each_stored_state_has_existed",
+    # A cluster with go-dqlite, and the first pages that a user follows.
+    "tests/interop/test_mixed.py::test_upgrade_in_place_and_back",
+    "tests/manual/test_walkthroughs.py::test_the_commands_work",
+    # This division itself.
+    "tests/build/test_release_check.py",
+)
+
+
+class Part(NamedTuple):
+    """The patterns are regular expressions for the beginning of a path."""
+
+    subject: str
+    # The files whose cases it runs, unless CI or an earlier part does.
+    cases: str = "$"
+    # Further files of tests, and documents, that its steps read. scripts/release-check finds those that the cases name.
+    reads: str = "$"
+    workers: int = 6
+    # It clones the repository, and so does not see uncommitted changes.
+    clones: bool = False
+
+
+PARTS = {
+    "seeds": Part("CI's random tests in Rust, C and Python, with the release's seed", reads=r".*\.py$|docs/using/rust.md"),
+    "planted": Part(
+        "long simulations, and the bugs that the simulator and the program's models must find",
+        cases="tests/library/test_simulation|tests/program/test_(backup|rows)_model",
+        workers=3,
+    ),
+    "storms": Part("clusters under load and random faults", cases=r"tests/\w+/test_\w*storm"),
+    "cluster": Part("joins, failover, power losses and leases", cases="tests/(cluster|lease_jobs)/", workers=4),
+    "interop": Part("clusters and data directories of go-dqlite", cases="tests/interop/", reads="tests/library/", workers=3),
+    "hosts": Part(
+        "systemd hosts and real services",
+        cases=r"tests/run/test_(operator_mistakes|real_hosts|service|\w*programs|store_limits|trac)",
+        workers=3,
+    ),
+    "files": Part("the mount and `run --files`", cases=r"tests/run/test_\w*(file|mount|ordered|room|returning|stopped)"),
+    "run": Part("the rest of `dqlitepy run`", cases="tests/run/"),
+    "program": Part("the commands, backups and SQL over HTTP", cases="tests/(program|hrana)/", workers=4),
+    "drivers": Part("the Python package and the extension, with the suites of others", cases="bindings/|tests/extension/"),
+    "manual": Part("the samples and the site", cases="tests/manual/", reads=r"docs/|.*\.md$", workers=3),
+    "packages": Part(
+        "the set-up, installations, the wheel, and pip with a git URL",
+        cases="tests/build/",
+        reads=r"(bindings/\w+/)?README.md",
+        workers=3,
+        clones=True,
+    ),
+    "library": Part("SQL, memory, disks and repairs", cases="", workers=4),
+    "counts": Part("instructions, system calls, durations, and a restore of 3 GB", reads="tests/library/test_restore.py"),
+    "upgrade": Part("clusters and rolling upgrades with the previous release", reads=r".*\.py$", workers=3),
+    "sanitizers": Part("a short run of the address and the thread sanitizer"),
+    "platforms": Part("the oldest Rust and glibc, and the oldest and newest Python", reads="bindings/|tests/library/"),
+    "newcomer": Part("the README's commands in a new minimal Debian", reads=r".*\.py$|docs/|README.md", clones=True),
+}
+
+
+def part_of(path: str) -> str:
+    """Returns the part that runs the costly cases of a file."""
+    return next(name for name, part in PARTS.items() if re.match(part.cases, path))
