@@ -255,7 +255,7 @@ BUGS = {
     "a_skipped_step_counts_as_failed": (r'"error", ("step": \d+)', r'"not", "cond": {"type": "ok", \1}'),
     "a_write_is_applied_twice": (r"count \+ 1", "count + 2"),
     "streams_are_forgotten": (r'"baton": "[^"]+"', '"baton": null'),
-    "a_needless_error": ("PRAGMA user_version", "PRAGMA wal_checkpoint"),
+    "a_needless_error": ("PRAGMA user_version", "PRAGMA locking_mode"),
 }
 
 

@@ -1,10 +1,10 @@
-"""The PRAGMAs with which programs for SQLite begin: journal_mode, synchronous and busy_timeout."""
+"""The PRAGMAs with which programs for SQLite begin, such as journal_mode, synchronous and busy_timeout."""
 
 import asyncio
 import time
 
 import pytest
-from support import before_timer, free_address
+from support import before_timer, free_address, run_python
 
 import libdqlitepy as db
 from libdqlitepy import aio
@@ -40,6 +40,30 @@ def test_the_answers_are_true(connection):
     for pragma in ("busy_timeout = soon", "journal_mode = WAL WAL", "locking_mode = EXCLUSIVE", "read_uncommitted = 1"):
         with pytest.raises(db.DatabaseError):
             connection.execute(f"PRAGMA {pragma}")
+
+
+BESIDE_THE_EXTENSION = """
+import sqlite3, sys, libdqlitepy
+address, name, *pragmas = sys.argv[1:]
+libdqlitepy.register_vfs()
+ours = libdqlitepy.connect(addresses=address, database=name)
+theirs = sqlite3.connect(f"file:{name}?vfs=dqlitepy&cluster={address}", uri=True)
+for pragma in pragmas:
+    cursors = [each.execute("PRAGMA " + pragma) for each in (ours, theirs)]
+    answers = [it.description and ([column[0] for column in it.description], it.fetchall()) for it in cursors]
+    assert answers[0] == answers[1], (pragma, answers)
+assert not ours.state().has_temporary_state
+"""
+
+
+def test_harmless_pragmas_get_the_answers_of_the_extension(node, database, connection, tmp_path):
+    connection.executescript("PRAGMA page_size = 4096; CREATE TABLE t (a); PRAGMA wal_checkpoint")
+    pragmas = ["page_size=4096", "page_size", "wal_checkpoint", "main.WAL_CHECKPOINT(TRUNCATE)", "wal_checkpoint = 'full'"]
+    for pages in ("100", "0", "'7'", "-1", "+5", "OFF", "9999999999"):
+        pragmas += [f"wal_autocheckpoint = {pages}", "wal_autocheckpoint"]
+    assert run_python(BESIDE_THE_EXTENSION, node.address, database, *pragmas, cwd=tmp_path) == (0, "", "")
+    with pytest.raises(db.DatabaseError, match="not authorized"):
+        connection.execute("PRAGMA page_size = 8192")
 
 
 def test_in_scripts_and_on_the_handle_of_a_node(node, database, connection):

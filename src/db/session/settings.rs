@@ -62,8 +62,14 @@ impl Session {
             // FULL: a commit returns when a majority has it on its disks.
             Some(Setting::GetSynchronous) => "SELECT 2 AS synchronous".into(),
             Some(Setting::GetReadUncommitted) => "SELECT 0 AS read_uncommitted".into(),
+            // SQLite's answer for a database without a WAL.
+            Some(Setting::Checkpoint) => "SELECT 0 AS busy, -1 AS log, -1 AS checkpointed".into(),
+            Some(Setting::Autocheckpoint(pages)) => {
+                let pages = pages.unwrap_or(self.state.autocheckpoint);
+                format!("SELECT {pages} AS wal_autocheckpoint").into()
+            }
             // SQLite ignores a PRAGMA that it does not know, and returns no rows.
-            Some(Setting::SetSynchronous | Setting::ClearReadUncommitted) => "PRAGMA dqlitepy_nothing".into(),
+            Some(Setting::Nothing) => "PRAGMA dqlitepy_nothing".into(),
             // Each connection counts from the same value, which would hide the commits between two connections.
             Some(Setting::GetDataVersion) => {
                 const VERSIONS_PER_CONNECTION: u64 = 1_000_000_000;
@@ -80,10 +86,12 @@ impl Session {
         }
     }
 
-    /// Stores the busy timeout that a successful PRAGMA has set. The timeout persists across reconnects.
+    /// Stores the value that a successful emulated PRAGMA has set. It persists across reconnects.
     pub(super) fn note_setting(&mut self, statement: &Statement<'_>) {
-        if let Some(Setting::BusyTimeout(Some(time))) = statement.setting() {
-            self.busy = Busy::Limit(time);
+        match statement.setting() {
+            Some(Setting::BusyTimeout(Some(time))) => self.busy = Busy::Limit(time),
+            Some(Setting::Autocheckpoint(Some(pages))) => self.state.autocheckpoint = pages,
+            _ => {}
         }
     }
 

@@ -36,6 +36,8 @@ pub(in crate::db) struct ConnectionState {
     /// The offset of `PRAGMA data_version`. Each reset takes a new one from the clock, because a pool's user may compare the value
     /// with that of another session, and because SQLite does not count the commits of this session's other users.
     pub(super) first_data_version: u64,
+    /// The value of `PRAGMA wal_autocheckpoint`. It is only shown, because there is no WAL.
+    pub(super) autocheckpoint: i32,
 }
 
 /// The session's knowledge of the value of SQLite's last_insert_rowid().

@@ -67,10 +67,13 @@ pub(super) fn foreign_keys<'a>(mut rest: impl Iterator<Item = Token<&'a str>>) -
 pub(in crate::db) enum Setting {
     SetJournalMode,
     GetSynchronous,
-    SetSynchronous,
     GetReadUncommitted,
-    ClearReadUncommitted,
+    /// A PRAGMA that has no effect here and returns no rows, such as `synchronous = OFF`.
+    Nothing,
     GetDataVersion,
+    Checkpoint,
+    /// `PRAGMA wal_autocheckpoint`: None reads the number of pages, and Some sets it.
+    Autocheckpoint(Option<i32>),
     /// `PRAGMA busy_timeout`: None reads the timeout, and Some sets it.
     BusyTimeout(Option<Duration>),
 }
@@ -103,10 +106,14 @@ pub(super) fn setting<'a>(rest: impl Iterator<Item = Token<&'a str>>) -> Option<
         }
         ("synchronous", None) => Some(Setting::GetSynchronous),
         ("synchronous", Some(level)) if is_one_of(&level, "0 1 2 3 off normal full extra on no yes false true") => {
-            Some(Setting::SetSynchronous)
+            Some(Setting::Nothing)
         }
         ("read_uncommitted", None) => Some(Setting::GetReadUncommitted),
-        ("read_uncommitted", Some(value)) if is_one_of(&value, "0 off no false") => Some(Setting::ClearReadUncommitted),
+        ("read_uncommitted", Some(value)) if is_one_of(&value, "0 off no false") => Some(Setting::Nothing),
+        ("page_size", Some(bytes)) if bytes == "4096" => Some(Setting::Nothing),
+        ("wal_checkpoint", _) => Some(Setting::Checkpoint),
+        // As in SQLite, anything but a positive number means 0.
+        ("wal_autocheckpoint", pages) => Some(Setting::Autocheckpoint(pages.map(|it| it.parse().unwrap_or(0).max(0)))),
         ("data_version", None) => Some(Setting::GetDataVersion),
         ("busy_timeout", None) => Some(Setting::BusyTimeout(None)),
         ("busy_timeout", Some(ms)) => {
