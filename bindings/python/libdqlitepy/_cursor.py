@@ -78,9 +78,11 @@ class BlockingCursor(BaseCursor):
                 self._note_changes(statement, last_id.value, count.value)
             else:
                 self._query(statement)
-        except BaseException:
+        except BaseException as error:
             self._forget_result()
             self._release_rows()  # those of a change hold the write lock
+            if watch := connection._watch:
+                watch.note_failure(statement, error)
             connection._check_watch()
             raise
         finally:

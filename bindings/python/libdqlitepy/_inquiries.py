@@ -47,8 +47,9 @@ def refuse_new_orphans(before: Orphans) -> Inquiry[None]:
         tables = [table for table, count in after.items() if table not in unchecked and (count or 0) > (before.get(table) or 0)]
         raise errors.IntegrityError(
             f"after the transaction more foreign keys would refer to nothing ({new - old}), in {', '.join(tables)}. Actions "
-            "such as ON DELETE CASCADE do not run in it, so delete or correct those rows before the commit; "
-            "PRAGMA foreign_key_check lists them."
+            "such as ON DELETE CASCADE do not run in an Alembic migration or after begin(foreign_keys=False), even with "
+            "PRAGMA foreign_keys = ON. So the migration must delete the children first, or correct their keys; "
+            "PRAGMA foreign_key_check lists them before the commit."
         )
 
 

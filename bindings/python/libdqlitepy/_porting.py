@@ -8,13 +8,18 @@ import warnings
 
 from libdqlitepy._closer import Closer
 from libdqlitepy._statement import Statement, words_of
-from libdqlitepy.errors import PortingWarning
+from libdqlitepy.errors import SQL, Error, PortingWarning
 
 UNPROTECTED_READ = (
     "unlike in sqlite3, autocommit=False begins a transaction only with its first change, so others may have changed the rows "
     "that were read before. Call begin('IMMEDIATE') before reading, or leave the argument out"
 )
 NO_LASTROWID = "lastrowid is None where sqlite3 has an id: read it directly after the INSERT, or add the id to its RETURNING"
+_LOCKED_OUT = (
+    "unlike in sqlite3, CREATE ... IF NOT EXISTS begins a transaction, which keeps the write lock even if the object exists. "
+    "If another worker has run this statement without commit(), add that call"
+)
+_BUSY = SQL + 5
 
 _FOREIGN_KEYS = re.compile(r"""\bPRAGMA\s+foreign_keys\s*[=(]\s*['"]?(\w+)""", re.IGNORECASE)
 
@@ -80,8 +85,15 @@ class CommitWatch:
             self._has_changes |= kind.begins
         elif kind.begins_in_sqlite3:
             self._is_open_in_sqlite3 = True
-        elif kind.begins and not _creates_empty_table(statement):
+        elif kind.begins:
             self._note_commit(f"after its {kind.verb}")
+            self._warns_of_rollback |= not kind.changes
+
+    def note_failure(self, statement: Statement, error: BaseException) -> None:
+        """Workers run the same code, and the one that has kept the lock gets its own warning only when it closes."""
+        is_locked_out = isinstance(error, Error) and error.code == _BUSY and self.is_missing_in_sqlite3
+        if is_locked_out and statement.kind.verb == "CREATE" and "IF" in words_of(statement.sql):
+            warn(_LOCKED_OUT)
 
     def _note_savepoint(self, verb: str, name: str) -> None:
         if verb == "SAVEPOINT":
@@ -103,12 +115,13 @@ class CommitWatch:
         if not self._at_collection:
             self._message = (
                 f"a transaction was rolled back with changes that sqlite3 would have committed {where}. "
-                "Call commit() there to keep them, or start the transaction with begin() if this is intended"
+                "Call commit() there to keep them and to free the write lock, or start the transaction with begin() if "
+                "this is intended"
             )
             self._at_collection = Closer(warnings.warn, PortingWarning(self._message))
 
     def end(self, *, by_rollback: bool = False, by_close: bool = False) -> None:
-        """A rollback of a schema change or of a WITH statement does what it says, so it gets no warning."""
+        """A rollback of a WITH statement does what it says, so it gets no warning."""
         if self._at_collection:
             self._at_collection.disarm()
             if by_close or (by_rollback and self._warns_of_rollback):
@@ -137,9 +150,3 @@ class ForeignKeysWatch:
                 if re.search(statements, part, re.IGNORECASE):
                     self.difference = None
                     warn(message, may_raise=True)
-
-
-def _creates_empty_table(statement: Statement) -> bool:
-    """Such a table holds no data, and its next use reports the loss."""
-    words = words_of(statement.sql)
-    return words[0] == "CREATE" and "TABLE" in words and "AS" not in words

@@ -71,7 +71,9 @@ def test_up_and_down(migrations, connection):
     assert state() == (tables, ["id", "name"], (3,), [("one",)])
     command.upgrade(migrations, "two")
     assert state() == (tables, ["id", "name", "born"], (3,), [("two",)])
-    with pytest.raises(IntegrityError, match="foreign_key_check"):
+    with pytest.raises(
+        IntegrityError, match=r"even with PRAGMA foreign_keys = ON\. So the migration must delete the children first"
+    ):
         command.upgrade(migrations, "three")
     assert state() == (tables, ["id", "name", "born"], (3,), [("two",)])  # nothing of the third was kept
     assert connection.execute("SELECT name FROM author ORDER BY id").fetchall() == [("Ada",), ("unknown",)]

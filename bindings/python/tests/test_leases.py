@@ -208,6 +208,7 @@ def test_a_forked_child_leaves_the_lease_alone(node):
 def test_asyncio(node, database):
     async def job(entered):
         async with aio.connect(node, database) as connection, connection.lease(database, seconds=LONG):
+            await connection.begin()
             await connection.execute("CREATE TABLE t (a)")
             entered.set()
             await asyncio.Future()
