@@ -3,14 +3,17 @@
 job.c and job.rs speak the same protocol. The job prints "taken", or the number of its grant. It then answers each command with
 "ok" or an error: "write" commits a row with that number, "begin" inserts one in a transaction, and "commit" ends that. "leave"
 ends the block with an exception. The tasks and threads of the block write again when the input ends.
+
+The way "sentry+WAY" starts Sentry's SDK first, which wraps the same functions for threads as the driver.
 """
 
 import asyncio
+import queue
 import sqlite3
 import sys
 import threading
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import asynccontextmanager, suppress
 from urllib.parse import quote
 
 import libdqlitepy as db
@@ -87,6 +90,9 @@ def run_with_threads(block, write, execute, commit=None):
     with ThreadPoolExecutor(1) as pool:
         pool.submit(int).result()  # its thread is older than the block
         with suppress(Left), block as lease:
+            started = Future()
+            threading.Thread(target=started.set_result, args=[None]).start()
+            started.result(60)
             pool.submit(write_late, lease.number, write)
             threading.Thread(target=write_late, args=[lease.number, write]).start()
             obey(lease.number, execute, commit)
@@ -197,8 +203,108 @@ def extension():
     write_late(lease.number, connection.execute)
 
 
+def run_elsewhere(call):
+    """Holds the explicit lease of an engine. `call` runs each statement in a worker that knows nothing of the block."""
+    from libdqlitepy.sqlalchemy import hold_lease
+    from sqlalchemy import create_engine, text
+    from sqlalchemy.orm import Session
+
+    def execute(sql):
+        call(lambda: session.rollback() if sql == "ROLLBACK" else session.execute(text(sql)))
+
+    with suppress(Left), hold_lease(create_engine(URL), **LEASE) as held:
+        session = Session(held.engine)
+        obey(held.number, execute, lambda: call(session.commit))
+    await_end_of_input()
+    write_late(held.number, lambda sql: (execute(sql), call(session.commit)))
+
+
+def through(submit, function):
+    """Returns the result of a function that `submit` passes to another thread."""
+
+    def work():
+        try:
+            done.set_result(function())
+        except Exception as error:
+            done.set_exception(error)
+
+    done = Future()
+    submit(work)
+    return done.result()
+
+
+def gevent():
+    from gevent import spawn
+
+    run_elsewhere(lambda function: spawn(function).get())
+
+
+def apscheduler():
+    from apscheduler.schedulers.background import BackgroundScheduler
+
+    scheduler = BackgroundScheduler(timezone="UTC", job_defaults={"misfire_grace_time": None})
+    scheduler.start()
+    run_elsewhere(lambda function: through(scheduler.add_job, function))
+
+
+def queue_worker():
+    def execute(sql):
+        through(items.put, lambda: connection.execute(sql))
+
+    items = queue.Queue()
+    threading.Thread(target=lambda: [work() for work in iter(items.get, None)], daemon=True).start()
+    with suppress(Left), db.connect(**PLACE).hold_lease(**LEASE) as held:
+        connection = held.connect()
+        obey(held.number, execute)
+    await_end_of_input()
+    write_late(held.number, execute)
+
+
+async def fastapi():
+    """The lifespan holds the lease, and each statement is a request to uvicorn."""
+    import socket
+    from http.client import HTTPConnection
+
+    import uvicorn
+    from fastapi import FastAPI
+    from libdqlitepy.sqlalchemy import async_hold_lease
+    from sqlalchemy import text
+    from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+
+    @asynccontextmanager
+    async def lifespan(app):
+        async with async_hold_lease(create_async_engine(URL), **LEASE) as held, AsyncSession(held.engine) as app.state.session:
+            number.set_result(held.number)
+            yield
+
+    app, number = FastAPI(lifespan=lifespan), asyncio.Future()
+
+    @app.post("/")
+    async def run(sql: str):
+        ends = {"COMMIT": app.state.session.commit, "ROLLBACK": app.state.session.rollback}
+        await (ends[sql]() if sql in ends else app.state.session.execute(text(sql)))
+
+    def request(sql):
+        client = HTTPConnection(*listener.getsockname())
+        client.request("POST", f"/?sql={quote(sql)}")
+        assert client.getresponse().status == 200
+
+    listener, server = socket.create_server(("127.0.0.1", 0)), uvicorn.Server(uvicorn.Config(app, log_level="error"))
+    serving = asyncio.create_task(server.serve([listener]))
+    await asyncio.wait([serving, number], return_when=asyncio.FIRST_COMPLETED)
+    with suppress(Left):
+        await asyncio.to_thread(obey, number.result(), request, lambda: request("COMMIT"))
+    server.should_exit = True
+    await serving
+    await_end_of_input()
+
+
+if WAY.startswith("sentry+"):
+    import sentry_sdk
+
+    sentry_sdk.init(dsn="", spotlight=False, release="test", auto_enabling_integrations=False)  # sends nothing
 try:
-    if coroutine := globals()[WAY]():
+    if coroutine := globals()[WAY.removeprefix("sentry+")]():
         asyncio.run(coroutine)
 except db.LeaseTakenError:
     print("taken")

@@ -42,7 +42,7 @@ with ThreadPoolExecutor(1) as pool:
             raises(LeaseLostError, "lease", write)
             Context().run(write)
     for write in writes:
-        raises(libdqlitepy.LeaseLostError, "lease", late.run, write)
+        raises(libdqlitepy.LeaseLostError, "lease.*Context", late.run, write)
         write()
 assert late.run(run, "SELECT count(*) FROM t") == [(9,)] and run("SELECT * FROM kept") == []
 """,

@@ -21,12 +21,15 @@ import pytest
 from support import LIBRARY, ROOT
 from support.harness import Process, die_with_parent
 from support.seeds import chosen_seed
+from support.tools import RECIPES
 
 HERE = Path(__file__).parent
 LENGTH_MS = 1000
 # A lower limit for the time that has passed, so a busy machine only adds to it. Clocks may differ by a fifth.
 EXPIRY_SECONDS = 1.25 * LENGTH_MS / 1000
 WAYS = ["c", "threads", "tasks", "shared_lease", "session", "engine", "async_engine", "django", "extension"]
+EXPLICIT_WAYS = ["queue_worker", "gevent", "apscheduler"] + ["fastapi"] * (sys.version_info >= (3, 11))
+SENTRY = RECIPES / "sentry"
 MOST_ELECTIONS = 10
 
 
@@ -54,8 +57,13 @@ class Job(Process):
         if way in ("c", "rust"):
             command = [compiled(way, folder), *place]
         else:
-            command = [sys.executable, HERE / "job.py", way, *place, folder / "marker"]
+            patched = ["-m", "gevent.monkey"] if way == "gevent" else []
+            command = [sys.executable, *patched, HERE / "job.py", way, *place, folder / "marker"]
         settings = {"env": {**os.environ, "LD_LIBRARY_PATH": str(folder)}, "cwd": folder, "preexec_fn": die_with_parent}
+        if way == "gevent":
+            settings["cwd"] = HERE  # with -m, Python would import the folder's libdqlitepy.so
+        if way.startswith("sentry+"):
+            settings["env"]["PYTHONPATH"] += f":{SENTRY}"
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, **settings)
 
     def answer(self):
@@ -149,6 +157,13 @@ def run(cluster, folder, plan):
     "ways",
     [
         pytest.param(["threads", "tasks", "shared_lease", "async_engine", "django"], id="most"),
+        pytest.param(EXPLICIT_WAYS, id="explicit", marks=pytest.mark.long),
+        pytest.param(["sentry+threads", "queue_worker"], id="sentry_and_queue", marks=pytest.mark.needs(SENTRY)),
+        pytest.param(
+            ["sentry+tasks", "sentry+engine", "sentry+async_engine", "sentry+django"],
+            id="others_with_sentry",
+            marks=[pytest.mark.long, pytest.mark.needs(SENTRY)],
+        ),
         pytest.param(
             ["c", "rust", "session", "engine", "extension"], id="others", marks=[pytest.mark.long, pytest.mark.needs("cargo")]
         ),
@@ -163,7 +178,7 @@ def test_each_way_freezes_once(steady, tmp_path, ways):
 def test_random_faults(three, tmp_path):
     seed, rounds, *ways = os.environ.get("DQLITEPY_TEST_JOBS", f"{chosen_seed(1)} 20").split()
     print("seed", seed)
-    chance, ways = random.Random(int(seed)), ways or [*WAYS, "rust"]
+    chance, ways = random.Random(int(seed)), ways or [*WAYS, *EXPLICIT_WAYS, "rust"]
     faults = ["freezes", "freezes in a transaction"] * 2 + ["dies", "dies in a transaction", "leaves"]
     order = [ways[at % len(ways)] for at in range(int(rounds))]
     chance.shuffle(order)

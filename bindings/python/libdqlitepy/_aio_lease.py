@@ -1,16 +1,17 @@
-"""The lease of the driver for asyncio. Its short calls run on the loop's executor, and its wait on the loop."""
+"""The lease that fences the work of its block, for asyncio."""
 
 from __future__ import annotations
 
-import asyncio
 import os
 import sys
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import TYPE_CHECKING, Any
 
-from libdqlitepy._aio_shield import on_thread, shielded
-from libdqlitepy._grants import caller
-from libdqlitepy._lease import POLL_SECONDS, BaseLease, LeaseStatus, Wait
+from libdqlitepy._aio_held import wait_for_grant
+from libdqlitepy._aio_shield import in_executor, shielded
+from libdqlitepy._candidate import LeaseStatus, Wait
+from libdqlitepy._inference import caller
+from libdqlitepy._lease import BaseLease
 
 if TYPE_CHECKING:
     from libdqlitepy.aio import Connection
@@ -28,10 +29,7 @@ class Lease(BaseLease):
     async def _acquire(self, wait: Wait) -> bool:
         self._claim()
         try:
-            # A cancelled attempt runs to its end, because it could otherwise succeed after the release.
-            while (is_held := await on_thread(None, self._attempt, wait)) is None:
-                await asyncio.sleep(POLL_SECONDS)
-            if is_held:
+            if is_held := await wait_for_grant(self, wait):
                 self._begin_grant()
                 if self._owner:
                     async with self._owner._turn():
@@ -53,7 +51,7 @@ class Lease(BaseLease):
             try:
                 await self._on_connection(_remove_fence)
             finally:
-                await asyncio.to_thread(self._give_up)
+                await in_executor(self._give_up)
 
         try:
             await shielded(self._owner, work)
@@ -68,7 +66,7 @@ class Lease(BaseLease):
 
     async def status(self) -> LeaseStatus | None:
         """Asks the leader who has the lease; None if it is free."""
-        return await asyncio.to_thread(self._status)
+        return await in_executor(self._status)
 
     async def __aenter__(self) -> Lease:
         return await self._enter(Wait(self._timeout))

@@ -36,9 +36,19 @@ async def shielded(connection: BaseConnection | None, work: Callable[[], Awaitab
     task.result()
 
 
+def in_executor(call: Callable[..., T], *arguments: object) -> asyncio.Future[T]:
+    """Starts a blocking call. Once the main thread has ended, as in an atexit function, only the loop's thread can make it."""
+    loop = asyncio.get_running_loop()
+    with suppress(RuntimeError):
+        return loop.run_in_executor(None, call, *arguments)
+    done = loop.create_future()
+    done.set_result(call(*arguments))
+    return done
+
+
 async def on_thread(connection: BaseConnection | None, call: Callable[..., T], *arguments: object) -> T:
     """Makes a call that no queue offers. A cancellation takes effect only afterwards."""
-    future = asyncio.get_running_loop().run_in_executor(None, call, *arguments)
+    future = in_executor(call, *arguments)
 
     async def wait() -> None:
         await asyncio.shield(future)

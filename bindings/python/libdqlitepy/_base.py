@@ -14,7 +14,7 @@ from typing import Any, NoReturn, Protocol, TypeVar
 from libdqlitepy import _steps, errors
 from libdqlitepy._closer import Closer
 from libdqlitepy._columns import Conversion, column_of, conversion_for, converters
-from libdqlitepy._grants import AnyLease, Grant, PoolName
+from libdqlitepy._inference import AnyLease, Grant, PoolName
 from libdqlitepy._inquiries import Orphans
 from libdqlitepy._library import Handle, check, last_error, lib, text
 from libdqlitepy._porting import NO_LASTROWID, UNPROTECTED_READ, CommitWatch, ForeignKeysWatch, warn
@@ -151,6 +151,7 @@ class Options:
         isolation_level: str | None,
         check_same_thread: bool,
     ) -> None:
+        arguments = {name: value for name, value in locals().items() if name != "self"}
         if check_same_thread:
             raise errors.NotSupportedError("check_same_thread=True is not supported: threads may share a connection")
         self.node = node
@@ -177,6 +178,7 @@ class Options:
         self.expects_open_transaction = autocommit is False
         self.level = "" if isolation_level is None else parse_isolation_level(isolation_level)
         self.detect_types = detect_types
+        self.arguments = {**arguments, "addresses": None if addresses is None else members.decode()}  # may be an iterator
 
 
 @explain_unsupported
@@ -200,6 +202,8 @@ class BaseConnection:
         """Makes what cursors return from the bytes of a text."""
         self._lease: AnyLease | None = None  # which would expire if nobody held it
         self._fence: Grant | None = None  # that the session has
+        self._handed_out_by = ""  # the name of the lease whose fence the session has for good
+        self._arguments: dict[str, Any] | None = options.arguments  # with which connect() opens an equal connection
         self._pool: PoolName | None = None
         self._is_lent = False  # whether the pool has given it to another task or thread than the one that acquired its lease
         self._statements = Cache()
@@ -280,8 +284,21 @@ class BaseConnection:
             end_requests()
             raise
         self._statements.clear()
-        self._lease = self._node = None
+        self._lease = self._node = self._arguments = None
         self._end_watch(by_close=is_discarding)
+
+    def _check_fence_may_change(self) -> None:
+        if self._handed_out_by:
+            raise errors.ProgrammingError(
+                f"the connection keeps the fence of the lease {self._handed_out_by!r} for good: use another connection"
+            )
+
+    def _arguments_for_lease(self) -> dict[str, Any]:
+        """Refuses if the lease's connections would lack a fence or a restriction that this one has."""
+        self._check_fence_may_change()
+        if self._arguments is None:
+            raise errors.ProgrammingError("a restricted connection cannot hold a lease: use another connection")
+        return self._arguments
 
     def _commit_for_autocommit(self) -> None:
         """Ends an open transaction, which later statements would otherwise join without ever being committed."""

@@ -21,8 +21,7 @@ from typing import Any, Protocol, TypeVar
 
 from libdqlitepy._base import BaseConnection, Options
 from libdqlitepy._calls import choose_calls
-from libdqlitepy._fencing import needed_fence, refuse_late_work, set_lease, switch_fence
-from libdqlitepy._grants import AnyLease, ties
+from libdqlitepy._inference import AnyLease, needed_fence, refuse_late_work, set_lease, switch_fence, ties
 from libdqlitepy._inquiries import Inquiry, refuse_new_orphans
 from libdqlitepy._library import Handle, check, lib, taken
 from libdqlitepy._statement import Statement, prepared, sql_bytes

@@ -2,19 +2,43 @@
 
 from __future__ import annotations
 
-import asyncio
-import math
 from collections.abc import AsyncIterator, Iterable, Iterator
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from typing import TYPE_CHECKING, Any
 
-from libdqlitepy import _lease, aio, errors
-from libdqlitepy._grants import PoolName, caller, grants
-from libdqlitepy._lease import POLL_SECONDS, Lease, Wait
+from libdqlitepy import aio, errors
+from libdqlitepy._candidate import Wait
+from libdqlitepy._held import Fence
+from libdqlitepy._held_engine import E, EngineIssuer, check_engine, with_async_session, with_session
+from libdqlitepy._inference import Grant, PoolName, caller, grants
+from libdqlitepy._lease import BaseLease, Lease
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import Engine
     from sqlalchemy.ext.asyncio import AsyncEngine
+
+
+class _LeaseWithEngine(EngineIssuer[E], BaseLease):
+    """Gives each grant engines of its own, because a block may release its lease and acquire it again."""
+
+    def _begin_grant(self) -> Grant:
+        former, grant = self._grant, super()._begin_grant()
+        if grant is not former:
+            self._end_fence()
+            self._fence = Fence(self)
+        return grant
+
+    def _end_grant(self, *, has_failed: bool) -> object:
+        self._end_fence()
+        return super()._end_grant(has_failed=has_failed)
+
+
+class EngineLease(_LeaseWithEngine["Engine"], Lease):
+    """The libdqlitepy.Lease that lease() gives to its block."""
+
+
+class AsyncEngineLease(_LeaseWithEngine["AsyncEngine"], aio.Lease):
+    """The libdqlitepy.aio.Lease that async_lease() gives to its block."""
 
 
 @contextmanager
@@ -26,20 +50,19 @@ def lease(
     holder: str | None = None,
     timeout: float | None = None,
     also: Iterable[Engine | AsyncEngine] = (),
-) -> Iterator[_lease.Lease]:  # the site cannot tell a bare name from aio.Lease
+) -> Iterator[EngineLease]:
     """Holds a lease in `with`, and fences each connection of the engine that the block or its tasks and threads use.
 
     The block commits its own transactions. `also` names further engines of the same cluster. The other arguments are those of
-    libdqlitepy.Connection.lease. Since 0.6.0.
+    hold_lease(). Requests, greenlets and a queue's workers are fenced only if they use `held.engine`. A forked child cannot
+    write through the engine, and blocks on one engine cannot be nested. Since 0.6.0.
     """
     wait, pools = Wait(timeout), _pools_of(name, [engine, *also], is_async=False)
-
-    def create() -> Lease:
-        with engine.connect() as connection:
-            return Lease(_session_of(connection.connection), name, seconds, holder, timeout, pools=pools)
-
+    held = with_session(engine, wait, lambda session: EngineLease(session, name, seconds, holder, timeout, pools=pools))
+    held._original = engine
     with ExitStack() as stack:
-        yield stack.push(wait.connect(create)._enter(wait))
+        stack.push(held._enter(wait))
+        yield held
 
 
 @asynccontextmanager
@@ -51,39 +74,22 @@ async def async_lease(
     holder: str | None = None,
     timeout: float | None = None,
     also: Iterable[Engine | AsyncEngine] = (),
-) -> AsyncIterator[aio.Lease]:
+) -> AsyncIterator[AsyncEngineLease]:
     """As lease(), for `async with` and an engine of `create_async_engine`. Since 0.6.0."""
     wait, pools = Wait(timeout), _pools_of(name, [engine, *also], is_async=True)
-
-    async def create() -> aio.Lease:
-        while True:
-            try:
-                async with engine.connect() as connection:
-                    session = _session_of(await connection.get_raw_connection())
-                    return aio.Lease(session, name, seconds, holder, timeout, pools=pools)
-            except Exception as error:
-                if not wait.allows_retry(error):
-                    raise
-            await asyncio.sleep(POLL_SECONDS)
-
-    try:
-        candidate = await asyncio.wait_for(create(), None if math.isinf(wait.timeout) else wait.for_connecting)
-    except asyncio.TimeoutError:
-        raise wait.no_connection() from None
+    held = await with_async_session(
+        engine, wait, lambda session: AsyncEngineLease(session, name, seconds, holder, timeout, pools=pools)
+    )
+    held._original = engine
     async with AsyncExitStack() as stack:
-        yield stack.push_async_exit(await candidate._enter(wait))
-
-
-def _session_of(pooled: Any) -> int:
-    return int(pooled.driver_connection._open())
+        stack.push_async_exit(await held._enter(wait))
+        yield held
 
 
 def _pools_of(name: str, engines: list[Any], *, is_async: bool) -> list[PoolName]:
-    for engine in engines:
-        if not hasattr(engine, "pool") or engine.dialect.driver != "libdqlitepy":
-            raise errors.ProgrammingError(f"a lease needs an engine with a libdqlitepy:// URL, not {engine!r}")
-    if engines[0].dialect.is_async != is_async:
-        raise errors.ProgrammingError("lease() goes with create_engine, and async_lease() with create_async_engine")
+    check_engine(engines[0], is_async=is_async)
+    for engine in engines[1:]:
+        check_engine(engine)
     pools = [engine.dialect._pool for engine in engines]
     for grant in grants():
         # Another task or thread may wait for the same lease, which it gets only after that grant has ended.

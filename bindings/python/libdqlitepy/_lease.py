@@ -1,95 +1,20 @@
-"""Leases, with which one process of a cluster does a job at a time (docs/using/leases.md)."""
+"""The leases that fence the work of their block, as `_inference` finds it (docs/using/leases.md)."""
 
 from __future__ import annotations
 
-import json
-import math
 import os
-import socket
 import sys
 import threading
-import time
 from collections.abc import Callable, Iterable
-from contextlib import suppress
-from contextvars import copy_context
-from ctypes import c_uint, c_uint64
-from typing import NamedTuple, TypeVar
 
 from libdqlitepy import errors
-from libdqlitepy._base import BaseConnection, milliseconds
+from libdqlitepy._base import BaseConnection
 from libdqlitepy._blocking import BlockingConnection
-from libdqlitepy._closer import Closer
-from libdqlitepy._grants import Grant, PoolName, caller, grants, join, leave
-from libdqlitepy._library import Handle, check, lib, text, text_from
-
-POLL_SECONDS = 0.1  # the wait is in Python, where signals, greenlets and tasks can run
-TRANSIENT = (errors.NoLeaderError, errors.RetryError, errors.OutcomeUnknownError)
-# How long the library looks for a leader in an attempt with a wait of 1 ms, and in one without a wait.
-_SHORT_ATTEMPT_SECONDS, _ATTEMPT_SECONDS = 1, 5
-
-T = TypeVar("T")
+from libdqlitepy._candidate import Candidate, LeaseStatus, Wait
+from libdqlitepy._inference import Grant, PoolName, caller, grants, join, leave
 
 
-class LeaseStatus(NamedTuple):
-    """Who has a lease, according to the leader."""
-
-    holder: str
-    number: int
-    expires_in: float
-    """Seconds until others can take the lease, unless it is renewed."""
-    fence: str | None
-    """For the setting `fence` of register_vfs(), if the grant belongs to the lease that has asked."""
-
-
-class Wait:
-    """The time that is left of one wait for a lease."""
-
-    def __init__(self, timeout: float | None) -> None:
-        self.timeout = math.inf if timeout is None else milliseconds(timeout, "timeout") / 1000
-        self._end = time.monotonic() + self.timeout
-
-    @property
-    def left(self) -> float:
-        return max(self._end - time.monotonic(), 0)
-
-    @property
-    def for_connecting(self) -> float:
-        return max(self.left, _SHORT_ATTEMPT_SECONDS) if self.timeout else _ATTEMPT_SECONDS
-
-    def no_connection(self) -> errors.Error:
-        message = f"no connection to a leader was available within the lease's timeout of {self.timeout:g} s"
-        return errors.from_code(errors.NOLEADER, 0, message)
-
-    def connect(self, function: Callable[[], T]) -> T:
-        """Calls a function that connects. Its own time limits are a framework's, so it runs on a thread that can be left."""
-        results: list[T] = []
-        raised: list[BaseException] = []
-
-        def run() -> None:
-            try:
-                results.append(function())
-            except BaseException as error:  # raised again in the caller's thread
-                raised.append(error)
-
-        end = time.monotonic() + self.for_connecting
-        while True:
-            thread = threading.Thread(target=copy_context().run, args=[run], name="libdqlitepy", daemon=True)
-            thread.start()
-            while thread.is_alive():
-                if time.monotonic() >= end:
-                    raise self.no_connection()
-                thread.join(POLL_SECONDS)
-            if results:
-                return results.pop()
-            if not self.allows_retry(error := raised.pop()):
-                raise error
-            time.sleep(POLL_SECONDS)
-
-    def allows_retry(self, error: BaseException) -> bool:
-        return self.left > 0 and isinstance(getattr(error, "orig", error), TRANSIENT)  # SQLAlchemy wraps errors
-
-
-class BaseLease:
+class BaseLease(Candidate):
     """What the leases of both drivers share. With a session's handle in place of a connection, a lease fences only `pools`."""
 
     def __init__(
@@ -102,31 +27,18 @@ class BaseLease:
         *,
         pools: Iterable[PoolName] = (),
     ) -> None:
-        self.name = name
-        self.holder = f"{socket.gethostname()}:{os.getpid()}" if holder is None else holder
-        self.number = 0
-        """The number of the last grant, which exceeds all earlier ones in the cluster."""
-        session = connection if isinstance(connection, int) else connection._open()
+        super().__init__(name, seconds, holder, timeout)
         self._owner = None if isinstance(connection, int) else connection
         self._pools = [self._owner._pool] if self._owner and self._owner._pool else list(pools)
-        self._handle, self._process, self._timeout = Handle(), os.getpid(), timeout
-        Wait(timeout)  # checks it
         self._grant: Grant | None = None
         self._user: object = None  # the task or thread that waits for the lease, has it, or is in its block
         self._user_lock, self._is_in_block = threading.RLock(), False
-        self._close = Closer(lib.dqlitepy_lease_close, self._handle)
-        names = text(name, "the lease's name"), text(self.holder, "the holder")
-        check(lib.dqlitepy_lease_open(session, *names, milliseconds(seconds, "seconds"), self._handle))
-
-    @property
-    def remaining(self) -> float:
-        """Seconds for which no other holder can get the lease; 0 if it is not held."""
-        ms = c_uint()
-        check(lib.dqlitepy_lease_remaining(self._handle, ms))
-        return ms.value / 1000
+        self._open(connection if isinstance(connection, int) else connection._open())
 
     def _claim(self) -> None:
         """Checks that the connection can be fenced, and keeps others from this object: they would share its one grant."""
+        if self._owner:
+            self._owner._check_fence_may_change()
         if self._owner and self._owner.in_transaction:
             raise errors.ProgrammingError("a lease cannot be acquired inside a transaction: commit or roll back first")
         if self._owner and self._owner._lease is not None:
@@ -145,22 +57,9 @@ class BaseLease:
                 self._user = None
 
     def _attempt(self, wait: Wait) -> bool | None:
-        """Returns whether the lease was acquired, or None if there is time for another attempt."""
         if self._owner:
             self._owner._open()
-        try:
-            number = self._ask(1 if wait.timeout and wait.left < _ATTEMPT_SECONDS else 0)
-        except errors.Error as error:
-            if not wait.allows_retry(error):
-                raise
-            return None
-        self.number = number or self.number
-        return bool(number) if number or not wait.left else None
-
-    def _ask(self, wait_ms: int) -> int:
-        number = c_uint64()
-        check(lib.dqlitepy_lease_acquire(self._handle, wait_ms, number))
-        return number.value
+        return super()._attempt(wait)
 
     def _begin_grant(self) -> Grant:
         if self._grant and self._grant.number != self.number:
@@ -212,19 +111,6 @@ class BaseLease:
                 "statement into the function that does the work"
             )
 
-    def _give_up(self) -> None:
-        with suppress(errors.OperationalError):  # then it expires
-            check(lib.dqlitepy_lease_release(self._handle))
-
-    def _status(self) -> LeaseStatus | None:
-        found = json.loads(text_from(lib.dqlitepy_lease_status, self._handle.value))
-        if found["holder"] is None:
-            return None
-        return LeaseStatus(found["holder"], found["number"], found["expires_in_ms"] / 1000, found["fence"])
-
-    def _taken(self) -> errors.LeaseTakenError:
-        return errors.LeaseTakenError(f"another holder still has the lease {self.name!r} after {self._timeout:g} s")
-
 
 class Lease(BaseLease):
     """A candidate for a lease. `with` acquires it, and at its end commits or rolls back, and releases it.
@@ -242,9 +128,7 @@ class Lease(BaseLease):
     def _acquire(self, wait: Wait) -> bool:
         self._claim()
         try:
-            while (is_held := self._attempt(wait)) is None:
-                time.sleep(POLL_SECONDS)
-            if is_held:
+            if is_held := self._wait_for_grant(wait):
                 self._begin_grant()
                 if self._owner:
                     self._owner._locked(self._owner._set_lease, self)

@@ -16,12 +16,14 @@ import asyncio
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Any, TypeVar, cast
 
 from libdqlitepy import _steps, errors
+from libdqlitepy._aio_held import HeldLease
 from libdqlitepy._aio_lease import Lease
 from libdqlitepy._aio_queue import OTHER_LOOP, Queue
-from libdqlitepy._aio_shield import on_thread, shielded
+from libdqlitepy._aio_shield import in_executor, on_thread, shielded
 from libdqlitepy._base import (
     LEGACY_TRANSACTION_CONTROL,
     AnyNode,
@@ -32,8 +34,16 @@ from libdqlitepy._base import (
     parse_mode,
 )
 from libdqlitepy._columns import StatementInfo, describe, register_converter
-from libdqlitepy._fencing import leave_ended_grants, may_roll_back, needed_fence, refuse_late_work, set_lease, switch_fence
-from libdqlitepy._grants import ties
+from libdqlitepy._held import Fence
+from libdqlitepy._inference import (
+    leave_ended_grants,
+    may_roll_back,
+    needed_fence,
+    refuse_late_work,
+    set_lease,
+    switch_fence,
+    ties,
+)
 from libdqlitepy._inquiries import Inquiry, count_orphans, refuse_new_orphans, target_of
 from libdqlitepy._lease import BaseLease
 from libdqlitepy._library import check, lib
@@ -57,6 +67,7 @@ __all__ = [
     "Cursor",
     "DatabaseError",
     "Error",
+    "HeldLease",
     "IntegrityError",
     "Lease",
     "NotSupportedError",
@@ -108,6 +119,7 @@ class connect:  # noqa: N801 (it is called like a function)
             check_same_thread=check_same_thread,
         )
         self._connection: Connection | None = None
+        self._fence: Fence | None = None  # of the lease that hands the connection out
 
     async def _connect(self) -> Connection:
         options, queue = self._options, Queue()
@@ -121,6 +133,12 @@ class connect:  # noqa: N801 (it is called like a function)
             queue.close()
             raise
         connection = Connection(queue, result.handle, options)
+        if self._fence:
+            try:
+                self._fence.attach(connection)
+            except BaseException:
+                connection.terminate()
+                raise
         if options.pragma:
             await connection._run(options.pragma)
             connection._keep_first_state()
@@ -364,6 +382,13 @@ class Connection(BaseConnection):
             await self._make_ready()
             await self._run("")  # waits for the requests that close rows
             await on_thread(self, restrict, self._open(), restriction)
+            self._arguments = None
+
+    def hold_lease(
+        self, name: str, *, seconds: float = 10, holder: str | None = None, timeout: float | None = None
+    ) -> HeldLease:
+        """As hold_lease() of a connection that waits. Use it in `async with`. Since 0.7.0."""
+        return HeldLease(self._open(), partial(connect, **self._arguments_for_lease()), name, seconds, holder, timeout)
 
     def lease(self, name: str, *, seconds: float = 10, holder: str | None = None, timeout: float | None = None) -> Lease:
         """As lease() of a connection that waits. Use it in `async with`."""
@@ -386,7 +411,7 @@ class Connection(BaseConnection):
 
     async def database_version(self) -> int:
         """Returns a number that grows with every change of the database, for wait_for_change."""
-        return await asyncio.to_thread(self._database_version)
+        return await in_executor(self._database_version)
 
     async def wait_for_change(self, since: int = 0, timeout: float | None = None) -> int | None:
         """As wait_for_change() of a connection that waits. Other tasks can use the connection meanwhile."""
@@ -493,9 +518,11 @@ class Cursor(BaseCursor):
             else:
                 try:
                     await self._query(statement)
-                except BaseException:
+                except BaseException as error:
                     self._forget_result()
                     self._drop_rows()  # those of a change hold the write lock
+                    if watch := self.connection._watch:
+                        watch.note_failure(statement, error)
                     raise
             self.connection._note_statement(statement)
 

@@ -8,6 +8,7 @@ import math
 import os
 import time
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from typing import Any, TypeVar, cast
 
 from libdqlitepy._base import (
@@ -18,11 +19,13 @@ from libdqlitepy._base import (
     parse_mode,
 )
 from libdqlitepy._blocking import BlockingConnection
+from libdqlitepy._candidate import LeaseStatus
 from libdqlitepy._columns import Column, StatementInfo, describe, register_converter
 from libdqlitepy._cursor import BlockingCursor
-from libdqlitepy._fencing import leave_ended_grants, may_roll_back, refuse_late_work
+from libdqlitepy._held import HeldLease
+from libdqlitepy._inference import leave_ended_grants, may_roll_back, refuse_late_work
 from libdqlitepy._inquiries import Inquiry, count_orphans
-from libdqlitepy._lease import BaseLease, Lease, LeaseStatus
+from libdqlitepy._lease import BaseLease, Lease
 from libdqlitepy._library import Progress, check, lib, text, text_from
 from libdqlitepy._repeat import Repeats
 from libdqlitepy._restriction import restrict
@@ -69,6 +72,7 @@ __all__ = [
     "Date",
     "DateFromTicks",
     "Error",
+    "HeldLease",
     "IntegrityError",
     "InterfaceError",
     "InternalError",
@@ -352,12 +356,23 @@ class Connection(BlockingConnection):
     def _restrict(self, restriction: str) -> None:
         self._ready(self._open(), only_reads=True)
         restrict(self._open(), restriction)
+        self._arguments = None
 
-    def lease(self, name: str, *, seconds: float = 10, holder: str | None = None, timeout: float | None = None) -> Lease:
-        """Returns a candidate for a lease, which one holder in the cluster has at a time. Use it in `with`.
+    def hold_lease(
+        self, name: str, *, seconds: float = 10, holder: str | None = None, timeout: float | None = None
+    ) -> HeldLease:
+        """Holds a lease in `with`, which one holder in the cluster has at a time. Only `held.connect()` is fenced. Since 0.7.0.
 
         Others take over `seconds` after this process has died, and its commits then fail with LeaseLostError. They see it as
-        `holder` (default: host name and process id). `timeout` limits the wait for the lease (default: no limit).
+        `holder` (default: host name and process id). `timeout` limits the wait for the lease (default: no limit), which then
+        raises LeaseTakenError. See docs/using/leases.md.
+        """
+        return HeldLease(self._open(), partial(connect, **self._arguments_for_lease()), name, seconds, holder, timeout)
+
+    def lease(self, name: str, *, seconds: float = 10, holder: str | None = None, timeout: float | None = None) -> Lease:
+        """Returns a candidate for a lease that fences this connection, and the work that its `with` block starts.
+
+        The arguments are those of hold_lease, which is the better choice if other tasks or threads do the work.
         """
         return Lease(self, name, seconds, holder, timeout)
 

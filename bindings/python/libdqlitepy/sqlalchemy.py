@@ -26,9 +26,9 @@ from sqlalchemy.util import asbool, await_only
 from libdqlitepy import aio, dbapi, errors
 from libdqlitepy._aio_queue import Queue
 from libdqlitepy._base import explain_unsupported
-from libdqlitepy._engine_lease import async_lease, lease
-from libdqlitepy._fencing import check_out
-from libdqlitepy._grants import PoolName
+from libdqlitepy._engine_lease import AsyncEngineLease, EngineLease, async_lease, lease
+from libdqlitepy._held_engine import AsyncHeldEngineLease, HeldEngineLease, async_hold_lease, hold_lease
+from libdqlitepy._inference import PoolName, check_out
 from libdqlitepy._statement import Kind, outer_tokens
 from libdqlitepy._undecided import UndecidedWrite
 from libdqlitepy._url import host_address, refuse_drop_database
@@ -39,7 +39,22 @@ if TYPE_CHECKING:
 
     from libdqlitepy._base import AnyNode
 
-__all__ = ["JSON", "JSONB", "AsyncDialect", "Dialect", "async_lease", "get_registered_node", "lease", "register_dqlite_node"]
+__all__ = [
+    "JSON",
+    "JSONB",
+    "AsyncDialect",
+    "AsyncEngineLease",
+    "AsyncHeldEngineLease",
+    "Dialect",
+    "EngineLease",
+    "HeldEngineLease",
+    "async_hold_lease",
+    "async_lease",
+    "get_registered_node",
+    "hold_lease",
+    "lease",
+    "register_dqlite_node",
+]
 
 _nodes: dict[str, AnyNode] = {}
 
@@ -118,7 +133,7 @@ class Dialect(SQLiteDialect):
                 addresses += value
             elif name in ("timeout", "busy_timeout"):
                 options[name] = float(value[-1])
-            elif name == "replay":
+            elif name in ("replay", "check_same_thread"):
                 options[name] = asbool(value[-1])
             elif name == "replay_limit":
                 options[name] = int(value[-1])
@@ -127,7 +142,7 @@ class Dialect(SQLiteDialect):
             elif name == "shared":
                 raise exc.ArgumentError("a URL starts no node: pass connect_args={'node': Node(..., shared=True)}")
             else:
-                known = "host, node, timeout, busy_timeout, replay, replay_limit"
+                known = "host, node, timeout, busy_timeout, replay, replay_limit, check_same_thread"
                 raise exc.ArgumentError(f"the URL has the unknown option {name!r}: there are {known}")
         if addresses:
             options["addresses"] = addresses
@@ -153,7 +168,8 @@ class Dialect(SQLiteDialect):
         return ["READ COMMITTED", "SERIALIZABLE", "AUTOCOMMIT"]
 
     def get_default_isolation_level(self, dbapi_conn: Any) -> Any:
-        return "READ COMMITTED"
+        # SQLAlchemy asserts that this is the level of create_engine when it resets a connection that had another one.
+        return "SERIALIZABLE" if _is_serializable(dbapi_conn) else "READ COMMITTED"
 
     def set_isolation_level(self, dbapi_connection: Any, level: Any) -> None:
         dbapi_connection.autocommit = level == "AUTOCOMMIT"

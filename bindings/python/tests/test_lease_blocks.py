@@ -9,6 +9,7 @@ from contextvars import Context, copy_context
 from multiprocessing.pool import ThreadPool
 
 import pytest
+from apscheduler.schedulers.asyncio import AsyncIOScheduler
 from sqlalchemy import create_engine, exc
 from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.pool import NullPool, QueuePool
@@ -328,3 +329,78 @@ def test_every_wait_ends_without_a_leader(address, tmp_path):
                     pass
 
     asyncio.run(main())
+
+
+def test_a_refusal_names_the_ways_out(node, database, connection):
+    engine = engine_of(node, database)
+    with connection.lease(database + "a", seconds=LONG), dialect.lease(engine, database, seconds=LONG):
+        write(engine)  # the pool's connection keeps this fence
+        late = copy_context()
+    for call in ((connection.execute, INSERT), (write, engine)):
+        with pytest.raises((db.LeaseLostError, exc.OperationalError), match=r"Context\(\)\.run.*hold_lease"):
+            late.run(*call)
+
+    def with_explicit_leases():
+        with dialect.hold_lease(engine, database, seconds=LONG) as held:
+            write(held.engine)
+        with connection.hold_lease(database, seconds=LONG) as held:
+            held.connect().executescript(INSERT)
+
+    late.run(with_explicit_leases)
+    assert count(connection) == 3
+
+
+KNOWN_FAULT = pytest.mark.xfail(strict=True, raises=db.LeaseLostError, reason="docs/reference/known-faults.md")
+
+
+@pytest.mark.parametrize("way", [pytest.param("lease", marks=KNOWN_FAULT), "empty_context", "hold_lease"])
+def test_a_schedulers_other_jobs_write_after_a_block(connection, database, way):
+    async def main():
+        scheduler, contexts = AsyncIOScheduler(timezone="UTC"), asyncio.Queue()
+
+        async def unrelated():
+            contexts.put_nowait(copy_context())
+
+        scheduler.add_job(unrelated, "interval", seconds=0.01, misfire_grace_time=None)
+        scheduler.start()
+        await contexts.get()
+        with (connection.hold_lease if way == "hold_lease" else connection.lease)(database, seconds=LONG):
+            (Context() if way == "empty_context" else copy_context()).run(scheduler.add_job, int, "interval", hours=1)
+        # The first runs may have been scheduled before the block.
+        later = [await contexts.get() for _ in range(contexts.qsize() + 3)]
+        scheduler.shutdown()
+        return later[-1]
+
+    asyncio.run(main()).run(connection.executescript, INSERT)
+    assert count(connection) == 1
+
+
+AT_EXIT = """
+import asyncio, atexit, sys
+import libdqlitepy.aio
+from libdqlitepy import sqlalchemy as dialect
+from sqlalchemy import create_engine
+address, name, insert = sys.argv[1:]
+
+async def in_a_task():
+    connection = await libdqlitepy.aio.connect(addresses=address, database=name)
+    async with connection.lease(name, seconds=600):
+        await connection.execute(insert)
+    async with connection.hold_lease(name, seconds=600) as held, held.connect(autocommit=True) as fenced:
+        await fenced.execute(insert)
+
+@atexit.register
+def job():
+    connection = libdqlitepy.connect(addresses=address, database=name)
+    with connection.lease(name, seconds=600):
+        connection.execute(insert)
+    for form in (dialect.lease, dialect.hold_lease):
+        with form(create_engine(f"libdqlitepy://{address}/{name}"), name, seconds=600) as held, held.engine.begin() as fenced:
+            fenced.exec_driver_sql(insert)
+    asyncio.run(in_a_task())
+"""
+
+
+def test_first_leases_in_an_atexit_function(node, database, connection):
+    assert run_python(AT_EXIT, node.address, database, INSERT) == (0, "", "")
+    assert count(connection) == 5

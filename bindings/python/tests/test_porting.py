@@ -24,14 +24,17 @@ PROGRAMS = [
     [f"{INSERT};", INSERT],
     ["BEGIN", f"{INSERT};"],
     ["CREATE TABLE IF NOT EXISTS t (a)", f"{INSERT};"],
-    ["CREATE TABLE IF NOT EXISTS t (a)", INSERT],
+    ["CREATE TABLE IF NOT EXISTS new (a)"],
+    ["CREATE TABLE new (a)", INSERT],
+    ["CREATE TABLE new (a)", INSERT, "COMMIT"],
+    ["ALTER TABLE t ADD b"],
     ["CREATE TABLE copy AS SELECT 1"],
     ["CREATE UNIQUE INDEX i ON t (a)", INSERT],
     ["CREATE UNIQUE INDEX i ON t (a)", INSERT, "COMMIT", "DELETE FROM t"],
     [INSERT, "CREATE UNIQUE INDEX i ON t (a)"],
     ["WITH n AS (SELECT 1) INSERT INTO t SELECT * FROM n"],
 ]
-STATE = "SELECT a FROM t UNION ALL SELECT name FROM sqlite_master"
+STATE = "SELECT a FROM t UNION ALL SELECT sql FROM sqlite_master"
 
 
 @pytest.fixture(autouse=True)
@@ -74,14 +77,32 @@ def test_a_warning_comes_exactly_if_sqlite3_keeps_more(node, database, connectio
                 run(ours, program)
 
 
+def test_a_worker_that_keeps_the_lock_and_those_that_it_locks_out(node, database):
+    async def start(sql):
+        async with aio.connect(node, database, busy_timeout=0) as worker:
+            await worker.execute(sql)
+
+    create, first = "CREATE TABLE IF NOT EXISTS t (a)", db.connect(node, database)
+    first.execute(create)
+    for execute in (db.connect(node, database, busy_timeout=0).execute, lambda sql: asyncio.run(start(sql))):
+        with warns_if(lambda: True), pytest.raises(db.OperationalError, match="locked"):
+            execute(create)
+        with warns_if(lambda: False), pytest.raises(db.OperationalError, match="locked"):
+            execute(INSERT)
+    with warns_if(lambda: True):
+        first.close()
+
+
 def test_the_warning_is_printed_at_exit(node):
     code = "import sys, libdqlitepy; c = libdqlitepy.connect(addresses=sys.argv[1]); c.execute('CREATE TABLE t AS SELECT 1')"
     assert "PortingWarning: a transaction was rolled back" in run_python(code, node.address)[2]
 
 
 @pytest.mark.parametrize("is_intended", [False, True])
-@pytest.mark.parametrize("program", [PROGRAMS[0], [INSERT, f"{INSERT};"]])
-def test_a_rollback_undoes_a_release_or_a_script(connection, program, is_intended):
+@pytest.mark.parametrize(
+    "program", [PROGRAMS[0], [INSERT, f"{INSERT};"], ["CREATE TABLE new (a)", INSERT], ["ALTER TABLE t ADD b"]]
+)
+def test_a_rollback_undoes_what_sqlite3_has_committed(connection, program, is_intended):
     if is_intended:
         connection.begin()
     run(connection, program)

@@ -41,6 +41,19 @@ def test_a_node_with_an_ipv6_address(tmp_path):
         assert asyncio.run(query(url)) == 1
 
 
+def test_check_same_thread_means_the_same_as_in_connect(node):
+    url = f"libdqlitepy://{node.address}/a.db?check_same_thread="
+
+    async def query():
+        async with create_async_engine(url + "False", poolclass=NullPool).connect() as connection:
+            return await connection.scalar(text("SELECT 1"))
+
+    with create_engine(url + "false").connect() as connection:
+        assert connection.scalar(text("SELECT 1")) == asyncio.run(query()) == 1
+    with pytest.raises(exc.NotSupportedError, match="threads may share"):
+        create_engine(url + "true").connect()
+
+
 def test_port_0_is_not_replaced_by_the_default(node):
     host = node.address.rpartition(":")[0]
     with pytest.raises(exc.DBAPIError, match="port 0"):

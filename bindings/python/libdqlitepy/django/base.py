@@ -22,7 +22,7 @@ from django.db.transaction import TransactionManagementError
 from django.db.utils import DatabaseErrorWrapper
 
 from libdqlitepy import register_vfs
-from libdqlitepy._grants import Grant, ties
+from libdqlitepy._inference import OUTSIDE_THE_BLOCK, Grant, ties
 from libdqlitepy.django.client import DatabaseClient
 from libdqlitepy.django.creation import DatabaseCreation
 from libdqlitepy.django.leases import LeaseLostError, grants_of
@@ -64,6 +64,8 @@ class _ErrorsWithCause(DatabaseErrorWrapper):
         connection = self.wrapper.connection
         is_refusal = self.wrapper.fenced_by and isinstance(error, sqlite3.OperationalError) and "readonly" in str(error)
         if is_refusal and connection and "lost its lease" in (cause := _cause(connection)):
+            if any(grant.has_ended for grant in self.wrapper.fenced_by):
+                cause += f". If this work has nothing to do with the lease, {OUTSIDE_THE_BLOCK}"
             raise LeaseLostError(cause) from error
         is_vague = isinstance(error, sqlite3.OperationalError) and str(error) in _VAGUE_ERRORS
         if error and is_vague and connection and (cause := _cause(connection)):

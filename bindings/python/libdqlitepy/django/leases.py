@@ -17,8 +17,9 @@ from django.db.transaction import TransactionManagementError
 from django.utils.asyncio import async_unsafe
 
 from libdqlitepy import errors
-from libdqlitepy._grants import Grant, PoolName, caller, grants
-from libdqlitepy._lease import Lease, Wait
+from libdqlitepy._candidate import Wait
+from libdqlitepy._inference import Grant, PoolName, caller, grants
+from libdqlitepy._lease import Lease
 from libdqlitepy._library import lib
 
 __all__ = ["LeaseLostError", "lease"]
@@ -68,7 +69,9 @@ def lease(
     """Holds a lease in `with` or as a decorator, and fences each connection that the block or its tasks and threads use.
 
     `using` names the aliases to fence, which belong to one cluster; default: all that have this backend. The other arguments
-    are those of libdqlitepy.Connection.lease. Since 0.6.0.
+    are those of libdqlitepy.Connection.hold_lease. Blocks of different leases can be nested. A block has SQLite connections
+    of its own, so it cannot use earlier cursors or temporary tables. With `timeout=0` the call still waits for its node and a
+    leader, as any connection does. Since 0.6.0.
     """
     wait, databases = Wait(timeout), async_unsafe(_databases)(using)
     if any(database.has_transaction() for database in databases):
