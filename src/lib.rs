@@ -17,10 +17,6 @@ mod queue;
 mod render;
 mod sessions;
 mod statements;
-// The client crate cannot export this module: only tests may depend on rcgen.
-#[cfg(test)]
-#[path = "../crates/client/src/tls/testing.rs"]
-mod test_certificates;
 
 #[cfg(test)]
 use dqlitepy_client::fake_replies;

@@ -31,6 +31,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("crates/session", &["os", "core"]),
     ("crates/client", &["session", "os", "core", "common"]),
     ("crates/os", &["core", "common"]),
+    ("crates/certificates", &[]),
     ("crates/common", &[]),
     ("crates/core", &["random"]),
     ("crates/features", &[]),
@@ -56,7 +57,11 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "rust", "backup", "base", "cluster", "common", "connect", "files", "folder", "hrana",
         ],
     ),
-    ("program/hrana", &["rust", "base", "cluster", "common", "connect"]),
+    (
+        "program/hrana",
+        &["rust", "base", "cluster", "common", "connect", "hrana-requests"],
+    ),
+    ("program/hrana-requests", &[]),
     (
         "program/changes",
         &["rust", "backup", "base", "common", "connect", "files", "folder", "rows"],
@@ -109,7 +114,8 @@ fn crates_depend_only_on_the_crates_below_them() {
         for section in fs::read_to_string(manifest).unwrap().split("\n[") {
             for rest in section.split(" path = \"").skip(1) {
                 let used = rest.split('"').next().unwrap().rsplit('/').next().unwrap();
-                let is_for_tests = used == "random" && section.starts_with("dev-dependencies]");
+                let is_for_tests =
+                    ["random", "certificates"].contains(&used) && section.starts_with("dev-dependencies]");
                 assert!(is_for_tests || allowed.contains(&used), "{folder} depends on {used}");
             }
         }
@@ -163,6 +169,7 @@ fn no_crate_includes_a_source_by_its_path() {
         "program/cli/src",
         "program/run/preload/src",
         "bindings/rust/src",
+        "fuzz/fuzz_targets",
         "tests/simulation",
     ];
     for folder in crate_sources().iter().map(String::as_str).chain(others) {

@@ -9,11 +9,11 @@ use base64::display::Base64Display;
 use base64::prelude::BASE64_STANDARD_NO_PAD;
 use bytes::Bytes;
 use dqlitepy::{Column, ValueRef};
+use dqlitepy_hrana_requests::Route;
 use serde::Serialize;
 
 use crate::baton::Baton;
 use crate::budget::Reservation;
-use crate::decode::Route;
 use crate::fault::{Fault, Result};
 use crate::limits::{ERROR_BYTES, MESSAGE_BYTES};
 

@@ -9,7 +9,7 @@
 //! | `http` | connections, routes, bodies, and forwarding to other members |
 //! | `streams` | sessions, their pool, and the requests that run on them |
 //! | `answer`, `baton` | what a client receives |
-//! | `decode`, `token`, `tls`, `options` | what clients and operators provide |
+//! | `token`, `tls`, `options` | what clients and operators provide; program/hrana-requests decodes the requests |
 //! | `budget`, `fault`, `limits`, `metrics` | memory, errors and numbers |
 
 #![forbid(unsafe_code)]
@@ -17,7 +17,6 @@
 mod answer;
 mod baton;
 mod budget;
-mod decode;
 mod fault;
 mod http;
 mod limits;

@@ -6,11 +6,6 @@ use std::time::Duration;
 pub(crate) const MESSAGE_BYTES: usize = 16 << 20;
 /// The error messages of one answer.
 pub(crate) const ERROR_BYTES: usize = 256 << 10;
-/// The JSON objects and arrays of a request. Each needs more memory when it is decoded than as text.
-pub(crate) const OBJECTS: usize = 400_000;
-/// The requests of a pipeline, plus the steps of its batches.
-pub(crate) const STEPS: usize = 20_000;
-pub(crate) const CONDITION_DEPTH: usize = 32;
 /// The stored SQL texts of a stream.
 pub(crate) const TEXTS: usize = 1000;
 /// All buffers together, unless an eighth of the node's memory limit is less.

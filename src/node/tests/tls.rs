@@ -4,10 +4,11 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::Arc;
 
+use dqlitepy_certificates::{Authority, Pair, USUAL};
+
 use super::*;
 use crate::net::dial_secured;
 use crate::node::tests::{Dir, instance, rows, soon, wait_until};
-use crate::test_certificates::{Authority, Pair};
 use crate::testing::free_address;
 use crate::tls::{Reason, Session, Settings, Tls};
 use crate::wire::Request;
@@ -27,7 +28,19 @@ fn secured(id: u64, dir: &Dir, cluster: &[String], settings: &Settings) -> Node 
 
 fn settings(authority: &Authority) -> Settings {
     // Names of the host, and one that all have: addresses of tests are in 127.0.0.0/8.
-    authority.settings(&["cluster"])
+    let pair = authority.sign(&["cluster"]);
+    Settings {
+        pool: Some(authority.pem()),
+        ..presenting(pair)
+    }
+}
+
+fn presenting(pair: Pair) -> Settings {
+    Settings {
+        certificate: pair.certificate,
+        key: pair.key.into(),
+        ..Settings::default()
+    }
 }
 
 /// A client over TCP, with or without TLS.
@@ -154,7 +167,7 @@ fn a_client_s_certificate_reads_and_writes_and_changes_no_members() {
     node.start().unwrap();
     let tls = Tls::new(&Settings {
         pool: Some(members_of.pem()),
-        ..clients.sign(&["cluster"]).settings()
+        ..settings(&clients)
     })
     .unwrap();
     let add = Request::Add {
@@ -176,7 +189,7 @@ fn a_client_s_certificate_reads_and_writes_and_changes_no_members() {
 #[test]
 fn certificates_in_the_directory_secure_the_node() {
     let (dir, address) = (Dir::new("directory"), free_address());
-    let pair = Pair::own_authority(&["cluster"], crate::test_certificates::USUAL);
+    let pair = Pair::own_authority(&["cluster"], USUAL);
     let start = || {
         let node = super::tests::node(1, &address, &dir);
         node.start().map(|()| node)
@@ -195,7 +208,7 @@ fn certificates_in_the_directory_secure_the_node() {
     assert!(open.message().contains("chmod 600"), "{open}");
     let key = std::path::Path::new(dir.path()).join("cluster.key");
     std::fs::set_permissions(key, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
-    let tls = Tls::new(&pair.settings()).unwrap();
+    let tls = Tls::new(&presenting(pair)).unwrap();
     let node = start().unwrap();
     assert!(leads(None) && leads(Some(&tls)));
     node.stop().unwrap();

@@ -1,85 +1,25 @@
-//! Creates certificates and settings for tests.
+//! Makes settings from the certificates of tests.
 
-use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair, date_time_ymd,
-};
+pub(crate) use dqlitepy_certificates::{Authority, Pair, USUAL};
 
 use crate::tls::Settings;
 
-/// A certificate authority for tests.
-pub(crate) struct Authority(CertifiedIssuer<'static, KeyPair>);
-
-/// PEM texts of a certificate and its key.
-#[derive(Clone)]
-pub(crate) struct Pair {
-    pub(crate) certificate: String,
-    pub(crate) key: String,
+/// Returns the settings of a member with a new certificate for these names.
+pub(crate) fn member_of(authority: &Authority, names: &[&str]) -> Settings {
+    trusting(authority, &authority.sign(names))
 }
 
-/// A certificate's validity period as (first year, expiry year). Each bound is the start of its year.
-pub(crate) type Years = (i32, i32);
-pub(crate) const USUAL: Years = (2020, 2090);
-
-fn params(names: &[&str], (from, to): Years) -> CertificateParams {
-    let names: Vec<String> = names.iter().map(ToString::to_string).collect();
-    let mut params = CertificateParams::new(names).unwrap();
-    params.not_before = date_time_ymd(from, 1, 1);
-    params.not_after = date_time_ymd(to, 1, 1);
-    params
-}
-
-impl Authority {
-    pub(crate) fn new() -> Self {
-        let mut params = params(&[], USUAL);
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        Self(CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap())
-    }
-
-    pub(crate) fn pem(&self) -> String {
-        self.0.pem()
-    }
-
-    pub(crate) fn sign(&self, names: &[&str]) -> Pair {
-        self.sign_for(names, USUAL, &[])
-    }
-
-    pub(crate) fn sign_for(&self, names: &[&str], years: Years, uses: &[ExtendedKeyUsagePurpose]) -> Pair {
-        let (mut params, key) = (params(names, years), KeyPair::generate().unwrap());
-        params.extended_key_usages = uses.to_vec();
-        Pair {
-            certificate: params.signed_by(&key, &self.0).unwrap().pem(),
-            key: key.serialize_pem(),
-        }
-    }
-
-    pub(crate) fn settings(&self, names: &[&str]) -> Settings {
-        self.settings_of(&self.sign(names))
-    }
-
-    pub(crate) fn settings_of(&self, pair: &Pair) -> Settings {
-        Settings {
-            pool: Some(self.pem()),
-            ..pair.settings()
-        }
+pub(crate) fn trusting(authority: &Authority, pair: &Pair) -> Settings {
+    Settings {
+        pool: Some(authority.pem()),
+        ..presenting(pair)
     }
 }
 
-impl Pair {
-    /// Creates a self-signed CA certificate that every member presents as its own, as in go-dqlite's documented setup.
-    pub(crate) fn own_authority(names: &[&str], years: Years) -> Self {
-        let (mut params, key) = (params(names, years), KeyPair::generate().unwrap());
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        Self {
-            certificate: params.self_signed(&key).unwrap().pem(),
-            key: key.serialize_pem(),
-        }
-    }
-
-    pub(crate) fn settings(&self) -> Settings {
-        Settings {
-            certificate: self.certificate.clone(),
-            key: self.key.clone().into(),
-            ..Settings::default()
-        }
+pub(crate) fn presenting(pair: &Pair) -> Settings {
+    Settings {
+        certificate: pair.certificate.clone(),
+        key: pair.key.clone().into(),
+        ..Settings::default()
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rcgen::ExtendedKeyUsagePurpose;
 
-use super::testing::{Authority, Pair, USUAL};
+use super::testing::{Authority, Pair, USUAL, member_of, presenting, trusting};
 use super::*;
 
 /// Exchanges bytes between two TLS sessions until neither has more to send. Returns the client's first error and the node's first
@@ -38,7 +38,10 @@ fn both(client: &Settings, node: &Settings, host: &str) -> (Option<String>, Opti
 #[test]
 fn two_members_of_one_authority_talk() {
     let authority = Authority::new();
-    let (one, other) = (authority.settings(&["db1", "10.0.0.1"]), authority.settings(&["db2"]));
+    let (one, other) = (
+        member_of(&authority, &["db1", "10.0.0.1"]),
+        member_of(&authority, &["db2"]),
+    );
     let (one, other) = (Tls::new(&one).unwrap(), Tls::new(&other).unwrap());
     let (mut client, mut node) = (other.dial("10.0.0.1").unwrap(), one.accept().unwrap());
     assert_eq!(talk(&mut client, &mut node), (None, None));
@@ -66,7 +69,7 @@ fn two_members_of_one_authority_talk() {
 #[test]
 fn bytes_may_come_one_by_one() {
     let authority = Authority::new();
-    let tls = Tls::new(&authority.settings(&["db1"])).unwrap();
+    let tls = Tls::new(&member_of(&authority, &["db1"])).unwrap();
     let (mut client, mut node) = (tls.dial("db1").unwrap(), tls.accept().unwrap());
     while client.is_handshaking() || node.is_handshaking() {
         client
@@ -89,22 +92,22 @@ fn bytes_may_come_one_by_one() {
 
 #[test]
 fn a_certificate_that_is_its_own_authority_serves_all_members() {
-    let shared = Pair::own_authority(&["cluster"], USUAL).settings();
+    let shared = presenting(&Pair::own_authority(&["cluster"], USUAL));
     assert_eq!(both(&shared, &shared, "10.0.0.7"), (None, None));
 }
 
 #[test]
 fn certificates_that_are_not_accepted_are_refused_with_the_cause() {
     let (authority, stranger) = (Authority::new(), Authority::new());
-    let good = authority.settings(&["db9"]);
+    let good = member_of(&authority, &["db9"]);
     let at_client = |node: &Settings, host| both(&good, node, host).0.unwrap();
-    let wrong_name = at_client(&authority.settings(&["db1", "db2"]), "db3");
+    let wrong_name = at_client(&member_of(&authority, &["db1", "db2"]), "db3");
     assert_eq!(
         wrong_name,
         "the node's certificate is valid for db1 and db2, but the address says db3"
     );
     // What a client of another cluster hears, and what the node's log says.
-    let (at_client, at_node) = both(&stranger.settings_of(&stranger.sign(&["x"])), &good, "db9");
+    let (at_client, at_node) = both(&trusting(&stranger, &stranger.sign(&["x"])), &good, "db9");
     assert!(at_client.unwrap().contains("neither in the trusted pool nor signed"));
     assert!(
         at_node
@@ -113,14 +116,14 @@ fn certificates_that_are_not_accepted_are_refused_with_the_cause() {
     );
     let trusting = Settings {
         pool: Some(authority.pem()),
-        ..stranger.sign(&["x"]).settings()
+        ..presenting(&stranger.sign(&["x"]))
     };
     let (at_client, at_node) = both(&trusting, &good, "db9");
     assert!(at_node.unwrap().contains("neither in the trusted pool nor signed"));
     assert!(at_client.unwrap().contains("neither in the trusted pool there"));
     let own = Settings {
         pool: Some(authority.pem()),
-        ..Pair::own_authority(&["x"], USUAL).settings()
+        ..presenting(&Pair::own_authority(&["x"], USUAL))
     };
     assert!(
         both(&own, &good, "db9")
@@ -135,7 +138,7 @@ fn a_certificate_for_clients_serves_no_node_and_changes_no_members() {
     let (members, clients) = (Authority::new(), Authority::new());
     let node = Settings {
         clients: Some(clients.pem()),
-        ..members.settings(&["db1"])
+        ..member_of(&members, &["db1"])
     };
     let node = Tls::new(&node).unwrap();
     let rights = |settings: &Settings| {
@@ -146,12 +149,12 @@ fn a_certificate_for_clients_serves_no_node_and_changes_no_members() {
     };
     let client = Settings {
         pool: Some(members.pem()),
-        ..clients.sign(&["app"]).settings()
+        ..presenting(&clients.sign(&["app"]))
     };
     assert_eq!(rights(&client), Rights::Client);
-    assert_eq!(rights(&members.settings(&["db2"])), Rights::Member);
+    assert_eq!(rights(&member_of(&members, &["db2"])), Rights::Member);
     let only_client = members.sign_for(&["db1"], USUAL, &[ExtendedKeyUsagePurpose::ClientAuth]);
-    let refusal = both(&members.settings(&["db2"]), &members.settings_of(&only_client), "db1").0;
+    let refusal = both(&member_of(&members, &["db2"]), &trusting(&members, &only_client), "db1").0;
     assert!(refusal.unwrap().contains("was not made for a node"));
 }
 
@@ -161,11 +164,11 @@ fn a_resumed_session_keeps_its_rights() {
     let (members, clients) = (Authority::new(), Authority::new());
     let node = Settings {
         clients: Some(clients.pem()),
-        ..members.settings(&["db1"])
+        ..member_of(&members, &["db1"])
     };
     let client = Settings {
         pool: Some(members.pem()),
-        ..clients.sign(&["app"]).settings()
+        ..presenting(&clients.sign(&["app"]))
     };
     let (node, client) = (Tls::new(&node).unwrap(), Tls::new(&client).unwrap());
     for _ in 0..2 {
@@ -179,7 +182,7 @@ fn a_resumed_session_keeps_its_rights() {
 fn settings_that_cannot_work_are_refused_with_the_cause() {
     let authority = Authority::new();
     let (good, other) = (authority.sign(&["db1"]), authority.sign(&["db1"]));
-    let refusal = |pair: &Pair| Tls::new(&pair.settings()).err().unwrap().message().to_owned();
+    let refusal = |pair: &Pair| Tls::new(&presenting(pair)).err().unwrap().message().to_owned();
     let with = |certificate: &str, key: &str| {
         refusal(&Pair {
             certificate: certificate.to_owned(),
@@ -245,7 +248,7 @@ fn changed_files_are_read_again_unless_they_are_not_usable() {
 #[test]
 fn overlapping_pools_give_the_fewest_rights_that_keep_the_members_connected() {
     let (members, others) = (Authority::new(), Authority::new());
-    let node = Tls::new(&members.settings(&["db1"])).unwrap();
+    let node = Tls::new(&member_of(&members, &["db1"])).unwrap();
     let with = |pools: &[(Rights, &String)]| {
         let source = |&(rights, pem): &(Rights, &String)| PoolSource {
             rights,
@@ -255,7 +258,7 @@ fn overlapping_pools_give_the_fewest_rights_that_keep_the_members_connected() {
         node.for_node(pools.iter().map(source).collect())
     };
     let rights = |node: &Tls, pair: &Pair| {
-        let client = Tls::new(&members.settings_of(pair)).unwrap();
+        let client = Tls::new(&trusting(&members, pair)).unwrap();
         let mut accepted = node.accept().unwrap();
         assert_eq!(talk(&mut client.dial("db1").unwrap(), &mut accepted), (None, None));
         accepted.rights().unwrap()

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dqlitepy_hrana_requests::{Pipeline, Refusal, Route, Shape, decode};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use tokio::task::spawn_blocking;
@@ -11,7 +12,6 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::baton::Baton;
 use crate::budget::{Budget, Reservation};
-use crate::decode::{Pipeline, Refusal, Route, Shape, decode};
 use crate::fault::{Fault, Result};
 use crate::limits::{MESSAGE_BYTES, REQUEST};
 use crate::token::Rights;

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use dqlitepy::Node;
+use dqlitepy_hrana_requests::{Route, STEPS};
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Request, StatusCode};
@@ -15,9 +16,8 @@ use super::forward::Forwarder;
 use crate::answer::Answer;
 use crate::baton::Baton;
 use crate::budget::Budget;
-use crate::decode::Route;
 use crate::fault::{Fault, Result};
-use crate::limits::{REQUEST, STEPS};
+use crate::limits::REQUEST;
 use crate::streams::{self, Pool};
 use crate::tls::Certificates;
 use crate::token::Rights;

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use bytes::Bytes;
+use dqlitepy_hrana_requests::Route;
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, HeaderValue, ORIGIN, WWW_AUTHENTICATE};
@@ -13,7 +14,6 @@ use serde_json::json;
 
 use super::connections::Connections;
 use super::exchange::{Backend, Exchange};
-use crate::decode::Route;
 use crate::fault::{Fault, Result};
 use crate::metrics;
 use crate::tls::Certificates;

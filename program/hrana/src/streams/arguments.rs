@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use dqlitepy::ValueRef;
 use dqlitepy_common::sql::{Class, Tokens};
+use dqlitepy_hrana_requests::{Statement, Value};
 
-use crate::decode::{Statement, Value};
 use crate::fault::{Fault, Result};
 
 fn placeholders(sql: &str) -> impl Iterator<Item = &str> {

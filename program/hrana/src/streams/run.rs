@@ -5,12 +5,12 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use dqlitepy::{Connection, ErrorKind};
+use dqlitepy_hrana_requests::{Request, Sql, Statement, Step};
 
 use super::pool::Stream;
 use super::texts::Texts;
 use super::{arguments, dialect};
 use crate::answer::{Answer, Outcome};
-use crate::decode::{Request, Sql, Statement, Step};
 use crate::fault::{Fault, Result};
 use crate::{limits, metrics};
 

@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 
+use dqlitepy_hrana_requests::Sql;
+
 use crate::budget::Reservation;
-use crate::decode::Sql;
 use crate::fault::{Fault, Result};
 use crate::limits::{MESSAGE_BYTES, TEXTS};
 

@@ -177,7 +177,7 @@ impl fmt::Display for Identity {
 mod tests {
     use super::*;
     use crate::tls::Settings;
-    use crate::tls::testing::Authority;
+    use crate::tls::testing::{Authority, member_of};
 
     #[test]
     fn a_recovered_cluster_replaces_its_predecessors_at_their_addresses_only() {
@@ -194,12 +194,12 @@ mod tests {
         let [ours, theirs, clients] = [(); 3].map(|()| Authority::new());
         let settings = Settings {
             clients: Some(clients.pem()),
-            ..ours.settings(&["b"])
+            ..member_of(&ours, &["b"])
         };
         let (lost, first) = (Tls::new(&settings).unwrap(), Identity::random());
         let signed = |authority: &Authority, address| {
             let mut identity = Identity::recovered(Some(first.clone()), vec!["a:1".to_owned()]);
-            identity.sign_recovery(address, &Tls::new(&authority.settings(&["a"])).unwrap());
+            identity.sign_recovery(address, &Tls::new(&member_of(authority, &["a"])).unwrap());
             Identity::parse(&identity.to_string()).unwrap()
         };
         let second = signed(&ours, "a:1");

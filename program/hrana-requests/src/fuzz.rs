@@ -4,7 +4,7 @@ use super::{Request, Route, Shape, decode};
 use crate::limits::STEPS;
 
 /// Returns true if a route accepts the bytes.
-pub(crate) fn run(body: &[u8]) -> bool {
+pub fn run(body: &[u8]) -> bool {
     let (shape, in_parts) = (measure(body, usize::MAX), measure(body, 1));
     assert_eq!(shape.overhead().ok(), in_parts.overhead().ok());
     assert_eq!(shape.requests, in_parts.requests);

@@ -11,10 +11,10 @@ const REQUEST_DEPTH: usize = 3;
 const OBJECT_BYTES: usize = 128;
 
 #[derive(Default)]
-pub(crate) struct Shape {
-    pub(crate) bytes: usize,
+pub struct Shape {
+    pub bytes: usize,
     /// The number of results that the client of a pipeline expects.
-    pub(crate) requests: usize,
+    pub requests: usize,
     objects: usize,
     depth: usize,
     deepest: usize,
@@ -23,7 +23,7 @@ pub(crate) struct Shape {
 }
 
 impl Shape {
-    pub(crate) fn add(&mut self, part: &[u8]) {
+    pub fn add(&mut self, part: &[u8]) {
         self.bytes += part.len();
         for byte in part {
             match byte {
@@ -43,7 +43,7 @@ impl Shape {
     }
 
     /// Returns the memory that the decoded request needs beside its texts and blobs.
-    pub(crate) fn overhead(&self) -> Result<usize, Refusal> {
+    pub fn overhead(&self) -> Result<usize, Refusal> {
         if self.deepest > DEEPEST {
             return Err(Condition::too_deep());
         }

@@ -7,7 +7,7 @@ use crate::limits::CONDITION_DEPTH;
 
 #[derive(Deserialize)]
 #[serde(try_from = "Fields")]
-pub(crate) enum Condition {
+pub enum Condition {
     Succeeded(usize),
     Failed(usize),
     Not(Box<Self>),
@@ -44,7 +44,7 @@ impl TryFrom<Fields> for Condition {
 }
 
 impl Condition {
-    pub(super) fn check(&self, own_step: usize, depth: usize) -> Result<(), Refusal> {
+    pub(crate) fn check(&self, own_step: usize, depth: usize) -> Result<(), Refusal> {
         match self {
             _ if depth > CONDITION_DEPTH => Err(Self::too_deep()),
             Self::Succeeded(step) | Self::Failed(step) if *step >= own_step => Err(Refusal::Malformed(format!(
@@ -56,12 +56,12 @@ impl Condition {
         }
     }
 
-    pub(super) fn too_deep() -> Refusal {
+    pub(crate) fn too_deep() -> Refusal {
         Refusal::BeyondLimit(format!("conditions that are nested more than {CONDITION_DEPTH} deep"))
     }
 
     /// `outcomes` has None for each skipped step.
-    pub(crate) fn holds<E>(&self, outcomes: &[Option<Result<(), E>>], is_autocommit: bool) -> bool {
+    pub fn holds<E>(&self, outcomes: &[Option<Result<(), E>>], is_autocommit: bool) -> bool {
         let holds = |inner: &Self| inner.holds(outcomes, is_autocommit);
         match self {
             Self::Succeeded(step) => matches!(outcomes.get(*step), Some(Some(Ok(())))),

@@ -6,7 +6,7 @@ use serde_json::value::RawValue;
 
 #[derive(Deserialize)]
 #[serde(try_from = "Fields<'de>")]
-pub(crate) enum Value {
+pub enum Value {
     Null,
     Integer(i64),
     Float(f64),

@@ -1,36 +1,38 @@
 //! Decodes the JSON of a request, and checks all of it before anything runs.
 //!
-//! The module uses only `limits`, so that the fuzz target needs neither the library nor the server. Objects with a `type` are
+//! It is a crate of its own, so that the fuzz target does not link a second copy of the library. Objects with a `type` are
 //! read as flat structs, because serde would buffer a tagged enum in many times its size.
+
+#![forbid(unsafe_code)]
 
 mod condition;
 #[cfg(any(test, fuzzing))]
-pub(crate) mod fuzz;
+pub mod fuzz;
+mod limits;
 mod shape;
 mod value;
 
 use serde::Deserialize;
 
-use crate::limits::STEPS;
-pub(crate) use {condition::Condition, shape::Shape, value::Value};
+pub use {condition::Condition, limits::STEPS, shape::Shape, value::Value};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Route {
+pub enum Route {
     Pipeline,
     Cursor,
 }
 
 #[derive(Debug)]
-pub(crate) enum Refusal {
+pub enum Refusal {
     Malformed(String),
     BeyondLimit(String),
 }
 
 /// The content of one HTTP request. That of a cursor has a single batch.
 #[derive(Deserialize)]
-pub(crate) struct Pipeline {
-    pub(crate) baton: Option<String>,
-    pub(crate) requests: Vec<Request>,
+pub struct Pipeline {
+    pub baton: Option<String>,
+    pub requests: Vec<Request>,
 }
 
 #[derive(Deserialize)]
@@ -41,7 +43,7 @@ struct Cursor {
 
 #[derive(Deserialize)]
 #[serde(try_from = "RequestFields")]
-pub(crate) enum Request {
+pub enum Request {
     Execute(Statement),
     Batch(Vec<Step>),
     Sequence(Sql),
@@ -68,18 +70,18 @@ struct Batch {
 }
 
 #[derive(Deserialize)]
-pub(crate) struct Step {
-    pub(crate) condition: Option<Condition>,
-    pub(crate) stmt: Statement,
+pub struct Step {
+    pub condition: Option<Condition>,
+    pub stmt: Statement,
 }
 
 #[derive(Deserialize)]
 #[serde(try_from = "StatementFields")]
-pub(crate) struct Statement {
-    pub(crate) sql: Sql,
-    pub(crate) positional: Vec<Value>,
-    pub(crate) named: Vec<NamedValue>,
-    pub(crate) wants_rows: bool,
+pub struct Statement {
+    pub sql: Sql,
+    pub positional: Vec<Value>,
+    pub named: Vec<NamedValue>,
+    pub wants_rows: bool,
 }
 
 #[derive(Deserialize)]
@@ -93,17 +95,17 @@ struct StatementFields {
 }
 
 #[derive(Deserialize)]
-pub(crate) struct NamedValue {
-    pub(crate) name: String,
-    pub(crate) value: Value,
+pub struct NamedValue {
+    pub name: String,
+    pub value: Value,
 }
 
-pub(crate) enum Sql {
+pub enum Sql {
     Text(String),
     Stored(i32),
 }
 
-pub(crate) fn decode(route: Route, body: &[u8]) -> Result<Pipeline, Refusal> {
+pub fn decode(route: Route, body: &[u8]) -> Result<Pipeline, Refusal> {
     // Editors on Windows put a byte order mark before the JSON.
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
     let pipeline = match route {
