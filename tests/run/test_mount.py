@@ -419,5 +419,15 @@ def test_connections_outlast_a_change_of_leader(hosts, spawn):
     assert program.do("sql", "writing", INSERT, "COMMIT", COUNT) == [[2]]
 
 
+@pytest.mark.long
+def test_a_stand_by_finds_the_successor_of_a_frozen_leader(hosts, spawn):
+    cluster, program = mount_all(hosts(4)), spawn()
+    (host,) = (it for it in cluster.nodes if (it.address, 1) in cluster.members().values())
+    program.do("reopen", "app", host.folder / "app")
+    program.do("sql", "app", CREATE, INSERT)
+    cluster.settle().worker.pause()
+    assert program.do("sql", "app", INSERT, COUNT) == [[2]]
+
+
 def test_the_creator_of_a_database_does_not_find_it_renamed(path):
     assert execute("sqlite3", "-cmd", ".log stdout", path, CREATE, INSERT, COUNT).stdout == "1\n"

@@ -149,12 +149,12 @@ impl Survey {
         thread::scope(|scope| {
             for member in &mut members {
                 match member.leader {
-                    true => member.ask(),
-                    false => drop(scope.spawn(|| member.ask())),
+                    true => member.ask(addresses),
+                    false => drop(scope.spawn(|| member.ask(addresses))),
                 }
             }
         });
-        await_connections(&mut members);
+        await_connections(&mut members, addresses);
         let last_index = |member: &Member| member.answer.as_ref()?.last_index;
         let newest = leader_of(&members).and_then(last_index);
         for member in &mut members {
@@ -226,14 +226,14 @@ pub fn leader_of(members: &[Member]) -> Option<&Member> {
 }
 
 /// Asks the members again that lack a connection, because a voter may have started a moment ago, or a single probe may be lost.
-fn await_connections(members: &mut [Member]) {
+fn await_connections(members: &mut [Member], addresses: &str) {
     let deadline = Instant::now() + connect::milliseconds(PATIENCE_MS);
     for at in 0..members.len() {
         while members[at].unreached(members).is_some() {
             thread::sleep(connect::milliseconds(REPEAT_MS));
             // The rest of the first answer stays, because a later log index of the leader would count as a lag of the others.
             let mut again = members[at].clone();
-            again.ask();
+            again.ask(addresses);
             if let (Some(first), Some(later)) = (&mut members[at].answer, again.answer) {
                 first.unreached_voter = later.unreached_voter;
             }
@@ -266,9 +266,10 @@ impl Member {
         }
     }
 
-    fn ask(&mut self) {
+    /// `addresses` is the user's list, which may have a forwarded port of this member.
+    fn ask(&mut self, addresses: &str) {
         let began = Instant::now();
-        let status = connect::client(&self.address, PATIENCE_MS).and_then(|client| Ok(client.status(&self.address)?));
+        let status = connect::client(addresses, PATIENCE_MS).and_then(|client| Ok(client.status(&self.address)?));
         let response_ms = (began.elapsed().as_secs_f64() * 100_000.0).round() / 100.0;
         match status.and_then(|status| Ok(serde_json::from_value::<Answer>(status)?)) {
             Ok(answer) => {

@@ -1,7 +1,9 @@
 //! Turns the CLUSTER argument into addresses.
 
 use std::path::Path;
+use std::sync::OnceLock;
 
+use dqlitepy::Client;
 use dqlitepy_base::failure::{Failure, Result};
 
 use super::arguments::Connect;
@@ -39,8 +41,13 @@ pub fn prepare(cluster: &str, options: &Connect) -> Result<String> {
 
 /// Calls `prepare`, and adds the timeouts. Without `--timeout`, a statement may take `default_seconds`.
 pub fn connection(cluster: &str, options: &Connect, default_seconds: u32) -> Result<Connection> {
+    // The library remembers the members for as long as a client with these addresses exists. Commands such as `backup --follow`
+    // open short sessions, and must outlive the listed hosts.
+    static KEPT: OnceLock<Option<Client>> = OnceLock::new();
+    let addresses = prepare(cluster, options)?;
+    KEPT.get_or_init(|| Client::new(&[&addresses]).ok());
     Ok(Connection {
-        addresses: prepare(cluster, options)?,
+        addresses,
         timeout_ms: options.timeout_ms(default_seconds),
         leader_timeout_ms: options.timeout_ms(Connection::LEADER_SECONDS),
     })

@@ -570,6 +570,7 @@ impl engine::Owner for EngineCallbacks {
             is_empty: !self.has_data.load(Ordering::Relaxed) && self.others.lock().is_empty(),
             certificate_expiry: tls.map(|tls| u64::try_from(tls.not_after()).unwrap_or_default()),
             accepts_plain: tls.is_none_or(Tls::accepts_plain),
+            node_id: Some(self.me.id),
             serves_leases: true,
             orders_files: true,
             has_note: self.note.get().is_some_and(|it| !it.lock().is_empty()),

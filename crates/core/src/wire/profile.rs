@@ -27,9 +27,9 @@ const HEADER_FLAGS: u64 = 1 << 22;
 const DELTAS: u64 = 1 << 18;
 const LEASES: u64 = 32;
 const LOCK_BEHIND: u64 = 64;
-/// A list of extensions ends the profile.
 const EXTENSIONS: u64 = 1 << 24;
 const NOTE: u64 = 1 << 25;
+const NODE_ID: u64 = 1 << 26;
 const PREFERRED: u64 = 256;
 const URGENT: u64 = 512;
 const ORDERED_FILES: u64 = 4096;
@@ -73,6 +73,8 @@ pub struct Profile {
     pub client_expiry: Option<(String, u64)>,
     /// The name of each native SQLite extension, and the checksum of its file or 0.
     pub extensions: Vec<(String, u64)>,
+    /// The node's own id, by which a client recognizes it behind a forwarded port. None before 0.7.
+    pub node_id: Option<u64>,
 }
 
 impl Profile {
@@ -149,6 +151,7 @@ impl Profile {
             (self.orders_files, ORDERED_FILES),
             (self.has_note, NOTE),
             (true, LOCK_BEHIND),
+            (self.node_id.is_some(), NODE_ID),
         ];
         put_u64(flags.iter().filter(|(set, _)| *set).map(|(_, bit)| bit).sum(), out);
         put_u64(self.certificate_expiry.unwrap_or(0), out);
@@ -165,6 +168,9 @@ impl Profile {
         for (name, checksum) in &self.extensions {
             put_text(name.as_bytes(), out);
             put_u64(*checksum, out);
+        }
+        if let Some(id) = self.node_id {
+            put_u64(id, out);
         }
     }
 
@@ -239,6 +245,7 @@ impl Profile {
             } else {
                 extensions(&mut from)?
             },
+            node_id: (flags & NODE_ID != 0).then(|| from.u64("own id")).transpose()?,
         }))
     }
 }
@@ -278,6 +285,7 @@ mod tests {
         assert_eq!(Profile::decode(&body).unwrap(), None);
         let profile = Profile {
             is_empty: true,
+            node_id: Some(7),
             secret_ids: vec!["0123ABCD".to_owned(), "4567ABCD".to_owned()],
             client_expiry: Some(("app".to_owned(), 7)),
             extensions: vec![("vec0".to_owned(), 7)],

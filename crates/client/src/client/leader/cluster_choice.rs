@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::client::connection::Conn;
 use crate::client::connection::cluster_id::{ClusterId, Identity};
-use crate::client::connection::queries::{Member, members};
+use crate::client::connection::queries::Member;
 use crate::client::connection::stall::is_stalled;
 use crate::client::leader::dialer::Dialer;
-use crate::client::leader::survey::{Introduction, Report, Survey, survey};
+use crate::client::leader::introduction::Introduction;
+use crate::client::leader::survey::{Report, Survey, survey};
 use crate::error::{Error, Result};
 use crate::log;
 use crate::net::{Address, parse_csv};
@@ -48,7 +48,7 @@ pub(super) fn parse_list(csv: &str) -> Result<(Vec<Address>, Option<ClusterId>)>
 
 pub(super) struct ClusterChoice {
     listed: Vec<String>,
-    pinned: Option<ClusterId>,
+    pub(super) pinned: Option<ClusterId>,
     /// The cluster of the last leader that was accepted.
     known: Mutex<Option<ClusterId>>,
     /// Saved reports in which nodes name their cluster, each with its time. Reports are saved whenever they cause the client to
@@ -58,9 +58,9 @@ pub(super) struct ClusterChoice {
 }
 
 impl ClusterChoice {
-    pub(crate) fn new(listed: &[Address], pinned: Option<ClusterId>) -> Self {
+    pub(crate) fn new(listed: &[String], pinned: Option<ClusterId>) -> Self {
         Self {
-            listed: listed.iter().map(ToString::to_string).collect(),
+            listed: listed.to_vec(),
             pinned,
             known: Mutex::default(),
             refusals: Mutex::default(),
@@ -89,17 +89,17 @@ impl ClusterChoice {
     pub(super) fn check_leader(
         &self,
         dialer: &Dialer,
-        conn: &mut Conn,
+        its_members: &[Member],
         address: &str,
         leader: &Introduction,
         deadline: Instant,
     ) -> Result<()> {
         match (self.pinned, &leader.identity) {
-            (Some(pinned), None) => check_followers(dialer, conn, address, pinned, deadline),
+            (Some(pinned), None) => check_followers(dialer, its_members, address, pinned, deadline),
             (None, Some(identity)) if self.listed.len() > 1 => {
                 let known = *self.known.lock();
                 if known != Some(identity.id) {
-                    self.hold_vote(dialer, conn, identity, known, deadline)?;
+                    self.hold_vote(dialer, its_members, identity, known, deadline)?;
                     *self.known.lock() = Some(identity.id).filter(|_| !leader.is_empty());
                 }
                 Ok(())
@@ -111,21 +111,20 @@ impl ClusterChoice {
     fn hold_vote(
         &self,
         dialer: &Dialer,
-        conn: &mut Conn,
+        its_members: &[Member],
         leader: &Identity,
         known: Option<ClusterId>,
         deadline: Instant,
     ) -> Result<()> {
         let is_majority = |count: usize| count * 2 > self.listed.len();
         // The usual case needs no vote, so that a member that is down delays nobody.
-        let its_members = members(conn, deadline)?;
         let listed = its_members.iter().filter(|it| self.listed.contains(&it.address));
         if is_majority(listed.count()) {
             return Ok(());
         }
         let decided = |reports: &[Report]| is_majority(votes(reports, leader.id));
         let surveyed = survey(dialer, &self.listed, vote_ends(deadline), decided)?;
-        check_not_outnumbered(leader.id, &its_members, &surveyed)?;
+        check_not_outnumbered(leader.id, its_members, &surveyed)?;
         let fresh = surveyed.reports;
         let mut refusals = self.refusals.lock();
         refusals.retain(|(at, old)| at.elapsed() < REMEMBER && fresh.iter().all(|new| new.address != old.address));
@@ -173,12 +172,12 @@ fn vote_ends(deadline: Instant) -> Instant {
 /// that reports no cluster id: go-dqlite and some builds of libdqlitepy 0.2 have no such ids.
 fn check_followers(
     dialer: &Dialer,
-    conn: &mut Conn,
+    its_members: &[Member],
     address: &str,
     pinned: ClusterId,
     deadline: Instant,
 ) -> Result<()> {
-    let addresses: Vec<String> = members(conn, deadline)?.into_iter().map(|it| it.address).collect();
+    let addresses: Vec<String> = its_members.iter().map(|it| it.address.clone()).collect();
     let confirms = |it: &Report| it.node.cluster_id() == Some(pinned) && it.node.leader.as_deref() == Some(address);
     let confirmed = |reports: &[Report]| reports.iter().any(confirms);
     if confirmed(&survey(dialer, &addresses, vote_ends(deadline), confirmed)?.reports) {
@@ -244,6 +243,7 @@ mod tests {
             address: address.to_owned(),
             node: Introduction {
                 leader: None,
+                claims_to_lead: false,
                 profile: Some(profile),
                 identity: Some(identity.clone()),
             },

@@ -10,29 +10,31 @@ use parking_lot::Mutex;
 
 use crate::client::connection::cluster_id::ClusterId;
 use crate::client::connection::interrupt::{Wake, WakeSlot, interrupted};
-use crate::client::connection::queries::term;
+use crate::client::connection::queries::{members, term};
 use crate::client::connection::successor::{FindSuccessor, SilentLeader};
 use crate::client::connection::{Broken, Conn, before_fallback};
 use crate::client::leader::cluster_choice::{ClusterChoice, parse_list};
+use crate::client::leader::contacts::Contacts;
 use crate::client::leader::dialer::{Dialer, Local};
 use crate::client::leader::host_node::HostNode;
-use crate::client::leader::inquirer::{Answer, Inquirer, Opening};
-use crate::client::leader::probes::Probes;
+use crate::client::leader::inquirer::{Answer, Found, Inquirer, Opening};
+use crate::client::leader::introduction::introduce;
 use crate::client::leader::read_index::{FindLeader, ReadIndex};
-use crate::client::leader::search::{Found, Search};
-use crate::client::leader::survey::{Report, Survey, introduce, survey};
+use crate::client::leader::search::Search;
+use crate::client::leader::survey::{Report, Survey, survey};
 use crate::error::{Error, Kind, Result};
+use crate::fork;
 use crate::limits;
 use crate::metrics::{Count, Metrics};
 use crate::net::Address;
 use crate::sys;
 use crate::tls::Tls;
+use crate::wire::Role;
 
 /// Finds the leader of one cluster, and remembers it for the next call.
 pub struct Connector {
     dialer: Dialer,
     choice: Arc<ClusterChoice>,
-    addresses: Arc<[Address]>,
     /// The address of the last leader that was found.
     remembered: Arc<Mutex<Option<String>>>,
     /// The address of the last leader found, for the metric that counts leader changes. Unlike `remembered`, it is kept after a
@@ -41,7 +43,6 @@ pub struct Connector {
     patience: Patience,
     host_node: Option<Arc<HostNode>>,
     opening: Option<Arc<Opening>>,
-    probes: Arc<Probes>,
 }
 
 /// The timeouts for a node's response to a LEADER request.
@@ -72,22 +73,22 @@ impl Connector {
 
     /// Makes the connector accept only a leader of the cluster `id`.
     pub fn pinned(mut self, id: Option<ClusterId>) -> Self {
-        self.choice = Arc::new(ClusterChoice::new(&self.addresses, id));
+        self.choice = Arc::new(ClusterChoice::new(&self.dialer.contacts.listed, id));
         self
     }
 
     /// Creates a connector that counts its work in `metrics`.
     pub fn counted(local: Option<Arc<dyn Local>>, addresses: Vec<Address>, metrics: Arc<Metrics>) -> Self {
+        let contacts = Arc::new(Contacts::new(&addresses));
         Self {
             dialer: Dialer {
                 local,
+                contacts: Arc::clone(&contacts),
                 metrics,
                 tls: None,
                 call: Arc::default(),
             },
-            choice: Arc::new(ClusterChoice::new(&addresses, None)),
-            probes: Probes::shared(&addresses),
-            addresses: addresses.into(),
+            choice: Arc::new(ClusterChoice::new(&contacts.listed, None)),
             remembered: Arc::default(),
             led_last: Arc::default(),
             host_node: None,
@@ -97,6 +98,12 @@ impl Connector {
                 in_search: limits::PROBE,
             },
         }
+    }
+
+    /// Makes the connector use neither aliases nor the members that clients remember.
+    pub(crate) fn for_member(mut self) -> Self {
+        self.dialer.contacts = Arc::new(Contacts::of_node(self.dialer.contacts.listed.clone()));
+        self
     }
 
     /// Sets the TLS settings for connections to other nodes.
@@ -113,12 +120,10 @@ impl Connector {
                 ..self.dialer.clone()
             },
             choice: Arc::clone(&self.choice),
-            addresses: Arc::clone(&self.addresses),
             remembered: Arc::clone(&self.remembered),
             led_last: Arc::clone(&self.led_last),
             patience: self.patience,
             host_node: self.host_node.clone(),
-            probes: Arc::clone(&self.probes),
             opening: None,
         }
     }
@@ -183,9 +188,12 @@ impl Connector {
             Some(found) => Ok(found),
             None => Search::new(&self.inquirer(), self.candidates(), deadline).run(waiting),
         };
-        let found = found.map(|found| self.known_successor(&found.address, waiting, deadline).unwrap_or(found));
-        if let Ok(Found { address, .. }) = &found {
+        let mut found = found.map(|found| self.known_successor(&found.address, waiting, deadline).unwrap_or(found));
+        if let Ok(Found { address, roster, .. }) = &mut found {
             self.note_leader(address);
+            if let Some(roster) = roster.take() {
+                self.dialer.contacts.remember(roster);
+            }
         }
         let sure = found.as_ref().ok().filter(|found| !found.hearsay);
         *self.remembered.lock() = sure.map(|found| found.address.clone());
@@ -200,10 +208,16 @@ impl Connector {
     /// Connects to the leader that has replaced the one at `former`, if a call has found one and it still leads. A leader that is
     /// cut off from the members claims to lead for some seconds, and may be the first to answer a search.
     fn known_successor(&self, former: &str, waiting: &WakeSlot, deadline: Instant) -> Option<Found> {
-        let address = self.probes.recent_successor(former).filter(|it| it.is_later)?.address;
-        let (limit, hearsay) = (before_fallback(deadline), false);
+        let address = self
+            .dialer
+            .contacts
+            .probes()
+            .recent_successor(former)
+            .filter(|it| it.is_later)?
+            .address;
+        let limit = before_fallback(deadline);
         match self.inquirer().ask_for(waiting, &address, limits::PROBE, limit) {
-            Ok(Answer::Leads(conn)) => Some(Found { conn, address, hearsay }),
+            Ok(Answer::Leads(found)) => Some(found),
             _ => None,
         }
     }
@@ -331,8 +345,9 @@ impl Connector {
             .map(|local| local.address().to_owned())
             .collect();
         next.extend(self.remembered.lock().iter().cloned());
-        if let ([only], true) = (&*self.addresses, next.is_empty()) {
-            next.push_back(only.to_string());
+        let contacts = &self.dialer.contacts;
+        if next.is_empty() {
+            next.extend(contacts.first_choice().cloned());
         }
         // Its port is open long before it answers. A replay that waited there would find the write lock taken.
         let restarting = self.dialer.local.iter().filter(|local| local.is_restarting());
@@ -346,11 +361,9 @@ impl Connector {
                 .inquirer()
                 .ask_for(waiting, &address, self.patience.alone, deadline)
             {
-                Ok(Answer::Leads(conn)) => {
-                    let hearsay = false;
-                    return Ok(Some(Found { conn, address, hearsay }));
-                }
+                Ok(Answer::Leads(found)) => return Ok(Some(found)),
                 Ok(Answer::Follows(_, leader)) => next.push_front(leader),
+                Err(error) if error.kind() == Kind::Timeout && contacts.lists(&address) => contacts.note_silence(),
                 Ok(Answer::Unknown(_)) | Err(_) => {}
             }
             asked.push(address);
@@ -360,14 +373,14 @@ impl Connector {
     }
 
     /// Returns the addresses of the nodes to ask who the leader is. The last known leader comes first, then the local node and
-    /// its peers, then the configured addresses.
+    /// its peers, then the configured addresses. The remembered members come after all of these.
     pub fn candidates(&self) -> Vec<String> {
         let mut all: Vec<String> = self.remembered.lock().iter().cloned().collect();
         if let Some(local) = &self.dialer.local {
             all.push(local.address().to_owned());
             all.extend(local.peers().iter().map(ToString::to_string));
         }
-        all.extend(self.addresses.iter().map(ToString::to_string));
+        all.extend_from_slice(&self.dialer.contacts.listed);
         all
     }
 }
@@ -380,35 +393,62 @@ impl FindLeader for Connector {
 
 impl FindSuccessor for Connector {
     fn begin_probe(&self, leader: &str, interval: Duration) -> bool {
-        self.probes.begin(leader, interval)
+        self.dialer.contacts.probes().begin(leader, interval)
     }
 
     fn successor(&self, silent: &SilentLeader, wanted: &dyn Fn() -> bool, deadline: Instant) -> Option<String> {
         let successor = self.ask_for_successor(silent, wanted, deadline)?;
         *self.remembered.lock() = Some(successor.clone());
-        self.probes
+        self.dialer
+            .contacts
+            .probes()
             .note_successor(&silent.address, &successor, silent.term.is_some());
         Some(successor)
     }
 }
 
 impl Connector {
+    /// Returns the nodes of a search in the order in which they are asked for a successor of the leader at `silent`.
+    fn informants(&self, silent: &str) -> Vec<String> {
+        let contacts = &self.dialer.contacts;
+        let mut all = self.candidates();
+        all.extend(contacts.members());
+        all.sort();
+        all.dedup();
+        let alias = contacts.alias_of(silent).map(|(alias, _)| alias);
+        // The former holder of the write lock has little time to follow the call that has found the successor.
+        let found = contacts.probes().recent_successor(silent).filter(|it| it.is_later);
+        let found = found.map(|it| it.address);
+        all.retain(|it| it != silent && Some(it) != found.as_ref());
+        // Unlisted members come in random order, so that one that is down or out of date cannot spoil each attempt.
+        all.sort_by_cached_key(|it| {
+            let place = contacts
+                .listed
+                .iter()
+                .position(|listed| listed == it)
+                .unwrap_or(usize::MAX);
+            (
+                Some(it) == alias.as_ref(),
+                self.own_node() != Some(it),
+                place,
+                fork::random(),
+            )
+        });
+        found.into_iter().chain(all).collect()
+    }
+
     /// Returns the address of the leader that has replaced the silent one, if the new leader itself confirms that it leads.
-    /// Asks the local node if there is one, and otherwise each configured address in turn. Gives up when `wanted` returns false.
+    /// Gives up when `wanted` returns false.
     fn ask_for_successor(&self, silent: &SilentLeader, wanted: &dyn Fn() -> bool, deadline: Instant) -> Option<String> {
         let address = silent.address.as_str();
-        let mut informants: Vec<String> = match &self.dialer.local {
-            Some(local) if local.is_in_process() => vec![local.address().to_owned()],
-            // The process of a shared node may be suspended.
-            Some(local) => {
-                let peers = local.peers().into_iter().map(|peer| peer.to_string());
-                [local.address().to_owned()].into_iter().chain(peers).collect()
-            }
-            None => self.addresses.iter().map(ToString::to_string).collect(),
-        };
-        // The former holder of the write lock has little time to follow the call that has found the successor.
-        if let Some(found) = self.probes.recent_successor(address).filter(|it| it.is_later) {
-            informants.insert(0, found.address);
+        let in_process = self
+            .dialer
+            .local
+            .as_ref()
+            .filter(|it| it.is_in_process())
+            .map(|it| it.address());
+        if in_process == Some(address) {
+            return None;
         }
         // A member that is down must not delay the first questions, and a distant one needs time for several round trips.
         let patience = (silent.waited / 2).clamp(limits::QUICK, limits::PROBE);
@@ -423,31 +463,43 @@ impl Connector {
         if self.host_node().is_some_and(|it| it.address == address) && matches!(ask(address), Ok(Answer::Leads(_))) {
             return None;
         }
-        for informant in informants.iter().filter(|informant| *informant != address) {
-            if !wanted() {
+        let mut is_still_named = false;
+        for informant in self.informants(address) {
+            // Most waits are for a lock or a long statement, and must not cost a connection to each member.
+            if !wanted() || (is_still_named && !self.dialer.contacts.lists(&informant)) {
                 return None;
             }
-            match ask(informant) {
-                Ok(Answer::Leads(conn)) => {
-                    if succeeds(conn) {
-                        return Some(informant.clone());
-                    }
-                }
+            let answer = match ask(&informant) {
                 // A node that was cut off may name one that led before.
-                Ok(Answer::Follows(_, leader)) if leader != address => {
-                    if let Ok(Answer::Leads(conn)) = ask(&leader)
-                        && succeeds(conn)
-                    {
-                        return Some(leader);
+                Ok(Answer::Follows(_, leader)) if leader != address => ask(&leader),
+                // A voter on this host hears of an election without being asked over the network.
+                Ok(Answer::Follows(..)) if self.own_node() == Some(&informant) => return None,
+                // It takes part in one. If that lasts, it may be cut off, or have missed its demotion.
+                Ok(Answer::Unknown(mut conn)) if in_process == Some(&informant) && silent.waited < limits::PROBE => {
+                    if votes(&mut conn, &informant, deadline.min(Instant::now() + patience)) {
+                        return None;
+                    }
+                    continue;
+                }
+                answer => answer,
+            };
+            match answer {
+                Ok(Answer::Leads(found)) if found.address != address => {
+                    if succeeds(found.conn) {
+                        return Some(found.address);
                     }
                 }
-                // The host's node hears of an election without being asked over the network.
-                Ok(Answer::Follows(..)) if self.host_node().is_some_and(|it| it.address == *informant) => return None,
+                Ok(Answer::Follows(_, leader)) => is_still_named |= leader == address,
                 Ok(_) | Err(_) => {}
             }
         }
         None
     }
+}
+
+/// Returns true if the connected node lists the one at `address` as a voter. Only voters name a leader.
+fn votes(conn: &mut Conn, address: &str, deadline: Instant) -> bool {
+    members(conn, deadline).is_ok_and(|all| all.iter().any(|it| it.address == address && it.role == Role::Voter))
 }
 
 /// Returns false if `leader` is of the term `earlier` or one before it, and so has only not noticed its own replacement.

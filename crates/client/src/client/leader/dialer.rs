@@ -3,9 +3,11 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::client::connection::Conn;
 use crate::client::connection::cluster_id::ClusterId;
 use crate::client::connection::interrupt::WakeSlot;
+use crate::client::connection::{Conn, before_fallback};
+use crate::client::leader::contacts::Contacts;
+use crate::client::leader::introduction::introduce;
 use crate::client::leader::read_index::ReadIndex;
 use crate::error::{Error, Kind, Result};
 use crate::limits;
@@ -47,6 +49,7 @@ pub trait Local: Send + Sync {
 #[derive(Clone)]
 pub struct Dialer {
     pub(super) local: Option<Arc<dyn Local>>,
+    pub(super) contacts: Arc<Contacts>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) tls: Option<Arc<Tls>>,
     /// The default interrupt handle for blocking operations on the opened connections.
@@ -58,7 +61,28 @@ impl Dialer {
         &self.call
     }
 
+    /// Connects to the node at `address`, through its alias if it has one.
     pub fn dial(&self, address: &str, deadline: Instant) -> Result<Conn> {
+        if let Some((alias, member)) = self.contacts.alias_of(address) {
+            // A load balancer or a new tunnel may lead to another node this time.
+            let limit = before_fallback(deadline);
+            let reached = self.dial_directly(&alias, limit).and_then(|mut conn| {
+                let occupant = introduce(&mut conn, limit)?.occupant();
+                Ok((conn, occupant))
+            });
+            match reached {
+                Ok((conn, occupant)) if occupant == Some(member) => return Ok(conn),
+                Ok((_, occupant)) => self.contacts.note_occupant(&alias, occupant),
+                Err(_) => {
+                    let forget = |_: &Conn| self.contacts.note_occupant(&alias, None);
+                    return self.dial_directly(address, deadline).inspect(forget);
+                }
+            }
+        }
+        self.dial_directly(address, deadline)
+    }
+
+    fn dial_directly(&self, address: &str, deadline: Instant) -> Result<Conn> {
         let stream = match &self.local {
             Some(local) if local.address() == address && local.is_in_process() => local.dial()?,
             _ => Stream::connect(&Address::parse_peer(address, "address")?, self.tls.as_deref(), deadline)?,

@@ -4,13 +4,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::client::connection::interrupt::WakeSlot;
-use crate::client::connection::queries::members;
+use crate::client::connection::queries::{Member, members};
 use crate::client::connection::{Broken, Conn};
 use crate::client::leader::cluster_choice::ClusterChoice;
+use crate::client::leader::contacts::{Roster, belongs};
 use crate::client::leader::dialer::Dialer;
-use crate::client::leader::survey::{Introduction, introduce};
+use crate::client::leader::introduction::{Introduction, introduce};
 use crate::error::{Error, Result};
 use crate::wire::Request;
+
+pub(super) const FOREIGN: &str =
+    "belongs to another cluster than the nodes that named it; name its address if that cluster is meant";
 
 /// The fields of a session's OPEN request.
 pub struct Opening {
@@ -29,9 +33,20 @@ impl Opening {
     }
 }
 
+/// A leader that was found.
+pub struct Found {
+    pub conn: Conn,
+    /// The advertised address, also if `conn` goes through an alias.
+    pub address: String,
+    pub(super) roster: Option<Roster>,
+    /// True if the leader's address came only from other nodes' member lists. The caller must not cache that address, because
+    /// only this connection was verified to reach the right cluster.
+    pub(super) hearsay: bool,
+}
+
 /// A node's response to a LEADER request, together with the connection to that node.
 pub enum Answer {
-    Leads(Conn),
+    Leads(Found),
     Follows(Conn, String),
     Unknown(Conn),
 }
@@ -73,16 +88,58 @@ impl Inquirer {
     /// Like `ask`, but uses the existing connection `conn` to the node at `address`.
     pub(super) fn ask_on(&self, mut conn: Conn, address: &str, deadline: Instant) -> Result<Answer> {
         let node = introduce(&mut conn, deadline)?;
+        let contacts = &self.dialer.contacts;
+        let is_listed = contacts.is_client && contacts.lists(address);
+        if is_listed {
+            contacts.note_occupant(address, node.occupant());
+        }
         self.choice.check_node(&node)?;
+        if self.needs_proof(address) && node.identity.as_ref().is_some_and(|it| !contacts.admits(address, it)) {
+            return Err(Error::internal(FOREIGN));
+        }
         match &node.leader {
             None => Ok(Answer::Unknown(conn)),
-            Some(leader) if leader == address => {
-                self.choice
-                    .check_leader(&self.dialer, &mut conn, address, &node, deadline)?;
-                self.check_ours(conn, address, &node, deadline).map(Answer::Leads)
+            Some(leader) if leader == address || (is_listed && node.claims_to_lead) => {
+                self.accept(conn, leader, &node, deadline).map(Answer::Leads)
             }
             Some(leader) => Ok(Answer::Follows(conn, leader.clone())),
         }
+    }
+
+    /// Returns true if the user has named neither `address` nor a cluster id. Another cluster may have taken such an address.
+    fn needs_proof(&self, address: &str) -> bool {
+        self.dialer.contacts.is_client && !self.dialer.contacts.lists(address) && self.choice.pinned.is_none()
+    }
+
+    /// Checks the cluster of the leader that advertises `address`.
+    fn accept(&self, mut conn: Conn, address: &str, node: &Introduction, deadline: Instant) -> Result<Found> {
+        let contacts = &self.dialer.contacts;
+        // A leader without a cluster id, such as go-dqlite in a mixed cluster, has only its members to show.
+        let expected = contacts
+            .roster()
+            .filter(|_| node.identity.is_none() && self.needs_proof(address));
+        let needs_members = match &self.dialer.local {
+            Some(local) => local.address() != address,
+            None => node.identity.is_some() || self.choice.pinned.is_some() || expected.is_some(),
+        };
+        let members = match needs_members {
+            true => members(&mut conn, deadline)?,
+            false => Vec::new(),
+        };
+        let has_listed_member = members.iter().any(|it| contacts.lists(&it.address));
+        if expected.is_some_and(|it| !has_listed_member && !belongs(address, &members, &it.members)) {
+            return Err(Error::internal(FOREIGN));
+        }
+        self.choice
+            .check_leader(&self.dialer, &members, address, node, deadline)?;
+        self.check_ours(&members, address, node)?;
+        let cluster = node.cluster_id().filter(|_| contacts.is_client);
+        Ok(Found {
+            conn,
+            address: address.to_owned(),
+            roster: cluster.map(|cluster| Roster { cluster, members }),
+            hearsay: false,
+        })
     }
 
     /// Fails if the leader at `address` belongs to a different cluster than the local node, so that no write goes to the wrong
@@ -90,7 +147,7 @@ impl Inquirer {
     ///
     /// The leader's member list must contain the local node. It must also contain another member of the local node's cluster. The
     /// reason is that the local node may have lost its data and created a new cluster, while its old leader still lists it.
-    fn check_ours(&self, mut leader: Conn, address: &str, node: &Introduction, deadline: Instant) -> Result<Conn> {
+    fn check_ours(&self, its_members: &[Member], address: &str, node: &Introduction) -> Result<()> {
         // Any node may have taken the port of a shared node between two of its processes.
         let shared = self
             .dialer
@@ -104,7 +161,6 @@ impl Inquirer {
             return Err(Error::internal("leads another cluster than that of the data directory"));
         }
         if let Some(local) = self.dialer.local.as_ref().filter(|local| local.address() != address) {
-            let its_members = members(&mut leader, deadline)?;
             let lists = |address: &str| its_members.iter().any(|member| member.address == address);
             let known = local.members();
             let is_known = lists(local.address()) && known.iter().any(|member| lists(&member.to_string()));
@@ -116,6 +172,6 @@ impl Inquirer {
                 )));
             }
         }
-        Ok(leader)
+        Ok(())
     }
 }

@@ -2,9 +2,11 @@
 
 pub(super) mod cluster_choice;
 pub(super) mod connector;
+mod contacts;
 pub(super) mod dialer;
 mod host_node;
 pub(super) mod inquirer;
+pub(super) mod introduction;
 mod probes;
 pub(super) mod read_index;
 pub(super) mod search;

@@ -2,16 +2,11 @@
 //! lock, and each question costs a thread and a new connection to each other member.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::fork::PerProcess;
 use crate::limits;
-use crate::net::Address;
-
-static BY_ADDRESSES: PerProcess<Mutex<HashMap<Vec<Address>, Weak<Probes>>>> = PerProcess::new();
 
 /// The recent questions, by the address of the silent leader. Calls that wait for a lock on the new leader thus do not take the
 /// turn of a call that still waits for the old one.
@@ -41,22 +36,6 @@ impl Question {
 }
 
 impl Probes {
-    /// Returns the state of all connectors with these addresses, because each session of a pool has its own connector.
-    pub(super) fn shared(addresses: &[Address]) -> Arc<Self> {
-        // A node's connector has no addresses, and the node's sessions share that connector.
-        if addresses.is_empty() {
-            return Arc::default();
-        }
-        let mut all = BY_ADDRESSES.get().lock();
-        if let Some(probes) = all.get(addresses).and_then(Weak::upgrade) {
-            return probes;
-        }
-        all.retain(|_, probes| probes.strong_count() > 0);
-        let probes = Arc::default();
-        all.insert(addresses.to_vec(), Arc::downgrade(&probes));
-        probes
-    }
-
     /// Implements `FindSuccessor::begin_probe`. Once a successor is found, each call confirms it with its own term and credentials.
     pub(super) fn begin(&self, leader: &str, interval: Duration) -> bool {
         let mut questions = self.0.lock();
@@ -93,19 +72,8 @@ impl Probes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::fake::parsed;
 
     const HOUR: Duration = Duration::from_secs(3600);
-
-    #[test]
-    fn connectors_share_questions_only_with_equal_addresses() {
-        let of = |address: &str| Probes::shared(&parsed(&[address.to_owned()]));
-        let (first, of_node) = (of("127.0.0.1:1"), Probes::shared(&[]));
-        assert!(first.begin("a", HOUR) && of_node.begin("a", HOUR));
-        assert!(!of("127.0.0.1:1").begin("a", HOUR));
-        assert!(of("127.0.0.1:2").begin("a", HOUR));
-        assert!(Probes::shared(&[]).begin("a", HOUR));
-    }
 
     #[test]
     fn each_leader_has_its_own_question() {

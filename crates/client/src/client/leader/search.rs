@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 use crate::client::connection::Conn;
 use crate::client::connection::interrupt::{Wake, WakeSlot};
 use crate::client::connection::queries::{Member, members};
-use crate::client::leader::inquirer::{Answer, Inquirer};
+use crate::client::leader::contacts::{belongs, is_same};
+use crate::client::leader::inquirer::{Answer, FOREIGN, Found, Inquirer};
 use crate::error::{Error, Kind, Result};
 use crate::fork;
 use crate::limits;
@@ -24,6 +25,9 @@ use crate::wire::Role;
 /// election is noticed quickly and a long one causes little traffic.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(10);
 const LONGEST_PAUSE: Duration = Duration::from_millis(250);
+
+/// How much later than the listed nodes the remembered members are asked. Usually that saves their connections.
+const HEAD_START: Duration = Duration::from_millis(25);
 
 /// The maximum number of addresses that one search asks. It bounds the work that a faulty node's member list can cause.
 const MOST_CANDIDATES: usize = 100;
@@ -43,15 +47,6 @@ pub(super) struct Search<'a> {
     reply: Sender<News>,
     /// Tells threads that finish late that the search has ended.
     over: Arc<AtomicBool>,
-}
-
-/// A leader that was found.
-pub(super) struct Found {
-    pub conn: Conn,
-    pub address: String,
-    /// True if the leader's address came only from other nodes' member lists. The caller must not cache that address, because
-    /// only this connection was verified to reach the right cluster.
-    pub(super) hearsay: bool,
 }
 
 struct Candidate {
@@ -76,7 +71,7 @@ enum News {
 
 struct Reply {
     from: usize,
-    said: std::result::Result<Conn, Denial>,
+    said: std::result::Result<Found, Denial>,
 }
 
 /// The result of asking a node that was not accepted as the leader. Holds the reason, and what the node said about its leader and
@@ -107,6 +102,11 @@ impl<'a> Search<'a> {
             over: Arc::default(),
         };
         search.add(addresses, false);
+        let given = search.candidates.len();
+        search.add(inquirer.dialer.contacts.members(), false);
+        for remembered in &mut search.candidates[given..] {
+            remembered.due = Some(search.began + HEAD_START);
+        }
         search
     }
 
@@ -123,15 +123,19 @@ impl<'a> Search<'a> {
             let reply = match self.replies.recv_timeout(wait) {
                 Ok(News::Reply(reply)) => *reply,
                 Ok(News::GivenUp) => {
-                    waiting.check()?;
+                    // A caller that cancels at a deadline of its own needs the reasons too.
+                    waiting.check().map_err(|error| match error.kind() {
+                        Kind::Interrupted => error.with(self.no_leader(Kind::Interrupted).message()),
+                        _ => error,
+                    })?;
                     continue;
                 }
                 Err(_) => continue,
             };
             match reply.said {
-                Ok(conn) => {
-                    let Candidate { address, hearsay, .. } = self.candidates.swap_remove(reply.from);
-                    return Ok(Found { conn, address, hearsay });
+                Ok(found) => {
+                    let hearsay = self.candidates[reply.from].hearsay;
+                    return Ok(Found { hearsay, ..found });
                 }
                 Err(denial) if denial.why.kind() == Kind::Shutdown => {
                     self.note(reply.from, denial);
@@ -294,6 +298,9 @@ impl<'a> Search<'a> {
                 format!("a node is full{votes}; tried {}. {advice}", tried.join("; ")),
             );
         }
+        if kind == Kind::Interrupted {
+            return Error::new(kind, format!("tried {}{votes}", tried.join("; ")));
+        }
         if kind == Kind::Invalid {
             return Error::invalid(format!(
                 "no connection is possible with these settings; tried {}. Check the certificate, the key and the trusted \
@@ -364,7 +371,7 @@ fn question(
     listed_with: Option<&[Member]>,
     over: &AtomicBool,
     deadline: Instant,
-) -> std::result::Result<Conn, Denial> {
+) -> std::result::Result<Found, Denial> {
     let limit = deadline.min(Instant::now() + inquirer.patience);
     let answer = match conn.map(|conn| inquirer.ask_on(conn, address, limit)) {
         Some(Err(error)) if error.kind() != Kind::Timeout => inquirer.ask(address, inquirer.patience, deadline),
@@ -372,10 +379,10 @@ fn question(
         None => inquirer.ask(address, inquirer.patience, deadline),
     };
     let (mut conn, leads, leader) = match answer {
-        Ok(Answer::Leads(conn)) if listed_with.is_none() => return Ok(conn),
-        Ok(Answer::Leads(conn)) => (conn, true, None),
-        Ok(Answer::Follows(conn, leader)) => (conn, false, Some(leader)),
-        Ok(Answer::Unknown(conn)) => (conn, false, None),
+        Ok(Answer::Leads(found)) if listed_with.is_none() => return Ok(found),
+        Ok(Answer::Leads(found)) => (found.conn, Some((found.address, found.roster)), None),
+        Ok(Answer::Follows(conn, leader)) => (conn, None, Some(leader)),
+        Ok(Answer::Unknown(conn)) => (conn, None, None),
         Err(why) => {
             let expects_tls = inquirer.dialer.expects_tls(address, &why, deadline);
             return Err(Denial {
@@ -388,15 +395,24 @@ fn question(
     let asked = (!over.load(Ordering::Relaxed)).then(|| members(&mut conn, limit).ok());
     let known = asked.flatten();
     let alien = matches!((listed_with, &known), (Some(cluster), Some(list)) if !belongs(address, list, cluster));
-    if leads && known.is_some() && !alien {
-        return Ok(conn);
+    let is_leader = leads.is_some();
+    if let Some((address, roster)) = leads.filter(|_| known.is_some() && !alien) {
+        return Ok(Found {
+            conn,
+            address,
+            roster,
+            hearsay: true,
+        });
     }
     let has_vote = |list: &Vec<Member>| list.iter().any(|it| it.address == address && it.role == Role::Voter);
     let why = match (&leader, &known) {
-        _ if alien => "belongs to another cluster than the nodes that named it: none of their other members is in its \
-                       list; name its address if that cluster is meant"
-            .to_owned(),
-        _ if leads => "leads, and does not say whom".to_owned(),
+        _ if alien => FOREIGN.to_owned(),
+        _ if is_leader => "leads, and does not say whom".to_owned(),
+        (Some(leader), Some(list)) if list.iter().all(|it| it.address != address) => {
+            format!(
+                "says {leader} leads, so this client must reach that address, or list a port that is forwarded to it"
+            )
+        }
         (Some(leader), _) => format!("says {leader} leads"),
         (None, Some(list)) if list.is_empty() => {
             "knows neither leader nor members, like a node that waits to be added".to_owned()
@@ -411,22 +427,6 @@ fn question(
         members: (!alien).then(|| known.unwrap_or_default()),
         conn: Some(Box::new(conn)),
     })
-}
-
-/// Returns true if the node at `address` may belong to the cluster whose members are `cluster`. `list` is the node's own member
-/// list. It must be empty, or have a member in common with `cluster`. The node itself does not count as a common member, because
-/// it appears in both lists even if it has lost its data and created a new cluster.
-fn belongs(address: &str, list: &[Member], cluster: &[Member]) -> bool {
-    let others = |member: &&Member| member.address != address;
-    list.is_empty()
-        || list
-            .iter()
-            .filter(others)
-            .any(|member| cluster.iter().any(|it| is_same(it, member)))
-}
-
-fn is_same(one: &Member, other: &Member) -> bool {
-    one.id == other.id && one.address == other.address
 }
 
 /// Returns how long to wait before asking a node again who the leader is. The pause is randomised, so that clients do not all

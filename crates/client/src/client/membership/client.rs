@@ -9,7 +9,7 @@ use crate::client::connection::interrupt::WakeSlot;
 use crate::client::connection::queries::unexpected;
 use crate::client::connection::queries::{Member, members};
 use crate::client::leader::connector::Connector;
-use crate::client::leader::survey::introduce;
+use crate::client::leader::introduction::introduce;
 use crate::client::membership::change;
 use crate::client::membership::probe::{Metadata, describe, probe};
 use crate::client::membership::role_changes;
@@ -35,8 +35,9 @@ pub struct Client {
 }
 
 impl Client {
+    /// Creates the client with which a node joins a cluster or changes its address.
     pub fn new(addresses: Vec<Address>) -> Self {
-        Self::with(Connector::new(None, addresses))
+        Self::with(Connector::new(None, addresses).for_member())
     }
 
     pub fn with(connector: Connector) -> Self {

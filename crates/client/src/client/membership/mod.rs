@@ -2,6 +2,7 @@
 
 pub(super) mod change;
 pub(super) mod client;
+pub(super) mod leader_watch;
 pub(super) mod probe;
 pub(super) mod release;
 pub(super) mod role_changes;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use crate::client::connection::queries::{Member, members, unexpected};
 use crate::client::connection::{Broken, Conn};
 use crate::client::leader::dialer::Dialer;
-use crate::client::leader::survey::introduce;
+use crate::client::leader::introduction::introduce;
 use crate::client::membership::client::Client;
 use crate::error::{Error, Kind, Result};
 use crate::sys;

@@ -5,7 +5,7 @@ use std::time::Instant;
 use crate::client::connection::cluster_id::{ClusterId, Identity};
 use crate::client::connection::queries::{text, unexpected};
 use crate::client::connection::{Broken, Conn};
-use crate::client::leader::survey::introduce;
+use crate::client::leader::introduction::introduce;
 use crate::client::membership::client::Client;
 use crate::client::membership::probe::{Metadata, describe};
 use crate::error::{Error, Kind, Result};

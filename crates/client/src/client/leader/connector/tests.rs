@@ -198,9 +198,30 @@ fn a_successor_that_another_session_has_found_is_asked_first() {
         term: None,
         waited: NEVER,
     };
-    finder.probes.note_successor(&silent.address, &fake.addresses[2], true);
+    finder
+        .dialer
+        .contacts
+        .probes()
+        .note_successor(&silent.address, &fake.addresses[2], true);
     assert_eq!(other.successor(&silent, &|| true, soon()).unwrap(), fake.address(3));
     assert_eq!(fake.world().asked.keys().collect::<Vec<_>>(), [&3]);
+}
+
+#[test]
+fn a_node_without_a_vote_asks_one_voter_for_the_successor() {
+    for id in [4, 5] {
+        let fake = Fake::new("VVVSP");
+        let silent = SilentLeader {
+            address: fake.addresses[0].clone(),
+            term: None,
+            waited: NEVER,
+        };
+        let connector = at(&fake, id, false);
+        assert_eq!(connector.successor(&silent, &|| true, soon()), None);
+        assert_eq!([1, 2, 3].map(|id| fake.world().asked(id)).iter().sum::<u32>(), 1);
+        fake.world().leader = 2;
+        assert_eq!(connector.successor(&silent, &|| true, soon()).unwrap(), fake.address(2));
+    }
 }
 
 #[test]
