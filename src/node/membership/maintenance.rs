@@ -9,7 +9,6 @@ use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::log;
 use crate::metrics::Metrics;
-use crate::net::Address;
 use crate::node::directory::doubt;
 use crate::node::directory::files::{self, Entry, entry};
 use crate::node::instance::Instance;
@@ -138,12 +137,11 @@ impl Maintenance {
     /// Returns true if the cluster is stable. The background thread can then sleep until dqlite reports a change.
     ///
     /// Among other things, the cluster must have a leader and need no role changes. Every configured address must also belong to
-    /// a member, because a configured node that is not a member may have formed a separate cluster.
+    /// a present or former member, because any other configured node may have formed a separate cluster.
     fn is_at_rest(&self, node: &Instance, status: &Status) -> bool {
-        let is_member = |address: &Address| self.members.iter().any(|it| it.address == address.to_string());
         status.leader != 0
             && self.configuration == Some(status.configuration)
-            && node.config().cluster.iter().all(is_member)
+            && self.split_detector.strangers(node, &self.members).is_empty()
             && !(status.leads && self.roles_may_change(node))
             && !node.background().waits_for_vote()
             && !self.checks.is_urgent(node)

@@ -16,6 +16,7 @@
 //! Members of the older cluster still have the founder's address in their member list. So the first condition does not hold for
 //! them while the founder leads the newer cluster. The detection also works with go-dqlite nodes.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -84,6 +85,8 @@ pub(crate) struct SplitDetector {
     /// members.
     turn: usize,
     seen: Option<Seen>,
+    /// The addresses of all members since this node's start. A member that was removed holds no older cluster, and is not asked.
+    members: HashSet<String>,
 }
 
 /// An observation of another cluster's leader.
@@ -107,6 +110,7 @@ impl SplitDetector {
         own: &[Member],
         slot: &Arc<WakeSlot>,
     ) -> Option<Error> {
+        self.members.extend(own.iter().map(|member| member.address.clone()));
         if node.callbacks().identity().get().is_some_and(|it| it.is_recovered()) {
             self.warn_of_old_members(node, status, own, slot);
             return None;
@@ -173,11 +177,17 @@ impl SplitDetector {
         None
     }
 
-    /// Returns the next configured address that does not belong to a member, in round-robin order. `own` lists the members of
-    /// this node's cluster.
-    fn next_stranger(&mut self, node: &Instance, own: &[Member]) -> Option<String> {
+    /// Returns the configured addresses that belong to no present or former member. `own` lists the present ones.
+    pub(crate) fn strangers(&self, node: &Instance, own: &[Member]) -> Vec<String> {
         let listed = node.config().cluster.iter().map(ToString::to_string);
-        let strangers: Vec<String> = listed.filter(|listed| !lists(own, listed)).collect();
+        listed
+            .filter(|it| !lists(own, it) && !self.members.contains(it))
+            .collect()
+    }
+
+    /// Returns the next of those addresses, in round-robin order.
+    fn next_stranger(&mut self, node: &Instance, own: &[Member]) -> Option<String> {
+        let strangers = self.strangers(node, own);
         self.turn = (self.turn + 1) % strangers.len().max(1);
         strangers.into_iter().nth(self.turn)
     }
