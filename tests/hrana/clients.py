@@ -21,7 +21,7 @@ class Project:
     """A folder with the programs of `programs` and their packages. The variables URL and TOKEN name its database."""
 
     def __init__(self, folder, url, token, authority=None):
-        need("node", INSTALLED / "package-lock.json", INSTALLED / "python/libsql")
+        need("node", INSTALLED / "node_modules/kysely", INSTALLED / "python/sqlalchemy_libsql")
         self.folder = shutil.copytree(HERE / "programs", folder)
         (folder / "node_modules").symlink_to(INSTALLED / "node_modules")
         variables = {"URL": url, "TOKEN": token, "HOME": folder, "TMPDIR": folder, "PYTHONPATH": INSTALLED / "python"}

@@ -67,6 +67,17 @@ def test_the_same_with_https(own_member, program, tmp_path):
     Project(tmp_path / "project", f"libsql://{own_member.sql}", own_member.cluster.token(), certificate).run(program)
 
 
+@pytest.mark.parametrize("program", ["rebuild.py", "rebuild.mjs"], ids=["alembic", "kysely"])
+def test_a_rebuilt_table_keeps_its_children(project, client, program):
+    client.sql("CREATE TABLE authors(id INTEGER PRIMARY KEY, name TEXT)")
+    client.sql("CREATE TABLE books(author REFERENCES authors ON DELETE CASCADE)")
+    client.ok(sequence("INSERT INTO authors VALUES (1, 'a'), (2, 'b'); INSERT INTO books VALUES (1), (2)"))
+    project.run(program)
+    assert client.sql(IS_NAME_REQUIRED) == [(1,)]
+    client.sql("DELETE FROM authors WHERE id = 1")
+    assert client.sql("SELECT * FROM books") == [(2,)]
+
+
 @pytest.mark.long
 def test_drizzle_migrates_a_table_and_keeps_its_children(project, client):
     project.run(KIT, "generate")
@@ -92,3 +103,12 @@ def test_a_push_of_drizzle_deletes_no_children(project, client, dialect):
     assert client.sql("SELECT * FROM books") == [(1, 1), (2, 1)]
     assert {"sqlite": "foreign keys would stay enforced", "turso": "syntax error"}[dialect] in printed
     assert client.sql("SELECT sql FROM sqlite_schema") == schema
+    if dialect == "sqlite":
+        assert "drizzle-kit" in re.search("foreign keys would stay enforced.*", printed)[0]
+        project.run(KIT, "pull")
+        (first,) = project.folder.glob("drizzle/0000_*.sql")
+        first.write_text("")
+        project.run(KIT, "generate")
+        project.run(KIT, "migrate")
+        assert client.sql(IS_NAME_REQUIRED) == [(1,)]
+        assert client.sql("SELECT * FROM books") == [(1, 1), (2, 1)]
