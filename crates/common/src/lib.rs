@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 pub mod aliases;
+pub mod destination;
 pub mod directory;
 pub mod lease;
 pub mod marker;

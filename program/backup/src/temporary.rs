@@ -2,11 +2,13 @@
 
 use std::env;
 use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_base::terminal;
+use dqlitepy_common::destination;
 use tempfile::{NamedTempFile, TempPath};
 
 /// The beginning of the names of temporary files.
@@ -80,17 +82,20 @@ impl TemporaryFile {
     }
 
     pub fn inside(folder: &Path) -> Result<Self> {
-        let failed = |reason: &str| {
+        Self::create(folder).map_err(|error| {
             Failure::new(format!(
-                "cannot create a temporary file in {}: {reason}",
+                "cannot create a temporary file in {}: {error}",
                 folder.display()
             ))
-        };
-        let file = NamedTempFile::with_prefix_in(PREFIX, folder).map_err(|error| failed(&error.kind().to_string()))?;
+        })
+    }
+
+    fn create(folder: &Path) -> io::Result<Self> {
+        let file = NamedTempFile::with_prefix_in(PREFIX, folder).map_err(|error| error.kind())?;
         let path = file
             .path()
             .to_str()
-            .ok_or_else(|| failed("its name is not UTF-8"))?
+            .ok_or_else(|| io::Error::other("its name is not UTF-8"))?
             .to_owned();
         terminal::remember(PathBuf::from(&path));
         Ok(Self {
@@ -136,7 +141,11 @@ impl TemporaryFile {
 
     /// Creates a file in the folder of `path`.
     pub fn beside(path: &str) -> Result<Self> {
-        let folder = Path::new(path).parent().filter(|folder| !folder.as_os_str().is_empty());
-        Self::inside(folder.unwrap_or(Path::new(".")))
+        Self::create(destination::folder(path.as_ref())).map_err(|error| {
+            Failure::new(format!(
+                "cannot write {path}: {}",
+                destination::explain(path.as_ref(), error)
+            ))
+        })
     }
 }

@@ -9,6 +9,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use dqlitepy_base::failure::{Cause, Failure, Result, file_failed};
+use dqlitepy_common::destination;
 use tempfile::NamedTempFile;
 
 use super::authority::{ADMINISTRATOR, CERTIFICATE, CLIENT, KEY, MEMBER, READER};
@@ -124,10 +125,7 @@ pub fn read(path: &Path) -> Result<String> {
 
 /// Replaces the file as a whole, because a node may be reading it.
 pub fn write(path: &Path, text: &str, mode: u32) -> Result<()> {
-    let folder = path
-        .parent()
-        .filter(|it| *it != Path::new(""))
-        .unwrap_or(Path::new("."));
+    let folder = destination::folder(path);
     let replace = || -> io::Result<()> {
         draft(folder, path, text, mode)?.persist(path)?;
         File::open(folder)?.sync_all()
@@ -136,7 +134,9 @@ pub fn write(path: &Path, text: &str, mode: u32) -> Result<()> {
 }
 
 fn draft(folder: &Path, path: &Path, text: &str, mode: u32) -> io::Result<NamedTempFile> {
-    let mut draft = NamedTempFile::new_in(folder)?;
+    // A link is not followed: the user has named only the folder, whose owner could direct root's write to any file.
+    destination::regular_file(path)?;
+    let mut draft = NamedTempFile::new_in(folder).map_err(|error| destination::explain(path, error))?;
     if let Ok(former) = fs::metadata(path) {
         // After sudo the service still has to read it. Other users cannot give a file away.
         let _ = fchown(&draft, Some(former.uid()), Some(former.gid()));

@@ -159,7 +159,8 @@ fn history_file() -> Option<PathBuf> {
     let state = state.or_else(|| env::home_dir().map(|home| home.join(".local/state")))?;
     let dir = state.join("dqlitepy");
     fs::create_dir_all(&dir).ok()?;
-    Some(dir.join("history"))
+    // People link the history to /dev/null, whose permissions the editor would change.
+    dqlitepy_common::destination::regular_file(&dir.join("history")).ok()
 }
 
 /// Ctrl-C accepts the line and marks it as dropped. The editor's own command for this key fails instead, and a failure

@@ -2,10 +2,12 @@
 
 use std::fs::{self, File};
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+use dqlitepy_common::destination;
 
 use crate::db::backup::check::check;
-use crate::db::backup::scratch::{Scratch, create, with_ending};
+use crate::db::backup::scratch::{Scratch, cannot_create, create, with_ending};
 use crate::db::backup::snapshot::Reader;
 use crate::db::backup::{Task, whole_dump};
 use crate::engine::sqlite::{Access, SqliteFile};
@@ -16,34 +18,37 @@ use crate::pages::{PAGE_SIZE, Version, for_file};
 /// a second per GB, and so delay the Raft log writes of a node that uses the same disk.
 const SYNC_STEP: u64 = 8 << 20;
 
-/// Dumps the database and replaces `target` with the dump. The dump must first pass the integrity check that a restore runs.
+/// Dumps the database and replaces `target` with the dump, or the file to which it links. The dump must first pass the integrity
+/// check that a restore runs.
 pub(super) fn dump(task: &mut Task<'_>, target: &Path) -> Result<()> {
+    let target = &resolve(target)?;
     let unchanged = |error: Error| error.with(format!("{} is as it was before", target.display()));
-    let (scratch, file) = begin(target)?;
+    let (scratch, file) = Scratch::beside(target)?;
     receive(task, scratch.path(), file).map_err(unchanged)?;
     let copy = SqliteFile::open(scratch.path(), Access::Own).map_err(unchanged)?;
     task.watch.over(&copy, || check(&copy)).map_err(unchanged)?;
     drop(copy);
-    check_beside(target)?;
-    scratch.rename(target)
+    // Something else may have taken the name meanwhile.
+    scratch.rename(&resolve(target)?)
 }
 
 /// Writes a backup of the database to `target`, which must not exist, before a restore replaces it. The backup is not checked for
 /// corruption, because a restore must be able to replace a damaged database.
 pub(super) fn safety_copy(task: &mut Task<'_>, target: &Path) -> Result<()> {
-    let (scratch, file) = begin(target)?;
+    let (scratch, file) = Scratch::beside(&resolve(target)?)?;
     receive(task, scratch.path(), file)?;
     // Claims the name, because a rename would replace a file that has appeared meanwhile.
     create(target)?;
     scratch.rename(target)
 }
 
-fn begin(target: &Path) -> Result<(Scratch, File)> {
+/// Returns the file that `target` means, unless a dump must not replace it.
+fn resolve(target: &Path) -> Result<PathBuf> {
     if target.file_name().is_none() || target.is_dir() {
         return Err(Error::invalid(format!("{} is no name for a file", target.display())));
     }
-    check_beside(target)?;
-    Scratch::beside(target)
+    let file = destination::regular_file(target).map_err(|error| cannot_create(target, error))?;
+    check_beside(&file).map(|()| file)
 }
 
 fn receive(task: &mut Task<'_>, path: &Path, mut file: File) -> Result<()> {

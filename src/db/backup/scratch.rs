@@ -3,9 +3,12 @@
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
 use std::hash::{BuildHasher, RandomState};
+use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
+
+use dqlitepy_common::destination;
 
 use crate::error::{Error, Result};
 
@@ -22,7 +25,7 @@ impl Scratch {
         // Two containers with one volume may have the same process ids.
         let number = RandomState::new().hash_one(Instant::now());
         let path = neighbour.with_file_name(format!(".dqlitepy-dump-{number:016x}"));
-        let file = create(&path)?;
+        let file = open_new(&path).map_err(|error| cannot_create(neighbour, error))?;
         Ok((Self { path }, file))
     }
 
@@ -37,11 +40,9 @@ impl Scratch {
             .and_then(|file| file.sync_all())
             .and_then(|()| fs::rename(&self.path, target))
             .map_err(failed)?;
-        let dir = match target.parent() {
-            Some(dir) if !dir.as_os_str().is_empty() => dir,
-            _ => Path::new("."),
-        };
-        File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed)
+        File::open(destination::folder(target))
+            .and_then(|dir| dir.sync_all())
+            .map_err(failed)
     }
 }
 
@@ -56,8 +57,19 @@ impl Drop for Scratch {
 
 /// Creates a file that does not exist yet.
 pub(super) fn create(path: &Path) -> Result<File> {
-    let made = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
-    made.map_err(|error| Error::invalid(format!("creating {}: {error}", path.display())))
+    open_new(path).map_err(|error| cannot_create(path, error))
+}
+
+fn open_new(path: &Path) -> io::Result<File> {
+    OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)
+}
+
+pub(super) fn cannot_create(path: &Path, error: io::Error) -> Error {
+    Error::invalid(format!(
+        "creating {}: {}",
+        path.display(),
+        destination::explain(path, error)
+    ))
 }
 
 pub(super) fn with_ending(path: &Path, ending: &str) -> PathBuf {

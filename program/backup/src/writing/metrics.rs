@@ -1,13 +1,14 @@
 //! Records how current the backup is, and writes that in Prometheus' text format.
 
 use std::fs::Permissions;
-use std::io::Write;
+use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_common::destination;
 
 use crate::moment::Moment;
 use crate::temporary::TemporaryFile;
@@ -122,9 +123,14 @@ impl Metrics {
 
 /// Replaces a file atomically. A collector that runs as another user can read it.
 pub fn write_for_collector(path: &str, text: &str) -> Result<()> {
-    let new = TemporaryFile::beside(path)?;
+    let failed = |error| Failure::new(format!("cannot write {path}: {error}"));
+    let target = destination::regular_file(path.as_ref()).map_err(failed)?;
+    let target = target
+        .to_str()
+        .ok_or_else(|| failed(io::Error::other("it links to a name that is not UTF-8")))?;
+    let new = TemporaryFile::beside(target)?;
     let written = new.file().write_all(text.as_bytes());
     let written = written.and_then(|()| new.file().set_permissions(Permissions::from_mode(0o644)));
-    written.map_err(|error| Failure::new(format!("cannot write {path}: {error}")))?;
-    new.keep_as(path, true)
+    written.map_err(failed)?;
+    new.keep_as(target, true)
 }

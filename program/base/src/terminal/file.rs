@@ -2,8 +2,12 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, IsTerminal, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process;
+
+use dqlitepy_common::destination;
 
 use super::interrupt;
 
@@ -16,20 +20,18 @@ pub struct NewFile {
 
 impl NewFile {
     pub fn create(path: &Path) -> io::Result<Self> {
-        // A symbolic link stays one.
-        let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-        let existing = fs::metadata(&path).ok();
-        if existing.as_ref().is_some_and(|found| !found.is_file()) {
-            let file = OpenOptions::new().write(true).open(&path)?;
+        let Some(path) = destination::replaceable(path)? else {
+            let file = open_stream(path)?;
             return Ok(Self {
                 is_terminal: file.is_terminal(),
                 file: BufWriter::new(file),
                 names: None,
             });
-        }
+        };
+        let existing = fs::metadata(&path).ok();
         let name = path.file_name().ok_or(io::ErrorKind::IsADirectory)?;
         let unfinished = path.with_file_name(format!(".{}.{}.part", name.to_string_lossy(), process::id()));
-        let file = OpenOptions::new().write(true).create_new(true).open(&unfinished)?;
+        let file = File::create_new(&unfinished).map_err(|error| destination::explain(&path, error))?;
         interrupt::remember(unfinished.clone());
         let new = Self {
             file: BufWriter::new(file),
@@ -58,6 +60,21 @@ impl NewFile {
         self.names = None;
         Ok(())
     }
+}
+
+/// Shares the descriptor of stdout or stderr if `path` means it. A second position in a redirected file would overwrite output.
+fn open_stream(path: &Path) -> io::Result<File> {
+    let wanted = fs::metadata(path)?;
+    let is_wanted = |file: &File| {
+        file.metadata()
+            .is_ok_and(|it| (it.dev(), it.ino()) == (wanted.dev(), wanted.ino()))
+    };
+    let standard = [io::stdout().as_fd(), io::stderr().as_fd()].map(|it| it.try_clone_to_owned());
+    let shared = standard.into_iter().flatten().map(File::from).find(is_wanted);
+    shared.map_or_else(
+        || OpenOptions::new().write(true).append(wanted.is_file()).open(path),
+        Ok,
+    )
 }
 
 impl Write for NewFile {

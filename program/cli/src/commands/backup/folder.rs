@@ -6,6 +6,7 @@ use std::path::Path;
 
 use dqlitepy_backup::cluster::databases::{self, ask_leader, has_content};
 use dqlitepy_backup::restore::plan::{Choice, Plan};
+use dqlitepy_backup::temporary::TemporaryFile;
 use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_connect::{self as connect, Connection};
 use dqlitepy_folder::protocol::{DEFAULT_DIRECTORY, PLACEHOLDER_SIZE};
@@ -138,6 +139,19 @@ impl<'a> Destination<'a> {
                 "as the new database {path}; a host that has another file there keeps it with the ending .original"
             ),
         })
+    }
+
+    /// Fails if `fill` could not write its safety copy, which would end a restore between two databases.
+    pub(super) fn check_safety_copy(&self, connection: &Connection) -> Result<()> {
+        if let Self::Database { name, .. } = self
+            && let Err(failure) = TemporaryFile::beside(&connect::copy_name(name))
+            && has_content(&connect::open(connection, name, true)?)?
+        {
+            return Err(Failure::new(format!(
+                "nothing was restored, because safety copies go to the working directory: {failure}"
+            )));
+        }
+        Ok(())
     }
 
     /// Puts a SQLite file in place, and returns the name of the safety copy, if one was needed.

@@ -313,6 +313,9 @@ impl Run<'_> {
         if self.options.dry_run {
             return Ok(Vec::new());
         }
+        for destination in &destinations {
+            destination.check_safety_copy(connection)?;
+        }
         let listed = names.join(", ");
         confirm(
             &format!("This overwrites {listed} on all members."),
