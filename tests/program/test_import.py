@@ -114,3 +114,30 @@ def test_a_large_file(db: tuple[str, str], tmp_path: Path) -> None:
     path.write_text("n,text\n" + "".join(f"{n},{'x' * 50}\n" for n in range(100_000)))
     assert run(*db, f".import --csv {path} large").stderr == ""
     assert run(*db, "SELECT count(*), sum(n), max(length(text)) FROM large").stdout == "100000|4999950000|50\n"
+
+
+def test_texts_in_columns_of_numbers_are_reported(db: tuple[str, str], tmp_path: Path) -> None:
+    path = tmp_path / "t.csv"
+    path.write_text('id,amount,day\n1,,2024-01-02\n1,refused,\n2,"1,250.50",\n3,3.5,\n4,$4,\n')
+    done = run(*db, "CREATE TABLE sales(id INT UNIQUE, amount REAL, day DATE)", f".import --csv {path} sales")
+    text, empty = (line for line in done.stderr.splitlines() if "not a number" in line)
+    assert text.startswith(f'{path}:4: "1,250.50" in column "amount"') and "such values: 2." in text
+    assert empty.startswith(f'{path}:2: "" in column "amount"') and "such values: 1." in empty
+
+
+@pytest.mark.parametrize("kind", ["REAL", "bigint", "DECIMAL(10, 2)"])
+def test_the_reported_texts_are_those_of_sqlite(db: tuple[str, str], tmp_path: Path, kind: str) -> None:
+    values = [
+        *"1 +1 -.5 5. 1e3 1E+999 1e . - 0x10 1_000 inf NaN 1,5 5% (3) 007 --1".split(),
+        " 1\t",
+        "1 000",
+        "1\xa0",
+        " ",
+        "9" * 30,
+    ]
+    path, names = tmp_path / "t.csv", [f"c{n}" for n in range(len(values))]
+    path.write_text(",".join(f'"{value}"' for value in values))
+    table = f"CREATE TEMP TABLE n({','.join(f'{name} {kind}' for name in names)})"
+    done = run(*db, table, f".import --csv {path} n", f"SELECT {','.join(f'typeof({name})' for name in names)} FROM n")
+    assert done.returncode == 0, done.stderr
+    assert [f'column "{name}"' in done.stderr for name in names] == [it == "text" for it in done.stdout.strip().split("|")]

@@ -32,10 +32,7 @@ impl Applied {
         let position = |savepoints: &[(String, usize)]| savepoints.iter().rposition(|(known, _)| *known == name());
         match verb.as_str() {
             "ROLLBACK" if !inside => self.end_transaction(),
-            _ if !inside => {
-                self.committed += self.open;
-                self.end_transaction();
-            }
+            _ if !inside => self.commit(),
             "SAVEPOINT" => self.savepoints.push((name(), self.open)),
             "RELEASE" => self.savepoints.truncate(position(&self.savepoints).unwrap_or(0)),
             "ROLLBACK" => {
@@ -50,6 +47,12 @@ impl Applied {
     /// Counts successful statements that change rows inside a transaction.
     pub fn count_changes(&mut self, count: usize) {
         self.open += count;
+    }
+
+    /// Counts the open transaction as applied.
+    pub fn commit(&mut self) {
+        self.committed += self.open;
+        self.end_transaction();
     }
 
     /// Forgets the open transaction.

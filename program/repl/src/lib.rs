@@ -5,6 +5,7 @@
 mod applied;
 pub mod database;
 pub mod dot;
+mod loading;
 pub mod prompt;
 pub mod script;
 pub mod shell;

@@ -4,8 +4,9 @@ use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_base::terminal::{Running, is_interrupted, warn};
 
 use crate::dot::{self, Next};
+use crate::loading::Loading;
 use crate::shell::Shell;
-use crate::sql::{self, Source, Splitter, Statement, only_changes_rows};
+use crate::sql::{self, Dump, Source, Splitter, Statement, only_changes_rows};
 
 /// How deep scripts may read scripts.
 const DEPTH: usize = 25;
@@ -51,7 +52,11 @@ pub fn run_arguments(shell: &mut Shell, arguments: &[String]) -> Result<Flow> {
 pub fn run(shell: &mut Shell, mut source: Source) -> Result<Flow> {
     let name = source.name().to_owned();
     enter(shell, |shell| {
-        Script::new(shell, Some(&name)).run(|| source.read_lines())
+        let dump = Dump::recognize(&mut source)?.filter(|_| !shell.readonly);
+        let mut script = Script::new(shell, Some(&name));
+        let begun = dump.map_or(Ok(()), |dump| script.loading.begin(script.shell, &name, dump));
+        let done = begun.and_then(|()| script.run(|| source.read_lines()));
+        script.loading.end(script.shell).and(done)
     })
 }
 
@@ -98,6 +103,7 @@ struct Script<'a> {
     batch: String,
     batched: Vec<(usize, usize)>,
     warned_of_encoding: bool,
+    loading: Loading,
 }
 
 impl<'a> Script<'a> {
@@ -108,10 +114,11 @@ impl<'a> Script<'a> {
             batch: String::new(),
             batched: Vec::new(),
             warned_of_encoding: false,
+            loading: Loading::default(),
         }
     }
 
-    fn run(mut self, mut read: impl FnMut() -> Result<Option<Vec<u8>>>) -> Result<Flow> {
+    fn run(&mut self, mut read: impl FnMut() -> Result<Option<Vec<u8>>>) -> Result<Flow> {
         let mut splitter = Splitter::default();
         while let Some(lines) = read()? {
             splitter.push(&lines);
@@ -130,6 +137,19 @@ impl<'a> Script<'a> {
     }
 
     fn take(&mut self, statement: Statement) -> Result<Flow> {
+        let line = statement.line;
+        let flow = self.run_or_batch(statement)?;
+        if self.loading.remaining == 1 {
+            self.flush()?;
+            let finished = self.loading.finish(self.shell, self.name.unwrap_or_default());
+            self.loading.end(self.shell)?;
+            finished.or_else(|failure| self.fail(failure, line))?;
+        }
+        self.loading.remaining = self.loading.remaining.saturating_sub(1);
+        Ok(flow)
+    }
+
+    fn run_or_batch(&mut self, statement: Statement) -> Result<Flow> {
         let line = statement.line;
         let is_utf8 = str::from_utf8(&statement.text).is_ok();
         let text = match sql::to_utf8(statement.text) {

@@ -1,11 +1,13 @@
 //! SQL as text: where a statement ends, and files that hold statements.
 
+mod dump;
 mod raw_bytes;
 mod source;
 mod splitter;
 
 use dqlitepy_common::sql::{Class, pieces, unquoted};
 
+pub(crate) use dump::Dump;
 pub(crate) use raw_bytes::to_utf8;
 pub use source::Source;
 pub(crate) use source::{open, protect_line_ends};

@@ -1,8 +1,11 @@
 //! Opens text files, and reads scripts in blocks of whole lines.
 
 use std::borrow::Cow;
+use std::collections::VecDeque;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::os::fd::AsFd;
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use dqlitepy_base::failure::{Failure, Result};
@@ -52,6 +55,8 @@ impl Drop for Output {
     }
 }
 
+type ReadLines<'a> = dyn FnMut() -> Result<Option<Vec<u8>>> + 'a;
+
 /// A script. One in UTF-16 is converted, and a byte order mark is left out.
 pub struct Source {
     name: String,
@@ -59,15 +64,29 @@ pub struct Source {
     /// The beginning of a line whose end has not been read yet.
     partial: Vec<u8>,
     block: Vec<u8>,
+    /// The script's regular file, which can be read twice; None for a pipe.
+    file: Option<File>,
+    /// The results of the reads that `look_ahead` has made on a pipe.
+    held: VecDeque<Option<Vec<u8>>>,
 }
 
 impl Source {
     pub fn open(path: &str) -> Result<Self> {
-        Ok(Self::new(path, open(path)?))
+        let is_file = !path.starts_with('|') && Path::new(path).is_file();
+        let file = is_file.then(|| File::open(path).ok()).flatten();
+        Ok(Self {
+            file,
+            ..Self::new(path, open(path)?)
+        })
     }
 
     pub fn stdin() -> Self {
-        Self::new("stdin", io::stdin())
+        let file = io::stdin().as_fd().try_clone_to_owned().ok().map(File::from);
+        let file = file.filter(|it| it.metadata().is_ok_and(|found| found.is_file()));
+        Self {
+            file,
+            ..Self::new("stdin", io::stdin())
+        }
     }
 
     fn new(name: &str, input: impl Read + 'static) -> Self {
@@ -81,6 +100,8 @@ impl Source {
             reader: Box::new(reader),
             partial: Vec::new(),
             block: vec![0; BLOCK],
+            file: None,
+            held: VecDeque::new(),
         }
     }
 
@@ -88,9 +109,32 @@ impl Source {
         &self.name
     }
 
+    pub(super) fn is_pipe(&self) -> bool {
+        self.file.is_none()
+    }
+
+    /// Lets `examine` read lines, which `read_lines` then returns again. Call it before the first read.
+    pub(super) fn look_ahead<T>(&mut self, examine: impl FnOnce(&mut ReadLines<'_>) -> Result<T>) -> Result<T> {
+        let Some(mut file) = self.file.as_ref() else {
+            let mut held = VecDeque::new();
+            let found = examine(&mut || self.read_lines().inspect(|lines| held.push_back(lines.clone())));
+            self.held = held;
+            return found;
+        };
+        let failed = |error| Failure::new(format!("{}: {error}", self.name));
+        let start = file.stream_position().map_err(failed)?;
+        let mut copy = Self::new(&self.name, file.try_clone().map_err(failed)?);
+        let found = examine(&mut || copy.read_lines());
+        file.seek(SeekFrom::Start(start)).map_err(failed)?;
+        found
+    }
+
     /// Returns the whole lines that have arrived, at least one; None at the end. CR LF becomes LF, also inside a string, as in
     /// sqlite3.
     pub fn read_lines(&mut self) -> Result<Option<Vec<u8>>> {
+        if let Some(lines) = self.held.pop_front() {
+            return Ok(lines);
+        }
         let mut lines = std::mem::take(&mut self.partial);
         loop {
             let before = lines.len();

@@ -5,48 +5,52 @@ use dqlitepy_base::failure::Result;
 use dqlitepy_base::output::quoted_identifier;
 use dqlitepy_base::terminal::{Bar, Unit, warn};
 
+use super::column::{self, Column, Empty};
 use super::header::Layout;
 use super::records::{Record, Records};
 
 /// Bytes of rows that go in one transaction: all of them or none.
 const BATCH: usize = 1 << 20;
-/// The most parameters of one INSERT. One statement per row would take several times as long.
+/// The usual number of parameters of one INSERT. One statement per row would take several times as long.
 const PARAMETERS: usize = 1000;
+/// SQLite's limit.
+const MOST_PARAMETERS: usize = 32_766;
 
 pub(super) struct Inserter<'a> {
     session: &'a Session,
     path: &'a str,
     columns: &'a [Option<String>],
     insert: String,
-    /// The number of columns that receive a value.
-    width: usize,
+    /// The columns that receive a value.
+    pub(super) targets: Vec<Column>,
     /// Rows that are in the table, rows that it refused, and the last line that was dealt with.
     pub(super) kept: u64,
     pub(super) refused: u64,
     pub(super) last_line: u64,
 }
 
-/// A row's first line, and its values: None where the file has no field.
-type Row = (u64, Vec<Option<String>>);
+struct Row {
+    /// The row's first line.
+    line: u64,
+    values: Vec<Option<String>>,
+    /// The positions of the values that become NULL if the table refuses the row.
+    optional: Vec<usize>,
+}
 
 impl<'a> Inserter<'a> {
-    pub(super) fn new(session: &'a Session, path: &'a str, table: &str, layout: &'a Layout) -> Self {
-        let names: Vec<String> = layout
-            .columns
-            .iter()
-            .flatten()
-            .map(|name| quoted_identifier(name))
-            .collect();
-        Self {
+    pub(super) fn new(session: &'a Session, path: &'a str, table: &str, layout: &'a Layout) -> Result<Self> {
+        let targets = column::describe(session, table, &layout.columns)?;
+        let names: Vec<String> = targets.iter().map(|it| quoted_identifier(&it.name)).collect();
+        Ok(Self {
             session,
             path,
             columns: &layout.columns,
             insert: format!("INSERT INTO {}({}) VALUES", quoted_identifier(table), names.join(",")),
-            width: names.len(),
+            targets,
             kept: 0,
             refused: 0,
             last_line: layout.skip,
-        }
+        })
     }
 
     /// `size` is that of the file, for the progress bar.
@@ -59,8 +63,8 @@ impl<'a> Inserter<'a> {
                 continue;
             }
             // Empty fields count too, because they take memory.
-            bytes += record.fields.iter().map(String::len).sum::<usize>() + self.width + 16;
-            batch.push((record.line, self.row(record)));
+            bytes += record.fields.iter().map(String::len).sum::<usize>() + self.targets.len() + 16;
+            batch.push(self.row(record));
             if bytes >= BATCH {
                 self.write(&std::mem::take(&mut batch), records.lines.number)?;
                 bytes = 0;
@@ -72,7 +76,7 @@ impl<'a> Inserter<'a> {
     }
 
     /// The record's values for the columns.
-    fn row(&self, record: Record) -> Vec<Option<String>> {
+    fn row(&self, record: Record) -> Row {
         let (expected, found) = (self.columns.len(), record.fields.len());
         if found < expected || record.filled() > expected {
             let outcome = if found < expected {
@@ -86,19 +90,33 @@ impl<'a> Inserter<'a> {
             ));
         }
         let mut fields = record.fields.into_iter();
-        let values = self.columns.iter().map(|column| (column, fields.next()));
-        values
-            .filter(|(column, _)| column.is_some())
-            .map(|(_, value)| value)
-            .collect()
+        let fields = self.columns.iter().map(|column| (column, fields.next())).enumerate();
+        let (mut values, mut optional) = (Vec::with_capacity(self.targets.len()), Vec::new());
+        for ((at, (_, mut value)), target) in fields.filter(|(_, (column, _))| column.is_some()).zip(&self.targets) {
+            match target.empty {
+                Empty::Text => {}
+                _ if value.as_deref() != Some("") || record.quoted_empty.contains(&at) => {}
+                Empty::NullIfRefused => optional.push(values.len()),
+                Empty::Null => value = None,
+            }
+            values.push(value);
+        }
+        Row {
+            line: record.line,
+            values,
+            optional,
+        }
     }
 
     /// Inserts the rows of one batch, which end in line `end`.
     fn write(&mut self, rows: &[Row], end: u64) -> Result<()> {
-        let several = (PARAMETERS / self.width).max(1);
+        // SQLite checks references at the end of a statement, so a row may precede a parent of the same statement.
+        let is_tree = self.targets.iter().any(|it| it.refers_to_own_table);
+        let parameters = if is_tree { MOST_PARAMETERS } else { PARAMETERS };
+        let several = (parameters / self.targets.len()).max(1);
         let (most, rest) = rows.split_at(rows.len() - rows.len() % several);
-        self.insert(most, several, rest.first().map_or(end, |next| next.0 - 1))?;
-        self.insert(rest, 1, end)
+        self.insert(most, several, rest.first().map_or(end, |next| next.line - 1))?;
+        self.insert(rest, if is_tree { rest.len() } else { 1 }, end)
     }
 
     /// Inserts the rows, `several` with each statement. If the table refuses one, they are retried one by one to find
@@ -107,17 +125,19 @@ impl<'a> Inserter<'a> {
         if rows.is_empty() {
             return Ok(());
         }
-        let places = format!("({})", vec!["?"; self.width].join(","));
+        let places = format!("({})", vec!["?"; self.targets.len()].join(","));
         let sql = format!("{} {}", self.insert, vec![places.as_str(); several].join(","));
         let mut statement = self.session.prepare(&sql)?;
         for some in rows.chunks(several) {
-            let values: Vec<Option<&str>> = some.iter().flat_map(|row| &row.1).map(Option::as_deref).collect();
+            let values: Vec<Option<&str>> = some.iter().flat_map(|row| &row.values).map(Option::as_deref).collect();
             statement.bind_all(&values)?;
             statement.add_batch()?;
         }
         match statement.run_batch() {
             Ok(_) => {
-                self.kept += rows.len() as u64;
+                for row in rows {
+                    self.note_kept(row.line, &row.values);
+                }
                 self.last_line = end;
                 Ok(())
             }
@@ -128,19 +148,37 @@ impl<'a> Inserter<'a> {
 
     fn insert_each(&mut self, rows: &[Row], sql: &str, end: u64) -> Result<()> {
         let mut statement = self.session.prepare(sql)?;
-        for (n, (line, values)) in rows.iter().enumerate() {
-            statement.bind_all(values)?;
-            match statement.raw_execute() {
-                Ok(_) => self.kept += 1,
+        for (n, row) in rows.iter().enumerate() {
+            let mut values = row.values.clone();
+            statement.bind_all(&values)?;
+            let mut outcome = statement.raw_execute();
+            if !row.optional.is_empty() && outcome.as_ref().is_err_and(is_refusal) {
+                for at in &row.optional {
+                    values[*at] = None;
+                }
+                statement.bind_all(&values)?;
+                outcome = statement.raw_execute();
+            }
+            match outcome {
+                Ok(_) => self.note_kept(row.line, &values),
                 Err(failure) if is_refusal(&failure) => {
                     self.refused += 1;
-                    warn(&format!("{}:{line}: INSERT failed: {failure}", self.path));
+                    warn(&format!("{}:{}: INSERT failed: {failure}", self.path, row.line));
                 }
                 Err(failure) => return Err(failure.into()),
             }
-            self.last_line = rows.get(n + 1).map_or(end, |next| next.0 - 1);
+            self.last_line = rows.get(n + 1).map_or(end, |next| next.line - 1);
         }
         Ok(())
+    }
+
+    fn note_kept(&mut self, line: u64, values: &[Option<String>]) {
+        self.kept += 1;
+        for (column, value) in self.targets.iter_mut().zip(values) {
+            if let Some(value) = value {
+                column.note(line, value);
+            }
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! `.import` loads a file of separated values. It reads the whole file before the first write, so an error of format changes nothing.
 
+mod column;
 mod dialect;
 mod encoding;
 mod header;
@@ -45,8 +46,11 @@ pub(super) fn import(shell: &mut Shell, words: &[String]) -> Result<()> {
         ))?;
     }
     let is_inside = session.in_transaction();
-    let mut inserter = Inserter::new(session, path, table, &layout);
+    let mut inserter = Inserter::new(session, path, table, &layout)?;
     let outcome = Records::open(&input, dialect, layout.skip).and_then(|records| inserter.run(records, input.size));
+    for column in &inserter.targets {
+        column.report(path);
+    }
     let Inserter {
         kept,
         refused,

@@ -1,0 +1,76 @@
+//! Prepares the session for the statements of a dump, and restores it after them.
+
+use dqlitepy::ForeignKeys;
+use dqlitepy_base::failure::Result;
+use dqlitepy_base::terminal::{Running, warn};
+
+use crate::shell::Shell;
+use crate::sql::Dump;
+
+#[derive(Default)]
+pub(crate) struct Loading {
+    /// The number of the dump's statements that have not run yet.
+    pub(crate) remaining: usize,
+    /// The tables whose foreign keys are not checked meanwhile.
+    unchecked: Vec<String>,
+    owns_transaction: bool,
+}
+
+impl Loading {
+    pub(crate) fn begin(&mut self, shell: &mut Shell, name: &str, dump: Dump) -> Result<()> {
+        let _running = Running::session(&shell.session);
+        self.remaining = dump.statements;
+        let needs_transaction = dump.needs_transaction() && !shell.session.in_transaction();
+        if !dump.children.is_empty() && !dump.fills_other_tables {
+            // CREATE TABLE IF NOT EXISTS may name a table that has rows and triggers.
+            let existing =
+                shell.texts("SELECT name FROM sqlite_master UNION ALL SELECT name FROM sqlite_temp_master")?;
+            if !existing.iter().any(|it| dump.tables.contains(&it.to_ascii_lowercase())) {
+                shell.session.set_foreign_keys(ForeignKeys::Off)?;
+                self.unchecked = dump.children;
+            }
+        }
+        if needs_transaction {
+            shell.session.execute_batch("BEGIN IMMEDIATE")?;
+            shell.applied.begin(Some((name.to_owned(), 1)));
+            self.owns_transaction = true;
+        }
+        Ok(())
+    }
+
+    /// Commits the dump's transaction, and reports the rows without a parent.
+    pub(crate) fn finish(&mut self, shell: &mut Shell, name: &str) -> Result<()> {
+        let _running = Running::session(&shell.session);
+        if self.owns_transaction && shell.session.in_transaction() {
+            shell.session.execute_batch("COMMIT")?;
+            shell.applied.commit();
+        }
+        for table in &self.unchecked {
+            let sql = format!(
+                "SELECT count(*) FROM pragma_foreign_key_check('{}')",
+                table.replace('\'', "''")
+            );
+            match shell.texts(&sql).map(|rows| rows.concat()) {
+                Ok(count) if count == "0" => {}
+                Ok(count) => warn(&format!(
+                    "{name}: references of {table} without a parent row: {count}. They were loaded, as in sqlite3; PRAGMA \
+                     foreign_key_check lists them"
+                )),
+                Err(failure) if failure.is_interrupt() => return Err(failure),
+                Err(failure) => warn(&format!(
+                    "{name}: the references of {table} were not checked: {failure}"
+                )),
+            }
+        }
+        Ok(())
+    }
+
+    /// Restores the session, also after an error. A second call does nothing.
+    pub(crate) fn end(&mut self, shell: &Shell) -> Result<()> {
+        let ended = std::mem::take(self);
+        if ended.owns_transaction && shell.session.in_transaction() {
+            let _ = shell.session.execute_batch("ROLLBACK");
+        }
+        Ok(shell.session.set_foreign_keys(ForeignKeys::Default)?)
+    }
+}

@@ -1,0 +1,205 @@
+"""`.read` and `.import` load the exports of databases with foreign keys, and keep those keys for everything else."""
+
+import random
+import sqlite3
+import subprocess
+import uuid
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from support import BUSY, PROGRAM, wait_until
+from support.program import run
+from support.seeds import chosen_seed
+
+pytestmark = pytest.mark.usefixtures("isolated")
+
+PARENT = "CREATE TABLE p(id INTEGER PRIMARY KEY);\nINSERT INTO p VALUES(1);\n"
+CHILD = "CREATE TABLE c(p REFERENCES p ON DELETE CASCADE ON UPDATE CASCADE);\nINSERT INTO c VALUES(1);\n"
+ORPHAN = "INSERT INTO c VALUES(9);\n"
+D1 = "PRAGMA defer_foreign_keys=TRUE;\n"
+PIECES = ["a", "é", " ", ",", ";", "\n", '"', "'", "--", "UPDATE", "COMMIT;", "1"]
+
+
+def new(cluster):
+    return "--create", cluster.list, uuid.uuid4().hex
+
+
+@pytest.fixture
+def db(alone):
+    return new(alone)
+
+
+def quiet(*arguments, **settings):
+    done = run(*arguments, **settings)
+    assert (done.returncode, done.stderr) == (0, "")
+    return done.stdout
+
+
+def read(db, script, *later):
+    Path("script.sql").write_text(script)
+    return run(*db, ".read script.sql", *later)
+
+
+def content(path):
+    with closing(sqlite3.connect(path)) as file:
+        schema = sorted(file.execute("SELECT type, name, sql FROM sqlite_master"))
+        return schema, {it: sorted(map(repr, file.execute(f'SELECT * FROM "{it}"'))) for kind, it, _ in schema if kind == "table"}
+
+
+def random_database(path, pick, for_csv=False):
+    """Returns the tables' names. For CSV, parents come first, values are no blobs, and only references are NULL."""
+    names = pick.sample(["a", "B", "order", "x y", "a.b", "Ünit", "z"], pick.randint(3, 5))
+    types = {name: pick.choice(["INTEGER", "TEXT"]) for name in names}
+    keys = {name: pick.sample(range(1, 99), pick.randint(1, 12)) for name in names}
+    for name in names:
+        keys[name] += [""] * (types[name] == "TEXT" and pick.random() < 0.5 and not for_csv)
+    with closing(sqlite3.connect(path)) as file, file:
+        file.execute("PRAGMA synchronous = OFF")
+        for name in pick.sample(names, len(names)):
+            key = pick.choice(["", " AUTOINCREMENT"]) if types[name] == "INTEGER" else ""
+            columns, constraints = (
+                [f"id {types[name]} PRIMARY KEY{key}", "part INT", "note TEXT", "amount REAL"],
+                ["UNIQUE(id, part)"],
+            )
+            rows = [[it, 1, "".join(pick.choices(PIECES, k=pick.randrange(4))), pick.randint(-999, 999) / 8] for it in keys[name]]
+            for n, parent in enumerate(pick.choices(names[: names.index(name) + 1] if for_csv else names, k=pick.randint(1, 3))):
+                is_required = pick.random() < 0.3
+                columns.append(f"r{n} {types[parent]}{' NOT NULL' * is_required}")
+                own, other = pick.choice([("", ""), ("", "(ID)"), (", part", "(id, part)")])
+                action = pick.choice(["", "ON DELETE CASCADE", "ON UPDATE SET NULL", "DEFERRABLE INITIALLY DEFERRED"])
+                constraints.append(f'FOREIGN KEY(R{n}{own}) REFERENCES "{parent}"{other} {action}')
+                for row in rows:
+                    row.append(pick.choice(keys[parent]) if is_required or pick.random() < 0.6 else None)
+            if not for_csv:
+                pick.choice(rows)[2:4] = pick.randbytes(3), None
+            ending = "" if key else pick.choice(["", " WITHOUT ROWID"])
+            file.execute(f'CREATE TABLE "{name}"({", ".join(columns + constraints)}){ending}')
+            file.executemany(f'INSERT INTO "{name}" VALUES({",".join("?" * len(columns))})', rows)
+        file.execute(f'CREATE INDEX i ON "{names[0]}"(r0)')
+        file.execute(f'CREATE VIEW v AS SELECT id FROM "{names[1]}"')
+        file.execute(f'CREATE TRIGGER t AFTER DELETE ON "{names[0]}" BEGIN DELETE FROM "{names[1]}"; END')
+        assert file.execute("PRAGMA foreign_key_check").fetchall() == []
+    return names
+
+
+def dump(cluster, path, writer):
+    if writer == "python":
+        with closing(sqlite3.connect(path)) as file:
+            return "\n".join(file.iterdump())
+    if writer == "sqlite3":
+        return subprocess.check_output(["sqlite3", path, ".dump"], text=True)
+    text = quiet(*new(cluster), f".restore {path}", ".dump")
+    # D1 writes the same statements, with another PRAGMA and without a transaction.
+    return D1 + text.split("\n", 2)[2].removesuffix("COMMIT;\n") if writer == "d1" else text
+
+
+@pytest.mark.parametrize("writer", ["shell", "python", "d1", pytest.param("sqlite3", marks=pytest.mark.needs("sqlite3"))])
+def test_random_databases_load_equal_from_dumps(alone, writer):
+    for seed in range(chosen_seed(0), chosen_seed(4)):
+        db, path = new(alone), f"{seed}.db"
+        random_database(path, random.Random(seed))
+        Path("dump.sql").write_text(text := dump(alone, path, writer))
+        if seed % 4 == 0:
+            with open("dump.sql") as file:
+                subprocess.run([PROGRAM, *db], stdin=file, check=True, timeout=30 * BUSY)
+        elif seed % 4 == 1:
+            quiet(*db, stdin=text)
+        else:
+            quiet(*db, ".read dump.sql" if seed % 4 == 2 else ".read '|cat dump.sql'")
+        quiet(*db, ".backup copy.db")
+        assert content("copy.db") == content(path), f"seed {seed}"
+
+
+def test_random_databases_load_equal_from_csv(alone):
+    for seed in range(chosen_seed(0), chosen_seed(4)):
+        path = f"{seed}.db"
+        names = random_database(path, random.Random(seed), for_csv=True)
+        exports = [it for n, name in enumerate(names) for it in (f".once {n}.csv", f'SELECT * FROM "{name}"')]
+        quiet(*new(alone), f".restore {path}", ".mode csv", *exports)
+        with closing(sqlite3.connect(path)) as file:
+            script = [sql for (sql,) in file.execute("SELECT sql FROM sqlite_master WHERE name NOT LIKE 'sqlite%'")]
+        script += [f'.import --csv {n}.csv "{name}"' for n, name in enumerate(names)]
+        quiet(*new(alone), *(["BEGIN", *script, "COMMIT"] if seed % 2 else script), ".backup copy.db")
+        assert content("copy.db") == content(path), f"seed {seed}"
+
+
+@pytest.mark.parametrize("ending", ["INSERT INTO p VALUES(1);\n", "INSERT INTO p VALUES(2", "INS", "CREATE TA"])
+def test_a_failed_export_of_d1_leaves_nothing(db, ending):
+    done = read(db, D1 + CHILD + PARENT + ending)
+    assert done.returncode == 1 and "line 6" in done.stderr and "was rolled back" in done.stderr
+    assert quiet(*db, ".tables") == ""
+
+
+def test_an_export_of_d1_without_a_schema_is_checked_at_its_end(db):
+    quiet(*db, PARENT + CHILD)
+    assert "FOREIGN KEY" in read(db, D1 + "INSERT INTO p VALUES(8);\n" + ORPHAN).stderr
+    assert read(db, D1 + ORPHAN + "INSERT INTO p VALUES(9);", "SELECT * FROM p").stdout == "1\n9\n"
+    assert read(("--readonly", *db[1:]), D1 + "INSERT INTO p VALUES(7);").returncode == 1
+
+
+@pytest.mark.parametrize("before", ["SELECT 1", "BEGIN"])
+def test_the_orphans_of_a_dump_are_reported_and_later_ones_refused(db, before):
+    done = read((*db, before), CHILD + ORPHAN + PARENT, "DELETE FROM p", "SELECT 'left', group_concat(p) FROM c", ORPHAN)
+    assert done.stdout.endswith("left|9\n")
+    assert "references of c without a parent row: 1." in done.stderr and "FOREIGN KEY constraint failed" in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("script", "children"),
+    [
+        (PARENT + CHILD + "DELETE FROM p", ""),
+        (PARENT + CHILD + "INSERT OR REPLACE INTO p VALUES(1);", ""),
+        (PARENT + CHILD + "INSERT INTO p VALUES(1) ON CONFLICT DO UPDATE SET id = 2;", "2\n"),
+        (PARENT + CHILD + "CREATE TRIGGER t AFTER INSERT ON p BEGIN DELETE FROM p; END; INSERT INTO p VALUES(2);", ""),
+        (PARENT.replace("KEY", "KEY ON CONFLICT REPLACE") + CHILD + "INSERT INTO p VALUES(1);", ""),
+    ],
+    ids=["delete", "replace", "upsert", "trigger", "conflict"],
+)
+def test_other_scripts_keep_the_actions(db, script, children):
+    done = read(db, script, "SELECT * FROM c")
+    assert (done.stdout, done.stderr) == (children, "")
+
+
+def test_other_scripts_keep_the_checks(db):
+    for before in (
+        "PRAGMA foreign_keys = ON;" + PARENT + CHILD,
+        "CREATE TABLE IF NOT EXISTS C(p REFERENCES p);",
+        "CREATE TABLE d(p REFERENCES p);",
+    ):
+        assert "FOREIGN KEY constraint failed" in read(db, before + ORPHAN).stderr
+    assert quiet(*db, "SELECT * FROM c") == "1\n"
+
+
+@pytest.mark.parametrize("script", [PARENT + CHILD, f"BEGIN TRANSACTION;\n{CHILD}{PARENT}COMMIT;\n"], ids=["script", "dump"])
+def test_an_open_pipe_is_not_held_back(db, script):
+    with subprocess.Popen([PROGRAM, *db], stdin=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
+        print(script, file=process.stdin, flush=True)
+        wait_until(lambda: run(*db, "SELECT * FROM c").stdout == "1\n", what="the row")
+        assert "FOREIGN KEY constraint failed" in process.communicate(ORPHAN, timeout=30 * BUSY)[1]
+
+
+@pytest.mark.parametrize(
+    ("column", "before", "stored"),
+    [
+        ("REFERENCES p", "", "1,NULL\n"),
+        ("NOT NULL REFERENCES p", "", ""),
+        ("INTEGER PRIMARY KEY REFERENCES p", "", ""),
+        ("", "", "1,''\n2,''\n"),
+        ("REFERENCES p", "INSERT INTO p VALUES('')", "1,''\n2,''\n"),
+        ("REFERENCES p", "PRAGMA foreign_keys = OFF", "1,''\n2,''\n"),
+        ("REFERENCES p CHECK(p <> '')", "PRAGMA foreign_keys = OFF", "1,NULL\n"),
+    ],
+)
+def test_an_empty_field_is_null_only_if_its_row_would_be_refused(db, column, before, stored):
+    Path("c.csv").write_text('x,,1\nx,"",2\n')
+    schema = f"CREATE TABLE p(id PRIMARY KEY); INSERT INTO p VALUES(1); CREATE TABLE c(n INT, p {column}); {before}"
+    done = run(*db, schema, ".import --csv --columns ,p,n c.csv c")
+    assert quiet(*db, ".mode quote", "SELECT * FROM c") == stored
+    assert done.stderr.count("INSERT failed") == 2 - stored.count("\n")
+
+
+def test_a_large_tree_is_imported(db):
+    Path("t.csv").write_text("".join(f"{n},{n + 1 if n < 16_000 else ''}\n" for n in range(17_000)))
+    table = "CREATE TABLE t(id INTEGER PRIMARY KEY, up INT REFERENCES t); CREATE INDEX i ON t(up)"
+    assert quiet(*db, table, ".import --csv t.csv t", "SELECT count(*), count(up) FROM t") == "17000|16000\n"
