@@ -52,7 +52,8 @@ pub unsafe extern "C" fn dqlitepy_lease_open(
 /// @param wait_ms how long to wait for another holder or for a leader; 0 makes one attempt
 /// @param number_out receives the number of the grant, which exceeds all earlier ones of this cluster; 0 if another holder remains
 /// @note Blocks for `wait_ms`, also without a leader. The last attempt may take 1 s to reach the leader and 2 s to commit; with a
-///   `wait_ms` of 0, 5 s and 10 s. The timeout limits both. dqlitepy_lease_close ends the wait.
+///   `wait_ms` of 0, 5 s and 10 s. The timeout limits both. dqlitepy_lease_close ends the wait, and so does
+///   the stop of the session's node.
 /// @return DQLITEPY_OK (also if another holder remains), DQLITEPY_FULL (the cluster has 4096 leases), DQLITEPY_MISUSE (the leader is
 ///   older than 0.5), or as dqlitepy_session_exec. After any failure the handle is not the holder, and the call may be repeated
 /// @since 0.5.0

@@ -72,6 +72,8 @@ pub(crate) struct SharedSession {
     connector: Arc<Connector>,
     /// Is shared by the leases that were opened through this session.
     keeper: Mutex<Weak<Keeper>>,
+    /// Is closed with the node's handle, if the session has one. Leases outlive `wake`.
+    node_calls: Arc<WakeSlot>,
     /// Locked together with `core` during a call. It knows its owner, so a callback of that call does not wait for itself.
     caller: ReentrantMutex<()>,
     metrics: Arc<Metrics>,
@@ -125,6 +127,7 @@ impl SharedSession {
             core: Mutex::new(core),
             connector,
             keeper: Mutex::default(),
+            node_calls: Arc::default(),
             caller: ReentrantMutex::new(()),
             wake,
             timeout,
@@ -229,12 +232,18 @@ impl SharedSession {
         })
     }
 
+    /// Makes waits for this session's leases end when `node_calls` is closed.
+    pub(crate) fn of_node(mut self, node_calls: Arc<WakeSlot>) -> Self {
+        self.node_calls = node_calls;
+        self
+    }
+
     pub(crate) fn open_lease(&self, name: &str, holder: &str, length: Duration) -> Result<Lease> {
         self.check_open()?;
         let mut shared = self.keeper.lock();
         let keeper = shared.upgrade().map_or_else(|| Keeper::start(&self.connector), Ok)?;
         *shared = Arc::downgrade(&keeper);
-        Lease::new(keeper, name, holder, length, self.timeout.get())
+        Lease::new(keeper, name, holder, length, self.timeout.get(), &self.node_calls)
     }
 
     /// Sets the fence of later commits, with the handle of its lease.

@@ -38,7 +38,8 @@ pub(crate) struct Lease {
     requests: Mutex<Requests>,
     /// The token and the number of the last grant.
     grant: Mutex<(String, u64)>,
-    closed: WakeSlot,
+    /// Ends `acquire` when the lease or its node is closed. Other members can still renew and release a grant.
+    closed: Arc<WakeSlot>,
 }
 
 struct Requests {
@@ -60,6 +61,7 @@ impl Lease {
         holder: &str,
         length: Duration,
         timeout: Duration,
+        node_calls: &WakeSlot,
     ) -> Result<Self> {
         if name.is_empty() || name.len().max(holder.len()) > LONGEST_TEXT {
             return Err(Error::invalid(format!(
@@ -74,6 +76,8 @@ impl Lease {
                 "a lease lasts at least {SHORTEST:?}, not {length:?}"
             )));
         }
+        let closed = Arc::default();
+        node_calls.adopt(&closed).unwrap_or_else(|why| closed.close(why));
         Ok(Self {
             keeper,
             row: row_of(name),
@@ -93,7 +97,7 @@ impl Lease {
                 patience: timeout,
             }),
             grant: Mutex::default(),
-            closed: WakeSlot::default(),
+            closed,
         })
     }
 
@@ -130,6 +134,7 @@ impl Lease {
         if self.row > LAST_ROW_OF_RUN && !self.remaining().is_zero() {
             return Ok(self.grant.lock().1);
         }
+        self.closed.check()?;
         // `dqlitepy run` replaces its own grant for each start of its program, so that no other host comes between.
         self.keeper.forget(&self.grant.lock().0);
         let mut table = self.keeper.table(deadline)?;
