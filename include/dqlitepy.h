@@ -985,7 +985,8 @@ int dqlitepy_node_change_address(dqlitepy_handle handle);
 
 /**
  * Transfers the node's leadership and its voter role to other members. In a single-node cluster this succeeds at once.
- * A shared node keeps its role while it has other handles.
+ * A shared node keeps its role while it has other handles. Without a leader, the call ends with DQLITEPY_NOLEADER: as soon as it
+ * finds no majority of the voters, or else after 4 s.
  *
  * @param handle the node
  * @note Blocks for the node's timeout at most.
@@ -999,7 +1000,8 @@ int dqlitepy_node_handover(dqlitepy_handle handle);
  * Stops the node, for every handle that refers to it. It can be started again. A shared node (dqlitepy_node_set_shared) stops
  * only for this handle.
  *
- * Running calls return DQLITEPY_SHUTDOWN, or DQLITEPY_UNKNOWN if they may have changed something.
+ * A leader first lets open transactions end, for up to 2 s each and 4 s in all. Calls that still run then return DQLITEPY_SHUTDOWN,
+ * or DQLITEPY_UNKNOWN if they may have changed something.
  *
  * @param handle the node
  * @note Blocks until the node has stopped, 30 s at most (dqlitepy_node_set_stop_timeout).
@@ -1480,9 +1482,10 @@ int dqlitepy_node_set_storage(dqlitepy_handle handle,
  *
  * Each process creates and starts a handle with the same address, directory and settings. The first one runs the node, and the
  * others connect to it. When that process ends or stops its handle, another one restarts the node. Sessions continue as after a
- * lost leader. A forked child creates a handle of its own.
+ * lost leader. A forked child creates a handle of its own. If the process that runs the node calls exit(), a handler removes the log
+ * callback and lets open transactions end, as dqlitepy_node_stop does. It closes no handle.
  *
- * dqlitepy_node_start fails with DQLITEPY_INVALID if the settings differ from those of the other processes, and with
+ * dqlitepy_node_start fails with DQLITEPY_INVALID if a setting differs that a takeover must not change, and with
  * DQLITEPY_INTERNAL if the node runs without this setting. A start that fails may leave an empty directory.
  *
  * @param handle a node that is not running
@@ -2892,7 +2895,8 @@ int dqlitepy_lease_open(dqlitepy_handle session,
  * @param wait_ms how long to wait for another holder or for a leader; 0 makes one attempt
  * @param number_out receives the number of the grant, which exceeds all earlier ones of this cluster; 0 if another holder remains
  * @note Blocks for `wait_ms`, also without a leader. The last attempt may take 1 s to reach the leader and 2 s to commit; with a
- *   `wait_ms` of 0, 5 s and 10 s. The timeout limits both. dqlitepy_lease_close ends the wait.
+ *   `wait_ms` of 0, 5 s and 10 s. The timeout limits both. dqlitepy_lease_close ends the wait, and so does
+ *   the stop of the session's node.
  * @return DQLITEPY_OK (also if another holder remains), DQLITEPY_FULL (the cluster has 4096 leases), DQLITEPY_MISUSE (the leader is
  *   older than 0.5), or as dqlitepy_session_exec. After any failure the handle is not the holder, and the call may be repeated
  * @since 0.5.0
@@ -3056,6 +3060,7 @@ int dqlitepy_rows_changes(dqlitepy_handle rows,
  * The copy is the database at one moment after the call began: everything that was committed until then, and nothing of an open
  * transaction. It is a single file, readable by its owner only. A file of that name is replaced only when the copy is complete,
  * on the disk, and has passed the check of dqlitepy_session_restore; a failure leaves the old file.
+ * A symbolic link is followed. A FIFO, a device or a descriptor such as /dev/stdout is refused.
  *
  * @param session the session, whose other calls wait until the copy is done
  * @param path NUL-terminated UTF-8 path

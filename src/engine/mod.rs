@@ -44,7 +44,7 @@ use std::time::Duration;
 use once_cell::race::OnceBox;
 use parking_lot::{Mutex, RwLock};
 
-use crate::consensus::LONGEST_DRAIN_MS;
+pub(crate) use crate::consensus::LONGEST_DRAIN_MS;
 use crate::error::{Error, Kind, Result};
 use crate::sessions::Monitor;
 use callbacks::{Callbacks, forget_if_lost};
@@ -178,6 +178,12 @@ impl Engine {
     /// the node also refuses all further writes. The caller can then safely discard the node's log.
     pub(crate) fn give_up(&self, timeout: Duration) -> Result<Status> {
         self.ask(sys::glue_node_give_up, timeout)
+    }
+
+    /// Returns the node's Raft state, as `inspect` does. A leader begins to wait for its open transactions, and then refuses all
+    /// requests until it stops.
+    pub(crate) fn resign(&self, timeout: Duration) -> Result<Status> {
+        self.ask(sys::glue_node_resign, timeout)
     }
 
     fn ask(

@@ -171,7 +171,8 @@ pub extern "C" fn dqlitepy_node_change_address(handle: dqlitepy_handle) -> c_int
 }
 
 /// Transfers the node's leadership and its voter role to other members. In a single-node cluster this succeeds at once.
-/// A shared node keeps its role while it has other handles.
+/// A shared node keeps its role while it has other handles. Without a leader, the call ends with DQLITEPY_NOLEADER: as soon as it
+/// finds no majority of the voters, or else after 4 s.
 ///
 /// @param handle the node
 /// @note Blocks for the node's timeout at most.
@@ -186,7 +187,8 @@ pub extern "C" fn dqlitepy_node_handover(handle: dqlitepy_handle) -> c_int {
 /// Stops the node, for every handle that refers to it. It can be started again. A shared node (dqlitepy_node_set_shared) stops
 /// only for this handle.
 ///
-/// Running calls return DQLITEPY_SHUTDOWN, or DQLITEPY_UNKNOWN if they may have changed something.
+/// A leader first lets open transactions end, for up to 2 s each and 4 s in all. Calls that still run then return DQLITEPY_SHUTDOWN,
+/// or DQLITEPY_UNKNOWN if they may have changed something.
 ///
 /// @param handle the node
 /// @note Blocks until the node has stopped, 30 s at most (dqlitepy_node_set_stop_timeout).

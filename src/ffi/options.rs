@@ -448,9 +448,10 @@ pub extern "C" fn dqlitepy_node_set_storage(handle: dqlitepy_handle, mode: c_int
 ///
 /// Each process creates and starts a handle with the same address, directory and settings. The first one runs the node, and the
 /// others connect to it. When that process ends or stops its handle, another one restarts the node. Sessions continue as after a
-/// lost leader. A forked child creates a handle of its own.
+/// lost leader. A forked child creates a handle of its own. If the process that runs the node calls exit(), a handler removes the log
+/// callback and lets open transactions end, as dqlitepy_node_stop does. It closes no handle.
 ///
-/// dqlitepy_node_start fails with DQLITEPY_INVALID if the settings differ from those of the other processes, and with
+/// dqlitepy_node_start fails with DQLITEPY_INVALID if a setting differs that a takeover must not change, and with
 /// DQLITEPY_INTERNAL if the node runs without this setting. A start that fails may leave an empty directory.
 ///
 /// @param handle a node that is not running

@@ -323,9 +323,7 @@ class Node:
         try:
             if not self._is_inherited and self.is_running and self._is_last_owner():
                 with suppress(errors.Error):  # nobody else may be there to lead
-                    # This figure is absent without a leader. A handover would then wait for its whole timeout.
-                    if "dqlitepy_node_members" in self.metrics():
-                        self.handover()
+                    self.handover()
         finally:
             _destroy(handle)
             self._closer.disarm()

@@ -1,6 +1,7 @@
 """Processes that share a node."""
 
 import ctypes
+import logging
 import os
 import shutil
 import signal
@@ -16,6 +17,7 @@ from support.sharing import Interpreter, Raised
 
 import libdqlitepy as db
 
+EARLIER = os.environ.get("CLUSTER_EARLIER_LIBRARY")
 RUNS = "node.state()['runs_here']"
 ROWS = "[a for a, in c.execute('SELECT a FROM t')]"
 
@@ -86,25 +88,78 @@ def test_the_error_of_a_second_process_names_the_setting(origin, place, first, s
 
 
 def test_contradictions_are_refused(worker, place):
-    first = worker(storage="memory")
+    first = worker(storage="file")
     for options, named in [
         ({"address": free_address()}, "different address"),
         ({"bind_address": free_address()}, "bind address"),
-        ({"storage": "file"}, "storage"),
-        ({"voters": 5, "weight": 2}, "number of voters, weight"),
-        ({"memory_limit": 1 << 30}, "memory limit"),
-        ({"preferred_leader": True}, "leader priority"),
-        ({"idle_transaction_timeout_ms": 5}, "idle transaction"),
+        ({"storage": "memory"}, "file mode"),
+        ({"memory_limit": 32 << 20}, "higher memory limit"),
+        ({"auto_recovery": False, "reader_extensions": True, "weight": 2}, r"different reader_extensions, auto_recovery\."),
         ({"node_id": 5}, "not to node 5"),
         ({"cluster_id": "1" * 32}, "pinned"),
     ]:
-        node = db.Node(**{"address": place[0], "data_dir": place[1], "storage": "memory", **options}, shared=True)
+        node = db.Node(**{"address": place[0], "data_dir": place[1], **options}, shared=True)
         with closing(node), pytest.raises(db.Error, match=named) as refusal:
             node.start()
         assert refusal.value.code == 2
-    worker(storage="memory", timeout_ms=50_000, cluster_id=first("node.state()['cluster_id']"))("node.close()")
+    worker(timeout_ms=50_000, cluster_id=first("node.state()['cluster_id']"))("node.close()")
     first("node.close()")
-    assert worker(voters=5, storage="file")(RUNS)
+    assert worker(auto_recovery=False, storage="memory")(RUNS)
+    wait_until(lambda: not is_in_file_mode(place))
+
+
+def is_in_file_mode(place):
+    return os.path.exists(f"{place[1]}/pages")
+
+
+def reload_with_new_settings(old, place, limit, caplog):
+    """Replaces two workers, which are forked from `old`, by this process."""
+    first, second = old.fork(), old.fork()
+    for process in (first, second):
+        process(f"node = db.Node(*{place}, shared=True, storage='memory', memory_limit={limit}); node.start()")
+    second("c = db.connect(node, autocommit=True); c.execute('CREATE TABLE t AS SELECT 1 AS a')")
+    with pytest.raises(db.Error, match="higher memory limit"):
+        db.Node(*place, shared=True, memory_limit=limit - 1).start()
+    db.log_to(logging.getLogger())
+    try:
+        with db.Node(*place, shared=True, storage="file", memory_limit=2 * limit, slow_statement_ms=500) as node:
+            wait_until(lambda: "runs the node: storage, memory limit, slow statement threshold" in caplog.text)
+            assert not is_in_file_mode(place)
+            first("node.close()")
+            assert second(ROWS) == [1]
+            # A worker of 0.6 would convert the directory back.
+            assert not is_in_file_mode(place) or second("os.environ.get('DQLITEPY_LIBRARY', '')") != EARLIER
+            second("node.close()")
+            wait_until(lambda: node.state()["runs_here"])
+            assert db.connect(node).execute("SELECT a FROM t").fetchall() == [(1,)]
+            assert (is_in_file_mode(place), figure(node, "memory_limit_bytes")) == (True, 2 * limit)
+    finally:
+        db.log_to(None)
+
+
+def test_other_settings_apply_at_the_takeover(origin, place, caplog):
+    reload_with_new_settings(origin, place, 123_456_789, caplog)
+
+
+@pytest.mark.release(since="0.6", until="0.6")
+@pytest.mark.skipif(not EARLIER, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
+def test_a_reload_replaces_workers_of_an_earlier_release(place, caplog, monkeypatch):
+    monkeypatch.setenv("DQLITEPY_LIBRARY", EARLIER)
+    with closing(Interpreter()) as old:
+        assert old("db._lib._name") == EARLIER
+        reload_with_new_settings(old, place, 200 << 20, caplog)
+
+
+def test_a_takeover_does_not_convert_back(worker, place):
+    first, old, new = worker(storage="memory"), worker(storage="memory"), worker(storage="file")
+    old.pause()
+    first.kill()
+    new("c.execute('INSERT INTO t VALUES (1)'); node.close()")
+    os.kill(old.pid, signal.SIGCONT)
+    assert old(ROWS) == [1]
+    worker()  # its start waits until the node has announced its mode
+    with pytest.raises(Raised, match="file mode"):
+        worker(storage="memory")
 
 
 def test_wrong_uses_of_the_setting_are_refused(place, monkeypatch):

@@ -3,6 +3,7 @@
 import socket
 import ssl
 import subprocess
+import sys
 
 import pytest
 from support import free_address, run_python
@@ -31,6 +32,14 @@ with tempfile.TemporaryDirectory(dir="/tmp") as folder:
     db.set_tls(db.Tls(f"{folder}/crt", f"{folder}/key"))
     with db.Node(address, f"{folder}/node"):
         print(db.connect(addresses=address, timeout=20).execute("SELECT 1").fetchall())
+"""
+
+BEYOND_LOOPBACK = """
+import subprocess, sys
+import libdqlitepy as db
+subprocess.run("ip link set lo up && ip address add 192.0.2.1 dev lo", shell=True, check=True)
+with db.Node("192.0.2.1:9001", sys.argv[1]) as node:
+    assert db.connect(node, timeout=20).execute("SELECT 1").fetchall() == [(1,)]
 """
 
 
@@ -64,6 +73,12 @@ def test_a_node_speaks_tls(certificate, tmp_path):
 def test_the_user_nobody_reaches_its_own_node(certificate):
     """The node does not trust that user on its Unix socket, so the client has to use the port."""
     assert run_python(AS_NOBODY, free_address(), certificate.certificate, certificate.key) == (0, "[(1,)]\n", "")
+
+
+@pytest.mark.needs("networks")
+def test_a_connection_with_a_timeout_needs_only_the_nodes_certificate(certificate):
+    """On loopback, the node's Unix socket would let any client of this user in."""
+    subprocess.run(["unshare", "--net", sys.executable, "-c", BEYOND_LOOPBACK, certificate.key.parent], check=True, timeout=120)
 
 
 def test_a_file_that_is_missing_is_named(tmp_path):

@@ -136,6 +136,40 @@ def test_gunicorn_that_replaces_its_workers(tmp_path, option):
         assert len(set(workers)) >= 6
 
 
+TRANSACTIONS = """
+import os, time
+import libdqlitepy as db
+
+node = db.Node(os.environ["NODE"], "node", shared=True, **{settings})
+node.start()
+with db.connect(node) as connection:
+    connection.execute("CREATE TABLE IF NOT EXISTS visit (a)")
+
+def wsgi(_environment, respond):
+    with db.connect(node, replay=False) as connection:
+        number = connection.execute("INSERT INTO visit VALUES (1)").lastrowid
+        time.sleep(0.01)
+    respond("200 OK", [])
+    return [b"%d" % number]
+"""
+
+
+@pytest.mark.long
+def test_gunicorn_fails_no_transaction_when_it_replaces_workers_and_settings(tmp_path):
+    (tmp_path / "app.py").write_text(TRANSACTIONS.format(settings={}))
+    command = "gunicorn --bind {host}:{port} --workers 4 --max-requests 10 --max-requests-jitter 20 app:wsgi"
+    with closing(WebServer(command, tmp_path, NODE=free_address())) as server, ThreadPoolExecutor(6) as pool:
+        server.wait_for("Listening at")
+        answers = [pool.submit(server.ask) for _ in range(1200)]
+        answers[600].result()
+        (tmp_path / "app.new").write_text(TRANSACTIONS.format(settings={"storage": "file", "slow_statement_ms": 500}))
+        (tmp_path / "app.new").replace(tmp_path / "app.py")
+        server.process.send_signal(signal.SIGHUP)
+        assert sorted(answer.result() for answer in answers) == list(range(1, 1201))
+        assert "Traceback" not in server.log()
+        assert (tmp_path / "node" / "pages").exists()
+
+
 class Example:
     """examples/python/web.py on three hosts."""
 

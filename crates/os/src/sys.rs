@@ -131,6 +131,12 @@ pub fn spawn<T: Send + 'static>(
         .spawn(body)
 }
 
+/// Has `exit` call `handler`, before the handlers that were registered earlier. Does nothing if memory is exhausted.
+pub fn at_exit(handler: extern "C" fn()) {
+    // SAFETY: the handler takes nothing, and glibc does not keep it beyond the unloading of this library.
+    unsafe { libc::atexit(handler) };
+}
+
 /// Returns an id of the calling thread. Unlike `thread::current`, this also works while the thread is exiting and runs the host
 /// program's thread-local destructors.
 pub fn this_thread() -> RawPthread {

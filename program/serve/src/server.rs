@@ -6,7 +6,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use dqlitepy::{LeaderPriority, Node, NodeState, Probe, generate_node_id};
+use dqlitepy::{LeaderPriority, Node, NodeState, generate_node_id};
 use dqlitepy_base::failure::{Cause, Failure, Result};
 use dqlitepy_base::terminal::notify;
 use dqlitepy_connect::{TlsSecrets, tls_files};
@@ -291,9 +291,8 @@ fn stop(node: &Node) -> Result<i32> {
     notify("STOPPING=1\nSTATUS=handing over");
     if is_in(node, NodeState::Running) {
         log::info!("stopping: another member takes over first, if there is one");
-        // A handover would wait for a leader until its deadline, and the others may be stopping too.
-        match call_unless(node, Node::handover, || node.probe(Probe::Member).is_err()) {
-            Err(failure) if failure.is_interrupt() => log::warn!("no handover, because there is no leader"),
+        match node.handover().map_err(Failure::from) {
+            Err(failure) if failure.cause == Cause::NoLeader => log::warn!("no handover, because there is no leader"),
             Err(failure) if failure.cause == Cause::Retry => {
                 log::info!(
                     "no member takes over, which is normal if all are stopping, and loses no commit ({failure})"

@@ -11,6 +11,7 @@ use twox_hash::XxHash3_64;
 
 use crate::engine::store::StorageMode;
 use crate::error::{Error, Result};
+use crate::memory::Budget;
 use crate::node::config::Config;
 use crate::sys;
 
@@ -21,12 +22,29 @@ const FIRST: i64 = 1 << 60;
 const SERVING: Range<i64> = FIRST..FIRST + 1;
 const HANDLES: Range<i64> = FIRST + 2..FIRST + 3;
 const WIDTH: i64 = 1 << 52;
+/// A process with a memory limit also claims the start of this range plus that limit, because hashes have no order.
+const LIMITS: Range<i64> = FIRST + 255 * WIDTH..FIRST + 256 * WIDTH;
+
+/// The numbers of two settings in `settings`, counted from 1.
+const STORAGE: i64 = 5;
+const MEMORY_LIMIT: i64 = 6;
+
+/// The settings that a takeover must not change.
+const FIXED: [&str; 7] = [
+    "address",
+    "bind address",
+    "certificate or pool",
+    "tls_plain",
+    "list of extensions",
+    "reader_extensions",
+    "auto_recovery",
+];
 
 /// A descriptor of the data directory. It sees the claims of all other descriptors, but not its own.
 pub(crate) struct Claims(pub(crate) File);
 
 impl Claims {
-    /// Claims the settings of a handle. Fails if the node or another handle has different ones.
+    /// Claims the settings of a handle. Fails as `check` does.
     pub(crate) fn enter(&self, config: &Config) -> Result<()> {
         // The first check keeps wrong settings from refusing a correct handle. The second one finds a simultaneous claim.
         self.check(config)?;
@@ -35,25 +53,71 @@ impl Claims {
         self.check(config)
     }
 
+    /// Fails if the node or another handle differs in a setting that a takeover must not change.
     pub(crate) fn check(&self, config: &Config) -> Result<()> {
-        let is_claimed = |bytes| sys::locked_byte(&self.0, bytes).is_some();
-        let differing: Vec<_> = offsets(config)
-            .filter(|(_, all, own)| is_claimed(all.start..*own) || is_claimed(own + 1..all.end))
-            .map(|(name, ..)| name)
-            .collect();
+        let mut differing = self.differences(config);
+        differing.retain(|name| FIXED.contains(name));
         if differing.is_empty() {
             return Ok(());
         }
-        Err(Error::invalid(format!(
-            "the node in {} is shared, and its other users have a different {}. Give all processes the same settings; to \
-             change one, stop them all first",
-            config.dir.display(),
-            differing.join(", ")
-        )))
+        Err(refusal(config, &format!("a different {}", differing.join(", "))))
+    }
+
+    /// Fails if the data that the other users may store would not fit after a takeover with `config`.
+    pub(crate) fn check_room(&self, config: &Config) -> Result<()> {
+        if config.options.storage == Some(StorageMode::Memory) && self.sees_storage(StorageMode::File) {
+            return Err(refusal(config, "file mode as their storage"));
+        }
+        let default = Budget::new("", None).figures().limit.unwrap_or(u64::MAX);
+        let own = config.options.memory_limit;
+        let allows = |other: Option<u64>| other.unwrap_or(default) <= own.unwrap_or(default);
+        let stated = self
+            .claimed(LIMITS)
+            .into_iter()
+            .map(|at| (at - LIMITS.start).cast_unsigned());
+        // A process of 0.6 claims only the hash, from which a round limit can be recognized.
+        let round =
+            (1..=1 << 16).flat_map(|count| [1 << 20, 1 << 30, 1_000_000, 1_000_000_000].map(|unit| count * unit));
+        let known = [own, None].into_iter().chain(stated.chain(round).map(Some));
+        let is_allowed = |at| {
+            known
+                .clone()
+                .any(|it| allows(it) && offset(MEMORY_LIMIT, &text_of(it)) == at)
+        };
+        if allows(Some(u64::MAX)) || self.claimed(range(MEMORY_LIMIT)).into_iter().all(is_allowed) {
+            return Ok(());
+        }
+        Err(refusal(config, "a higher memory limit, or none"))
+    }
+
+    /// Returns the names of the settings in which the node or another handle differs.
+    pub(crate) fn differences(&self, config: &Config) -> Vec<&'static str> {
+        let is_claimed = |bytes| sys::locked_byte(&self.0, bytes).is_some();
+        offsets(config)
+            .filter(|(_, all, own)| is_claimed(all.start..*own) || is_claimed(own + 1..all.end))
+            .map(|(name, ..)| name)
+            .collect()
+    }
+
+    pub(crate) fn sees_storage(&self, mode: StorageMode) -> bool {
+        self.claimed(range(STORAGE))
+            .contains(&offset(STORAGE, &storage_text(mode)))
+    }
+
+    /// Returns the offsets that others claim in a range.
+    fn claimed(&self, bytes: Range<i64>) -> Vec<i64> {
+        match sys::locked_byte(&self.0, bytes.clone()).filter(|at| bytes.contains(at)) {
+            Some(at) => [self.claimed(bytes.start..at), vec![at], self.claimed(at + 1..bytes.end)].concat(),
+            None => Vec::new(),
+        }
     }
 
     fn claim(&self, config: &Config) {
-        offsets(config).for_each(|(_, _, own)| sys::share_bytes(&self.0, own..own + 1));
+        let limit = config.options.memory_limit.filter(|it| *it < WIDTH.cast_unsigned());
+        let stated = limit.map(|it| LIMITS.start + it.cast_signed());
+        for at in stated.into_iter().chain(offsets(config).map(|(_, _, own)| own)) {
+            sys::share_bytes(&self.0, at..at + 1);
+        }
     }
 
     pub(crate) fn announce_start(&self) {
@@ -88,19 +152,41 @@ impl Drop for Claims {
     }
 }
 
-/// Returns the name, the range and the claimed offset of each setting. The offset is never at an end of the range.
-fn offsets(config: &Config) -> impl Iterator<Item = (&'static str, Range<i64>, i64)> {
-    (1..).zip(settings(config)).filter_map(|(number, (name, value))| {
-        let start = FIRST + number * WIDTH;
-        let hash = XxHash3_64::oneshot(value?.as_bytes()) >> 13;
-        Some((name, start..start + WIDTH, start + 1 + hash.cast_signed()))
-    })
+fn refusal(config: &Config, difference: &str) -> Error {
+    Error::invalid(format!(
+        "the node in {} is shared, and its other users have {difference}. Give all processes the same value; to change it, \
+         stop them all first",
+        config.dir.display()
+    ))
 }
 
-/// Returns the settings that a takeover must not change. None agrees with every value. Add new ones at the end.
+/// Returns the name, the range and the claimed offset of each setting.
+fn offsets(config: &Config) -> impl Iterator<Item = (&'static str, Range<i64>, i64)> {
+    let numbered = (1..).zip(settings(config));
+    numbered.filter_map(|(number, (name, value))| Some((name, range(number), offset(number, &value?))))
+}
+
+fn range(number: i64) -> Range<i64> {
+    FIRST + number * WIDTH..FIRST + (number + 1) * WIDTH
+}
+
+/// The offset is never at an end of the setting's range.
+fn offset(number: i64, value: &str) -> i64 {
+    range(number).start + 1 + (XxHash3_64::oneshot(value.as_bytes()) >> 13).cast_signed()
+}
+
+fn text_of(value: Option<impl ToString>) -> String {
+    value.map(|value| value.to_string()).unwrap_or_default()
+}
+
+fn storage_text(mode: StorageMode) -> String {
+    (mode == StorageMode::File).to_string()
+}
+
+/// Returns the settings that belong to the node. None agrees with every value. Add new ones at the end.
 fn settings(config: &Config) -> Vec<(&'static str, Option<String>)> {
     fn text(value: Option<impl ToString>) -> Option<String> {
-        Some(value.map(|value| value.to_string()).unwrap_or_default())
+        Some(text_of(value))
     }
     let (set, limits) = (&config.options, config.options.sessions);
     let extensions = set
@@ -120,10 +206,7 @@ fn settings(config: &Config) -> Vec<(&'static str, Option<String>)> {
             text(config.tls.as_ref().map(|tls| tls.origins())),
         ),
         ("tls_plain", text(Some(accepts_plain))),
-        (
-            "storage",
-            set.storage.map(|mode| (mode == StorageMode::File).to_string()),
-        ),
+        ("storage", set.storage.map(storage_text)),
         ("memory limit", text(set.memory_limit)),
         ("list of extensions", Some(extensions.collect::<Vec<_>>().join("\n"))),
         (

@@ -19,7 +19,7 @@ use crate::log;
 use crate::node::config::Goal;
 use crate::node::directory::claims::Claims;
 use crate::node::directory::{files, lock_watch};
-use crate::node::handle::{Node, Phase, destroyed};
+use crate::node::handle::{Node, Phase, destroyed, exit};
 use crate::node::launch::complete;
 use crate::sys;
 
@@ -85,6 +85,7 @@ impl Keeper {
             state: Mutex::default(),
             changed: Condvar::new(),
         });
+        exit::register(&keeper);
         let own = Arc::clone(&keeper);
         sys::spawn("dqlite-keeper", move || {
             if let Err(error) = own.keep(goal) {
@@ -190,12 +191,18 @@ impl Keeper {
         !self.has_node() && files::check_unlocked(&self.dir).is_err()
     }
 
-    /// Returns true if the extension would start the node with other settings than its shared handles have, such as without TLS.
+    /// Returns true if this keeper has to leave the start of the node to the other handles.
     fn contradicts_handles(&self) -> bool {
         let config = self.node.config.lock().clone();
-        // A handle has completed and compared its settings at its start.
-        let is_due = !config.is_complete && !self.has_node() && self.claims.sees_handles();
-        is_due && complete(&config).is_ok_and(|config| self.claims.check(&config).is_err())
+        if self.has_node() || !self.claims.sees_handles() {
+            return false;
+        }
+        if config.is_complete {
+            // At its own takeover, that handle would convert the directory back.
+            return config.options.storage == Some(StorageMode::File) && self.claims.sees_storage(StorageMode::Memory);
+        }
+        // The extension is never refused, so it may even lack TLS.
+        complete(&config).is_ok_and(|config| !self.claims.differences(&config).is_empty())
     }
 
     fn wait_for_lock(self: &Arc<Self>) {
@@ -259,7 +266,7 @@ impl Keeper {
     fn finish(&self) {
         let deadline = self.state.lock().leaves_by;
         if let (Ok(running), Some(deadline)) = (self.node.running(), deadline) {
-            running.give_lead_away(deadline);
+            running.step_down(deadline);
         }
         self.node.destroy();
         self.release();

@@ -3,6 +3,7 @@
 
 mod backend;
 mod databases;
+mod exit;
 pub(super) mod health;
 pub(super) mod keeper;
 pub(super) mod metrics;
@@ -26,7 +27,7 @@ use crate::node::config::{Config, Goal, Options, is_shared_by_environment};
 use crate::node::directory::disk_probe::DiskProbe;
 use crate::node::directory::{files, tls_settings};
 use crate::node::handle::backend::Backend;
-use crate::node::instance::Instance;
+use crate::node::instance::{Instance, end_of_drain};
 use crate::node::launch::{Launch, Started};
 use crate::wire::LeaderPriority;
 
@@ -355,9 +356,7 @@ impl Node {
             };
             let Some(instance) = &running.backend.instance().filter(|_| !stays) else {
                 let address = &running.backend.me().address;
-                return running
-                    .own
-                    .call(|call| client::give_lead_away(&running.connector.for_call(call), me, address, 0, deadline));
+                return running.while_led(|connector| client::give_lead_away(connector, me, address, 0, deadline));
             };
             instance.background().set_leader_priority(LeaderPriority::Normal);
             let Some(_given) = instance.background().give_vote_away(instance, deadline) else {
@@ -366,9 +365,7 @@ impl Node {
                     "the node was still being made a voter at the deadline; nothing was changed",
                 ));
             };
-            running
-                .own
-                .call(|call| client::handover(&running.connector.for_call(call), me, deadline))
+            running.while_led(|connector| client::handover(connector, me, deadline))
         })
     }
 
@@ -380,7 +377,7 @@ impl Node {
             return launch.give_up(deadline);
         }
         let running = self.running()?;
-        running.give_lead_away(deadline);
+        running.step_down(deadline);
         *self.phase.lock() = Phase::Stopped;
         let stopped = Error::new(
             Kind::Shutdown,
@@ -408,7 +405,11 @@ impl Node {
         }
         let phase = std::mem::replace(&mut *self.phase(), Phase::Destroyed);
         if let Phase::Running(running) = phase {
-            running.end_calls(destroyed(), deadline);
+            let end_calls = || running.end_calls(destroyed(), deadline);
+            if let Some(instance) = running.backend.own() {
+                return instance.leave_after(end_calls, deadline);
+            }
+            end_calls();
             running.backend.leave(deadline);
         }
     }
@@ -433,7 +434,7 @@ impl Node {
             let deadline = running.deadline();
             let session = SharedSession::open(name, connector, wake, running.call_timeout.clone())?;
             running.like_indexes.check(name, deadline);
-            Ok(session)
+            Ok(session.of_node(Arc::clone(&running.wake)))
         })
     }
 
@@ -490,18 +491,25 @@ impl Running {
         Instant::now() + self.call_timeout.get()
     }
 
-    /// Tries to transfer leadership before the node stops, to avoid an election timeout. A failure is only logged.
-    fn give_lead_away(&self, deadline: Instant) {
+    /// Runs a call that an interrupt ends, and so does the lack of a leader.
+    fn while_led(&self, body: impl FnOnce(&Connector) -> Result<()>) -> Result<()> {
+        let address = &self.backend.me().address;
+        self.own
+            .call(|call| client::while_led(&self.connector, address, call, body))
+    }
+
+    /// Lets open transactions end before the node stops. Transfers the leadership if it can, to avoid an election.
+    fn step_down(&self, deadline: Instant) {
         // The keeper does it for a shared node.
         let Some(instance) = self.backend.own() else { return };
         let (me, began) = (instance.me(), Instant::now());
         let status = instance.status().unwrap_or_default();
         let (heir, lacks) = (status.heir, status.heir_lacks);
-        // The stop itself needs time too.
-        let half = deadline.saturating_duration_since(began) / 2;
+        let drained = end_of_drain(deadline);
         let give = |drain_ms| {
-            let time = limits::GIVE_LEAD.max(half.min(limits::GIVE_LEAD + Duration::from_millis(drain_ms)));
-            client::give_lead_away(&self.connector, me.id, &me.address, heir, deadline.min(began + time))
+            let least = began + limits::GIVE_LEAD;
+            let limit = drained.clamp(least, least + Duration::from_millis(drain_ms));
+            client::give_lead_away(&self.connector, me.id, &me.address, heir, deadline.min(limit))
         };
         let given = if lacks > limits::HEIR_LACKS {
             Err(Error::internal(format!("node {heir} lacks {lacks} bytes of the log")))
@@ -518,6 +526,7 @@ impl Running {
                 me.address
             ));
         }
+        instance.resign(drained);
     }
 
     /// Cancels the calls in flight with the error `why`, and waits until they have returned or the deadline has passed.

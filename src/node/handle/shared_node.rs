@@ -8,8 +8,11 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::client::{ClusterId, Conn, Connector, Local, ReadIndex, Wake, WakeSlot, introduce};
+use crate::engine::store::StorageMode;
+use crate::engine::store::files::is_in_file_mode;
 use crate::error::{Error, Kind, Result};
 use crate::limits;
+use crate::log;
 use crate::metrics::Metrics;
 use crate::net::{Address, Stream, Waker};
 use crate::node::config::Config;
@@ -66,11 +69,14 @@ impl SharedNode {
                 "a shared node cannot hold its clients, because its own processes are among them: restore without `shared`",
             ));
         }
-        let config = complete(config)?;
+        let mut config = complete(config)?;
         node_id::decide(&config, files::load_info(&config.dir).ok().flatten().as_ref())?;
         files::make_dir(&config.dir)?;
         let unusable = |error| Error::invalid(format!("data_dir {}: {error}", config.dir.display()));
         let claims = Claims(File::open(&config.dir).map_err(unusable)?);
+        claims.check_room(&config)?;
+        // Memory mode is the default there. As a setting, it would make a takeover undo another process's change to file mode.
+        (config.options.storage).take_if(|mode| *mode == StorageMode::Memory && !is_in_file_mode(&config.dir));
         claims.enter(&config)?;
         let (node, calls) = (Node::of(config.clone())?, Arc::new(WakeSlot::default()));
         // The caller's own deadlines apply.
@@ -209,6 +215,12 @@ fn wait_until_serving(
     node_id::decide(config, Some(&me))?;
     if !keeper.has_node() {
         plan::check_pinned(config, Plan::Restart)?;
+        let pending = claims.differences(config).join(", ");
+        if !pending.is_empty() {
+            log::warn(format_args!(
+                "other users of the shared node in {dir} have different settings. Pending until this process runs the node: {pending}"
+            ));
+        }
     }
     keeper.pin_data()?;
     Ok(me)

@@ -22,7 +22,7 @@ use crate::node::instance::local_node::{DirectPath, LocalNode};
 use crate::client::{Conn, Connector, Member, WakeSlot, members};
 use crate::db::LeaseHome;
 use crate::engine::store::Storage;
-use crate::engine::{self, Engine, Status};
+use crate::engine::{self, Engine, LONGEST_DRAIN_MS, Status};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::listener::{self, Listener};
@@ -41,6 +41,9 @@ use crate::tls::Tls;
 
 /// How long dqlite may take to report its members or its raft state. It answers from memory.
 const ASK_ENGINE: Duration = Duration::from_millis(500);
+
+/// The interval at which a stop checks whether the open transactions have ended.
+const DRAIN_POLL: Duration = Duration::from_millis(5);
 
 /// A callback that handles a JOIN request. Its arguments are this node, the node id to which the request is addressed, and the
 /// address of the leader to join.
@@ -292,13 +295,24 @@ impl Instance {
 
     /// Unregisters a handle, and stops the node if that was the last one.
     pub(crate) fn leave(&self, deadline: Instant) {
+        self.leave_after(|| (), deadline);
+    }
+
+    /// Like `leave`, and calls `end_calls` between the wait for open transactions, which may be the handle's own, and the stop.
+    pub(crate) fn leave_after(&self, end_calls: impl FnOnce(), deadline: Instant) {
         let mut users = self.users.lock();
         *users = users.saturating_sub(1);
-        if *users == 0 {
-            drop(users);
-            // There is nobody left to tell.
-            let _ = self.stop(deadline);
+        let is_last = *users == 0;
+        drop(users);
+        if !is_last {
+            return end_calls();
         }
+        // A start on the same directory waits for this guard.
+        let _busy = DirectoryGuard::take(&self.dir);
+        self.resign(end_of_drain(deadline));
+        end_calls();
+        // There is nobody left to tell.
+        let _ = self.stop(deadline);
     }
 
     /// Creates a connector that looks for the leader through this node first and records its activity in `metrics`.
@@ -464,6 +478,17 @@ impl Instance {
         files::store_join(&self.dir, files::Join::Pending)
     }
 
+    /// Ends this node's leadership without a successor, once the open transactions have ended. Only `stop` may follow.
+    pub(crate) fn resign(&self, deadline: Instant) {
+        let Ok(core) = self.core() else { return };
+        while let Some(left) = deadline.checked_duration_since(Instant::now())
+            && !self.callbacks.has_failed()
+            && core.engine.resign(left).is_ok_and(|it| it.leader == self.me.id)
+        {
+            std::thread::sleep(DRAIN_POLL);
+        }
+    }
+
     /// Stops the node for all its handles. If the engine has not stopped by the deadline, returns `Kind::Timeout` while the
     /// engine continues stopping in the background.
     pub(crate) fn stop(&self, deadline: Instant) -> Result<()> {
@@ -523,6 +548,15 @@ impl Instance {
     fn stopped(&self) -> Error {
         Error::new(Kind::Stopped, format!("the node at {} is stopped", self.me.address))
     }
+}
+
+/// Returns how long a stop with this deadline may wait for open transactions. The stop itself needs time too.
+pub(super) fn end_of_drain(deadline: Instant) -> Instant {
+    let (now, longest) = (
+        Instant::now(),
+        limits::GIVE_LEAD + Duration::from_millis(LONGEST_DRAIN_MS),
+    );
+    now + longest.min(deadline.saturating_duration_since(now) / 2)
 }
 
 /// Closes the listener and stops the engine. Blocks until the engine has stopped.

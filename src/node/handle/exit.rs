@@ -1,0 +1,50 @@
+//! Stops a shared node in order when its process exits without closing it, as the workers of web servers do.
+//!
+//! The C library runs the handler after an interpreter's own exit handlers and finalizers. It closes no handle: if a later handler
+//! still uses one, the keeper starts the node again.
+
+use std::sync::{Arc, Weak, mpsc};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::fork::PerProcess;
+use crate::node::handle::keeper::Keeper;
+use crate::node::instance::end_of_drain;
+use crate::{limits, log, sys};
+
+/// Is None until this process has registered the handler.
+static KEEPERS: PerProcess<Mutex<Option<Vec<Weak<Keeper>>>>> = PerProcess::new();
+
+pub(super) fn register(keeper: &Arc<Keeper>) {
+    let mut keepers = KEEPERS.get().lock();
+    let keepers = keepers.get_or_insert_with(|| {
+        sys::at_exit(on_exit);
+        Vec::new()
+    });
+    keepers.retain(|it| it.strong_count() > 0);
+    keepers.push(Arc::downgrade(keeper));
+}
+
+extern "C" fn on_exit() {
+    // Nobody is left to hear of a panic.
+    let _ = std::panic::catch_unwind(stop_nodes);
+}
+
+fn stop_nodes() {
+    let keepers = KEEPERS.get().lock().take().unwrap_or_default();
+    let (stopping, stopped) = mpsc::channel::<()>();
+    for keeper in keepers.iter().filter_map(Weak::upgrade) {
+        // The extension's transactions continue after a takeover, so only handles need the wait.
+        if keeper.node.instance().is_some() && keeper.claims.sees_handles() {
+            // The callback's interpreter or data may be gone.
+            let _ = log::remove_within(Duration::ZERO);
+            let stopping = stopping.clone();
+            // Without a thread, the node ends as in a crash.
+            let _ = sys::spawn("dqlite-stop", move || drop((keeper.node.stop(), stopping)));
+        }
+    }
+    drop(stopping);
+    let now = Instant::now();
+    let _ = stopped.recv_timeout(end_of_drain(now + limits::STOP.get()) - now);
+}
