@@ -1205,6 +1205,33 @@ static void a_write_without_a_buffer(void)
 	check_fail(__FILE__, __LINE__, "it went on");
 }
 
+static int refuse_to_apply(struct raft_fsm *fsm, const struct raft_buffer *entry)
+{
+	unsigned *refusals = fsm->data;
+	return (*refusals)-- > 0 ? RAFT_NOMEM : 0;
+}
+
+/* The process has free memory meanwhile, as when a small entry needs a large allocation of the page store. */
+static int apply_after(unsigned refusals)
+{
+	struct raft_fsm fsm = { .data = &refusals, .apply = refuse_to_apply };
+	make_node();
+	node->engine->raft.fsm = &fsm;
+	return glue_fsm_apply(&node->engine->raft, &(struct raft_buffer){ 0 });
+}
+
+static void an_entry_is_applied_when_memory_returns(void)
+{
+	CHECK_INT(apply_after(100), 0);
+}
+
+static void an_entry_waits_ten_seconds_for_memory(void)
+{
+	double began = now();
+	CHECK_INT(apply_after(UINT32_MAX), RAFT_NOMEM);
+	CHECK(now() - began >= 10);
+}
+
 static void a_failed_write_closes_its_segment(void)
 {
 	open_storage();
@@ -1725,6 +1752,8 @@ int main(int argc, char **argv)
 		{ "many_entries_that_wait", many_entries_that_wait, 0 },
 		{ "an_open_segment_without_memory", an_open_segment_without_memory, 0 },
 		{ "a_write_without_a_buffer", a_write_without_a_buffer, 0 },
+		{ "an_entry_is_applied_when_memory_returns", an_entry_is_applied_when_memory_returns, 0 },
+		{ "an_entry_waits_ten_seconds_for_memory", an_entry_waits_ten_seconds_for_memory, 0 },
 		{ "a_failed_write_closes_its_segment", a_failed_write_closes_its_segment, 0 },
 		{ "a_snapshot_without_a_name", a_snapshot_without_a_name, 0 },
 		{ "a_directory_that_cannot_be_listed", a_directory_that_cannot_be_listed, 0 },

@@ -34,6 +34,13 @@ __typeof__(glue_read_snapshot) __wrap_glue_read_snapshot;
 __typeof__(glue_store_make_room) __wrap_glue_store_make_room;
 __typeof__(glue_monitor_count_sync) __wrap_glue_monitor_count_sync;
 __typeof__(glue_log_buffer) __wrap_glue_log_buffer;
+__typeof__(glue_may_replace_pages) __wrap_glue_may_replace_pages;
+
+bool __wrap_glue_may_replace_pages(struct glue_node *of)
+{
+	(void)of;
+	return true;
+}
 
 int __wrap_glue_fill_snapshot(const struct raft_snapshot **snapshot, bool is_received, raft_time *id)
 {
