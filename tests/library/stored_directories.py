@@ -3,12 +3,15 @@
 The archive gets a directory for each storage mode. In each, a node with the id 1 and a snapshot after every 8 entries has run
 STATEMENTS, and was killed. So a part of the data is in snapshots or the page file, and the rest is only in the log.
 A release with leases has also granted LEASES, with the numbers 1 to 3. scripts/build-released builds the libraries.
+The mode `shared` is a shared node in memory mode. With it come a `secret`, and tokens from the program beside the library.
+The tokens expire after ten years, the longest possible time. Then write the archive again.
 """
 
 import ctypes
 import multiprocessing
 import os
 import signal
+import subprocess
 import sys
 import tarfile
 import tempfile
@@ -39,7 +42,7 @@ def grant_leases(call, node):
 
 
 def fill(path, directory, mode):
-    os.environ["DQLITEPY_STORAGE"] = mode
+    os.environ["DQLITEPY_STORAGE"] = "memory" if mode == "shared" else mode
     library, node = ctypes.CDLL(path), ctypes.c_uint64()
     library.dqlitepy_last_error.restype = ctypes.c_char_p
 
@@ -48,6 +51,8 @@ def fill(path, directory, mode):
 
     call("node_create", ctypes.c_uint64(1), b"127.0.0.77:9001", directory.encode(), ctypes.byref(node))
     call("node_set_snapshot_params", node, 8, 8, 0)
+    if mode == "shared":
+        call("node_set_shared", node, 1)
     call("node_start", node)
     if hasattr(library, "dqlitepy_lease_open"):
         grant_leases(call, node)
@@ -56,6 +61,16 @@ def fill(path, directory, mode):
         for statement in statements:
             call("node_exec", node, statement.encode(), None, None)
     os.kill(os.getpid(), signal.SIGKILL)
+
+
+def add_tokens(archive, program):
+    with tempfile.TemporaryDirectory() as directory:
+        subprocess.run([program, "secret", f"{directory}/secret"], check=True)
+        command = [program, "token", f"--tls-secret={directory}/secret", "--database=small.db", "--days=3650"]
+        for name, options in ("writer", []), ("reader", ["--read-only"]):
+            with open(f"{directory}/{name}", "w") as token:
+                subprocess.run([*command, *options], stdout=token, check=True)
+        archive.add(directory, "tokens")
 
 
 def write(library, path, *modes):
@@ -67,6 +82,8 @@ def write(library, path, *modes):
                 process.join()
                 assert process.exitcode == -signal.SIGKILL
                 archive.add(directory, mode)
+        if "shared" in modes:
+            add_tokens(archive, os.path.join(os.path.dirname(library), "dqlitepy"))
 
 
 if __name__ == "__main__":

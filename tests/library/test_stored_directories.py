@@ -6,6 +6,8 @@ from pathlib import Path
 
 import libdqlitepy
 import pytest
+from hrana.raw import Client, codes, execute
+from hrana.servers import SqlCluster
 from support import start_node
 
 from .stored_directories import CHANGED, ROWS
@@ -14,7 +16,7 @@ DATA = Path(__file__).with_name("data")
 MODES = ("memory", "file")
 # Several releases share a version, so their commits name them. Those of 0.2 have storage format 1, and no file mode.
 STORED = [(release, "memory") for release in ("17726af", "14b2c6d", "04c4cbb")]
-STORED += [(release, mode) for release in ("0.3.0", "c8d048e5", "8ca97bfe", "815d2fb8", "f8473849") for mode in MODES]
+STORED += [(release, mode) for release in ("0.3.0", "c8d048e5", "8ca97bfe", "815d2fb8", "f8473849", "e734c0ee") for mode in MODES]
 
 
 def unpack(release, folder):
@@ -61,3 +63,27 @@ def test_leases_keep_their_holders_and_continue_their_numbers(tmp_path, address,
             with small.lease(name, seconds=600, timeout=60) as lease:
                 assert lease.number == number
                 small.execute("INSERT INTO t VALUES (?)", [name])
+
+
+def test_a_killed_shared_node_is_shared_again_and_taken_over(tmp_path, address):
+    unpack("e734c0ee", tmp_path)
+    with (
+        closing(start_node(address, tmp_path / "shared", node_id=1, shared=True)) as first,
+        closing(start_node(address, tmp_path / "shared", node_id=1, shared=True)) as second,
+    ):
+        check(second)
+        first.close()
+        check(second)
+        with connect(second, "small.db") as small, small.lease("new", seconds=600, timeout=60) as lease:
+            assert lease.number == 4
+
+
+def test_tokens_keep_their_database_and_their_rights(tmp_path):
+    unpack("e734c0ee", tmp_path)
+    with SqlCluster(tmp_path / "cluster", 1) as cluster:
+        cluster.secret.write_bytes((tmp_path / "tokens/secret").read_bytes())
+        member = cluster.start()[1]
+        writer, reader = (Client(member.sql, (tmp_path / "tokens" / name).read_text().strip()) for name in ("writer", "reader"))
+        writer.sql("CREATE TABLE t AS SELECT 7 AS a")
+        assert codes(reader.pipeline(execute("DELETE FROM t"))) == ["SQLITE_READONLY"]
+        assert reader.sql("SELECT a FROM t") == member.client("small.db").sql("SELECT a FROM t") == [(7,)]

@@ -2,6 +2,7 @@
 
 import tarfile
 
+import pytest
 from support import PROGRAM, ROOT
 
 from .file_hosts import active
@@ -14,9 +15,10 @@ def replace(path, old, new):
     path.write_text(text.replace(old, str(new)))
 
 
-def test_a_service_continues_and_its_invitation_admits_a_host(hosts, tmp_path):
+@pytest.mark.parametrize("release", ["f8473849", "e734c0ee"])
+def test_a_service_continues_and_its_invitation_admits_a_host(hosts, tmp_path, release):
     first, second = hosts(2).nodes
-    with tarfile.open(ROOT / "tests/library/data/service-f8473849.tar.xz") as archive:
+    with tarfile.open(ROOT / f"tests/library/data/service-{release}.tar.xz") as archive:
         archive.extractall(tmp_path)
     # Both hosts share this machine with other tests, so they need folders and addresses of their own.
     invitation = tmp_path / "first.invitation"
