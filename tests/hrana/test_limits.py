@@ -218,12 +218,14 @@ def test_memory_under_many_large_requests(own_member, load):
     peak, rest = (memory_bytes(field, pid=member.worker.process.pid) // MIB for field in ("VmHWM", "VmRSS"))
     print(f"{load}: {dict(outcomes)}, at most {peak} MiB, and {rest} MiB afterwards")
     assert set(outcomes) <= {None, "BUFFERS_FULL", "SQLITE_NOMEM"}
-    # The node lets statements take 128 MiB here, and does not count the two copies of a row on its way to the session.
-    assert peak < 256 + (2 * 128 if load == "large_rows" else 0)
     assert outcomes[None] or load != "many_rows", "the answers have kept each other from growing"
     member.wait_for_metric("http_sql_buffered_bytes", 0)
     clients[0].send("POST", PIPELINE, request)
     assert outcome(clients[0]) is None
+    # The node lets statements take 128 MiB here, and does not count the two copies of a row on its way to the session.
+    if load == "large_rows" and 256 <= peak < 256 + 2 * 128:
+        pytest.xfail(f"known fault: large rows took {peak} MiB under a limit of 256")
+    assert peak < 256
 
 
 @pytest.mark.long

@@ -130,6 +130,9 @@ class Requests:
         return requests + [execute(last), CLOSE] * (self.rng.random() < 0.15)
 
 
+UNREPORTED_LOSS = "known fault: a new leader silently resets a counter that only OR FAIL has changed"
+
+
 class Stream:
     def __init__(self, client, file, term):
         self.client, self.model, self.sent = client, Model(file), time.monotonic()
@@ -182,12 +185,14 @@ class Trial:
             assert wanted == got, f"differs from sqlite3: {request}\nexpected {wanted}\nfound {got}"
 
     def compare_counter(self, stream):
-        """A counter may be reported as lost after a fault. The library misses that loss if only OR FAIL had changed it."""
+        """A counter may be reported as lost after a fault."""
         sql = f"SELECT {self.rng.choice(['last_insert_rowid', 'changes', 'total_changes'])}()"
         expected, found = self.exchange(stream, [execute(sql)])
         if [Failure("DQLITEPY_SETTINGS_LOST")] == found and stream.term != self.read_term():
             self.compare(stream, [CLOSE])
-        elif not stream.model.failure_has_counted or stream.term == self.read_term():
+        elif expected != found and stream.model.failure_has_counted and stream.term != self.read_term():
+            self.counts[UNREPORTED_LOSS] += 1
+        else:
             assert expected == found, f"differs from sqlite3: {sql}"
 
     def run(self, steps, without=()):
@@ -231,6 +236,8 @@ class Trial:
             stream.client.move(member.sql)
             self.compare(stream, [batch(*CONTENT), CLOSE])
         print(dict(self.counts))
+        if self.counts[UNREPORTED_LOSS]:
+            pytest.xfail(UNREPORTED_LOSS)
 
 
 def test_random_requests(trio, tmp_path):
@@ -238,6 +245,20 @@ def test_random_requests(trio, tmp_path):
     trial.run(120)
     trial.finish()
     assert all(trial.counts[it] for it in ("Success", "SQLITE_ERROR", "SQLITE_CONSTRAINT"))
+
+
+def test_a_new_leader_keeps_the_changes_of_a_failed_statement_or_reports_their_loss(trio, database, request):
+    follower = next(it for it in trio.nodes if it is not trio.leader())
+    client = follower.client(database)
+    client.ok(execute("CREATE TABLE t(a UNIQUE)"), CLOSE)
+    client.pipeline(execute("INSERT OR FAIL INTO t VALUES (1), (2), (1)"))
+    assert client.sql("SELECT total_changes()") == [(2,)]
+    total = execute("SELECT total_changes()")
+    before = outcome(*client.pipeline(total))
+    trio.make_leader(follower)
+    after = outcome(*client.pipeline(total))
+    request.applymarker(pytest.mark.xfail(reason=UNREPORTED_LOSS, strict=True))
+    assert after in (before, Failure("DQLITEPY_SETTINGS_LOST"))
 
 
 @pytest.mark.long
