@@ -287,7 +287,6 @@ fn hostile_text() -> impl Strategy<Value = Vec<u8>> {
 proptest! {
     #![proptest_config(ProptestConfig {
         cases: 2_000,
-        rng_seed: proptest::test_runner::RngSeed::Fixed(dqlitepy_random::chosen_seed(1)),
         ..dqlitepy_random::properties()
     })]
 

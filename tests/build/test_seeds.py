@@ -37,7 +37,7 @@ def test_the_variable_of_a_test_takes_precedence(monkeypatch):
 @pytest.mark.parametrize(
     ("files", "generator", "choice"),
     [
-        ("test_*.py", r"Random\((?![^()]*\)\.randbytes)", r"chosen_seed\(|fresh_seed\("),
+        ("test_*.py", r"Random\((?![^()]*\)\.randbytes)", r"chosen_seed\("),
         ("*.c", r"random_state\(", r"chosen_seed\("),
         ("*.rs", r"\bRandom::new\(", r"chosen_seeds?\(|seeds_in\(|for_each_seed\("),
         ("*.rs", r"proptest!", r"properties\(\)"),
@@ -48,6 +48,11 @@ def test_each_file_with_a_generator_asks_for_its_seed(files, generator, choice):
     found = {name: text for name, text in sources(files).items() if re.search(generator, text) and name not in FILLERS}
     assert found
     assert not [name for name, text in found.items() if not re.search(choice, text) or re.search(generator + r"\d+\)", text)]
+
+
+def test_no_test_takes_a_new_seed_in_each_run():
+    texts = sources("test_*.py") | sources("*.rs")
+    assert [name for name, text in texts.items() if re.search(r"fresh_seed|RngSeed::Random|\bRandom\(\)", text)] == []
 
 
 def test_no_test_has_a_generator_of_its_own():

@@ -23,6 +23,12 @@ def simulate(*arguments, without=None, bug=None, rule=None):
 
 def find(violation, *options, **change):
     """Searches the seeds for this violation. A fault can break other checks too, and any change of the code reorders the runs."""
+    # The seed of the last search usually still works, and saves minutes.
+    hint = RUN.parents[2] / "build/simulation" / "-".join(["seed", *change.values(), *options])
+    if hint.exists():
+        output = simulate("--seed", hint.read_text(), "--runs", 1, "--safety-only", *options, **change)
+        if re.search(f"^VIOLATION: ({violation})", output, re.MULTILINE):
+            return
     seed = 0
     for _ in range(10):
         output = simulate("--seed", seed + 1, "--runs", 200_000, "--seconds", 850, "--safety-only", *options, **change)
@@ -31,6 +37,7 @@ def find(violation, *options, **change):
         seed = int(failed[1])
         if re.search(f"^VIOLATION: ({violation})", output, re.MULTILINE):
             print(f"found with seed {seed}")
+            hint.write_text(str(seed))
             return
     pytest.fail(output[-2000:])
 

@@ -15,13 +15,13 @@ from contextlib import closing
 import pytest
 from support import PROGRAM
 from support.network import Namespaces
-from support.seeds import fresh_seed
+from support.seeds import chosen_seed
 from support.tools import works
 
 from .hosts import execute
 from .model import DIRECTORIES, INSIDE, OUTSIDE, Model, failed
 
-SEED = int(os.environ.get("RUN_SEED", fresh_seed()))
+SEED = int(os.environ.get("RUN_SEED", chosen_seed(1)))
 SECONDS = float(os.environ.get("RUN_SECONDS", 0))
 LEAST_STEPS = 100
 PAUSE = float(os.environ.get("DQLITEPY_TEST_PAUSE", 0))

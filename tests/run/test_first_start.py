@@ -13,7 +13,7 @@ from functools import partial
 
 import pytest
 from support import PROGRAM, wait_until
-from support.seeds import fresh_seed
+from support.seeds import chosen_seed
 
 from .hosts import execute, is_placeholder, plain_database, plain_rows
 
@@ -165,7 +165,7 @@ def refuses_connections(host):
 
 @pytest.mark.parametrize("rounds", [1, pytest.param(15, marks=pytest.mark.long)])
 def test_a_killed_import_is_repeated(hosts, rounds):
-    seed = int(os.environ.get("RUN_SEED", fresh_seed()))
+    seed = int(os.environ.get("RUN_SEED", chosen_seed(1)))
     print(f"RUN_SEED={seed}")
     chance = random.Random(seed)
     for _ in range(rounds):

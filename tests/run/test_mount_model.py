@@ -20,14 +20,14 @@ from pathlib import Path
 
 import pytest
 from support import ROOT, wait_until
-from support.seeds import fresh_seed
+from support.seeds import chosen_seed
 
 from .hosts import execute
 from .mounts import BUSY_SNAPSHOT, CANTOPEN, DRIVERS, IOERR_WRITE, LOCKED, Connections, mount_all, with_equal_checksums
 
 pytestmark = pytest.mark.needs("fuse")
 
-SEED = int(os.environ.get("RUN_SEED", fresh_seed()))
+SEED = int(os.environ.get("RUN_SEED", chosen_seed(1)))
 SECONDS = float(os.environ.get("RUN_SECONDS", 0))
 LEAST_STEPS = 300
 PAUSE = float(os.environ.get("DQLITEPY_TEST_PAUSE", 0))

@@ -23,5 +23,5 @@ def chosen_seed(default: Seed) -> Seed:
 
 
 def fresh_seed() -> int:
-    """Returns another seed in each run, unless the variable is set. The test has to print it."""
+    """Returns another seed in each run, unless the variable is set. Only for command lines, which print it."""
     return chosen_seed(0) if os.environ.get(VARIABLE) else random.randrange(1 << 32)

@@ -35,14 +35,14 @@ pub fn seeds_in(variable: &str, default: Range<u64>) -> Range<u64> {
         .unwrap_or_else(|| panic!("{variable} is {text}, and must be FIRST..END"))
 }
 
-/// Returns the settings of a property test, which takes a new seed in each run unless a variable sets one.
+/// Returns the settings of a property test, with the seed from [`chosen_seed`].
 #[cfg(feature = "proptest")]
 pub fn properties() -> proptest::test_runner::Config {
     use proptest::test_runner::{Config, RngSeed};
 
     Config {
         failure_persistence: None,
-        rng_seed: offset().map_or(RngSeed::Random, RngSeed::Fixed),
+        rng_seed: RngSeed::Fixed(chosen_seed(1)),
         ..Config::default()
     }
 }
