@@ -1,9 +1,11 @@
 """Open transactions end before a planned change of the leader."""
 
+import time
 from contextlib import ExitStack
 
 import pytest
 from support import wait_until, wire
+from support.harness import Worker
 
 NOT_LEADER = 10250
 INSERT = "INSERT INTO t VALUES (1)"
@@ -88,3 +90,53 @@ def test_idle_and_vanished_clients_do_not_prevent_a_transfer(steady, connect):
     wait_until(lambda: steady.leader() is not leader)
     assert count_rows(leader) == 0
     leader.stop()
+
+
+@pytest.mark.parametrize("sql", [INSERT, "BEGIN IMMEDIATE"])
+def test_writers_that_wait_for_the_lock_get_it_before_a_transfer(steady, connect, sql):
+    """On the next leader, later writers could overtake them."""
+    operator, holder, *queued = (connect() for _ in range(4))
+    holder.execute("BEGIN IMMEDIATE")
+    for link in queued:
+        send(link, sql)
+        let_the_loop_turn(holder)
+    begin_transfer(operator, holder)
+    holder.execute("COMMIT")
+    for link in queued:
+        assert link.response()[0] == wire.RESULT
+        if sql != INSERT:
+            link.execute(f"{INSERT}; COMMIT")
+    assert operator.response()[0] == wire.EMPTY
+    assert count_rows(steady.settle()) == 2
+
+
+def wait_for_queue(leader, length):
+    def waiting():
+        samples = leader.worker.ok("metrics").get("dqlitepy_node_sessions", {}).get("samples", ())
+        return sum(sample["value"] for sample in samples if sample["labels"]["state"] == "waiting")
+
+    wait_until(lambda: waiting() == length, 10, f"{length} writers wait")
+
+
+def test_a_writer_keeps_its_place_on_the_next_leader(steady, connect):
+    first, early = steady.leader(), Worker(steady.net, steady.observer_host, steady.work, "early")
+    steady.workers.append(early)
+    early.ok("session", addresses=steady.list, timeout=60_000)
+    connect().execute("BEGIN IMMEDIATE")
+    begun = early.send("session_exec", sql="BEGIN IMMEDIATE")
+    wait_for_queue(first, 1)
+    early.pause()
+    first.kill()
+    second = steady.settle()
+    time.sleep(1)  # its lead over the late writer; the search for the new leader does not count
+    with wire.Wire(second.address).open() as holder, wire.Wire(second.address).open() as late:
+        holder.execute("BEGIN IMMEDIATE")
+        send(late, "INSERT INTO t VALUES ('late')")
+        wait_for_queue(second, 1)
+        early.resume()
+        wait_for_queue(second, 2)
+        holder.execute("COMMIT")
+        begun.ok()
+        early.ok("session_exec", sql="INSERT INTO t VALUES ('early'); COMMIT")
+        assert late.response()[0] == wire.RESULT
+    assert [row["a"] for row in second.open_db().query("SELECT a FROM t")] == ["early", "late"]

@@ -218,6 +218,9 @@ with_rules! {
     fn glue_rules_begin_drain(rules, is_optional: bool, now: u64) {
         rules.begin_drain(is_optional, now);
     }
+    fn glue_rules_drain_serves(rules, waited_ms: u64, now: u64) -> bool {
+        rules.drain.serves(waited_ms, now)
+    }
     fn glue_rules_note_open(rules, connection: u64, database: u64, work: OpenWork, now: u64) {
         rules.drain.note_open(connection, database, work, now);
     }

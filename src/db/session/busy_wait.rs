@@ -10,6 +10,7 @@ const LONGEST: Duration = Duration::from_millis(100);
 
 /// Exponential backoff for a statement that found the database locked.
 pub(super) struct BusyWait {
+    pub(super) began: Instant,
     until: Instant,
     pause: Duration,
 }
@@ -17,8 +18,10 @@ pub(super) struct BusyWait {
 impl BusyWait {
     /// Begins to wait for a locked database. The wait ends after the busy timeout `busy` or at `deadline`, whichever is earlier.
     pub(crate) fn new(busy: Duration, deadline: Instant) -> Self {
+        let began = Instant::now();
         Self {
-            until: deadline.min(Instant::now() + busy),
+            began,
+            until: deadline.min(began + busy),
             pause: FIRST,
         }
     }

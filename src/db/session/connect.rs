@@ -40,6 +40,11 @@ impl Session {
     }
 
     pub(super) fn connect(&mut self, deadline: Instant) -> Result<()> {
+        self.connect_for_call(None, deadline)
+    }
+
+    /// A new leader learns when the call `began`, so that a writer keeps its place in the queue for the lock. [protocol 5.6]
+    pub(super) fn connect_for_call(&mut self, began: Option<Instant>, deadline: Instant) -> Result<()> {
         self.await_undecided(deadline)?;
         if self.conn.is_some() {
             return Ok(());
@@ -56,9 +61,10 @@ impl Session {
         if let Some(address) = self.connector.own_node() {
             process.extend(host_mark(address.as_bytes()).map(char::from));
         }
+        let waited_ms = began.map_or(0, |it| u32::try_from(it.elapsed().as_millis()).unwrap_or(u32::MAX));
         let purpose = match self.role {
             Role::Copy => OPEN_LOCAL,
-            Role::Main | Role::Spare => OPEN_WRITER,
+            Role::Main | Role::Spare => OPEN_WRITER | (u64::from(waited_ms) << 32),
         };
         let opening = Arc::new(Opening {
             database: self.database.clone(),

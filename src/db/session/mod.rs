@@ -682,7 +682,7 @@ impl Session {
         let mut repeats = 0;
         let mut lost_leaders = LostLeaders::default();
         loop {
-            self.connect(deadline)?;
+            self.connect_for_call(Some(busy_wait.began), deadline)?;
             let term = self.token.as_ref().map(Token::term);
             lost_leaders.check(&self.address, term, &self.connector, deadline)?;
             let failed = match self

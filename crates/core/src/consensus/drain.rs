@@ -4,6 +4,9 @@
 //! see that, but an inner transaction is shorter than the one around it. So a new transaction may begin while an open one is
 //! clearly older than those on the new one's database have become. The databases with the longest transactions come to rest first.
 //!
+//! Before that, the writers that already wait for a write lock get it. Otherwise each of a series of leaders would serve only
+//! the writer that reaches it first.
+//!
 //! A drain only delays requests, so no rule of safety depends on it.
 
 use super::cluster::{record, record_mut};
@@ -76,6 +79,12 @@ impl Drain {
             waited_at: now,
             ..Self::default()
         }
+    }
+
+    /// Whether the first step waits for a writer that has been in the queue for so long. No statement is held until then.
+    pub fn serves(&self, waited_ms: u64, now: u64) -> bool {
+        now.saturating_sub(waited_ms) <= self.began + SHORTEST_HOLD_MS
+            && now + PATIENCE_MS < self.began + LONGEST_DRAIN_MS
     }
 
     /// Call it before each step, for each connection with open work. Any distinct numbers identify connections and databases.
@@ -189,6 +198,13 @@ mod tests {
         assert_eq!(end(true, [0, 9999, 0]), Some((2000, Cancel)));
         assert_eq!(end(true, [0, 0, 9999]), Some((1000, Cancel)));
         assert_eq!(end(true, [5, 9, 12]), Some((12, Transfer)));
+    }
+
+    #[test]
+    fn only_earlier_writers_are_served_and_the_last_one_keeps_its_time() {
+        let drain = Drain::begin(false, 1000);
+        assert!(drain.serves(500, 1500) && !drain.serves(400, 1500));
+        assert!(drain.serves(2500, 2999) && !drain.serves(2500, 3000));
     }
 
     #[test]
