@@ -683,6 +683,9 @@ typedef struct {
  * Reading the message does not clear it. A successful call does not change it, except that dqlitepy_node_start leaves a warning
  * with code 0 if it has moved damaged files aside.
  *
+ * Closing, finalizing, releasing, stopping or destroying the handle 0 keeps an earlier error and its codes, although that call
+ * fails. So the error can still be read after the clean-up. Since 0.7.0.
+ *
  * @return a copy, which the caller frees with dqlitepy_free; NULL if no call of this thread has failed yet
  * @since 0.1.0
  */

@@ -167,6 +167,30 @@ static void handles(void)
 	dqlitepy_node_destroy(node);
 }
 
+static void clean_up_keeps_the_error(void)
+{
+	int (*const releases[])(dqlitepy_handle) = {
+		dqlitepy_statement_finalize, dqlitepy_rows_close, dqlitepy_session_close, dqlitepy_client_close, dqlitepy_queue_close,
+		dqlitepy_pager_close, dqlitepy_lease_release, dqlitepy_lease_close, dqlitepy_node_stop,
+	};
+	REFUSED(dqlitepy_statement_finalize(0), DQLITEPY_NOTFOUND, "handle 0"); /* there is no earlier error */
+	dqlitepy_handle node = running_node(path_in_test_dir("node"), free_address()), session, statement, queue;
+	CHECK_OK(dqlitepy_session_open(node, "test.db", &session));
+	CHECK_OK(dqlitepy_queue_open(4, &queue));
+	CHECK_RC(dqlitepy_session_prepare(session, "SELECT missing", -1, &statement, NULL), DQLITEPY_SQL + 1);
+	for (size_t i = 0; i < sizeof releases / sizeof *releases; i++)
+		REFUSED(releases[i](statement), DQLITEPY_NOTFOUND, "no such column");
+	REFUSED(dqlitepy_queue_rows_close(queue, 1, 0), DQLITEPY_NOTFOUND, "no such column");
+	REFUSED(dqlitepy_queue_session_close(queue, 2, 0), DQLITEPY_NOTFOUND, "no such column");
+	dqlitepy_node_destroy(0);
+	CHECK_INT(dqlitepy_last_error_code(), DQLITEPY_SQL + 1);
+	CHECK_INT(dqlitepy_last_sqlite_code(), 1);
+	REFUSED(dqlitepy_statement_finalize(99), DQLITEPY_NOTFOUND, "handle 99");
+	CHECK_OK(dqlitepy_queue_close(queue));
+	CHECK_OK(dqlitepy_session_close(session));
+	dqlitepy_node_destroy(node);
+}
+
 static void invalid_utf8(void)
 {
 	dqlitepy_handle out = 77;
@@ -469,6 +493,7 @@ int main(int argc, char **argv)
 		{ "null_pointers_before_start", null_pointers_before_start, 0 },
 		{ "null_pointers_while_running", null_pointers_while_running, 0 },
 		{ "handles", handles, 0 },
+		{ "clean_up_keeps_the_error", clean_up_keeps_the_error, 0 },
 		{ "invalid_utf8", invalid_utf8, 0 },
 		{ "addresses", addresses, 0 },
 		{ "host_names", host_names, 0 },

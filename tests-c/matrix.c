@@ -597,6 +597,12 @@ static int is_valid(dqlitepy_handle handle)
 /* After a failed call, each valid handle among the arguments has the same error as this thread. */
 static void check_errors_of_handles(const struct callee *callee, const uint64_t *arguments, int rc)
 {
+	/* Closing the handle 0 keeps the thread's earlier error, so only the queue has the new one. */
+	if (strncmp(callee->signature, "iqU", 3) == 0 && strstr(callee->name, "_close") && arguments[2] == 0) {
+		if (is_valid(arguments[0]))
+			CHECK_INT(dqlitepy_handle_error_code(arguments[0]), rc);
+		return;
+	}
 	char *expected = dqlitepy_last_error();
 	int sqlite_code = dqlitepy_last_sqlite_code();
 	for (int p = 0; callee->signature[p + 1]; p++) {

@@ -4,7 +4,7 @@ use std::ffi::{c_char, c_int, c_uint, c_ulonglong};
 
 use crate::client::{Client, Connector, Role};
 use crate::error::{Error, Result};
-use crate::ffi::guard::{guard, guard_always_on, guard_on, remove_with_error, with};
+use crate::ffi::guard::{guard, guard_always_on, guard_on, guard_release, remove_with_error, with};
 use crate::ffi::{alloc, args, dqlitepy_handle, dqlitepy_node_id, object};
 use crate::handle;
 use crate::net::Address;
@@ -84,7 +84,7 @@ pub extern "C" fn dqlitepy_client_interrupt(handle: dqlitepy_handle) -> c_int {
 /// @since 0.1.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_client_close(handle: dqlitepy_handle) -> c_int {
-    guard_always_on(handle, || remove_with_error::<Client>(handle).map(drop))
+    guard_release(handle, || remove_with_error::<Client>(handle).map(drop))
 }
 
 /// Adds a node to the cluster. A reachable node is added as a voter. If the cluster then has more voters than configured

@@ -86,6 +86,20 @@ pub(super) fn guard_always_on(handles: impl Handles, body: impl FnOnce() -> Resu
     guard_code_on(handles, || body().map(|()| ret::DQLITEPY_OK))
 }
 
+/// Like `guard_always_on`, for a function that releases the last of `handles`. A caller that cleans up after a failure passes the
+/// 0 that the failed call has left, and still needs that call's error.
+pub(super) fn guard_release(handles: impl Handles, body: impl FnOnce() -> Result<()>) -> c_int {
+    let earlier = match handles.list() {
+        [.., 0] if last_codes().0 != ret::DQLITEPY_OK => LAST_ERROR.try_with(RefCell::take).ok().flatten(),
+        _ => None,
+    };
+    let code = guard_always_on(handles, body);
+    if let Some(earlier) = earlier {
+        keep(earlier);
+    }
+    code
+}
+
 /// Like `guard_code`, and also stores a failure as the last error of `handles`.
 pub(super) fn guard_code_on(handles: impl Handles, body: impl FnOnce() -> Result<c_int>) -> c_int {
     run(handles.list(), body)

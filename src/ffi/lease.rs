@@ -4,7 +4,7 @@ use std::ffi::{c_char, c_int};
 use std::time::Duration;
 
 use crate::db::{Lease, SharedSession};
-use crate::ffi::guard::{guard_always_on, guard_on, remove_with_error, with};
+use crate::ffi::guard::{guard_always_on, guard_on, guard_release, remove_with_error, with};
 use crate::ffi::{alloc, args, dqlitepy_handle, object};
 use crate::handle;
 
@@ -130,7 +130,7 @@ pub unsafe extern "C" fn dqlitepy_lease_status(lease: dqlitepy_handle, json_out:
 /// @since 0.5.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_lease_release(lease: dqlitepy_handle) -> c_int {
-    guard_always_on(lease, || object::<Lease>(lease)?.release())
+    guard_release(lease, || object::<Lease>(lease)?.release())
 }
 
 /// Ends the renewals and frees the handle. Without dqlitepy_lease_release before it, others wait until the lease expires.
@@ -141,7 +141,7 @@ pub extern "C" fn dqlitepy_lease_release(lease: dqlitepy_handle) -> c_int {
 /// @since 0.5.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_lease_close(lease: dqlitepy_handle) -> c_int {
-    guard_always_on(lease, || remove_with_error::<Lease>(lease).map(|lease| lease.close()))
+    guard_release(lease, || remove_with_error::<Lease>(lease).map(|lease| lease.close()))
 }
 
 /// Fences a session with the lease's present grant. Once that grant is released or replaced, the leader refuses each of the

@@ -4,7 +4,7 @@ use std::ffi::{c_char, c_int, c_uint};
 
 use crate::db::{may_change, without_rows};
 use crate::error::Result;
-use crate::ffi::guard::{guard, guard_always, guard_always_on, guard_on, remove_with_error, warn, with};
+use crate::ffi::guard::{guard, guard_always_on, guard_on, guard_release, remove_with_error, warn, with};
 use crate::ffi::{alloc, args, dqlitepy_handle, dqlitepy_node_id, object};
 use crate::handle;
 use crate::net::{Address, parse_csv};
@@ -197,7 +197,7 @@ pub extern "C" fn dqlitepy_node_handover(handle: dqlitepy_handle) -> c_int {
 /// @since 0.1.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_stop(handle: dqlitepy_handle) -> c_int {
-    guard_always_on(handle, || object::<Node>(handle)?.stop())
+    guard_release(handle, || object::<Node>(handle)?.stop())
 }
 
 /// Releases a node's handle. If this was the node's last handle, the node stops.
@@ -210,7 +210,7 @@ pub extern "C" fn dqlitepy_node_stop(handle: dqlitepy_handle) -> c_int {
 /// @since 0.1.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_destroy(handle: dqlitepy_handle) {
-    guard_always(|| {
+    guard_release(handle, || {
         remove_with_error::<Node>(handle)?.destroy();
         Ok(())
     });

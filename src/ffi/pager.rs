@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::error::Error;
 use crate::extension::{Level, Pager};
-use crate::ffi::guard::{guard_always_on, guard_on, remove_with_error, with};
+use crate::ffi::guard::{guard_always_on, guard_on, guard_release, remove_with_error, with};
 use crate::ffi::{args, dqlitepy_handle, object};
 use crate::handle;
 use crate::node::Node;
@@ -154,5 +154,5 @@ pub extern "C" fn dqlitepy_pager_commit(pager: dqlitepy_handle, database_pages: 
 /// @since 0.4.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_pager_close(pager: dqlitepy_handle) -> c_int {
-    guard_always_on(pager, || remove_with_error::<Pager>(pager).map(drop))
+    guard_release(pager, || remove_with_error::<Pager>(pager).map(drop))
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::client::Connector;
 use crate::db::{BoundStatement, PreparedStatement, ResultRows, SharedSession};
 use crate::error::{Error, Kind, Result};
-use crate::ffi::guard::{guard, guard_always_on, guard_on, message_of, remove_with_error, with};
+use crate::ffi::guard::{guard, guard_always_on, guard_on, guard_release, message_of, remove_with_error, with};
 use crate::ffi::{alloc, args, dqlitepy_completion, dqlitepy_handle, dqlitepy_value, object, ret, rows_handle};
 use crate::handle;
 use crate::memory;
@@ -150,7 +150,7 @@ pub extern "C" fn dqlitepy_queue_cancel(queue: dqlitepy_handle, token: u64) -> c
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_queue_close(queue: dqlitepy_handle) -> c_int {
-    guard_always_on(queue, || {
+    guard_release(queue, || {
         remove_with_error::<Queue>(queue)?.close();
         Ok(())
     })
@@ -266,7 +266,7 @@ pub unsafe extern "C" fn dqlitepy_queue_session_open_tls(
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_queue_session_close(queue: dqlitepy_handle, token: u64, session: dqlitepy_handle) -> c_int {
-    guard_always_on([queue, session], || {
+    guard_release([queue, session], || {
         submit(queue, token, || {
             Ok(Work::CloseSession(handle::remove::<SharedSession>(session)?))
         })
@@ -552,7 +552,7 @@ pub extern "C" fn dqlitepy_queue_rows_more(queue: dqlitepy_handle, token: u64, r
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_queue_rows_close(queue: dqlitepy_handle, token: u64, rows: dqlitepy_handle) -> c_int {
-    guard_always_on([queue, rows], || {
+    guard_release([queue, rows], || {
         submit(queue, token, || {
             Ok(Work::CloseRows(handle::remove::<ResultRows>(rows)?))
         })
@@ -564,7 +564,7 @@ pub extern "C" fn dqlitepy_queue_rows_close(queue: dqlitepy_handle, token: u64, 
 ///
 /// # Safety
 /// As for dqlitepy_queue_session_exec_batch.
-unsafe fn text_and_values<'a>(
+pub(super) unsafe fn text_and_values<'a>(
     session: &Arc<SharedSession>,
     sql: *const c_char,
     sql_size: i64,

@@ -4,7 +4,7 @@ use std::ffi::{c_char, c_double, c_int, c_void};
 
 use crate::db::{Next, ResultRows, Value};
 use crate::error::{Error, Result};
-use crate::ffi::guard::{guard_always_on, guard_code_on, guard_on, with};
+use crate::ffi::guard::{guard_always_on, guard_code_on, guard_on, guard_release, with};
 use crate::ffi::{args, dqlitepy_handle, dqlitepy_value, object, ret};
 use crate::handle;
 
@@ -354,7 +354,7 @@ pub extern "C" fn dqlitepy_rows_buffer(rows: dqlitepy_handle) -> c_int {
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_rows_close(rows: dqlitepy_handle) -> c_int {
-    guard_always_on(rows, || {
+    guard_release(rows, || {
         let rows = handle::remove::<ResultRows>(rows)?;
         rows.close().inspect_err(|error| rows.session().note(error))
     })

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::client::{Connector, WakeSlot};
 use crate::db::{ForeignKeyMode, Mode, SharedSession};
 use crate::error::{Error, Result};
-use crate::ffi::guard::{guard, guard_always_on, guard_code, guard_on, guard_value, last_of, with};
+use crate::ffi::guard::{guard, guard_always_on, guard_code, guard_on, guard_release, guard_value, last_of, with};
 use crate::ffi::{alloc, args, dqlitepy_handle, object, ret, rows_handle};
 use crate::handle;
 use crate::limits::{self, Timeout};
@@ -101,7 +101,7 @@ pub unsafe extern "C" fn dqlitepy_session_open_addresses(
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_close(session: dqlitepy_handle) -> c_int {
-    guard_always_on(session, || {
+    guard_release(session, || {
         handle::remove::<SharedSession>(session)?.close();
         Ok(())
     })

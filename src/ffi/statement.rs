@@ -4,7 +4,7 @@ use std::ffi::{c_char, c_double, c_int, c_uint, c_void};
 
 use crate::db::{PreparedStatement, Value};
 use crate::error::Result;
-use crate::ffi::guard::{guard_always_on, guard_on, with};
+use crate::ffi::guard::{guard_always_on, guard_on, guard_release, with};
 use crate::ffi::session::transaction_mode;
 use crate::ffi::{alloc, args, dqlitepy_handle, dqlitepy_value, object, ret, rows_handle};
 use crate::handle;
@@ -306,7 +306,7 @@ pub extern "C" fn dqlitepy_statement_reset(statement: dqlitepy_handle) -> c_int 
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_statement_finalize(statement: dqlitepy_handle) -> c_int {
-    guard_always_on(statement, || handle::remove::<PreparedStatement>(statement).map(drop))
+    guard_release(statement, || handle::remove::<PreparedStatement>(statement).map(drop))
 }
 
 /// Makes each later execution of the statement begin a transaction first, unless one is open. The caller ends that transaction.
