@@ -4,15 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TypeVar
 
 from libdqlitepy._aio_shield import in_executor, on_thread
 from libdqlitepy._candidate import POLL_SECONDS, Candidate, LeaseStatus, Wait
 from libdqlitepy._held import Fence, Issuer
-
-if TYPE_CHECKING:
-    from libdqlitepy import aio
 
 H = TypeVar("H", bound="AsyncHold")
 
@@ -52,20 +48,3 @@ class AsyncHold(Issuer):
         finally:
             if self._process == os.getpid():
                 await on_thread(None, self._give_up)
-
-
-class HeldLease(AsyncHold):
-    """As libdqlitepy.HeldLease, with `await` and `async with`. Since 0.7.0."""
-
-    def __init__(self, session: int, connect: Callable[..., aio.connect], *terms: Any) -> None:
-        super().__init__(*terms)
-        self._open(session)
-        self._new_connection = connect
-
-    def connect(self, **changes: Any) -> aio.connect:
-        """As libdqlitepy.HeldLease.connect. Use it with `await`, or in `async with`, which closes without a commit."""
-        fence = self._granted_fence()
-        fence.check()
-        opening = self._new_connection(**changes)
-        opening._fence = fence
-        return opening

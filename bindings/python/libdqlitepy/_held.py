@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from libdqlitepy import errors
 from libdqlitepy._base import BaseConnection
 from libdqlitepy._candidate import Candidate, LeaseStatus, Wait
 from libdqlitepy._library import check, lib
-
-if TYPE_CHECKING:
-    from libdqlitepy import dbapi
 
 
 class Fence:
@@ -98,27 +94,3 @@ class Hold(Issuer):
         finally:
             if self._process == os.getpid():
                 self._give_up()
-
-
-class HeldLease(Hold):
-    """The result of Connection.hold_lease. `with` acquires the lease, and releases it at its end. Since 0.7.0."""
-
-    def __init__(self, session: int, connect: Callable[..., dbapi.Connection], *terms: Any) -> None:
-        super().__init__(*terms)
-        self._open(session)
-        self._new_connection = connect
-
-    def connect(self, **changes: Any) -> dbapi.Connection:
-        """Opens a connection that can commit only while this grant lasts, whoever uses it. The caller commits and closes it.
-
-        It gets the arguments with which the lease's first connection was opened, and `changes`, such as `database="other.db"`.
-        """
-        fence = self._granted_fence()
-        fence.check()
-        connection = self._new_connection(**changes)
-        try:
-            fence.attach(connection)
-        except BaseException:
-            connection.close()
-            raise
-        return connection

@@ -21,13 +21,10 @@ from contextvars import ContextVar
 from enum import IntEnum
 from functools import cache, partial, wraps
 from types import MethodType
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from libdqlitepy import errors
 from libdqlitepy._library import Handle, check, lib
-
-if TYPE_CHECKING:
-    from libdqlitepy._base import BaseConnection
 
 OUTSIDE_THE_BLOCK = "start or schedule it with contextvars.Context().run(...)"
 
@@ -87,6 +84,23 @@ class AnyLease(Protocol):
 
     @property
     def _owner(self) -> object: ...
+
+
+class AnyConnection(Protocol):
+    """The parts of a connection that decide about its fence."""
+
+    _lease: AnyLease | None
+    _fence: Grant | None
+    _pool: PoolName | None
+    _is_lent: bool
+    _handed_out_by: str
+
+    @property
+    def in_transaction(self) -> bool: ...
+
+    def _open(self) -> int: ...
+
+    def _check_fence_may_change(self) -> None: ...
 
 
 Ties = tuple[tuple[Grant, Tie], ...]
@@ -181,11 +195,11 @@ def _run_thread(inherited: Ties, run: Callable[[], None], thread: threading.Thre
 _UNKNOWN = Grant("", Handle(), 0, ())
 
 
-def _covers(grant: Grant, connection: BaseConnection) -> bool:
+def _covers(grant: Grant, connection: AnyConnection) -> bool:
     return connection in grant.targets or (connection._pool is not None and connection._pool in grant.targets)
 
 
-def _outlived(connection: BaseConnection) -> Grant | None:
+def _outlived(connection: AnyConnection) -> Grant | None:
     """Returns an ended grant of the caller that the session's fence does not enforce."""
     for grant in grants():
         if grant is not connection._fence and grant.has_ended and _covers(grant, connection):
@@ -193,17 +207,17 @@ def _outlived(connection: BaseConnection) -> Grant | None:
     return None
 
 
-def refuse_late_work(connection: BaseConnection) -> None:
+def refuse_late_work(connection: AnyConnection) -> None:
     if grant := _outlived(connection):
         raise grant.refusal()
 
 
-def may_roll_back(connection: BaseConnection) -> bool:
+def may_roll_back(connection: AnyConnection) -> bool:
     """Late work cannot begin a transaction, so the one on a shared connection belongs to the code after the block."""
     return connection._pool is not None or not _outlived(connection)
 
 
-def needed_fence(connection: BaseConnection, *, only_reads: bool) -> Grant | None:
+def needed_fence(connection: AnyConnection, *, only_reads: bool) -> Grant | None:
     """Returns the grant that has to fence the next statement. Raises if no fence can."""
     if not only_reads:
         refuse_late_work(connection)
@@ -231,7 +245,7 @@ def needed_fence(connection: BaseConnection, *, only_reads: bool) -> Grant | Non
     return present
 
 
-def switch_fence(connection: BaseConnection, grant: Grant | None) -> None:
+def switch_fence(connection: AnyConnection, grant: Grant | None) -> None:
     """Changes the fence of an idle session in a pool. The grant may end meanwhile, so ask `needed_fence` again."""
     # If an exception interrupts the change, the next statement repeats it.
     connection._fence = _UNKNOWN
@@ -244,7 +258,7 @@ def switch_fence(connection: BaseConnection, grant: Grant | None) -> None:
     connection._fence = grant
 
 
-def set_lease(connection: BaseConnection, lease: AnyLease | None) -> None:
+def set_lease(connection: AnyConnection, lease: AnyLease | None) -> None:
     """Gives an idle session a fence that stays, whoever uses it."""
     connection._check_fence_may_change()
     follows_caller = connection._lease is None or connection._is_lent
@@ -257,12 +271,12 @@ def set_lease(connection: BaseConnection, lease: AnyLease | None) -> None:
         grant.targets.add(connection)
 
 
-def leave_ended_grants(connection: BaseConnection) -> None:
+def leave_ended_grants(connection: AnyConnection) -> None:
     """For a caller that has chosen the connection's fence itself."""
     leave(lambda grant: grant.has_ended and _covers(grant, connection))
 
 
-def check_out(connection: BaseConnection, pool: PoolName) -> None:
+def check_out(connection: AnyConnection, pool: PoolName) -> None:
     """Notes that a pool gives the connection to the caller, who may have nothing to do with a lease that it has acquired."""
     if connection._handed_out_by:
         return

@@ -16,11 +16,10 @@ import asyncio
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterable
 from contextlib import suppress
-from functools import partial
 from typing import Any, TypeVar, cast
 
 from libdqlitepy import _steps, errors
-from libdqlitepy._aio_held import HeldLease
+from libdqlitepy._aio_held import AsyncHold
 from libdqlitepy._aio_lease import Lease
 from libdqlitepy._aio_queue import OTHER_LOOP, Queue
 from libdqlitepy._aio_shield import in_executor, on_thread, shielded
@@ -388,7 +387,7 @@ class Connection(BaseConnection):
         self, name: str, *, seconds: float = 10, holder: str | None = None, timeout: float | None = None
     ) -> HeldLease:
         """As hold_lease() of a connection that waits. Use it in `async with`. Since 0.7.0."""
-        return HeldLease(self._open(), partial(connect, **self._arguments_for_lease()), name, seconds, holder, timeout)
+        return HeldLease(self, name, seconds, holder, timeout)
 
     def lease(self, name: str, *, seconds: float = 10, holder: str | None = None, timeout: float | None = None) -> Lease:
         """As lease() of a connection that waits. Use it in `async with`."""
@@ -487,6 +486,23 @@ class Connection(BaseConnection):
             statement.target = await self._ask(target_of(statement))
         if (mode := self._mode_for(statement)) != statement.begin and not statement.set_begin(mode):
             await self._run(f"BEGIN {mode}")
+
+
+class HeldLease(AsyncHold):
+    """As libdqlitepy.HeldLease, with `await` and `async with`. Since 0.7.0."""
+
+    def __init__(self, first: Connection, name: str, seconds: float, holder: str | None, timeout: float | None) -> None:
+        super().__init__(name, seconds, holder, timeout)
+        self._open(first._open())
+        self._arguments = first._arguments_for_lease()
+
+    def connect(self, **changes: Any) -> connect:
+        """As libdqlitepy.HeldLease.connect. Use it with `await`, or in `async with`, which closes without a commit."""
+        fence = self._granted_fence()
+        fence.check()
+        opening = connect(**self._arguments | changes)
+        opening._fence = fence
+        return opening
 
 
 class Cursor(BaseCursor):

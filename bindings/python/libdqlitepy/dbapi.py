@@ -8,7 +8,6 @@ import math
 import os
 import time
 from collections.abc import Callable, Iterable, Iterator
-from functools import partial
 from typing import Any, TypeVar, cast
 
 from libdqlitepy._base import (
@@ -22,7 +21,7 @@ from libdqlitepy._blocking import BlockingConnection
 from libdqlitepy._candidate import LeaseStatus
 from libdqlitepy._columns import Column, StatementInfo, describe, register_converter
 from libdqlitepy._cursor import BlockingCursor
-from libdqlitepy._held import HeldLease
+from libdqlitepy._held import Hold
 from libdqlitepy._inference import leave_ended_grants, may_roll_back, refuse_late_work
 from libdqlitepy._inquiries import Inquiry, count_orphans
 from libdqlitepy._lease import BaseLease, Lease
@@ -367,7 +366,7 @@ class Connection(BlockingConnection):
         `holder` (default: host name and process id). `timeout` limits the wait for the lease (default: no limit), which then
         raises LeaseTakenError. See docs/using/leases.md.
         """
-        return HeldLease(self._open(), partial(connect, **self._arguments_for_lease()), name, seconds, holder, timeout)
+        return HeldLease(self, name, seconds, holder, timeout)
 
     def lease(self, name: str, *, seconds: float = 10, holder: str | None = None, timeout: float | None = None) -> Lease:
         """Returns a candidate for a lease that fences this connection, and the work that its `with` block starts.
@@ -483,6 +482,30 @@ class Connection(BlockingConnection):
             if self._session:
                 self.rollback()
             raise
+
+
+class HeldLease(Hold):
+    """The result of Connection.hold_lease. `with` acquires the lease, and releases it at its end. Since 0.7.0."""
+
+    def __init__(self, first: Connection, name: str, seconds: float, holder: str | None, timeout: float | None) -> None:
+        super().__init__(name, seconds, holder, timeout)
+        self._open(first._open())
+        self._arguments = first._arguments_for_lease()
+
+    def connect(self, **changes: Any) -> Connection:
+        """Opens a connection that can commit only while this grant lasts, whoever uses it. The caller commits and closes it.
+
+        It gets the arguments with which the lease's first connection was opened, and `changes`, such as `database="other.db"`.
+        """
+        fence = self._granted_fence()
+        fence.check()
+        connection = connect(**self._arguments | changes)
+        try:
+            fence.attach(connection)
+        except BaseException:
+            connection.close()
+            raise
+        return connection
 
 
 class Cursor(BlockingCursor):
