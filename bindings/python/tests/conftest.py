@@ -17,6 +17,8 @@ WARNINGS = [
     "error",
     r"ignore:The dbapi\(\) classmethod on dialect classes",
     "ignore::ResourceWarning",
+    # Many tests never commit their tables. test_porting.py checks this warning.
+    "ignore:a transaction was rolled back .* after its (CREATE|DROP)",
     "ignore:(?s)(?!.*bindings/python/):pytest.PytestUnraisableExceptionWarning",
     "ignore:(?s)(?!.*bindings/python/):pytest.PytestUnhandledThreadExceptionWarning",
 ]

@@ -169,7 +169,7 @@ import libdqlitepy as db
 node = db.Node(sys.argv[1], sys.argv[2])
 node.start()
 connection, numbers = db.connect(node), itertools.count()
-connection.execute("CREATE TABLE t (a)")
+connection.executescript("CREATE TABLE t (a)")
 
 def log():
     line = str(next(numbers))
