@@ -2,8 +2,8 @@
 
 use serde::Deserialize;
 
-use super::Refusal;
 use crate::limits::CONDITION_DEPTH;
+use crate::refusal::Refusal;
 
 #[derive(Deserialize)]
 #[serde(try_from = "Fields")]

@@ -9,23 +9,18 @@ mod condition;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod limits;
+mod refusal;
 mod shape;
 mod value;
 
 use serde::Deserialize;
 
-pub use {condition::Condition, limits::STEPS, shape::Shape, value::Value};
+pub use {condition::Condition, limits::STEPS, refusal::Refusal, shape::Shape, value::Value};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
     Pipeline,
     Cursor,
-}
-
-#[derive(Debug)]
-pub enum Refusal {
-    Malformed(String),
-    BeyondLimit(String),
 }
 
 /// The content of one HTTP request. That of a cursor has a single batch.

@@ -1,7 +1,8 @@
 //! Measures JSON while it arrives, without keeping it.
 
-use super::{Condition, Refusal};
+use crate::condition::Condition;
 use crate::limits::{CONDITION_DEPTH, OBJECTS};
+use crate::refusal::Refusal;
 
 /// Six levels enclose a condition, and each `and` adds two.
 const DEEPEST: usize = 6 + 2 * CONDITION_DEPTH;

@@ -1,0 +1,7 @@
+//! The reasons for which a request is not run.
+
+#[derive(Debug)]
+pub enum Refusal {
+    Malformed(String),
+    BeyondLimit(String),
+}
