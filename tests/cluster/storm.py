@@ -3,33 +3,36 @@ no call failed without need (availability.py).
 
     tests/cluster/storm.py [--seed N] [--seconds 60] [--nodes 3] [--load KIND=WRITERSxRATE,...] [--faults kill,pause,...]
                            [--pace 1] [--calm 0] [--busy] [--runs 1] [--keep DIR] [--tls] [--rtt MS] [--snapshots ENTRIES]
-                           [--earlier LIBRARY | --go-dqlite]
+                           [--earlier LIBRARY | --go-dqlite | --shared]
 
 The seed decides which faults come, when, upon whom and how long; what the machine makes of them is its own business. With
 `--nodes 3,5` clusters of both sizes live through it side by side; `--runs 5` is five storms one after another, with the
 seeds N to N + 4. `--load rows=6x0,bank=1x50` has six writers of rows on each node that never rest, one that makes 50
 transfers a second, and of registers, whose checker bears no more than some tens of operations a second, the usual one.
 `--pace 0.2` multiplies all rates by 0.2, so that a long storm needs little processor time. Each fault still meets
-some calls. `--busy` only reports sessions that give up early, for a machine or a load that leaves no processor time free.
+some calls. `--busy` also accepts missed deadlines, late interrupts and the effects of unplanned elections, for a machine or a
+load that leaves no processor time free.
 The kind "remote" runs on a host without a node. "sqlite_nested" and "sqlite_attached" write to all databases within one transaction,
 and "sqlite_report" is a slow reader. The faults "lone writer" and "distant writer" (with `--rtt`) take a minute or more.
 The kinds "replay" and "sales" share a database, and store the values that they have read; the first has replay, and the second competes
 without it. Half of the other sessions have replay too.
 There are three databases with a bank and registers. Each process reads all of them, in every read mode.
-With an even number of nodes all of them vote; otherwise three do.
+With an even number of nodes all of them vote. Otherwise three do, the next three are stand-bys, and the seventh is a spare.
+With `--shared` two processes with writers share each host's node, and the fault "recycle" replaces the one that runs it.
 `--snapshots 64` takes one every 64 entries and keeps as many, so that members that return get one. With `--earlier` the last node runs
 that libdqlitepy.so, and with `--go-dqlite` it is a dqlite-demo.
 `--rtt 20` delays the links by about that round trip, each by another amount, so that some followers get entries late.
 Each host then has a second process, which reads the node's copy through the extension and outlives its kills.
 Most writes of the kind "flag" change nothing, and "sqlite_vacuum" and "sqlite_shrink" run VACUUM.
 The kinds that begin with "sqlite_" use the extension through Python's sqlite3, unless a member is older than 0.5. The extension then starts the
-nodes; it is only a client if they need options that a marker lacks: with an even number, or with `--snapshots`.
+nodes; it is only a client if they need options that a marker lacks: with an even number, `--snapshots` or `--shared`.
 `--tls` encrypts all connections; its certificates come from the program of `make shell`. TMPDIR says where records and
 databases are. Exit code 0 if every check holds, 1 if one does not, 77 if clusters cannot be tested here. Prints the seed,
 what was done, what came of it and the verdict. With a fault the records and logs stay in the directory that is named.
 """
 
 import argparse
+import copy
 import os
 import random
 import shutil
@@ -53,6 +56,8 @@ from support import PROGRAM, checkers, harness, wait_until  # noqa: E402
 from support.harness import OK  # noqa: E402
 from support.network import Namespaces, why_not_even_unshared  # noqa: E402
 from support.seeds import fresh_seed  # noqa: E402
+from support.settling import VOTER  # noqa: E402
+from support.sharing import runner  # noqa: E402
 from support.slow_links import SlowLinks, why_no_slow_links  # noqa: E402
 
 ACCOUNTS, BALANCE = 8, 100
@@ -75,9 +80,11 @@ IN_EACH_DATABASE = ("local", "copy", "bounded")
 # These writers use another database on each node.
 IN_ONE_DATABASE = ("bank", "register")
 OF_NEIGHBOURS = ("sqlite_register", "sqlite_copy", "sqlite_bounded")
+OF_SIBLINGS = ("rows", "bank", "counter", "local", "replay", "sales")
 IN_ALL_DATABASES = ("nested", "attached")
 # These writers hold the write lock for much of the time, so they have their own database.
 SALES, SALES_DATABASE = ("replay", "sales"), "sales.db"
+LONG_WRITERS = (*SALES, "sqlite_nested", "sqlite_attached", "slow", "sqlite_vacuum")
 # Besides an unknown outcome the extension may only report SQLITE_BUSY, SQLITE_INTERRUPT and SQLITE_IOERR.
 SQLITE_ERRORS = (5, 9, 10)
 # Whose writers insert into the table of rows.
@@ -112,12 +119,16 @@ FAULTS = {
     "break link": (2, (2.0, 9.0)),
     "lone writer": (0.4, (44.0, 46.0)),
     "distant writer": (0.2, (44.0, 46.0)),
+    "recycle": (2, (0.0, 1.0)),
+    "recycle leader": (3, (0.0, 1.0)),
 }
+# The faults that need no second member.
+OF_ONE_MEMBER = ("kill", "pause", "stop", "stop and start", "unplug", "reset", "interrupt", "recycle")
 
 
 # What no storm of a minute does without, however its dice fall.
 NAMED = ("kill leader", "pause leader", "stop leader", "unplug leader", "partition", "split leader", "cut leader", "reset",
-         "reject leader", "transfer leader", "interrupt", "isolate leader")
+         "reject leader", "transfer leader", "interrupt", "isolate leader", "recycle leader")
 
 # Each of these operations has to succeed at least once, and which kind of writer does it. The report says how many did.
 OPERATIONS = {"insert": "rows", "transaction": "rows", "transfer": "bank", "total": "bank", "read": "register", "write": "register",
@@ -132,11 +143,14 @@ class Fault:
     dice: int  # decides whom it befalls
 
 
-def plan(seed, seconds, wanted, calm=0.0):
+def plan(seed, seconds, wanted, calm=0.0, nodes=3, shared=False):
     """The faults of a run: the same for the same seed. Each of those named comes once before any comes again by chance."""
     rng = random.Random(seed)
     names = [name for name in FAULTS if name in wanted or name.split()[0] in wanted] if wanted else list(FAULTS)
-    first = [name for name in NAMED if name in names]
+    names = [name for name in names if (nodes > 1 or name in OF_ONE_MEMBER) and (shared or "recycle" not in name)]
+    if not names:
+        raise ValueError(f"this cluster can have none of the faults {wanted}")
+    first = [name for name in (NAMED if nodes > 1 else OF_ONE_MEMBER) if name in names]
     rng.shuffle(first)
     faults, spent = [], 0.0
     while True:
@@ -185,6 +199,7 @@ class Members:
     earlier: Path | None = None
     go_dqlite: bool = False
     rtt: float = 0
+    shared: bool = False
 
     @property
     def are_recent(self):
@@ -201,6 +216,7 @@ class Storm:
         self.databases, self.pace, self.members = databases, pace, members
         self.events = []  # for availability.py
         self.wrong = []
+        self.copies = COPIES
         self.database_of = {}  # by writer
         self.replays = {}  # the last counters of each process
         self.dice = random.Random(seed)
@@ -208,6 +224,7 @@ class Storm:
         self.net = cluster.net
         self.faults = Counter()
         self.neighbours = []
+        self.siblings = []  # the second process of each shared node
         self.paused = []  # (node, from, to)
         self.epoch = time.monotonic()
         self.wait = threading.Event().wait
@@ -239,6 +256,11 @@ class Storm:
         self.epoch = time.monotonic()
         for node in filter(is_ours, self.cluster.nodes):
             self.start_writers(node)
+        for node in self.cluster.nodes if self.members.shared else ():
+            sibling = copy.copy(node)
+            sibling.worker, sibling.label = None, f"sibling{node.number}"
+            self.siblings.append(sibling)
+        self.restart(self.siblings)
         if "remote" in self.load:
             self.neighbours.append(types.SimpleNamespace(worker=self.cluster.observer, label="remote0", number=0))
             self.start_writers(self.neighbours[-1])
@@ -254,11 +276,16 @@ class Storm:
         self.net.shape(node.number, rtt=self.members.rtt * (node.number % 3), jitter=self.members.rtt / 4)
 
     def processes(self):
-        return [node for node in self.cluster.nodes + self.neighbours if is_ours(node)]
+        return [node for node in self.cluster.nodes + self.siblings + self.neighbours if is_ours(node) and node.worker.alive]
+
+    def with_siblings(self, nodes):
+        return [one for one in self.siblings if self.cluster_number(one.number) in nodes] + nodes
 
     def kinds_of(self, node):
         if node in self.neighbours:
             return OF_NEIGHBOURS if node.number else ("remote",)
+        if node in self.siblings:
+            return [kind for kind in OF_SIBLINGS if kind in self.load]
         # A slow reader of 0.5 blocks all writers.
         return [kind for kind in self.load if kind != "remote" and (kind != "sqlite_report" or node.library == harness.LIBRARY)]
 
@@ -267,8 +294,10 @@ class Storm:
             writers, rate = self.load[kind]
             databases = self.databases_of(node, kind)
             settings = {"rate": rate * self.pace / len(databases), "seed": self.seed, "options": {"timeout": int(CALL * 1000)}}
+            if self.members.shared and node not in self.neighbours:
+                settings["options"] |= node.options
             # A register gets the same number of operations at any pace.
-            settings |= {"period": 4.0 / self.pace, "accounts": ACCOUNTS, "copies": COPIES, "epoch": self.epoch}
+            settings |= {"period": 4.0 / self.pace, "accounts": ACCOUNTS, "copies": self.copies, "epoch": self.epoch}
             settings |= {"addresses": self.cluster.list, "others": databases if kind == "sqlite_report" else self.databases[1:]}
             settings["staggered"] = len(self.databases) > 1  # so many writers at once would queue for seconds
             for db in databases * writers:
@@ -284,7 +313,7 @@ class Storm:
             return (self.databases[(node.number + kind.startswith(SQLITE)) % len(self.databases)],)
         return self.databases if kind.removeprefix(SQLITE) in IN_EACH_DATABASE else self.databases[:1]
 
-    def blow(self, faults, seconds):
+    def blow(self, faults, seconds, busy):
         # The plan does not know how long restarts take, which adds up in a long storm. A short one gets all its faults.
         end = time.monotonic() + max(seconds, 600)
         for fault in faults:
@@ -298,11 +327,16 @@ class Storm:
             self.cluster.note(what)
             self.say(f"{time.monotonic() - self.epoch:7.2f} s: {what}")
             self.faults[fault.name] += 1
+            roles = {} if busy else self.roles()  # the question waits for an election to end, which faults should meet too
             self.meet_fault(rng)
-            event = availability.Event(fault.name, {node.number for node in victims}, time.monotonic())
+            event = availability.Event(fault.name, {node.number for node in victims}, time.monotonic(), **roles)
             self.events.append(event)
             getattr(self, "do_" + fault.name.split()[0])(fault, victims, rng)
             event.ended = time.monotonic()
+
+    def roles(self):
+        members, leader = self.cluster.members(seconds=BACK).values(), self.cluster.leader(BACK)
+        return {"voters": {node.number for node in self.cluster.nodes if (node.address, VOTER) in members}, "leader": leader.number}
 
     def count_replays(self):
         """A killed process takes its counters with it."""
@@ -316,10 +350,16 @@ class Storm:
             node.worker.send("hurry", writers=writers)
 
     def meet_fault(self, rng):
-        """A light load would seldom have a call under way."""
-        for node in self.processes() if self.pace < 1 else ():
-            several = SQLITE + rng.choice(IN_ALL_DATABASES)
-            self.hurry(["remote", "replay", several, *rng.sample(sorted(self.load), 3)], [node])
+        """A light load would seldom have a call under way. Only a few long transactions begin, whatever the cluster's size,
+        because the queue for a lock must stay shorter than a call's deadline."""
+        if self.pace >= 1:
+            return
+        processes = self.processes()
+        for node in processes:
+            self.hurry(["remote", *rng.sample(sorted(set(LOAD) - set(LONG_WRITERS)), 3)], [node])
+        members = [node for node in processes if node not in self.neighbours]
+        for kind in (*SALES, SQLITE + rng.choice(IN_ALL_DATABASES), rng.choice(LONG_WRITERS)) if members else ():
+            self.hurry([kind], [rng.choice(members)])
 
     def choose(self, name, rng):
         nodes = self.cluster.nodes
@@ -340,6 +380,7 @@ class Storm:
     # Each fault from its begin to its end.
 
     def do_kill(self, fault, victims, rng):
+        victims = self.with_siblings(victims)
         for node in victims:
             node.worker.process.kill()
         for node in victims:
@@ -358,9 +399,10 @@ class Storm:
             self.start_writers(node)
 
     def do_pause(self, fault, victims, rng):
-        began = time.monotonic()
+        began, victims = time.monotonic(), self.with_siblings(victims)
         for node in victims:
             node.worker.pause()
+        self.meet_fault(rng)
         self.wait(fault.lasts)
         for node in victims:
             node.worker.resume()
@@ -372,7 +414,7 @@ class Storm:
             self.net.reset(*[node.number for node in victims])
             self.wait(fault.lasts)
             return
-        began = time.monotonic()
+        began, victims = time.monotonic(), self.with_siblings(victims)
         for node in victims:
             node.worker.pause()
         self.net.reset(*[node.number for node in self.cluster.nodes if node not in victims])
@@ -388,7 +430,25 @@ class Storm:
         self.wait(fault.lasts)
         self.net.admit(victims[0].number, others)
 
+    def replace_workers(self, workers, seconds, rng):
+        """Each finishes its own calls and closes the shared node, as a worker of a web server does."""
+        for one in workers:
+            one.worker.ok("stop_writers")
+        for one in workers:
+            self.meet_fault(rng)
+            self.wait(rng.uniform(0, 0.05))
+            one.stop()
+            one.worker.quit()
+        self.wait(seconds)
+        self.restart(workers)
+
+    def do_recycle(self, fault, victims, rng):
+        pid = wait_until(lambda: runner(victims[0].dir), BACK, "a process runs the node")
+        self.replace_workers([one for one in self.with_siblings(victims) if one.worker.process.pid == pid], fault.lasts, rng)
+
     def do_stop(self, fault, victims, rng):
+        if self.members.shared:
+            return self.replace_workers(self.with_siblings(victims), fault.lasts, rng)
         for node in filter(is_ours, victims):
             node.worker.ok("stop")
         if fault.name == "stop and start" and all(map(is_ours, victims)):
@@ -489,6 +549,8 @@ class Storm:
         """The lead goes to others and soon comes back, often while a statement of before still runs. Nothing is broken then, so
         there is no excuse for a leader that answers nobody."""
         others = [node for node in self.cluster.nodes if node not in victims]
+        voters = self.roles()["voters"]
+        others = [node for node in others if node.number in voters] or others
         until = time.monotonic() + fault.lasts
         while time.monotonic() < until:
             for node in (rng.choice(others), *victims):
@@ -603,11 +665,11 @@ class Storm:
 
     def check_availability(self, operations, outcome, busy):
         older = {node.number for node in self.cluster.nodes if node.library != harness.LIBRARY}
-        commits = [one for one in operations if one.outcome == checkers.DONE and one.op in WRITES + UPKEEP]
+        writes = [one for one in operations if one.op not in availability.READS]
         failures = sorted((one for one in operations if one.code), key=lambda one: one.ended)
         # A sale waits only for other sales, and holds up nobody else.
         sales, others = (
-            availability.History(self.events, CALL, [one for one in commits if (one.op == "sale") == is_sale], older, busy, failures)
+            availability.History(self.events, CALL, [one for one in writes if (one.op == "sale") == is_sale], older, busy)
             for is_sale in (True, False)
         )
         for operation in failures:
@@ -650,7 +712,7 @@ class Storm:
         query = query or node.open_db().query
         return {
             "rows": sorted(row["k"] for row in query("SELECT k FROM rows")),
-            "torn values": query(f"SELECT k FROM rows WHERE length(v) <> length(k) * {COPIES} OR replace(v, k, '') <> ''"),
+            "torn values": query(f"SELECT k FROM rows WHERE length(v) <> length(k) * {self.copies} OR replace(v, k, '') <> ''"),
             "ledger": sorted(query("SELECT k, source, target, amount FROM ledger"), key=lambda row: row["k"]),
             "accounts": {row["id"]: row["balance"] for row in query("SELECT id, balance FROM accounts")},
             "counters": {row["k"]: row["n"] for row in query("SELECT k, n FROM counters")},
@@ -720,17 +782,21 @@ def storm(seed, seconds, nodes, work, load=LOAD, faults=None, say=print, members
     network = SlowLinks if members.rtt else Namespaces
     with harness.Cluster(work, nodes - members.go_dqlite, options={"voters": nodes} if nodes % 2 == 0 else None, network=network) as cluster:
         run = Storm(cluster, seed, load, say, DATABASES, pace, members)
+        if pace < 1:  # the database must not grow until one VACUUM outlasts the other writers' deadlines
+            run.copies = int(COPIES * min(1, 60 / seconds))
         if members.earlier:
             cluster.nodes[-1].library = members.earlier
         if members.snapshots:
             for node in cluster.nodes:
                 node.options["snapshot_params"] = [members.snapshots, members.snapshots, 0]
+        for node in cluster.nodes if members.shared else ():
+            node.options["shared"] = 1
         run.prepare(members.go_dqlite)
         for node in cluster.nodes if members.rtt else ():
             run.delay(node)
             if run.has_extension:
                 run.start_neighbour(node)
-        run.blow(plan(seed, seconds, faults, calm), seconds)
+        run.blow(plan(seed, seconds, faults, calm, nodes, members.shared), seconds, busy)
         run.calm()
         return run.check(busy)
 
@@ -763,7 +829,7 @@ def main():
     parser.add_argument("--load", type=parse_load, default=LOAD, help="e.g. rows=6x0,bank=1x50; see above")
     parser.add_argument("--pace", type=float, default=1.0, help="multiply all rates by this")
     parser.add_argument("--calm", type=float, default=0.0, metavar="SECONDS", help="wait so much longer before each fault")
-    parser.add_argument("--busy", action="store_true", help="of failed calls, report only sessions that give up early")
+    parser.add_argument("--busy", action="store_true", help="also accept the failures that load can cause")
     parser.add_argument("--runs", type=int, default=1, help="so many, with the seeds that follow")
     parser.add_argument("--faults", help="only these, e.g. kill,pause or 'kill leader,cut'")
     parser.add_argument("--keep", help="a directory for records and logs that stays")
@@ -773,6 +839,7 @@ def main():
     other = parser.add_mutually_exclusive_group()
     other.add_argument("--earlier", type=lambda path: Path(path).resolve(), metavar="LIBRARY", help="the last node runs this one")
     other.add_argument("--go-dqlite", action="store_true", help="the last node is a dqlite-demo")
+    other.add_argument("--shared", action="store_true", help="two processes share each node")
     options = parser.parse_args()
     if options.go_dqlite and options.tls:
         parser.error("--go-dqlite does not go with --tls")
@@ -809,7 +876,7 @@ def side_by_side(options, sizes):
     common += [f"--runs={options.runs}"] + ([f"--faults={options.faults}"] if options.faults else [])
     common += [f"--{name}={value}" for name in ("snapshots", "earlier", "rtt", "pace", "calm") if (value := getattr(options, name))]
     common += ["--go-dqlite"] if options.go_dqlite else []
-    common += ["--busy"] if options.busy else []
+    common += [f"--{name}" for name in ("busy", "shared") if getattr(options, name)]
     runs = []
     for size in sizes:
         keep = [f"--keep={options.keep}/{size}-nodes"] if options.keep else []
@@ -837,7 +904,7 @@ def run(options, nodes, seed):
     faults = options.faults.split(",") if options.faults else None
     try:
         say = lambda text: print(text, flush=True)  # noqa: E731
-        members = Members(options.snapshots, options.earlier, options.go_dqlite, options.rtt)
+        members = Members(options.snapshots, options.earlier, options.go_dqlite, options.rtt, options.shared)
         outcome = storm(seed, options.seconds, nodes, work, options.load, faults, say, members, options.pace, options.busy, options.calm)
     except Exception as fault:
         print(f"storm: FAILED: seed {seed}: {fault!r}; see {work}")

@@ -1,4 +1,4 @@
-"""The storms' check of availability accepts the failures that the manual lists, and no others."""
+"""The storms' check of availability accepts only failures that break no promise."""
 
 import pytest
 from support.checkers import DONE, NOT, Operation
@@ -20,7 +20,11 @@ from .availability import Event, History
         ("break link", 1, 5, 5, False),
         ("interrupt", 1, 104, 0.1, True),
         ("interrupt", 1, 1005, 5, False),
-        ("pause", 2, 1005, 5, True),
+        ("pause", 2, 1005, 5, False),
+        ("pause leader", 4, 101, 5, False),
+        ("recycle", 1, 103, 0.5, False),
+        ("stop leader", 1, 1011, 0.5, False),
+        ("isolate leader", 1, 8, 5, False),
     ],
 )
 def test_a_failure_during_a_fault_of_the_first_host(fault, host, code, seconds, is_excused):
@@ -34,8 +38,28 @@ def test_a_lost_leader_alone_is_no_reason_with_replay(error, is_excused):
     assert bool(History([Event("kill leader", {1}, 10, 18)], deadline=5).excuse(failed)) == is_excused
 
 
-@pytest.mark.parametrize("commits", [0, 4])
-def test_a_deadline_between_two_transfers_needs_a_queue_of_writers(commits):
-    failed = Operation("node2-rows-1", 1, "insert", 10, 15, NOT, 5, "no leader found", called=10)
-    others = [Operation("node3-rows-1", number, "insert", 10, 11 + number, DONE) for number in range(commits)]
-    assert bool(History([Event("transfer leader", {1}, 10, 18)], 5, others).excuse(failed)) == bool(commits)
+def insert(code, seconds, error=""):
+    return Operation("node2-rows-1", 1, "insert", 10, 10 + seconds, NOT, code, error, called=10)
+
+
+@pytest.mark.parametrize(("began", "error", "is_excused"), [(10, "", True), (10.5, "", False), (10, "no leader found", False)])
+def test_a_transfer_gives_later_writers_no_right_to_the_lock(began, error, is_excused):
+    others = [Operation("node3-rows-1", number, "insert", began, 11 + number, DONE) for number in range(4)]
+    assert bool(History([Event("transfer leader", {1}, 10, 18)], 5, others).excuse(insert(100, 5, error))) == is_excused
+
+
+@pytest.mark.parametrize(("leader", "is_excused"), [(3, True), (1, False)])
+def test_a_paused_writer_keeps_its_lock_unless_it_leads(leader, is_excused):
+    holder = Operation("node1-rows-1", 1, "transaction", 9.9, 18.1, DONE)
+    assert bool(History([Event("pause", {1}, 10, 18, leader=leader)], 5, [holder]).excuse(insert(1005, 5))) == is_excused
+
+
+@pytest.mark.parametrize(("hosts", "is_excused"), [({1, 3}, True), ({1, 4, 5}, False)])
+def test_only_voters_count_for_the_majority(hosts, is_excused):
+    assert bool(History([Event("partition", hosts, 10, 18)], 5).excuse(insert(5, 5))) == is_excused
+
+
+@pytest.mark.parametrize(("seconds", "codes"), [(0.1, {103}), (5, {5, 100, 101, 102, 103, 1005})])
+def test_a_busy_machine_causes_few_codes(seconds, codes):
+    history = History([], 5, is_busy=True)
+    assert {code for code in range(1, 1030) if history.excuse(insert(code, seconds))} == codes

@@ -277,13 +277,13 @@ def test_stale_reads_are_named_and_do_not_hide_other_faults():
 def test_a_plan_depends_on_its_seed_alone():
     assert storm.plan(5, 300, None) == storm.plan(5, 300, None)
     assert storm.plan(5, 300, None) != storm.plan(6, 300, None)
-    assert {fault.name for fault in storm.plan(1, 3000, None)} == set(storm.FAULTS)
+    assert {fault.name for fault in storm.plan(1, 3000, None, shared=True)} == set(storm.FAULTS)
     assert {fault.name for fault in storm.plan(1, 300, ["kill"])} == {name for name in storm.FAULTS if name.startswith("kill")}
 
 
 def test_the_storm_of_make_test_has_what_it_is_for():
     """Seed and seconds as in scripts/test."""
-    assert {fault.name for fault in storm.plan(4, 60, None)} >= set(storm.NAMED)
+    assert {fault.name for fault in storm.plan(4, 60, None)} >= set(storm.NAMED) - {"recycle leader"}
 
 
 def test_a_storm_in_which_little_happened_is_no_proof():

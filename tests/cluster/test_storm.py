@@ -11,12 +11,37 @@ SECONDS = float(os.environ.get("CLUSTER_SECONDS", "60"))
 # Leaves processor time for the tests beside it.
 LIGHT = {kind: (writers, rate / 4) for kind, (writers, rate) in storm.LOAD.items()}
 FEW = {kind: (int(kind in ("rows", "register", "sqlite_bank")), rate) for kind, (_, rate) in LIGHT.items()}
+# Leaves most of the processor time free, so that load is no reason for a failure.
+PACE = 0.02
+# With the default seed, the leader is paused and isolated for longer than a call may take.
+STRICT_SEED = int(os.environ.get("CLUSTER_SEED", chosen_seed(9)))
+
+
+@pytest.mark.alone
+@pytest.mark.parametrize(
+    "nodes,shared,seconds,faults",
+    [
+        pytest.param(1, True, SECONDS / 6, ["recycle", "stop"], id="1-shared"),
+        pytest.param(5, False, SECONDS * 2 / 3, ["pause leader", "isolate leader", "kill leader", "stop leader", "transfer"], id="5"),
+        pytest.param(1, False, SECONDS, None, id="1", marks=pytest.mark.long),
+        pytest.param(3, True, 2 * SECONDS, None, id="3-shared", marks=pytest.mark.long),
+        pytest.param(7, False, 2 * SECONDS, None, id="7", marks=pytest.mark.long),
+    ],
+)
+def test_strict_storm(namespaces, tmp_path, monkeypatch, nodes, shared, seconds, faults):
+    """All connections are encrypted."""
+    for name, path in storm.create_certificate(tmp_path / "certificates", nodes).items():
+        monkeypatch.setenv(name, path)
+    members = storm.Members(shared=shared)
+    outcome = storm.storm(STRICT_SEED, seconds, nodes, tmp_path, faults=faults, members=members, pace=PACE, calm=2 if nodes > 1 else 0)
+    storm.report(outcome)
+    assert not outcome.wrong, f"seed {STRICT_SEED}: {outcome.wrong[:5]}"
 
 
 @pytest.mark.parametrize(
     "nodes,encrypted,seconds,load",
     [
-        pytest.param(3, False, SECONDS, LIGHT, id="3"),
+        pytest.param(3, False, SECONDS, LIGHT, id="3", marks=pytest.mark.long),
         # The handshakes of all writers after a fault need a processor.
         pytest.param(4, True, SECONDS / 3, FEW, id="4-tls", marks=[pytest.mark.long, pytest.mark.alone]),
         pytest.param(5, False, SECONDS, storm.LOAD, id="5", marks=[pytest.mark.long, pytest.mark.alone]),

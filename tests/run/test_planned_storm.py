@@ -69,6 +69,19 @@ class Service:
         goal = count() + 3
         wait_until(lambda: count() >= goal, 30, "commits")
 
+    def start_together(self, hosts):
+        for host in [self.start(host) for host in hosts]:
+            host.ready()
+        self.cluster.settle()
+        self.wait_for_commits()
+
+    def check(self):
+        names, last = self.acknowledged(), active(*self.cluster.nodes)
+        parts = {name + part for name in names for part in "ab"}
+        for expected, rows in ((names, last.rows("app.db")), (parts, last.rows("audit.db"))):
+            assert expected <= set(rows) and len(rows) == len(set(rows))
+        assert all((last.folder / part).read_text() == part[:-1] for part in parts)
+
     def transfer(self, host):
         execute(*host.command(PROGRAM, "transfer", "--yes", self.cluster.list, host.address))
 
@@ -111,9 +124,25 @@ def test_planned_operations_cause_no_error(hosts, way):
         service.wait_for_commits()
         service.load.unlink()
         time.sleep(REST)
+    service.check()
 
-    names, last = service.acknowledged(), active(*cluster.nodes)
-    parts = {name + part for name in names for part in "ab"}
-    for expected, rows in ((names, last.rows("app.db")), (parts, last.rows("audit.db"))):
-        assert expected <= set(rows) and len(rows) == len(set(rows))
-    assert all((last.folder / part).read_text() == part[:-1] for part in parts)
+
+@pytest.mark.long
+@pytest.mark.alone
+@pytest.mark.parametrize("size", [1, 3, 5])
+def test_a_switch_a_restart_and_a_stop_of_all_hosts_cause_no_error(hosts, size):
+    cluster = hosts(size)
+    service = Service(cluster, ())
+    for name in ("app.db", "audit.db"):
+        plain_database(cluster[1].folder / name)
+    service.load.touch()
+    service.start_together(cluster.nodes)
+    switch(cluster[size])
+    service.wait_for_commits()
+    for stopping in ([cluster[size]], cluster.nodes):
+        for host in stopping:
+            host.worker.process.terminate()
+        assert {host.wait_for_exit() for host in stopping} <= {0, 143}
+        service.start_together(stopping)
+    service.load.unlink()
+    service.check()

@@ -83,6 +83,7 @@ OPTIONS = {
     "voters": declare("node_set_voters", HANDLE, c_uint),
     "standbys": declare("node_set_standbys", HANDLE, c_uint),
     "leader_priority": declare("node_set_leader_priority", HANDLE, c_int),
+    "shared": declare("node_set_shared", HANDLE, c_int),
     "bootstrap": declare("node_set_bootstrap", HANDLE, c_int),
     "auto_recovery": declare("node_set_auto_recovery", HANDLE, c_int),
     "snapshot_compression": declare("node_set_snapshot_compression", HANDLE, c_int),
@@ -394,6 +395,8 @@ class Writer(threading.Thread):
 
     def run(self):
         if self.settings.get("staggered"):
+            if self.handle is None:
+                self.attach()  # so that the first fault meets an open connection
             self.rest(self.random.uniform(0, self.pause))
         while not self.stopping.is_set():
             if self.handle is None:
