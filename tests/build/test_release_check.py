@@ -1,4 +1,4 @@
-"""Every case belongs to CI or to a part of the release check, whose runner records only what has passed on the present sources."""
+"""Every case belongs to CI or to a part of the release check, whose runner records only what has really passed."""
 
 import json
 import os

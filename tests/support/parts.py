@@ -37,20 +37,24 @@ ALWAYS_IN_CI = (
 
 
 class Part(NamedTuple):
-    """The patterns are regular expressions for the beginning of a path."""
+    """`cases` and `reads` are regular expressions for the beginning of a path."""
 
     subject: str
     # The files whose cases it runs, unless CI or an earlier part does.
     cases: str = "$"
     # Further files of tests, and documents, that its steps read. scripts/release-check finds those that the cases name.
     reads: str = "$"
+    # It also runs cases of the files that contain one of these texts.
+    signs: tuple[str, ...] = ()
     workers: int = 6
     # It clones the repository, and so does not see uncommitted changes.
     clones: bool = False
 
 
 PARTS = {
-    "seeds": Part("CI's random tests in Rust, C and Python, with the release's seed", reads=r".*\.py$|docs/using/rust.md"),
+    "seeds": Part(
+        "CI's random tests, with the release's seed", reads="docs/using/rust|docs/reference/protocol", signs=("chosen_seed(",)
+    ),
     "planted": Part(
         "long simulations, and the bugs that the simulator and the program's models must find",
         cases="tests/library/test_simulation|tests/program/test_(backup|rows)_model",
@@ -78,7 +82,9 @@ PARTS = {
     ),
     "library": Part("SQL, memory, disks and repairs", cases="", workers=4),
     "counts": Part("instructions, system calls, durations, and a restore of 3 GB", reads="tests/library/test_restore.py"),
-    "upgrade": Part("clusters and rolling upgrades with the previous release", reads=r".*\.py$", workers=3),
+    "upgrade": Part(
+        "clusters and rolling upgrades with the previous release", signs=("EARLIER", "OLD_PROGRAM", "mark.release"), workers=3
+    ),
     "sanitizers": Part("a short run of the address and the thread sanitizer"),
     "platforms": Part("the oldest Rust and glibc, and the oldest and newest Python", reads="bindings/|tests/library/"),
     "newcomer": Part("the README's commands in a new minimal Debian", reads=r".*\.py$|docs/|README.md", clones=True),
