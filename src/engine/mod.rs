@@ -180,10 +180,9 @@ impl Engine {
         self.ask(sys::glue_node_give_up, timeout)
     }
 
-    /// Returns the node's Raft state, as `inspect` does. A leader begins to wait for its open transactions, and then refuses all
-    /// requests until it stops.
-    pub(crate) fn resign(&self, timeout: Duration) -> Result<Status> {
-        self.ask(sys::glue_node_resign, timeout)
+    /// Makes a leader admit no more transactions before its stop. Returns true while it waits for open ones.
+    pub(crate) fn resign(&self, timeout: Duration) -> Result<bool> {
+        Ok(self.ask(sys::glue_node_resign, timeout)?.drain_ms > 0)
     }
 
     fn ask(

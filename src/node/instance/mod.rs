@@ -483,7 +483,7 @@ impl Instance {
         let Ok(core) = self.core() else { return };
         while let Some(left) = deadline.checked_duration_since(Instant::now())
             && !self.callbacks.has_failed()
-            && core.engine.resign(left).is_ok_and(|it| it.leader == self.me.id)
+            && core.engine.resign(left).unwrap_or(false)
         {
             std::thread::sleep(DRAIN_POLL);
         }
