@@ -299,6 +299,8 @@ class Storm:
             # A register gets the same number of operations at any pace.
             settings |= {"period": 4.0 / self.pace, "accounts": ACCOUNTS, "copies": self.copies, "epoch": self.epoch}
             settings |= {"addresses": self.cluster.list, "others": databases if kind == "sqlite_report" else self.databases[1:]}
+            if self.pace < 1:  # three slow rows must fit into availability.TURN
+                settings["letters"] = 1500, 4000
             settings["staggered"] = len(self.databases) > 1  # so many writers at once would queue for seconds
             for db in databases * writers:
                 # The kind "shrink" has a database of its own.

@@ -526,7 +526,7 @@ class Slow(Rows):
             self.stopping.wait(self.REST * (time.monotonic() - began))
 
     def insert(self, key):
-        letters = self.random.randrange(3000, 9000)
+        letters = self.random.randrange(*self.settings.get("letters", (3000, 9000)))
         text, part = (f"replace(hex(zeroblob({count})), '0', 'a')" for count in (letters, letters // 2))
         return f"INSERT INTO rows(k) VALUES(iif({text} LIKE '%' || {part} || 'b', NULL, '{key}'))"
 
