@@ -1,6 +1,8 @@
 """The environment file, the trials and `uninit` without systemd. tests/run/mistakes_of_setup.py has them with it."""
 
+import json
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -59,6 +61,62 @@ def test_commands_get_the_variables_of_the_service(monkeypatch):
     assert "APP_DATA=file" in shown and "APP_KEY" not in shown
     os.chmod("a.env", 0o666)
     assert "other users can write" in fails("run", "--config=a.toml", code=78)
+
+
+IGNORED = """# A comment's quote
+KEY="two
+lines"\r
+
+  export DQLITEPY_BACKUP=hunter2
+hunter2
+hunter2+x==
+; another comment
+LONG=a\\
+b
+=hunter2
+OPEN='hunter2
+LOST=1
+"""
+
+
+def ignored_lines(done):
+    assert "hunter2" not in done.stdout + done.stderr
+    return [int(it) for it in re.findall(r"line (\d+) of \S*a\.env .*What to do", done.stderr)]
+
+
+def test_commands_name_the_ignored_lines_and_leave_them_without_effect():
+    private("a.toml", 'databases = "app"\nprogram = ["true"]')
+    private("a.env", IGNORED)
+    attached = ("run", "--databases=app", "--", PROGRAM, "run", "--config=a.toml", "--attach", "--", "true")
+    for words, code in [
+        (("run", "--config=a.toml"), 0),
+        (attached, 0),
+        (("backup", "--list", "--config=a.toml"), 1),
+        (("invite", "--config=a.toml"), 1),
+    ]:
+        done = run(*words)
+        assert (done.returncode, ignored_lines(done)) == (code, [5, 6, 7, 11, 12]), done.stderr
+    assert not os.path.exists("hunter2")
+
+
+def test_a_set_up_names_an_ignored_line_once():
+    private("a.env", "hunter2")
+    os.mkdir("other")
+    private("other/a.env", "hunter2")
+    for words in (INIT, (*JOIN, "--config=other/a.toml")):
+        done = run(*words, f"--address={free_address()}")
+        assert (done.returncode, ignored_lines(done)) == (0, [1]), done.stderr
+
+
+def test_the_check_fails_until_the_remedy_for_an_ignored_line_is_applied(node):
+    private("a.toml", f'dir = "{node[1].dir}"')
+    private("a.env", "A=1\nexport DQLITEPY_BACKUP=hunter2\n")
+    ok("status", "--config=a.toml")
+    done = run("status", "--config=a.toml", "--check", "--json")
+    assert (done.returncode, ignored_lines(done), json.loads(done.stdout)["healthy"]) == (1, [2], False)
+    subprocess.run(done.stderr.split("`")[1], shell=True, check=True)
+    assert Path("a.env").read_text() == "A=1\nDQLITEPY_BACKUP=hunter2\n"
+    ok("status", "--config=a.toml", "--check")
 
 
 def test_an_attached_program_gets_paths_but_no_passwords():

@@ -35,6 +35,7 @@ use dqlitepy_repl::{Source, database, prompt};
 use cli::options::{Command, Sql};
 use cli::{invocation, manual};
 use commands::{certs, doctor, marker, recover};
+use variables::Variables;
 
 fn main() {
     terminal::start_log();
@@ -66,7 +67,14 @@ fn dispatch(invocation: invocation::Invocation) -> Result<i32> {
     }
     match options.command {
         None => run_sql(options.sql),
-        Some(Command::Status(options)) => cluster::status(options),
+        Some(Command::Status(options)) => {
+            // The service's user cannot read this file, so no member reports its faults.
+            let path = config.path.with_extension("env");
+            let read = invocation
+                .is_configured
+                .then(|| Variables::read(&path).unwrap_or_default());
+            cluster::status(options, &read.unwrap_or_default().findings(&path))
+        }
         Some(Command::Sessions(options)) => cluster::sessions::list(&options),
         Some(Command::End(options)) => cluster::sessions::end(&options),
         Some(Command::Add {

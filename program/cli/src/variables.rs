@@ -2,20 +2,32 @@
 //!
 //! The file holds keys, so messages show only names.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::iter::Peekable;
 use std::path::Path;
-use std::str::Chars;
 
-use dqlitepy_base::failure::Result;
+use dqlitepy_base::failure::{Result, quoted};
+use dqlitepy_base::terminal::warn;
+use dqlitepy_cluster::Finding;
 
 use crate::config::read_text;
 
 #[derive(Clone, Default, PartialEq)]
 pub(crate) struct Variables {
     pub(crate) values: BTreeMap<String, String>,
-    /// The names that follow the word `export`. systemd ignores those lines.
-    pub(crate) exported: Vec<String>,
+    /// The numbers of the lines that systemd ignores, with the reasons.
+    pub(crate) ignored: Vec<(usize, Mistake)>,
+}
+
+#[derive(Clone, PartialEq)]
+pub(crate) enum Mistake {
+    /// Holds the name that follows the word `export`.
+    Export(String),
+    /// Such a line may be the rest of a key, so no part of it is shown.
+    NoAssignment,
+    /// The value takes in all further lines.
+    OpenQuote,
 }
 
 impl Variables {
@@ -28,23 +40,65 @@ impl Variables {
     }
 
     pub(crate) fn parse(text: &str) -> Self {
-        let (mut found, mut rest) = (Self::default(), text.chars().peekable());
+        let (mut found, line) = (Self::default(), Cell::new(1));
+        let mut rest = text
+            .chars()
+            .inspect(|c| line.set(line.get() + usize::from(*c == '\n')))
+            .peekable();
         while let Some(first) = rest.find(|c| !c.is_ascii_whitespace()) {
+            let number = line.get();
             let (mut name, is_comment) = (first.to_string(), "#;".contains(first));
             while let Some(next) = rest.next_if(|c| !"\r\n".contains(*c) && (is_comment || *c != '=')) {
                 name.push(next);
             }
             if rest.next() != Some('=') {
+                found
+                    .ignored
+                    .extend((!is_comment).then_some((number, Mistake::NoAssignment)));
                 continue;
             }
-            let value = read_value(&mut rest);
+            let (value, is_open) = read_value(&mut rest);
             match name.split_ascii_whitespace().collect::<Vec<_>>()[..] {
                 [name] if is_name(name) && !value.contains('\0') => drop(found.values.insert(name.to_owned(), value)),
-                ["export", name] if is_name(name) => found.exported.push(name.to_owned()),
-                _ => {}
+                ["export", name] if is_name(name) => found.ignored.push((number, Mistake::Export(name.to_owned()))),
+                _ => found.ignored.push((number, Mistake::NoAssignment)),
             }
+            found.ignored.extend(is_open.then_some((number, Mistake::OpenQuote)));
         }
         found
+    }
+
+    /// Describes each ignored line of the file at `path`, and returns that with its remedy.
+    pub(crate) fn findings(&self, path: &Path) -> Vec<Finding> {
+        let file = quoted(path);
+        let describe = |(number, mistake): &(usize, Mistake)| {
+            let (problem, remedy) = match mistake {
+                Mistake::Export(name) => (
+                    format!("is ignored, because \"export\" precedes {name}"),
+                    format!("delete the line, or run `sed -i -E '{number}s/^\\s*export\\s+//' {file}`"),
+                ),
+                Mistake::NoAssignment => (
+                    "is ignored, because it is not NAME=value".to_owned(),
+                    "correct or delete the line; a name has only letters, digits and _".to_owned(),
+                ),
+                Mistake::OpenQuote => (
+                    "has an open quote, so all later lines are ignored".to_owned(),
+                    "close the quote".to_owned(),
+                ),
+            };
+            Finding {
+                is_fault: true,
+                text: format!("line {number} of {file} {problem}"),
+                remedy: format!("{remedy}. Then restart the service if it runs"),
+            }
+        };
+        self.ignored.iter().map(describe).collect()
+    }
+
+    pub(crate) fn warn_of_ignored(&self, path: &Path) {
+        for finding in self.findings(path) {
+            warn(&format!("Warning: {finding}"));
+        }
     }
 
     pub(crate) fn text(&self) -> String {
@@ -70,8 +124,8 @@ fn is_name(name: &str) -> bool {
     !name.starts_with(|c: char| c.is_ascii_digit()) && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
-/// Quotes count only before the first plain character, and a `#` begins no comment.
-fn read_value(rest: &mut Peekable<Chars<'_>>) -> String {
+/// Quotes count only before the first plain character, and a `#` begins no comment. Also returns whether a quote stays open.
+fn read_value(rest: &mut Peekable<impl Iterator<Item = char>>) -> (String, bool) {
     let (mut value, mut length, mut quote, mut is_plain) = (String::new(), 0, None, false);
     while let Some(next) = rest.next() {
         match (quote, next) {
@@ -100,7 +154,7 @@ fn read_value(rest: &mut Peekable<Chars<'_>>) -> String {
         length = value.len();
     }
     value.truncate(length);
-    value
+    (value, quote.is_some())
 }
 
 /// Returns whether the variable tells how to reach a bucket.

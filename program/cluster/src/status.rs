@@ -13,7 +13,7 @@ use dqlitepy_connect::{self as connect, Cluster, LeaderWatch, Paths};
 use dqlitepy_folder::CATALOG;
 use serde::Serialize;
 
-use super::findings::{backup_summary, findings};
+use super::findings::{Finding, backup_summary, findings};
 use super::leases::Leases;
 use super::survey::{Database, Member, PATIENCE_MS, Survey};
 use super::verdict::{self, Verdict};
@@ -25,7 +25,7 @@ pub struct Status {
     /// Show it anew every so many seconds
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "2")]
     watch: Option<u32>,
-    /// Exit with 1 if a member is unreachable, cannot reach another voter, lags, is in doubt, belongs to another cluster, has an address that leads to another node, has damaged or differing data, or a full or failing disk; if settings that must agree differ, a backup fails, or a secret's file is unusable; or if the program of `run` works on no host, cannot be taken over by a waiting host, has its databases outside the folder, or has files that need --mount
+    /// Exit with 1 if a member is unreachable, cannot reach another voter, lags, is in doubt, belongs to another cluster, has an address that leads to another node, has damaged or differing data, or a full or failing disk; if settings that must agree differ, a backup fails, a secret's file is unusable, or this host's environment file has an ignored line; or if the program of `run` works on no host, cannot be taken over by a waiting host, has its databases outside the folder, or has files that need --mount
     #[arg(long, conflicts_with = "watch")]
     check: bool,
 }
@@ -38,16 +38,19 @@ struct Report {
     survey: Survey,
 }
 
-pub fn status(options: Status) -> Result<i32> {
+/// `local` has the faults that the caller has found on this host.
+pub fn status(options: Status, local: &[Finding]) -> Result<i32> {
     let Status { cluster, watch, check } = options;
     let addresses = connect::prepare(&cluster.addresses, &cluster.connect)?;
     let client = connect::client(&addresses, cluster.connect.timeout_ms(10))?;
     let _running = Running::client(&client);
     loop {
-        let found = match look(&client, &addresses) {
+        let mut found = match look(&client, &addresses) {
             Err(failure) if watch.is_some() && failure.is_interrupt() => return Ok(0),
             found => found?,
         };
+        found.verdict.faults.extend(local.iter().map(|it| it.text.clone()));
+        found.verdict.healthy &= local.is_empty();
         if watch.is_some() && io::stdout().is_terminal() && !cluster.json {
             // Moves the cursor to the upper left corner and clears the screen.
             report::text("\x1b[H\x1b[J")?;

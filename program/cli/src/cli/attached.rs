@@ -68,12 +68,15 @@ pub(super) fn complete(place: &Place, arguments: &mut [OsString]) -> Result<()> 
     };
     user.as_ref().map(as_service::become_user).transpose()?;
     match variables {
-        Ok(variables) if directory.is_some() => as_service::export(&variables, |name, value| {
-            let is_of_node = name.starts_with("DQLITEPY_TLS_") || name.starts_with("DQLITEPY_BACKUP_");
-            !is_of_node
-                && !is_secret(name, value)
-                && (user.is_some() || is_configured || !as_service::is_of_login(name))
-        }),
+        Ok(variables) if directory.is_some() => {
+            variables.warn_of_ignored(&place.path.with_extension("env"));
+            as_service::export(&variables, |name, value| {
+                let is_of_node = name.starts_with("DQLITEPY_TLS_") || name.starts_with("DQLITEPY_BACKUP_");
+                !is_of_node
+                    && !is_secret(name, value)
+                    && (user.is_some() || is_configured || !as_service::is_of_login(name))
+            });
+        }
         Err(failure) if is_configured => warn(&format!(
             "Warning: the program lacks the service's variables: {failure}"
         )),

@@ -75,6 +75,7 @@ pub(super) fn complete(place: &Place, given: &Given<'_>, arguments: &mut Vec<OsS
         true => Variables::default(),
         false => read_variables(place, &mut settings, given, missing.contains(&"backup"))?,
     };
+    variables.warn_of_ignored(&place.path.with_extension("env"));
     if name == "run" {
         refuse_sql(&settings, |_| false).map_err(|it| Failure::new(format!("{}: {it}", place.path.display())))?;
     }

@@ -6,7 +6,7 @@ use dqlitepy_base::failure::{Failure, Result, quoted};
 use dqlitepy_base::report;
 
 use crate::config::{Place, Settings};
-use crate::variables::{Variables, is_secret};
+use crate::variables::{Mistake, Variables, is_secret};
 
 /// The variables of these options travel as settings, which `join` adapts to its host.
 const ADAPTED: [&str; 6] = ["address", "bind", "http", "sql", "dir", "cluster"];
@@ -31,13 +31,12 @@ pub(super) fn overrides(variables: &Variables) -> impl Iterator<Item = (&'static
 
 pub(super) fn read(config: &Place) -> Result<Variables> {
     let path = config.path.with_extension("env");
-    let (variables, file) = (Variables::read(&path)?, quoted(&path));
-    if !variables.exported.is_empty() {
-        return Err(Failure::new(format!(
-            "systemd ignores lines with \"export\", so the service lacks {} of {file}. What to do: run \
-             `sed -i -E 's/^\\s*export\\s+//' {file}`",
-            variables.exported.join(", ")
-        )));
+    let variables = Variables::read(&path)?;
+    variables.warn_of_ignored(&path);
+    if variables.ignored.iter().any(|(_, it)| matches!(it, Mistake::Export(_))) {
+        return Err(Failure::new(
+            "systemd ignores lines with \"export\", so the service would lack their variables",
+        ));
     }
     Ok(variables)
 }
@@ -66,14 +65,19 @@ pub(super) fn check(config: &Place, variables: &Variables, settings: &Settings) 
 
 /// Refuses an existing file with which the program would differ from that of the inviting host.
 pub(super) fn compare(config: &Place, carried: &Variables) -> Result<()> {
-    let (path, own) = (config.path.with_extension("env"), read(config)?);
+    let path = config.path.with_extension("env");
+    let own = Variables::read(&path)?;
     let differing = carried.names(|name, value| own.values.get(name).is_none_or(|it| it != value));
     match differing.filter(|_| path.symlink_metadata().is_ok()) {
-        Some(names) => Err(Failure::new(format!(
-            "{0} differs from the invitation in {names}, so nothing was changed. What to do: run \
-             `mv --backup=numbered {0} {0}.former`; or if this host needs its own values, add --keep-variables",
-            quoted(path)
-        ))),
+        Some(names) => {
+            // An ignored line may be the cause.
+            read(config)?;
+            Err(Failure::new(format!(
+                "{0} differs from the invitation in {names}, so nothing was changed. What to do: run \
+                 `mv --backup=numbered {0} {0}.former`; or if this host needs its own values, add --keep-variables",
+                quoted(path)
+            )))
+        }
         None => Ok(()),
     }
 }
