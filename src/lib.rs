@@ -13,6 +13,7 @@ mod listener;
 #[path = "../benches/micro.rs"]
 mod micro;
 mod node;
+mod open;
 mod queue;
 mod render;
 mod sessions;

@@ -32,8 +32,10 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "render",
             "tls",
             "extension",
+            "open",
         ],
     ),
+    ("open", &["extension", "node", "db"]),
     (
         "extension",
         &[
@@ -116,6 +118,7 @@ const PARTS: &[(&str, &[&str])] = &[
             "session",
             "lease",
             "handles",
+            "repeat",
             "backup",
             "shared_state",
             "transport",

@@ -7,21 +7,17 @@
     NODE=127.0.0.1:9003 DATA=data3 uvicorn web:app --workers 4 --port 8003 &
     curl -X POST '127.0.0.1:8001/notes?text=hello'; curl 127.0.0.1:8002/notes
 
-With `shared`, the workers of a host use one node. With `replay`, their transactions outlive its process and the leader.
+The workers of a host share one node, and their transactions outlive its process and the leader.
 """
 
 import asyncio
 import os
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from uuid import UUID, uuid4
 
-from fastapi import FastAPI
-from sqlalchemy import select
+from fastapi import Depends, FastAPI
+from sqlalchemy import URL, select
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
-
-import libdqlitepy
 
 FIRST = UUID(int=0)
 
@@ -38,23 +34,22 @@ class Note(Base):
     text: Mapped[str]
 
 
-node = libdqlitepy.Node(os.environ["NODE"], os.environ["DATA"], cluster=os.environ["CLUSTER"].split(","), shared=True)
-engine = create_async_engine("libdqlitepy:///notes.db?replay=true", connect_args={"node": node})
+keys = {"dir": os.environ["DATA"], "address": os.environ["NODE"], "cluster": os.environ["CLUSTER"]}
+engine = create_async_engine(URL.create("libdqlitepy", database="notes.db", query=keys))
 Session = async_sessionmaker(engine, expire_on_commit=False)
+has_tables = asyncio.Event()
 
 
-@asynccontextmanager
-async def lifespan(_: FastAPI) -> AsyncIterator[None]:
-    await asyncio.to_thread(node.start)
-    # Workers start together, and only one may find the table missing.
-    async with engine.execution_options(isolation_level="SERIALIZABLE").begin() as connection:
-        await connection.run_sync(Base.metadata.create_all)
-    yield
-    await engine.dispose()
-    await asyncio.to_thread(node.close)
+async def create_tables() -> None:
+    """Runs before requests and not at the start, because after a power cut a host has to stay up until the others return."""
+    if not has_tables.is_set():
+        # Only one of the workers may find the table missing.
+        async with engine.execution_options(isolation_level="SERIALIZABLE").begin() as connection:
+            await connection.run_sync(Base.metadata.create_all)
+        has_tables.set()
 
 
-app = FastAPI(lifespan=lifespan)
+app = FastAPI(dependencies=[Depends(create_tables)])
 
 
 @app.post("/notes")

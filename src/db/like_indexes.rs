@@ -74,6 +74,15 @@ impl LikeIndexes {
         })
     }
 
+    /// Runs `check` on another thread, for a caller that must not wait for a leader.
+    pub(crate) fn check_soon(self: &Arc<Self>, database: &str, deadline: Instant) {
+        if !self.opened.lock().contains(database) {
+            let (checks, database) = (Arc::clone(self), database.to_owned());
+            // Without a thread the next session checks them.
+            let _ = sys::spawn("dqlite-indexes", move || checks.check(&database, deadline));
+        }
+    }
+
     /// Checks the LIKE and GLOB indexes of a newly opened database, and rebuilds those with wrong entries. A background thread
     /// retries the rebuild if it fails, misses the deadline or must wait until other members are upgraded.
     pub(crate) fn check(self: &Arc<Self>, database: &str, deadline: Instant) {

@@ -11,6 +11,7 @@ mod handles;
 mod lease;
 mod like_indexes;
 mod name;
+mod repeat;
 mod session;
 mod shared_state;
 mod sql;

@@ -1,29 +1,19 @@
-//! Chooses how this process reaches a cluster, and follows the host's node when it moves between processes.
+//! Keeps the extension's route to a cluster, and follows the host's node when it moves between processes.
 
-use std::fs::{self, File};
-use std::io::ErrorKind;
-use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use parking_lot::{Condvar, Mutex};
 
 use super::directory;
 use super::handover::Handover;
-use super::settings::{Cluster, NodeSettings};
+use super::role::Role;
+use super::settings::Cluster;
 use crate::client::Connector;
-use crate::engine;
 use crate::error::{Error, Kind, Result};
-use crate::fork::{self, PerProcess};
-use crate::net::{self, Address};
-use crate::node::{Goal, Keeper, Node, Place, holder};
-use crate::sys;
-use crate::tls::{self, Tls};
-
-/// How long a process that cannot run the node waits for its port.
-const PAUSE: Duration = Duration::from_secs(1);
+use crate::fork::PerProcess;
+use crate::node::{Goal, Keeper, Place, holder};
 
 static ALL: PerProcess<Mutex<Vec<Arc<Access>>>> = PerProcess::new();
 
@@ -153,92 +143,21 @@ impl Access {
     }
 
     fn begin(self: &Arc<Self>) -> Result<()> {
-        let tls = self.cluster.tls.as_ref().map(Tls::new).transpose()?;
-        let Some(settings) = self.cluster.node.clone() else {
-            let tls = if tls.is_some() { tls } else { tls::of_process()? };
-            let connector = Connector::new(None, self.cluster.members.clone()).secured(tls);
-            let local_node = self.cluster.local_node.as_ref().map(ToString::to_string);
-            self.set(Ok(Arc::new(connector.with_host_node(local_node))));
-            return Ok(());
+        let (node, dir) = match self.cluster.role()? {
+            Role::Host(node, dir) => (*node, dir),
+            Role::Client(connector, obstacle) => {
+                if let Some(obstacle) = obstacle {
+                    let _ = self.obstacle.set(obstacle);
+                }
+                self.set(Ok(connector));
+                return Ok(());
+            }
         };
-        let node = match make_node(&settings, &self.cluster, tls.clone()) {
-            Err(error) if belongs_to_other_user(&settings) => return self.begin_as_guest(&settings, tls, error),
-            node => node?,
-        };
-        let client = Arc::new(node.outside_connector()?.with_host_node(Some(settings.address.clone())));
-        if !fork::may_start_node() {
-            self.set(Ok(client));
-            return Ok(());
-        }
-        let failed = |error| Error::invalid(format!("dir {}: {error}", settings.dir.display()));
-        directory::open(&settings.dir).map_err(failed)?;
-        let _ = self
-            .handover
-            .set(Arc::new(Handover::open(&settings.dir).map_err(failed)?));
+        let client = self.cluster.client_of(&node)?;
+        let failed = |error| Error::invalid(format!("dir {}: {error}", dir.display()));
+        directory::open(dir).map_err(failed)?;
+        let _ = self.handover.set(Arc::new(Handover::open(dir).map_err(failed)?));
         let access = Arc::clone(self);
         Keeper::begin(node, Goal::Serve, move |place| access.follow(place, &client)).map(drop)
     }
-
-    /// Connects as a network client, because the node's data directory belongs to another user. `obstacle` is the error that
-    /// prevents this process from using the directory.
-    fn begin_as_guest(&self, settings: &NodeSettings, tls: Option<Arc<Tls>>, obstacle: Error) -> Result<()> {
-        let obstacle = obstacle.with("a process of the directory's owner has to run the node, or `dqlitepy run`");
-        let address = Address::parse_peer(&settings.address, "address")?;
-        let others = self.cluster.members.iter().filter(|other| **other != address);
-        let addresses: Vec<Address> = [&address].into_iter().chain(others).cloned().collect();
-        // The parent of a worker may have begun to start the node just before it forked.
-        let deadline = Instant::now() + PAUSE;
-        while addresses.len() == 1 && net::dial(&address, Instant::now() + PAUSE).is_err_and(|failed| failed.refused) {
-            if Instant::now() >= deadline {
-                return Err(obstacle);
-            }
-            thread::sleep(PAUSE / 50);
-        }
-        let [certificate, key] = ["cluster.crt", "cluster.key"].map(|name| settings.dir.join(name));
-        let tls = match tls {
-            Some(tls) => Some(tls),
-            None if File::open(&key).is_ok() => Some(Tls::new(&tls::Settings {
-                certificate: certificate.to_string_lossy().into_owned(),
-                key: key.to_string_lossy().into_owned().into(),
-                ..tls::Settings::default()
-            })?),
-            None => tls::of_process()?,
-        };
-        let _ = self.obstacle.set(obstacle);
-        let connector = Connector::new(None, addresses).secured(tls);
-        self.set(Ok(Arc::new(connector.with_host_node(Some(settings.address.clone())))));
-        Ok(())
-    }
-}
-
-fn belongs_to_other_user(settings: &NodeSettings) -> bool {
-    match fs::metadata(&settings.dir) {
-        Ok(found) => found.is_dir() && found.uid() != sys::user(),
-        Err(error) => error.kind() == ErrorKind::PermissionDenied,
-    }
-}
-
-fn make_node(settings: &NodeSettings, cluster: &Cluster, tls: Option<Arc<Tls>>) -> Result<Node> {
-    let dir = settings
-        .dir
-        .to_str()
-        .ok_or_else(|| Error::invalid("dir is not UTF-8"))?;
-    let node = Node::new(
-        engine::generate_id(&settings.address)?,
-        &settings.address,
-        dir,
-        cluster.members.clone(),
-    )?;
-    node.configure(|config| {
-        config.bind.clone_from(&settings.bind);
-        config.options.bootstrap = settings.bootstrap;
-        config.options.memory_limit = settings.memory_limit;
-        config.options.storage = settings.storage;
-        config.options.sessions = settings.sessions;
-        config.options.leader_priority = settings.leader_priority;
-        config.options.sticky_leader = settings.sticky_leader;
-        config.tls = tls;
-        Ok(())
-    })?;
-    Ok(node)
 }

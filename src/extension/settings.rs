@@ -28,7 +28,7 @@ const NODE_KEYS: [&str; 10] = [
     "sticky_leader",
 ];
 /// The keys of the settings that apply to every process, even one that runs no node and is only a client.
-const CLIENT_KEYS: [&str; 11] = [
+const CLIENT_KEYS: [&str; 12] = [
     "database",
     "fence",
     "cluster",
@@ -38,11 +38,12 @@ const CLIENT_KEYS: [&str; 11] = [
     "tls_cert",
     "tls_key",
     "tls_ca",
+    "require_tls",
     "alias",
     "private_key",
 ];
 /// The settings in which a URI may differ from the marker that it opens. The others say where the data is and who may reach it.
-const CONNECTION_KEYS: [&str; 3] = ["fence", "read_mode", "timeout_ms"];
+const CONNECTION_KEYS: [&str; 4] = ["fence", "read_mode", "timeout_ms", "require_tls"];
 /// URI parameters that SQLite handles itself. They are ignored here, as are drivers' parameters, which begin with an underscore.
 const SQLITE_KEYS: [&str; 7] = ["vfs", "mode", "cache", "psow", "modeof", "nolock", "immutable"];
 
@@ -64,7 +65,7 @@ pub(super) struct NodeSettings {
 
 /// The settings for reaching a cluster: this host's node, the members' addresses and the TLS settings.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub(super) struct Cluster {
+pub(crate) struct Cluster {
     /// The handle of a node that the caller runs. It takes the place of the other fields.
     pub(super) adopted: Option<u64>,
     pub(super) node: Option<NodeSettings>,
@@ -72,20 +73,23 @@ pub(super) struct Cluster {
     /// The address of a node that another program runs on this host.
     pub(super) local_node: Option<Address>,
     pub(super) tls: Option<tls::Settings>,
+    pub(crate) requires_tls: bool,
 }
 
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Settings {
-    pub(super) database: String,
-    pub(super) cluster: Cluster,
-    pub(super) read_mode: ReadMode,
+    pub(crate) database: String,
+    pub(crate) cluster: Cluster,
+    pub(crate) read_mode: ReadMode,
     /// The timeout for calls to the cluster, in milliseconds. 0 selects the process-wide default.
-    pub(super) timeout_ms: u32,
+    pub(crate) timeout_ms: u32,
     /// A warning if the database's name looks like a mistake. If this is set and the database is empty, reading the database
     /// fails with the warning as the error message.
-    pub(super) doubt: Option<String>,
+    pub(crate) doubt: Option<String>,
     /// The fences that must hold for each commit, as text.
-    pub(super) fences: String,
+    pub(crate) fences: String,
+    /// Whether `require_tls` is `no`, rather than missing.
+    pub(crate) waives_tls: bool,
 }
 
 impl Settings {
@@ -107,6 +111,7 @@ impl Settings {
             timeout_ms: 0,
             doubt: None,
             fences: checked_fences(fences)?,
+            waives_tls: false,
         })
     }
 
@@ -125,15 +130,20 @@ impl Settings {
         })
     }
 
-    fn new(path: &Path, pairs: &[(&str, &str)]) -> Result<Self> {
+    pub(crate) fn check_key(key: &str) -> Result<()> {
         let keys = [&NODE_KEYS[..], &CLIENT_KEYS].concat();
+        if keys.contains(&key) {
+            return Ok(());
+        }
+        Err(Error::invalid(format!(
+            "{key:?} is no setting; the settings are {}",
+            keys.join(", ")
+        )))
+    }
+
+    fn new(path: &Path, pairs: &[(&str, &str)]) -> Result<Self> {
         for (at, (key, value)) in pairs.iter().enumerate() {
-            if !keys.contains(key) {
-                return Err(Error::invalid(format!(
-                    "{key:?} is no setting; the settings are {}",
-                    keys.join(", ")
-                )));
-            }
+            Self::check_key(key)?;
             if value.is_empty() || pairs[..at].iter().any(|(earlier, _)| earlier == key) {
                 return Err(Error::invalid(format!("{key} needs exactly one value")));
             }
@@ -148,11 +158,16 @@ impl Settings {
         let cluster = Cluster {
             adopted: None,
             node: node(&get, &beside)?,
-            members: get("cluster").map(net::parse_csv).transpose()?.unwrap_or_default(),
+            members: get("cluster")
+                .map(net::parse_csv)
+                .transpose()
+                .map_err(|error| error.at("cluster"))?
+                .unwrap_or_default(),
             local_node: get("local_node")
                 .map(|it| Address::parse_peer(it, "local_node"))
                 .transpose()?,
             tls: certificates(&get, &beside)?,
+            requires_tls: get("require_tls") == Some("yes"),
         };
         if cluster.node.is_none() && cluster.members.is_empty() {
             return Err(Error::invalid(
@@ -165,8 +180,10 @@ impl Settings {
             ));
         }
         get("private_key").map(net::key::remember).transpose()?;
-        if get("alias").is_some_and(|value| !["yes", "no"].contains(&value)) {
-            return Err(Error::invalid("alias is yes or no"));
+        for key in ["alias", "require_tls"] {
+            if get(key).is_some_and(|value| !["yes", "no"].contains(&value)) {
+                return Err(Error::invalid(format!("{key} is yes or no")));
+            }
         }
         let read_mode = get("read_mode").map(|mode| ReadMode::parse(mode, "read_mode"));
         let timeout_ms = get("timeout_ms").map(|text| text.parse().ok().filter(|ms| *ms > 0));
@@ -181,6 +198,7 @@ impl Settings {
                 .ok_or_else(|| Error::invalid("timeout_ms is a number of milliseconds above 0"))?,
             doubt: None,
             fences: checked_fences(get("fence").unwrap_or_default())?,
+            waives_tls: get("require_tls") == Some("no"),
         })
     }
 }
@@ -202,6 +220,9 @@ fn merge(path: &Path, marker: &[(String, String)], uri: &[(String, String)]) -> 
                     "the URI cannot change {key}: set it in the marker. Beside a marker, a URI can set {}",
                     CONNECTION_KEYS.join(", ")
                 )));
+            }
+            Some((_, known)) if key == "require_tls" && known == "yes" => {
+                return Err(Error::invalid("the URI cannot switch off the marker's require_tls"));
             }
             _ if key == "fence" && shares_cache => {
                 return Err(Error::invalid(

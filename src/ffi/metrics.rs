@@ -73,7 +73,7 @@ pub unsafe extern "C" fn dqlitepy_metrics(format: c_int, text_out: *mut *mut c_c
             count::<PreparedStatement>(families);
             count::<ResultRows>(families);
             count::<Queue>(families);
-            node::metrics_of_all(&handle::all::<Node>(), families);
+            node::metrics_of_all(&[handle::all::<Node>(), crate::open::all_nodes()].concat(), families);
             Ok(())
         })
     }))

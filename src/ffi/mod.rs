@@ -8,7 +8,7 @@ mod args;
 mod guard;
 mod ret;
 
-// The header has its functions in this order; tools/headers/src/public.rs puts a heading in front of each topic.
+// tools/headers/src/topics.rs divides the functions into topics by this order.
 mod library;
 
 mod code_names;
@@ -33,7 +33,9 @@ mod sessions;
 
 mod session;
 
+mod open;
 mod restriction;
+mod shortcuts;
 
 mod statement;
 

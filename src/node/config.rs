@@ -45,7 +45,7 @@ pub(crate) struct Config {
 }
 
 /// Returns the default of `Config::is_shared`.
-pub(super) fn is_shared_by_environment() -> Result<bool> {
+pub(crate) fn is_shared_by_environment() -> Result<bool> {
     const VARIABLE: &str = "DQLITEPY_SHARED";
     match std::env::var_os(VARIABLE).unwrap_or_default().to_string_lossy().trim() {
         "yes" | "1" => Ok(true),
@@ -74,6 +74,12 @@ pub(crate) struct Options {
     /// The storage mode: memory or file. None keeps the data directory's current mode, or selects memory mode for a new
     /// directory.
     pub(crate) storage: Option<StorageMode>,
+    /// Whether a new directory gets file mode if `storage` is None.
+    pub(crate) prefers_files: bool,
+    /// Whether the node needs a certificate, and by default refuses connections without TLS.
+    pub(crate) requires_tls: bool,
+    /// Whether the start of a shared node waits until it belongs to a cluster.
+    pub(crate) awaits_members: bool,
     /// The interval between background checks of all database pages for damage. None selects the storage mode's default. Zero
     /// disables the checks.
     pub(crate) scrub_interval: Option<Duration>,
@@ -104,6 +110,9 @@ impl Default for Options {
             note: Arc::default(),
             memory_limit: None,
             storage: None,
+            prefers_files: false,
+            requires_tls: false,
+            awaits_members: true,
             scrub_interval: None,
             snapshots: None,
             block_size: None,

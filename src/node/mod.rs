@@ -15,7 +15,7 @@ mod start;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub(crate) use config::{Bootstrap, Config, Goal};
+pub(crate) use config::{Bootstrap, Config, Goal, is_shared_by_environment};
 pub(crate) use directory::claims::STARTS;
 pub(crate) use directory::files::{Entry, load_info};
 pub(crate) use directory::holder;

@@ -59,7 +59,8 @@ class TestCompleteness:
         assert set(names.findall(signatures)) == set(names.findall(output("cc", "-E", "-P", ROOT / "include/dqlitepy_ffi.h")))
 
     def test_python(self, reference):
-        assert entries(reference / "python-api", r"\n\.\. \S+:: (\w+)") == python_names()
+        opens = {("libdqlitepy", "open"), ("libdqlitepy.aio", "open")}
+        assert entries(reference / "python-api", r"\n\.\. \S+:: (\w+)") == python_names() | opens
 
     def test_options(self, reference):
         completed = re.findall(r'(\w+)\)\n\s*opts="(.*)"', output(PROGRAM, "completions", "bash"))

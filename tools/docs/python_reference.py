@@ -58,7 +58,8 @@ def pages() -> dict[str, str]:
     for title in MODULES:
         module = import_module(title)
         sections: dict[str, list[str]] = {"Functions": [], "Classes": [], "Exceptions": [], "Constants": []}
-        for name in sorted(module.__all__):
+        # `open` is not in __all__, where it would hide the built-in function.
+        for name in sorted({*module.__all__, *vars(module).keys() & {"open"}}):
             value = getattr(module, name)
             is_shared = module is not package and getattr(package, name, None) is value
             text = f".. py:data:: {name}\n\n   The same as :py:obj:`libdqlitepy.{name}`." if is_shared else entry(name, value)

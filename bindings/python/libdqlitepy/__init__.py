@@ -2,8 +2,7 @@
 
     import libdqlitepy
 
-    with libdqlitepy.Node("127.0.0.1:9001", "/var/lib/app") as node:
-        connection = libdqlitepy.connect(node, "app.db")
+    connection = libdqlitepy.open("app.db", dir="/var/lib/app", address="127.0.0.1:9001")
 
 libdqlitepy.aio is the same for asyncio, libdqlitepy.sqlalchemy the dialect for SQLAlchemy.
 """
@@ -12,6 +11,7 @@ from libdqlitepy._extension import register_vfs
 from libdqlitepy._library import lib as _lib
 from libdqlitepy.dbapi import *  # noqa: F403 (the names of PEP 249)
 from libdqlitepy.dbapi import __all__ as _dbapi_names
+from libdqlitepy.dbapi import open as open  # noqa: A004 (not in __all__, so that "import *" keeps the built-in one)
 from libdqlitepy.errors import (
     ClientClosedError,
     ClientConnectionError,

@@ -19,10 +19,12 @@ from libdqlitepy._inquiries import Orphans
 from libdqlitepy._library import Handle, check, last_error, lib, text
 from libdqlitepy._porting import NO_LASTROWID, UNPROTECTED_READ, CommitWatch, ForeignKeysWatch, warn
 from libdqlitepy._replay import replay_bytes
+from libdqlitepy._restriction import restrict
 from libdqlitepy._row import Description, Row, description_of
 from libdqlitepy._spool import ROWS_LOST, Spool
-from libdqlitepy._state import has_states, require_states, state_of
+from libdqlitepy._state import has_states, require_states, saved_busy_timeout, state_of
 from libdqlitepy._statement import TEMPORARY, Cache, Statement
+from libdqlitepy._target import Target
 from libdqlitepy._values import PARSE_COLNAMES, PARSE_DECLTYPES, Values, parse_time
 from libdqlitepy.node import Node, addresses_csv, pin
 
@@ -37,10 +39,10 @@ _FOREIGN_KEYS_KEEP_ROWS, _FOREIGN_KEYS_OFF = 1, 2
 LEGACY_TRANSACTION_CONTROL = -1  # sqlite3's value of autocommit for "isolation_level decides"
 _TYPED_NAME = re.compile(r"(.*?) ?\[([^]]*)].*", re.DOTALL)
 
-_NO_CALLBACKS = (
-    "SQL runs on the leader, which cannot call Python. After libdqlitepy.register_vfs(), the module sqlite3 opens the same "
-    "database with all its callbacks (docs/using/extension.md). For native code, use Node(extensions=[...])"
-)
+_NO_CALLBACKS = "SQL runs on the leader, which cannot call Python. For native code, use Node(extensions=[...])"
+_USE_SQLITE3 = """The module sqlite3 opens the same database, with the keys of libdqlitepy.open (docs/using/extension.md):
+    libdqlitepy.register_vfs()
+    db = sqlite3.connect("file:app.db?dir=...&address=...&cluster=...", uri=True)"""
 _NO_FILE = "the database is no file of this process; use dump() and load_file()"
 _UNSUPPORTED = {
     **dict.fromkeys(("create_function", "create_aggregate", "create_window_function", "create_collation"), _NO_CALLBACKS),
@@ -61,7 +63,7 @@ def explain_unsupported(connection_class: type[T]) -> type[T]:
     """Lets a class of connections say why it lacks parts of sqlite3.Connection. A __getattr__ would slow every access down."""
 
     def refuse(name: str, _connection: object) -> NoReturn:
-        raise _UnsupportedAttributeError(f"{name} is not supported: {_UNSUPPORTED[name]}")
+        raise _UnsupportedAttributeError(f"{name} is not supported: {_UNSUPPORTED[name]}. {_USE_SQLITE3}")
 
     for name, reason in _UNSUPPORTED.items():
         setattr(connection_class, name, property(partial(refuse, name), doc=f"Not supported: {reason}."))
@@ -136,7 +138,7 @@ class Options:
 
     def __init__(
         self,
-        node: AnyNode | None,
+        node: AnyNode | Target | None,
         database: str,
         *,
         addresses: str | Iterable[str] | None,
@@ -153,9 +155,14 @@ class Options:
     ) -> None:
         arguments = {name: value for name, value in locals().items() if name != "self"}
         if check_same_thread:
-            raise errors.NotSupportedError("check_same_thread=True is not supported: threads may share a connection")
-        self.node = node
-        handle, members = session_target(node, addresses)
+            raise errors.NotSupportedError(
+                f"check_same_thread=True is not supported: threads may share a connection. {_USE_SQLITE3}"
+            )
+        self.node, self.database = node, database
+        self.target = node if isinstance(node, Target) else None
+        if self.target and (addresses is not None or cluster_id is not None):
+            raise errors.InterfaceError("addresses, host and cluster_id do not go with the keys of open(): use cluster")
+        handle, members = (0, b"") if isinstance(node, Target) else session_target(node, addresses)
         if handle and cluster_id is not None:
             raise errors.InterfaceError("cluster_id goes with addresses; for a node, give it to Node(...)")
         self.members = members + pin(cluster_id)
@@ -170,8 +177,9 @@ class Options:
         else:
             self.opening = (lib.dqlitepy_queue_session_open_addresses, self.members, name)
         self.timeout_ms = None if timeout is None else milliseconds(timeout, "timeout")
+        self.busy_ms = None if busy_timeout is None else milliseconds(busy_timeout, "busy_timeout")
         # Only the PRAGMA limits the leader's wait too.
-        self.pragma = None if busy_timeout is None else f"PRAGMA busy_timeout = {milliseconds(busy_timeout, 'busy_timeout')}"
+        self.pragma = None if busy_timeout is None or self.target else f"PRAGMA busy_timeout = {self.busy_ms}"
         self.reads = parse_read_mode(read_mode) if read_mode else None
         self.replay = replay_bytes(replay, replay_limit, node._replay if isinstance(node, Node) else None)
         self.autocommit = _is_autocommit(autocommit) or isolation_level is None
@@ -179,6 +187,20 @@ class Options:
         self.level = "" if isolation_level is None else parse_isolation_level(isolation_level)
         self.detect_types = detect_types
         self.arguments = {**arguments, "addresses": None if addresses is None else members.decode()}  # may be an iterator
+
+    def configure(self, session: int) -> None:
+        if hasattr(lib, "dqlitepy_session_set_foreign_keys"):
+            check(lib.dqlitepy_session_set_foreign_keys(session, _FOREIGN_KEYS_KEEP_ROWS))
+        if self.timeout_ms is not None:
+            check(lib.dqlitepy_session_set_timeout(session, self.timeout_ms))
+        if hasattr(lib, "dqlitepy_session_set_deferred_prepare"):
+            check(lib.dqlitepy_session_set_deferred_prepare(session, 1))
+        if self.detect_types & PARSE_DECLTYPES and hasattr(lib, "dqlitepy_session_set_column_info"):
+            check(lib.dqlitepy_session_set_column_info(session, 1))
+        if self.reads:
+            check(lib.dqlitepy_session_set_read_mode(session, *self.reads))
+        if self.replay is not None:
+            check(lib.dqlitepy_session_set_replay(session, self.replay))
 
 
 @explain_unsupported
@@ -213,22 +235,47 @@ class BaseConnection:
         self._watch: CommitWatch | None = None  # of the open transaction
         self._keys_watch = ForeignKeysWatch()
         self._expects_open_transaction, self._has_unprotected_read = options.expects_open_transaction, False
-        self._switch_foreign_keys(off=False)
-        if options.timeout_ms is not None:
-            check(lib.dqlitepy_session_set_timeout(session, options.timeout_ms))
-        if hasattr(lib, "dqlitepy_session_set_deferred_prepare"):
-            check(lib.dqlitepy_session_set_deferred_prepare(session, 1))
-        if options.detect_types & PARSE_DECLTYPES and hasattr(lib, "dqlitepy_session_set_column_info"):
-            check(lib.dqlitepy_session_set_column_info(session, 1))
-        if options.reads:
-            check(lib.dqlitepy_session_set_read_mode(session, *options.reads))
-        if options.replay is not None:
-            check(lib.dqlitepy_session_set_replay(session, options.replay))
+        self._restrictions: set[str] = set()
+        self._options = options if options.target else None  # with which a forked child reopens it
+        self._parents_state: str | None = None  # until it has
+        options.configure(session)
+        if options.target and options.busy_ms is not None:
+            self._first_state = saved_busy_timeout(options.busy_ms)
+            self._resume_session(self._first_state)
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("cannot pickle a connection: call libdqlitepy.open or connect in the other process")
 
     def _open(self) -> int:
+        return self._session or self._reopen()
+
+    def _state_for_child(self, patience: float) -> str | None:
+        """Returns the state with which a forked child may continue, if any. A pool replaces its connections itself."""
+        if self._pool or self._lease or self._fence or self._handed_out_by:
+            return None
         if not self._session:
+            return self._parents_state
+        state = state_of(self._session)
+        return None if state.in_transaction or state.has_temporary_state else state.saved
+
+    def _leave_parent(self, saved: str) -> None:
+        """Only the first use reopens the connection, because a child that has done so may have to take the node over."""
+        self._session, self._process, self._parents_state = 0, os.getpid(), saved
+        self._statements.clear()
+
+    def _reopen(self) -> int:
+        options, saved = self._options, self._parents_state
+        if not options or not options.target or saved is None:
             raise errors.ProgrammingError("the connection is closed")
-        return self._session
+        session = options.target.open_session(options.database)
+        closer = Closer(lib.dqlitepy_session_close, session)
+        options.configure(session)
+        for restriction in self._restrictions:
+            restrict(session, restriction)
+        check(lib.dqlitepy_session_resume(session, text(saved, "the saved state")))
+        if self._parents_state is not None:  # another thread may have reopened or closed it
+            self._session, self._close_session, self._parents_state = session, closer, None
+        return self._open()
 
     @property
     def _is_inherited(self) -> bool:
@@ -275,7 +322,7 @@ class BaseConnection:
         """Closes the connection. An exception from a signal handler leaves it either untouched or without its locks."""
         is_discarding = bool(self._watch and self._session) and not self._is_inherited and self.in_transaction
         try:
-            self._session = 0
+            self._session, self._parents_state = 0, None
             end_requests()
             self._close_session()
         except BaseException:
@@ -445,8 +492,9 @@ class BaseCursor:
         self.connection._open()
 
     def _readable(self) -> None:
-        if self._closed or not self.connection._session or self.description is None:
+        if self._closed or not self.connection._session:
             self._open()
+        if self.description is None:
             raise errors.ProgrammingError("there are no rows to fetch: no statement was run, or the last one yields none")
 
     def _forget_result(self) -> None:

@@ -126,6 +126,22 @@ class BlockingConnection(BaseConnection):
             if lock._is_owned():
                 lock.release()
 
+    def _state_for_child(self, patience: float) -> str | None:
+        if self._pool or self._is_inherited or self._lock._is_owned() or not self._lock.acquire(timeout=patience):
+            return None
+        try:
+            return super()._state_for_child(patience)
+        finally:
+            self._lock.release()
+
+    def _leave_parent(self, saved: str) -> None:
+        super()._leave_parent(saved)
+        self._lock, self._new_rows, self._batch = threading.RLock(), {}, None
+
+    def _reopen(self) -> int:
+        self._calls = choose_calls()  # a worker of gevent patches its modules after the fork
+        return super()._reopen()
+
     def _wait_for_lock(self) -> None:
         if self._is_inherited:
             # Its owner is a thread of the parent. The library will refuse the call.

@@ -37,6 +37,11 @@ def require_states() -> None:
         raise NotSupportedError("reset(), state() and resume() need libdqlitepy 0.6 or later")
 
 
+def saved_busy_timeout(milliseconds: int) -> str:
+    """Returns the saved state after PRAGMA busy_timeout, which would wait for a leader. All releases read this format."""
+    return f"1 0 0 {min(milliseconds, 2**31 - 1)}"
+
+
 def state_of(session: int) -> ConnectionState:
     require_states()
     flags, saved = c_int(), c_void_p()

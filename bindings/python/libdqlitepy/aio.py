@@ -13,9 +13,11 @@ statement.
 from __future__ import annotations
 
 import asyncio
+import os
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterable
 from contextlib import suppress
+from functools import cached_property
 from typing import Any, TypeVar, cast
 
 from libdqlitepy import _steps, errors
@@ -33,6 +35,7 @@ from libdqlitepy._base import (
     parse_mode,
 )
 from libdqlitepy._columns import StatementInfo, describe, register_converter
+from libdqlitepy._forks import follow_forks
 from libdqlitepy._held import Fence
 from libdqlitepy._inference import (
     leave_ended_grants,
@@ -51,6 +54,7 @@ from libdqlitepy._restriction import restrict
 from libdqlitepy._row import Row
 from libdqlitepy._state import ConnectionState, state_of
 from libdqlitepy._statement import Parameters, Statement, prepared, sql_bytes
+from libdqlitepy._target import connect_arguments
 from libdqlitepy._values import Values, register_adapter
 from libdqlitepy.errors import (
     DatabaseError,
@@ -120,8 +124,11 @@ class connect:  # noqa: N801 (it is called like a function)
         self._connection: Connection | None = None
         self._fence: Fence | None = None  # of the lease that hands the connection out
 
-    async def _connect(self) -> Connection:
+    async def _new_connection(self) -> Connection:
         options, queue = self._options, Queue()
+        if target := options.target:
+            # If the task is cancelled, the collector closes the connection.
+            return await in_executor(lambda: follow_forks(Connection(queue, target.open_session(options.database), options)))
         opening = queue.request(*options.opening, unwanted=lib.dqlitepy_session_close)
         try:
             result = await asyncio.wait_for(opening, options.timeout_ms / 1000 if options.timeout_ms else None)
@@ -131,7 +138,10 @@ class connect:  # noqa: N801 (it is called like a function)
         except BaseException:
             queue.close()
             raise
-        connection = Connection(queue, result.handle, options)
+        return Connection(queue, result.handle, options)
+
+    async def _connect(self) -> Connection:
+        options, connection = self._options, await self._new_connection()
         if self._fence:
             try:
                 self._fence.attach(connection)
@@ -153,6 +163,11 @@ class connect:  # noqa: N801 (it is called like a function)
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if self._connection:
             await self._connection.close()
+
+
+def open(database: str | os.PathLike[str], **keys: Any) -> connect:  # noqa: A001 (__all__ leaves it out)
+    """As libdqlitepy.open. Use it with `await`, or in `async with`, which closes the connection. Since 0.7.0."""
+    return connect(**connect_arguments(database, keys))
 
 
 class _Execution(Coroutine[Any, Any, "Cursor"]):
@@ -191,8 +206,22 @@ class Connection(BaseConnection):
         super().__init__(session, options)
         self._was_interrupted = False
         self._queue = queue
-        self._loop, self._lock = asyncio.get_running_loop(), asyncio.Lock()
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._lock = asyncio.Lock()
         self._reading: weakref.ref[Cursor] | None = None  # whose rows keep the session from doing anything else
+
+    @cached_property
+    def _queue(self) -> Queue:
+        """Replaces the parent's queue in a forked child."""
+        return Queue()
+
+    def _state_for_child(self, patience: float) -> str | None:
+        return None if self._lock.locked() else super()._state_for_child(patience)
+
+    def _leave_parent(self, saved: str) -> None:
+        super()._leave_parent(saved)
+        vars(self).pop("_queue", None)
+        self._loop, self._lock = None, asyncio.Lock()
 
     def _turn(self) -> asyncio.Lock:
         """Returns the lock at which tasks wait for each other. A lock belongs to one event loop."""
@@ -381,6 +410,7 @@ class Connection(BaseConnection):
             await self._make_ready()
             await self._run("")  # waits for the requests that close rows
             await on_thread(self, restrict, self._open(), restriction)
+            self._restrictions.add(restriction)
             self._arguments = None
 
     def hold_lease(

@@ -21,6 +21,7 @@ from libdqlitepy._blocking import BlockingConnection
 from libdqlitepy._candidate import LeaseStatus
 from libdqlitepy._columns import Column, StatementInfo, describe, register_converter
 from libdqlitepy._cursor import BlockingCursor
+from libdqlitepy._forks import follow_forks
 from libdqlitepy._held import Hold
 from libdqlitepy._inference import leave_ended_grants, may_roll_back, refuse_late_work
 from libdqlitepy._inquiries import Inquiry, count_orphans
@@ -31,6 +32,7 @@ from libdqlitepy._restriction import restrict
 from libdqlitepy._row import TYPE_CODE, Row
 from libdqlitepy._state import ConnectionState, state_of
 from libdqlitepy._statement import Parameters, sql_bytes
+from libdqlitepy._target import connect_arguments
 from libdqlitepy._values import PARSE_COLNAMES, PARSE_DECLTYPES, register_adapter
 from libdqlitepy._waiting import Request, interruptible, open_session, with_progress
 from libdqlitepy.errors import (
@@ -177,11 +179,26 @@ def connect(
         isolation_level=isolation_level,
         check_same_thread=check_same_thread,
     )
+    if options.target:
+        return follow_forks(Connection(options.target.open_session(database), options))
     connection = Connection(open_session(options.opening, options.timeout_ms), options)
     if options.pragma:
         connection._run(options.pragma)
         connection._keep_first_state()
     return connection
+
+
+def open(database: str | os.PathLike[str], **keys: Any) -> Connection:  # noqa: A001 (__all__ leaves it out)
+    """Opens a replicated database with the recommended defaults, and starts this host's node. Since 0.7.0.
+
+    `database` is a name, a "file:" URI or the path of a marker. `dir` and `address` describe this host's node, and `cluster`
+    lists the first members. With only `cluster`, the process is a client. docs/using/open.md has the other keys, which
+    include the options of connect().
+
+    Only statements wait for other hosts. The node runs until the process exits. A forked child can use the connection, unless
+    that has a transaction, a fence or temporary state.
+    """
+    return connect(**connect_arguments(database, keys))
 
 
 T = TypeVar("T")
@@ -355,6 +372,7 @@ class Connection(BlockingConnection):
     def _restrict(self, restriction: str) -> None:
         self._ready(self._open(), only_reads=True)
         restrict(self._open(), restriction)
+        self._restrictions.add(restriction)
         self._arguments = None
 
     def hold_lease(
@@ -465,7 +483,8 @@ class Connection(BlockingConnection):
 
         A second call is an error, as PEP 249 has it for anything that is done with a closed connection.
         """
-        self._open()
+        if self._parents_state is None:
+            self._open()
         self._close(self._end_waits)
 
     def __enter__(self) -> Connection:

@@ -24,6 +24,7 @@ from libdqlitepy.sessions import SessionList, parse_sessions
 VOTER, STANDBY, SPARE = 0, 1, 2
 BOOTSTRAP_AUTO, BOOTSTRAP_NEVER, BOOTSTRAP_FORCE, BOOTSTRAP_UNANIMOUS = 0, 1, 2, 3
 _PRIORITY_PREFERRED = 1
+_FOREIGN_RUNNING, _FOREIGN_STOPPED = -1, -2  # in place of another process's handle
 _STORAGE_MODES = {"memory": 1, "file": 2}
 
 
@@ -211,7 +212,20 @@ class Node:
     @property
     def is_running(self) -> bool:
         """Whether this object has started the node, and has not stopped it since."""
-        return self._handle in _running
+        return self._handle in _running or self._handle == _FOREIGN_RUNNING
+
+    def __getstate__(self) -> dict[str, Any]:
+        """A handle means something else in another process. The copy of a shared node gets its own, as a forked child does."""
+        if not self._is_shared:
+            raise TypeError("cannot pickle a Node without shared=True: pass its address, for connect(addresses=...)")
+        handle = self._handle and (_FOREIGN_RUNNING if self.is_running else _FOREIGN_STOPPED)
+        return {**vars(self), "_handle": handle, "_process": 0, "_closer": Closer(int, 0)}
+
+    def __copy__(self) -> Node:
+        return self
+
+    def __deepcopy__(self, _: object) -> Node:
+        return self
 
     @property
     def handle(self) -> int:
@@ -306,7 +320,7 @@ class Node:
     def stop(self) -> None:
         """Stops the node, if it runs; it can be started again. A shared node continues for its other users."""
         if self._is_inherited and self._is_shared:
-            _running.pop(self._handle, None)
+            self._handle = self._handle and _FOREIGN_STOPPED
         if self.is_running:
             check(lib.dqlitepy_node_stop(self.handle))
             _running.pop(self._handle, None)

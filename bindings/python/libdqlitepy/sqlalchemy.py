@@ -1,5 +1,6 @@
 """SQLAlchemy's dialect for clusters, synchronous and with asyncio. It is SQLAlchemy's SQLite dialect on this package's driver.
 
+    create_engine("libdqlitepy:///app.db?dir=data&address=127.0.0.1:9001")    # the keys of libdqlitepy.open
     create_engine("libdqlitepy:///app.db", connect_args={"node": node})    # a node in this process
     create_async_engine("libdqlitepy://10.0.0.1:9001/app.db?host=10.0.0.2:9001&host=10.0.0.3:9001")
 
@@ -30,6 +31,7 @@ from libdqlitepy._engine_lease import AsyncEngineLease, EngineLease, async_lease
 from libdqlitepy._held_engine import AsyncHeldEngineLease, HeldEngineLease, async_hold_lease, hold_lease
 from libdqlitepy._inference import PoolName, check_out
 from libdqlitepy._statement import Kind, outer_tokens
+from libdqlitepy._target import Target
 from libdqlitepy._undecided import UndecidedWrite
 from libdqlitepy._url import host_address, refuse_drop_database
 from libdqlitepy._waiting import Request
@@ -128,6 +130,8 @@ class Dialect(SQLiteDialect):
         if url.username or url.password:
             raise exc.ArgumentError("a cluster has no users: the URL must not name one")
         addresses = [host_address(url)] if url.host else []
+        keys: list[tuple[str, str]] = []
+        has_keys = not {"dir", "address", "cluster", "marker"}.isdisjoint(url.query)
         for name, value in url.normalized_query.items():
             if name == "host":
                 addresses += value
@@ -137,15 +141,26 @@ class Dialect(SQLiteDialect):
                 options[name] = asbool(value[-1])
             elif name == "replay_limit":
                 options[name] = int(value[-1])
+            elif name == "marker":
+                if not asbool(value[-1]):
+                    raise exc.ArgumentError("marker is yes, or is left out")
+            elif has_keys:
+                keys += [(name, it) for it in value]
             elif name == "node":
                 options[name] = get_registered_node(value[-1])
             elif name == "shared":
-                raise exc.ArgumentError("a URL starts no node: pass connect_args={'node': Node(..., shared=True)}")
+                raise exc.ArgumentError("shared needs dir and address, or connect_args={'node': Node(..., shared=True)}")
             else:
-                known = "host, node, timeout, busy_timeout, replay, replay_limit, check_same_thread"
+                known = (
+                    "dir, address, cluster, marker, host, node, timeout, busy_timeout, replay, replay_limit, check_same_thread"
+                )
                 raise exc.ArgumentError(f"the URL has the unknown option {name!r}: there are {known}")
         if addresses:
             options["addresses"] = addresses
+        if has_keys:
+            options["node"] = Target(options["database"], keys)
+            # This starts the node. The other hosts need its vote, even if this one gets no request.
+            dbapi.connect(**options).close()
         return [], options
 
     def connect(self, *args: Any, **options: Any) -> Any:

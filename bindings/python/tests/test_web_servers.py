@@ -5,16 +5,19 @@ import itertools
 import json
 import os
 import random
+import re
+import shutil
 import signal
 import subprocess
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing
 from uuid import UUID
 
 import pytest
-from support import ROOT, free_address, host_and_port, wait_until
+from support import PROGRAM, ROOT, free_address, host_and_port, wait_until
 from support.seeds import chosen_seed
 from support.sharing import runner
 
@@ -168,6 +171,68 @@ def test_gunicorn_fails_no_transaction_when_it_replaces_workers_and_settings(tmp
         assert sorted(answer.result() for answer in answers) == list(range(1, 1201))
         assert "Traceback" not in server.log()
         assert (tmp_path / "node" / "pages").exists()
+
+
+def post_note(host, text):
+    """Returns all notes."""
+    with closing(http.client.HTTPConnection(host.address, timeout=120)) as connection:
+        connection.request("POST", "/", text)
+        answer = connection.getresponse()
+        assert answer.status == 200, host.log()
+        return answer.read().decode().split()[1:]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("option", ["", "--preload"])
+def test_the_service_of_first_steps_answers_whenever_it_has_a_majority(tmp_path, option):
+    (source,) = re.findall(r"notes.py <<'END'\n(.*?)END\n", (ROOT / "docs/using/getting-started.md").read_text(), re.DOTALL)
+    addresses, texts, acknowledged = [free_address() for _ in range(3)], map(str, itertools.count()), set()
+    names = [f"host{number},{host_and_port(address)[0]}" for number, address in enumerate(addresses)]
+    subprocess.run([PROGRAM, "certs", tmp_path / "certs", *names], check=True, capture_output=True)
+    command = "gunicorn --bind {host}:{port} --workers 2 --max-requests 8 --max-requests-jitter 4 notes:app " + option
+
+    def post(host):
+        text, earlier = next(texts), acknowledged.copy()
+        notes = post_note(host, text)
+        assert len(notes) == len(set(notes))
+        assert {text, *earlier} <= set(notes)
+        acknowledged.add(text)
+
+    def serve(alive, event=lambda: None):
+        for host in alive:
+            host.wait_for("Listening at")
+        with ThreadPoolExecutor(4) as pool:
+            answers = [pool.submit(post, host) for host in alive * 25]
+            answers[10].result()
+            event()
+            for answer in answers:
+                answer.result()
+
+    def status():
+        return subprocess.run([PROGRAM, "status", tmp_path / "0/node"], capture_output=True, text=True, check=False).stdout
+
+    with ExitStack() as stack:
+        hosts = []
+        for number, address in enumerate(addresses):
+            folder = tmp_path / str(number)
+            shutil.copytree(tmp_path / f"certs/host{number}", folder / "node")
+            (folder / "notes.py").write_text(source)
+            server = WebServer(command, folder, DATA="node", ADDRESS=address, MEMBERS=",".join(addresses))
+            hosts.append(stack.enter_context(closing(server)))
+        serve(hosts)
+        serve(hosts, lambda: [host.process.send_signal(signal.SIGHUP) for host in hosts])
+        wait_until(lambda: len(re.findall(" voter .* required ", status())) == 3, 60, status)
+        for lost in hosts:
+            serve([host for host in hosts if host is not lost], lost.close)
+            lost.start()
+            serve([lost])
+        for host in hosts:
+            host.close()
+        hosts[1].start()
+        time.sleep(45)  # after the power cut, this host is alone for longer than the timeouts of the library and of gunicorn
+        hosts[2].start()
+        serve(hosts[1:])
+        assert all("Autorestarting" in host.log() and "Traceback" not in host.log() for host in hosts)
 
 
 class Example:

@@ -102,17 +102,38 @@ pub(crate) struct SharedSession {
     /// statements.
     statements: AtomicUsize,
     last_error: Mutex<Option<Error>>,
+    interrupts: AtomicU64,
 }
 
 impl SharedSession {
     /// Opens the database on the leader, and creates it if it does not exist.
     pub(crate) fn open(name: &str, connector: Arc<Connector>, wake: Arc<WakeSlot>, timeout: Timeout) -> Result<Self> {
+        Self::new(name, connector, wake, timeout, Session::open)
+    }
+
+    /// Creates a session that connects when a call needs a node.
+    pub(crate) fn unconnected(
+        name: &str,
+        connector: Arc<Connector>,
+        wake: Arc<WakeSlot>,
+        timeout: Timeout,
+    ) -> Result<Self> {
+        Self::new(name, connector, wake, timeout, |_, _| Ok(()))
+    }
+
+    fn new(
+        name: &str,
+        connector: Arc<Connector>,
+        wake: Arc<WakeSlot>,
+        timeout: Timeout,
+        connect: fn(&mut Session, Instant) -> Result<()>,
+    ) -> Result<Self> {
         crate::db::name::check_name(name)?;
         let reads = Arc::new(Reads::of_environment()?);
         let mut core = Session::new(Arc::clone(&connector), name.to_owned(), Arc::clone(&wake));
         core.set_reads(&reads);
         core.replay.set_limit(replay_of_environment()?);
-        core.open(Instant::now() + timeout.get())?;
+        connect(&mut core, Instant::now() + timeout.get())?;
         let (local, remote) = match core.connector().read_index() {
             Some(local) => (Arc::downgrade(&local), None),
             None => {
@@ -143,6 +164,7 @@ impl SharedSession {
             remote,
             statements: AtomicUsize::new(0),
             last_error: Mutex::new(None),
+            interrupts: AtomicU64::new(0),
         })
     }
 
@@ -173,9 +195,15 @@ impl SharedSession {
     /// Interrupts the running call and any streamed result. Does nothing if the session is idle.
     pub(crate) fn interrupt(&self) -> Result<()> {
         self.check_open()?;
+        self.interrupts.fetch_add(1, Ordering::SeqCst);
         self.wake.interrupt();
         self.wake.interrupt_children();
         Ok(())
+    }
+
+    /// Returns how often `interrupt` was called.
+    pub(in crate::db) fn interrupts(&self) -> u64 {
+        self.interrupts.load(Ordering::SeqCst)
     }
 
     /// Sets the timeout of later calls. 0 selects the process-wide value.

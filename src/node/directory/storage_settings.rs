@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::engine::store::StorageMode;
 use crate::error::{Error, Result};
 use crate::node::config::Config;
+use crate::node::directory::files;
 
 const MODE: &str = "DQLITEPY_STORAGE";
 const SCRUB: &str = "DQLITEPY_SCRUB_SECONDS";
@@ -22,6 +23,7 @@ pub(crate) fn decide(mut config: Config) -> Result<Config> {
     if let (None, Some(mode)) = (options.storage, variable(MODE)) {
         options.storage = Some(StorageMode::parse(&mode, MODE)?);
     }
+    options.prefers_files &= options.storage.is_none();
     if let Some(seconds) = variable(SCRUB) {
         let invalid = |_| {
             Error::invalid(format!(
@@ -29,6 +31,16 @@ pub(crate) fn decide(mut config: Config) -> Result<Config> {
             ))
         };
         options.scrub_interval = Some(Duration::from_secs(seconds.parse().map_err(invalid)?));
+    }
+    Ok(config)
+}
+
+/// Applies `prefers_files`. Only the process that starts the node can, because another one may fill the directory until then.
+pub(crate) fn for_directory(mut config: Config) -> Result<Config> {
+    let dir = &config.dir;
+    let is_unnamed = || matches!(files::load_info(dir), Ok(None));
+    if config.options.prefers_files && (!dir.exists() || (is_unnamed() && !files::has_raft_state(dir)?)) {
+        config.options.storage = Some(StorageMode::File);
     }
     Ok(config)
 }

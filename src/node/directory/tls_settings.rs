@@ -80,7 +80,7 @@ pub(crate) fn decide(config: &Config) -> Result<Config> {
     let mut config = config.clone();
     let by_environment = config.accepts_plain.is_none();
     if by_environment {
-        config.accepts_plain = plain_of_environment()?;
+        config.accepts_plain = plain_of_environment()?.or(config.options.requires_tls.then_some(false));
     }
     let (dir, plain) = (&config.dir, config.accepts_plain);
     config.tls = if let Some(set) = &config.tls {
@@ -92,6 +92,8 @@ pub(crate) fn decide(config: &Config) -> Result<Config> {
         // The clients of this process reach the members that have no TLS yet, as the node does.
         shared.set_accepts_plain(plain == Some(true));
         Some(shared.for_node(pools(dir))?)
+    } else if config.options.requires_tls {
+        return Err(lacks_certificate(&config));
     } else {
         check_not_demanded(by_environment && plain == Some(false), dir)?;
         None
@@ -100,6 +102,23 @@ pub(crate) fn decide(config: &Config) -> Result<Config> {
         tls.set_accepts_plain(plain);
     }
     Ok(config)
+}
+
+fn lacks_certificate(config: &Config) -> Error {
+    let others = config.cluster.iter().filter(|other| **other != config.address);
+    let members: Vec<_> = [&config.address]
+        .into_iter()
+        .chain(others)
+        .map(ToString::to_string)
+        .collect();
+    Error::invalid(format!(
+        "the node at {} has no certificate, so everyone who reaches it would control the data. What to do: run `dqlitepy certs \
+         certs {}` once, and copy the files of each host's folder in certs into its dir, here {}. On a trusted network, set \
+         require_tls=no instead",
+        config.address,
+        members.join(" "),
+        config.dir.display()
+    ))
 }
 
 fn variable(name: &str) -> Option<String> {

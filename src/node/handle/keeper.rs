@@ -3,6 +3,8 @@
 //!
 //! An `flock` on the data directory decides. dqlite's own lock file cannot, because dqlite binds the node's port before locking it.
 
+mod exit;
+
 use std::fs::{File, TryLockError};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
@@ -19,7 +21,7 @@ use crate::log;
 use crate::node::config::Goal;
 use crate::node::directory::claims::Claims;
 use crate::node::directory::{files, lock_watch};
-use crate::node::handle::{Node, Phase, destroyed, exit};
+use crate::node::handle::{Node, Phase, destroyed};
 use crate::node::launch::complete;
 use crate::sys;
 
@@ -107,6 +109,10 @@ impl Keeper {
             .map_err(|error| Error::internal(format!("opening the lock file in {}: {error}", self.dir.display())))?;
         self.pinned.get_or_init(|| opened);
         Ok(())
+    }
+
+    pub(super) fn is_pinned(&self) -> bool {
+        self.pinned.get().is_some()
     }
 
     pub(super) fn check_data(&self) -> Result<()> {

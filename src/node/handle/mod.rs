@@ -3,7 +3,6 @@
 
 mod backend;
 mod databases;
-mod exit;
 pub(super) mod health;
 pub(super) mod keeper;
 pub(super) mod metrics;
@@ -434,6 +433,17 @@ impl Node {
             let deadline = running.deadline();
             let session = SharedSession::open(name, connector, wake, running.call_timeout.clone())?;
             running.like_indexes.check(name, deadline);
+            Ok(session.of_node(Arc::clone(&running.wake)))
+        })
+    }
+
+    /// Like `open_session`, but does not wait for a leader.
+    pub(crate) fn unconnected_session(&self, name: &str) -> Result<SharedSession> {
+        self.call(|running| {
+            let (connector, wake) = (Arc::clone(&running.connector), Arc::default());
+            running.wake.adopt(&wake)?;
+            let session = SharedSession::unconnected(name, connector, wake, running.call_timeout.clone())?;
+            running.like_indexes.check_soon(name, running.deadline());
             Ok(session.of_node(Arc::clone(&running.wake)))
         })
     }

@@ -31,6 +31,8 @@ use crate::node::start::{Plan, plan};
 const POLL: Duration = Duration::from_millis(10);
 /// How long a copy of the directory's list of members is used.
 const FRESH: Duration = Duration::from_millis(200);
+/// How long a start without `awaits_members` waits for failures such as a taken port. Statements report later ones.
+const FIRST_FAILURES: Duration = Duration::from_secs(5);
 
 pub(crate) struct SharedNode {
     pub(super) config: Config,
@@ -70,7 +72,7 @@ impl SharedNode {
             ));
         }
         let mut config = complete(config)?;
-        node_id::decide(&config, files::load_info(&config.dir).ok().flatten().as_ref())?;
+        let id = node_id::decide(&config, files::load_info(&config.dir).ok().flatten().as_ref())?;
         files::make_dir(&config.dir)?;
         let unusable = |error| Error::invalid(format!("data_dir {}: {error}", config.dir.display()));
         let claims = Claims(File::open(&config.dir).map_err(unusable)?);
@@ -92,6 +94,11 @@ impl SharedNode {
             // The first error says more.
             let _ = keeper.leave(Instant::now() + limits::STOP.get());
         })?;
+        let me = me.unwrap_or_else(|| Entry {
+            id,
+            address: config.address.to_string(),
+            role: 0,
+        });
         Ok(Arc::new(Self {
             stored: Mutex::new(Stored::read(&config.dir)),
             disk: DiskProbe::default(),
@@ -157,13 +164,27 @@ impl Drop for SharedNode {
     }
 }
 
+/// Returns the reason why the keeper's own node waits for other members, if it does.
+fn missing_members(keeper: &Keeper) -> Option<Error> {
+    match &*keeper.node.phase() {
+        Phase::Starting(launch, _) => launch.obstacle(),
+        Phase::Running(running) => {
+            let instance = running.backend.instance().filter(|it| it.background().waits())?;
+            let reason = instance.background().why_unjoined();
+            reason.or_else(|| Some(Error::new(Kind::NoLeader, "it has not joined its cluster yet")))
+        }
+        _ => None,
+    }
+}
+
+/// Without `awaits_members`, returns None as soon as the start depends on other hosts or processes.
 fn wait_until_serving(
     config: &Config,
     keeper: &Keeper,
     claims: &Claims,
     pause: impl Fn(Error, Duration) -> Result<()>,
-) -> Result<Entry> {
-    let dir = config.dir.display();
+) -> Result<Option<Entry>> {
+    let (dir, is_hurried) = (config.dir.display(), !config.options.awaits_members);
     if !keeper.claims.sees_handles() {
         return Err(Error::invalid(format!(
             "the file system of {dir} does not lock directories, which `shared` needs: choose one on a local disk"
@@ -183,6 +204,7 @@ fn wait_until_serving(
                 Some(instance) => break instance.me().clone(),
                 None => waiting("it restarts"),
             },
+            Place::Elsewhere | Place::Unshared if is_hurried && !claims.is_serving() => return Ok(None),
             // A process that is exiting may still have the files, but it does not answer.
             Place::Unshared if greet(config).is_ok() && !keeper.has_node() => return Err(files::in_use(&config.dir)),
             Place::Elsewhere if claims.is_serving() => {
@@ -198,17 +220,18 @@ fn wait_until_serving(
                     Err(error) => runner.iter().fold(waiting(error.message()), Error::with),
                 }
             }
-            Place::Undecided | Place::Elsewhere | Place::Unshared => match &*keeper.node.phase() {
-                Phase::Starting(launch, _) => launch.obstacle().unwrap_or_else(|| waiting("it reads its data")),
-                Phase::Running(running) => {
-                    let reason = running.backend.instance().and_then(|it| it.background().why_unjoined());
-                    waiting(reason.as_ref().map_or("it starts", Error::message))
-                }
-                _ => waiting(
+            Place::Undecided | Place::Elsewhere | Place::Unshared => match missing_members(keeper) {
+                Some(_) if is_hurried => return Ok(None),
+                Some(reason) => waiting(reason.message()),
+                None if keeper.has_node() => waiting("it reads its data"),
+                None => waiting(
                     "another process has the directory, and reads its data, waits for other members or does not share it",
                 ),
             },
         };
+        if is_hurried && began.elapsed() > FIRST_FAILURES {
+            return Ok(None);
+        }
         pause(obstacle, (began.elapsed() / 8).clamp(POLL, FRESH))?;
     };
     claims.check(config)?;
@@ -223,7 +246,7 @@ fn wait_until_serving(
         }
     }
     keeper.pin_data()?;
-    Ok(me)
+    Ok(Some(me))
 }
 
 /// Connects to the directory's node as any client does, and returns its id and address.
@@ -287,6 +310,11 @@ impl Local for SharedNode {
     }
 
     fn cluster_id(&self) -> Option<ClusterId> {
+        // Each session asks before it uses a node, and the start may have returned before the directory had data.
+        if !self.keeper.is_pinned() && self.is_serving() {
+            // The next call tries again.
+            let _ = self.keeper.pin_data();
+        }
         self.instance()
             .map_or_else(|| self.stored().cluster_id, |it| it.callbacks().identity().id())
     }
@@ -300,6 +328,7 @@ impl Local for SharedNode {
         let dir = self.config.dir.clone();
         let failure = self
             .failure()
+            .or_else(|| missing_members(&self.keeper))
             .map(|error| format!("this host's node does not run: {error}"));
         failure.or_else(|| self.disk.within(limits::QUICK, move || holder::describe(&dir))?)
     }

@@ -48,7 +48,7 @@ pub(crate) fn complete(config: &Config) -> Result<Config> {
 /// Starts a node, repairing damaged files if possible. If the engine fails to start in a new directory, the files created so far
 /// are removed.
 fn start(config: &Config) -> Result<Arc<Instance>> {
-    let config = &complete(config)?;
+    let config = &storage_settings::for_directory(complete(config)?)?;
     let mut warnings = Vec::from_iter(healing::restore_own_files(&config.dir)?);
     let known = files::load_info(&config.dir)?;
     occupied::check(config, known.as_ref())?;

@@ -1,0 +1,74 @@
+"""Turns the arguments of open() into the URI of dqlitepy_open, which checks them and chooses the defaults."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from ctypes import byref
+from typing import Any
+from urllib.parse import quote
+
+from libdqlitepy import errors
+from libdqlitepy._library import Handle, check, lib, text
+
+# The arguments of connect() that open() takes too.
+_OPTIONS = (
+    "timeout",
+    "busy_timeout",
+    "autocommit",
+    "detect_types",
+    "read_mode",
+    "replay",
+    "replay_limit",
+    "isolation_level",
+    "check_same_thread",
+)
+
+
+class Target:
+    """Takes the place of the node in connect(). Its path is absolute, because a pool or a child may connect after a chdir."""
+
+    def __init__(self, database: str | os.PathLike[str], keys: Iterable[tuple[str, object]]) -> None:
+        self.database = os.fspath(database)
+        if self.database.startswith("file:"):
+            path, _, query = self.database.removeprefix("file:").partition("?")
+        else:
+            path = _quoted("the database's name", self.database)
+            path, query = "//" + path if path.startswith("/") else path, ""
+        if path and not path.startswith("/"):
+            path = os.path.join(quote(os.getcwdb()), path)
+        pairs = (f"{quote(key)}={_quoted(key, value)}" for key, value in keys if value is not None)
+        self._uri = "&".join([f"file:{path}?{query}", *pairs])
+
+    def open_session(self, database: str) -> int:
+        """Starts the node if necessary. Waits for no other host."""
+        if not hasattr(lib, "dqlitepy_open"):
+            raise errors.NotSupportedError("open() needs libdqlitepy.so 0.7 or later")
+        other = "" if database == self.database else f"&database={_quoted('database', database)}"
+        session = Handle()
+        check(lib.dqlitepy_open(text(self._uri + other, "the URI"), byref(session)))
+        return session.value
+
+
+def _quoted(key: str, value: object) -> str:
+    if isinstance(value, bool):
+        return "yes" if value else "no"
+    if isinstance(value, int):
+        return str(value)
+    if isinstance(value, str | os.PathLike):
+        return quote(text(value, key))
+    # The first member founds the cluster, so a set will not do.
+    if key == "cluster" and isinstance(value, Iterable) and not isinstance(value, set | frozenset):
+        return ",".join(_quoted(key, member) for member in value)
+    raise errors.ProgrammingError(f"{key} cannot be a {type(value).__name__}")
+
+
+def connect_arguments(database: str | os.PathLike[str], keys: dict[str, Any]) -> dict[str, Any]:
+    """Returns the arguments of connect() for those of open()."""
+    if keys.get("timeout") is not None and keys.get("timeout_ms") is not None:
+        raise errors.ProgrammingError("give either timeout or timeout_ms")
+    target = Target(database, (pair for pair in keys.items() if pair[0] not in _OPTIONS))
+    options = {key: value for key, value in keys.items() if key in _OPTIONS}
+    if options.get("replay_limit") is not None:
+        options.setdefault("replay", True)
+    return {"node": target, "database": target.database, **options}

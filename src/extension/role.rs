@@ -1,0 +1,155 @@
+//! Decides from a cluster's settings whether this process may run the host's node, or is only a client.
+
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::settings::{Cluster, NodeSettings};
+use crate::client::Connector;
+use crate::error::{Error, Result};
+use crate::net::{self, Address};
+use crate::node::{Bootstrap, Node};
+use crate::tls::{self, Tls};
+use crate::{engine, fork, sys};
+
+/// How long a process that cannot run the node waits for its port.
+const PAUSE: Duration = Duration::from_secs(1);
+
+pub(crate) enum Role<'a> {
+    /// Has the node, which is not started yet, and its directory.
+    Host(Box<Node>, &'a Path),
+    /// Has an error if the node's directory belongs to another user.
+    Client(Arc<Connector>, Option<Error>),
+}
+
+impl Cluster {
+    pub(crate) fn has_node(&self) -> bool {
+        self.node.is_some()
+    }
+
+    /// Resolves no names, so `localhost` is the only one that counts.
+    pub(crate) fn is_on_loopback(&self) -> bool {
+        let is_loopback = |address: &str| match address.parse::<SocketAddr>() {
+            Ok(numeric) => numeric.ip().is_loopback(),
+            Err(_) => address.to_ascii_lowercase().starts_with("localhost:"),
+        };
+        let bind = self.node.as_ref().and_then(|node| node.bind.as_ref());
+        self.node.iter().all(|node| is_loopback(&node.address))
+            && self.members.iter().chain(bind).all(|it| is_loopback(&it.to_string()))
+    }
+
+    /// Fails if a new node could neither found a cluster nor join one. Its start would create the directory first.
+    pub(crate) fn check_bootstrap(&self) -> Result<()> {
+        let is_stranded = |node: &NodeSettings| {
+            node.bootstrap == Bootstrap::Never
+                && self.members.iter().all(|it| it.to_string() == node.address)
+                && matches!(node.dir.try_exists(), Ok(false))
+        };
+        if self.node.as_ref().is_some_and(is_stranded) {
+            return Err(Error::invalid(
+                "with bootstrap=never, a new node needs another member in cluster",
+            ));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn role(&self) -> Result<Role<'_>> {
+        let tls = self.tls.as_ref().map(Tls::new).transpose()?;
+        let Some(settings) = &self.node else {
+            return Ok(Role::Client(self.client(self.members.clone(), tls)?, None));
+        };
+        match make_node(settings, self, tls.clone()) {
+            Err(error) if belongs_to_other_user(settings) => self.as_guest(settings, tls, error),
+            Ok(node) if !fork::may_start_node() => Ok(Role::Client(self.client_of(&node)?, None)),
+            node => Ok(Role::Host(Box::new(node?), &settings.dir)),
+        }
+    }
+
+    /// Returns the connector for the time in which another process runs `node`.
+    pub(super) fn client_of(&self, node: &Node) -> Result<Arc<Connector>> {
+        Ok(Arc::new(node.outside_connector()?.with_host_node(self.host_node())))
+    }
+
+    fn host_node(&self) -> Option<String> {
+        let own = self.node.as_ref().map(|node| node.address.clone());
+        own.or_else(|| self.local_node.as_ref().map(ToString::to_string))
+    }
+
+    fn client(&self, addresses: Vec<Address>, tls: Option<Arc<Tls>>) -> Result<Arc<Connector>> {
+        let tls = if tls.is_some() { tls } else { tls::of_process()? };
+        if self.requires_tls && tls.is_none() {
+            return Err(Error::invalid(
+                "this client has no certificate. What to do: run `dqlitepy certs certs --client app` where you made the members' \
+                 certificates, and set tls_cert=certs/app/cluster.crt and tls_key=certs/app/cluster.key. For a cluster without \
+                 TLS, set require_tls=no instead",
+            ));
+        }
+        let connector = Connector::new(None, addresses).secured(tls);
+        Ok(Arc::new(connector.with_host_node(self.host_node())))
+    }
+
+    /// Connects as a network client, because the node's data directory belongs to another user. `obstacle` is the error that
+    /// prevents this process from using the directory.
+    fn as_guest(&self, settings: &NodeSettings, tls: Option<Arc<Tls>>, obstacle: Error) -> Result<Role<'_>> {
+        let obstacle = obstacle.with("a process of the directory's owner has to run the node, or `dqlitepy run`");
+        let address = Address::parse_peer(&settings.address, "address")?;
+        let others = self.members.iter().filter(|other| **other != address);
+        let addresses: Vec<Address> = [&address].into_iter().chain(others).cloned().collect();
+        // The parent of a worker may have begun to start the node just before it forked.
+        let deadline = Instant::now() + PAUSE;
+        while addresses.len() == 1 && net::dial(&address, Instant::now() + PAUSE).is_err_and(|failed| failed.refused) {
+            if Instant::now() >= deadline {
+                return Err(obstacle);
+            }
+            thread::sleep(PAUSE / 50);
+        }
+        let [certificate, key] = ["cluster.crt", "cluster.key"].map(|name| settings.dir.join(name));
+        let tls = match tls {
+            None if File::open(&key).is_ok() => Some(Tls::new(&tls::Settings {
+                certificate: certificate.to_string_lossy().into_owned(),
+                key: key.to_string_lossy().into_owned().into(),
+                ..tls::Settings::default()
+            })?),
+            other => other,
+        };
+        Ok(Role::Client(self.client(addresses, tls)?, Some(obstacle)))
+    }
+}
+
+fn belongs_to_other_user(settings: &NodeSettings) -> bool {
+    match fs::metadata(&settings.dir) {
+        Ok(found) => found.is_dir() && found.uid() != sys::user(),
+        Err(error) => error.kind() == ErrorKind::PermissionDenied,
+    }
+}
+
+fn make_node(settings: &NodeSettings, cluster: &Cluster, tls: Option<Arc<Tls>>) -> Result<Node> {
+    let dir = settings
+        .dir
+        .to_str()
+        .ok_or_else(|| Error::invalid("dir is not UTF-8"))?;
+    let node = Node::new(
+        engine::generate_id(&settings.address)?,
+        &settings.address,
+        dir,
+        cluster.members.clone(),
+    )?;
+    node.configure(|config| {
+        config.bind.clone_from(&settings.bind);
+        config.options.bootstrap = settings.bootstrap;
+        config.options.memory_limit = settings.memory_limit;
+        config.options.storage = settings.storage;
+        config.options.sessions = settings.sessions;
+        config.options.leader_priority = settings.leader_priority;
+        config.options.sticky_leader = settings.sticky_leader;
+        config.options.requires_tls = cluster.requires_tls;
+        config.tls = tls;
+        Ok(())
+    })?;
+    Ok(node)
+}

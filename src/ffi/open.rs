@@ -1,0 +1,49 @@
+//! Exports the call that opens a replicated database, and the one that stops its node.
+
+use std::ffi::{c_char, c_int};
+
+use crate::ffi::guard::{guard, guard_always, with};
+use crate::ffi::{args, dqlitepy_handle};
+use crate::{handle, open};
+
+/// Opens a replicated database, and starts this host's node unless it runs already.
+///
+/// The keys are those of markers. `dir` and `address` describe this host's node, and `cluster` lists the first members. With only
+/// `cluster`, the process is a client. The defaults are a node that the host's processes share, the unanimous bootstrap, replay,
+/// linearizable local reads, and file mode for a new directory. Addresses beyond loopback need a certificate, or `require_tls=no`.
+/// docs/using/open.md has all keys.
+///
+/// The node outlives the session. It runs until dqlitepy_shutdown, or until the process exits.
+///
+/// @param uri NUL-terminated UTF-8: a URI such as "file:app.db?dir=data&address=127.0.0.1:9001", or the path of a marker
+/// @param session_out receives the session, which the caller closes with dqlitepy_session_close; 0 on failure
+/// @note Blocks while the node reads its data, for about 5 s at most. It does not wait for other hosts: statements do. With
+///   `shared=no` it blocks as dqlitepy_node_start.
+/// @return DQLITEPY_OK, DQLITEPY_INVALID (a wrong key is named, and nothing was created), or as dqlitepy_node_start
+/// @since 0.7.0
+///
+/// # Safety
+/// `uri` is NULL or a NUL-terminated string, `session_out` is NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_open(uri: *const c_char, session_out: *mut dqlitepy_handle) -> c_int {
+    // SAFETY: the caller's promise.
+    guard(with(unsafe { args::out(session_out, "session_out") }, |out| {
+        // SAFETY: the caller's promise.
+        let uri = unsafe { args::text(uri, "uri") }?;
+        *out = handle::insert(open::open(uri)?)?;
+        Ok(())
+    }))
+}
+
+/// Stops the nodes that dqlitepy_open has started in this process, as dqlitepy_node_stop does.
+///
+/// A leader hands over first, and another process that shares a node takes it over. This process's sessions on these nodes return
+/// DQLITEPY_SHUTDOWN from then on, and still have to be closed. A later dqlitepy_open starts its node again.
+///
+/// @note Blocks as dqlitepy_node_stop, for each node.
+/// @return DQLITEPY_OK, also without such nodes, or as dqlitepy_node_stop
+/// @since 0.7.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_shutdown() -> c_int {
+    guard_always(open::shut_down)
+}

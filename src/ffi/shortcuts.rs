@@ -1,0 +1,136 @@
+//! Exports calls that each replace several others: SQL with values, and a whole transaction.
+
+use std::ffi::{c_char, c_int, c_void};
+
+use crate::db::SharedSession;
+use crate::error::Error;
+use crate::ffi::guard::{check_memory, guard_code_on, guard_on, with};
+use crate::ffi::queue::text_and_values;
+use crate::ffi::{args, dqlitepy_handle, dqlitepy_value, object, ret, rows_handle};
+
+/// Runs the statements of a transaction for dqlitepy_session_run_transaction, on the caller's thread.
+///
+/// It must close its rows and return. It must not commit, and must have no other effects that may not happen twice.
+///
+/// @param data the pointer that was given with the callback
+/// @param session the session
+/// @return DQLITEPY_OK to commit. To roll back: the code of the call that has failed, or a negative number of your own
+/// @since 0.7.0
+pub type dqlitepy_transaction_callback =
+    Option<unsafe extern "C" fn(data: *mut c_void, session: dqlitepy_handle) -> c_int>;
+
+/// Executes one statement with values for its parameters. Without values it is dqlitepy_session_exec.
+///
+/// @param session the session
+/// @param sql as for dqlitepy_session_exec
+/// @param sql_size as for dqlitepy_session_exec
+/// @param values `count` values, as many as the statement has parameters. They are read only during the call; NULL without values
+/// @param count the number of values
+/// @param last_insert_id_out as for dqlitepy_session_exec; may be NULL
+/// @param rows_affected_out as for dqlitepy_session_exec; may be NULL
+/// @note Blocks as dqlitepy_session_exec.
+/// @return as dqlitepy_session_exec
+/// @since 0.7.0
+///
+/// # Safety
+/// As for dqlitepy_queue_session_exec; the outputs are NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_session_exec_values(
+    session: dqlitepy_handle,
+    sql: *const c_char,
+    sql_size: i64,
+    values: *const dqlitepy_value,
+    count: u64,
+    last_insert_id_out: *mut i64,
+    rows_affected_out: *mut i64,
+) -> c_int {
+    guard_on(
+        session,
+        with(
+            // SAFETY: the caller's promise.
+            Ok(unsafe { args::Numbers::new(last_insert_id_out, rows_affected_out) }),
+            |out| {
+                let session = object::<SharedSession>(session)?;
+                // SAFETY: the caller's promise.
+                out.set(
+                    match unsafe { text_and_values(&session, sql, sql_size, values, count, 1) }? {
+                        (text, None) => session.exec(text)?,
+                        (_, Some(bound)) => bound.exec()?,
+                    },
+                );
+                Ok(())
+            },
+        ),
+    )
+}
+
+/// Executes one statement with values for its parameters, and returns its rows as dqlitepy_session_query does.
+///
+/// @param session the session
+/// @param sql as for dqlitepy_session_query
+/// @param sql_size as for dqlitepy_session_exec
+/// @param values as for dqlitepy_session_exec_values
+/// @param count the number of values
+/// @param rows_out receives the rows, which the caller closes with dqlitepy_rows_close; 0 on failure
+/// @note Blocks as dqlitepy_session_exec.
+/// @return as dqlitepy_session_exec
+/// @since 0.7.0
+///
+/// # Safety
+/// As for dqlitepy_queue_session_exec; `rows_out` is NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_session_query_values(
+    session: dqlitepy_handle,
+    sql: *const c_char,
+    sql_size: i64,
+    values: *const dqlitepy_value,
+    count: u64,
+    rows_out: *mut dqlitepy_handle,
+) -> c_int {
+    guard_on(
+        session,
+        // SAFETY: the caller's promise.
+        with(unsafe { args::out(rows_out, "rows_out") }, |out| {
+            let session = object::<SharedSession>(session)?;
+            // SAFETY: the caller's promise.
+            let rows = match unsafe { text_and_values(&session, sql, sql_size, values, count, 1) }? {
+                (text, None) => session.query(text)?,
+                (_, Some(bound)) => bound.query()?,
+            };
+            *out = rows_handle(rows)?;
+            Ok(())
+        }),
+    )
+}
+
+/// Begins an IMMEDIATE transaction, runs a callback, and commits. Any failure rolls back.
+///
+/// If the callback or the commit returns DQLITEPY_TRANSACTION_LOST, the transaction runs again: ten times at most, and only until
+/// the session's timeout has passed. It is not repeated if dqlitepy_session_interrupt, an operator or a limit has ended it.
+///
+/// @param session a session without a transaction. Statements of other threads would become a part of this one
+/// @param callback runs the statements
+/// @param data is passed to the callback; may be NULL
+/// @note Blocks as dqlitepy_session_exec, for each statement.
+/// @return DQLITEPY_OK: committed once. DQLITEPY_UNKNOWN: perhaps committed. DQLITEPY_MISUSE: a transaction was open already, or
+///   the callback has left unread rows, which you have to close before you roll back. Otherwise the callback's result, or as
+///   dqlitepy_session_exec
+/// @since 0.7.0
+///
+/// # Safety
+/// `callback` is NULL or safe to call with `data` until this returns.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_session_run_transaction(
+    session: dqlitepy_handle,
+    callback: dqlitepy_transaction_callback,
+    data: *mut c_void,
+) -> c_int {
+    guard_code_on(session, || {
+        check_memory()?;
+        let callback = callback.ok_or_else(|| Error::invalid("callback is NULL"))?;
+        // SAFETY: the caller's promise.
+        let body = || Some(unsafe { callback(data, session) }).filter(|code| *code != ret::DQLITEPY_OK);
+        let failure = object::<SharedSession>(session)?.run_transaction(body, ret::DQLITEPY_TRANSACTION_LOST)?;
+        Ok(failure.unwrap_or(ret::DQLITEPY_OK))
+    })
+}

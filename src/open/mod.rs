@@ -1,0 +1,100 @@
+//! Opens a session from a URI or a marker, with the recommended defaults (docs/using/open.md).
+
+mod nodes;
+mod uri;
+
+use std::env;
+use std::sync::Arc;
+
+use dqlitepy_session::replay::DEFAULT_LIMIT;
+pub(crate) use nodes::{all_nodes, shut_down};
+use uri::Uri;
+
+use crate::db::{SharedSession, replay_of_environment};
+use crate::error::{Error, Result};
+use crate::extension::{Cluster, Opener, Role, Settings, look_up};
+use crate::limits::{self, Timeout};
+use crate::log;
+use crate::node::is_shared_by_environment;
+
+/// Starts the node if the settings name one, and returns a session that connects at its first statement.
+pub(crate) fn open(text: &str) -> Result<SharedSession> {
+    let mut uri = Uri::parse(text)?;
+    let (replay, shared) = (uri.take_flag("replay")?, uri.take_flag("shared")?);
+    let settings = settings_of(uri)?;
+    if shared.is_some() && !settings.cluster.has_node() {
+        return Err(Error::invalid(
+            "shared is a setting of a node, which needs both address and dir",
+        ));
+    }
+    let is_unset = |variable| env::var_os(variable).is_none_or(|value| value.is_empty());
+    let is_shared = shared.unwrap_or(is_unset("DQLITEPY_SHARED") || is_shared_by_environment()?);
+    let replay_limit = match (replay, replay_of_environment()?) {
+        (Some(false), _) => 0,
+        (_, 0) if replay.is_some() || is_unset("DQLITEPY_REPLAY") => DEFAULT_LIMIT,
+        (_, limit) => limit,
+    };
+    let session = session_on(&settings.cluster, &settings.database, is_shared)?;
+    session.set_replay(replay_limit)?;
+    session.set_read_mode(settings.read_mode, false)?;
+    session.set_timeout(settings.timeout_ms)?;
+    Ok(session)
+}
+
+fn settings_of(Uri { path, mut keys }: Uri) -> Result<Settings> {
+    // The extension's URIs work here too, but nothing would apply SQLite's other parameters, such as mode=ro.
+    keys.retain(|(key, value)| key != "vfs" || value != "dqlitepy");
+    for (key, _) in &keys {
+        Settings::check_key(key).map_err(|error| error.with("this call also takes replay and shared"))?;
+    }
+    let mut settings = match look_up(&path, &keys, &WithoutSqlite) {
+        Some(settings) => settings?,
+        None if keys.is_empty() => {
+            return Err(Error::invalid(format!(
+                "{} is not a marker. Name one, or give keys, as in file:app.db?dir=data&address=127.0.0.1:9001",
+                path.display()
+            )));
+        }
+        None => Settings::of_uri(&path, &keys)?,
+    };
+    if let Some(doubt) = &settings.doubt {
+        return Err(Error::invalid(doubt));
+    }
+    if !settings.fences.is_empty() {
+        return Err(Error::invalid(
+            "fence is a setting of the extension: give the session a lease instead (docs/using/leases.md)",
+        ));
+    }
+    settings.cluster.check_bootstrap()?;
+    settings.cluster.requires_tls |= !settings.waives_tls && !settings.cluster.is_on_loopback();
+    Ok(settings)
+}
+
+fn session_on(cluster: &Cluster, database: &str, is_shared: bool) -> Result<SharedSession> {
+    if let Some(node) = nodes::find(cluster, is_shared) {
+        return node.unconnected_session(database);
+    }
+    match cluster.role()? {
+        Role::Host(node, _) => nodes::start(*node, cluster, is_shared)?.unconnected_session(database),
+        Role::Client(connector, _) => {
+            SharedSession::unconnected(database, connector, Arc::default(), Timeout::new(&limits::NODE_CALL))
+        }
+    }
+}
+
+struct WithoutSqlite;
+
+impl Opener for WithoutSqlite {
+    fn may_create(&self) -> bool {
+        false
+    }
+
+    /// The file may be a database on which the program's SQLite has locks.
+    fn read_start(&self, _length: usize) -> Option<Vec<u8>> {
+        None
+    }
+
+    fn warn(&self, message: &str) {
+        log::warn(format_args!("{message}"));
+    }
+}

@@ -1,0 +1,81 @@
+//! Keeps the nodes that `open` has started. They outlive their sessions, because the other hosts need their votes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::error::Result;
+use crate::extension::Cluster;
+use crate::fork::PerProcess;
+use crate::node::Node;
+use crate::{log, sys};
+
+static STARTED: PerProcess<Mutex<Vec<Started>>> = PerProcess::new();
+
+struct Started {
+    cluster: Cluster,
+    is_shared: bool,
+    node: Arc<Node>,
+}
+
+/// Returns the node that runs with these settings.
+pub(super) fn find(cluster: &Cluster, is_shared: bool) -> Option<Arc<Node>> {
+    let all = STARTED.get().lock();
+    let equal = all
+        .iter()
+        .filter(|it| it.cluster == *cluster && it.is_shared == is_shared);
+    equal.map(|it| &it.node).find(|node| node.connector().is_ok()).cloned()
+}
+
+/// Starts a node and keeps it. Threads that come at the same time each add a handle of the same node.
+pub(super) fn start(node: Node, cluster: &Cluster, is_shared: bool) -> Result<Arc<Node>> {
+    // A lost node may still have the port.
+    let _ = stop(|it| it.node.connector().is_err());
+    node.configure(|config| {
+        config.is_shared = is_shared;
+        config.options.prefers_files = true;
+        config.options.awaits_members = false;
+        Ok(())
+    })?;
+    node.start().inspect_err(|_| node.destroy())?;
+    if !is_shared {
+        sys::at_exit(stop_unshared);
+    }
+    let node = Arc::new(node);
+    STARTED.get().lock().push(Started {
+        cluster: cluster.clone(),
+        is_shared,
+        node: Arc::clone(&node),
+    });
+    Ok(node)
+}
+
+pub(crate) fn all_nodes() -> Vec<Arc<Node>> {
+    STARTED.get().lock().iter().map(|it| Arc::clone(&it.node)).collect()
+}
+
+pub(crate) fn shut_down() -> Result<()> {
+    stop(|_| true)
+}
+
+/// Stops all chosen nodes, and returns the first failure.
+fn stop(is_chosen: fn(&mut Started) -> bool) -> Result<()> {
+    let chosen: Vec<_> = STARTED.get().lock().extract_if(.., is_chosen).collect();
+    let mut outcome = Ok(());
+    // The oldest handle usually runs the node, and a newer one would take it over.
+    for Started { node, .. } in chosen.iter().rev() {
+        outcome = outcome.and(node.stop());
+        node.destroy();
+    }
+    outcome
+}
+
+/// The keepers of shared nodes have their own handler.
+extern "C" fn stop_unshared() {
+    // Nobody is left to hear of a failure, and the log callback's interpreter may be gone.
+    let _ = std::panic::catch_unwind(|| {
+        let _ = log::remove_within(Duration::ZERO);
+        stop(|it| !it.is_shared)
+    });
+}

@@ -1,0 +1,68 @@
+//! Splits the argument of `dqlitepy_open` into a path and keys, by SQLite's rules for URIs.
+
+use std::path::PathBuf;
+
+use crate::error::{Error, Result};
+
+pub(super) struct Uri {
+    /// Is absolute, with symbolic links resolved as SQLite does for the extension.
+    pub(super) path: PathBuf,
+    pub(super) keys: Vec<(String, String)>,
+}
+
+impl Uri {
+    /// A text that does not begin with `file:` is a path.
+    pub(super) fn parse(text: &str) -> Result<Self> {
+        let Some(uri) = text.strip_prefix("file:") else {
+            return Self::new(text, Vec::new());
+        };
+        // SQLite would drop the rest, with any keys in it.
+        if uri.contains('#') {
+            return Err(Error::invalid("the URI contains #: write it as %23"));
+        }
+        let (mut path, query) = uri.split_once('?').unwrap_or((uri, ""));
+        if let Some(rest) = path.strip_prefix("//") {
+            path = rest.strip_prefix("localhost").unwrap_or(rest);
+            if !path.starts_with('/') {
+                return Err(Error::invalid("the URI cannot begin with a host: use the key cluster"));
+            }
+        }
+        let keys = query.split('&').filter(|pair| !pair.is_empty()).map(|pair| {
+            let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
+            Ok((decode(key, "a key")?, decode(value, key)?))
+        });
+        Self::new(&decode(path, "the path")?, keys.collect::<Result<_>>()?)
+    }
+
+    fn new(path: &str, keys: Vec<(String, String)>) -> Result<Self> {
+        let path =
+            std::path::absolute(path).map_err(|error| Error::invalid(format!("the database's name: {error}")))?;
+        let in_folder = || Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
+        let path = path.canonicalize().ok().or_else(in_folder).unwrap_or(path);
+        Ok(Self { path, keys })
+    }
+
+    /// Removes a key whose value is `yes` or `no`.
+    pub(super) fn take_flag(&mut self, wanted: &str) -> Result<Option<bool>> {
+        let taken: Vec<_> = self.keys.extract_if(.., |(key, _)| key == wanted).collect();
+        match &taken[..] {
+            [] => Ok(None),
+            [(_, value)] if value == "yes" || value == "no" => Ok(Some(value == "yes")),
+            _ => Err(Error::invalid(format!("{wanted} needs exactly one value, yes or no"))),
+        }
+    }
+}
+
+fn decode(text: &str, name: &str) -> Result<String> {
+    let mut parts = text.split('%');
+    let mut bytes = Vec::from(parts.next().unwrap_or_default());
+    for part in parts {
+        let escape = part.split_at_checked(2).filter(|_| !part.starts_with('+'));
+        let decoded = escape.and_then(|(digits, rest)| Some((u8::from_str_radix(digits, 16).ok()?, rest)));
+        let (byte, rest) = decoded.unwrap_or((b'%', part));
+        bytes.push(byte);
+        bytes.extend(rest.bytes());
+    }
+    let decoded = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
+    decoded.ok_or_else(|| Error::invalid(format!("{name} in the URI contains a NUL, or is not UTF-8")))
+}
