@@ -104,7 +104,11 @@ impl Reaper {
         }
         self.kill_after_grace(&mut signals);
         if !self.has_node && !self.is_orphan() {
-            warn("dqlitepy: the job was ended together with the program of this host");
+            warn(
+                "dqlitepy: the job was ended together with the program of this host. What to do: repeat it on the active host. \
+                 If the program cannot run until the job is done, run `sleep infinity` in its place meanwhile: see \"Migrate the \
+                 program's data\" in the manual",
+            );
         }
         Ok(code.unwrap_or(NODE_FAILED))
     }
