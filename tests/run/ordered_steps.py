@@ -77,5 +77,7 @@ if __name__ == "__main__":
     steps = Steps(".")
     if "early-sync" in sys.argv:
         os.fsync = os.fstat
+    if "early-close" in sys.argv:
+        os.close = os.fstat
     for line in sys.stdin:
         print(steps.perform(*json.loads(line)), flush=True)

@@ -38,6 +38,8 @@ UNSYNCED = "anchor"
 CREATE = os.O_RDWR | os.O_CREAT
 SLOTS = range(3)
 SPARE_SLOT = 3
+# The slots of the uploads. Only `last` is closed shortly before each fault, and not changed afterwards.
+UPLOADS = {"upload": 4, "last": 5}
 
 
 def make_tree(top, slot):
@@ -47,6 +49,19 @@ def make_tree(top, slot):
 def remove_tree(top):
     files, directories = ("/a", "/local", "/f/local/a"), ("/f/local", "/f", "")
     return [*(("remove", top + it) for it in files), *(("rmdir", top + it) for it in directories)]
+
+
+def upload(chance, name):
+    """Nothing follows the `close`, but a part may be stored before it."""
+    slot, half, seed = UPLOADS[name], chance.randrange(1, 20_000), chance.randrange(1, 1 << 30)
+    return [
+        *chance.choice([[], [("remove", name)]]),
+        ("open", slot, name, CREATE | os.O_TRUNC),
+        ("write", slot, 0, half, seed),
+        *chance.choice([[], [("sync", slot)], [("sync", chance.choice(SLOTS))], [("commit", seed)]]),
+        ("write", slot, half, half, seed + 1),
+        ("close", slot),
+    ]
 
 
 def random_steps(chance, count):
@@ -75,6 +90,7 @@ def random_steps(chance, count):
                 [("remove", "s"), ("symlink", "s", seed)],
                 chance.choice([make_tree("d", slot), remove_tree(chance.choice("de"))]),
                 [("commit", seed)],
+                *[upload(chance, "upload")] * 3,
             ]
         )
 
@@ -113,7 +129,12 @@ class Model:
             "sh", "-ec", 'rm -rf "$1"; mkdir "$1"; cp -a $(ls | grep -v app.db) "$1"', "sh", self.plain, cwd=self.active.folder
         )
         self.moments, plain, files, planned = [self.shown()], Steps(self.plain), read_folder(self.plain), []
+        opened, self.partial = {}, {}  # for the number of each `close`, the moments with a part of its upload
         for step in steps:
+            if step[0] == "open":
+                opened[step[1]] = len(self.moments)
+            elif step[0] == "close":
+                self.partial[len(planned)] = range(opened[step[1]], len(self.moments))
             result, version = (0, step[1]) if step[0] == "commit" else (plain.perform(*step), self.moments[-1][1])
             before, files = files, read_folder(self.plain)
             self.moments += [(summarize(it), version) for it in [*(torn(before, files) if step[0] == "write" else ()), files]]
@@ -121,7 +142,7 @@ class Model:
             local = [file[1] for path, file in files.items() if is_local(path)]
             is_sync = step[0] == "sync" and not result and os.fstat(plain.file(step[1])).st_ino not in local
             planned.append((result, len(self.moments) - 1, is_sync or step[0] == "commit"))
-        for slot in [*SLOTS, SPARE_SLOT]:
+        for slot in list(plain.slots):
             plain.close(slot)
         return planned
 
@@ -130,20 +151,25 @@ class Model:
 
     def round(self, fault, steps=None):
         """The fault strikes while the last steps run."""
-        awaited = len(steps) if steps else 52
+        awaited = len(steps or ())
         if not steps:
             steps = list(random_steps(self.chance, 55))
-            steps[50:50] = self.unsynced_write()
+            steps[50:50] = last = upload(self.chance, "last") + self.unsynced_write()
+            awaited = 50 + len(last)
         print(fault, "on", self.active.label, flush=True)
         planned, stored, promises = self.plan(steps), StoredStates(self.cluster), [(0, 0)]
+        self.closed = []  # the head at each `close`, and the moments that it rules out
         words = [sys.executable, "-SE", Path(__file__).with_name("ordered_steps.py"), self.active.folder, self.bug]
         with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1) as program:
             with connect(self.cluster) as db:
-                for step, (result, moment, is_durable) in zip(steps[:awaited], planned, strict=False):
+                for number, step in enumerate(steps[:awaited]):
+                    result, moment, is_durable = planned[number]
                     print(json.dumps(step), file=program.stdin)
                     assert program.stdout.readline() == f"{result}\n", step
                     if is_durable:
                         promises.append((db.execute("SELECT head FROM state").fetchone()[0], moment))
+                    elif number in self.partial:
+                        self.closed.append((db.execute("SELECT head FROM state").fetchone()[0], self.partial[number]))
             program.stdin.write("".join(f"{json.dumps(step)}\n" for step in steps[awaited:]))
             if fault == "restore":
                 execute(PROGRAM, "backup", self.active.dir, self.cluster.work / "store")
@@ -159,6 +185,11 @@ class Model:
         execute("sync", self.active.folder / "anchor")
         least = self.check_stored(stored.take(), promises, steps)
         self.check_shown(max([least, promises[-1][1], *late]), "the successor")
+        if fault in ("host", "run", "edit") and ("close", UPLOADS["last"]) in steps:
+            shown = [data for _, _, data in read_folder(self.active.folder).values()]
+            aside = [set_aside(host).get("last") for host in self.cluster.nodes]
+            is_kept = (self.plain / "last").read_bytes() in shown + aside
+            assert is_kept, "no host has a closed upload"
         if fault == "restore":
             restore = (PROGRAM, "restore", self.active.dir, self.cluster.work / "store", "--yes")
             self.restart(lambda: execute(*restore, cwd=self.cluster.work))
@@ -196,6 +227,8 @@ class Model:
             assert possible, f"a stored state never existed: {files} after {self.moments[least]}, in {steps}"
             promised = max(moment for since, moment in promises if since <= head)
             assert possible[-1] >= promised, f"a sync has returned before its changes were stored, in {steps}"
+            partial = {number for since, moments in self.closed if since <= head for number in moments}
+            assert set(possible) - partial, f"a close has returned while a part of its file was stored, in {steps}"
             least = possible[0]
         self.count += len(states)
         return least
@@ -425,6 +458,7 @@ def test_all_traces_of_three_operations_on_two_files(hosts):
 
 BUGS = {
     "early-sync": ("a sync has returned before", "SELECT 1"),
+    "early-close": ("a close has returned while", "SELECT 1"),
     "names-before-data": (
         "lacks data",
         """CREATE TABLE late AS SELECT * FROM chunks LIMIT 0;

@@ -278,7 +278,9 @@ def test_a_file_that_does_not_fit_fails_the_commit(host, way):
     host.dir.mkdir(exist_ok=True)
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=80m,mode=700", "none", host.dir], check=True)
     try:
-        check_failure(active(start(host, *way)), "Path('culprit').write_bytes(b'x' * (100 << 20))")
+        # Only the mount's `close` reports the full disk.
+        cause = f"assert bool(os.system('yes | head -c 100M > culprit')) == {bool(way)}"
+        check_failure(active(start(host, *way)), cause)
     finally:
         host.kill()
         subprocess.run(["umount", "-l", host.dir], check=True)

@@ -4,6 +4,7 @@ import errno
 import json
 import os
 import shutil
+import sys
 from pathlib import Path
 
 import pytest
@@ -40,6 +41,10 @@ def refuse_changes(host):
     (claims,) = stored(host, "SELECT claims FROM state")
     when = f"(SELECT claims FROM state) = {claims}"
     stored(host, f"CREATE TRIGGER refuse BEFORE INSERT ON entries WHEN {when} BEGIN SELECT RAISE(ABORT, 'refused'); END")
+
+
+def write_without_close(host, *names, data):
+    host.attach(sys.executable, "-SEc", f"import os\nfor name in {names}: os.write(os.open(name, os.O_WRONLY), {data})")
 
 
 def start_with_flushed_files(host, names, *way):
@@ -134,9 +139,11 @@ def test_a_failover_keeps_a_copy_unless_only_unsynced_writes_differ(hosts, tmp_p
     cluster = hosts(3)
     first = active(*[host.ready() for host in [start(host, "--mount", lease=LEASE) for host in cluster.nodes]])
     cluster.wait_for_voters()
-    first.attach("sh", "-ec", "seq 50000 | tee busy deleted edited; sync .")
+    first.attach("sh", "-ec", "seq 50000 | tee busy deleted edited upload; sync .")
     refuse_changes(first)
-    first.attach("sh", "-ec", "for name in busy deleted edited; do echo unsynced 1<> $name; done")
+    write_without_close(first, "busy", "deleted", "edited", data=b"unsynced")
+    first.attach("sh", "-c", "seq 9 >> upload; touch -c upload")
+    upload = (first.folder / "upload").read_bytes()
     if event == "long-refusal":
         wait_until(lambda: (first.dir / "run.busy").read_bytes()[8:16] == bytes(8), 90, "the host decides to keep its writes")
     kill(first)
@@ -158,7 +165,8 @@ def test_a_failover_keeps_a_copy_unless_only_unsynced_writes_differ(hosts, tmp_p
     with open(first.folder / "busy", "rb") as busy:
         wait_for_tree(start(first, "--mount").ready(), expected)
         is_certain = event == "kill"
-        assert sorted(set_aside(first)) == (["edited"] if is_certain else ["busy", "deleted", "edited"])
+        assert sorted(set_aside(first)) == ([] if is_certain else ["busy", "deleted"]) + ["edited", "upload"]
+        assert set_aside(first)["upload"] == upload
         assert (busy.read() == (first.folder / "busy").read_bytes()) == is_certain
 
 
@@ -209,7 +217,8 @@ def test_holes_are_neither_read_nor_stored(hosts, way):
 def test_a_start_after_a_kill_does_not_read_holes(host):
     active(start(host, "--mount", lease=LEASE)).attach("sh", "-ec", "seq 9000 > map; truncate -s 1T map; sync map")
     refuse_changes(host)
-    host.attach("sh", "-ec", "truncate -s 9000 map; truncate -s 1T map; echo far | dd of=map bs=1M seek=9999 conv=notrunc")
+    changes = "truncate -s 9000 map; truncate -s 1T map; echo far | dd of=map bs=1M seek=9999 conv=notrunc"
+    host.attach("sh", "-c", changes, check=False)  # Each `close` reports the refusal.
     expected = execute("head", "-c", "1M", host.folder / "map").stdout
     kill(host)
     active(start(host, "--mount"))
@@ -227,7 +236,7 @@ def test_a_failover_keeps_busy_files_that_an_operator_has_changed_without_a_new_
     cluster.wait_for_voters()
     first.attach("sh", "-ec", "mkdir d; printf old | tee d/a moved copied touched; sync .")
     refuse_changes(first)
-    first.attach("sh", "-ec", "printf new | tee d/a moved copied touched")
+    write_without_close(first, "d/a", "moved", "copied", "touched", data=b"new")
     kill(first)
     expected = tree(active(*cluster.nodes).folder)
     edits = "mv d d.old; mv moved saved; printf edit > copied; touch -d yesterday copied"

@@ -3,6 +3,7 @@
 import json
 import os
 import random
+from contextlib import suppress
 
 import pytest
 from support import PROGRAM, wait_until
@@ -169,8 +170,8 @@ def test_no_sync_fails_for_the_room_of_deleted_files(host, way, tmp_path):
 # What a program may do to the stored file $1. A full disk can fail a sync or a close, and not every program checks that.
 FATES = [
     "rm $1",
-    "cp $1 $1.new; rm $1",
-    "cp $1 $1.new; sync $1.new || true; rm $1",
+    "cp $1 $1.new || true; rm $1",
+    "cp $1 $1.new || true; sync $1.new || true; rm $1",
     "cat $1 >> culprit || true; rm $1",
     "rm $1; echo other > $1.other",
     "mv $1 $1.new; rm $1.new",
@@ -204,7 +205,8 @@ def test_no_deletion_is_stored_ahead_of_a_change_that_does_not_fit(hosts, way, t
         store_file(host, "culprit", MIB)
         before = tree(host.folder)
         fill_disk(host, 22 * MIB)
-        with open(host.folder / "culprit", "ab") as file:
+        # Under the mount, the `close` reports the full disk.
+        with suppress(OSError), open(host.folder / "culprit", "ab") as file:
             file.write(random.randbytes(16 * MIB))
         assert script(host, "commit('lost')", check=False).returncode
         host.wait_for_log("culprit cannot be stored")

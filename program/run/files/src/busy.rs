@@ -157,18 +157,26 @@ impl Busy {
         Ok(())
     }
 
-    /// Notes the state in which an edit of the mount has left a file.
-    pub(crate) fn note_result(&mut self, found: &Metadata) {
-        if let Some(note) = self
-            .keys
-            .get_mut(&found.ino())
-            .filter(|it| it.changed != changed(found))
-        {
-            note.changed = changed(found);
-            let (at, pair) = (note.at, [found.ino(), note.changed as u64]);
+    /// Notes the state in which an edit of the mount has left a file. A change of attributes does not undo `keep`.
+    pub(crate) fn note_result(&mut self, found: &Metadata, only_attributes: bool) {
+        if !only_attributes || self.keys.get(&found.ino()).is_some_and(|it| it.changed != 0) {
             // An outdated ctime only costs a copy.
-            let _ = self.write(at, pair);
+            let _ = self.set_changed(found.ino(), changed(found));
         }
+    }
+
+    /// Keeps a failover from discarding the file's writes, until it is written again.
+    pub(crate) fn keep(&mut self, inode: u64) -> io::Result<()> {
+        self.set_changed(inode, 0)
+    }
+
+    fn set_changed(&mut self, inode: u64, changed: i64) -> io::Result<()> {
+        let Some(note) = self.keys.get_mut(&inode).filter(|it| it.changed != changed) else {
+            return Ok(());
+        };
+        note.changed = changed;
+        let at = note.at;
+        self.write(at, [inode, changed as u64])
     }
 
     /// Returns true if the last change of a file was the mount's. A ctime of whole seconds cannot prove that.

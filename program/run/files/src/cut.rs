@@ -37,6 +37,7 @@ impl Cut {
     /// Takes the edits since the last cut, and adds the stored names of their files to `changed`.
     pub(crate) fn begin(&mut self, order: &Order, index: &Index, changed: &mut Paths) {
         let mut edited = lock(&order.edited);
+        edited.cuts += 1;
         self.trails = std::mem::take(&mut edited.trails);
         for path in self.trails.keys().flat_map(|(_, inode)| index.names_of(*inode)) {
             mark(changed, path.to_path_buf(), Look::Content);

@@ -39,6 +39,8 @@ pub(crate) struct Edited {
     pub(crate) synced: HashSet<FileId>,
     /// None if the whole file has to be compared.
     pub(crate) trails: HashMap<FileId, Option<Trail>>,
+    /// How many cuts have begun.
+    pub(crate) cuts: u64,
 }
 
 #[derive(Default)]

@@ -74,6 +74,16 @@ impl Recorder {
         self.files.matches(path) && !self.excludes(path)
     }
 
+    /// Returns how many cuts have begun. A later one has all changes whose turns have ended by now.
+    pub fn cuts(&self) -> u64 {
+        lock(&self.gate.order.edited).cuts
+    }
+
+    /// Has this host set the file aside after a failover, if the cluster lacks its present content.
+    pub fn keep(&self, found: &Metadata) -> io::Result<()> {
+        lock(&self.gate.order.busy).keep(found.ino())
+    }
+
     /// Stores a file that begins like a database. Cuts leave such a file out while it is open, which a sync does not allow.
     pub fn store_before_import(&self, file: &File, found: &Metadata) -> io::Result<()> {
         let beginning = || untouched::open(&path_of(file), 0)?.block(0);
@@ -109,9 +119,9 @@ impl Recorder {
         let (order, found) = (&self.gate.order, file.metadata()?);
         let is_local = found.nlink() <= u64::from(path.is_some_and(|path| self.excludes(path)));
         let mut turn = self.turn(!is_local)?;
-        let flow = order.flow();
+        let (flow, only_attributes) = (order.flow(), matches!(edit, Edit::Attributes));
         if flow != Flow::Off && !is_local {
-            let (mut busy, only_attributes) = (lock(&order.busy), matches!(edit, Edit::Attributes));
+            let mut busy = lock(&order.busy);
             // The note of a directory would stand for all that is below it.
             match found.is_dir() {
                 true => busy.note(ATTRIBUTES, true)?,
@@ -125,7 +135,7 @@ impl Recorder {
                 let mut busy = lock(&order.busy);
                 // Under the lock, so that the last of two concurrent edits counts.
                 if let Ok(found) = file.metadata() {
-                    busy.note_result(&found);
+                    busy.note_result(&found, only_attributes);
                 }
             }
             result

@@ -176,6 +176,10 @@ impl Tree {
             open.writing.lock().replacement = Some(replacement);
             self.nodes.lock().get(id)?.connection = None;
         }
+        if size == 0 {
+            let is_new = self.begin_upload(id, &open.file.metadata()?, true)?;
+            open.writing.lock().is_new = is_new;
+        }
         self.modify(open, thread, Edit::Resize(size), |file| file.set_len(size))
     }
 
@@ -279,7 +283,7 @@ impl Tree {
             self.context.folder.written(&path, found.ino())?;
         }
         if writing.is_new {
-            self.await_upload(open.node, &path, &found, thread)?;
+            self.finish_upload(open.node, &path, &found, thread)?;
         }
         Ok(())
     }

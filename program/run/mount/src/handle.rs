@@ -39,7 +39,7 @@ pub(crate) struct Writing {
     /// The last thread that has opened or written the file since it was closed. A forked child's `close` ends nothing.
     pub(crate) writer: Option<u32>,
     pub(crate) is_changed: bool,
-    /// The file was created by this open, or shortly before it.
+    /// The file was created or emptied through this handle, or created shortly before its open.
     pub(crate) is_new: bool,
     pub(crate) is_lost: bool,
     pub(crate) replacement: Option<Arc<Replacement>>,

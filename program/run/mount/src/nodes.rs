@@ -68,8 +68,8 @@ pub(crate) struct Node {
     /// The name that the kernel may use without a lookup, and when that was last allowed.
     pub(crate) cached_name: Option<(Place, Instant)>,
     pub(crate) cached_content: Option<CachedContent>,
-    /// The number of the mount's commits when the file was created, or when a `close` last waited for it.
-    pub(crate) commits: u64,
+    /// The value of `Tree::moments` when the file was created, or emptied to be written anew.
+    pub(crate) moments: u64,
     pub(crate) origin: Origin,
     /// Is set while it is open. Other inodes hold no descriptor, because the kernel may know millions.
     pub(crate) file: Option<Arc<File>>,

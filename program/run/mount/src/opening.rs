@@ -24,7 +24,6 @@ use crate::handle::{Handle, OpenFile, Writing, is_like_sqlite, is_like_writing_s
 use crate::held::UNCACHED;
 use crate::lookup::{Description, is_superseded, side_file};
 use crate::nodes::{Nodes, ROOT, is_private};
-use crate::ordering::is_new;
 use crate::processes::{process_of, with_forkers};
 use crate::tree::Tree;
 
@@ -200,6 +199,7 @@ impl Tree {
                     return fail(libc::ESTALE);
                 }
             }
+            let is_new = self.begin_upload(id, &found, flags & O_TRUNC != 0)?;
             let file = if is_plain && flags & O_TRUNC != 0 {
                 self.edit(id, &file, Edit::Resize(0), || beneath::reopen(&file, flags))
             } else if is_plain {
@@ -215,7 +215,7 @@ impl Tree {
             let is_twin = is_plain && is_private(id) && announced_size(&file).is_none();
             let writing = Writing {
                 is_changed: is_plain && flags & O_TRUNC != 0,
-                is_new: is_new(&found),
+                is_new,
                 replacement,
                 ..Writing::default()
             };
@@ -441,7 +441,8 @@ impl Tree {
         if may_connect {
             self.assign(node, flags, thread, node)?;
         }
-        self.nodes.lock().get(node)?.commits = self.commits();
+        let moments = self.moments();
+        self.nodes.lock().get(node)?.moments = moments;
         let writing = Mutex::new(Writing {
             is_new: true,
             is_changed: flags & O_ACCMODE != O_RDONLY,

@@ -14,12 +14,8 @@ use crate::beneath::{announced_size, fail};
 use crate::processes::is_exiting;
 use crate::tree::Tree;
 
-/// A file that was created longer before its open is rather a log than a part of a commit.
+/// A file that was created longer before its open is rather a log or a store than an upload.
 const LONGEST_UPLOAD: Duration = Duration::from_secs(60);
-
-pub(crate) fn is_new(found: &Metadata) -> bool {
-    (found.created()).is_ok_and(|time| time.elapsed().unwrap_or_default() < LONGEST_UPLOAD)
-}
 
 impl Tree {
     fn recorder(&self) -> Option<&Recorder> {
@@ -73,20 +69,33 @@ impl Tree {
         }
     }
 
-    pub(crate) fn commits(&self) -> u64 {
-        self.context.cluster.commits.load(Ordering::SeqCst)
+    /// Counts the moments that a successor may get: the commits and the cuts that have begun.
+    pub(crate) fn moments(&self) -> u64 {
+        self.context.cluster.commits.load(Ordering::SeqCst) + self.recorder().map_or(0, Recorder::cuts)
     }
 
-    /// Holds the `close` of a new file until a majority has it, if a commit may refer to it already. Trac commits an attachment's
-    /// row, then closes the file, and then tells its user. Any thread's commit counts, because Go and Node.js change threads.
-    pub(crate) fn await_upload(&self, id: u64, path: &Path, found: &Metadata, thread: u32) -> io::Result<()> {
-        let (host, commits) = (&self.context.cluster.host, self.commits());
-        let is_replicated = (self.recorder()).is_some_and(|it| found.nlink() > u64::from(it.excludes(path)));
-        // A killed program must not wait for a leader.
-        let has_ended = || host.is_waiting() || (thread != 0 && is_exiting(thread));
-        if is_replicated && self.node(id)?.commits != commits && !has_ended() {
+    /// Returns whether an open file is new, or is about to be written anew because the caller `empties` it.
+    pub(crate) fn begin_upload(&self, id: u64, found: &Metadata, empties: bool) -> io::Result<bool> {
+        let is_recent = (found.created()).is_ok_and(|time| time.elapsed().unwrap_or_default() < LONGEST_UPLOAD);
+        if empties && !is_recent {
+            let moments = self.moments();
+            self.nodes.lock().get(id)?.moments = moments;
+        }
+        Ok(empties || is_recent)
+    }
+
+    /// Holds the `close` of a new file until a majority has it, if a successor could get a part of it or a row that refers to it.
+    /// Servers acknowledge an upload without a sync. Waiting for every new file would cost each small one a commit.
+    pub(crate) fn finish_upload(&self, id: u64, path: &Path, found: &Metadata, thread: u32) -> io::Result<()> {
+        let host = &self.context.cluster.host;
+        let recorder = (self.recorder()).filter(|it| found.nlink() > u64::from(it.excludes(path)));
+        // A killed program has finished nothing, and must not wait for a leader.
+        let Some(recorder) = recorder.filter(|_| !host.is_waiting() && (thread == 0 || !is_exiting(thread))) else {
+            return Ok(());
+        };
+        recorder.keep(found)?;
+        if self.node(id)?.moments != self.moments() {
             host.before_commit().or_else(|_| fail(libc::EIO))?;
-            self.nodes.lock().get(id)?.commits = commits;
         }
         Ok(())
     }
