@@ -108,7 +108,7 @@ def test_nobody_dials_a_removed_host_and_it_learns_of_its_removal(tmp_path):
         removed.kill()
         cluster.watch("remove", leader.address, id=removed.id).ok()
         wait_until(lambda: not any(is_known()), 30, "the stored removal")
-        # Raft makes one last attempt within a second, which nothing shows. A connection that succeeded would end its attempts too.
+        # Raft makes one last attempt within a second, which nothing shows. A successful one would end its attempts too.
         time.sleep(3)
         with socket.create_server(host_and_port(removed.address)) as listener:
             assert select.select([listener], [], [], 3)[0] == []

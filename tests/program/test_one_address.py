@@ -1,11 +1,12 @@
 """Commands that know one address: of a host that gets lost, or of a forwarded port."""
 
 import json
+import time
 from contextlib import closing
 from pathlib import Path
 
 import pytest
-from stores import Folder, ok, write_and_wait
+from stores import Folder, ok, wait_for_backup, write_and_wait
 from support import PROGRAM, free_address
 from support.forwarder import Forwarder
 from support.harness import Cluster, Process
@@ -21,6 +22,22 @@ def test_a_backup_outlives_its_only_listed_host(tmp_path: Path, folder: Folder, 
         cluster.workers.append(Process([PROGRAM, "backup", listed.address, folder.name, "--follow"], tmp_path / "follow.log"))
         write_and_wait(cluster, folder, 1, "CREATE TABLE t(a)")
         getattr(listed.worker, fault)()
+        write_and_wait(cluster, folder, 2, "INSERT INTO t VALUES (1)")
+
+
+@pytest.mark.long
+def test_an_idle_backup_learns_of_new_members(tmp_path: Path, folder: Folder) -> None:
+    with Cluster(tmp_path, 3, node=Server) as cluster:
+        listed, *others = cluster.nodes
+        listed.serve([listed])
+        listed.wait_for_log(" serves ")
+        cluster.workers.append(Process([PROGRAM, "backup", listed.address, folder.name, "--follow"], tmp_path / "follow.log"))
+        write_and_wait(cluster, folder, 1, "CREATE TABLE t(a)")
+        for server in others:
+            server.serve()
+        cluster.settle()
+        wait_for_backup(folder, time.time())
+        listed.kill()
         write_and_wait(cluster, folder, 2, "INSERT INTO t VALUES (1)")
 
 

@@ -421,12 +421,15 @@ def test_connections_outlast_a_change_of_leader(hosts, spawn):
 
 @pytest.mark.long
 def test_a_stand_by_finds_the_successor_of_a_frozen_leader(hosts, spawn):
-    cluster, program = mount_all(hosts(4)), spawn()
-    (host,) = (it for it in cluster.nodes if (it.address, 1) in cluster.members().values())
-    program.do("reopen", "app", host.folder / "app")
-    program.do("sql", "app", CREATE, INSERT)
+    """The next leader makes one of the two a voter, which then names that leader by itself."""
+    cluster, programs = mount_all(hosts(5)), (spawn(), spawn())
+    stand_bys = [it for it in cluster.nodes if (it.address, 1) in cluster.members().values()]
+    for host, program in zip(stand_bys, programs, strict=True):
+        program.do("reopen", "app", host.folder / host.label)
+        program.do("sql", "app", CREATE, INSERT, "BEGIN", INSERT)
     cluster.settle().worker.pause()
-    assert program.do("sql", "app", INSERT, COUNT) == [[2]]
+    for program in [it.send("sql", "app", "COMMIT", COUNT) for it in programs]:
+        assert program.answer() == [[2]]
 
 
 def test_the_creator_of_a_database_does_not_find_it_renamed(path):

@@ -161,6 +161,7 @@ struct Memory {
     session: Option<(String, Session)>,
     /// A leader's address, and whether that leader sends pages.
     sends_pages: Option<(String, bool)>,
+    index: Option<u64>,
 }
 
 impl Remote {
@@ -236,6 +237,10 @@ impl Remote {
             _ => {}
         }
         let survey = self.ask(session.leader()?, asked, memory)?;
+        // The members may have changed without a write. The library remembers them when it connects, and the survey holds anyway.
+        if std::mem::replace(&mut memory.index, survey.index) != survey.index {
+            let _ = self.leader();
+        }
         // An open session would keep traces of a deleted database.
         if survey.find(&name).is_some_and(Listed::has_tables) {
             memory.session = Some((name, session));
