@@ -91,6 +91,22 @@ static void a_follower_answers_reads(void)
 	end_cluster();
 }
 
+static void local_reads_have_the_sessions_pragmas(void)
+{
+	start();
+	dqlitepy_handle session = session_on(follower);
+	exec(session, "CREATE TABLE t(a); INSERT INTO t VALUES('A'); PRAGMA foreign_keys = ON; PRAGMA cache_size = 100");
+	CHECK_OK(dqlitepy_session_set_read_mode(session, LOCAL_LINEARIZABLE, 0));
+	for (int i = 0; i < 5; i++) {
+		exec(session, i % 2 ? "PRAGMA case_sensitive_like = OFF" : "PRAGMA case_sensitive_like = ON");
+		CHECK_INT(number(session, "SELECT a LIKE 'a' FROM t"), i % 2);
+	}
+	CHECK_OK(dqlitepy_session_reset(session));
+	CHECK_INT(number(session, "SELECT a LIKE 'a' FROM t"), 1);
+	CHECK_INT(counted(follower, "linearizable_reads_total"), 6);
+	end_cluster();
+}
+
 /* Heartbeats come every 30 s here. A read that needed one to learn what is committed would fail with DQLITEPY_STALE. */
 static void a_read_does_not_wait_for_a_heartbeat(void)
 {
@@ -183,7 +199,8 @@ static void many_rows(void)
 	for (int round = 0; round < 3; round++) {
 		int64_t value = 0, sum = 0;
 		CHECK_OK(dqlitepy_session_query(session, "SELECT a, b FROM t", -1, &rows));
-		CHECK_RC(try(session, "SELECT 1"), DQLITEPY_MISUSE);
+		if (round == 1)
+			CHECK_INT(number(session, "SELECT 1"), 1);
 		while (dqlitepy_rows_step(rows) == DQLITEPY_ROW) {
 			CHECK_OK(dqlitepy_rows_column_int64(rows, 0, &value));
 			sum += value;
@@ -485,6 +502,7 @@ static const struct test tests[] = {
 	{ "a_follower_answers_reads", a_follower_answers_reads, 0 },
 	{ "a_read_does_not_wait_for_a_heartbeat", a_read_does_not_wait_for_a_heartbeat, 0 },
 	{ "a_write_goes_to_the_leader", a_write_goes_to_the_leader, 0 },
+	{ "local_reads_have_the_sessions_pragmas", local_reads_have_the_sessions_pragmas, 0 },
 	{ "errors", errors, 0 },
 	{ "many_rows", many_rows, 0 },
 	{ "a_node_handle_reads_locally", a_node_handle_reads_locally, 0 },

@@ -239,9 +239,8 @@ static void streaming(void)
 	int count = 0;
 	CHECK_OK(dqlitepy_rows_column_count(rows, &count));
 	CHECK_INT(count, 2);
-	/* The session is busy, another one is not. */
-	CHECK_RC(dqlitepy_session_exec(session, "SELECT 1", -1, NULL, NULL), DQLITEPY_MISUSE);
-	CHECK_ERROR_HAS("rows");
+	/* Another statement makes the library keep the unread rows. */
+	CHECK_INT(number(session, "SELECT 4"), 4);
 	CHECK_INT(number(other, "SELECT 5"), 5);
 	/* One by one, a row at a time, then many. */
 	dqlitepy_value values[2 * 300];

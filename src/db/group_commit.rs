@@ -186,18 +186,18 @@ fn commit_together(session: &mut Session, sqls: &[&str], deadline: Instant) -> V
     };
     let whole = session.is_inside() && begun.answers.iter().all(Option::is_some);
     if !whole || begun.defers_checks {
-        session.take_back(deadline);
+        session.roll_back(deadline);
         return none;
     }
     match exec(session, "COMMIT", deadline) {
         Ok(_) => begun.answers,
         // Refused, or not even asked.
         Err(error) if session.is_inside() || matches!(error.kind(), Kind::TransactionLost | Kind::Sql) => {
-            session.take_back(deadline);
+            session.roll_back(deadline);
             none
         }
         Err(error) => {
-            session.take_back(deadline);
+            session.roll_back(deadline);
             let failed = |done: Result<Changes>| done.and(Err(error.clone()));
             begun.answers.into_iter().map(|answer| answer.map(failed)).collect()
         }

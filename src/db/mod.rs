@@ -94,8 +94,8 @@ impl Database {
         deadline: Instant,
     ) -> Result<Self> {
         let mut session = Session::new(Arc::clone(&connector), name.to_owned(), wake.child()?);
-        session.busy = session::settings::Busy::OfNode(busy);
-        session.set_reads(reads);
+        session.settings.busy = session::settings::Busy::OfNode(busy);
+        session.reads = Arc::clone(reads);
         endable(&mut session, |session| session.open(deadline))?;
         Ok(Self {
             name: name.to_owned(),
@@ -123,7 +123,7 @@ impl Database {
     /// Returns true if the main session has no transaction, settings or temporary objects that a new one would lack.
     pub(crate) fn is_stateless(&self) -> bool {
         self.session.try_lock().is_some_and(|session| {
-            !session.in_transaction() && !session.is_tainted() && !session.foreign_keys.keep_rows()
+            !session.in_transaction() && !session.is_tainted() && !session.settings.foreign_keys.keep_rows()
         })
     }
 

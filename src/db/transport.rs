@@ -6,9 +6,9 @@ use std::time::Instant;
 use dqlitepy_session::transport::Transport;
 
 use crate::client::{Broken, Conn, Connector};
-use crate::db::session::failure::Failed;
-use crate::db::session::local_reads::Reads;
-use crate::db::session::{Attempt, Session};
+use crate::db::session::call::Call;
+use crate::db::session::local_reads::{Reads, try_version};
+use crate::db::session::{Attempt, Place, Session};
 use crate::db::shared_state;
 use crate::db::sql::{Statement, statements};
 use crate::error::Result;
@@ -23,7 +23,7 @@ impl Transport for Session {
 
     fn new(connector: Arc<Self::Connector>, database: &str, reads: &Arc<Self::Reads>) -> Self {
         let mut session = Self::new(connector, database.to_owned(), Arc::default());
-        session.set_reads(reads);
+        session.reads = Arc::clone(reads);
         session
     }
 
@@ -40,11 +40,11 @@ impl Transport for Session {
     }
 
     fn conn(&mut self) -> Attempt<&mut Self::Conn> {
-        Self::conn(self)
+        self.connection().conn()
     }
 
     fn announce_leases(&mut self, fences: String) {
-        self.features.fence = Some((0, fences));
+        self.settings.fence = Some((0, fences));
     }
 
     fn is_inside(&self) -> bool {
@@ -52,37 +52,48 @@ impl Transport for Session {
     }
 
     fn is_on_copy(&self) -> bool {
-        Self::is_on_copy(self)
+        self.place == Place::Copy
     }
 
-    fn has_current_leader(&self) -> bool {
-        Self::has_current_leader(self)
+    fn keeps_receipts(&self) -> bool {
+        self.leader.keeps_receipts()
     }
 
     fn note_applied(&mut self, index: u64) {
-        Self::note_applied(self, index);
+        self.connection().note_applied(index);
     }
 
-    fn take_back(&mut self, deadline: Instant) {
-        Self::take_back(self, deadline);
+    fn roll_back(&mut self, deadline: Instant) {
+        Self::roll_back(self, deadline);
     }
 
     fn run(
         &mut self,
         statement: &Self::Statement,
         deadline: Instant,
-        attempt: impl FnMut(&mut Self) -> Attempt<()>,
+        mut attempt: impl FnMut(&mut Self) -> Attempt<()>,
     ) -> Result<()> {
-        Self::run(self, statement, deadline, attempt)
+        self.execute(statement, &mut Call::Requests(&mut attempt), deadline)
+            .map(drop)
     }
 
     fn attempts<T: Default>(
         &mut self,
         statement: &Self::Statement,
         deadline: Instant,
-        attempt: impl FnMut(&mut Self) -> Attempt<T>,
+        mut attempt: impl FnMut(&mut Self) -> Attempt<T>,
     ) -> Result<T> {
-        Self::attempts(self, statement, deadline, attempt)
+        let mut result = T::default();
+        let mut send = |session: &mut Self| attempt(session).map(|it| result = it);
+        self.place = Place::Leader;
+        Self::run(
+            self,
+            statement,
+            &mut Call::Requests(&mut send),
+            Instant::now(),
+            deadline,
+        )?;
+        Ok(result)
     }
 
     fn try_own_copy(
@@ -91,10 +102,6 @@ impl Transport for Session {
         deadline: Instant,
         attempt: &mut impl FnMut(&mut Self) -> Attempt<()>,
     ) -> bool {
-        Self::try_own_copy(self, statement, deadline, attempt)
-    }
-
-    fn resolve(&mut self, statement: &Self::Statement, failed: Failed, deadline: Instant) -> Attempt<()> {
-        Self::resolve(self, statement, failed, deadline).map(drop)
+        try_version(self, statement, &mut Call::Requests(attempt), deadline)
     }
 }

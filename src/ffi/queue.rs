@@ -346,7 +346,7 @@ pub extern "C" fn dqlitepy_queue_session_await_change(
 ///
 /// The first rows arrive with the result. Reading them does not block: after the last one that has arrived,
 /// dqlitepy_rows_step and dqlitepy_rows_fetch return DQLITEPY_MORE, and dqlitepy_queue_rows_more requests the next ones.
-/// Until the rows are read to DQLITEPY_DONE or closed, other requests on the session give DQLITEPY_MISUSE.
+/// A later statement on the session first receives the unread rows, as dqlitepy_session_query describes.
 ///
 /// @param queue the queue
 /// @param token is returned with the result

@@ -123,8 +123,8 @@ pub extern "C" fn dqlitepy_session_close(session: dqlitepy_handle) -> c_int {
 /// @param rows_affected_out receives the number of rows changed by the last INSERT, REPLACE, UPDATE or DELETE; 0 if there was no
 ///   such statement or on failure; may be NULL
 /// @note Blocks until a majority has the change, for the session's timeout at most (dqlitepy_session_set_timeout).
-/// @return DQLITEPY_OK, DQLITEPY_SQL + SQLite's primary code, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE (rows
-///   of this session are still being read), DQLITEPY_NOLEADER, DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN,
+/// @return DQLITEPY_OK, DQLITEPY_SQL + SQLite's primary code, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE (too
+///   many rows of this session are unread), DQLITEPY_NOLEADER, DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN,
 ///   DQLITEPY_RETRY, DQLITEPY_TRANSACTION_LOST, DQLITEPY_SETTINGS_LOST, DQLITEPY_INTERRUPTED or DQLITEPY_INTERNAL
 /// @since 0.2.0
 ///
@@ -157,7 +157,9 @@ pub unsafe extern "C" fn dqlitepy_session_exec(
 /// Executes one SQL statement and returns its rows.
 ///
 /// The first rows have arrived when the function returns. A write is final once its rows have been read up to DQLITEPY_DONE or
-/// closed without an error. While more rows are to come, other calls on the session return DQLITEPY_MISUSE.
+/// closed without an error. Since 0.7.0, another statement on the session first receives the remaining rows into memory. It does
+/// not run if they end with an error, which it returns, or exceed 64 MiB, which gives DQLITEPY_MISUSE. Calls that run no statement
+/// return DQLITEPY_MISUSE while more rows are to come.
 ///
 /// @param session the session
 /// @param sql as for dqlitepy_session_exec. Several statements are an error. A text without a statement gives no rows and no
@@ -584,7 +586,8 @@ pub extern "C" fn dqlitepy_session_set_foreign_keys(session: dqlitepy_handle, mo
 ///
 /// The session records a transaction's statements, their values and a hash of their results. If the leader is lost and the
 /// transaction is known not to be committed, the session runs it again on the next leader. If every result is the same, the call
-/// continues. Otherwise it returns DQLITEPY_TRANSACTION_LOST. See docs/using/replay.md.
+/// continues. Otherwise it returns DQLITEPY_TRANSACTION_LOST. Since 0.7.0, the session also avoids SQLITE_BUSY_SNAPSHOT if the
+/// transaction's reads are unchanged. See docs/using/replay.md.
 ///
 /// @param session a session without an open transaction
 /// @param max_bytes the limit of the record, such as DQLITEPY_REPLAY_LIMIT; a larger transaction is not replayed. 0 switches

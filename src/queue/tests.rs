@@ -154,7 +154,7 @@ fn rows_are_loaded_part_by_part_and_never_waited_for() {
                 loads += 1;
                 submit(&queue, 3, script(&session, "SELECT 1"));
                 submit(&queue, 4, Work::LoadRows(Arc::clone(&rows)));
-                assert_eq!(kind(next(&queue)), (3, Some(Kind::Misuse)));
+                assert_eq!(kind(next(&queue)), (3, None));
                 assert_eq!(kind(next(&queue)), (4, None));
             }
             Next::Done => break,

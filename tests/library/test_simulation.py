@@ -177,6 +177,7 @@ BUGS = {
     "older_term": "committed entry",
     "other_cluster": "lost update|stale pages|wrong pages",
     "pending_grant": "former instance",
+    "replay_of_conflict_without_first_read": "lost update|stale pages|wrong pages",
     "replay_of_unknown_commit": "wrong outcome",
     "replay_without_last_result": "lost update|stale pages|wrong pages",
     "unconfirmed_base": "wrong pages",

@@ -336,6 +336,9 @@ bool has_recovered(micros since);
 	X(REPLAYED, "transaction replayed") \
 	X(COMMIT_REPLAYED, "transaction replayed after a lost commit") \
 	X(REPLAY_DIFFERED, "replay has had another result") \
+	X(CONFLICT_RESOLVED, "transaction continued after a conflict") \
+	X(SKEW_REFUSED, "conflict kept for a page that was only read") \
+	X(PHANTOM_REFUSED, "conflict kept for a page that has appeared") \
 	X(UNKNOWN_NOT_REPLAYED, "unknown outcome reported despite replay") \
 	X(WRITER_HELD, "statement held before a transfer") \
 	X(NESTED_DONE, "transaction over several databases acknowledged") \

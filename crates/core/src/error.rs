@@ -77,6 +77,8 @@ pub enum Detail {
     Stalled,
     /// The leader has answered that it could not finish the statement.
     LeaderAnswered,
+    /// The library has refused to repeat a statement, and its caller should not do so either.
+    Stopped,
 }
 
 /// The library's error type: a kind, a human-readable message, and SQLite's extended result code (0 = none).

@@ -169,7 +169,7 @@ pub const REQUEST: u64 = (1 << 31) - (1 << 20);
 pub const CACHED_STATEMENTS: usize = 16;
 
 /// The maximum number of statements in a group commit, which runs several callers' writes in one transaction. `GROUP_BYTES`
-/// limits their total SQL text. Larger groups would delay their callers and exceed the pipelining limits (see `PIPELINE`).
+/// limits their total SQL text. Larger groups would delay their callers and could fill the socket in both directions.
 pub const GROUP: usize = 64;
 pub const GROUP_BYTES: usize = PIPELINE_BYTES;
 
@@ -189,19 +189,15 @@ pub const SESSION_BUSY: Duration = Duration::from_secs(10);
 /// size or `DRAIN_TIME`, reconnecting is cheaper.
 pub const DRAIN_BYTES: usize = 256 << 10;
 pub const DRAIN_TIME: Duration = Duration::from_millis(20);
+/// The maximum bytes of unread rows that a result keeps in memory so that its session can run another call.
+pub const KEPT_ROWS: u64 = 64 << 20;
 
-/// The maximum number of pipelined requests (sent without waiting for a response); `PIPELINE_BYTES` limits their total size. This
-/// many responses, 24 bytes each, fit into any socket buffer. The server therefore never blocks on writing a response while the
-/// client is still sending, which would be a deadlock.
-pub const PIPELINE: usize = 128;
+/// The maximum size of a request that is sent behind its BEGIN, without waiting for that response.
 pub const PIPELINE_BYTES: usize = 64 << 10;
 
 /// The maximum bytes of values or SQL in one bulk request, which carries many statements or parameter sets. A request of this
 /// size takes the leader a few milliseconds.
 pub const BULK_BYTES: usize = 64 << 10;
-/// The minimum number of parameter sets at which a batch is sent as a single bulk request. Smaller batches are faster with one
-/// request per set, because a bulk request always pays for a switch to the leader's thread pool.
-pub const BULK_SETS: usize = 16;
 
 /// The highest parameter number that the dqlite engine's SQLite allows.
 pub const PARAMETERS: usize = 250_000;

@@ -3,7 +3,7 @@
 use crate::broken::{Broken, Cause};
 use crate::error::{Detail, Error, Kind};
 use crate::pages::LEASE_LOST;
-use crate::wire::Response;
+use crate::wire::{Response, SESSION_ENDED};
 
 /// The FAILURE codes that the session handles specially. [protocol 8]
 pub mod code {
@@ -35,10 +35,6 @@ const LIKELY_REASONS: &str =
 /// fails with this message. Reconnecting fixes it.
 const OTHER_ENCODING: &[u8] = b"attached databases must use the same text encoding as main database";
 
-/// The error message with which old dqlite versions refuse a query that has no result columns, without running it. Most PRAGMAs
-/// that set a value are such queries.
-const NO_COLUMNS: &str = "not an error";
-
 /// An explanation that is appended to the error message when the leader does not allow a statement.
 const NOT_REPLICATED: &str = "this PRAGMA, ATTACH or VACUUM INTO does not go with a replicated database, or the session is restricted: leave it out (docs/using/sql.md)";
 
@@ -63,8 +59,7 @@ pub enum Failed {
     Misreported,
     /// The connection is no longer usable.
     Ended(Error),
-    /// The connection is no longer usable, and the statement may have been committed. `Session::resolve` can ask the cluster for
-    /// the outcome.
+    /// The connection is no longer usable, and the statement may have been committed. Its receipt tells.
     Undecided { error: Error, is_disk_failure: bool },
     /// Another thread has interrupted the call and closed its connection. `unknown` is true if the statement may have been
     /// applied.
@@ -81,12 +76,58 @@ impl Failed {
         }
     }
 
-    /// Returns true if the statement must be resent as an EXEC_SQL request, because the server is old and refuses queries without
-    /// result columns.
-    #[inline]
-    pub fn wants_exec(&self) -> bool {
-        matches!(self, Self::Refused(error) if error.message() == NO_COLUMNS)
+    pub fn ends_connection(&self) -> bool {
+        !matches!(self, Self::Refused(_) | Self::Misreported)
     }
+
+    /// Turns a refusal into a failure that ends the connection, and with it the transaction.
+    pub fn ending_connection(self) -> Self {
+        if self.ends_connection() {
+            self
+        } else {
+            Self::Ended(self.into_error())
+        }
+    }
+
+    /// Returns true if the leader may have received the statement and has not answered, as after a crash.
+    pub fn is_silence(&self) -> bool {
+        matches!(self, Self::Ended(error) | Self::Undecided { error, .. } if !is_answer(error))
+    }
+
+    pub fn into_error(self) -> Error {
+        match self {
+            Self::NotRun(error) | Self::Refused(error) | Self::Ended(error) | Self::Undecided { error, .. } => error,
+            Self::Misreported => misreported(),
+            Self::Woken { unknown } => woken(None, unknown),
+        }
+    }
+}
+
+/// Returns the error for `Failed::Woken`. `why` names the interrupt, the closed session or the failed node.
+pub fn woken(why: Option<Error>, unknown: bool) -> Error {
+    let why = why.unwrap_or_else(|| Error::new(Kind::Shutdown, "the call was ended by another thread"));
+    if unknown {
+        return Error::new(Kind::Unknown, why.message()).with("it is not known whether the statement was applied");
+    }
+    why.with("nothing was changed")
+}
+
+/// Returns the failure of an undecided write that has turned out not to be applied.
+pub fn not_applied(undecided: &Error, in_transaction: bool) -> Failed {
+    let cause = match is_answer(undecided) {
+        true => cause_of(undecided),
+        false => "the connection to the leader was lost before the commit",
+    };
+    let error = Error::new(Kind::Retry, cause).with_detail(undecided.detail());
+    match in_transaction {
+        true => Failed::NotRun(error),
+        false => Failed::Ended(error.with("nothing was changed, a retry is safe")),
+    }
+}
+
+/// Returns true if the work was ended on purpose. The protocol has no code for that, so a node uses fixed words.
+pub fn was_stopped(error: &Error) -> bool {
+    error.detail() == Detail::Stopped || error.message().contains(SESSION_ENDED)
 }
 
 pub fn old_leader(what: &str) -> Error {
@@ -165,7 +206,7 @@ pub fn refused(statement: &impl Classified, code: u64, message: &[u8]) -> Failed
 
 /// Returns true if `error` means that the leader replied but could not finish the statement (see the function `undecided`). Returns
 /// false for other errors, such as a lost connection.
-pub fn is_answer(error: &Error) -> bool {
+fn is_answer(error: &Error) -> bool {
     error.detail() == Detail::LeaderAnswered
 }
 
@@ -204,7 +245,7 @@ pub fn failure(code: u64, text: &str) -> Error {
     }
 }
 
-pub fn senseless(statement: &impl Classified, request: &str, response: &Response<'_>) -> Failed {
+pub fn unexpected(statement: &impl Classified, request: &str, response: &Response<'_>) -> Failed {
     let answer = format!("{request} was answered with {}", response.name());
     Failed::Ended(unread(statement, Error::internal(answer)))
 }
@@ -252,7 +293,7 @@ const SETTINGS_LOST_AMID: &str = "the connection was lost amid the text, and wit
 
 /// Adjusts the error of a statement that failed after earlier statements of the same SQL text were committed. The error must not
 /// claim that nothing was changed, or the caller would repeat the committed statements.
-pub fn behind_kept(error: Error) -> Error {
+pub fn after_commits(error: Error) -> Error {
     match error.kind() {
         Kind::SettingsLost => Error::new(Kind::Unknown, SETTINGS_LOST_AMID),
         _ => promising_nothing(error).with(KEPT),
@@ -271,6 +312,6 @@ pub fn promising_nothing(error: Error) -> Error {
 }
 
 /// Returns the error for a failed query whose real cause dqlite did not report (see `MISREPORTED`).
-pub fn misreported() -> Error {
+fn misreported() -> Error {
     Error::sql(code::ERROR as i32, String::from_utf8_lossy(MISREPORTED))
 }

@@ -4,6 +4,7 @@
 pub mod broken;
 pub mod failure;
 pub mod paged;
+pub mod policy;
 pub mod replay;
 pub mod snapshot;
 pub mod transport;

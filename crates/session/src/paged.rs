@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::error::{Error, Kind, Result};
-use crate::failure::{Attempt, Failed, ended, not_run, refused, senseless};
+use crate::failure::{Attempt, Failed, ended, not_run, refused, unexpected, was_stopped};
 use crate::memory;
 use crate::page_cache::Source;
 use crate::pages::{FENCED_OFF, Fence, PAGE_SIZE, Page, PageSource, Position};
 use crate::transport::{Connection, Transport};
-use crate::wire::{Request, Response, SESSION_ENDED, Update};
+use crate::wire::{Request, Response, Update};
 
 /// The flag of a COMMIT_PAGES request that asks the leader to return the database's Raft log position after the commit.
 const WANTS_VERSION: u64 = 2;
@@ -103,7 +103,7 @@ impl<Session: Transport> PagedSession<Session> {
     pub fn version(&mut self, known: Position, learn: Learn<'_>, deadline: Instant) -> Result<()> {
         let read = &self.read;
         // An earlier user may have lost the write lock with the connection.
-        self.session.take_back(deadline);
+        self.session.roll_back(deadline);
         self.session.run(read, deadline, |session| {
             let (needs_lease, cluster) = (!session.is_on_copy(), cluster_of(session, &known, deadline)?);
             Session::watch(session.conn()?, deadline).map_err(|broken| not_run(&broken))?;
@@ -135,7 +135,7 @@ impl<Session: Transport> PagedSession<Session> {
             [wait.more, wait.so_far].map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
         let (begin, deadline) = (&self.begin, deadline + wait.more);
         self.is_prepared = false;
-        self.session.take_back(deadline);
+        self.session.roll_back(deadline);
         if let Some(leases) = self.leases.take() {
             self.session.announce_leases(leases);
         }
@@ -194,7 +194,7 @@ impl<Session: Transport> PagedSession<Session> {
     }
 
     pub fn unlock(&mut self, deadline: Instant) {
-        self.session.take_back(deadline);
+        self.session.roll_back(deadline);
     }
 
     /// Reads `count` pages, starting at page `first`, from the database version `position`, and passes them to `take`. If the
@@ -224,7 +224,7 @@ impl<Session: Transport> PagedSession<Session> {
             {
                 Response::Pages { numbers, bytes } if numbers.len() == count as usize => take(bytes.as_chunks().0),
                 Response::Failure { code, message } => return Err(refused(read, code, message)),
-                other => return Err(senseless(read, "FETCH", &other)),
+                other => return Err(unexpected(read, "FETCH", &other)),
             }
             Ok(())
         };
@@ -240,7 +240,7 @@ impl<Session: Transport> PagedSession<Session> {
             .as_ref()
             .is_err_and(|error| error.kind() == Kind::TransactionLost)
         {
-            self.session.take_back(deadline);
+            self.session.roll_back(deadline);
             if self.session.try_own_copy(read, deadline, &mut attempt) {
                 return Ok(());
             }
@@ -331,7 +331,6 @@ impl<Session: Transport> PagedSession<Session> {
                         Request::CommitPages { flags, numbers, pages }
                     };
                     ask(session, &request, cluster, commit, learn, deadline)
-                        .or_else(|failed| session.resolve(commit, failed, deadline))
                 },
             )
         });
@@ -373,9 +372,7 @@ impl<Session: Transport> PagedSession<Session> {
 /// extension would retry the commit, as it does after any lost transaction.
 fn final_if_ended(error: Error) -> Error {
     match error.kind() {
-        Kind::TransactionLost if error.message().contains(SESSION_ENDED) => {
-            Error::new(Kind::Interrupted, error.message())
-        }
+        Kind::TransactionLost if was_stopped(&error) => Error::new(Kind::Interrupted, error.message()),
         _ => error,
     }
 }
@@ -455,7 +452,7 @@ fn stage<Session: Transport>(
     {
         Response::Empty => Ok(()),
         Response::Failure { code, message } => Err(refused(&Session::as_read(commit), code, message)),
-        other => Err(senseless(&Session::as_read(commit), request.name(), &other)),
+        other => Err(unexpected(&Session::as_read(commit), request.name(), &other)),
     }
 }
 
@@ -487,7 +484,7 @@ fn ask<Session: Transport>(
     {
         Response::Version(update) => update,
         Response::Failure { code, message } => return Err(refused(statement, code, message)),
-        other => return Err(senseless(statement, request.name(), &other)),
+        other => return Err(unexpected(statement, request.name(), &other)),
     };
     update.position.cluster = cluster;
     learn(source, &update);
@@ -499,7 +496,7 @@ fn ask<Session: Transport>(
 
 /// Returns the 64-bit id of the session's cluster. Fails if the connected node does not support page requests.
 fn cluster_of<Session: Transport>(session: &mut Session, known: &Position, deadline: Instant) -> Attempt<u64> {
-    if session.is_on_copy() || session.has_current_leader() {
+    if session.is_on_copy() || session.keeps_receipts() {
         let cluster = session.conn()?.cluster(known.cluster, deadline);
         return cluster.map_err(|broken| not_run(&broken));
     }

@@ -1,4 +1,4 @@
-//! Records a transaction, and decides whether it may run again after its leader was lost (docs/using/replay.md).
+//! Records a transaction, and decides whether it may run again after a lost leader or a conflict (docs/using/replay.md).
 //!
 //! A replay is a new transaction with the same statements. If all its results equal those that the caller has received, the caller
 //! cannot tell the two apart. So the cluster needs no knowledge of replays to keep transactions serializable.
@@ -11,7 +11,7 @@ use std::fmt;
 use twox_hash::XxHash3_64;
 
 use crate::error::{Error, Kind};
-use crate::failure::{Failed, code};
+use crate::failure::{Failed, code, was_stopped};
 use crate::variation::keeps;
 use crate::wire::{SESSION_ENDED, Value};
 pub use origin::{Origin, RESTORE_STEP, time_to_yield};
@@ -82,8 +82,16 @@ pub enum Obstacle {
     OtherDatabase,
     /// The step with this number, counted from 1, has another result.
     Mismatch(usize),
-    /// The replay itself has failed.
+    /// The replay has lost its own connection.
+    LostAgain,
+    /// The replay has failed in another way.
     Failed(Error),
+}
+
+impl From<Error> for Obstacle {
+    fn from(error: Error) -> Self {
+        Self::Failed(error)
+    }
 }
 
 impl fmt::Display for Obstacle {
@@ -100,6 +108,7 @@ impl fmt::Display for Obstacle {
             Self::UnknownOrigin => f.write_str("the leader did not report the database's schema version"),
             Self::OtherDatabase => f.write_str("the database may have been deleted or restored"),
             Self::Mismatch(step) => write!(f, "its statement {step}, counting BEGIN, had another result"),
+            Self::LostAgain => f.write_str("the connection was lost again and again"),
             Self::Failed(error) => f.write_str(crate::failure::cause_of(error)),
         }
     }
@@ -115,7 +124,7 @@ pub fn is_lost_leader(failed: &Failed, commits: bool) -> bool {
         Failed::Undecided { error, is_disk_failure } if !commits && !is_disk_failure => error,
         _ => return false,
     };
-    !error.message().contains(SESSION_ENDED)
+    !was_stopped(error)
 }
 
 /// Returns true if a statement did not get the write lock. Such a statement has no effect and shows no data, so a record omits it.
@@ -151,6 +160,8 @@ pub struct Record<C> {
     values: Vec<u8>,
     limit: u64,
     obstacle: Option<Obstacle>,
+    /// Whether the transaction has had its one attempt to resolve a conflict.
+    pub had_conflict: bool,
 }
 
 impl<C: Copy> Record<C> {
@@ -161,6 +172,7 @@ impl<C: Copy> Record<C> {
             values: Vec::new(),
             limit,
             obstacle: None,
+            had_conflict: false,
         }
     }
 
@@ -196,7 +208,7 @@ impl<C: Copy> Record<C> {
             self.values.try_reserve(size).map_err(|_| Obstacle::NoMemory)?;
             self.values.extend_from_slice(&head);
             self.values.extend_from_slice(bytes);
-            Ok(())
+            Ok::<_, Obstacle>(())
         })?;
         self.sql.try_reserve(sql.len()).map_err(|_| Obstacle::NoMemory)?;
         self.entries.try_reserve(1).map_err(|_| Obstacle::NoMemory)?;
@@ -210,10 +222,14 @@ impl<C: Copy> Record<C> {
         Ok(())
     }
 
+    pub fn last_seen(&self) -> Digest {
+        self.entries.last().map(|last| last.seen).unwrap_or_default()
+    }
+
     /// Updates the digest of the last call, whose rows arrive after it has returned.
-    pub fn amend(&mut self, add: impl FnOnce(Digest) -> Digest) {
+    pub fn amend(&mut self, seen: Digest) {
         if let Some(last) = self.entries.last_mut() {
-            last.seen = add(last.seen);
+            last.seen = seen;
         }
     }
 
@@ -223,6 +239,7 @@ impl<C: Copy> Record<C> {
         let obstacle = self.obstacle.take().or(Some(obstacle));
         *self = Self {
             obstacle,
+            had_conflict: self.had_conflict,
             ..Self::new(self.limit)
         };
     }
@@ -238,16 +255,15 @@ impl<C: Copy> Record<C> {
         self.obstacle.as_ref()
     }
 
-    /// Takes note of a failed attempt inside the transaction. Returns true if the session should call `replay` now.
-    pub fn note_failure(&mut self, failed: &Failed, commits: bool) -> bool {
+    /// Rules out a replay after a failure that it could not reproduce.
+    pub fn note_failure(&mut self, failed: &Failed, commits: bool) {
         match failed {
-            _ if is_lost_leader(failed, commits) => return true,
+            _ if is_lost_leader(failed, commits) => {}
             Failed::Refused(_) | Failed::Misreported if commits => self.forbid(Obstacle::RefusedCommit),
             Failed::Refused(error) if is_repeatable(error) || is_busy(error) => {}
             Failed::Misreported => {}
             _ => self.forbid(Obstacle::Stopped),
         }
-        false
     }
 
     /// Calls `run` for each step, and compares its result. `run` must fail if the new transaction is no longer open. After an
@@ -264,7 +280,10 @@ impl<C: Copy> Record<C> {
                 is_last: number == self.entries.len(),
             };
             let differs = run(step).map_err(Obstacle::Failed)? != entry.seen;
-            if differs && (keeps("replay_without_last_result") || number < self.entries.len()) {
+            if differs
+                && (keeps("replay_without_last_result") || number < self.entries.len())
+                && (keeps("replay_of_conflict_without_first_read") || !self.had_conflict || number != 2)
+            {
                 return Err(Obstacle::Mismatch(number));
             }
             (sql_start, values_start) = (entry.sql_end, entry.values_end);

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use crate::broken::Broken;
 use crate::error::Result;
-use crate::failure::{Attempt, Classified, Failed};
+use crate::failure::{Attempt, Classified};
 use crate::wire::{Request, Response};
 
 /// A connection to one node. The client's `Conn` documents the methods.
@@ -39,15 +39,17 @@ pub trait Transport: Sized {
     fn announce_leases(&mut self, fences: String);
     fn is_inside(&self) -> bool;
     fn is_on_copy(&self) -> bool;
-    fn has_current_leader(&self) -> bool;
+    fn keeps_receipts(&self) -> bool;
     fn note_applied(&mut self, index: u64);
-    fn take_back(&mut self, deadline: Instant);
+    fn roll_back(&mut self, deadline: Instant);
+    /// Runs `attempt` where the read mode allows it, and as often as the policy says.
     fn run(
         &mut self,
         statement: &Self::Statement,
         deadline: Instant,
         attempt: impl FnMut(&mut Self) -> Attempt<()>,
     ) -> Result<()>;
+    /// Like `run`, but only on the leader, and without counting a statement.
     fn attempts<T: Default>(
         &mut self,
         statement: &Self::Statement,
@@ -60,5 +62,4 @@ pub trait Transport: Sized {
         deadline: Instant,
         attempt: &mut impl FnMut(&mut Self) -> Attempt<()>,
     ) -> bool;
-    fn resolve(&mut self, statement: &Self::Statement, failed: Failed, deadline: Instant) -> Attempt<()>;
 }

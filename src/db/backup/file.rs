@@ -6,14 +6,15 @@ use std::path::Path;
 use crate::db::backup::Task;
 use crate::db::backup::check::{Checked, check};
 use crate::db::backup::plan::{Plan, Table};
+use crate::db::session::bulk::Sets;
 use crate::db::session::failure::promising_nothing;
-use crate::db::sql::statements;
+use crate::db::sql::Statement;
 use crate::db::sql::value::{Owned, check_total};
 use crate::engine::sqlite::{Access, Cell, Cursor, SqliteFile};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::memory;
-use crate::wire::Value;
+use crate::wire::{Params, Value};
 
 const USE_RESTORE: &str = "restore takes a file with everything in it, as a database of its own";
 
@@ -218,13 +219,15 @@ impl<'t, 'a> Load<'t, 'a> {
             check_total(row, &sql)?;
         }
         let deadline = self.task.deadline();
-        let mut sets = rows
-            .chunks(together)
-            .map(|rows| rows.iter().flatten().map(Owned::as_value).collect());
-        match statements(&sql).next() {
-            Some(statement) if !rows.is_empty() => self.task.own.exec_many(&statement, &mut sets, deadline).map(drop),
-            _ => Ok(()),
-        }
+        let Some(columns) = rows.first().map(Vec::len) else {
+            return Ok(());
+        };
+        let sets = Sets {
+            count: rows.len() / together,
+            width: columns * together,
+            value: &|set, at| rows[set * together + at / columns][at % columns].as_value(),
+        };
+        self.task.own.exec_many(&Statement::of(&sql), sets, deadline).map(drop)
     }
 
     /// Copies the AUTOINCREMENT counters, which may be higher than a table's largest key.
@@ -260,11 +263,10 @@ impl<'t, 'a> Load<'t, 'a> {
 
     fn change(&mut self, sql: &str, values: Vec<Value<'_>>) -> Result<()> {
         let deadline = self.task.deadline();
-        let mut sets = std::iter::once(values);
-        match statements(sql).next() {
-            Some(statement) => self.task.own.exec_many(&statement, &mut sets, deadline).map(drop),
-            None => Ok(()),
-        }
+        self.task
+            .own
+            .exec_with(&Statement::of(sql), Params::new(&values), deadline)
+            .map(drop)
     }
 
     fn exec(&mut self, sql: &str) -> Result<()> {

@@ -76,8 +76,8 @@ impl SharedSession {
     /// Makes the leader keep all databases as they are, until the next call or the session's end. Returns the log index.
     pub(crate) fn hold_databases(&self) -> Result<u64> {
         let (conn, index) = self.aside(&mut |_, _| true, snapshot::hold)?;
-        self.call(|core, _| {
-            core.hold = Some(Box::new(conn));
+        self.call(|_, _| {
+            *self.hold.lock() = Some(Box::new(conn));
             Ok(index)
         })
     }
@@ -192,11 +192,14 @@ impl Task<'_> {
 
     /// Takes the connection out of the task's session, for requests other than SQL. The next statement opens a new connection.
     fn take_connection(&mut self) -> Result<Conn> {
-        let conn = self.own.conn.take().ok_or_else(|| Error::internal("not connected"))?;
-        self.taken = self.own.writer();
+        self.taken = self.own.leader.writer();
+        let conn = self
+            .own
+            .leader
+            .close()
+            .ok_or_else(|| Error::internal("not connected"))?;
         self.own = self.own.sibling();
-        // Interrupts reach one connection, and another one may have been opened after this one.
-        self.session.wake().watch(Box::new(conn.waker()))?;
+        self.session.wake().check()?;
         Ok(conn)
     }
 
@@ -206,9 +209,7 @@ impl Task<'_> {
         let first = std::mem::replace(&mut self.own, second);
         let done = body(self);
         self.own = first;
-        if let Some(conn) = &self.own.conn {
-            self.session.wake().watch(Box::new(conn.waker()))?;
-        }
+        self.session.wake().check()?;
         done
     }
 

@@ -115,7 +115,7 @@ impl Restore<'_> {
     /// `pages` is the number of pages that the restore would write in a single commit. The caller must hold the write lock.
     fn prepare(&self, task: &mut Task<'_>, target: Target, size: u32, pages: u32) -> Result<bool> {
         let growth = bytes(size.saturating_sub(target.size));
-        let room = match task.own.has_current_leader() && pages > PART {
+        let room = match task.own.leader.keeps_receipts() && pages > PART {
             true => client::room(task.own.connector(), task.deadline())?,
             false => Room::UNLIMITED,
         };
@@ -379,8 +379,8 @@ fn stage(task: &mut Task<'_>, source: &Source, target: Target, mut next: u32, pa
 /// reject every Raft snapshot that contains the restored database.
 fn leader_takes_pages(task: &mut Task<'_>, checked: &Checked) -> Result<bool> {
     task.catch_up()?;
-    let (true, Checked::PagesOnly(reason)) = (task.own.has_current_leader(), checked) else {
-        return Ok(task.own.has_current_leader());
+    let (true, Checked::PagesOnly(reason)) = (task.own.leader.keeps_receipts(), checked) else {
+        return Ok(task.own.leader.keeps_receipts());
     };
     match older_member(task.own.connector(), task.deadline())? {
         Some(address) => Err(Error::invalid(format!(

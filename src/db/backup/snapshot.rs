@@ -32,7 +32,7 @@ impl Reader {
     /// `at` is the index of a hold, or None for the present state.
     pub(super) fn open(task: &mut Task<'_>, since: Version, at: Option<u64>) -> Result<Option<Self>> {
         task.catch_up()?;
-        if !task.own.has_current_leader() {
+        if !task.own.leader.keeps_receipts() {
             return Ok(None);
         }
         let mut conn = task.take_connection()?;

@@ -3,16 +3,18 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use dqlitepy_session::policy::Tries;
+
 use crate::client::WakeSlot;
 use crate::db::handles::rows::{ResultRows, start};
 use crate::db::handles::session::SharedSession;
-use crate::db::session::attempt::numbers;
+use crate::db::session::bulk::Sets;
+use crate::db::session::connection::statements::numbers;
 use crate::db::session::{Changes, Keep, Session};
 use crate::db::sql::value::check_count;
 use crate::db::sql::value::{Owned, check_total};
 use crate::db::sql::{Kind as Sql, OwnedStatement, Statement, statements};
 use crate::error::{Error, Kind, Result};
-use crate::limits;
 use crate::memory;
 use crate::metrics::Count;
 use crate::wire::{Params, Value};
@@ -101,7 +103,7 @@ pub(crate) fn exec(
     check_total(values, sql.text())?;
     let values = as_values(values)?;
     let (statement, params) = (sql.get(), Params::new(&values));
-    session.call(|core, deadline| {
+    session.call_sql(|core, deadline| {
         core.after_begin(begin, &statement, params, deadline, |core| {
             core.exec_with(&statement, params, deadline)
         })
@@ -170,16 +172,14 @@ pub(crate) fn exec_batch(
     for set in sets {
         check_total(set, sql.text())?;
     }
-    session.call(|core, deadline| {
-        let (inside, mut repeats) = (begin.is_some() || core.in_transaction(), 0);
+    session.call_sql(|core, deadline| {
+        let (inside, mut tries) = (begin.is_some() || core.in_transaction(), Tries::default());
         loop {
-            match core.or_variant(&statement, |core, statement| {
-                run_batch(core, statement, sets, begin, deadline)
-            }) {
+            match run_batch(core, &statement, sets, begin, deadline) {
                 // The transaction was the batch's own, and nothing of it was kept.
                 Err(error) if !inside && error.kind() == Kind::TransactionLost => {
-                    repeats += 1;
-                    if repeats > limits::REPEATS || session.wake().check().is_err() || Instant::now() >= deadline {
+                    let time_left = deadline.saturating_duration_since(Instant::now());
+                    if !tries.may_begin_again(time_left) || session.wake().check().is_err() {
                         return Err(not_kept(&error, session.wake()));
                     }
                     core.metrics().add(Count::RepeatedWrites, 1);
@@ -203,22 +203,23 @@ fn run_batch(
     } else {
         ("BEGIN IMMEDIATE", "COMMIT")
     };
-    let control = |core: &mut Session, sql: &str| match statements(sql).next() {
-        Some(statement) => core.exec(&statement, deadline).map(|_| ()),
-        None => Ok(()),
+    let control = |core: &mut Session, sql: &str| core.exec(&Statement::of(sql), deadline).map(drop);
+    let parameters = core.prepare(statement, deadline)?;
+    sets.iter().try_for_each(|set| check_count(parameters, set.len()))?;
+    let sets = Sets {
+        count: sets.len(),
+        width: parameters as usize,
+        value: &|set, at| sets[set][at].as_value(),
     };
-    check_count(core.prepare(statement, deadline)?, sets.first().map_or(0, Vec::len))?;
-    core.outlived = false;
-    if let Some(start) = statements(start).next() {
-        core.after_begin(begin, &start, Params::NONE, deadline, |core| {
-            core.exec(&start, deadline)
-        })?;
-    }
+    let start = Statement::of(start);
+    core.after_begin(begin, &start, Params::NONE, deadline, |core| {
+        core.exec(&start, deadline)
+    })?;
     if !inside {
         // The caller has seen nothing, so `exec_batch` can repeat the whole transaction.
         core.replay.stop_recording();
     }
-    let failure = match core.exec_sets(statement, sets, deadline) {
+    let failure = match core.exec_many(statement, sets, deadline) {
         Ok(rows) => match control(core, end) {
             Ok(()) => return Ok(rows),
             Err(error) => error,
@@ -227,16 +228,12 @@ fn run_batch(
     };
     // A transaction that is gone already needs nothing; ours alone is ended here, the caller's is told.
     if !inside {
-        core.take_back(deadline);
+        core.roll_back(deadline);
     } else if core.is_inside() {
         let taken = control(core, ROLLBACK_TO).and_then(|()| control(core, RELEASE));
         if taken.is_err() {
             core.drop_connection("a part of a batch could not be taken back");
         }
-    } else if core.outlived {
-        // Not by what failed first, and of that alone the caller would hear.
-        let ended = failure.with("another set of the batch, behind that one, ended the transaction");
-        return Err(core.lose_silently(&ended));
     }
     Err(failure)
 }

@@ -1,6 +1,7 @@
 //! Implements the objects behind session, statement and result handles.
 
 pub(super) mod bound_statement;
+mod feed;
 pub(super) mod prepared_statement;
 pub(super) mod rows;
 pub(super) mod script;

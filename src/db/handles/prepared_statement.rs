@@ -46,7 +46,7 @@ impl SharedSession {
             self.check_open()?;
             return Ok((None, sql.len()));
         };
-        let parameters = self.call(|core, deadline| core.prepare(&statement, deadline))?;
+        let parameters = self.call_sql(|core, deadline| core.prepare(&statement, deadline))?;
         let end = statement.text.as_ptr() as usize - sql.as_ptr() as usize + statement.text.len();
         let rest = &sql[end..];
         let blanks = rest.len() - rest.trim_start().len();
@@ -117,7 +117,7 @@ impl PreparedStatement {
         let mut bound = self.lock()?;
         let found = self
             .session
-            .call(|core, deadline| core.describe(&self.sql.get(), deadline))?;
+            .call_sql(|core, deadline| core.describe(&self.sql.get(), deadline))?;
         Ok((bound.columns.insert(found.columns).len(), found.only_reads))
     }
 

@@ -9,9 +9,8 @@ use std::time::Instant;
 
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::client::Conn;
+use crate::db::handles::feed::Feed;
 use crate::db::handles::session::SharedSession;
-use crate::db::session::attempt::receive_part;
 use crate::db::session::failure::{self, Failed, may_change};
 use crate::db::session::part::Part;
 use crate::db::session::{Changes, Keep};
@@ -62,8 +61,8 @@ struct Stream {
     part: Part,
     /// The parts behind `part` that `buffer` has received.
     ahead: VecDeque<Part>,
-    /// The session's connection, borrowed until the last rows have arrived.
-    conn: Option<Conn>,
+    /// The source of the parts behind those. None after the last one.
+    feed: Option<Arc<Feed>>,
     failed: Option<Error>,
     /// Whether the last part has arrived, even if its rows were discarded.
     has_succeeded: bool,
@@ -90,15 +89,16 @@ pub(crate) fn start(
 ) -> Result<ResultRows> {
     let number = next_number();
     let mut part = Part::empty();
-    let conn = session.lend(number, |core, deadline| {
+    let feed = session.call_sql(|core, deadline| {
         let (statement, params) = (sql.get(), Params::new(values));
-        let conn = core.after_begin(begin, &statement, params, deadline, |core| {
+        core.after_begin(begin, &statement, params, deadline, |core| {
             core.start(&statement, params, keep, &mut part, deadline)
         })?;
         if core.select_wrote {
             sql = Arc::new(sql.to_write());
         }
-        Ok(conn)
+        let feed = (!part.is_last()).then(|| Arc::new(Feed::new(Arc::clone(&sql))));
+        Ok(feed.inspect(|feed| session.begin_streaming(number, feed)))
     })?;
     Ok(ResultRows {
         number,
@@ -106,10 +106,10 @@ pub(crate) fn start(
         stream: Mutex::new(Stream {
             sql: Some(sql),
             size: part.size() as u64,
+            has_succeeded: part.is_last(),
+            feed,
             part,
             ahead: VecDeque::new(),
-            has_succeeded: conn.is_none(),
-            conn,
             failed: None,
             closing: false,
             read: 0,
@@ -148,7 +148,7 @@ impl ResultRows {
                 has_succeeded: true,
                 part: Part::empty(),
                 ahead: VecDeque::new(),
-                conn: None,
+                feed: None,
                 failed: None,
                 size: 0,
                 closing: false,
@@ -198,7 +198,7 @@ impl ResultRows {
     /// Waits for more rows from the server if all buffered rows have been read.
     pub(crate) fn load(&self) -> Result<()> {
         let mut stream = self.lock()?;
-        if stream.part.is_finished() && stream.conn.is_some() {
+        if stream.part.is_finished() && stream.feed.is_some() {
             self.session.wake().go_on()?;
             stream.advance(&self.session, self.session.deadline())?;
         }
@@ -209,7 +209,7 @@ impl ResultRows {
     /// is returned again by the step that reaches it.
     pub(crate) fn buffer(&self) -> Result<()> {
         let mut stream = self.lock()?;
-        if stream.conn.is_none() {
+        if stream.feed.is_none() {
             return Ok(());
         }
         let (current, mut ahead) = (std::mem::take(&mut stream.part), VecDeque::new());
@@ -237,7 +237,7 @@ impl ResultRows {
     /// Refills the row buffer after its last row was read. Returns None if more rows were received, `Next::Done` at the end of
     /// the result, and `Next::Later` if a non-blocking cursor would have to wait.
     fn follow(&self, stream: &mut Stream) -> Result<Option<Next>> {
-        if stream.conn.is_some() && self.loaded.load(Ordering::Relaxed) {
+        if stream.feed.is_some() && self.loaded.load(Ordering::Relaxed) {
             return Ok(Some(Next::Later));
         }
         let more = stream.advance(&self.session, self.session.deadline())?;
@@ -341,15 +341,14 @@ impl Stream {
         let (deadline, Some(sql)) = (session.deadline(), self.sql.clone()) else {
             return Ok(());
         };
-        while let Some(conn) = self.conn.take() {
+        while self.feed.is_some() {
             if Instant::now() >= deadline {
-                return Err(self.fail(session, conn, failure::overdue(&sql.get(), LATE)));
+                return Err(self.fail(session, failure::overdue(&sql.get(), LATE)));
             }
             if parts.try_reserve(1).is_err() {
                 let error = failure::unread(&sql.get(), memory::none_for(size_of::<Part>(), "rows"));
-                return Err(self.fail(session, conn, Failed::Ended(error)));
+                return Err(self.fail(session, Failed::Ended(error)));
             }
-            self.conn = Some(conn);
             self.advance(session, deadline)?;
             parts.push_back(std::mem::take(&mut self.part));
         }
@@ -366,22 +365,16 @@ impl Stream {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
-        let (Some(mut conn), Some(sql)) = (self.conn.take(), &self.sql) else {
+        let Some(feed) = &self.feed else {
             return Ok(false);
         };
-        let mut replays = 0;
-        while let Err(failed) = receive_part(&mut conn, None, &sql.get(), &mut self.part, deadline) {
-            match session.resume_rows(conn, &sql.get(), failed, &mut replays, deadline) {
-                Ok(next) => conn = next,
-                Err(error) => return Err(self.end_with(error)),
-            }
+        if let Err(error) = feed.next(&mut self.part, |part| {
+            session.next_rows(&feed.sql.get(), part, deadline)
+        }) {
+            return Err(self.end_with(error));
         }
-        session.note_part(&self.part);
         self.has_succeeded = self.part.is_last();
-        match self.part.is_last() {
-            true => session.rows_ended(conn),
-            false => self.conn = Some(conn),
-        }
+        self.feed.take_if(|_| self.has_succeeded);
         self.size += self.part.size() as u64;
         if self.size > session.max_result() && !self.closing {
             return Err(self.refuse(session));
@@ -411,24 +404,24 @@ impl Stream {
             }
             self.part.end();
             self.ahead.clear();
-            match self.conn.take() {
-                Some(conn) => self.fail(session, conn, Failed::Ended(error)),
-                None => error,
+            match self.feed.is_some() {
+                true => self.fail(session, Failed::Ended(error)),
+                false => error,
             }
         })
     }
 
-    fn fail(&mut self, session: &SharedSession, conn: Conn, failed: Failed) -> Error {
-        let error = match &self.sql {
-            Some(sql) => session.rows_failed(conn, &sql.get(), failed),
-            None => Error::internal("rows without a statement"),
-        };
+    fn fail(&mut self, session: &SharedSession, failed: Failed) -> Error {
+        let error = failed.into_error();
+        let abort =
+            |feed: &Arc<Feed>| feed.end_with(|| session.abort_rows(&feed.sql.get(), Failed::Ended(error.clone())));
+        let error = self.feed.as_ref().and_then(abort).unwrap_or(error);
         self.end_with(error)
     }
 
     fn end_with(&mut self, error: Error) -> Error {
         self.part.end();
-        self.failed = Some(error.clone());
+        (self.feed, self.failed) = (None, Some(error.clone()));
         error
     }
 
@@ -440,15 +433,13 @@ impl Stream {
 
     fn close(&mut self, session: &SharedSession) -> Result<()> {
         self.count(session);
-        let Some(sql) = self.sql.clone() else {
+        let Some(feed) = self.feed.clone() else {
             return Ok(());
         };
-        if self.conn.is_none() {
-            return Ok(());
-        }
+        let sql = &feed.sql;
         self.closing = true;
         // Whatever else the connection holds would be lost with it.
-        let keep = may_change(&sql.get()) || !session.may_drop();
+        let keep = may_change(&sql.get()) || !(feed.has_ended() || session.may_drop());
         let deadline = session.deadline();
         let drain_until = deadline.min(Instant::now() + limits::DRAIN_TIME);
         let mut read = 0;
@@ -461,12 +452,12 @@ impl Stream {
             }
             read += self.part.size();
         }
-        if keep && let Some(conn) = self.conn.take() {
+        if keep && self.feed.is_some() {
             let late = failure::overdue(&sql.get(), LATE);
-            return Err(self.fail(session, conn, late));
+            return Err(self.fail(session, late));
         }
-        if let Some(conn) = self.conn.take() {
-            session.rows_dropped(conn);
+        if self.feed.take().is_some() {
+            feed.end_with(|| session.drop_rows());
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use crate::client::interrupted;
 use crate::db::handles::session::SharedSession;
 use crate::db::session::Session;
 use crate::db::session::bulk;
-use crate::db::session::failure::behind_kept;
+use crate::db::session::failure::after_commits;
 use crate::db::sql::{Statement, statements};
 use crate::error::Result;
 use crate::limits;
@@ -23,9 +23,9 @@ impl SharedSession {
             done: 0,
             kept: false,
         };
-        let result = self.call(|core, _| {
+        let result = self.call_sql(|core, _| {
             let result = script.run(core, self, progress);
-            result.map_err(|error| if script.kept { behind_kept(error) } else { error })
+            result.map_err(|error| if script.kept { after_commits(error) } else { error })
         });
         let done = if result.is_ok() { sql.len() } else { script.done };
         progress(done as u64, sql.len() as u64);

@@ -7,18 +7,20 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard, ReentrantMutex};
 
 use crate::client::{Cancel, Change, Changed, Conn, Connector, ReadIndex, WakeSlot};
+use crate::db::handles::feed::Feed;
 use crate::db::lease::{Keeper, Lease};
 use crate::db::session::failure::Failed;
 use crate::db::session::foreign_keys::ForeignKeyMode;
 use crate::db::session::local_reads::{ReadMode, Reads};
 use crate::db::session::part::Part;
 use crate::db::session::replay::{LeaseCheck, replay_of_environment};
-use crate::db::session::reset::StateReport;
+use crate::db::session::reset::{self, StateReport};
 use crate::db::session::{Changes, Session};
 use crate::db::sql::Statement;
 use crate::error::{Error, Kind, Result};
 use crate::limits::{self, Timeout};
 use crate::metrics::Metrics;
+use crate::statements::restriction::Restriction;
 
 const BUSY_IS_SET: u64 = u64::MAX;
 
@@ -27,9 +29,6 @@ const BUSY_IS_SET: u64 = u64::MAX;
 const CANCEL_LOOK: Duration = Duration::from_millis(50);
 /// The maximum interval between cancellation checks while a call waits for the session's lock.
 const LONGEST_LOOK: Duration = Duration::from_secs(1);
-
-/// The maximum time that `interrupt_rows` waits for the session's lock before it interrupts the query without the lock.
-const ROWS_LOOK: Duration = Duration::from_millis(50);
 
 /// The transaction mode of a BEGIN statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,8 +82,12 @@ pub(crate) struct SharedSession {
     busy_ms: AtomicU64,
     /// The largest result that one statement may return, in bytes.
     max_result: AtomicU64,
-    /// The id of the unfinished query result that holds the connection, or 0. No other statement can run meanwhile.
+    /// The id of the unfinished query result that holds the connection, or 0.
     streaming: AtomicU64,
+    /// The rest of that result. It cannot end while this is locked, so an interrupt that is meant for it does not hit the next call.
+    feed: Mutex<Option<Arc<Feed>>>,
+    /// The connection for which the leader holds a state of all databases.
+    pub(in crate::db) hold: Mutex<Option<Box<Conn>>>,
     /// A copy of the transaction state of `core`, readable without its lock.
     in_transaction: AtomicBool,
     /// Is shared with the replay of `core`, because a read of the version does not wait for a running call.
@@ -131,7 +134,7 @@ impl SharedSession {
         crate::db::name::check_name(name)?;
         let reads = Arc::new(Reads::of_environment()?);
         let mut core = Session::new(Arc::clone(&connector), name.to_owned(), Arc::clone(&wake));
-        core.set_reads(&reads);
+        core.reads = Arc::clone(&reads);
         core.replay.set_limit(replay_of_environment()?);
         connect(&mut core, Instant::now() + timeout.get())?;
         let (local, remote) = match core.connector().read_index() {
@@ -155,6 +158,8 @@ impl SharedSession {
             busy_ms: AtomicU64::new(millis(limits::SESSION_BUSY)),
             max_result: AtomicU64::new(u64::MAX),
             streaming: AtomicU64::new(0),
+            feed: Mutex::default(),
+            hold: Mutex::default(),
             in_transaction: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             defers_prepare: AtomicBool::new(false),
@@ -179,7 +184,7 @@ impl SharedSession {
             && let Some(mut core) = self.core.try_lock_for(limits::STOP.get())
         {
             core.drop_connection("the session was closed");
-            core.hold = None;
+            *self.hold.lock() = None;
         }
     }
 
@@ -242,7 +247,7 @@ impl SharedSession {
 
     pub(crate) fn set_column_info(&self, is_wanted: bool) -> Result<()> {
         self.call(|core, _| {
-            core.set_column_info(is_wanted);
+            core.settings.column_info = is_wanted;
             Ok(())
         })
     }
@@ -282,15 +287,17 @@ impl SharedSession {
                     "a session's lease cannot change inside a transaction: commit or roll back first",
                 ));
             }
-            if fence.is_some() {
-                core.check_may_fence()?;
+            if fence.is_some() && core.settings.restriction != Restriction::Unrestricted {
+                return Err(Error::misuse(
+                    "a restricted session cannot use leases and fences: use another session",
+                ));
             }
-            if matches!((&core.features.fence, &fence), (Some((old, _)), Some((new, _))) if old != new) {
+            if matches!((&core.settings.fence, &fence), (Some((old, _)), Some((new, _))) if old != new) {
                 return Err(Error::misuse(
                     "the session has another lease: clear that first, or use another session",
                 ));
             }
-            (core.features.fence, core.replay.lease) = (fence, is_held);
+            (core.settings.fence, core.replay.lease) = (fence, is_held);
             Ok(())
         })
     }
@@ -390,13 +397,13 @@ impl SharedSession {
 
     /// Resets the session, and gives it the state `saved`. The empty text is the state of a new session.
     pub(crate) fn resume(&self, saved: &str) -> Result<()> {
-        self.call(|core, deadline| core.resume(saved, deadline))?;
+        self.call(|core, deadline| reset::resume(core, saved, deadline))?;
         *self.last_error.lock() = None;
         Ok(())
     }
 
     pub(crate) fn state(&self) -> Result<StateReport> {
-        self.call(|core, _| Ok(core.report_state()))
+        self.call(|core, _| Ok(reset::report(core)))
     }
 
     pub(crate) fn leader(&self) -> Result<String> {
@@ -405,7 +412,7 @@ impl SharedSession {
 
     /// Runs all statements of `sql`. Returns the rowid and row count of the last INSERT, UPDATE or DELETE.
     pub(crate) fn exec(&self, sql: &str) -> Result<Changes> {
-        self.call(|core, deadline| core.exec_all(sql, deadline, |_, _| ()))
+        self.call_sql(|core, deadline| core.exec_all(sql, deadline, |_, _| ()))
     }
 
     pub(crate) fn begin(&self, mode: Mode) -> Result<()> {
@@ -459,26 +466,64 @@ impl SharedSession {
 
     /// Locks the session and runs `body` with the call's deadline. Another thread can interrupt the call.
     pub(crate) fn call<T>(&self, body: impl FnOnce(&mut Session, Instant) -> Result<T>) -> Result<T> {
-        self.check_free()?;
+        self.call_after(|session, _| session.check_free(), body)
+    }
+
+    /// Like `call`, for a statement. An unfinished result does not prevent it, because its rows are received first.
+    pub(super) fn call_sql<T>(&self, body: impl FnOnce(&mut Session, Instant) -> Result<T>) -> Result<T> {
+        self.call_after(Self::keep_unread_rows, body)
+    }
+
+    /// A failure stops the next statement too, which could otherwise commit without a failed write, or run outside its transaction.
+    #[cold]
+    fn keep_unread_rows(&self, deadline: Instant) -> Result<()> {
+        let Some(feed) = self.feed.lock().clone() else {
+            return Ok(());
+        };
+        let kept = feed.keep_rest(limits::KEPT_ROWS.min(self.max_result()), deadline, |part| {
+            // A cancelled call ends the result, as it would while the part arrives.
+            if self.wake.go_on().is_err() {
+                self.wake.interrupt();
+            }
+            self.next_rows(&feed.sql.get(), part, deadline)
+        });
+        kept.map_err(|error| error.at("this statement has not run, because of the unread rows of an earlier one"))
+    }
+
+    /// Calls `make_free` while an unfinished result has the connection.
+    fn call_after<T>(
+        &self,
+        make_free: fn(&Self, Instant) -> Result<()>,
+        body: impl FnOnce(&mut Session, Instant) -> Result<T>,
+    ) -> Result<T> {
+        self.check_open()?;
         if self.caller.is_owned_by_current_thread() {
             return Err(Error::misuse(
                 "a callback cannot use the session whose call it belongs to; nothing was changed. Use another session",
             ));
         }
         let deadline = self.deadline();
-        let mut core = self.turn(deadline)?;
+        let mut core = loop {
+            if self.is_streaming() {
+                make_free(self, deadline)?;
+            }
+            let core = self.turn(deadline)?;
+            if !self.is_streaming() {
+                break core;
+            }
+        };
         let _caller = self.caller.lock();
-        self.check_free()?;
+        self.check_open()?;
         self.wake.enter()?;
         // Only once, because PRAGMA busy_timeout may replace it.
         match self.busy_ms.swap(BUSY_IS_SET, Ordering::Relaxed) {
             BUSY_IS_SET => {}
-            ms => core.set_busy(Duration::from_millis(ms)),
+            ms => core.settings.set_busy(Duration::from_millis(ms)),
         }
-        core.defers_prepare = self.defers_prepare.load(Ordering::Relaxed);
-        core.foreign_keys.mode = *self.foreign_keys.lock();
-        core.set_most(self.max_result());
-        core.set_cached(limits::CACHED_STATEMENTS + self.statements.load(Ordering::Relaxed));
+        core.settings.defers_prepare = self.defers_prepare.load(Ordering::Relaxed);
+        core.settings.foreign_keys.mode = *self.foreign_keys.lock();
+        core.settings.max_result = self.max_result();
+        core.settings.cached_statements = limits::CACHED_STATEMENTS + self.statements.load(Ordering::Relaxed);
         let done = body(&mut core, deadline);
         self.leave(&mut core);
         done
@@ -508,72 +553,42 @@ impl SharedSession {
         }
     }
 
-    /// Starts a query by calling `start`, and lends the session's connection to the caller, who reads the remaining rows from it.
-    /// Returns None if all rows have already arrived. Other calls on the session fail until the caller gives the connection back.
-    /// `rows` is the id of the `ResultRows` that borrows the connection.
-    pub(super) fn lend(
-        &self,
-        rows: u64,
-        start: impl FnOnce(&mut Session, Instant) -> Result<Option<Conn>>,
-    ) -> Result<Option<Conn>> {
-        self.call(|core, deadline| {
-            let conn = start(core, deadline)?;
-            self.streaming
-                .store(if conn.is_some() { rows } else { 0 }, Ordering::Release);
-            Ok(conn)
-        })
+    /// Call it inside `call`, after a query whose further rows are to be received by the `ResultRows` with the id `rows`.
+    pub(super) fn begin_streaming(&self, rows: u64, feed: &Arc<Feed>) {
+        *self.feed.lock() = Some(Arc::clone(feed));
+        self.streaming.store(rows, Ordering::Release);
     }
 
-    /// Gives `conn` back to the session after the query result that borrowed the connection has received all its rows.
-    pub(super) fn rows_ended(&self, conn: Conn) {
-        self.take_back(|core| core.give_back(conn));
-    }
-
-    /// Takes the connection back from a result that failed or was abandoned. Returns the error to report to the caller.
-    pub(crate) fn rows_failed(&self, conn: Conn, statement: &Statement<'_>, failed: Failed) -> Error {
-        let deadline = self.deadline();
-        self.take_back(|core| {
-            core.give_back(conn);
-            core.rows_failed(statement, failed, deadline)
-        })
-    }
-
-    pub(super) fn note_part(&self, part: &Part) {
-        self.core.lock().note_part(part);
-    }
-
-    /// Like `rows_failed`, but lends a new connection with the rest of the rows if the transaction could be replayed.
-    pub(super) fn resume_rows(
-        &self,
-        conn: Conn,
-        statement: &Statement<'_>,
-        failed: Failed,
-        replays: &mut u32,
-        deadline: Instant,
-    ) -> Result<Conn> {
+    /// Receives the next part of that result. The session is free again after the last part or an error.
+    pub(super) fn next_rows(&self, statement: &Statement<'_>, part: &mut Part, deadline: Instant) -> Result<()> {
         let mut core = self.core.lock();
-        core.give_back(conn);
-        core.resume_rows(statement, failed, replays, deadline).inspect_err(|_| {
-            self.streaming.store(0, Ordering::Release);
-            self.leave(&mut core);
-        })
+        let received = core.next_rows(statement, part, deadline);
+        if received.is_err() || part.is_last() {
+            self.end_streaming(&mut core);
+        }
+        received
+    }
+
+    /// Ends that result because of `failed`. Returns the error to report to the caller.
+    pub(super) fn abort_rows(&self, statement: &Statement<'_>, failed: Failed) -> Error {
+        let mut core = self.core.lock();
+        let error = core.abort_rows(statement, failed);
+        self.end_streaming(&mut core);
+        error
     }
 
     /// Closes the connection of a query that was abandoned with too many unread rows to drain.
-    pub(super) fn rows_dropped(&self, conn: Conn) {
-        self.take_back(|core| {
-            drop(conn);
-            core.drop_rows();
-        });
+    pub(super) fn drop_rows(&self) {
+        let mut core = self.core.lock();
+        core.drop_rows();
+        self.end_streaming(&mut core);
     }
 
-    fn take_back<T>(&self, body: impl FnOnce(&mut Session) -> T) -> T {
-        // Nobody has it for long: who comes now is sent away, because of `streaming`.
-        let mut core = self.core.lock();
-        let done = body(&mut core);
+    fn end_streaming(&self, core: &mut Session) {
+        let mut feed = self.feed.lock();
+        *feed = None;
         self.streaming.store(0, Ordering::Release);
-        self.leave(&mut core);
-        done
+        self.leave(core);
     }
 
     /// Returns true while an unfinished result holds the connection.
@@ -584,12 +599,7 @@ impl SharedSession {
     /// Interrupts the thread that is waiting for more rows of the query result with the id `rows`. Does nothing if all rows have
     /// arrived.
     pub(super) fn interrupt_rows(&self, rows: u64) {
-        if self.streaming.load(Ordering::Acquire) != rows {
-            return;
-        }
-        // With the lock they cannot end meanwhile, and the next call is not hit in their place. Who has it for longer is their
-        // reader, which asks what became of the transaction.
-        let _core = self.core.try_lock_for(ROWS_LOOK);
+        let _feed = self.feed.lock();
         if self.streaming.load(Ordering::Acquire) == rows {
             self.wake.interrupt();
         }
@@ -631,7 +641,6 @@ impl SharedSession {
     }
 
     fn check_free(&self) -> Result<()> {
-        self.check_open()?;
         if self.is_streaming() {
             return Err(Error::misuse(format!(
                 "the session on {:?} is still sending rows: read them to their end or close them first, or use another \

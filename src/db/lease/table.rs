@@ -55,7 +55,7 @@ impl Table {
             DATABASE.to_owned(),
             Arc::clone(wake),
         );
-        session.set_busy(limits::SESSION_BUSY);
+        session.settings.set_busy(limits::SESSION_BUSY);
         Self(session)
     }
 

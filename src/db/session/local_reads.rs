@@ -1,25 +1,23 @@
 //! Answers reads from this node's replica of a database (its *local copy*) instead of sending them to the leader.
 
-use std::cell::Cell;
 use std::env;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use super::call::Call;
+use super::connection::{Connection, Role};
+use super::failure::Failed;
+use super::{Attempt, Changes, Place, Session};
 use crate::client::{BootClock, ReadIndex};
-use crate::db::session::failure::{self, Failed, code};
-use crate::db::session::{Attempt, Changes, Session};
-use crate::db::sql::{Statement, statements};
+use crate::db::sql::{Kind as Sql, Statement};
 use crate::error::{Error, Kind, Result};
 use crate::freshness::{self, BootTime, LatestBootTime, OwnCopy, SharedProofs};
 use crate::log;
 use crate::metrics::Count;
-use crate::wire::{Params, Request, Response};
+use crate::wire::{Request, Response};
 
 const VARIABLE: &str = "DQLITEPY_READ_MODE";
-
-/// The maximum number of attempts at a local read. An attempt can fail because applying a transaction locks the WAL index.
-const TRIES: usize = 5;
 
 /// Selects whether reads are answered by the leader or by this node's replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,6 +68,10 @@ impl Reads {
         (mode, setting & LOCAL_ONLY != 0)
     }
 
+    pub(super) fn mode(&self) -> ReadMode {
+        self.get().0
+    }
+
     /// Creates the state with the mode in DQLITEPY_READ_MODE: `leader` (the default), `linearizable` or `bounded:MS`.
     pub(crate) fn of_environment() -> Result<Self> {
         let reads = Self::default();
@@ -81,7 +83,7 @@ impl Reads {
 
     /// Returns the metric that counts local reads in this mode.
     pub(crate) fn count(&self) -> Count {
-        match self.get().0 {
+        match self.mode() {
             ReadMode::Bounded(_) => Count::BoundedReads,
             ReadMode::Leader | ReadMode::Linearizable => Count::LinearizableReads,
         }
@@ -120,298 +122,178 @@ impl ReadMode {
     }
 }
 
-/// A connection to this node's replica of a database.
-pub(crate) struct LocalCopy {
+/// A session's way to this host's replica of its database.
+pub(super) struct LocalCopy {
+    pub(super) connection: Connection,
+    /// Whether a node has been found on this host.
+    has_node: bool,
     /// None if the node is shared, or another process runs it.
     index: Option<Arc<ReadIndex>>,
-    session: Session,
-}
-
-/// The outcome of trying a read on this node's replica.
-pub(super) enum Answer<T> {
-    /// The replica has answered the read, with this result.
-    Local(Result<T>),
-    /// The replica cannot answer, so the read must be sent to the leader.
-    Redirected,
-    /// The replica was not tried, because the read mode or the statement requires the leader.
-    Leader,
-}
-
-impl Session {
-    /// Runs a read on this node's replica, if the read mode allows it and the replica is fresh enough. `attempt` sets the flag
-    /// `taken` once it has delivered rows to the caller; the read must not be retried after that.
-    pub(super) fn read_locally<T>(
-        &mut self,
-        statement: &Statement<'_>,
-        deadline: Instant,
-        taken: &Cell<bool>,
-        attempt: &mut impl FnMut(&mut Self) -> Attempt<T>,
-    ) -> Answer<T> {
-        let reads = Arc::clone(self.reads());
-        let (mode, local_only) = reads.get();
-        let Some(mut copy) = self.take_copy_for(statement) else {
-            return Answer::Leader;
-        };
-        let answer = copy.read(mode, &reads, statement, deadline, taken, attempt);
-        let has_found_leader = answer.is_err() && copy.index.is_none() && copy.leads();
-        self.keep_copy(copy);
-        match answer {
-            Ok(done) => Answer::Local(done),
-            Err(_) if has_found_leader => Answer::Leader,
-            Err(reason) if local_only => Answer::Local(Err(reason)),
-            Err(_) => Answer::Redirected,
-        }
-    }
-
-    /// Takes the local copy if it is a follower's and may run `statement`.
-    fn take_copy_for(&mut self, statement: &Statement<'_>) -> Option<Box<LocalCopy>> {
-        // What belongs to the session's own connection is not in the copy.
-        if self.reads().get().0 == ReadMode::Leader || !statement.spare || self.in_transaction() || self.is_tainted() {
-            return None;
-        }
-        let copy = self.take_copy()?;
-        if copy.leads() {
-            self.keep_copy(copy);
-            return None;
-        }
-        Some(copy)
-    }
-
-    /// Prepares a statement on the local copy, however old that is. Only a failure needs the newest schema: after a success the
-    /// query waits for it.
-    pub(super) fn try_stale_copy<T>(
-        &mut self,
-        statement: &Statement<'_>,
-        deadline: Instant,
-        attempt: &mut impl FnMut(&mut Self) -> Attempt<T>,
-    ) -> Option<T> {
-        let mut copy = self.take_copy_for(statement)?;
-        let prepared = copy.attempt(statement, deadline, attempt).ok();
-        self.keep_copy(copy);
-        prepared
-    }
-
-    /// Calls `attempt` to read from the local node, unless the read mode requires the leader. Returns true on success. The node may
-    /// be stale, so `attempt` must name the database version that it wants to read.
-    pub(crate) fn try_own_copy(
-        &mut self,
-        statement: &Statement<'_>,
-        deadline: Instant,
-        attempt: &mut impl FnMut(&mut Self) -> Attempt<()>,
-    ) -> bool {
-        let wants_copy = self.reads().get().0 != ReadMode::Leader;
-        let Some(mut copy) = wants_copy.then(|| self.take_copy()).flatten() else {
-            return false;
-        };
-        let has_read = match copy.leads() {
-            true if self.in_transaction() => false,
-            // If this fails, the node may have lost its leadership. It still has the version, which its successor may lack.
-            true if self.conn.is_some() && self.attempt_once(statement, deadline, attempt).is_ok() => true,
-            _ => match copy.attempt(statement, deadline, attempt) {
-                // The version may have come from the leader, and be newer than the copy.
-                Err(Failed::Refused(_)) => {
-                    copy.reach(ReadMode::Linearizable, self.reads(), statement, deadline)
-                        .is_ok()
-                        && copy.attempt(statement, deadline, attempt).is_ok()
-                }
-                read => read.is_ok(),
-            },
-        };
-        self.keep_copy(copy);
-        has_read
-    }
-}
-
-/// The SQL that begins a read transaction. The SELECT makes SQLite take its snapshot now rather than at the first read. The two
-/// statements are sent separately for speed: the node in this process can run a request on the caller's thread only if the
-/// request holds a single statement.
-const BEGIN_SNAPSHOT: &str = "BEGIN; SELECT 1 FROM sqlite_schema LIMIT 1";
-
-/// SQLite's code for a write where only reads are allowed.
-pub(super) const READ_ONLY: i32 = 8;
-/// SQLite's code for an interrupted statement.
-const INTERRUPT: i32 = 9;
-
-impl Session {
-    /// Begins a read-only transaction. It runs on this node's replica if the read mode allows that and the replica is fresh
-    /// enough.
-    pub(super) fn begin_read_only(&mut self, deadline: Instant) -> Result<Changes> {
-        let mut both = statements(BEGIN_SNAPSHOT);
-        let (Some(begin), Some(read)) = (both.next(), both.next()) else {
-            return Err(Error::internal("BEGIN is no statement"));
-        };
-        let reads = Arc::clone(self.reads());
-        let (mode, local_only) = reads.get();
-        let is_free = mode != ReadMode::Leader && !self.in_transaction() && !self.is_tainted();
-        let copy = if is_free { self.take_copy() } else { None };
-        if let Some(mut copy) = copy {
-            let begin_on = |copy: &mut LocalCopy| {
-                copy.reach(mode, &reads, &read, deadline)?;
-                let own = &mut copy.session;
-                let proven = own.replay.connections;
-                own.attempts(&begin, deadline, |own| own.exec_sql(&begin, deadline))?;
-                // A restarted node may have applied less. A second `reach` could reconnect, and lose the transaction unnoticed.
-                if copy.index.is_none() && own.replay.connections != proven {
-                    own.take_back(deadline);
-                    return Err(freshness::behind("it has restarted"));
-                }
-                own.attempts(&read, deadline, |own| own.exec_prepared(&read, Params::NONE, deadline))
-                    .inspect_err(|_| own.take_back(deadline))
-            };
-            let was_connected = copy.session.conn.is_some();
-            let begun = (!copy.leads()).then(|| match begin_on(&mut copy) {
-                // The node may have led, and closed this connection's database.
-                Err(error) if was_connected && error.kind() == Kind::NoLeader => begin_on(&mut copy),
-                begun => begun,
-            });
-            self.keep_copy(copy);
-            match begun {
-                Some(Err(error)) if !local_only => {
-                    log::info(format_args!("a read transaction begins at the leader: {error}"));
-                }
-                Some(begun) => return begun,
-                None => {}
-            }
-        }
-        let begun = self.exec(&begin, deadline)?;
-        self.read_only = true;
-        Ok(begun)
-    }
-
-    /// Refuses a write inside a read-only transaction.
-    pub(super) fn check_read_only(&mut self, statement: &Statement<'_>) -> Result<()> {
-        self.read_only &= self.is_inside();
-        if (self.read_only || self.reads_snapshot()) && !statement.only_reads() {
-            return Err(Error::sql(
-                READ_ONLY,
-                "the transaction was begun as READ ONLY, and allows SELECT only: end it first",
-            ));
-        }
-        Ok(())
-    }
 }
 
 impl LocalCopy {
-    /// Returns a connection to this node's replica of the session's database, or None if there is no local node.
-    pub(crate) fn of(session: &Session) -> Option<Self> {
-        let index = session.connector().read_index();
-        (index.is_some() || session.connector().host_node().is_some()).then(|| Self {
-            index,
-            session: session.on_copy(),
-        })
-    }
-
-    fn leads(&self) -> bool {
-        match &self.index {
-            Some(index) => index.leads(),
-            None => self.session.connector().host_node_leads(),
+    pub(super) fn new() -> Self {
+        Self {
+            connection: Connection::new(Role::Copy),
+            has_node: false,
+            index: None,
         }
     }
 
-    /// Runs a request that may be repeated. Connects again if the node has closed the connection since the last one.
-    fn attempt<T>(
-        &mut self,
-        statement: &Statement<'_>,
-        deadline: Instant,
-        attempt: &mut impl FnMut(&mut Session) -> Attempt<T>,
-    ) -> Attempt<T> {
-        let was_connected = self.session.conn.is_some();
-        match self.session.attempt_once(statement, deadline, attempt) {
-            Err(Failed::NotRun(error) | Failed::Ended(error)) if error.kind() == Kind::Timeout => {
-                self.note_silence();
-                Err(Failed::NotRun(error))
-            }
-            Err(Failed::NotRun(_) | Failed::Ended(_)) if was_connected => self.attempt(statement, deadline, attempt),
-            done => done,
-        }
-    }
-
-    fn note_silence(&self) {
-        if let Some(node) = self.session.connector().host_node() {
-            node.note_silence();
-        }
-    }
-
-    pub(crate) fn in_transaction(&self) -> bool {
-        self.session.in_transaction()
-    }
-
-    pub(crate) fn session(&mut self) -> &mut Session {
-        &mut self.session
-    }
-
-    /// Waits until the replica is fresh enough for the read mode `mode`. Fails if it does not catch up in time.
-    fn reach(&mut self, mode: ReadMode, reads: &Reads, statement: &Statement<'_>, deadline: Instant) -> Result<()> {
-        let max_age = match mode {
-            ReadMode::Bounded(age) => Some(age),
-            ReadMode::Leader | ReadMode::Linearizable => None,
-        };
-        let mut reader = Reader {
-            copy: self,
-            statement,
-            deadline,
-        };
-        freshness::prove(&mut reader, max_age, &reads.leader_at).map(drop)
-    }
-
-    /// Runs a read on this node's replica. Returns `Err` if the replica cannot answer, so that the caller may try the leader.
-    /// Otherwise returns `Ok` with the statement's final result, which may be an error.
-    fn read<T>(
-        &mut self,
-        mode: ReadMode,
-        reads: &Reads,
-        statement: &Statement<'_>,
-        deadline: Instant,
-        taken: &Cell<bool>,
-        attempt: &mut impl FnMut(&mut Session) -> Attempt<T>,
-    ) -> Result<Result<T>> {
-        self.reach(mode, reads, statement, deadline)?;
-        let mut tries = 1..TRIES;
-        loop {
-            let was_connected = self.session.conn.is_some();
-            return match self.session.attempt_once(statement, deadline, attempt) {
-                Ok(done) => Ok(Ok(done)),
-                Err(Failed::NotRun(error) | Failed::Ended(error))
-                    if self.index.is_none() && (taken.get() || Instant::now() >= deadline) =>
-                {
-                    Ok(Err(error))
-                }
-                Err(Failed::NotRun(error) | Failed::Ended(error)) if self.index.is_none() => {
-                    if error.kind() == Kind::Timeout {
-                        self.note_silence();
-                    } else if tries.next().is_some() {
-                        // The next connection may lead to a restarted node, which has applied less.
-                        self.reach(mode, reads, statement, deadline)?;
-                        continue;
-                    }
-                    Err(not_answered(&error))
-                }
-                Err(Failed::Woken { unknown }) => Ok(Err(self.session.woken(unknown))),
-                Err(Failed::Refused(error) | Failed::Ended(error)) if taken.get() => Ok(Err(error)),
-                Err(Failed::Refused(error)) if is_passing(&error) && tries.next().is_some() => continue,
-                // An operator has stopped it, so it must not run again on the leader.
-                Err(Failed::Refused(error)) if error.sqlite_code() == INTERRUPT => Ok(Err(error)),
-                // The schema may be another one by now.
-                Err(Failed::Refused(error)) => Err(error),
-                Err(Failed::Misreported) => Err(failure::misreported()),
-                // The node has ended the read: a snapshot has come, or the read has lasted too long.
-                Err(Failed::Ended(error)) if error.kind() == Kind::Retry => Err(not_answered(&error)),
-                // A node closes the databases of all its connections when it stops leading.
-                Err(Failed::NotRun(_)) if was_connected && !taken.get() && tries.next().is_some() => {
-                    self.reach(mode, reads, statement, deadline)?;
-                    continue;
-                }
-                Err(Failed::NotRun(error)) => Err(not_answered(&error)),
-                Err(Failed::Ended(error) | Failed::Undecided { error, .. }) => Ok(Err(error)),
-            };
-        }
+    pub(super) fn is_hosted(&self) -> bool {
+        self.index.is_none()
     }
 }
 
-/// A statement that waits for a proof that the local copy is fresh.
+/// Returns the place at which a call is tried first.
+#[inline]
+pub(super) fn place_for(session: &mut Session, statement: &Statement<'_>, call: &Call<'_>) -> Place {
+    let is_local = match session.copy.connection.in_transaction() {
+        true => !call.only_compiles(),
+        false => {
+            (statement.spare || matches!(statement.kind, Sql::BeginReadOnly))
+                && !matches!(call, Call::Describe(_))
+                && !session.in_transaction()
+                && may_use_copy(session)
+                && !leads(session)
+        }
+    };
+    if is_local { Place::Copy } else { Place::Leader }
+}
+
+/// Only the leader has the session's temporary objects, and can tell what became of its previous write.
+fn may_use_copy(session: &mut Session) -> bool {
+    if session.reads.mode() == ReadMode::Leader || session.state.has_objects() || session.has_undecided_write() {
+        return false;
+    }
+    if !session.copy.has_node {
+        session.copy.index = session.connector().read_index();
+        session.copy.has_node = session.copy.index.is_some() || session.connector().host_node().is_some();
+    }
+    session.copy.has_node
+}
+
+fn leads(session: &Session) -> bool {
+    match &session.copy.index {
+        Some(index) => index.leads(),
+        None => session.connector().host_node_leads(),
+    }
+}
+
+pub(super) fn connect(session: &mut Session, deadline: Instant) -> Result<()> {
+    let connection = &mut session.copy.connection;
+    if connection.is_open() || connection.is_inside() {
+        return Ok(());
+    }
+    connection.open(&session.target, session.settings.restriction, Duration::ZERO, deadline)
+}
+
+/// Closes the copy's connection if `failed` has ended it.
+pub(super) fn note_failure(session: &mut Session, failed: &Failed) {
+    if failed.ends_connection() {
+        session.copy.connection.close();
+    }
+    if let Some(node) = session.connector().host_node().filter(|_| is_timeout(failed)) {
+        node.note_silence();
+    }
+}
+
+fn is_timeout(failed: &Failed) -> bool {
+    matches!(failed, Failed::NotRun(error) | Failed::Ended(error) if error.kind() == Kind::Timeout)
+}
+
+/// Moves a call that the copy cannot answer to the leader. Fails if the caller wants only local answers.
+pub(super) fn redirect(
+    session: &mut Session,
+    statement: &Statement<'_>,
+    call: &Call<'_>,
+    failed: Failed,
+) -> Result<()> {
+    note_failure(session, &failed);
+    let error = match failed.ends_connection() {
+        true => not_answered(&failed.into_error()),
+        false => failed.into_error(),
+    };
+    let (_, local_only) = session.reads.get();
+    match statement.kind {
+        // The attempt has shown that the host's node is the leader.
+        _ if session.copy.is_hosted() && leads(session) => {}
+        _ if local_only => return Err(error),
+        Sql::BeginReadOnly => log::info(format_args!("a read transaction begins at the leader: {error}")),
+        _ => session
+            .metrics()
+            .add(Count::RedirectedReads, (!call.only_compiles()).into()),
+    }
+    session.place = Place::Leader;
+    Ok(())
+}
+
+/// Sends a call to the copy, however old that is. Connects again if the node has closed the connection since the last one.
+pub(super) fn try_stale(
+    session: &mut Session,
+    statement: &Statement<'_>,
+    call: &mut Call<'_>,
+    deadline: Instant,
+) -> Attempt<Changes> {
+    let was_open = session.copy.connection.is_open();
+    session.place = Place::Copy;
+    match session
+        .send_to_copy(statement, call, deadline)
+        .inspect_err(|failed| note_failure(session, failed))
+    {
+        Err(failed @ (Failed::NotRun(_) | Failed::Ended(_))) if was_open && !is_timeout(&failed) => {
+            try_stale(session, statement, call, deadline)
+        }
+        done => done,
+    }
+}
+
+/// Reads from the local node, unless the read mode requires the leader. Returns true on success. The node may be stale, so `call`
+/// must name the database version that it wants to read.
+pub(in crate::db) fn try_version(
+    session: &mut Session,
+    statement: &Statement<'_>,
+    call: &mut Call<'_>,
+    deadline: Instant,
+) -> bool {
+    if !may_use_copy(session) {
+        return false;
+    }
+    if leads(session) {
+        if session.in_transaction() {
+            return false;
+        }
+        session.place = Place::Leader;
+        // If this fails, the node may have lost its leadership. It still has the version, which its successor may lack.
+        match session.send_to_leader(statement, call, deadline) {
+            Ok(_) => return true,
+            Err(failed) if failed.ends_connection() => drop(session.leader.close()),
+            Err(_) => {}
+        }
+    }
+    match try_stale(session, statement, call, deadline) {
+        // The version may have come from the leader, and be newer than the copy.
+        Err(Failed::Refused(_)) => {
+            await_fresh(session, ReadMode::Linearizable, deadline).is_ok()
+                && try_stale(session, statement, call, deadline).is_ok()
+        }
+        read => read.is_ok(),
+    }
+}
+
+/// Waits until the copy is fresh enough for `mode`. A new connection needs that again, because a restarted node has applied less.
+pub(super) fn await_fresh(session: &mut Session, mode: ReadMode, deadline: Instant) -> Result<()> {
+    let max_age = match mode {
+        ReadMode::Bounded(age) => Some(age),
+        ReadMode::Leader | ReadMode::Linearizable => None,
+    };
+    let reads = Arc::clone(&session.reads);
+    freshness::prove(&mut Reader { session, deadline }, max_age, &reads.leader_at).map(drop)
+}
+
+/// A session that waits for a proof that its local copy is fresh.
 struct Reader<'a> {
-    copy: &'a mut LocalCopy,
-    statement: &'a Statement<'a>,
+    session: &'a mut Session,
     deadline: Instant,
 }
 
@@ -421,51 +303,43 @@ impl OwnCopy for Reader<'_> {
     }
 
     fn shared_proofs(&self) -> Option<&SharedProofs> {
-        self.copy.index.as_deref().map(ReadIndex::proofs)
+        self.session.copy.index.as_deref().map(ReadIndex::proofs)
     }
 
     fn is_current(&self, age: Option<Duration>) -> bool {
-        self.copy.session.conn.as_ref().is_some_and(|conn| conn.is_current(age))
+        self.session.copy.connection.is_current(age)
     }
 
     fn confirms(&mut self, request: &Request<'_>) -> bool {
-        let deadline = self.deadline;
-        let mut ask = |session: &mut Session| match session.conn()?.call(request, deadline) {
-            Ok(Response::Index { index }) if index > 0 => {
-                session.conn()?.note_applied(index);
-                Ok(true)
+        let (deadline, mut is_confirmed) = (self.deadline, false);
+        let mut ask = |session: &mut Session| {
+            if let Response::Index { index: index @ 1.. } = session.copy.connection.ask(request, deadline)? {
+                session.copy.connection.conn()?.note_applied(index);
+                is_confirmed = true;
             }
-            Ok(_) => Ok(false),
-            Err(broken) => Err(failure::not_run(&broken)),
+            Ok(())
         };
-        self.copy.attempt(self.statement, deadline, &mut ask).unwrap_or(false)
+        try_stale(self.session, &Statement::READ, &mut Call::Requests(&mut ask), deadline).is_ok() && is_confirmed
     }
 
     fn connect(&mut self) -> Result<()> {
-        self.copy
-            .session
-            .connect(self.deadline)
-            .map_err(|error| not_answered(&error))
+        connect(self.session, self.deadline).map_err(|error| not_answered(&error))
     }
 
     fn keep_fresh(&self, max_age: Option<Duration>) {
-        self.copy.index.iter().for_each(|index| index.keep_fresh(max_age));
+        self.session
+            .copy
+            .index
+            .iter()
+            .for_each(|index| index.keep_fresh(max_age));
     }
 
     fn catch_up(&mut self, since: BootTime) -> Result<()> {
-        let index = self
-            .copy
-            .index
-            .as_ref()
-            .ok_or_else(|| freshness::behind("another process runs it"))?;
-        index.catch_up(since, self.deadline)
+        match &self.session.copy.index {
+            Some(index) => index.catch_up(since, self.deadline),
+            None => Err(freshness::behind("another process runs it")),
+        }
     }
-}
-
-/// Returns true if the error is temporary, so that a retry may succeed.
-fn is_passing(error: &Error) -> bool {
-    let primary = u64::from(error.sqlite_code().unsigned_abs() & 0xff);
-    matches!(primary, code::BUSY | code::IO_ERROR)
 }
 
 fn not_answered(error: &Error) -> Error {

@@ -2,13 +2,10 @@
 
 use std::time::Instant;
 
-use super::failure;
+use super::connection::Connection;
 use crate::client::Connector;
-use crate::error::{Error, Kind, Result};
+use crate::error::{Detail, Error, Kind, Result};
 use crate::limits;
-
-/// The words by which the reason for a lost transaction shows this refusal.
-pub(super) const NOT_SENT_AGAIN: &str = "so it was not sent to a third";
 
 struct Leader {
     address: String,
@@ -34,26 +31,25 @@ pub(super) struct LostLeaders {
 }
 
 impl LostLeaders {
-    /// Records a failed attempt that will be retried. `term` is None if the leader does not report its term.
-    pub(super) fn note(&mut self, error: &Error, address: &str, term: Option<u64>, was_abandoned: bool) {
-        self.silent = (!failure::is_answer(error)).then(|| Leader {
-            address: address.to_owned(),
-            term,
-            was_abandoned,
-        });
+    /// Records a failed attempt that will be retried, after its connection was closed. See `Failed::is_silence`.
+    pub(super) fn note(&mut self, is_silence: bool, closed: &Connection) {
+        if is_silence {
+            self.silent = Some(Leader {
+                address: closed.address.clone(),
+                term: closed.term(),
+                was_abandoned: closed.was_abandoned,
+            });
+        }
     }
 
-    /// Fails if two leaders have already been lost while running this statement, because it may be crashing them. `address` and
-    /// `term` identify the current leader.
+    /// Fails if two leaders have been lost while running this statement. `next` is the connection for the next attempt.
     #[inline]
-    pub(super) fn check(
-        &mut self,
-        address: &str,
-        term: Option<u64>,
-        connector: &Connector,
-        deadline: Instant,
-    ) -> Result<()> {
-        let Some(lost) = self.silent.take().filter(|it| it.address != address || it.term != term) else {
+    pub(super) fn check(&mut self, next: &Connection, connector: &Connector, deadline: Instant) -> Result<()> {
+        let Some(lost) = self
+            .silent
+            .take()
+            .filter(|it| it.address != next.address || it.term != next.term())
+        else {
             return Ok(());
         };
         // Nobody is asked after the first loss, because a vanished host would delay every failover.
@@ -68,9 +64,9 @@ impl LostLeaders {
         Err(Error::new(
             Kind::Retry,
             format!(
-                "two leaders, at {first} and at {lost}, failed while they ran this statement, {NOT_SENT_AGAIN}. It \
-                 may be the cause, for example by its memory: read their logs before you repeat it; nothing was changed"
+                "two leaders, at {first} and at {lost}, failed while they ran this statement, so it was not sent to a third. \
+                 It may be the cause, for example by its memory: read their logs before you repeat it; nothing was changed"
             ),
-        ))
+        ).with_detail(Detail::Stopped))
     }
 }

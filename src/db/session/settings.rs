@@ -1,24 +1,54 @@
-//! Sends a session's settings, and emulates the PRAGMAs that the dqlite server refuses, such as journal_mode and busy_timeout.
+//! Holds a session's settings, and emulates the PRAGMAs that the dqlite server refuses, such as journal_mode and busy_timeout.
 //!
 //! Each one is replaced by a statement that returns the effective value, so the emulation works with leaders of any release.
 
 use std::borrow::Cow;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dqlitepy_common::sql::ANNOUNCED_WRITE;
 
-use crate::db::session::failure::{not_run, refused};
-use crate::db::session::{Attempt, Session};
+use super::foreign_keys::ForeignKeys;
 use crate::db::sql::{Setting, Statement, Variant};
-use crate::wire::{Params, Request, Response, Value};
+use crate::limits;
+use crate::statements::restriction::Restriction;
 
-/// What a connection has to be told before its first statement.
-#[derive(Default, PartialEq, Eq)]
-pub(crate) struct Features {
-    /// Rows come with the descriptions of their columns.
-    pub(super) column_info: bool,
-    /// The handle of a lease, and the fence that must hold for each commit.
-    pub(in crate::db) fence: Option<(u64, String)>,
+/// The handle of a lease, and the fence that must hold for each commit.
+pub(super) type Fence = (u64, String);
+
+/// What the caller has chosen. It outlasts the connections, which `Connection::apply` keeps up to date.
+pub(in crate::db) struct Settings {
+    pub(in crate::db) busy: Busy,
+    /// The value of `busy` that `set_busy` has chosen. A reset restores it after PRAGMA busy_timeout.
+    pub(super) chosen_busy: Duration,
+    /// Whether rows come with the descriptions of their columns.
+    pub(in crate::db) column_info: bool,
+    pub(in crate::db) fence: Option<Fence>,
+    pub(in crate::db) restriction: Restriction,
+    pub(in crate::db) foreign_keys: ForeignKeys,
+    /// The maximum result size of one statement, in bytes.
+    pub(in crate::db) max_result: u64,
+    pub(in crate::db) cached_statements: usize,
+    /// Whether preparing a read may leave its errors to the query.
+    pub(in crate::db) defers_prepare: bool,
+    /// The value of `PRAGMA wal_autocheckpoint`. It is only shown, because there is no WAL.
+    pub(super) autocheckpoint: i32,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            busy: Busy::Retries(Duration::ZERO),
+            chosen_busy: Duration::ZERO,
+            column_info: false,
+            fence: None,
+            restriction: Restriction::Unrestricted,
+            foreign_keys: ForeignKeys::default(),
+            max_result: u64::MAX,
+            cached_statements: limits::CACHED_STATEMENTS,
+            defers_prepare: false,
+            autocheckpoint: 0,
+        }
+    }
 }
 
 /// The session's busy timeout: how long a statement waits while another session's transaction locks the database.
@@ -45,112 +75,64 @@ impl Busy {
         }
     }
 
+    /// Returns the timeout that the leader has to be told.
+    pub(super) fn limit(self) -> Option<Duration> {
+        matches!(self, Self::Limit(_)).then(|| self.time())
+    }
+
     fn time(self) -> Duration {
         let (Self::Retries(time) | Self::OfNode(time) | Self::Limit(time)) = self;
         time
     }
 }
 
-impl Session {
-    /// Returns the SQL to send to the leader: the statement's own text, an announced write, or an emulated PRAGMA's replacement.
-    pub(super) fn text_for_leader<'a>(&self, statement: &Statement<'a>) -> Cow<'a, str> {
-        match statement.setting() {
-            None if statement.variant == Variant::AnnouncedWrite => [ANNOUNCED_WRITE, statement.text].concat().into(),
-            None => statement.text.into(),
+impl Settings {
+    /// Sets how long a statement outside a transaction is retried while the database is locked.
+    pub(in crate::db) fn set_busy(&mut self, busy: Duration) {
+        (self.busy, self.chosen_busy) = (Busy::Retries(busy), busy);
+    }
+
+    /// Returns the SQL to send in place of an announced write or an emulated PRAGMA.
+    #[inline]
+    pub(super) fn replacement(
+        &self,
+        statement: &Statement<'_>,
+        data_version_offset: impl FnOnce() -> u64,
+    ) -> Option<Cow<'static, str>> {
+        if statement.variant == Variant::AnnouncedWrite {
+            return Some([ANNOUNCED_WRITE, statement.text].concat().into());
+        }
+        Some(match statement.setting()? {
             // SQLite, too, returns the mode that stays if it cannot change it.
-            Some(Setting::SetJournalMode) => "SELECT 'wal' AS journal_mode".into(),
+            Setting::SetJournalMode => "SELECT 'wal' AS journal_mode".into(),
             // FULL: a commit returns when a majority has it on its disks.
-            Some(Setting::GetSynchronous) => "SELECT 2 AS synchronous".into(),
-            Some(Setting::GetReadUncommitted) => "SELECT 0 AS read_uncommitted".into(),
+            Setting::GetSynchronous => "SELECT 2 AS synchronous".into(),
+            Setting::GetReadUncommitted => "SELECT 0 AS read_uncommitted".into(),
             // SQLite's answer for a database without a WAL.
-            Some(Setting::Checkpoint) => "SELECT 0 AS busy, -1 AS log, -1 AS checkpointed".into(),
-            Some(Setting::Autocheckpoint(pages)) => {
-                let pages = pages.unwrap_or(self.state.autocheckpoint);
+            Setting::Checkpoint => "SELECT 0 AS busy, -1 AS log, -1 AS checkpointed".into(),
+            Setting::Autocheckpoint(pages) => {
+                let pages = pages.unwrap_or(self.autocheckpoint);
                 format!("SELECT {pages} AS wal_autocheckpoint").into()
             }
             // SQLite ignores a PRAGMA that it does not know, and returns no rows.
-            Some(Setting::Nothing) => "PRAGMA dqlitepy_nothing".into(),
-            // Each connection counts from the same value, which would hide the commits between two connections.
-            Some(Setting::GetDataVersion) => {
-                const VERSIONS_PER_CONNECTION: u64 = 1_000_000_000;
-                let reconnects = self.replay.connections.saturating_sub(1);
-                let skipped = reconnects.saturating_mul(VERSIONS_PER_CONNECTION);
-                match skipped.saturating_add(self.state.first_data_version) {
-                    0 => statement.text.into(),
-                    first => format!("SELECT data_version + {first} AS data_version FROM pragma_data_version").into(),
-                }
-            }
-            Some(Setting::BusyTimeout(time)) => {
+            Setting::Nothing => "PRAGMA dqlitepy_nothing".into(),
+            Setting::GetDataVersion => match data_version_offset() {
+                0 => return None,
+                first => format!("SELECT data_version + {first} AS data_version FROM pragma_data_version").into(),
+            },
+            Setting::BusyTimeout(time) => {
                 format!("SELECT {} AS timeout", time.unwrap_or(self.busy.time()).as_millis()).into()
             }
-        }
+        })
     }
 
-    /// Stores the value that a successful emulated PRAGMA has set. It persists across reconnects.
-    pub(super) fn note_setting(&mut self, statement: &Statement<'_>) {
+    /// Stores the value that a successful PRAGMA has set.
+    pub(super) fn note(&mut self, statement: &Statement<'_>, in_transaction: bool) {
+        self.foreign_keys.note(statement, in_transaction);
         match statement.setting() {
             Some(Setting::BusyTimeout(Some(time))) => self.busy = Busy::Limit(time),
-            Some(Setting::Autocheckpoint(Some(pages))) => self.state.autocheckpoint = pages,
+            Some(Setting::Autocheckpoint(Some(pages))) => self.autocheckpoint = pages,
             _ => {}
-        }
-    }
-
-    /// Sends the busy timeout to the leader if it has changed, using `PRAGMA dqlitepy_busy_timeout`
-    /// (src/statements/authorizer.rs). A leader that does not know this PRAGMA ignores it.
-    pub(super) fn send_busy_limit(&mut self, statement: &Statement<'_>, deadline: Instant) -> Attempt<()> {
-        let limit = match self.busy {
-            Busy::Limit(time) => Some(time),
-            Busy::Retries(_) | Busy::OfNode(_) => None,
-        };
-        if limit == self.sent_busy_limit {
-            return Ok(());
-        }
-        let value = limit.map_or("-1".to_owned(), |time| time.as_millis().to_string());
-        let sql = format!("PRAGMA dqlitepy_busy_timeout = {value}");
-        self.send_setting(&sql, &[], statement, deadline)?;
-        self.sent_busy_limit = limit;
-        Ok(())
-    }
-
-    #[inline]
-    pub(super) fn send_features(&mut self, statement: &Statement<'_>, deadline: Instant) -> Attempt<()> {
-        if self.features == self.sent_features {
-            return Ok(());
-        }
-        self.send_changed_features(statement, deadline)
-    }
-
-    #[cold]
-    fn send_changed_features(&mut self, statement: &Statement<'_>, deadline: Instant) -> Attempt<()> {
-        let (column_info, fence) = (self.features.column_info, self.features.fence.clone());
-        if column_info != self.sent_features.column_info {
-            // Not a flag of OPEN: with an unknown one, older leaders would keep no receipts.
-            let sql = format!("PRAGMA dqlitepy_column_info = {}", u8::from(column_info));
-            self.send_setting(&sql, &[], statement, deadline)?;
-            self.sent_features.column_info = column_info;
-        }
-        if fence != self.sent_features.fence {
-            // A function, because older leaders would ignore a PRAGMA and commit without the fence.
-            let text = Value::Text(fence.as_ref().map_or("", |(_, text)| text).as_bytes());
-            self.send_setting("SELECT dqlitepy_lease_fence(?)", &[text], statement, deadline)
-                .map_err(|failed| failed.or_old_leader("fence a session"))?;
-            self.sent_features.fence = fence;
-        }
-        Ok(())
-    }
-
-    pub(super) fn send_setting(
-        &mut self,
-        sql: &str,
-        values: &[Value<'_>],
-        next: &Statement<'_>,
-        deadline: Instant,
-    ) -> Attempt<()> {
-        let (db, sql, params) = (0, sql.as_bytes(), Params::new(values));
-        let response = self.conn()?.call(&Request::ExecSql { db, sql, params }, deadline);
-        match response.map_err(|broken| not_run(&broken))? {
-            Response::Failure { code, message } => Err(refused(&next.as_read(), code, message)),
-            _ => Ok(()),
         }
     }
 }

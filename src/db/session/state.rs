@@ -1,28 +1,22 @@
-//! Tracks a session's connection state, and restores it after a reconnect.
+//! Tracks what a session's SQL has left on its connection, so that a new connection gets it too or its loss is reported.
 
-use std::time::{Instant, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use super::saved::{Flag, Saved};
-use super::{Attempt, Changes, Session};
-use crate::db::session::failure::{Failed, may_change, not_run, refused};
-use crate::db::sql::{Kind as Sql, Lifetime, Statement, statements};
+use crate::db::sql::{Kind as Sql, Lifetime, Statement};
 use crate::error::{Error, Kind, Result};
-use crate::wire::{Params, Request, Response};
 
-/// A no-op statement that returns no columns, because SQLite ignores an unknown PRAGMA.
-const WITHOUT_COLUMNS: &str = "PRAGMA dqlitepy_no_columns";
+/// SQLite's primary code for a violated constraint.
+const CONSTRAINT: i32 = 19;
 
 #[derive(Clone, Default)]
 pub(in crate::db) struct ConnectionState {
     /// The PRAGMAs to replay after a reconnect, in order. Each entry is a name and the latest SQL that set it.
-    pragmas: Vec<(String, String)>,
-    /// Whether the connection has state that cannot be restored: temporary objects, attached databases, or PRAGMAs that are not
-    /// safe to replay.
-    pub(super) has_objects: bool,
+    pub(super) pragmas: Vec<(String, String)>,
+    temporary: Temporary,
+    /// Whether the connection has other state that cannot be restored: attached databases, or PRAGMAs that are not safe to repeat.
+    pub(super) has_other_objects: bool,
     rowid: Rowid,
-    /// The last insert rowid that the leader reported for the current statement. It is stored here until the method `note` records
-    /// the statement's success.
-    reported_rowid: Option<i64>,
     /// Whether a statement has changed rows since the last reconnect.
     has_changed: bool,
     /// Whether a write was attempted. Failed writes and some DDL change the counters too.
@@ -31,13 +25,19 @@ pub(in crate::db) struct ConnectionState {
     lost_changes: bool,
     /// Whether a reconnect has reset the value of total_changes().
     lost_total: bool,
-    /// Whether `pragmas` and `rowid` still have to be restored on the current connection.
-    is_new: bool,
     /// The offset of `PRAGMA data_version`. Each reset takes a new one from the clock, because a pool's user may compare the value
     /// with that of another session, and because SQLite does not count the commits of this session's other users.
-    pub(super) first_data_version: u64,
-    /// The value of `PRAGMA wal_autocheckpoint`. It is only shown, because there is no WAL.
-    pub(super) autocheckpoint: i32,
+    first_data_version: u64,
+}
+
+/// Whether the connection has temporary tables, views or triggers.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Temporary {
+    #[default]
+    None,
+    Some,
+    /// A DROP or a rollback may have removed the last one. The session asks once it is outside a transaction.
+    Uncertain,
 }
 
 /// The session's knowledge of the value of SQLite's last_insert_rowid().
@@ -53,7 +53,40 @@ enum Rowid {
 
 impl ConnectionState {
     pub(super) fn is_default(&self) -> bool {
-        self.pragmas.is_empty() && !self.has_objects
+        self.pragmas.is_empty() && !self.has_objects()
+    }
+
+    /// Returns true if the connection has state that a new one cannot get.
+    pub(super) fn has_objects(&self) -> bool {
+        self.has_other_objects || self.temporary != Temporary::None
+    }
+
+    pub(super) fn may_have_dropped_all(&self) -> bool {
+        self.temporary == Temporary::Uncertain && !self.has_other_objects
+    }
+
+    pub(super) fn note_temporary(&mut self, has_any: bool) {
+        self.temporary = if has_any { Temporary::Some } else { Temporary::None };
+    }
+
+    /// Fails once if the lost connection had such state.
+    pub(super) fn report_lost_objects(&mut self) -> Result<()> {
+        if !self.has_objects() {
+            return Ok(());
+        }
+        (self.temporary, self.has_other_objects) = (Temporary::None, false);
+        Err(Error::new(
+            Kind::SettingsLost,
+            "the connection was lost, and with it the temporary tables, attached databases or unusual settings (PRAGMA) \
+             that were made on it; nothing was changed. Make them again: the next call runs without them",
+        ))
+    }
+
+    /// Each connection counts `PRAGMA data_version` from the same value, which would hide the commits between two connections.
+    pub(super) fn data_version_offset(&self, connections: u64) -> u64 {
+        const VERSIONS_PER_CONNECTION: u64 = 1_000_000_000;
+        let skipped = connections.saturating_sub(1).saturating_mul(VERSIONS_PER_CONNECTION);
+        skipped.saturating_add(self.first_data_version)
     }
 
     pub(super) fn has_counters(&self) -> bool {
@@ -63,7 +96,7 @@ impl ConnectionState {
     /// Saves the state as `move_on` would leave it.
     pub(super) fn save(&self, saved: &mut Saved) {
         saved.set_pragmas(&self.pragmas);
-        saved.add_if(Flag::LostObjects, self.has_objects);
+        saved.add_if(Flag::LostObjects, self.has_objects());
         saved.add_if(Flag::LostRowid, matches!(self.rowid, Rowid::Unreported | Rowid::Lost));
         saved.add_if(Flag::LostChanges, self.has_changed || self.lost_changes);
         saved.add_if(Flag::LostTotal, self.has_changed || self.lost_total);
@@ -74,7 +107,7 @@ impl ConnectionState {
 
     pub(super) fn resumed(saved: Saved) -> Self {
         Self {
-            has_objects: saved.has(Flag::LostObjects),
+            has_other_objects: saved.has(Flag::LostObjects),
             rowid: match saved.rowid {
                 _ if saved.has(Flag::LostRowid) => Rowid::Lost,
                 0 => Rowid::Zero,
@@ -82,21 +115,35 @@ impl ConnectionState {
             },
             lost_changes: saved.has(Flag::LostChanges),
             lost_total: saved.has(Flag::LostTotal),
-            is_new: true,
             first_data_version: UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64,
             pragmas: saved.pragmas,
             ..Self::default()
         }
     }
 
-    pub(in crate::db) fn report_rowid(&mut self, rowid: i64) {
-        self.reported_rowid = Some(rowid);
+    /// Returns the last_insert_rowid() that a new connection needs. It is lost unless that connection `can_set` it.
+    pub(super) fn rowid_to_restore(&mut self, can_set: bool) -> Option<i64> {
+        let Rowid::Known(rowid) = self.rowid else { return None };
+        if !can_set {
+            self.rowid = Rowid::Lost;
+        }
+        can_set.then_some(rowid)
     }
 
-    /// Updates the tracked state after a successful statement.
-    pub(super) fn note(&mut self, statement: &Statement<'_>, in_transaction: bool) {
+    pub(super) fn note_write(&mut self, statement: &Statement<'_>) {
+        self.has_tried_write |= matches!(statement.kind, Sql::Insert | Sql::Change | Sql::Other);
+    }
+
+    /// A write that a constraint has stopped may have counted rows, as with OR FAIL.
+    pub(super) fn note_refusal(&mut self, statement: &Statement<'_>, error: &Error) {
+        self.has_changed |=
+            matches!(statement.kind, Sql::Insert | Sql::Change) && error.sqlite_code() & 0xff == CONSTRAINT;
+    }
+
+    /// Updates the counters after a successful statement. `rowid` came with its result.
+    pub(super) fn note_counters(&mut self, statement: &Statement<'_>, rowid: Option<i64>) {
         let changes_rows = matches!(statement.kind, Sql::Insert | Sql::Change);
-        match self.reported_rowid.take() {
+        match rowid {
             Some(0) if self.rowid == Rowid::Lost => {}
             Some(0) => self.rowid = Rowid::Zero,
             Some(rowid) => self.rowid = Rowid::Known(rowid),
@@ -105,29 +152,33 @@ impl ConnectionState {
         }
         self.has_changed |= changes_rows;
         self.lost_changes &= !changes_rows;
+    }
+
+    /// Updates the objects and PRAGMAs after a successful statement. Returns true if it has set a lasting PRAGMA.
+    #[inline]
+    pub(super) fn note_objects(&mut self, statement: &Statement<'_>, in_transaction: bool) -> bool {
+        if self.temporary == Temporary::Some && (statement.begins_with("DROP") || statement.begins_with("ROLLBACK")) {
+            self.temporary = Temporary::Uncertain;
+        }
         if !statement.taints_session() {
-            return;
+            return false;
         }
         match statement.lifetime(in_transaction) {
             Lifetime::Transaction => {}
-            Lifetime::Connection => self.has_objects = true,
+            Lifetime::Connection if statement.begins_with("CREATE") => self.temporary = Temporary::Some,
+            Lifetime::Connection => self.has_other_objects = true,
             Lifetime::Session(name) => {
                 self.pragmas.retain(|(known, _)| *known != name);
                 self.pragmas.push((name, statement.text.to_owned()));
+                return true;
             }
         }
-    }
-
-    /// Updates the tracked state after a statement has succeeded as part of a group commit.
-    pub(in crate::db) fn note_grouped(&mut self, statement: &Statement<'_>, changes: Changes) {
-        self.reported_rowid = Some(changes.last_insert_id).filter(|rowid| *rowid != 0);
-        self.note(statement, true);
+        false
     }
 
     /// Records a reconnect. A reconnect may reset the values of SQLite functions such as changes(). Any such value is marked as
     /// lost.
     pub(super) fn move_on(&mut self) {
-        self.is_new = true;
         if self.rowid == Rowid::Unreported {
             self.rowid = Rowid::Lost;
         }
@@ -145,7 +196,7 @@ impl ConnectionState {
 
     /// Fails if the statement calls last_insert_rowid(), changes() or total_changes() and a reconnect has reset that function's
     /// value to 0. Only the first call of each function after the reconnect fails; later calls are allowed.
-    fn check_counters(&mut self, statement: &Statement<'_>) -> Result<()> {
+    pub(super) fn check_counters(&mut self, statement: &Statement<'_>) -> Result<()> {
         let lost_rowid = self.rowid == Rowid::Lost;
         if !(lost_rowid || self.lost_changes || self.lost_total) {
             return Ok(());
@@ -169,77 +220,5 @@ impl ConnectionState {
                  statement itself has returned"
             ),
         ))
-    }
-}
-
-impl Session {
-    /// Restores the session's state on the connection after a reconnect. Call it before each statement.
-    pub(super) fn prepare_connection(&mut self, statement: &Statement<'_>, deadline: Instant) -> Attempt<()> {
-        self.send_features(statement, deadline)?;
-        if self.state.is_new {
-            self.repeat_pragmas(deadline)?;
-            match self.state.rowid {
-                Rowid::Known(rowid) if self.has_current_leader() => self.send_writer(rowid, deadline)?,
-                Rowid::Known(_) => self.state.rowid = Rowid::Lost,
-                _ => {}
-            }
-            self.state.is_new = false;
-        }
-        self.state.reported_rowid = None;
-        self.state.check_counters(statement).map_err(Failed::Refused)?;
-        self.send_busy_limit(statement, deadline)?;
-        self.check_returning(statement, deadline)?;
-        if self.replay.is_on() {
-            self.prepare_for_replay(statement, deadline)?;
-        }
-        if may_change(statement) {
-            self.state.has_tried_write |= matches!(statement.kind, Sql::Insert | Sql::Change | Sql::Other);
-            self.renew_token(deadline)
-        } else {
-            Ok(())
-        }
-    }
-
-    /// Refuses a write with RETURNING outside a transaction if the leader runs an old dqlite version. That leader would acknowledge
-    /// the write without replicating it. To detect such a leader, this sends a query without columns, which old versions refuse.
-    fn check_returning(&mut self, statement: &Statement<'_>, deadline: Instant) -> Attempt<()> {
-        let commits_in_query =
-            statement.rows && matches!(statement.kind, Sql::Insert | Sql::Change) && !self.is_inside();
-        if !commits_in_query || self.has_current_leader() {
-            return Ok(());
-        }
-        let (db, sql, params) = (0, WITHOUT_COLUMNS.as_bytes(), Params::NONE);
-        match self
-            .conn()?
-            .call(&Request::QuerySql { db, sql, params }, deadline)
-            .map_err(|broken| not_run(&broken))?
-        {
-            Response::Failure { code, message } => match refused(&statement.as_read(), code, message) {
-                failed if failed.wants_exec() => Err(Failed::Refused(Error::misuse(
-                    "the leader runs an old version of dqlite, which loses a write with RETURNING outside a transaction; \
-                     nothing was changed. Put it between BEGIN and COMMIT",
-                ))),
-                failed => Err(failed),
-            },
-            _ => Ok(()),
-        }
-    }
-
-    fn repeat_pragmas(&mut self, deadline: Instant) -> Attempt<()> {
-        for (name, text) in self.state.pragmas.clone() {
-            // Its outcome does not matter if the connection is lost.
-            let repeat = |pragma: Statement<'_>| self.exec_prepared(&pragma.as_read(), Params::NONE, deadline);
-            if let Err(failed) = statements(&text).next().map(repeat).transpose() {
-                let Failed::Refused(error) = failed else {
-                    return Err(failed);
-                };
-                self.state.pragmas.retain(|(known, _)| *known != name);
-                let text = format!(
-                    "the connection was lost, and the new leader refuses {text:?} ({error}); nothing was changed"
-                );
-                return Err(Failed::Refused(Error::new(Kind::SettingsLost, text)));
-            }
-        }
-        Ok(())
     }
 }

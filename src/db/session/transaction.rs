@@ -1,16 +1,49 @@
 //! Tracks whether a connection is inside a transaction, based on the statements that succeeded.
 
+use super::failure::was_stopped;
 use crate::db::sql::Kind;
+use crate::error::{self, Error, Result};
+
+/// Why a transaction was lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// The leader or the connection has failed, so that a replay could continue it. See `Failed::is_silence`.
+    Leader {
+        is_silence: bool,
+    },
+    /// The connection was lost during the commit, which may have succeeded.
+    UnknownCommit,
+    /// An operator or a limit has ended it, so that it should not be repeated.
+    Stopped,
+    /// It belongs to a resumed session, which may have committed it after its state was saved.
+    Resumed,
+    Other,
+}
+
+impl Cause {
+    pub(super) fn of(error: &Error) -> Self {
+        if was_stopped(error) { Self::Stopped } else { Self::Other }
+    }
+}
+
+/// Returns the error for the call that has lost a transaction.
+pub(super) fn lost_error(reason: &str) -> Error {
+    Error::new(error::Kind::TransactionLost, reason)
+        .with("the transaction is gone and nothing of it was kept. Call ROLLBACK, then begin again")
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Transaction {
     /// No transaction is open (autocommit mode).
     None,
     /// A transaction is open. `explicit` is true if BEGIN opened it, and false if a SAVEPOINT did.
-    Open { explicit: bool, savepoints: Vec<String> },
+    Open {
+        explicit: bool,
+        is_read_only: bool,
+        savepoints: Vec<String>,
+    },
     /// The connection was lost inside a transaction. Statements fail until ROLLBACK, so that they do not run in autocommit mode.
-    /// `unknown` is true if the connection was lost during the commit, which may have succeeded.
-    Lost { reason: String, unknown: bool },
+    Lost { reason: String, cause: Cause },
 }
 
 impl Transaction {
@@ -18,14 +51,48 @@ impl Transaction {
         matches!(self, Self::Open { .. })
     }
 
+    pub(super) fn is_read_only(&self) -> bool {
+        matches!(self, Self::Open { is_read_only: true, .. })
+    }
+
+    pub(super) fn cause_of_loss(&self) -> Option<Cause> {
+        match self {
+            Self::Lost { cause, .. } => Some(*cause),
+            _ => None,
+        }
+    }
+
+    /// Fails if the transaction is lost.
+    #[inline]
+    pub(super) fn check(&self) -> Result<()> {
+        let Self::Lost { reason, cause } = self else {
+            return Ok(());
+        };
+        Err(match cause {
+            Cause::UnknownCommit => Error::new(
+                error::Kind::Unknown,
+                format!("the transaction was being committed ({reason}). Call ROLLBACK, then look what is there"),
+            ),
+            Cause::Resumed => Error::new(
+                error::Kind::TransactionLost,
+                "the transaction is gone with its session; nothing of it was kept, unless an earlier COMMIT got no answer. \
+                 Call ROLLBACK, then begin again",
+            ),
+            _ => Error::new(
+                error::Kind::TransactionLost,
+                format!("the transaction is gone ({reason}); nothing of it was kept. Call ROLLBACK, then begin again"),
+            ),
+        })
+    }
+
     /// Updates the state after a statement of this kind has succeeded.
     pub(crate) fn advance(&mut self, kind: &Kind<'_>) {
         match kind {
-            Kind::Begin | Kind::BeginReadOnly => *self = Self::open(true),
+            Kind::Begin | Kind::BeginReadOnly => *self = Self::open(kind),
             Kind::Commit | Kind::Rollback => *self = Self::None,
             Kind::Savepoint(name) => {
                 if !self.is_open() {
-                    *self = Self::open(false);
+                    *self = Self::open(kind);
                 }
                 self.savepoints().push(name.key());
             }
@@ -35,7 +102,7 @@ impl Transaction {
                 if let Some(at) = savepoints.iter().rposition(|known| *known == key) {
                     savepoints.truncate(at);
                 }
-                if matches!(self, Self::Open { explicit: false, savepoints } if savepoints.is_empty()) {
+                if matches!(self, Self::Open { explicit: false, savepoints, .. } if savepoints.is_empty()) {
                     *self = Self::None;
                 }
             }
@@ -50,31 +117,29 @@ impl Transaction {
         }
     }
 
-    /// Returns true if a statement of this kind causes a commit, because it runs in autocommit mode or ends the open transaction.
-    pub(crate) fn is_kept_by(&self, kind: &Kind<'_>) -> bool {
+    /// Returns true if a statement of this kind commits the open transaction.
+    pub(crate) fn is_committed_by(&self, kind: &Kind<'_>) -> bool {
         let mut after = self.clone();
-        match kind {
-            _ if *self == Self::None => return true,
-            Kind::Commit | Kind::Release(_) => after.advance(kind),
-            _ => {}
+        if matches!(kind, Kind::Commit | Kind::Release(_)) {
+            after.advance(kind);
         }
         after == Self::None
     }
 
     /// Records that the connection has ended. If a transaction is open, marks it as lost, so that statements fail until ROLLBACK.
-    /// Set `unknown` if the commit was in progress and so may have succeeded.
-    pub(crate) fn lose(&mut self, reason: &str, unknown: bool) {
+    pub(crate) fn lose(&mut self, reason: &str, cause: Cause) {
         if self.is_open() {
             *self = Self::Lost {
                 reason: reason.to_owned(),
-                unknown,
+                cause,
             };
         }
     }
 
-    fn open(explicit: bool) -> Self {
+    fn open(by: &Kind<'_>) -> Self {
         Self::Open {
-            explicit,
+            explicit: !matches!(by, Kind::Savepoint(_)),
+            is_read_only: *by == Kind::BeginReadOnly,
             savepoints: Vec::new(),
         }
     }
@@ -83,7 +148,7 @@ impl Transaction {
     /// transaction is open, so the state is set to `Open` if it was not.
     fn savepoints(&mut self) -> &mut Vec<String> {
         if !self.is_open() {
-            *self = Self::open(true);
+            *self = Self::open(&Kind::Begin);
         }
         match self {
             Self::Open { savepoints, .. } => savepoints,
@@ -127,16 +192,16 @@ mod tests {
     #[test]
     fn only_an_open_transaction_can_be_lost() {
         let mut transaction = after("BEGIN");
-        transaction.lose("gone", true);
+        transaction.lose("gone", Cause::UnknownCommit);
         let lost = Transaction::Lost {
             reason: "gone".to_owned(),
-            unknown: true,
+            cause: Cause::UnknownCommit,
         };
         assert_eq!(transaction, lost);
-        transaction.lose("closed", false);
+        transaction.lose("closed", Cause::Other);
         assert_eq!(transaction, lost);
         let mut none = Transaction::None;
-        none.lose("gone", false);
+        none.lose("gone", Cause::Other);
         assert_eq!(none, Transaction::None);
     }
 }

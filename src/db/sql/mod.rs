@@ -39,9 +39,31 @@ pub(in crate::db) enum Variant {
     /// The statement is a SELECT whose functions write.
     AnnouncedWrite,
     WithoutForeignKeys,
+    /// The statement is a SELECT that must not become a write.
+    OnlyRead,
 }
 
-impl Statement<'_> {
+impl<'a> Statement<'a> {
+    /// Stands for a request that changes nothing.
+    pub(super) const READ: Self = Self {
+        kind: Kind::Read,
+        ..NOTHING
+    };
+
+    /// Returns the first statement of a text that is known to have one.
+    pub(super) fn of(sql: &'a str) -> Self {
+        statements(sql).next().unwrap_or(NOTHING)
+    }
+
+    /// Returns a statement with the same classification and another text.
+    pub(super) fn with_text(&self, text: &'a str) -> Self {
+        Self { text, ..self.clone() }
+    }
+
+    pub(super) fn begins_with(&self, keyword: &str) -> bool {
+        Tokens::new(self.text).next().is_some_and(|word| word.is(keyword))
+    }
+
     /// Returns true if the statement may create state that only its connection sees: temporary objects, attached
     /// databases or settings.
     pub(crate) fn taints_session(&self) -> bool {
@@ -212,7 +234,7 @@ impl OwnedStatement {
     pub(super) fn get(&self) -> Statement<'_> {
         let detached = match &self.detached {
             Some(detached) => detached.clone(),
-            None => statements(&self.text).next().unwrap_or(NOTHING),
+            None => Statement::of(&self.text),
         };
         Statement {
             text: &self.text,

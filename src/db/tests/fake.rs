@@ -22,7 +22,6 @@ pub(super) const COMPLETE: u64 = u64::MAX;
 pub(super) const MORE: u64 = 0xeeee_eeee_eeee_eeee;
 
 pub(super) const NUMBERS: &str = "SELECT last_insert_rowid(), changes()";
-pub(super) const QUESTION: &str = "RELEASE dqlitepy_nowhere";
 
 /// A callback that returns a fake leader's response, or None to close the connection. It receives the connection's number, the
 /// request, and a `When` code. That code tells which transaction state the request requires.
@@ -31,11 +30,13 @@ type Script = dyn Fn(usize, &Request<'_>, u8) -> Option<Vec<u8>> + Send + Sync;
 /// Starts a fake leader and returns its address. Like upstream dqlite, it runs every request, even one that is conditional on the
 /// transaction state (`When`).
 fn leader(script: impl Fn(usize, &Request<'_>) -> Option<Vec<u8>> + Send + Sync + 'static) -> String {
-    leader_when(move |connection, request, _| script(connection, request))
+    leader_when(|_| false, move |connection, request, _| script(connection, request))
 }
 
-/// Starts a fake leader for the rest of the test, and returns its address.
+/// Starts a fake leader for the rest of the test, and returns its address. It greets the connections for which `is_ours` is true
+/// as this library does, but has forgotten all receipts.
 pub(super) fn leader_when(
+    is_ours: fn(usize) -> bool,
     script: impl Fn(usize, &Request<'_>, u8) -> Option<Vec<u8>> + Send + Sync + 'static,
 ) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -46,13 +47,13 @@ pub(super) fn leader_when(
         let sessions = Arc::new(Mutex::new(0));
         for stream in listener.incoming() {
             let (script, own, sessions) = (Arc::clone(&script), own.clone(), Arc::clone(&sessions));
-            thread::spawn(move || serve(stream.unwrap(), &own, &sessions, &*script));
+            thread::spawn(move || serve(stream.unwrap(), &own, &sessions, is_ours, &*script));
         }
     });
     address
 }
 
-fn serve(mut stream: TcpStream, address: &str, sessions: &Mutex<usize>, script: &Script) {
+fn serve(mut stream: TcpStream, address: &str, sessions: &Mutex<usize>, is_ours: fn(usize) -> bool, script: &Script) {
     let mut word = [0; 8];
     let mut number_of_session = 0;
     let _ = stream.read_exact(&mut word);
@@ -69,14 +70,21 @@ fn serve(mut stream: TcpStream, address: &str, sessions: &Mutex<usize>, script: 
                 let mut sessions = sessions.lock();
                 number_of_session = *sessions;
                 *sessions += 1;
-                Some(message(4, |out| number(0, out)))
+                Some(words(4, &[0, is_ours(number_of_session).into(), 1, 1, 1]))
             }
+            Request::Writer { .. } => Some(words(208, &[1; 4])),
+            Request::Outcome { .. } => Some(words(209, &[3, 0])),
+            Request::Cluster { .. } => Some(words(3, &[0])),
             request if sql(&request) == "PRAGMA dqlitepy_no_columns" => Some(rows(1, &[], COMPLETE)),
             request => script(number_of_session, &request, word[6]),
         };
         let Some(answer) = answer else { return };
         let _ = stream.write_all(&answer);
     }
+}
+
+pub(super) fn words(kind: u8, words: &[u64]) -> Vec<u8> {
+    message(kind, |out| words.iter().for_each(|word| number(*word, out)))
 }
 
 pub(crate) fn session(address: &str, timeout_ms: u32) -> Arc<SharedSession> {
@@ -154,10 +162,11 @@ fn numbers_that_come_late_are_no_answer_to_the_next_statement() {
         if inside {
             session.exec("BEGIN").unwrap();
         }
-        // It is done, whatever becomes of its numbers; that it changed a row its rows say.
+        // A committed statement succeeds without its numbers. Its rows show how many it has changed.
         session.set_timeout(1500).unwrap();
-        let changes = session.exec("INSERT INTO t VALUES (5) RETURNING a").unwrap();
-        assert_eq!(changes.rows_affected, 1);
+        let changes = session.exec("INSERT INTO t VALUES (5) RETURNING a");
+        let expected = if inside { Err(Kind::TransactionLost) } else { Ok(1) };
+        assert_eq!(changes.map(|it| it.rows_affected).map_err(|it| it.kind()), expected);
         session.set_timeout(20_000).unwrap();
         open.send(()).unwrap();
         if inside {
@@ -214,7 +223,6 @@ struct Foreign {
 impl Foreign {
     fn answer(&mut self, sql: &str) -> Vec<u8> {
         match sql {
-            QUESTION => failure(1, "no such savepoint: dqlitepy_nowhere"),
             "BEGIN IMMEDIATE" if self.locked => {
                 self.locked = false;
                 failure(5, "database is locked")
@@ -242,22 +250,24 @@ impl Foreign {
 }
 
 #[test]
-fn a_group_that_meets_another_leader_asks_it_again_whether_it_heeds_conditions() {
+fn a_group_that_meets_another_leader_sends_it_no_conditions() {
     let foreign = Arc::new(Mutex::new(Foreign {
         locked: true,
         ..Foreign::default()
     }));
     let other = Arc::clone(&foreign);
-    let address = leader(move |connection, request| {
-        Some(match (connection, sql(request)) {
-            (0, QUESTION) => failure(12, "not wanted in this state of the transaction"),
-            (0, _) => failure(10250, "not leader"),
-            (_, sql) => other.lock().answer(sql),
-        })
-    });
+    let address = leader_when(
+        |connection| connection == 0,
+        move |connection, request, _| {
+            Some(match (connection, sql(request)) {
+                (0, _) => failure(10250, "not leader"),
+                (_, sql) => other.lock().answer(sql),
+            })
+        },
+    );
     let connector = Arc::new(Connector::new(None, parse_csv(&address).unwrap()));
     let mut session = Session::new(connector, "test.db".to_owned(), Arc::default());
-    session.set_busy(Duration::from_secs(2));
+    session.settings.set_busy(Duration::from_secs(2));
     let inserts = ["INSERT INTO t VALUES (1)", "INSERT INTO t VALUES (2)"];
     let done = group_commit::run(&mut session, &inserts, Instant::now() + Duration::from_secs(5));
     assert!(done.iter().all(Result::is_ok), "{done:?}");
@@ -360,7 +370,7 @@ fn what_nobody_asked_for_is_no_answer() {
     assert_eq!(one(&session, "SELECT 2"), 42);
 }
 
-/// A pipelined batch does not treat an unsolicited message as a response. Otherwise each later response would be matched with the
+/// A batch does not treat an unsolicited message as a response. Otherwise each later response would be matched with the
 /// wrong request, and the response to the last statement would be taken for the response to COMMIT.
 #[test]
 fn what_nobody_asked_for_is_no_answer_to_a_batch() {
@@ -370,7 +380,6 @@ fn what_nobody_asked_for_is_no_answer_to_a_batch() {
         let second = begun.load(Ordering::Relaxed) == 2;
         Some(match (request, sql(request)) {
             (Request::Prepare { .. }, _) => statement(0, 1),
-            (_, QUESTION) => failure(12, "not wanted in this state of the transaction"),
             (_, "BEGIN IMMEDIATE") if begun.fetch_add(1, Ordering::Relaxed) == 1 => [result(0), result(0)].concat(),
             // The COMMIT is on its way before this answer.
             (Request::Exec { .. }, _) if second => {
@@ -398,13 +407,11 @@ fn what_nobody_asked_for_is_no_answer_to_a_batch() {
 #[test]
 fn a_leader_without_bulk_requests_gets_each_statement() {
     let inserts = Arc::new(AtomicU32::new(0));
-    let (seen, questions) = (Arc::clone(&inserts), AtomicU32::new(0));
+    let seen = Arc::clone(&inserts);
     let address = leader(move |_, request| {
         Some(match (request, sql(request)) {
             (Request::Prepare { .. }, _) => statement(0, 1),
             (Request::Query { .. }, _) => rows(1, &[], COMPLETE),
-            (_, QUESTION) if questions.fetch_add(1, Ordering::Relaxed) == 0 => failure(12, "not wanted"),
-            (_, QUESTION) => failure(1, "no such savepoint"),
             (Request::Exec { params, .. }, _) | (Request::ExecSql { params, .. }, "INSERT INTO t VALUES (1)") => {
                 seen.fetch_add(u32::from(params.len() <= 1), Ordering::Relaxed);
                 result(1)
@@ -460,20 +467,22 @@ fn a_group_whose_commit_is_refused_is_run_one_by_one() {
     let large = "INSERT INTO t VALUES (1)";
     let sent = Arc::new(Mutex::new(Vec::new()));
     let state = Arc::clone(&sent);
-    let address = leader(move |_, request| {
-        let sql = sql(request);
-        let mut sent = state.lock();
-        sent.push(sql.to_owned());
-        Some(match sql {
-            QUESTION => failure(12, "not wanted in this state of the transaction"),
-            "COMMIT" => failure(13, "database or disk is full"),
-            _ if sql.starts_with("SELECT") => rows(1, &[0], COMPLETE),
-            _ if sql == large && sent.iter().any(|before| before == "COMMIT") => {
-                failure(13, "database or disk is full")
-            }
-            _ => result(1),
-        })
-    });
+    let address = leader_when(
+        |_| true,
+        move |_, request, _| {
+            let sql = sql(request);
+            let mut sent = state.lock();
+            sent.push(sql.to_owned());
+            Some(match sql {
+                "COMMIT" => failure(13, "database or disk is full"),
+                _ if sql.starts_with("SELECT") => rows(1, &[0], COMPLETE),
+                _ if sql == large && sent.iter().any(|before| before == "COMMIT") => {
+                    failure(13, "database or disk is full")
+                }
+                _ => result(1),
+            })
+        },
+    );
     let connector = Arc::new(Connector::new(None, parse_csv(&address).unwrap()));
     let mut session = Session::new(connector, "test.db".to_owned(), Arc::default());
     let inserts = [large, "INSERT INTO t VALUES (2)"];

@@ -68,7 +68,6 @@ impl Side {
 fn apply(side: &mut Side, kept: &mut HashMap<u64, u32>, sql: &str, ids: &[u64]) -> Vec<u8> {
     let keep = |kept: &mut HashMap<u64, u32>, ids: &[u64]| ids.iter().for_each(|id| *kept.entry(*id).or_default() += 1);
     match sql {
-        QUESTION => return failure(1, "no such savepoint: dqlitepy_nowhere"),
         "BEGIN" | "BEGIN DEFERRED" | "BEGIN IMMEDIATE" if side.inside => {
             return failure(1, "cannot start a transaction within a transaction");
         }
@@ -107,9 +106,13 @@ fn in_words(mut answer: &[u8]) -> String {
     words.join(" and ")
 }
 
+fn is_ours(connection: usize) -> bool {
+    connection % 5 < 3
+}
+
 impl World {
     fn answer(&mut self, connection: usize, request: &Request<'_>, when: u8) -> (Option<Vec<u8>>, Duration) {
-        let heeds = self.dice.below(2) == 0;
+        let heeds = is_ours(connection);
         let side = self.sides.entry(connection).or_insert_with(|| Side {
             heeds,
             ..Side::default()
@@ -137,7 +140,7 @@ impl World {
         if side.dead {
             return at_once(failure(if when == 0 { 10250 } else { 12 }, "not leader"));
         }
-        if side.heeds && ((when == 1 && !side.inside) || (when == 2 && side.inside)) {
+        if side.heeds && when != 0 && !side.inside {
             return at_once(failure(12, "not wanted in this state of the transaction"));
         }
         match request {
@@ -184,6 +187,7 @@ impl World {
         let mut done = Duration::ZERO;
         let answered = |bytes: Vec<u8>| match yields && bytes[4] == 6 {
             true => rows(1, ids, COMPLETE),
+            false if when == 3 && bytes[4] == 6 => words(6, &[ids.len() as u64; 2]),
             false => bytes,
         };
         let behind = |answer: Vec<u8>| match yields {
@@ -464,7 +468,7 @@ fn what_is_said_of_writes_is_so() {
             log: Vec::new(),
         }));
         let leaders = Arc::clone(&world);
-        let address = leader_when(move |connection, request, when| {
+        let address = leader_when(is_ours, move |connection, request, when| {
             let (answer, late) = leaders.lock().answer(connection, request, when);
             thread::sleep(late);
             answer

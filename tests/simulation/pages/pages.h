@@ -47,6 +47,7 @@ struct sqlite3 {
 	bool in_transaction, is_session;
 	bool may_commit; /* the last request has produced pages for the log */
 	bool tells_caller; /* the results go to the caller instead of the model */
+	bool is_outdated; /* the last statement could not write, because its transaction reads an old snapshot */
 	uint64_t found;	   /* the stamp that the last statement has read */
 	int changes;
 	struct writes written;

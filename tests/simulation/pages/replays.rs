@@ -1,17 +1,18 @@
-//! Simulates sessions with replay, in place of src/db/session. The model learns only what their callers have seen, so it judges a
-//! replayed transaction by the results of the first leader.
+//! Simulates sessions with replay. The model learns only what their callers have seen, so it judges a transaction that was repeated,
+//! after a lost leader or a conflict, by its first results.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
 use dqlitepy_session::failure::{Attempt, Classified, Failed, ended, refused};
-use dqlitepy_session::replay::{DEFAULT_LIMIT, Digest, Obstacle, Origin, Record, is_busy};
+use dqlitepy_session::replay::{DEFAULT_LIMIT, Digest, Obstacle, Origin, Record, is_busy, is_lost_leader};
 use dqlitepy_session::transport::{Connection as _, Transport as _};
 
 use super::programs::{pause, up_to};
-use super::session::{Session, Sql};
-use crate::error::{Error, Kind, Result};
+use super::session::{Recorded, Session, Sql};
+use crate::client::Conn;
+use crate::error::{Kind, Result};
 use crate::model::{model, stamp};
 use crate::wire::{Params, Request, Response};
 use crate::world::{between, chance, election_time, reach, spawn, thread_idle, trace, violation};
@@ -50,7 +51,7 @@ extern "C" fn start_replaying_sessions() {
             loop {
                 thread_idle(between(1000, election_time()));
                 if transact(&mut session, limit).is_err() {
-                    session.conn = None;
+                    (session.conn, session.is_inside) = (None, false);
                 }
             }
         });
@@ -62,11 +63,11 @@ fn transact(session: &mut Session, limit: u64) -> Result<()> {
     let mut transaction = Transaction {
         id,
         origin: origin_of(session)?,
-        session,
         record: Record::new(limit),
         results: Vec::new(),
+        page: 0,
     };
-    let done = run_caller(&mut transaction);
+    let done = run_caller(session, &mut transaction);
     match &done {
         Ok(()) => model().succeed(id),
         Err(error) if error.kind() == Kind::Unknown => reach(c"UNKNOWN_NOT_REPLAYED"),
@@ -76,20 +77,26 @@ fn transact(session: &mut Session, limit: u64) -> Result<()> {
 }
 
 /// Acts as the program, which knows nothing of replays.
-fn run_caller(transaction: &mut Transaction<'_>) -> Result<()> {
+fn run_caller(session: &mut Session, transaction: &mut Transaction) -> Result<()> {
     let (id, mut written) = (transaction.id, BTreeSet::new());
-    transaction.call(Call::Begin, if chance(300) { "BEGIN" } else { "BEGIN IMMEDIATE" })?;
+    transaction.call(
+        session,
+        Call::Begin,
+        if chance(500) { "BEGIN" } else { "BEGIN IMMEDIATE" },
+    )?;
     for _ in 0..up_to(4) {
-        let number = 1 + up_to(3);
+        // Other programs change the size, so a page that was missing can appear, like a row that a query has not found.
+        let number = 1 + up_to(if chance(300) { 7 } else { 3 });
+        transaction.page = number;
         let own = stamp(id, number);
         if chance(500) {
-            match transaction.call(Call::Get, &format!("GET {id} {number}"))? {
+            match transaction.call(session, Call::Get, &format!("GET {id} {number}"))? {
                 found if !written.contains(&number) => model().read(id, number, found),
                 found if found == own => {}
                 _ => violation(format!("wrong pages: transaction {id:x} misses its own write")),
             }
         } else {
-            match transaction.call(Call::Set, &format!("SET {id} {number} {own}")) {
+            match transaction.call(session, Call::Set, &format!("SET {id} {number} {own}")) {
                 Ok(0) => model().read(id, number, 0),
                 Ok(_) => {
                     written.insert(number);
@@ -102,73 +109,85 @@ fn run_caller(transaction: &mut Transaction<'_>) -> Result<()> {
         model().check_reads(id);
         pause();
     }
-    transaction.call(Call::Commit, "COMMIT").map(drop)
+    transaction.call(session, Call::Commit, "COMMIT").map(drop)
 }
 
-struct Transaction<'a> {
+struct Transaction {
     id: u64,
-    session: &'a mut Session,
     origin: Origin,
     record: Record<Call>,
-    /// The recorded results themselves, which show whether a mismatch is real.
-    results: Vec<u64>,
+    /// The page and the result of each recorded call, which show whether a mismatch is real.
+    results: Vec<(u32, u64)>,
+    /// The page of the present call.
+    page: u32,
 }
 
-impl Transaction<'_> {
-    fn call(&mut self, call: Call, sql: &str) -> Result<u64> {
-        let commits = call == Call::Commit;
-        loop {
-            let failed = match send(self.session, call, sql).or_else(|failed| self.resolve(failed, commits)) {
-                Ok(result) if commits => return Ok(result),
-                Ok(result) => {
-                    self.record.push(call, sql, [], call.digest(result));
-                    self.results.push(result);
-                    return Ok(result);
-                }
-                Err(failed) => failed,
-            };
-            if call == Call::Begin || !self.record.note_failure(&failed, commits) {
-                return Err(error_of(failed));
-            }
-            let replayed = self.replay();
-            trace(|| format!("transaction {:x} is replayed: {replayed:?}", self.id));
-            replayed.map_err(|obstacle| Error::new(Kind::TransactionLost, obstacle.to_string()))?;
-            reach(if commits { c"COMMIT_REPLAYED" } else { c"REPLAYED" });
+impl Transaction {
+    fn call(&mut self, session: &mut Session, call: Call, sql: &str) -> Result<u64> {
+        let id = self.id;
+        let (statement, record): (_, Option<&mut dyn Recorded>) = match call {
+            Call::Begin => (Sql::Begin, None),
+            Call::Get | Call::Set => (Sql::Read, Some(self)),
+            Call::Commit => (Sql::Commit, Some(self)),
+        };
+        let result = session.call(&statement, record, |session| {
+            session.conn()?.committing = id;
+            send(session, call, sql)
+        })?;
+        if call == Call::Begin {
+            self.origin = origin_of(session)?;
         }
+        self.record.push(call, sql, [], call.digest(result));
+        self.results.push((self.page, result));
+        Ok(result)
+    }
+}
+
+impl Recorded for Transaction {
+    fn had_conflict(&self) -> bool {
+        self.record.had_conflict
     }
 
-    /// Some commits stay unknown, as they do when no member has the receipts.
-    fn resolve(&mut self, failed: Failed, commits: bool) -> Attempt<u64> {
-        if !commits || chance(300) {
-            return Err(failed);
-        }
-        self.session.conn()?.committing = self.id;
-        self.session.resolve(&Sql::Commit, failed, Instant::now()).map(|()| 0)
+    fn note_failure(&mut self, failed: &Failed, commits: bool) {
+        self.record.note_failure(failed, commits);
     }
 
-    fn replay(&mut self) -> std::result::Result<(), Obstacle> {
-        self.session.conn = None;
-        let origin = origin_of(self.session).map_err(Obstacle::Failed)?;
+    fn repeat(&mut self, is_conflict: bool) -> std::result::Result<Option<Conn>, Obstacle> {
+        self.record.had_conflict |= is_conflict;
+        let mut twin = Session::new(Arc::default(), "", &Arc::default());
+        let origin = origin_of(&mut twin)?;
         if !self.origin.continues_in(&origin) {
             return Err(Obstacle::OtherDatabase);
         }
-        let mut results = Vec::new();
+        let (mut last, mut is_lost) = (0, false);
         let replayed = self.record.replay(|step| {
-            let result = send(self.session, step.call, step.sql).map_err(error_of)?;
-            results.push(result);
-            Ok(step.call.digest(result))
+            let takes_lock = is_conflict && step.call == Call::Begin;
+            let sent = send(
+                &mut twin,
+                step.call,
+                if takes_lock { "BEGIN IMMEDIATE" } else { step.sql },
+            );
+            is_lost = sent.as_ref().is_err_and(|failed| is_lost_leader(failed, false));
+            last = sent.map_err(Failed::into_error)?;
+            Ok(step.call.digest(last))
         });
+        trace(|| format!("transaction {:x} is replayed: {replayed:?}", self.id));
         match replayed {
             Ok(()) if origin.cluster != self.origin.cluster => {
                 violation(format!("wrong pages: transaction {:x} is in another cluster", self.id))
             }
-            Err(Obstacle::Mismatch(_)) if self.results.starts_with(&results) => {
-                violation(format!("needless error: transaction {:x} has equal results", self.id))
-            }
-            Err(Obstacle::Mismatch(_)) => reach(c"REPLAY_DIFFERED"),
+            Err(Obstacle::Mismatch(step)) => match self.results[step - 1] {
+                (_, first) if first == last => {
+                    violation(format!("needless error: transaction {:x} has equal results", self.id))
+                }
+                (_, 0) if is_conflict => reach(c"PHANTOM_REFUSED"),
+                (page, _) if is_conflict && page != self.page => reach(c"SKEW_REFUSED"),
+                _ => reach(c"REPLAY_DIFFERED"),
+            },
+            Err(_) if is_lost => return Err(Obstacle::LostAgain),
             _ => {}
         }
-        replayed
+        replayed.map(|()| twin.conn)
     }
 }
 
@@ -197,14 +216,5 @@ fn send(session: &mut Session, call: Call, sql: &str) -> Attempt<u64> {
         (Response::Result { last_insert_id, .. }, Call::Get) => Ok(last_insert_id.cast_unsigned()),
         (Response::Result { rows_affected, .. }, Call::Set) => Ok(rows_affected),
         _ => Ok(0),
-    }
-}
-
-fn error_of(failed: Failed) -> Error {
-    match failed {
-        Failed::NotRun(error) | Failed::Refused(error) | Failed::Ended(error) | Failed::Undecided { error, .. } => {
-            error
-        }
-        Failed::Misreported | Failed::Woken { .. } => unreachable!("no simulated node causes these"),
     }
 }

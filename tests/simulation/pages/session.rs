@@ -1,11 +1,13 @@
-//! Replaces src/db/session: connects, repeats requests, tracks the transaction, and lets a follower catch up before it reads.
+//! Carries out the steps of the library's policy on simulated connections, as src/db/session does on real ones.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use dqlitepy_core::freshness::{OwnCopy, Proof, prove};
 use dqlitepy_session::broken::Broken;
-use dqlitepy_session::failure::{Attempt, Classified, Failed};
+use dqlitepy_session::failure::{Attempt, Classified, Failed, not_applied};
+use dqlitepy_session::policy::{Scope, Situation, Step, Tries};
+use dqlitepy_session::replay::Obstacle;
 use dqlitepy_session::transport::{Connection, Transport};
 
 use super::local_reads;
@@ -13,7 +15,7 @@ use crate::client::{Conn, Connector};
 use crate::error::{Error, Kind, Result};
 use crate::model::model;
 use crate::wire::{Params, Request, Response};
-use crate::world::{Link, applied_by_follower, between, election_time, is_calm, reach, thread_sleep};
+use crate::world::{Link, applied_by_follower, between, chance, election_time, is_calm, reach, thread_sleep};
 
 /// How often a session tries to connect, asks for an outcome, or looks whether its follower has caught up.
 pub(super) const TRIES: usize = 20;
@@ -36,9 +38,17 @@ pub(crate) struct Session {
     pub(super) connector: Arc<Connector>,
     pub(super) conn: Option<Conn>,
     is_on_copy: bool,
-    is_inside: bool,
+    pub(super) is_inside: bool,
     copy: Option<Box<Session>>,
     reads: Arc<local_reads::Reads>,
+}
+
+/// The record of a transaction with replay.
+pub(super) trait Recorded {
+    fn had_conflict(&self) -> bool;
+    fn note_failure(&mut self, failed: &Failed, commits: bool);
+    /// Repeats the transaction on a new connection, and returns that if the results are unchanged.
+    fn repeat(&mut self, is_conflict: bool) -> std::result::Result<Option<Conn>, Obstacle>;
 }
 
 /// In calm runs the pauses grow as the library's do, because a transaction that rests for seconds may lose its lock.
@@ -67,6 +77,129 @@ impl Session {
         self.has_follower()
             .then(|| prove(self.copy(), max_age, &reads.leader_at))?
             .ok()
+    }
+
+    /// Runs a call on the leader. Its time is over after `TRIES` reconnects, and only the leader waits for the write lock.
+    pub(super) fn call<T: Default>(
+        &mut self,
+        statement: &Sql,
+        mut record: Option<&mut dyn Recorded>,
+        mut attempt: impl FnMut(&mut Self) -> Attempt<T>,
+    ) -> Result<T> {
+        let scope = match (self.is_inside, statement) {
+            (false, _) => Scope::Alone,
+            (true, Sql::Commit) => Scope::Commit,
+            (true, _) => Scope::Transaction,
+        };
+        let (mut tries, mut reconnects, mut answer) = (Tries::default(), 0, None);
+        loop {
+            let failed = match answer.take().unwrap_or_else(|| attempt(self)) {
+                Ok(value) => {
+                    self.is_inside = *statement == Sql::Begin || scope == Scope::Transaction;
+                    return Ok(value);
+                }
+                Err(failed) => failed,
+            };
+            // Some commits with replay stay unknown, as they do if the leader keeps no receipts.
+            let has_receipts = self.conn.is_some() && (record.is_none() || chance(700));
+            let at = Situation {
+                scope,
+                is_recorded: record.is_some(),
+                had_conflict: record.as_ref().is_some_and(|record| record.had_conflict()),
+                receipt_voters: has_receipts.then_some(3),
+                time_left: Duration::from_secs((reconnects < TRIES).into()),
+                ..Situation::default()
+            };
+            let step = tries.next(&failed, &at);
+            if let Some(record) = record.as_mut().filter(|_| step != Step::AskReceipt) {
+                record.note_failure(&failed, scope.commits());
+            }
+            match (step, &mut record) {
+                (Step::Fail | Step::StopReplaying, _) => return Err(self.fail(failed, scope)),
+                (Step::Reconnect, _) => {
+                    self.conn = None;
+                    pause(reconnects);
+                    reconnects += 1;
+                }
+                (Step::AskReceipt, _) => answer = Some(self.resolve(failed.into_error()).map(|()| T::default())),
+                // Only a refused COMMIT ends a simulated transaction, and its caller rolls back.
+                (Step::AskTransaction, _) => answer = Some(Err(failed)),
+                (Step::Replay, Some(record)) => {
+                    self.conn = None;
+                    match record.repeat(false) {
+                        Ok(conn) => {
+                            self.conn = conn;
+                            reach(if scope.commits() {
+                                c"COMMIT_REPLAYED"
+                            } else {
+                                c"REPLAYED"
+                            });
+                        }
+                        Err(Obstacle::LostAgain) => answer = Some(Err(failed)),
+                        Err(_) => return Err(self.fail(failed, Scope::Transaction)),
+                    }
+                }
+                (Step::ResolveConflict, Some(record)) => {
+                    self.conn = record.repeat(true).map_err(|_| failed.into_error())?;
+                    reach(c"CONFLICT_RESOLVED");
+                }
+                _ => unreachable!("{step:?} in {at:?}"),
+            }
+        }
+    }
+
+    fn fail(&mut self, failed: Failed, scope: Scope) -> Error {
+        if !failed.ends_connection() {
+            return failed.into_error();
+        }
+        (self.conn, self.is_inside) = (None, false);
+        match (scope, failed.into_error()) {
+            (_, error) if scope.commits() && error.kind() == Kind::Unknown => error,
+            (Scope::Alone, error) => Error::new(Kind::NoLeader, error.message()),
+            (_, error) => Error::new(Kind::TransactionLost, error.message()),
+        }
+    }
+
+    /// Finds out whether a commit whose answer was lost has been applied.
+    fn resolve(&mut self, error: Error) -> Attempt<()> {
+        let (link, id) = self.conn.take().map(|conn| (conn.link, conn.committing)).unwrap();
+        for tried in 0..TRIES {
+            pause(tried);
+            if model().is_committed(id) {
+                return Ok(());
+            }
+            if link.is_over() {
+                reach(c"COMMIT_REPEATED");
+                return Err(not_applied(&error, self.is_inside));
+            }
+        }
+        Err(Failed::Ended(error))
+    }
+
+    /// Returns the proof with which the follower has answered a read, or None if the leader has to.
+    fn read_locally(&mut self, attempt: &mut impl FnMut(&mut Self) -> Attempt<()>) -> Result<Option<Proof>> {
+        let at = Situation {
+            scope: if self.connector.index.is_some() {
+                Scope::OwnCopy
+            } else {
+                Scope::HostedCopy
+            },
+            time_left: Duration::MAX,
+            ..Situation::default()
+        };
+        let mut tries = Tries::default();
+        while let Some(proof) = self.prove_copy().filter(|_| self.has_follower()) {
+            let Err(failed) = attempt(self.copy()) else {
+                return Ok(Some(proof));
+            };
+            self.copy().conn.take_if(|_| failed.ends_connection());
+            match tries.next(&failed, &at) {
+                Step::RepeatLocally => {}
+                Step::UseLeader => break,
+                _ => return Err(failed.into_error()),
+            }
+        }
+        Ok(None)
     }
 }
 
@@ -118,7 +251,7 @@ impl Transport for Session {
         self.is_on_copy
     }
 
-    fn has_current_leader(&self) -> bool {
+    fn keeps_receipts(&self) -> bool {
         true
     }
 
@@ -132,7 +265,7 @@ impl Transport for Session {
             .ok_or_else(|| Failed::NotRun(Error::new(Kind::NoLeader, "no node answers")))
     }
 
-    fn take_back(&mut self, deadline: Instant) {
+    fn roll_back(&mut self, deadline: Instant) {
         let rollback = Request::ExecSql {
             db: 0,
             sql: b"ROLLBACK",
@@ -151,8 +284,7 @@ impl Transport for Session {
         mut attempt: impl FnMut(&mut Self) -> Attempt<()>,
     ) -> Result<()> {
         if *statement == Sql::Read
-            && let Some(proof) = self.prove_copy()
-            && self.try_own_copy(statement, deadline, &mut attempt)
+            && let Some(proof) = self.read_locally(&mut attempt)?
         {
             reach(c"FOLLOWER_READ");
             reach(match (proof, self.connector.max_age) {
@@ -167,30 +299,13 @@ impl Transport for Session {
         done
     }
 
-    fn attempts<T>(
+    fn attempts<T: Default>(
         &mut self,
         statement: &Sql,
         _: Instant,
-        mut attempt: impl FnMut(&mut Self) -> Attempt<T>,
+        attempt: impl FnMut(&mut Self) -> Attempt<T>,
     ) -> Result<T> {
-        for tried in 0..TRIES {
-            let error = match attempt(self) {
-                Ok(value) => {
-                    self.is_inside = *statement == Sql::Begin || (self.is_inside && *statement == Sql::Read);
-                    return Ok(value);
-                }
-                Err(Failed::Refused(error)) => return Err(error),
-                Err(Failed::NotRun(error) | Failed::Ended(error) | Failed::Undecided { error, .. }) => error,
-                Err(Failed::Misreported | Failed::Woken { .. }) => unreachable!("no simulated node causes these"),
-            };
-            self.conn = None;
-            match (std::mem::take(&mut self.is_inside), error.kind()) {
-                (_, Kind::Unknown) => return Err(error),
-                (true, _) => return Err(Error::new(Kind::TransactionLost, error.message())),
-                (false, _) => pause(tried),
-            }
-        }
-        Err(Error::new(Kind::NoLeader, "no leader answers"))
+        self.call(statement, None, attempt)
     }
 
     fn try_own_copy(&mut self, _: &Sql, _: Instant, attempt: &mut impl FnMut(&mut Self) -> Attempt<()>) -> bool {
@@ -201,25 +316,5 @@ impl Transport for Session {
         let done = attempt(copy);
         copy.conn.take_if(|_| !matches!(done, Ok(()) | Err(Failed::Refused(_))));
         done.is_ok()
-    }
-
-    /// Finds out whether a commit whose answer was lost has been applied.
-    fn resolve(&mut self, _: &Sql, failed: Failed, _: Instant) -> Attempt<()> {
-        let (Failed::Undecided { .. }, Some(conn)) = (&failed, &self.conn) else {
-            return Err(failed);
-        };
-        let (link, id) = (conn.link, conn.committing);
-        self.conn = None;
-        for tried in 0..TRIES {
-            pause(tried);
-            if model().is_committed(id) {
-                return Ok(());
-            }
-            if link.is_over() {
-                reach(c"COMMIT_REPEATED");
-                return Err(Failed::NotRun(Error::new(Kind::Retry, "the commit was not applied")));
-            }
-        }
-        Err(failed)
     }
 }

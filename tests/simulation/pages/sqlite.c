@@ -110,6 +110,7 @@ int glue_step_to_end(sqlite3_stmt *stmt)
 {
 	sqlite3 *conn = stmt->conn;
 	int code = sqlite3_stmt_readonly(stmt) ? SQLITE_OK : begin_writing(&conn->pager);
+	conn->is_outdated = code == SQLITE_BUSY_SNAPSHOT && conn->in_transaction;
 	if (code == SQLITE_OK && (stmt->verb == GET || stmt->verb == SET)) {
 		access_page(stmt);
 	}

@@ -52,9 +52,11 @@ pub enum Count {
     UnknownWrites,
     Replays,
     ReplayMismatches,
+    ResolvedConflicts,
+    UnresolvedConflicts,
 }
 
-const COUNTS: [(&str, &str); 15] = [
+const COUNTS: [(&str, &str); 17] = [
     (
         "retries_total",
         "Statements that were sent again because they had not run.",
@@ -99,6 +101,14 @@ const COUNTS: [(&str, &str); 15] = [
     (
         "replay_mismatches_total",
         "Transactions that were lost because their replay had another result.",
+    ),
+    (
+        "resolved_conflicts_total",
+        "Transactions with replay that wrote after another commit, and continued because their reads were unchanged.",
+    ),
+    (
+        "unresolved_conflicts_total",
+        "Transactions with replay that wrote after another commit, and got SQLITE_BUSY_SNAPSHOT.",
     ),
 ];
 

@@ -7,16 +7,18 @@ use crate::error::Kind;
 use crate::wire::Value;
 
 #[test]
-fn rows_stream_and_keep_their_session_until_they_end() {
+fn rows_stream_while_their_session_runs_other_statements() {
     let fixture = Fixture::new("stream");
     for session in [fixture.session(), fixture.remote()] {
         let other = fixture.session();
         let rows = session.query(MANY).unwrap();
-        assert_eq!(session.exec("SELECT 1").unwrap_err().kind(), Kind::Misuse);
-        assert_eq!(session.query("SELECT 1").err().unwrap().kind(), Kind::Misuse);
+        assert_eq!(session.state().err().unwrap().kind(), Kind::Misuse);
         assert_eq!(one(&other, "SELECT 5"), 5);
         for number in 1..=20_000 {
             assert_eq!(integer(&rows), number);
+            if number % 5000 == 0 {
+                assert_eq!(one(&session, "SELECT 4"), 4);
+            }
         }
         assert_eq!(rows.step().unwrap(), Next::Done);
         assert_eq!(rows.step().unwrap(), Next::Done);
@@ -255,4 +257,30 @@ fn a_limit_ends_with_its_statement() {
         .unwrap();
     assert_eq!(changes.rows_affected, 2);
     assert_eq!(one(&session, "SELECT count(*) FROM t"), 2);
+}
+
+#[test]
+fn unread_rows_are_kept_only_up_to_the_limit() {
+    let fixture = Fixture::new("keptrows");
+    let session = fixture.session();
+    let endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT i, zeroblob(1000000) FROM n";
+    let rows = session.query(endless).unwrap();
+    assert_eq!(session.exec("SELECT 1").unwrap_err().kind(), Kind::Misuse);
+    assert!(session.metrics().count(Count::BytesReceived) < limits::KEPT_ROWS + 4_000_000);
+    (1..=80).for_each(|number| assert_eq!(integer(&rows), number));
+    rows.close().unwrap();
+    assert_eq!(one(&session, "SELECT 4"), 4);
+}
+
+#[test]
+fn an_error_among_unread_rows_stops_the_commit_and_reaches_their_reader() {
+    let fixture = Fixture::new("keptfails");
+    let session = fixture.session();
+    session.begin(Mode::Deferred).unwrap();
+    let sql = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT i, zeroblob(99999), json(iif(i = 5, '{', 1)) FROM n";
+    let rows = session.query(sql).unwrap();
+    assert!(session.commit().unwrap_err().message().contains("malformed JSON"));
+    session.rollback().unwrap();
+    (1..=4).for_each(|number| assert_eq!(integer(&rows), number));
+    assert!(rows.step().unwrap_err().message().contains("malformed JSON"));
 }

@@ -295,17 +295,11 @@ fn nothing_of_a_batch_is_kept_when_one_of_it_ends_the_transaction() {
         ("strict", "INSERT INTO strict VALUES (?)", 2067),
         ("watched", "INSERT INTO watched VALUES (?)", 1811),
     ];
-    // A leader of this release, one without bulk requests, and another program's.
-    let leaders = [(None, false), (Some(false), false), (None, true)];
-    for (session, (bulk, foreign)) in leaders
-        .into_iter()
-        .flat_map(|leader| [(&session, leader), (&remote, leader)])
-    {
-        session.core.lock().bulk = bulk;
+    for (session, foreign) in [(&session, false), (&remote, false), (&session, true), (&remote, true)] {
         for (table, sql, code) in cases {
             for inside in [false, true] {
                 if foreign {
-                    session.core.lock().conditional = Some(false);
+                    session.core.lock().leader.forget_token();
                 }
                 let insert = prepare(session, sql);
                 for value in std::iter::once(1).chain([5]).chain(7..400) {
@@ -319,16 +313,14 @@ fn nothing_of_a_batch_is_kept_when_one_of_it_ends_the_transaction() {
                 assert_eq!(insert.exec_batch().unwrap_err().sqlite_code(), code, "{sql}");
                 assert!(!session.in_transaction().unwrap());
                 assert_eq!(one(session, &format!("SELECT count(*) FROM {table}")), 1, "{sql}");
-                assert_eq!(session.core.lock().conditional, Some(!foreign));
+                assert_eq!(session.core.lock().leader.keeps_receipts(), !foreign);
             }
         }
     }
 }
 
-/// A pipelined batch keeps running after a parameter set has failed. If a later set then rolls back the transaction, the batch
-/// must fail with `Kind::TransactionLost` instead of the first error.
 #[test]
-fn a_batch_whose_later_set_ends_the_transaction_loses_it() {
+fn a_batch_stops_at_its_first_error() {
     let fixture = Fixture::new("outlived");
     let session = fixture.session();
     session
@@ -343,31 +335,9 @@ fn a_batch_whose_later_set_ends_the_transaction_loses_it() {
         insert.bind(1, Value::Integer(value)).unwrap();
         insert.add_batch().unwrap();
     }
-    assert_eq!(insert.exec_batch().unwrap_err().kind(), Kind::TransactionLost);
-    let second = session.exec("INSERT INTO t VALUES (3)").unwrap_err();
-    assert_eq!(second.kind(), Kind::TransactionLost, "{second}");
-    session.rollback().unwrap();
-    assert_eq!(one(&session, "SELECT count(*) FROM t"), 1);
-}
-
-/// A pipelined batch does not deadlock when the socket is full in both directions. Long error messages fill the direction to the
-/// client, and a large last request fills the direction to the server.
-#[test]
-fn a_large_set_behind_many_that_fail_is_no_deadlock() {
-    let fixture = Fixture::new("deadlock");
-    let session = fixture.session();
-    let texts: Vec<_> = (0..400).map(|number| format!("'{number:050}'")).collect();
-    let check = format!("CREATE TABLE t(a CHECK (a <> 1 AND a NOT IN ({})))", texts.join(","));
-    session.exec(&check).unwrap();
-    let large = vec![7; 30_000_000];
-    let insert = prepare(&session, "INSERT INTO t VALUES (?)");
-    session.core.lock().bulk = Some(false);
-    for value in std::iter::repeat_n(Value::Integer(1), 120).chain([Value::Blob(&large)]) {
-        insert.bind(1, value).unwrap();
-        insert.add_batch().unwrap();
-    }
-    let error = insert.exec_batch().unwrap_err();
-    assert_eq!(error.sqlite_code() & 0xff, 19, "{error}");
+    assert_eq!(insert.exec_batch().unwrap_err().sqlite_code(), 2067);
+    session.commit().unwrap();
+    assert_eq!(one(&session, "SELECT count(*) FROM t"), 2);
 }
 
 /// The client refuses a statement of 2 GiB, which would hang the server's event loop. The test leaves most of its buffer untouched,

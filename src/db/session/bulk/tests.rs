@@ -5,6 +5,8 @@ use std::sync::Arc;
 use super::*;
 use crate::db::handles::session::SharedSession;
 use crate::db::handles::session::tests::{Fixture, one, prepare};
+use crate::error::Result;
+use crate::metrics::Count;
 
 const ROWS: i64 = 20_000;
 /// A slow subquery. It exceeds the time that the leader allows for one request with several statements.

@@ -1,27 +1,24 @@
-//! Continues a transaction on the next leader (docs/using/replay.md). `dqlitepy_session::replay` decides.
+//! Continues a transaction on another connection (docs/using/replay.md).
 //!
-//! `recording` wraps the session's calls, `recovery` runs them again, and `survey` asks a leader about itself and the database.
+//! `recording` stores the session's calls, `recovery` runs them again, and `survey` asks a leader about itself and the database.
 //! This file has the setting and the state.
 
-mod recording;
-mod recovery;
-mod survey;
+pub(super) mod recording;
+pub(super) mod recovery;
+pub(super) mod survey;
 
 use std::env;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use dqlitepy_session::replay::{DEFAULT_LIMIT, Obstacle, Origin, Record, is_lost_leader};
+use dqlitepy_session::replay::{DEFAULT_LIMIT, Obstacle, Origin, Record};
 
+use crate::db::session::Keep;
 use crate::db::session::failure::Failed;
 use crate::db::session::foreign_keys::{ForeignKeyMode, ForeignKeys};
-use crate::db::session::lost_leaders::LostLeaders;
 use crate::db::session::state::ConnectionState;
-use crate::db::session::{Keep, Session};
-use crate::db::sql::Variant;
 use crate::error::{Error, Result};
-use crate::wire::Writer;
 
 const VARIABLE: &str = "DQLITEPY_REPLAY";
 /// A smaller number in the variable is more likely a mistake than a limit.
@@ -39,50 +36,42 @@ pub(in crate::db) struct Replay {
     limit: u64,
     /// Whether the caller can choose the setting, unlike with the library's own sessions.
     is_offered: bool,
-    /// Whether the next call has to go through `recording`. False inside such a call.
-    pub(super) is_watching: bool,
-    /// Whether the running call has lost its transaction together with the leader.
-    has_lost_leader: bool,
-    is_replaying: bool,
     open: Option<Box<Recording>>,
     /// Whether any thread has asked for the database's version since the open transaction began.
     pub(in crate::db) has_read_version: Arc<AtomicBool>,
-    lost_leaders: LostLeaders,
-    /// The last connection that was closed inside a transaction.
-    pub(super) lost_writer: Option<Writer>,
     pub(in crate::db) lease: Option<LeaseCheck>,
-    /// The number of connections so far, and that number at the last survey.
-    pub(super) connections: u64,
+    /// The `Connection::number` of the last survey.
     surveyed_connection: u64,
     /// The result of the last survey, and its time.
     origin: Option<(Origin, Instant)>,
     yields_until: Option<Instant>,
 }
 
-/// The open transaction, and the session's state at its beginning.
+/// The open transaction or unfinished read, and the session's state at its beginning.
 struct Recording {
-    record: Record<Call>,
+    record: Record<Recorded>,
     origin: Option<Origin>,
     state: ConnectionState,
     foreign_keys: ForeignKeys,
-    has_written: bool,
+    /// Whether it has taken the write lock after its BEGIN.
+    has_lock: bool,
 }
 
 /// A recorded call, with the settings that a caller can change inside a transaction.
 #[derive(Clone, Copy)]
-struct Call {
+struct Recorded {
     method: Method,
-    variant: Variant,
     foreign_keys: ForeignKeyMode,
     column_info: bool,
 }
 
-#[derive(Clone, Copy, PartialEq)]
+/// The kind of a `Call`, without what that borrows.
+#[derive(Clone, Copy)]
 enum Method {
     Exec,
     ExecWith,
-    Start(Keep),
-    /// The values are those of all sets, each after its length.
+    Query(Keep),
+    /// The values are those of all sets, followed by the number of sets.
     Batch,
     /// The values are the texts of the further statements.
     Script,
@@ -110,8 +99,7 @@ pub(crate) fn replay_of_environment() -> Result<u64> {
 impl Replay {
     /// Call it only outside a transaction.
     pub(in crate::db) fn set_limit(&mut self, limit: u64) {
-        (self.limit, self.is_watching, self.is_offered) = (limit, limit != 0, true);
-        (self.open, self.has_lost_leader) = (None, false);
+        (self.limit, self.is_offered, self.open) = (limit, true, None);
     }
 
     pub(in crate::db) fn is_on(&self) -> bool {
@@ -123,38 +111,33 @@ impl Replay {
         self.open = None;
     }
 
-    /// Fails if the writes of the open transaction may depend on the database being unchanged.
-    fn check_version_unread(&self) -> std::result::Result<(), Obstacle> {
-        if self.has_read_version.load(Ordering::SeqCst) {
-            Err(Obstacle::SawVersion)
-        } else {
-            Ok(())
+    /// Returns true if the caller could have chosen replay, and has not.
+    pub(super) fn is_declined(&self) -> bool {
+        self.is_offered && !self.is_on()
+    }
+
+    pub(super) fn is_recording(&self) -> bool {
+        self.open.is_some()
+    }
+
+    pub(super) fn had_conflict(&self) -> bool {
+        self.open.as_ref().is_some_and(|open| open.record.had_conflict)
+    }
+
+    pub(super) fn note_failure(&mut self, failed: &Failed, commits: bool) {
+        if let Some(open) = &mut self.open {
+            open.record.note_failure(failed, commits);
         }
     }
 
-    /// Returns true if the caller will not see the result of the present statement, so that the metrics omit it.
-    pub(super) fn hides_result(&self) -> bool {
-        self.has_lost_leader || self.is_replaying
-    }
-
-    /// Returns true if the setting, which is off, could have hidden this failure.
-    pub(super) fn would_help(&self, failed: &Failed, commits: bool) -> bool {
-        self.is_offered && !self.is_on() && is_lost_leader(failed, commits)
-    }
-}
-
-impl Session {
-    /// Tells the record of a failed attempt. Call it before the connection is closed. A transaction that is lost without this
-    /// call is never replayed.
-    pub(super) fn note_failure(&mut self, failed: &Failed, commits: bool) {
-        let (term, replay) = (self.writer().map(|writer| writer.term), &mut self.replay);
-        replay.has_lost_leader = match &mut replay.open {
-            Some(open) => open.record.note_failure(failed, commits),
-            None => replay.is_replaying && is_lost_leader(failed, commits),
-        };
-        if let (true, Failed::Ended(error) | Failed::Undecided { error, .. }) = (replay.has_lost_leader, failed) {
-            let was_abandoned = self.conn.as_ref().is_some_and(|conn| conn.is_abandoned);
-            replay.lost_leaders.note(error, &self.address, term, was_abandoned);
+    /// Fails if the transaction depends on more than its results: on an unchanged database, or on a lease that is lost.
+    fn check_premises(&self) -> std::result::Result<(), Obstacle> {
+        if self.has_read_version.load(Ordering::SeqCst) {
+            Err(Obstacle::SawVersion)
+        } else if self.lease.as_ref().is_some_and(|is_held| !is_held()) {
+            Err(Obstacle::LeaseLost)
+        } else {
+            Ok(())
         }
     }
 }

@@ -1,268 +1,332 @@
-//! Runs the recorded calls of a lost transaction on a new connection.
+//! Runs the recorded calls again, after a lost connection or a conflict.
+//!
+//! A transaction is repeated by a second session, its *twin*, which begins with the state that the first had at BEGIN. If all
+//! results are the same, the first session takes over the twin's connection.
 
-use std::iter;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+use std::{iter, mem};
 
-use dqlitepy_session::replay::{Digest, Obstacle, Step, is_repeatable};
+use dqlitepy_session::replay::{Digest, Obstacle, Origin, Step, is_repeatable};
 
-use super::recording::{of_changes, of_count, of_description};
-use super::{Call, Method, Recording};
-use crate::client::Conn;
-use crate::db::session::Session;
-use crate::db::session::attempt::receive_part;
-use crate::db::session::failure::Failed;
+use super::recording::digest;
+use super::{Method, Recorded, Recording, survey};
+use crate::db::session::bulk::Sets;
+use crate::db::session::call::Call;
+use crate::db::session::connection::describe::Description;
+use crate::db::session::connection::rows::{Hashed, Receiver};
+use crate::db::session::failure::{Failed, cause_of};
+use crate::db::session::lost_leaders::LostLeaders;
 use crate::db::session::part::Part;
-use crate::db::session::transaction::Transaction;
-use crate::db::sql::{Kind as Sql, Statement, statements};
+use crate::db::session::settings::Busy;
+use crate::db::session::transaction::{Cause, lost_error};
+use crate::db::session::{Changes, Place, Session};
+use crate::db::sql::{Kind as Sql, Statement, Variant};
 use crate::error::{Error, Kind, Result};
-use crate::limits;
 use crate::memory;
 use crate::metrics::Count;
 use crate::wire::{Params, Value};
 
-impl Session {
-    /// Replays the lost transaction, or leaves it lost and returns the caller's error. With `is_amid_rows`, returns the connection
-    /// on which the last call's result continues. `replays` counts the call's replays.
-    #[cold]
-    pub(super) fn recover(&mut self, is_amid_rows: bool, replays: &mut u32, deadline: Instant) -> Result<Option<Conn>> {
-        let (Some(open), Transaction::Lost { reason, .. }) = (self.replay.open.take(), self.transaction.clone()) else {
-            return Err(Error::internal("no transaction is there to replay"));
-        };
-        let state = self.state.clone();
-        let settings = (
-            self.foreign_keys,
-            self.features.column_info,
-            self.busy,
-            self.most,
-            self.defers_prepare,
-        );
-        (self.most, self.defers_prepare, self.replay.is_replaying) = (u64::MAX, false, true);
-        let replayed = loop {
-            *replays += 1;
-            if *replays > limits::REPEATS {
-                break Err(Obstacle::Failed(Error::new(
-                    Kind::Retry,
-                    "the connection was lost again and again",
-                )));
-            }
-            let replayed = self.replay_once(&open, is_amid_rows, deadline);
-            if !self.needs_replay() {
-                break replayed;
-            }
-        };
-        (
-            self.foreign_keys,
-            self.features.column_info,
-            self.busy,
-            self.most,
-            self.defers_prepare,
-        ) = settings;
-        (self.replay.is_replaying, self.outlived) = (false, false);
-        match replayed {
-            Ok(mut rest) => {
-                rest.iter_mut().for_each(|conn| conn.take_at_most(self.most));
-                self.replay.open = Some(open);
-                self.metrics().add(Count::Replays, 1);
-                Ok(rest)
-            }
-            Err(obstacle) => {
-                self.state = state;
-                Err(self.give_up(&reason, obstacle))
-            }
-        }
-    }
+type Replayed<T = ()> = std::result::Result<T, Obstacle>;
 
-    fn give_up(&mut self, reason: &str, obstacle: Obstacle) -> Error {
-        // The leader rolls back, and the PRAGMAs of the replay end with the connection.
-        self.disconnect();
-        let reason = format!("{reason}, and the transaction could not be replayed: {obstacle}");
-        let lost = self.lose_silently(&Error::new(Kind::Retry, reason));
-        self.metrics().add(
-            Count::ReplayMismatches,
-            matches!(obstacle, Obstacle::Mismatch(_)).into(),
-        );
-        let error = match obstacle {
-            Obstacle::Failed(error) if error.kind() == Kind::Shutdown => error,
-            _ => lost,
-        };
-        self.metrics().error(&error);
-        error
+/// Replays the record after `failed` has ended its connection. Returns None if the call can be sent again, and `failed` if the
+/// policy has to decide once more. With `is_amid_rows`, the last recorded result continues.
+#[cold]
+pub(in crate::db::session) fn replay(
+    session: &mut Session,
+    failed: Failed,
+    is_amid_rows: bool,
+    lost_leaders: &mut LostLeaders,
+    deadline: Instant,
+) -> Result<Option<Failed>> {
+    if session.connection().close().is_some() && session.place == Place::Leader {
+        lost_leaders.note(failed.is_silence(), &session.leader);
     }
-
-    fn replay_once(
-        &mut self,
-        open: &Recording,
-        is_amid_rows: bool,
-        deadline: Instant,
-    ) -> std::result::Result<Option<Conn>, Obstacle> {
-        let origin = match open.record.obstacle() {
-            Some(obstacle) => Err(obstacle.clone()),
-            None if self.state.has_objects => Err(Obstacle::TemporaryState),
-            None if open.record.texts().any(reads_data_version) => Err(Obstacle::SawVersion),
-            None => open.origin.ok_or(Obstacle::UnknownOrigin),
-        }?;
-        self.replay.check_version_unread()?;
-        (self.state, self.foreign_keys, self.transaction) = (open.state.clone(), open.foreign_keys, Transaction::None);
-        self.reconnect(deadline).map_err(Obstacle::Failed)?;
-        if self.replay.lease.as_ref().is_some_and(|is_held| !is_held()) {
-            return Err(Obstacle::LeaseLost);
+    let Some(open) = session.replay.open.take() else {
+        return Ok(Some(failed));
+    };
+    let replayed = match session.is_inside() {
+        true => replay_transaction(session, &open, is_amid_rows, lost_leaders, deadline),
+        false => replay_read(session, &open, lost_leaders, deadline),
+    };
+    let is_mismatch = matches!(replayed, Err(Obstacle::Mismatch(_)));
+    session.metrics().add(Count::ReplayMismatches, is_mismatch.into());
+    session.metrics().add(Count::Replays, replayed.is_ok().into());
+    match replayed {
+        Ok(()) | Err(Obstacle::LostAgain) => {
+            session.replay.open = Some(open);
+            Ok(replayed.is_err().then_some(failed))
         }
-        if self.was_ended(deadline).map_err(Obstacle::Failed)? {
-            return Err(Obstacle::Ended);
-        }
-        let (mut rest, mut has_lock) = (None, open.has_written);
-        open.record.replay(|step| {
-            (self.foreign_keys.mode, self.features.column_info) = (step.call.foreign_keys, step.call.column_info);
-            if !self.is_inside() {
-                return self.begin_again(step.sql, &mut has_lock, deadline).map(|()| step.seen);
-            }
-            let mut seen = Digest::default();
-            let done = self.repeat(&step, is_amid_rows && step.is_last, &mut seen, deadline);
-            // The next step must not run outside a transaction.
-            match (done, self.is_inside()) {
-                (Ok(conn), true) => rest = conn,
-                (Ok(_), false) => return Err(Error::new(Kind::Retry, "the connection was lost again")),
-                (Err(error), true) if is_repeatable(&error) => seen = seen.error(&error),
-                (Err(error), _) => return Err(error),
-            }
-            Ok(seen)
-        })?;
-        // Only now, because a restore may have had the lock before the replay.
-        let survey = self.survey_beside(rest.as_ref(), deadline).map_err(Obstacle::Failed)?;
-        if !origin.continues_in(&survey.origin) {
-            return Err(Obstacle::OtherDatabase);
-        }
-        // Another thread may have read it while this one was waiting for the write lock.
-        self.replay.check_version_unread()?;
-        self.note_survey(Some(&survey));
-        self.replay.yields_until.take_if(|_| has_lock);
-        Ok(rest)
+        Err(obstacle) if session.is_inside() => Err(give_up(session, failed, obstacle)),
+        Err(Obstacle::Failed(error)) => Err(error),
+        Err(_) => Ok(Some(failed)),
     }
+}
 
-    fn reconnect(&mut self, deadline: Instant) -> Result<()> {
-        self.connect(deadline)?;
-        let term = self.writer().map(|writer| writer.term);
-        self.replay
-            .lost_leaders
-            .check(&self.address, term, &self.connector, deadline)
+pub(in crate::db::session) fn stop(session: &mut Session, failed: Failed) -> Error {
+    give_up(session, failed, Obstacle::LostAgain)
+}
+
+fn give_up(session: &mut Session, failed: Failed, obstacle: Obstacle) -> Error {
+    let error = failed.into_error();
+    let reason = format!(
+        "{}, and the transaction could not be replayed: {obstacle}",
+        cause_of(&error)
+    );
+    let cause = match &obstacle {
+        Obstacle::Ended => Cause::Stopped,
+        Obstacle::Failed(error) => Cause::of(error),
+        _ => Cause::Other,
+    };
+    // The leader rolls back, and the PRAGMAs of the replay end with the connection.
+    session.leader.abandon(&reason, cause);
+    match obstacle {
+        Obstacle::Failed(error) if error.kind() == Kind::Shutdown => error,
+        _ => lost_error(&reason),
     }
+}
 
-    /// Asks whether the leader has closed the lost connection on purpose. In the middle of rows it cannot send the reason.
-    fn was_ended(&mut self, deadline: Instant) -> Result<bool> {
-        let term = self.writer().map(|writer| writer.term);
-        let Some(lost) = self.replay.lost_writer.filter(|lost| Some(lost.term) == term) else {
-            return Ok(false);
-        };
+fn replay_transaction(
+    session: &mut Session,
+    open: &Recording,
+    is_amid_rows: bool,
+    lost_leaders: &mut LostLeaders,
+    deadline: Instant,
+) -> Replayed {
+    let (mut twin, origin) = twin_of(session, open)?;
+    let has_lock = open.has_lock || open.record.texts().next().is_some_and(takes_lock);
+    let survey = reconnect(&mut twin, lost_leaders, deadline).and_then(|()| {
+        session.replay.check_premises()?;
+        begin_again(&mut twin, open, has_lock, deadline)?;
+        repeat_transaction(&mut twin, open, is_amid_rows, deadline)?;
+        // Only now, because a restore may have had the lock before the replay. The twin would see its own changes of the schema.
+        let mut outsider = session.sibling();
+        outsider.settings.fence = None;
+        confirm(session, &mut outsider, &origin, deadline)
+    });
+    if let Some(Cause::Leader { is_silence }) = twin.leader.transaction.cause_of_loss() {
+        lost_leaders.note(is_silence, &twin.leader);
+        (session.leader.number, session.leader.opened_as) = (twin.leader.number, twin.leader.opened_as);
+        return Err(Obstacle::LostAgain);
+    }
+    let survey = survey?;
+    (session.leader, session.state) = (twin.leader, twin.state);
+    survey::note(session, Some(&survey));
+    // The transaction may have changed the schema.
+    session.replay.origin = None;
+    session.replay.yields_until.take_if(|_| has_lock);
+    Ok(())
+}
+
+/// Repeats a read up to the message at which it was lost. If those are the same, the caller has the new read's rows.
+fn replay_read(session: &mut Session, open: &Recording, lost_leaders: &mut LostLeaders, deadline: Instant) -> Replayed {
+    if session.state.has_objects() {
+        return Err(Obstacle::TemporaryState);
+    }
+    if session.place == Place::Leader {
+        reconnect(session, lost_leaders, deadline)?;
+    }
+    match open.record.replay(|step| repeat(session, &step, true, deadline)) {
+        Err(Obstacle::Failed(error)) if error.kind() == Kind::Retry && Cause::of(&error) != Cause::Stopped => {
+            Err(Obstacle::LostAgain)
+        }
+        replayed => replayed,
+    }
+}
+
+/// Moves a transaction whose snapshot is outdated to the newest state, if it reads the same there. Otherwise returns false, and
+/// leaves it as it is. `busy_left` limits the wait for the write lock.
+#[cold]
+pub(in crate::db::session) fn resolve_conflict(session: &mut Session, busy_left: Duration, deadline: Instant) -> bool {
+    let Some(mut open) = session.replay.open.take() else {
+        return false;
+    };
+    open.record.had_conflict = true;
+    let moved = twin_of(session, &open).and_then(|(mut twin, origin)| {
+        session.replay.check_premises()?;
+        let busy = mem::replace(&mut twin.settings.busy, Busy::Limit(busy_left));
+        begin_again(&mut twin, &open, true, deadline)?;
+        twin.settings.busy = busy;
+        repeat_transaction(&mut twin, &open, false, deadline)
+            .and_then(|()| confirm(session, &mut twin, &origin, deadline))
+            .inspect_err(|_| release_lock(&mut twin, deadline))?;
+        // The leader is not new, so there is nobody to yield to.
+        (session.replay.surveyed_connection, session.replay.yields_until) = (twin.leader.number, None);
+        (session.leader, session.state) = (twin.leader, twin.state);
+        Ok(())
+    });
+    open.has_lock |= moved.is_ok();
+    session.replay.open = Some(open);
+    let count = if moved.is_ok() {
+        Count::ResolvedConflicts
+    } else {
+        Count::UnresolvedConflicts
+    };
+    session.metrics().add(count, 1);
+    moved.is_ok()
+}
+
+/// Closing the connection releases the lock too, but the caller's next statement could overtake that.
+fn release_lock(twin: &mut Session, deadline: Instant) {
+    if !twin.leader.has_more_rows() {
+        let _ = twin.leader.command("ROLLBACK", &[], deadline);
+    }
+}
+
+/// Returns an unconnected session in the state that `session` had at BEGIN, and the database's identity at that time.
+fn twin_of(session: &Session, open: &Recording) -> Replayed<(Session, Origin)> {
+    let origin = match open.record.obstacle() {
+        Some(obstacle) => Err(obstacle.clone()),
+        None if open.state.has_objects() => Err(Obstacle::TemporaryState),
+        None if session.state.has_objects() && !session.state.may_have_dropped_all() => Err(Obstacle::TemporaryState),
+        None if open.record.texts().any(reads_data_version) => Err(Obstacle::SawVersion),
+        None => open.origin.ok_or(Obstacle::UnknownOrigin),
+    }?;
+    let mut twin = session.sibling();
+    (twin.state, twin.settings.foreign_keys) = (open.state.clone(), open.foreign_keys);
+    twin.settings.column_info = session.settings.column_info;
+    twin.settings.autocheckpoint = session.settings.autocheckpoint;
+    twin.settings.cached_statements = session.settings.cached_statements;
+    (twin.leader.number, twin.leader.opened_as) = (session.leader.number, session.leader.opened_as);
+    Ok((twin, origin))
+}
+
+/// Connects, and asks whether the leader has closed the last connection on purpose. In the middle of rows it cannot send the reason.
+fn reconnect(session: &mut Session, lost_leaders: &mut LostLeaders, deadline: Instant) -> Replayed {
+    let (lost, mut answer) = (session.leader.opened_as, None);
+    session.connect(None, deadline)?;
+    lost_leaders.check(&session.leader, session.connector(), deadline)?;
+    if let Some(lost) = lost.filter(|lost| Some(lost.term) == session.leader.term()) {
         let sql = format!("SELECT dqlitepy_was_ended('{}')", lost.id);
-        self.attempts(&statement_of(&sql)?, deadline, |session| {
-            match session.integers(&sql, deadline) {
-                // The leader is older, or this client may only read.
-                Err(Failed::Refused(_) | Failed::Misreported) => Ok(false),
-                answer => Ok(answer? == [1]),
-            }
-        })
+        let mut ask = |session: &mut Session| session.leader.integers_if_known(&sql, deadline).map(|it| answer = it);
+        session.run(
+            &Statement::READ,
+            &mut Call::Requests(&mut ask),
+            Instant::now(),
+            deadline,
+        )?;
     }
-
-    /// Repeats the statement that has begun the transaction, and sets `has_lock` if that takes the write lock.
-    fn begin_again(&mut self, sql: &str, has_lock: &mut bool, deadline: Instant) -> Result<()> {
-        let kind = statement_of(sql)?.kind;
-        let has_word = |word| sql.to_ascii_uppercase().contains(word);
-        *has_lock |= kind == Sql::Begin && (has_word("IMMEDIATE") || has_word("EXCLUSIVE"));
-        let sql = match kind {
-            // The transaction stays on the leader, whatever the read mode is.
-            Sql::BeginReadOnly => "BEGIN",
-            // A transaction that has read cannot wait for the lock.
-            Sql::Begin if *has_lock => "BEGIN IMMEDIATE",
-            _ => sql,
-        };
-        self.exec(&statement_of(sql)?, deadline)?;
-        self.read_only = kind == Sql::BeginReadOnly;
+    if answer == Some([1]) {
+        Err(Obstacle::Ended)
+    } else {
         Ok(())
     }
+}
 
-    /// Repeats one call, and leaves its digest in `seen`, without that of its error.
-    fn repeat(
-        &mut self,
-        step: &Step<'_, Call>,
-        is_amid_rows: bool,
-        seen: &mut Digest,
-        deadline: Instant,
-    ) -> Result<Option<Conn>> {
-        let mut statement = statement_of(step.sql)?;
-        statement.variant = step.call.variant;
-        let values = memory::collect(step.values.clone().map(Ok), "values")?;
-        let params = Params::new(&values);
-        match step.call.method {
-            Method::Exec => *seen = of_changes(&self.exec(&statement, deadline)?),
-            Method::ExecWith => *seen = of_changes(&self.exec_with(&statement, params, deadline)?),
-            Method::Prepare => drop(self.prepare(&statement, deadline)?),
-            Method::Describe => *seen = of_description(&self.describe(&statement, deadline)?),
-            Method::Batch => *seen = of_count(self.repeat_batch(&statement, &values, deadline)?),
-            Method::Script => self.repeat_script(statement, &values, seen, deadline)?,
-            Method::Start(keep) => {
-                let mut part = Part::empty();
-                let rest = self.start(&statement, params, keep, &mut part, deadline)?;
-                *seen = seen.rows(part.body());
-                let Some(mut conn) = rest else { return Ok(None) };
-                // A finished result may have ended with an error in place of one more message.
-                while seen.parts() < step.seen.parts() + u64::from(!is_amid_rows) {
-                    if let Err(failed) = receive_part(&mut conn, None, &statement, &mut part, deadline) {
-                        self.give_back(conn);
-                        return Err(self.rows_failed(&statement, failed, deadline));
-                    }
-                    *seen = seen.rows(part.body());
-                    if part.is_last() {
-                        self.give_back(conn);
-                        return Ok(None);
-                    }
-                }
-                return Ok(Some(conn));
+/// Checks what equal results do not show. `surveyor` asks for the database's identity.
+fn confirm(session: &Session, surveyor: &mut Session, origin: &Origin, deadline: Instant) -> Replayed<survey::Survey> {
+    let mut found = None;
+    let mut ask = |session: &mut Session| survey::ask(&mut session.leader, deadline).map(|it| found = Some(it));
+    surveyor.run(
+        &Statement::READ,
+        &mut Call::Requests(&mut ask),
+        Instant::now(),
+        deadline,
+    )?;
+    // Another thread may have read the version while this one was waiting for the write lock.
+    session.replay.check_premises()?;
+    found
+        .filter(|it| origin.continues_in(&it.origin))
+        .ok_or(Obstacle::OtherDatabase)
+}
+
+fn begin_again(twin: &mut Session, open: &Recording, wants_lock: bool, deadline: Instant) -> Result<Changes> {
+    let mut begin = Statement::of(open.record.texts().next().unwrap_or_default());
+    // A transaction that has read cannot wait for the lock.
+    if begin.kind == Sql::Begin && wants_lock {
+        begin = Statement::of("BEGIN IMMEDIATE");
+    }
+    twin.run(&begin, &mut Call::Exec(None), Instant::now(), deadline)
+}
+
+fn repeat_transaction(twin: &mut Session, open: &Recording, is_amid_rows: bool, deadline: Instant) -> Replayed {
+    let mut is_begin = true;
+    open.record.replay(|step| match mem::take(&mut is_begin) {
+        true => Ok(step.seen),
+        false => repeat(twin, &step, is_amid_rows && step.is_last, deadline),
+    })
+}
+
+/// Repeats one call, and returns its digest. Fails if its error is no result that can be compared.
+fn repeat(session: &mut Session, step: &Step<'_, Recorded>, is_amid_rows: bool, deadline: Instant) -> Result<Digest> {
+    let settings = &mut session.settings;
+    (settings.foreign_keys.mode, settings.column_info) = (step.call.foreign_keys, step.call.column_info);
+    let values = memory::collect(step.values.clone().map(Ok), "values")?;
+    let mut statement = Statement::of(step.sql);
+    if !session.is_inside() {
+        statement.variant = Variant::OnlyRead;
+    }
+    let run = |session: &mut Session, mut call: Call<'_>| {
+        let done = session.run(&statement, &mut call, Instant::now(), deadline);
+        (digest(&call, &done), done)
+    };
+    let (seen, done) = match (step.call.method, values.as_slice()) {
+        (Method::Exec, _) => run(session, Call::Exec(None)),
+        (Method::ExecWith, values) => run(session, Call::Exec(Some(Params::new(values)))),
+        (Method::Prepare, _) => run(session, Call::Prepare(&mut 0)),
+        (Method::Describe, _) => run(session, Call::Describe(&mut Description::default())),
+        (Method::Batch, [values @ .., Value::Integer(count @ 1..)]) => {
+            let (count, width) = (*count as usize, values.len() / *count as usize);
+            let value = &|set, at| values[set * width + at];
+            run(session, Call::Batch(Sets { count, width, value }))
+        }
+        (Method::Batch, _) => return Err(Error::internal("a recorded batch has no sets")),
+        (Method::Script, texts) => repeat_script(session, step.sql, texts, deadline)?,
+        (Method::Query(keep), values) => {
+            let mut part = Part::empty();
+            let mut last = run(
+                session,
+                Call::Query(Params::new(values), keep, hashing(&mut part, Digest::default())),
+            );
+            // A finished result may have ended with an error in place of one more message.
+            while session.connection().has_more_rows() && last.0.parts() < step.seen.parts() + u64::from(!is_amid_rows)
+            {
+                last = run(session, Call::NextRows(hashing(&mut part, last.0)));
             }
+            last
         }
-        Ok(None)
+    };
+    match done {
+        // The next step must not run outside the transaction.
+        Err(error) if !is_repeatable(&error) || !session.is_inside() => Err(error),
+        _ => Ok(seen),
     }
+}
 
-    fn repeat_batch(&mut self, statement: &Statement<'_>, mut values: &[Value<'_>], deadline: Instant) -> Result<i64> {
-        let sets = iter::from_fn(|| match values.split_off_first()? {
-            Value::Integer(length) => values.split_off(..*length as usize).map(Ok),
-            _ => None,
-        });
-        // Only a known number of sets is sent in bulk.
-        let sets = memory::collect(sets, "sets of values")?;
-        self.exec_many(statement, &mut sets.iter().map(|set| set.to_vec()), deadline)
-    }
+fn hashing(part: &mut Part, seen: Digest) -> Receiver<'_> {
+    let mut receiver = Receiver::part(part, u64::MAX);
+    (receiver.hashed, receiver.seen) = (Hashed::All, seen);
+    receiver
+}
 
-    fn repeat_script<'a>(
-        &mut self,
-        first: Statement<'a>,
-        texts: &[Value<'a>],
-        seen: &mut Digest,
-        deadline: Instant,
-    ) -> Result<()> {
-        let others = texts.iter().map(|text| match text {
-            Value::Text(text) => statement_of(str::from_utf8(text).unwrap_or_default()),
-            _ => Err(Error::internal("a recorded script has a value that is no text")),
-        });
-        let all = memory::collect(iter::once(Ok(first)).chain(others), "statements")?;
-        let mut total = 0;
-        while let Some([first, others @ ..]) = all.get(total..) {
-            let (count, done) = self.exec_some(first, others, deadline);
-            total += count;
-            *seen = of_count(total as i64);
-            done?;
-        }
-        Ok(())
+/// The leader may need more requests for the same statements this time.
+fn repeat_script(
+    session: &mut Session,
+    first: &str,
+    texts: &[Value<'_>],
+    deadline: Instant,
+) -> Result<(Digest, Result<Changes>)> {
+    let others = texts.iter().map(|text| match text {
+        Value::Text(text) => Ok(Statement::of(str::from_utf8(text).unwrap_or_default())),
+        _ => Err(Error::internal("a recorded script has a value that is no text")),
+    });
+    let all = memory::collect(iter::once(Ok(Statement::of(first))).chain(others), "statements")?;
+    let (mut total, mut done) = (0, Ok(Changes::default()));
+    while let (Some([first, others @ ..]), Ok(_)) = (all.get(total..), &done) {
+        let mut count = 0;
+        done = session.run(first, &mut Call::Script(others, &mut count), Instant::now(), deadline);
+        total += count;
     }
+    Ok((digest(&Call::Script(&[], &mut total), &done), done))
+}
+
+fn takes_lock(begin: &str) -> bool {
+    let has_word = |word| begin.to_ascii_uppercase().contains(word);
+    Statement::of(begin).kind == Sql::Begin && (has_word("IMMEDIATE") || has_word("EXCLUSIVE"))
 }
 
 /// Each connection counts this version by itself, so an equal result would not show that the database is unchanged.
 fn reads_data_version(sql: &str) -> bool {
-    statements(sql).any(|it| it.kind == Sql::Pragma && it.last_name() == "data_version")
+    let statement = Statement::of(sql);
+    (statement.kind == Sql::Pragma && statement.last_name() == "data_version")
         || sql.to_ascii_lowercase().contains("pragma_data_version")
-}
-
-fn statement_of(sql: &str) -> Result<Statement<'_>> {
-    statements(sql)
-        .next()
-        .ok_or_else(|| Error::internal("a recorded call has no statement"))
 }

@@ -4,11 +4,10 @@ use std::time::{Duration, Instant};
 
 use dqlitepy_session::replay::{Origin, time_to_yield};
 
-use crate::client::Conn;
+use crate::db::session::connection::Connection;
 use crate::db::session::failure::{Failed, not_run};
 use crate::db::session::{Attempt, Session};
-use crate::db::sql::{Kind as Sql, Statement, statements};
-use crate::error::{Error, Result};
+use crate::db::sql::{Kind as Sql, Statement};
 
 const SURVEY: &str = "SELECT schema_version, dqlitepy_deleted_at(), dqlitepy_deletions_since(), dqlitepy_leader_age() \
     FROM pragma_schema_version";
@@ -23,95 +22,67 @@ pub(super) struct Survey {
     leader_age: Option<Duration>,
 }
 
-impl Session {
-    /// Call it before each attempt of a session with replay.
-    pub(in crate::db::session) fn prepare_for_replay(
-        &mut self,
-        statement: &Statement<'_>,
-        deadline: Instant,
-    ) -> Attempt<()> {
-        if self.replay.is_watching {
-            // The record would lack this statement, which has bypassed `recording`.
-            self.replay.open = None;
-        }
-        let begins = !self.is_inside() && matches!(statement.kind, Sql::Begin | Sql::Savepoint(_));
-        let may_lock = begins || matches!(statement.kind, Sql::Insert | Sql::Change | Sql::Other);
-        if may_lock && !self.replay.is_replaying {
-            let is_due = self.replay.surveyed_connection != self.replay.connections
-                || (begins && self.replay.origin.is_none_or(|(_, at)| at.elapsed() > RENEW));
-            // A query would reset PRAGMA defer_foreign_keys, and such state rules out a replay anyway.
-            if is_due && !self.is_inside() && !self.state.has_objects {
-                match self.survey(deadline) {
-                    Err(Failed::Refused(_) | Failed::Misreported) => self.note_survey(None),
-                    survey => self.note_survey(Some(&survey?)),
-                }
-            }
-            if let Some(until) = self.replay.yields_until.take() {
-                let left = |end: Instant| end.saturating_duration_since(Instant::now());
-                let paused = self.wake.pause(left(until).min(left(deadline) / YIELD_DIVISOR));
-                paused.map_err(|_| Failed::Woken { unknown: false })?;
+/// Call it before each attempt of a session with replay.
+pub(in crate::db::session) fn before(
+    session: &mut Session,
+    statement: &Statement<'_>,
+    deadline: Instant,
+) -> Attempt<()> {
+    let is_inside = session.is_inside();
+    let begins = !is_inside && matches!(statement.kind, Sql::Begin | Sql::BeginReadOnly | Sql::Savepoint(_));
+    if begins || matches!(statement.kind, Sql::Insert | Sql::Change | Sql::Other) {
+        let is_due = session.replay.surveyed_connection != session.leader.number
+            || (begins && session.replay.origin.is_none_or(|(_, at)| at.elapsed() > RENEW));
+        // A query would reset PRAGMA defer_foreign_keys, and such state rules out a replay anyway.
+        if is_due && !is_inside && !session.state.has_objects() {
+            match ask(&mut session.leader, deadline) {
+                Err(failed) if !failed.ends_connection() => note(session, None),
+                survey => note(session, Some(&survey?)),
             }
         }
-        if matches!(statement.kind, Sql::Other | Sql::Pragma) {
-            // The statement may change the schema, or delete the database.
-            self.replay.origin = None;
-        }
-        Ok(())
-    }
-
-    pub(super) fn note_survey(&mut self, survey: Option<&Survey>) {
-        let (voters, now) = (self.writer().map_or(0, |writer| writer.voters), Instant::now());
-        let replay = &mut self.replay;
-        replay.origin = survey.filter(|_| !replay.is_replaying).map(|it| (it.origin, now));
-        if std::mem::replace(&mut replay.surveyed_connection, replay.connections) != replay.connections {
-            // Other sessions may have outlived the restart of a shared node, even if this one is new.
-            let follows_loss = replay.connections > 1 || self.connector.host_node().is_some();
-            let time = time_to_yield(survey.and_then(|it| it.leader_age), follows_loss, voters);
-            replay.yields_until = (!time.is_zero()).then(|| now + time);
+        if let Some(until) = session.replay.yields_until.take() {
+            let left = |end: Instant| end.saturating_duration_since(Instant::now());
+            let paused = session.wake().pause(left(until).min(left(deadline) / YIELD_DIVISOR));
+            paused.map_err(|_| Failed::Woken { unknown: false })?;
         }
     }
-
-    /// Surveys on a second connection, which does not see the open transaction. `lent` is the session's own connection if a
-    /// result has it.
-    pub(super) fn survey_beside(&self, lent: Option<&Conn>, deadline: Instant) -> Result<Survey> {
-        let read = statements(SURVEY)
-            .next()
-            .ok_or_else(|| Error::internal("the survey is no statement"))?;
-        let mut sibling = self.sibling();
-        sibling.features.fence = None;
-        let survey = sibling.retry(&read, deadline, &false.into(), |sibling| sibling.survey(deadline))?;
-        // Interrupts reach the connection that was opened last.
-        if let Some(conn) = lent.or(self.conn.as_ref()) {
-            self.wake.watch(Box::new(conn.waker()))?;
-        }
-        Ok(survey)
+    if matches!(statement.kind, Sql::Other | Sql::Pragma) {
+        // The statement may change the schema, or delete the database.
+        session.replay.origin = None;
     }
+    Ok(())
+}
 
-    #[cold]
-    fn survey(&mut self, deadline: Instant) -> Attempt<Survey> {
-        self.renew_token(deadline)?;
-        let expects_id = self.has_current_leader().into();
-        let cluster = self
-            .conn()?
-            .cluster(expects_id, deadline)
-            .map_err(|broken| not_run(&broken))?;
-        let [schema_version, deleted_at, deletions_since, age] = match self.integers(SURVEY, deadline) {
-            // The leader is older, or this client may only read.
-            Err(Failed::Refused(_) | Failed::Misreported) => {
-                let [schema_version] = self.integers("PRAGMA schema_version", deadline)?;
-                [schema_version, 0, -1, -1]
-            }
-            numbers => numbers?,
-        };
-        Ok(Survey {
-            origin: Origin {
-                cluster,
-                applied: self.writer().map_or(0, |writer| writer.since),
-                schema_version: schema_version as u32,
-                deleted_at: deleted_at.cast_unsigned(),
-                deletions_since: deletions_since.cast_unsigned(),
-            },
-            leader_age: age.try_into().ok().map(Duration::from_millis),
-        })
+pub(super) fn note(session: &mut Session, survey: Option<&Survey>) {
+    let (number, now) = (session.leader.number, Instant::now());
+    session.replay.origin = survey.map(|it| (it.origin, now));
+    if std::mem::replace(&mut session.replay.surveyed_connection, number) != number {
+        // Other sessions may have outlived the restart of a shared node, even if this one is new.
+        let follows_loss = number > 1 || session.connector().host_node().is_some();
+        let voters = session.leader.writer().map_or(0, |writer| writer.voters);
+        let time = time_to_yield(survey.and_then(|it| it.leader_age), follows_loss, voters);
+        session.replay.yields_until = (!time.is_zero()).then(|| now + time);
     }
+}
+
+#[cold]
+pub(super) fn ask(leader: &mut Connection, deadline: Instant) -> Attempt<Survey> {
+    leader.renew_token(deadline)?;
+    let expects_id = leader.keeps_receipts().into();
+    let cluster = leader.conn()?.cluster(expects_id, deadline);
+    let cluster = cluster.map_err(|broken| not_run(&broken))?;
+    let [schema_version, deleted_at, deletions_since, age] = match leader.integers_if_known(SURVEY, deadline)? {
+        Some(numbers) => numbers,
+        None => [leader.integers::<1>("PRAGMA schema_version", deadline)?[0], 0, -1, -1],
+    };
+    Ok(Survey {
+        origin: Origin {
+            cluster,
+            applied: leader.writer().map_or(0, |writer| writer.since),
+            schema_version: schema_version as u32,
+            deleted_at: deleted_at.cast_unsigned(),
+            deletions_since: deletions_since.cast_unsigned(),
+        },
+        leader_age: age.try_into().ok().map(Duration::from_millis),
+    })
 }

@@ -17,7 +17,7 @@ struct Entry {
     used: u64,
 }
 
-/// The prepared statements of one connection. The cache is cleared when the connection ends.
+/// The prepared statements of one connection.
 pub(crate) struct Cache {
     entries: Vec<Entry>,
     clock: u64,
@@ -35,17 +35,9 @@ impl Default for Cache {
 }
 
 impl Cache {
-    pub(crate) fn clear(&mut self) {
-        self.entries.clear();
-    }
-
     /// Sets how many statements the cache may keep.
     pub(super) fn set_limit(&mut self, limit: usize) {
         self.limit = limit;
-    }
-
-    pub(crate) fn limit(&self) -> usize {
-        self.limit
     }
 
     pub(crate) fn get(&mut self, sql: &str) -> Option<Prepared> {
@@ -99,7 +91,5 @@ mod tests {
         assert_eq!(cache.get("b"), None);
         cache.insert("c".to_owned(), prepared(1));
         assert_eq!(cache.evict(), Some(prepared(0)));
-        cache.clear();
-        assert_eq!((cache.get("c"), cache.evict()), (None, None));
     }
 }

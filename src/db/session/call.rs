@@ -1,0 +1,60 @@
+//! Describes what a caller wants of a statement. A call can be sent any number of times, on any connection.
+
+use super::bulk::Sets;
+use super::connection::describe::Description;
+use super::connection::pipeline::Begun;
+use super::connection::rows::Receiver;
+use super::{Attempt, Keep, Session};
+use crate::db::sql::{Kind as Sql, Statement};
+use crate::metrics;
+use crate::wire::Params;
+
+/// Each call returns `Changes`. A mutable reference receives what it returns besides.
+pub(in crate::db) enum Call<'a> {
+    /// Runs the statement, and discards its rows. With parameters, it is prepared and cached.
+    Exec(Option<Params<'a>>),
+    /// Runs the statement, and receives its first message of rows.
+    Query(Params<'a>, Keep, Receiver<'a>),
+    NextRows(Receiver<'a>),
+    /// Runs the statement once for each set.
+    Batch(Sets<'a>),
+    /// Runs the statement and some of these further ones, and counts those that succeed.
+    Script(&'a [Statement<'a>], &'a mut usize),
+    /// Runs BEGIN, and may already send this statement, which has to be the next call.
+    Begin(&'a Statement<'a>, Params<'a>),
+    /// Runs BEGIN and these independent statements.
+    Group(&'a [Statement<'a>], &'a mut Begun),
+    /// Compiles the statement, and counts its parameters.
+    Prepare(&'a mut u64),
+    Describe(&'a mut Description),
+    /// Sends other requests, such as those for pages. The statement only stands for their effect.
+    Requests(&'a mut dyn FnMut(&mut Session) -> Attempt<()>),
+}
+
+impl Call<'_> {
+    /// Returns true if the statement does not run, so that the call is a read whatever the statement is.
+    pub(super) fn only_compiles(&self) -> bool {
+        matches!(self, Self::Prepare(_) | Self::Describe(_))
+    }
+
+    /// Returns true if the call continues the statement of the previous one.
+    pub(super) fn continues(&self) -> bool {
+        matches!(self, Self::NextRows(_))
+    }
+
+    /// Returns true if the caller has received rows of the statement.
+    pub(super) fn has_rows(&self) -> bool {
+        self.continues() || matches!(self, Self::Query(.., receiver) if receiver.has_delivered)
+    }
+
+    /// Returns the category under which the metrics count the call.
+    pub(super) fn category(&self, statement: &Statement<'_>) -> Option<metrics::Call> {
+        Some(match self {
+            Self::NextRows(_) | Self::Describe(_) => return None,
+            Self::Prepare(_) => metrics::Call::Prepare,
+            _ if statement.controls_transaction() => metrics::Call::Transaction,
+            _ if matches!(statement.kind, Sql::Read) => metrics::Call::Read,
+            _ => metrics::Call::Write,
+        })
+    }
+}

@@ -1,0 +1,122 @@
+//! Sends a connection those settings of its session that it lacks.
+
+use std::time::{Duration, Instant};
+
+use super::{Connection, Role};
+use crate::db::session::Attempt;
+use crate::db::session::failure::Failed;
+use crate::db::session::settings::{Fence, Settings};
+use crate::db::session::state::ConnectionState;
+use crate::db::sql::Statement;
+use crate::error::{Error, Kind};
+use crate::wire::Value;
+
+/// Makes the leader refuse last_insert_rowid() and changes(), even inside a view, because only the main connection has their
+/// values. Other leaders ignore it. See src/statements/authorizer.rs.
+const SPARE: &str = "PRAGMA dqlitepy_spare = 1";
+
+/// What the node has been told on this connection.
+#[derive(Default)]
+pub(super) struct Applied {
+    column_info: bool,
+    fence: Option<Fence>,
+    busy_limit: Option<Duration>,
+    /// Whether it has the PRAGMAs and the rowid of the session's state.
+    has_state: bool,
+}
+
+impl Connection {
+    /// Call it before each statement. The local copy takes no lock and commits nothing, so it needs no busy timeout and no fence.
+    #[inline]
+    pub(in crate::db::session) fn apply(
+        &mut self,
+        settings: &Settings,
+        state: &mut ConnectionState,
+        deadline: Instant,
+    ) -> Attempt<()> {
+        let applied = &self.live.applied;
+        let is_complete = applied.has_state
+            && applied.column_info == settings.column_info
+            && (self.role == Role::Copy
+                || (applied.fence == settings.fence && applied.busy_limit == settings.busy.limit()));
+        self.live.cache.set_limit(settings.cached_statements);
+        if !is_complete {
+            self.send_difference(settings, state, deadline)?;
+        }
+        self.reported_rowid = None;
+        Ok(())
+    }
+
+    #[cold]
+    fn send_difference(&mut self, settings: &Settings, state: &mut ConnectionState, deadline: Instant) -> Attempt<()> {
+        self.conn()?;
+        let (is_leader, limit) = (self.role != Role::Copy, settings.busy.limit());
+        if self.live.applied.column_info != settings.column_info {
+            // Not a flag of OPEN: with an unknown one, older leaders would keep no receipts.
+            let sql = format!("PRAGMA dqlitepy_column_info = {}", u8::from(settings.column_info));
+            self.command(&sql, &[], deadline)?;
+            self.live.applied.column_info = settings.column_info;
+        }
+        if is_leader && self.live.applied.fence != settings.fence {
+            // A function, because older leaders would ignore a PRAGMA and commit without the fence.
+            let text = Value::Text(settings.fence.as_ref().map_or("", |(_, text)| text).as_bytes());
+            self.command("SELECT dqlitepy_lease_fence(?)", &[text], deadline)
+                .map_err(|failed| failed.or_old_leader("fence a session"))?;
+            self.live.applied.fence.clone_from(&settings.fence);
+        }
+        if !self.live.applied.has_state {
+            if self.role == Role::Spare {
+                self.command(SPARE, &[], deadline)?;
+            }
+            self.repeat_pragmas(state, deadline)?;
+            if is_leader && let Some(rowid) = state.rowid_to_restore(self.keeps_receipts()) {
+                self.send_writer(rowid, deadline)?;
+            }
+            self.live.applied.has_state = true;
+        }
+        if is_leader && self.live.applied.busy_limit != limit {
+            let value = limit.map_or("-1".to_owned(), |time| time.as_millis().to_string());
+            self.command(&format!("PRAGMA dqlitepy_busy_timeout = {value}"), &[], deadline)?;
+            self.live.applied.busy_limit = limit;
+        }
+        Ok(())
+    }
+
+    fn repeat_pragmas(&mut self, state: &mut ConnectionState, deadline: Instant) -> Attempt<()> {
+        for (at, (name, text)) in state.pragmas.iter().enumerate() {
+            // That setting must not make a copy writable.
+            if self.role == Role::Copy && name.ends_with("query_only") {
+                continue;
+            }
+            // Its outcome does not matter if the connection is lost.
+            match self.exec(&Statement::of(text).as_read(), None, deadline) {
+                Err(Failed::Refused(error)) if self.role != Role::Copy => {
+                    let text = format!(
+                        "the connection was lost, and the new leader refuses {text:?} ({error}); nothing was changed"
+                    );
+                    state.pragmas.remove(at);
+                    return Err(Failed::Refused(Error::new(Kind::SettingsLost, text)));
+                }
+                done => done?,
+            };
+        }
+        Ok(())
+    }
+
+    /// Makes the next statement send the session's PRAGMAs again.
+    pub(in crate::db::session) fn forget_pragmas(&mut self) {
+        self.live.applied.has_state = false;
+    }
+
+    /// Lets the next request ask the node for a reset, or closes the connection if the node would refuse that.
+    pub(in crate::db::session) fn reset(&mut self, has_settings: bool) {
+        let (applied, conn) = (&mut self.live.applied, self.live.conn.as_mut());
+        (applied.busy_limit, applied.has_state) = (None, false);
+        if has_settings
+            || applied.fence.is_some()
+            || conn.is_some_and(|conn| !conn.reset_before_next(applied.column_info))
+        {
+            self.close();
+        }
+    }
+}

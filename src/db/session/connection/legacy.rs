@@ -1,0 +1,158 @@
+//! Holds the detours for go-dqlite and older releases as leaders.
+
+use std::time::Instant;
+
+use super::Connection;
+use super::cascade::{CHANGED_ROWS, Dropping};
+use super::statements::{exec_sql, query_sql};
+use crate::db::session::failure::{Failed, code, refused};
+use crate::db::session::{Attempt, Changes, Session};
+use crate::db::sql::{Kind as Sql, Statement};
+use crate::error::{Error, Result};
+use crate::statements::restriction::Restriction;
+use crate::wire::{Params, Response};
+
+/// A no-op statement that returns no columns, because SQLite ignores an unknown PRAGMA.
+const WITHOUT_COLUMNS: &str = "PRAGMA dqlitepy_no_columns";
+/// The error message with which old dqlite versions refuse a query without columns, without running it.
+const NO_COLUMNS: &str = "not an error";
+
+/// Counts the main database's tables, the triggers that can fire on them, and their foreign keys whose parent table is missing.
+const SCHEMA_COUNTS: &str = "WITH t AS (SELECT name FROM main.sqlite_master WHERE type = 'table') \
+    SELECT (SELECT count(*) FROM t), \
+    (SELECT count(*) FROM (SELECT type FROM main.sqlite_master UNION ALL SELECT type FROM sqlite_temp_master) \
+        WHERE type = 'trigger'), \
+    (SELECT count(*) FROM t, pragma_foreign_key_list(t.name, 'main') AS k WHERE lower(k.[table]) NOT IN \
+        (SELECT lower(name) FROM t))";
+
+const CONSTRAINT_FOREIGNKEY: i32 = 787;
+
+/// `confirmed` comes from the answer to OPEN. Older nodes ignore the flag, and confirm nothing.
+pub(super) fn check_restriction(wanted: Restriction, confirmed: u64, address: &str) -> Result<()> {
+    if confirmed >= wanted as u64 {
+        return Ok(());
+    }
+    Err(Error::misuse(format!(
+        "the node at {address} runs go-dqlite or a libdqlitepy before 0.6, which cannot restrict a session; nothing was \
+         changed. Upgrade all members"
+    )))
+}
+
+/// Commits a no-op write, so that the members can decide the outcome of an earlier write whose response was lost. That outcome is
+/// certain only after the new leader has committed an entry in its own term. An idle go-dqlite leader appends no such entry.
+pub(in crate::db::session) fn commit_nothing(session: &mut Session, deadline: Instant) {
+    let written = session.exec(&Statement::of("BEGIN IMMEDIATE"), deadline).and_then(|_| {
+        let version = session.texts("PRAGMA user_version", deadline)?.concat().parse::<i32>();
+        let version = version.map_err(|error| Error::internal(error.to_string()))?;
+        session.exec_all(&format!("PRAGMA user_version = {version}; COMMIT"), deadline, |_, _| ())
+    });
+    if written.is_err() {
+        session.roll_back(deadline);
+    }
+}
+
+impl Connection {
+    /// Returns `failed`, unless old dqlite has refused a query because it has no columns, like most PRAGMAs that set a value.
+    pub(super) fn exec_if_without_columns(
+        &mut self,
+        statement: &Statement<'_>,
+        failed: Failed,
+        deadline: Instant,
+    ) -> Attempt<Changes> {
+        match failed {
+            Failed::Refused(error) if error.message() == NO_COLUMNS => {
+                self.exec_request(&exec_sql(statement.text), statement, deadline)
+            }
+            failed => Err(failed),
+        }
+    }
+
+    /// Refuses a write with RETURNING outside a transaction if the leader runs an old dqlite version. That leader would acknowledge
+    /// the write without replicating it. Its greeting does not show its version, but it refuses a query without columns.
+    pub(in crate::db::session) fn check_returning(
+        &mut self,
+        statement: &Statement<'_>,
+        deadline: Instant,
+    ) -> Attempt<()> {
+        let returns = statement.rows && matches!(statement.kind, Sql::Insert | Sql::Change);
+        if !returns || self.is_inside() || self.keeps_receipts() {
+            return Ok(());
+        }
+        match self.ask(&query_sql(WITHOUT_COLUMNS, Params::NONE), deadline)? {
+            Response::Failure { message, .. } if message == NO_COLUMNS.as_bytes() => {
+                Err(Failed::Refused(Error::misuse(
+                    "the leader runs an old version of dqlite, which loses a write with RETURNING outside a transaction; \
+                 nothing was changed. Put it between BEGIN and COMMIT",
+                )))
+            }
+            Response::Failure { code, message } => Err(refused(&Statement::READ, code, message)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Like `integers`, for a query with functions of the node. Returns None if the leader lacks them, or this client may only read.
+    pub(in crate::db::session) fn integers_if_known<const N: usize>(
+        &mut self,
+        sql: &str,
+        deadline: Instant,
+    ) -> Attempt<Option<[i64; N]>> {
+        match self.integers(sql, deadline) {
+            Err(failed) if !failed.ends_connection() => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    /// Prepares for a DROP TABLE inside a transaction whose foreign keys cannot be switched off.
+    pub(super) fn begin_guarded_drop(&mut self, deadline: Instant) -> Attempt<Option<Dropping>> {
+        self.command("SAVEPOINT dqlitepy_drop", &[], deadline)?;
+        self.before_drop(true, deadline)
+    }
+
+    /// Undoes that DROP TABLE if it has changed other rows.
+    pub(super) fn end_guarded_drop(
+        &mut self,
+        dropping: Dropping,
+        statement: &Statement<'_>,
+        done: Attempt<Changes>,
+        deadline: Instant,
+    ) -> Attempt<Changes> {
+        if let Err(Failed::Refused(_)) = done {
+            // A trigger's RAISE(FAIL) keeps the changes so far. The savepoint ends with the transaction, which may be over already.
+            match self.command("ROLLBACK TO dqlitepy_drop", &[], deadline) {
+                Err(Failed::Refused(error)) if error.sqlite_code() == code::ERROR as i32 => {}
+                Err(Failed::Refused(error)) => return Err(Failed::Ended(error)),
+                undone => undone?,
+            }
+        }
+        let done = done?;
+        match self.undo_cascade(statement, dropping, deadline) {
+            Ok(0) => Ok(done),
+            Ok(others) => Err(Failed::Refused(Error::sql(
+                CONSTRAINT_FOREIGNKEY,
+                format!(
+                    "DROP TABLE would delete or change {others} rows that refer to the table, because a leader that runs \
+                     go-dqlite or a libdqlitepy before 0.6 cannot switch foreign keys off inside a transaction; nothing was \
+                     changed. Run PRAGMA foreign_keys = OFF before the transaction"
+                ),
+            ))),
+            // Rows may be missing, so the transaction must not be committed.
+            Err(failed) => Err(failed.ending_connection()),
+        }
+    }
+
+    /// Ends the savepoint of a DROP TABLE, and returns the number of other rows that it had changed.
+    fn undo_cascade(&mut self, statement: &Statement<'_>, before: Dropping, deadline: Instant) -> Attempt<i64> {
+        let mut others = before.others(self.integers(CHANGED_ROWS, deadline)?);
+        if others > 0 {
+            let [tables, triggers, parentless] = self.integers(SCHEMA_COUNTS, deadline)?;
+            self.command("ROLLBACK TO dqlitepy_drop", &[], deadline)?;
+            // If the table has no triggers and no other table refers to it, the changed rows were its own.
+            if parentless == 0 && self.integers(SCHEMA_COUNTS, deadline)? == [tables.saturating_add(1), triggers, 0] {
+                self.command(statement.text, &[], deadline)?;
+                others = 0;
+            }
+        }
+        self.command("RELEASE dqlitepy_drop", &[], deadline)?;
+        Ok(others)
+    }
+}

@@ -1,0 +1,279 @@
+//! Holds one connection of a session, with everything that ends with it. Its methods send a statement once, and never repeat it.
+
+mod apply;
+mod cache;
+mod cascade;
+pub(super) mod describe;
+mod foreign_keys;
+pub(super) mod legacy;
+pub(super) mod pipeline;
+pub(super) mod rows;
+pub(in crate::db) mod statements;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use dqlitepy_session::policy::RECONNECT_PAUSE;
+
+use crate::client::{Broken, Conn, Opening};
+use crate::db::session::failure::{Failed, code, failure, not_run};
+use crate::db::session::transaction::{Cause, Transaction};
+use crate::db::session::{Attempt, Target};
+use crate::error::{Error, Kind, Result};
+use crate::limits;
+use crate::sessions;
+use crate::statements::restriction::Restriction;
+use crate::wire::{Request, Response, Writer, host_mark};
+
+/// The OPEN flag for a connection that reads the node's local replica, even on a follower. [protocol 5]
+const OPEN_LOCAL: u64 = 1;
+/// The OPEN flag that asks the leader to store each write's result (its receipt) in the Raft log. [protocol 5.6]
+const OPEN_WRITER: u64 = 2;
+/// The maximum pause between OPEN requests while the node answers them with `NOT_LEADER`.
+const LONGEST_PAUSE: Duration = Duration::from_millis(100);
+/// The interval at which a connection renews its token. The search for a receipt starts at the token's log index, which must stay
+/// recent, because the members discard the receipts of old entries.
+const RENEW: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    /// Runs any statement on the leader.
+    Main,
+    /// An additional connection to the leader, which runs reads while the main connection is busy.
+    Spare,
+    /// Runs reads on this node's replica.
+    Copy,
+}
+
+/// A connection that can be opened again. Outside `live` it still describes the last one after that has closed.
+pub(in crate::db) struct Connection {
+    pub(super) role: Role,
+    live: Live,
+    pub(super) transaction: Transaction,
+    /// How often it has been opened.
+    pub(super) number: u64,
+    pub(super) address: String,
+    /// The id that the leader has given it at OPEN, if that leader keeps receipts.
+    pub(super) opened_as: Option<Writer>,
+    /// Whether it was closed because another node leads, although its own node had not closed it.
+    pub(super) was_abandoned: bool,
+    /// The value of last_insert_rowid() that came with the present statement's result.
+    pub(super) reported_rowid: Option<i64>,
+}
+
+/// What ends when the connection closes.
+#[derive(Default)]
+struct Live {
+    conn: Option<Conn>,
+    /// The id under which the leader stores the receipts of this connection's writes, and the time of its renewal.
+    token: Option<(Writer, Instant)>,
+    cache: cache::Cache,
+    applied: apply::Applied,
+    switch: foreign_keys::Switch,
+    has_more_rows: bool,
+}
+
+impl Connection {
+    pub(super) fn new(role: Role) -> Self {
+        Self {
+            role,
+            live: Live::default(),
+            transaction: Transaction::None,
+            number: 0,
+            address: String::new(),
+            opened_as: None,
+            was_abandoned: false,
+            reported_rowid: None,
+        }
+    }
+
+    /// Finds the node, and opens the database there. A leader learns how long the call has `waited`, so that a writer keeps its place
+    /// in the queue for the lock. [protocol 5.6]
+    #[cold]
+    pub(super) fn open(
+        &mut self,
+        target: &Target,
+        restriction: Restriction,
+        waited: Duration,
+        deadline: Instant,
+    ) -> Result<()> {
+        let Target {
+            connector,
+            database,
+            wake,
+        } = target;
+        let (mut repeats, mut pause, seeks_leader) = (0, RECONNECT_PAUSE, self.role != Role::Copy);
+        let mut process = sessions::own_process().announcement();
+        if let Some(address) = connector.own_node() {
+            process.extend(host_mark(address.as_bytes()).map(char::from));
+        }
+        let waited_ms = u64::from(u32::try_from(waited.as_millis()).unwrap_or(u32::MAX));
+        let opening = Arc::new(Opening {
+            database: database.clone(),
+            flags: restriction.open_flag()
+                | if seeks_leader {
+                    OPEN_WRITER | (waited_ms << 32)
+                } else {
+                    OPEN_LOCAL
+                },
+            process,
+        });
+        loop {
+            wake.check()?;
+            let (mut conn, address) = match seeks_leader {
+                true => connector.leader_to_open(&opening, wake, deadline)?,
+                false => connector.here(deadline)?,
+            };
+            wake.watch(Box::new(conn.waker()))?;
+            if seeks_leader {
+                conn.ends_with_lead_of(&address, &Arc::new(connector.for_call(wake)));
+            }
+            let opened = conn.open(&opening.request(), deadline).map_err(Broken::into_error);
+            // Why the connection was ended says more than that it was.
+            wake.check()?;
+            // The leader may have failed just after it was found.
+            let is_lost = opened.as_ref().is_err_and(|error| error.kind() == Kind::Retry);
+            if is_lost && seeks_leader && repeats < limits::REPEATS {
+                repeats += 1;
+                continue;
+            }
+            match opened? {
+                // Leaders before 0.6 keep no receipts if OPEN has further flags.
+                Response::Db { writer: None, .. } if waited_ms != 0 => {
+                    drop(conn);
+                    return self.open(target, restriction, Duration::ZERO, deadline);
+                }
+                Response::Db {
+                    writer,
+                    restriction: confirmed,
+                    ..
+                } => {
+                    legacy::check_restriction(restriction, confirmed, &address)?;
+                    conn.note_term(writer.map(|writer| writer.term));
+                    (self.live.conn, self.live.token) = (Some(conn), writer.map(|writer| (writer, Instant::now())));
+                    (self.number, self.address, self.opened_as) = (self.number + 1, address, writer);
+                    return Ok(());
+                }
+                Response::Failure {
+                    code: code::NOT_LEADER, ..
+                } if seeks_leader && Instant::now() + pause * 2 < deadline => {
+                    wake.pause(pause)?;
+                    pause = LONGEST_PAUSE.min(pause * 2);
+                }
+                Response::Failure { code, message } => {
+                    let message = String::from_utf8_lossy(message);
+                    let error = match code {
+                        code::NOT_LEADER if seeks_leader => Error::new(Kind::NoLeader, message),
+                        _ => failure(code, &message),
+                    };
+                    return Err(error.at(format!("opening the database {database:?} at {address}")));
+                }
+                other => return Err(Error::internal(format!("OPEN was answered with {}", other.name()))),
+            }
+        }
+    }
+
+    /// Forgets the connection, and returns its socket. The caller decides what becomes of `transaction`.
+    pub(in crate::db) fn close(&mut self) -> Option<Conn> {
+        let conn = std::mem::take(&mut self.live).conn?;
+        self.was_abandoned = conn.is_abandoned;
+        Some(conn)
+    }
+
+    /// Closes the connection, and marks an open transaction as lost.
+    pub(super) fn abandon(&mut self, reason: &str, cause: Cause) {
+        self.close();
+        self.transaction.lose(reason, cause);
+    }
+
+    pub(in crate::db) fn conn(&mut self) -> Attempt<&mut Conn> {
+        let closed = || Failed::NotRun(Error::internal("not connected"));
+        self.live.conn.as_mut().ok_or_else(closed)
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.live.conn.is_some()
+    }
+
+    pub(super) fn is_inside(&self) -> bool {
+        self.transaction.is_open()
+    }
+
+    /// Like `is_inside`, but also counts a lost transaction that awaits its ROLLBACK.
+    pub(super) fn in_transaction(&self) -> bool {
+        !matches!(self.transaction, Transaction::None)
+    }
+
+    pub(super) fn has_more_rows(&self) -> bool {
+        self.live.has_more_rows
+    }
+
+    pub(super) fn has_request_ahead(&self) -> bool {
+        self.live.conn.as_ref().is_some_and(Conn::has_request_ahead)
+    }
+
+    pub(super) fn is_current(&self, age: Option<Duration>) -> bool {
+        self.live.conn.as_ref().is_some_and(|conn| conn.is_current(age))
+    }
+
+    /// Returns true if the leader can report the result of a write whose response was lost. Unlike go-dqlite, every such leader also
+    /// checks conditions (`When`) and takes bulk requests.
+    pub(in crate::db) fn keeps_receipts(&self) -> bool {
+        self.live.token.is_some()
+    }
+
+    /// Returns true if it is both possible and worthwhile to join requests.
+    pub(super) fn saves_round_trips(&self) -> bool {
+        self.keeps_receipts() && self.live.conn.as_ref().is_some_and(Conn::is_distant)
+    }
+
+    /// Returns the id of the open connection, if its leader keeps receipts.
+    pub(in crate::db) fn writer(&self) -> Option<Writer> {
+        self.live.token.map(|(writer, _)| writer)
+    }
+
+    pub(super) fn term(&self) -> Option<u64> {
+        self.opened_as.map(|writer| writer.term)
+    }
+
+    /// Renews the token if it is older than `RENEW`. Call it before a write.
+    pub(super) fn renew_token(&mut self, deadline: Instant) -> Attempt<()> {
+        match &self.live.token {
+            Some((_, renewed)) if renewed.elapsed() > RENEW && !self.has_request_ahead() => {
+                self.send_writer(0, deadline)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Renews the token without a request, because the leader has just reported its `applied` index.
+    pub(in crate::db) fn note_applied(&mut self, applied: u64) {
+        if let Some((writer, renewed)) = &mut self.live.token {
+            (writer.since, *renewed) = (applied, Instant::now());
+        }
+    }
+
+    /// Renews the token, and sets last_insert_rowid() to `last_rowid` unless that is 0.
+    fn send_writer(&mut self, last_rowid: i64, deadline: Instant) -> Attempt<()> {
+        let last_rowid = last_rowid.cast_unsigned();
+        let reason = match self.conn()?.call(&Request::Writer { last_rowid }, deadline) {
+            Ok(Response::Writer(writer)) => {
+                self.live.token = Some((writer, Instant::now()));
+                return Ok(());
+            }
+            Ok(Response::Failure {
+                code: code::NOT_LEADER,
+                message,
+            }) => String::from_utf8_lossy(message),
+            Ok(_) => "the leader has changed".into(),
+            Err(broken) => return Err(not_run(&broken)),
+        };
+        Err(Failed::NotRun(Error::new(Kind::Retry, reason)))
+    }
+
+    /// Makes the connection treat its leader as go-dqlite.
+    #[cfg(test)]
+    pub(in crate::db) fn forget_token(&mut self) {
+        self.live.token = None;
+    }
+}

@@ -1,0 +1,296 @@
+//! Sends single statements: those of the caller, and the library's own.
+
+use std::time::Instant;
+
+use super::cache::Prepared;
+use super::rows::Receiver;
+use super::{Connection, Role};
+use crate::db::session::failure::{Failed, ended, not_run, refused, unexpected};
+use crate::db::session::transaction::Transaction;
+use crate::db::session::{Attempt, Changes, Keep};
+use crate::db::sql::value::check_count;
+use crate::db::sql::{Kind as Sql, Statement};
+use crate::error::Error;
+use crate::memory;
+use crate::wire::{Params, Request, Response, Value};
+
+/// SQLite's error for BEGIN inside a transaction.
+const INSIDE: &str = "cannot start a transaction within a transaction";
+/// Makes SQLite take a transaction's snapshot now, while the copy is known to be fresh.
+const TAKE_SNAPSHOT: &str = "SELECT 1 FROM sqlite_schema LIMIT 1";
+
+impl Connection {
+    /// Runs a statement, and discards its rows.
+    pub(in crate::db::session) fn exec(
+        &mut self,
+        statement: &Statement<'_>,
+        params: Option<Params<'_>>,
+        deadline: Instant,
+    ) -> Attempt<Changes> {
+        if matches!(statement.kind, Sql::BeginReadOnly) {
+            return self.begin_read_only(statement, deadline);
+        }
+        if statement.controls_transaction() || (params.is_none() && !statement.rows) {
+            return self.exec_request(&exec_sql(statement.text), statement, deadline);
+        }
+        let Prepared { db, id: stmt, .. } = self.prepared_for(statement, params, deadline)?;
+        let params = params.unwrap_or(Params::NONE);
+        if !statement.rows {
+            return self.exec_request(&Request::Exec { db, stmt, params }, statement, deadline);
+        }
+        let mut returned = 0;
+        let mut count = |column, _: Value<'_>| {
+            returned += u64::from(column == 0);
+            Ok(())
+        };
+        match self.receive_values(
+            Some(&Request::Query { db, stmt, params }),
+            statement,
+            &mut count,
+            deadline,
+        ) {
+            Ok(()) => self.ask_changes(statement, returned, deadline),
+            Err(failed) => self.exec_if_without_columns(statement, failed, deadline),
+        }
+    }
+
+    /// Runs a statement, and receives its first message of rows.
+    pub(in crate::db::session) fn query(
+        &mut self,
+        statement: &Statement<'_>,
+        params: Params<'_>,
+        keep: Keep,
+        receiver: &mut Receiver<'_>,
+        deadline: Instant,
+    ) -> Attempt<Changes> {
+        let bound = (keep != Keep::No).then_some(params);
+        if !statement.rows {
+            return self.exec(statement, bound, deadline);
+        }
+        // In one round trip, unless it is prepared already. That way is not safe for a write.
+        if keep == Keep::No && matches!(statement.kind, Sql::Read) && self.live.cache.get(statement.text).is_none() {
+            match self.receive(Some(&query_sql(statement.text, params)), statement, receiver, deadline) {
+                // It is one statement, so the text hides another reason, which PREPARE tells.
+                Err(Failed::Misreported) => {}
+                done => return done.map(|()| Changes::default()),
+            }
+        }
+        let Prepared { db, id: stmt, .. } = self.prepared_for(statement, bound, deadline)?;
+        if keep == Keep::AndCount {
+            self.conn()?.count_changes_of_next();
+        }
+        if let Err(failed) = self.receive(
+            Some(&Request::Query { db, stmt, params }),
+            statement,
+            receiver,
+            deadline,
+        ) {
+            return self.exec_if_without_columns(statement, failed, deadline);
+        }
+        if keep == Keep::AndCount {
+            self.reported_rowid = receiver.rowid();
+        }
+        Ok(Changes::default())
+    }
+
+    /// SQLite has no read-only transactions, so the session refuses the writes itself.
+    fn begin_read_only(&mut self, statement: &Statement<'_>, deadline: Instant) -> Attempt<Changes> {
+        let begun = self.exec_request(&exec_sql("BEGIN"), statement, deadline)?;
+        // Two requests, because only a single statement can run on the caller's thread.
+        if self.role == Role::Copy {
+            self.exec(&Statement::of(TAKE_SNAPSHOT), None, deadline)
+                .inspect_err(|_| drop(self.close()))?;
+        }
+        Ok(begun)
+    }
+
+    /// Sends an EXEC or EXEC_SQL request.
+    pub(super) fn exec_request(
+        &mut self,
+        request: &Request<'_>,
+        statement: &Statement<'_>,
+        deadline: Instant,
+    ) -> Attempt<Changes> {
+        self.conn()?
+            .send(request, deadline)
+            .map_err(|broken| ended(statement, broken))?;
+        self.receive_changes(request.name(), statement, deadline)
+    }
+
+    #[inline]
+    pub(super) fn receive_changes(
+        &mut self,
+        request: &str,
+        statement: &Statement<'_>,
+        deadline: Instant,
+    ) -> Attempt<Changes> {
+        match self.conn()?.answer(request, deadline) {
+            Ok(Response::Result {
+                last_insert_id,
+                rows_affected,
+            }) => {
+                self.reported_rowid = Some(last_insert_id);
+                Ok(numbers(statement, last_insert_id, rows_affected))
+            }
+            Ok(Response::Failure { code, message }) => Err(refused(statement, code, message)),
+            Ok(other) => Err(unexpected(statement, request, &other)),
+            Err(broken) => Err(ended(statement, broken)),
+        }
+    }
+
+    /// Asks for the changes of a write that has returned `returned` rows, because the response to a query lacks them.
+    fn ask_changes(&mut self, statement: &Statement<'_>, returned: u64, deadline: Instant) -> Attempt<Changes> {
+        if !matches!(statement.kind, Sql::Insert | Sql::Change) {
+            return Ok(Changes::default());
+        }
+        let changes = match self.follow_up("SELECT last_insert_rowid(), changes()", deadline)? {
+            Some([rowid, count]) => numbers(statement, rowid, count.unsigned_abs()),
+            // Each changed row has returned one. A caller that reads 0 might write again.
+            None => numbers(statement, 0, returned),
+        };
+        self.reported_rowid = Some(changes.last_insert_id).filter(|rowid| *rowid != 0);
+        Ok(changes)
+    }
+
+    /// Like `prepared`, but fails if the number of `params` is wrong.
+    fn prepared_for(
+        &mut self,
+        statement: &Statement<'_>,
+        params: Option<Params<'_>>,
+        deadline: Instant,
+    ) -> Attempt<Prepared> {
+        let prepared = self.prepared(statement, deadline)?;
+        if let Some(params) = params {
+            check_count(prepared.parameters, params.len()).map_err(Failed::Refused)?;
+        }
+        Ok(prepared)
+    }
+
+    /// Returns the prepared statement from the cache, or prepares it.
+    pub(in crate::db::session) fn prepared(
+        &mut self,
+        statement: &Statement<'_>,
+        deadline: Instant,
+    ) -> Attempt<Prepared> {
+        if let Some(prepared) = self.live.cache.get(statement.text) {
+            return Ok(prepared);
+        }
+        while let Some(Prepared { db, id: stmt, .. }) = self.live.cache.evict() {
+            self.ask(&Request::Finalize { db, stmt }, deadline)?;
+        }
+        let text = memory::copy_text(statement.text, "a statement").map_err(Failed::Refused)?;
+        let (db, sql) = (0, text.as_bytes());
+        let prepared = match self.ask(&Request::Prepare { db, sql }, deadline)? {
+            Response::Stmt {
+                db,
+                id,
+                params: parameters,
+                ..
+            } => Prepared { db, id, parameters },
+            Response::Failure { code, message } => return Err(refused(&Statement::READ, code, message)),
+            other => return Err(unexpected(&Statement::READ, "PREPARE", &other)),
+        };
+        self.live.cache.insert(text, prepared);
+        Ok(prepared)
+    }
+
+    /// Sends a request that commits nothing, so that the caller's statement counts as not run if the connection fails.
+    pub(in crate::db::session) fn ask(&mut self, request: &Request<'_>, deadline: Instant) -> Attempt<Response<'_>> {
+        self.conn()?.call(request, deadline).map_err(|broken| not_run(&broken))
+    }
+
+    /// Runs a statement of the library that commits nothing.
+    pub(in crate::db::session) fn command(
+        &mut self,
+        sql: &str,
+        values: &[Value<'_>],
+        deadline: Instant,
+    ) -> Attempt<()> {
+        let (db, sql, params) = (0, sql.as_bytes(), Params::new(values));
+        match self.ask(&Request::ExecSql { db, sql, params }, deadline)? {
+            Response::Result { .. } => Ok(()),
+            Response::Failure { code, message } => Err(refused(&Statement::READ, code, message)),
+            other => Err(unexpected(&Statement::READ, "EXEC_SQL", &other)),
+        }
+    }
+
+    /// Runs a query of the library, and returns its only row.
+    pub(in crate::db::session) fn integers<const N: usize>(
+        &mut self,
+        sql: &str,
+        deadline: Instant,
+    ) -> Attempt<[i64; N]> {
+        let (mut found, mut count) = ([0; N], 0);
+        let mut take = |column: usize, value: Value<'_>| {
+            if let (Some(place), Value::Integer(number)) = (found.get_mut(column), value) {
+                (*place, count) = (number, count + 1);
+            }
+            Ok(())
+        };
+        self.receive_values(
+            Some(&query_sql(sql, Params::NONE)),
+            &Statement::READ,
+            &mut take,
+            deadline,
+        )?;
+        let wrong = || Failed::Ended(Error::internal(format!("the answer to {sql} makes no sense")));
+        (count == N).then_some(found).ok_or_else(wrong)
+    }
+
+    /// Like `integers`, after the caller's statement has succeeded. Returns None if there is no answer, unless that ends a
+    /// transaction: a committed statement must neither look failed nor run again.
+    pub(in crate::db::session) fn follow_up<const N: usize>(
+        &mut self,
+        sql: &str,
+        deadline: Instant,
+    ) -> Attempt<Option<[i64; N]>> {
+        match self.integers(sql, deadline) {
+            Ok(found) => Ok(Some(found)),
+            Err(failed) if self.is_inside() => Err(failed.ending_connection()),
+            Err(_) => {
+                self.close();
+                Ok(None)
+            }
+        }
+    }
+
+    /// Finds out whether the transaction is still open after an error. The protocol has no request for that, so this sends BEGIN,
+    /// which fails inside a transaction.
+    pub(in crate::db::session) fn ask_transaction(&mut self, deadline: Instant) -> Attempt<bool> {
+        match self.command("BEGIN", &[], deadline) {
+            Err(Failed::Refused(error)) if error.message() == INSIDE => return Ok(true),
+            begun => begun
+                .and_then(|()| self.command("ROLLBACK", &[], deadline))
+                .map_err(Failed::ending_connection)?,
+        }
+        self.transaction = Transaction::None;
+        Ok(false)
+    }
+}
+
+pub(super) fn exec_sql(sql: &str) -> Request<'_> {
+    let (db, sql, params) = (0, sql.as_bytes(), Params::NONE);
+    Request::ExecSql { db, sql, params }
+}
+
+pub(super) fn query_sql<'a>(sql: &'a str, params: Params<'a>) -> Request<'a> {
+    let (db, sql) = (0, sql.as_bytes());
+    Request::QuerySql { db, sql, params }
+}
+
+/// Returns the rowid and row count to report for `statement`. The server's values describe the connection's last write, which may
+/// be an earlier statement. So each value is replaced with 0 if it does not apply to `statement`.
+pub(crate) fn numbers(statement: &Statement<'_>, last_insert_id: i64, rows_affected: u64) -> Changes {
+    let rows_affected = i64::try_from(rows_affected).unwrap_or(i64::MAX);
+    match statement.kind {
+        Sql::Insert if rows_affected > 0 => Changes {
+            last_insert_id,
+            rows_affected,
+        },
+        Sql::Insert | Sql::Change => Changes {
+            last_insert_id: 0,
+            rows_affected,
+        },
+        _ => Changes::default(),
+    }
+}

@@ -1,0 +1,390 @@
+//! Takes a call from the caller to a node and back.
+//!
+//! `execute` chooses the connection, and records and counts the result. `run` is the loop, which carries out the policy's steps.
+//! `attempt` connects and applies the settings, and `send` makes the requests. The call ends in `note_success` or `fail`.
+
+use std::borrow::Cow;
+use std::time::Instant;
+
+use dqlitepy_session::policy::{RECONNECT_PAUSE, Scope, Situation, Step, Tries};
+use dqlitepy_session::replay::is_lost_leader;
+
+use super::call::Call;
+use super::failure::{self, Failed};
+use super::lost_leaders::LostLeaders;
+use super::replay::{self, recording, recovery, survey};
+use super::transaction::{Cause, Transaction, lost_error};
+use super::variants::{self, READ_ONLY};
+use super::{Attempt, Changes, Place, Session, local_reads, receipts};
+use crate::db::sql::value::check_text;
+use crate::db::sql::{Kind as Sql, Statement, Variant};
+use crate::error::{Error, Kind, Result};
+use crate::fork;
+use crate::metrics::Count;
+
+impl Session {
+    pub(in crate::db) fn execute(
+        &mut self,
+        statement: &Statement<'_>,
+        call: &mut Call<'_>,
+        deadline: Instant,
+    ) -> Result<Changes> {
+        let (began, was_inside) = (Instant::now(), self.is_inside());
+        if !call.continues() {
+            (self.place, self.select_wrote) = (local_reads::place_for(self, statement, call), false);
+        }
+        if self.replay.is_on() {
+            recording::before(self, call);
+        }
+        let done = self.run(statement, call, began, deadline);
+        if self.replay.is_on() {
+            recording::after(self, statement, call, was_inside, &done);
+        }
+        if self.place == Place::Leader && !call.only_compiles() {
+            self.reads.note_leader();
+        }
+        match (call.category(statement), &done) {
+            (Some(category), _) => self.metrics().call(category, began.elapsed(), done.as_ref().err()),
+            (None, Err(error)) => self.metrics().error(error),
+            (None, Ok(_)) => {}
+        }
+        done
+    }
+
+    /// Runs a call at `self.place` until it succeeds or the policy ends it. The busy timeout counts from `began`.
+    pub(in crate::db) fn run(
+        &mut self,
+        statement: &Statement<'_>,
+        call: &mut Call<'_>,
+        began: Instant,
+        deadline: Instant,
+    ) -> Result<Changes> {
+        let mut statement = Cow::Borrowed(statement);
+        let (mut tries, mut lost_leaders) = (Tries::default(), LostLeaders::default());
+        let mut outcome = self.attempt(&statement, call, &mut lost_leaders, began, deadline)?;
+        // The statement's own error, if `outcome` is that of the question which has followed it.
+        let mut refusal = None;
+        loop {
+            let failed = match outcome {
+                Ok(changes) => {
+                    self.note_success(&statement, call, changes, deadline);
+                    return Ok(changes);
+                }
+                Err(failed) => failed,
+            };
+            let variant = match (&failed, &call) {
+                (_, Call::Script(..) | Call::Describe(_)) => None,
+                (Failed::Refused(error), _) => variants::after(self, &statement, error),
+                _ => None,
+            };
+            let at = self.situation(&statement, call, variant.is_some(), began, deadline);
+            let step = tries.next(&failed, &at);
+            if at.is_recorded && step != Step::AskReceipt {
+                self.replay.note_failure(&failed, at.scope.commits());
+            }
+            // A step either has an outcome of its own, or prepares the next attempt.
+            let mut answer = None;
+            match step {
+                Step::Fail => {
+                    let error = self.fail(&statement, failed, at.scope);
+                    return self.end_lost(&statement, refusal.unwrap_or(error));
+                }
+                Step::Wait(pause) => {
+                    self.metrics().add(Count::Retries, 1);
+                    self.wake().pause(pause)?;
+                }
+                Step::Reconnect => {
+                    self.leader.close();
+                    lost_leaders.note(failed.is_silence(), &self.leader);
+                    let has_run = matches!(failed, Failed::Ended(_)) && !call.only_compiles();
+                    self.metrics().add(
+                        Count::RepeatedWrites,
+                        (has_run && failure::may_change(&*statement)).into(),
+                    );
+                    self.metrics().add(Count::Retries, 1);
+                    self.wake().pause(RECONNECT_PAUSE)?;
+                }
+                Step::AskReceipt => {
+                    answer = Some(receipts::resolve(self, &statement, call, failed.into_error(), deadline))
+                }
+                Step::AskTransaction => match self.connection().ask_transaction(deadline) {
+                    Ok(true) => answer = Some(Err(failed)),
+                    Ok(false) => return Err(self.fail(&statement, failed, at.scope)),
+                    Err(unanswered) => (answer, refusal) = (Some(Err(unanswered)), Some(failed.into_error())),
+                },
+                Step::RepeatLocally => local_reads::note_failure(self, &failed),
+                Step::UseLeader => local_reads::redirect(self, &statement, call, failed)?,
+                Step::Rewrite => {
+                    statement = variant.map_or(statement, Cow::Owned);
+                    (self.place, self.select_wrote) = (Place::Leader, statement.variant == Variant::AnnouncedWrite);
+                }
+                Step::Replay => {
+                    answer = recovery::replay(self, failed, call.continues(), &mut lost_leaders, deadline)?.map(Err)
+                }
+                Step::StopReplaying => return Err(recovery::stop(self, failed)),
+                Step::ResolveConflict if recovery::resolve_conflict(self, at.busy_left, deadline) => {}
+                Step::ResolveConflict => return Err(failed.into_error()),
+            }
+            outcome = match answer {
+                Some(answer) => answer,
+                None => {
+                    refusal = None;
+                    self.attempt(&statement, call, &mut lost_leaders, began, deadline)?
+                }
+            };
+        }
+    }
+
+    /// Sends a call once. The outer error ends the call without a decision, because nothing was sent.
+    fn attempt(
+        &mut self,
+        statement: &Statement<'_>,
+        call: &mut Call<'_>,
+        lost_leaders: &mut LostLeaders,
+        began: Instant,
+        deadline: Instant,
+    ) -> Result<Attempt<Changes>> {
+        if call.continues() {
+            return Ok(self.send(statement, call, deadline));
+        }
+        let is_read_only = self.leader.transaction.is_read_only() || self.copy.connection.in_transaction();
+        if is_read_only && !statement.only_reads() && !call.only_compiles() {
+            let text = "the transaction was begun as READ ONLY, and allows SELECT only: end it first";
+            return Err(Error::sql(READ_ONLY, text));
+        }
+        if let Err(lost) = self.connection().transaction.check() {
+            return self.end_lost(statement, lost).map(Ok);
+        }
+        check_text(statement.text)?;
+        if self.place == Place::Leader {
+            self.connect(Some(began), deadline)?;
+            lost_leaders.check(&self.leader, self.connector(), deadline)?;
+            return Ok(self.send_to_leader(statement, call, deadline));
+        }
+        if !self.copy.connection.is_inside() {
+            // Only a failed PREPARE needs the newest schema. After a successful one the query waits for it.
+            if call.only_compiles() && local_reads::try_stale(self, statement, call, deadline).is_ok() {
+                return Ok(Ok(Changes::default()));
+            }
+            if let Err(stale) = local_reads::await_fresh(self, self.reads.mode(), deadline) {
+                return Ok(Err(Failed::Refused(stale)));
+            }
+        }
+        Ok(self.send_to_copy(statement, call, deadline))
+    }
+
+    /// Connects to the leader if necessary. An open transaction gets no new connection, on which its statements would commit alone.
+    pub(super) fn connect(&mut self, call_began: Option<Instant>, deadline: Instant) -> Result<()> {
+        receipts::await_undecided(self, deadline)?;
+        if !self.leader.is_open() && !self.is_inside() {
+            self.state.report_lost_objects()?;
+            let waited = call_began.map(|began| began.elapsed()).unwrap_or_default();
+            self.leader
+                .open(&self.target, self.settings.restriction, waited, deadline)?;
+            self.state.move_on();
+        }
+        Ok(())
+    }
+
+    pub(super) fn send_to_leader(
+        &mut self,
+        statement: &Statement<'_>,
+        call: &mut Call<'_>,
+        deadline: Instant,
+    ) -> Attempt<Changes> {
+        let compiled = call
+            .only_compiles()
+            .then(|| self.settings.foreign_keys.for_compiling(statement));
+        let effect = compiled.as_ref().unwrap_or(statement);
+        self.leader.apply(&self.settings, &mut self.state, deadline)?;
+        self.state.check_counters(effect).map_err(Failed::Refused)?;
+        if self.replay.is_on() {
+            survey::before(self, effect, deadline)?;
+        }
+        if failure::may_change(effect) {
+            self.leader.check_returning(effect, deadline)?;
+            self.leader.renew_token(deadline)?;
+            self.state.note_write(effect);
+        }
+        match self
+            .leader
+            .set_foreign_keys(&self.settings.foreign_keys, effect, deadline)?
+        {
+            None => self.send(statement, call, deadline),
+            Some(dropping) => {
+                let done = self.send(statement, call, deadline);
+                self.leader.check_cascade(dropping, statement, done, deadline)
+            }
+        }
+    }
+
+    pub(super) fn send_to_copy(
+        &mut self,
+        statement: &Statement<'_>,
+        call: &mut Call<'_>,
+        deadline: Instant,
+    ) -> Attempt<Changes> {
+        local_reads::connect(self, deadline).map_err(Failed::NotRun)?;
+        self.copy.connection.apply(&self.settings, &mut self.state, deadline)?;
+        self.send(statement, call, deadline)
+    }
+
+    fn send(&mut self, statement: &Statement<'_>, call: &mut Call<'_>, deadline: Instant) -> Attempt<Changes> {
+        let text = self
+            .settings
+            .replacement(statement, || self.state.data_version_offset(self.leader.number));
+        let replaced = text.as_deref().map(|text| statement.with_text(text));
+        let (statement, on) = (replaced.as_ref().unwrap_or(statement), self.connection());
+        match call {
+            Call::Exec(params) => return on.exec(statement, *params, deadline),
+            Call::Query(params, keep, receiver) => return on.query(statement, *params, *keep, receiver, deadline),
+            Call::NextRows(receiver) => on.next_rows(statement, receiver, deadline)?,
+            Call::Batch(sets) => return on.exec_sets(statement, *sets, deadline),
+            Call::Script(others, done) => return on.exec_script(statement, others, done, deadline),
+            Call::Begin(next, params) => {
+                let needs_more =
+                    |next: &Statement<'_>| self.settings.foreign_keys.are_off_for(next) || self.state.may_refuse(next);
+                return match self.leader.saves_round_trips() && !needs_more(next) {
+                    true => self.leader.begin_before(statement, next, *params, deadline),
+                    false => self.leader.exec(statement, None, deadline),
+                };
+            }
+            Call::Group(all, begun) => return on.begin_group(statement, all, begun, deadline),
+            Call::Prepare(count) => **count = on.prepared(statement, deadline)?.parameters,
+            Call::Describe(description) => **description = on.describe(statement, deadline)?,
+            Call::Requests(send) => send(self)?,
+        }
+        Ok(Changes::default())
+    }
+
+    #[cold]
+    fn situation(
+        &mut self,
+        statement: &Statement<'_>,
+        call: &Call<'_>,
+        has_variant: bool,
+        began: Instant,
+        deadline: Instant,
+    ) -> Situation {
+        let writer = self.leader.writer().filter(|_| failure::may_change(statement));
+        Situation {
+            scope: self.scope(statement),
+            has_rows: call.has_rows(),
+            is_recorded: self.replay.is_recording() && statement.kind != Sql::Rollback,
+            had_conflict: self.replay.had_conflict(),
+            has_variant,
+            receipt_voters: writer.map(|writer| writer.voters),
+            time_left: deadline.saturating_duration_since(Instant::now()),
+            busy_left: self.settings.busy.retries().saturating_sub(began.elapsed()),
+            jitter: fork::random() as u32,
+        }
+    }
+
+    fn scope(&mut self, statement: &Statement<'_>) -> Scope {
+        match (self.place, self.copy.is_hosted(), &self.connection().transaction) {
+            (Place::Leader, _, Transaction::None) => Scope::Alone,
+            (Place::Copy, true, Transaction::None) => Scope::HostedCopy,
+            (Place::Copy, false, Transaction::None) => Scope::OwnCopy,
+            (Place::Leader, _, open) if open.is_committed_by(&statement.kind) => Scope::Commit,
+            _ => Scope::Transaction,
+        }
+    }
+
+    fn note_success(&mut self, statement: &Statement<'_>, call: &Call<'_>, changes: Changes, deadline: Instant) {
+        if call.only_compiles() || call.continues() {
+            return;
+        }
+        let was_inside = self.connection().is_inside();
+        self.connection().transaction.advance(&statement.kind);
+        if self.place == Place::Copy {
+            return self
+                .metrics()
+                .add(self.reads.count(), (!was_inside && statement.spare).into());
+        }
+        if changes.rows_affected != 0 {
+            self.metrics()
+                .add(Count::RowsChanged, changes.rows_affected.unsigned_abs());
+        }
+        self.state.note_counters(statement, self.leader.reported_rowid.take());
+        self.settings.note(statement, was_inside);
+        if self.state.note_objects(statement, was_inside) {
+            self.copy.connection.forget_pragmas();
+        }
+        if self.state.may_have_dropped_all() && !self.is_inside() && !self.leader.has_more_rows() {
+            let count = self
+                .leader
+                .follow_up("SELECT count(*) FROM temp.sqlite_master", deadline);
+            self.state.note_temporary(!matches!(count, Ok(Some([0]))));
+        }
+    }
+
+    /// Ends a call after `failed`, and returns the error, which says what became of the statement and the transaction.
+    #[cold]
+    fn fail(&mut self, statement: &Statement<'_>, failed: Failed, scope: Scope) -> Error {
+        if !failed.ends_connection() {
+            let error = failed.into_error();
+            self.state.note_refusal(statement, &error);
+            return error;
+        }
+        let (commits, is_inside) = (scope.commits(), self.connection().is_inside());
+        let (has_run, is_silence) = (!matches!(failed, Failed::NotRun(_)), failed.is_silence());
+        let has_lost_leader = is_lost_leader(&failed, commits);
+        // After the only voter's disk has failed, nobody can decide a write.
+        let can_be_decided = !matches!(
+            failed,
+            Failed::Undecided {
+                is_disk_failure: true,
+                ..
+            }
+        );
+        let error = match failed {
+            Failed::Woken { unknown } => failure::woken(self.wake().check().err(), unknown && commits),
+            Failed::NotRun(error) if scope == Scope::Alone => Error::new(Kind::NoLeader, error.message()),
+            failed => failed.into_error(),
+        };
+        // Of the statements in a transaction, only the one that commits can have taken effect.
+        if commits && error.kind() == Kind::Unknown {
+            self.note_undecided(self.leader.writer().filter(|_| can_be_decided));
+            self.metrics().add(Count::UnknownWrites, 1);
+            self.leader.abandon(error.message(), Cause::UnknownCommit);
+            return error;
+        }
+        let cause = if has_lost_leader {
+            Cause::Leader { is_silence }
+        } else {
+            Cause::of(&error)
+        };
+        let needs_advice = has_lost_leader && self.is_inside() && self.replay.is_declined();
+        self.connection().abandon(failure::cause_of(&error), cause);
+        let keeps_code = !is_inside || (has_run && (commits || error.kind() == Kind::Shutdown));
+        let error = if keeps_code {
+            error
+        } else {
+            lost_error(failure::cause_of(&error))
+        };
+        if needs_advice {
+            error.with(replay::ADVICE)
+        } else {
+            error
+        }
+    }
+
+    /// Ends an unfinished result whose reader cannot continue, and returns the error to report.
+    pub(in crate::db) fn abort_rows(&mut self, statement: &Statement<'_>, failed: Failed) -> Error {
+        let scope = self.scope(statement);
+        let error = self.fail(statement, failed, scope);
+        self.reads.note_leader();
+        self.metrics().error(&error);
+        error
+    }
+
+    /// Returns `error`, unless the statement is the ROLLBACK of a lost transaction, which has ended with its connection.
+    fn end_lost(&mut self, statement: &Statement<'_>, error: Error) -> Result<Changes> {
+        let transaction = &mut self.connection().transaction;
+        if statement.kind != Sql::Rollback || transaction.cause_of_loss().is_none() {
+            return Err(error);
+        }
+        *transaction = Transaction::None;
+        Ok(Changes::default())
+    }
+}
