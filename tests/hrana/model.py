@@ -13,11 +13,7 @@ class Failure:
 
     def __eq__(self, other):
         """The server may add advice to SQLite's message."""
-        return (
-            isinstance(other, Failure)
-            and self.code == other.code
-            and self.message in other.message
-        )
+        return isinstance(other, Failure) and self.code == other.code and self.message in other.message
 
 
 @dataclass
@@ -38,12 +34,8 @@ class Model:
         self.open()
 
     def open(self):
-        self.db = sqlite3.connect(
-            self.file, isolation_level=None, timeout=0, cached_statements=0
-        )
-        self.db.executescript(
-            "PRAGMA synchronous = OFF; PRAGMA journal_mode = WAL; PRAGMA foreign_keys = ON"
-        )
+        self.db = sqlite3.connect(self.file, isolation_level=None, timeout=0, cached_statements=0)
+        self.db.executescript("PRAGMA synchronous = OFF; PRAGMA journal_mode = WAL; PRAGMA foreign_keys = ON")
         self.texts, self.is_lost, self.guarded_losses = {}, False, 0
 
     @property
@@ -60,9 +52,7 @@ class Model:
         for request, following in zip(requests, [*requests[1:], None], strict=True):
             was_outside, result = not self.in_transaction, self.answer(request)
             if following == CLOSE and isinstance(result, Success):
-                if (was_outside and self.in_transaction) or request["stmt"][
-                    "sql"
-                ] == "PRAGMA foreign_keys = OFF":
+                if (was_outside and self.in_transaction) or request["stmt"]["sql"] == "PRAGMA foreign_keys = OFF":
                     result = Failure("SQLITE_MISUSE")
             results.append(result)
         return results
@@ -74,18 +64,14 @@ class Model:
             case "batch":
                 outcomes = []
                 for step in request["batch"]["steps"]:
-                    is_due = "condition" not in step or self.holds(
-                        step["condition"], outcomes
-                    )
+                    is_due = "condition" not in step or self.holds(step["condition"], outcomes)
                     outcomes.append(self.execute(step["stmt"]) if is_due else None)
                 return outcomes
             case "sequence":
                 began_earlier = True
                 for sql in request["sql"].split(";\n"):
                     began_earlier &= self.in_transaction
-                    if isinstance(
-                        result := self.execute({"sql": sql}, began_earlier), Failure
-                    ):
+                    if isinstance(result := self.execute({"sql": sql}, began_earlier), Failure):
                         return result
             case "get_autocommit":
                 return not self.in_transaction
@@ -101,15 +87,11 @@ class Model:
     def holds(self, condition, outcomes):
         match condition["type"]:
             case "ok" | "error" as kind:
-                return isinstance(
-                    outcomes[condition["step"]], Success if kind == "ok" else Failure
-                )
+                return isinstance(outcomes[condition["step"]], Success if kind == "ok" else Failure)
             case "not":
                 return not self.holds(condition["cond"], outcomes)
             case "and" | "or" as kind:
-                return (all if kind == "and" else any)(
-                    self.holds(part, outcomes) for part in condition["conds"]
-                )
+                return (all if kind == "and" else any)(self.holds(part, outcomes) for part in condition["conds"])
         return not self.in_transaction
 
     def execute(self, statement, may_guard=True):
@@ -119,18 +101,13 @@ class Model:
             return Failure(LOST) if self.is_lost else Success([], "[]", 0, None)
         if sql is None:
             return Failure("SQL_NOT_FOUND")
-        named = {
-            it["name"]: decode(it["value"]) for it in statement.get("named_args", [])
-        }
+        named = {it["name"]: decode(it["value"]) for it in statement.get("named_args", [])}
         # SQLite would report a duplicate column from its outdated copy of the schema.
         if sql.startswith("ALTER"):
             self.db.execute("SELECT count(*) FROM sqlite_master").fetchall()
         guards = may_guard and self.is_guarded and self.in_transaction
-        total = self.db.total_changes
         try:
-            cursor = self.db.execute(
-                sql, named or [decode(it) for it in statement.get("args", [])]
-            )
+            cursor = self.db.execute(sql, named or [decode(it) for it in statement.get("args", [])])
             found = cursor.fetchall()
         except sqlite3.IntegrityError as error:
             self.is_lost = guards and not self.in_transaction
@@ -138,9 +115,7 @@ class Model:
             return Failure("SQLITE_CONSTRAINT", str(error))
         except sqlite3.OperationalError as error:
             return Failure("SQLITE_ERROR", str(error))
-        changed, rowid = self.db.execute(
-            "SELECT changes(), last_insert_rowid()"
-        ).fetchone()
+        changed, rowid = self.db.execute("SELECT changes(), last_insert_rowid()").fetchone()
         return Success(
             [column[0] for column in cursor.description or []],
             repr(found if statement.get("want_rows", True) else []),
@@ -156,12 +131,7 @@ def outcome(result):
         case {"type": "execute", "result": found}:
             return outcome_of_statement(found, None)
         case {"type": "batch", "result": found}:
-            return [
-                outcome_of_statement(*pair)
-                for pair in zip(
-                    found["step_results"], found["step_errors"], strict=True
-                )
-            ]
+            return [outcome_of_statement(*pair) for pair in zip(found["step_results"], found["step_errors"], strict=True)]
         case response:
             return response.get("is_autocommit")
 
@@ -170,16 +140,8 @@ def outcome_of_statement(result, error):
     if not result:
         return error and Failure(error["code"], error["message"])
     assert not error
-    changed, names = (
-        result["affected_row_count"],
-        [column["name"] for column in result["cols"]],
-    )
-    return Success(
-        names,
-        repr(rows(result)),
-        changed,
-        result["last_insert_rowid"] if changed else None,
-    )
+    changed, names = result["affected_row_count"], [column["name"] for column in result["cols"]]
+    return Success(names, repr(rows(result)), changed, result["last_insert_rowid"] if changed else None)
 
 
 def outcome_of_cursor(entries, steps):
@@ -192,13 +154,7 @@ def outcome_of_cursor(entries, steps):
             case "row":
                 begun["rows"].append(entry["row"])
             case "step_end":
-                outcomes[begun["step"]], begun = (
-                    outcome_of_statement(begun | entry, None),
-                    None,
-                )
+                outcomes[begun["step"]], begun = outcome_of_statement(begun | entry, None), None
             case _:
-                outcomes[entry["step"]], begun = (
-                    outcome_of_statement(None, entry["error"]),
-                    None,
-                )
+                outcomes[entry["step"]], begun = outcome_of_statement(None, entry["error"]), None
     return outcomes

@@ -33,19 +33,14 @@ from .raw import (
 )
 from .servers import new_database
 
-SEED, FAULTS = map(
-    int, os.environ.get("DQLITEPY_TEST_HRANA", f"{chosen_seed(1)} 15").split()
-)
+SEED, FAULTS = map(int, os.environ.get("DQLITEPY_TEST_HRANA", f"{chosen_seed(1)} 15").split())
 IDLE_TRANSACTION, IDLE_SESSION = 10, 60
 
 SCHEMA = [
     "CREATE TABLE parent(id INTEGER PRIMARY KEY, value, count DEFAULT 0)",
     "CREATE TABLE child(parent REFERENCES parent ON DELETE CASCADE, at DATETIME NOT NULL, flag BOOLEAN)",
 ]
-CONTENT = [
-    f"SELECT rowid AS id, * FROM {table} ORDER BY 1"
-    for table in ("parent", "child", "extra")
-]
+CONTENT = [f"SELECT rowid AS id, * FROM {table} ORDER BY 1" for table in ("parent", "child", "extra")]
 READS = [
     *CONTENT,
     "SELECT value, typeof(value), :value AS given FROM parent WHERE id = :key",
@@ -58,10 +53,7 @@ READS = [
     "ROLLBACK",
 ]
 WRITES = [
-    *(
-        f"INSERT OR {way} INTO parent(id, value) VALUES (:key, :value)"
-        for way in ("ABORT", "IGNORE", "REPLACE", "ROLLBACK")
-    ),
+    *(f"INSERT OR {way} INTO parent(id, value) VALUES (:key, :value)" for way in ("ABORT", "IGNORE", "REPLACE", "ROLLBACK")),
     "INSERT OR FAIL INTO parent(id) VALUES (:key + 1), (:key)",
     "INSERT INTO child VALUES (:key, :value, :value)",
     "INSERT INTO child SELECT id, value, count FROM parent WHERE id = :key RETURNING at, flag",
@@ -73,15 +65,7 @@ WRITES = [
     "INSERT INTO extra(a) VALUES (:value)",
     "DROP TABLE extra",
 ]
-CONTROLS = [
-    "BEGIN",
-    "BEGIN IMMEDIATE",
-    "COMMIT",
-    "COMMIT",
-    "SAVEPOINT s",
-    "RELEASE s",
-    "ROLLBACK TO s",
-]
+CONTROLS = ["BEGIN", "BEGIN IMMEDIATE", "COMMIT", "COMMIT", "SAVEPOINT s", "RELEASE s", "ROLLBACK TO s"]
 
 
 class Requests:
@@ -94,53 +78,27 @@ class Requests:
     def value(self):
         rng = self.rng
         text = "".join(rng.choices("a'\"\\\n;{é😀", k=rng.randrange(6)))
-        return rng.choice(
-            [
-                None,
-                rng.randrange(-(2**63), 2**63),
-                rng.uniform(-9, 9),
-                2.0,
-                text,
-                rng.randbytes(rng.randrange(5)),
-            ]
-        )
+        return rng.choice([None, rng.randrange(-(2**63), 2**63), rng.uniform(-9, 9), 2.0, text, rng.randbytes(rng.randrange(5))])
 
     def literal(self, texts):
-        return re.sub(
-            r":\w+", lambda _: str(self.rng.randrange(8)), self.rng.choice(texts)
-        )
+        return re.sub(r":\w+", lambda _: str(self.rng.randrange(8)), self.rng.choice(texts))
 
     def statement(self):
         rng = self.rng
-        source = rng.choice(
-            self.texts
-            + 5 * [number for number, sql in self.stored.items() if sql in self.texts]
-        )
+        source = rng.choice(self.texts + 5 * [number for number, sql in self.stored.items() if sql in self.texts])
         values = {"key": rng.randrange(8), "value": self.value()}
         names = re.findall(r":(\w+)", self.stored.get(source, source))
         fields = rng.choice([{}, {}, {"want_rows": True}, {"want_rows": False}])
         if isinstance(source, str) and rng.random() < 0.5:
-            return statement(
-                re.sub(r":\w+", "?", source), *map(values.get, names), **fields
-            )
+            return statement(re.sub(r":\w+", "?", source), *map(values.get, names), **fields)
         return statement(source, named={name: values[name] for name in names}, **fields)
 
     def condition(self, step, depth=3):
-        match self.rng.choice(
-            ["is_autocommit"]
-            + ["ok", "ok", "error"] * bool(step)
-            + ["not", "and", "or"] * bool(depth)
-        ):
+        match self.rng.choice(["is_autocommit"] + ["ok", "ok", "error"] * bool(step) + ["not", "and", "or"] * bool(depth)):
             case "ok" | "error" as kind:
                 return {"type": kind, "step": self.rng.randrange(step)}
             case "and" | "or" as kind:
-                return {
-                    "type": kind,
-                    "conds": [
-                        self.condition(step, depth - 1)
-                        for _ in range(self.rng.randrange(4))
-                    ],
-                }
+                return {"type": kind, "conds": [self.condition(step, depth - 1) for _ in range(self.rng.randrange(4))]}
             case "not":
                 return negated(self.condition(step, depth - 1))
         return {"type": "is_autocommit"}
@@ -149,10 +107,7 @@ class Requests:
         count = self.rng.randrange(6)
         if self.may_write and self.rng.random() < 0.3:
             return transaction(*(self.literal(WRITES) for _ in range(count)))
-        conditions = [
-            self.rng.choice([{}, {"condition": self.condition(step)}])
-            for step in range(count)
-        ]
+        conditions = [self.rng.choice([{}, {"condition": self.condition(step)}]) for step in range(count)]
         return batch(*({"stmt": self.statement()} | it for it in conditions))
 
     def request(self):
@@ -160,27 +115,18 @@ class Requests:
             case 0 | 1:
                 return self.batch()
             case 2:
-                return sequence(
-                    ";\n".join(
-                        self.literal(self.texts) for _ in range(self.rng.randint(1, 4))
-                    )
-                )
+                return sequence(";\n".join(self.literal(self.texts) for _ in range(self.rng.randint(1, 4))))
             case 3:
                 return GET_AUTOCOMMIT
             case 4:
                 if self.stored.pop(number := self.rng.randrange(2), None):
                     return close_sql(number)
-                return store_sql(
-                    number,
-                    self.stored.setdefault(number, self.rng.choice(CONTENT + WRITES)),
-                )
+                return store_sql(number, self.stored.setdefault(number, self.rng.choice(CONTENT + WRITES)))
         return {"type": "execute", "stmt": self.statement()}
 
     def pipeline(self):
         requests = [self.request() for _ in range(self.rng.randint(1, 3))]
-        last = self.rng.choice(
-            [CONTENT[0], "BEGIN", "SAVEPOINT s", "PRAGMA foreign_keys = OFF"]
-        )
+        last = self.rng.choice([CONTENT[0], "BEGIN", "SAVEPOINT s", "PRAGMA foreign_keys = OFF"])
         return requests + [execute(last), CLOSE] * (self.rng.random() < 0.15)
 
 
@@ -191,32 +137,17 @@ class Stream:
         self.term = term
 
     def lives_on(self, member):
-        home = (
-            self.client.baton
-            and json.loads(base64.urlsafe_b64decode(self.client.baton + "=="))["home"]
-        )
+        home = self.client.baton and json.loads(base64.urlsafe_b64decode(self.client.baton + "=="))["home"]
         return home and home["member"] == member.id
 
 
 class Trial:
     def __init__(self, cluster, folder, seed, client=Client):
         print("seed", seed)
-        self.cluster, self.rng, self.counts, self.streams = (
-            cluster,
-            random.Random(seed),
-            Counter(),
-            [],
-        )
+        self.cluster, self.rng, self.counts, self.streams = cluster, random.Random(seed), Counter(), []
         self.term = self.read_term()
         for name in (new_database(), new_database()):
-            self.streams += [
-                Stream(
-                    client(cluster[1].sql, cluster.token(name)),
-                    folder / name,
-                    self.term,
-                )
-                for _ in range(3)
-            ]
+            self.streams += [Stream(client(cluster[1].sql, cluster.token(name)), folder / name, self.term) for _ in range(3)]
             self.compare(self.streams[-1], [batch(*SCHEMA), CLOSE])
 
     def read_term(self):
@@ -225,27 +156,16 @@ class Trial:
     def exchange(self, stream, requests, as_cursor=False):
         """Returns the outcomes of the model and of the server."""
         model, before, stream.sent = stream.model, stream.sent, time.monotonic()
-        self.cluster.note(
-            f"stream {self.streams.index(stream)} at {stream.client.address}: {requests}"
-        )
+        self.cluster.note(f"stream {self.streams.index(stream)} at {stream.client.address}: {requests}")
         version = self.rng.choice([2, 3])
         model.is_guarded = as_cursor or version == 2
         if as_cursor:
             steps = requests[0]["batch"]["steps"]
             found = [outcome_of_cursor(stream.client.cursor(*steps), len(steps))]
         else:
-            found = [
-                outcome(result)
-                for result in stream.client.pipeline(
-                    *requests, path=f"/v{version}/pipeline"
-                )
-            ]
-        may_have_expired = time.monotonic() - before > (
-            IDLE_TRANSACTION if model.in_transaction else IDLE_SESSION
-        )
-        if may_have_expired and (
-            "SQL_NOT_FOUND" in str(found) or (LOST in str(found) and not model.is_lost)
-        ):
+            found = [outcome(result) for result in stream.client.pipeline(*requests, path=f"/v{version}/pipeline")]
+        may_have_expired = time.monotonic() - before > (IDLE_TRANSACTION if model.in_transaction else IDLE_SESSION)
+        if may_have_expired and ("SQL_NOT_FOUND" in str(found) or (LOST in str(found) and not model.is_lost)):
             self.counts["expired"] += 1
             model.lose_session()
         expected = model.answers(requests)
@@ -259,17 +179,13 @@ class Trial:
     def compare(self, stream, requests, as_cursor=False):
         expected, found = self.exchange(stream, requests, as_cursor)
         for request, wanted, got in zip(requests, expected, found, strict=True):
-            assert wanted == got, (
-                f"differs from sqlite3: {request}\nexpected {wanted}\nfound {got}"
-            )
+            assert wanted == got, f"differs from sqlite3: {request}\nexpected {wanted}\nfound {got}"
 
     def compare_counter(self, stream):
         """A counter may be reported as lost after a fault."""
         sql = f"SELECT {self.rng.choice(['last_insert_rowid', 'changes', 'total_changes'])}()"
         expected, found = self.exchange(stream, [execute(sql)])
-        if [
-            Failure("DQLITEPY_SETTINGS_LOST")
-        ] == found and stream.term != self.read_term():
+        if [Failure("DQLITEPY_SETTINGS_LOST")] == found and stream.term != self.read_term():
             self.compare(stream, [CLOSE])
         else:
             assert expected == found, f"differs from sqlite3: {sql}"
@@ -278,25 +194,13 @@ class Trial:
         members = [it for it in self.cluster.nodes if it not in without]
         streams = [it for it in self.streams if it not in without]
         for _ in range(steps if streams else 0):
-            stream = self.rng.choice(
-                streams + 2 * [it for it in streams if it.model.in_transaction]
-            )
+            stream = self.rng.choice(streams + 2 * [it for it in streams if it.model.in_transaction])
             stream.client.move(self.rng.choice(members).sql)
-            rivals = [
-                it.model
-                for it in self.streams
-                if it is not stream and it.model.file == stream.model.file
-            ]
-            requests = Requests(
-                self.rng,
-                not any(it.db.in_transaction for it in rivals),
-                stream.model.texts,
-            )
+            rivals = [it.model for it in self.streams if it is not stream and it.model.file == stream.model.file]
+            requests = Requests(self.rng, not any(it.db.in_transaction for it in rivals), stream.model.texts)
             match self.rng.randrange(10):
                 # A replay cannot restore the counters from before its transaction, nor the guard those of a failed script.
-                case 0 if (
-                    not stream.model.in_transaction and not stream.model.guarded_losses
-                ):
+                case 0 if not stream.model.in_transaction and not stream.model.guarded_losses:
                     self.compare_counter(stream)
                 case 1 | 2:
                     self.compare(stream, [requests.batch()], as_cursor=True)
@@ -333,14 +237,10 @@ def test_random_requests(trio, tmp_path):
     trial = Trial(trio, tmp_path, SEED)
     trial.run(120)
     trial.finish()
-    assert all(
-        trial.counts[it] for it in ("Success", "SQLITE_ERROR", "SQLITE_CONSTRAINT")
-    )
+    assert all(trial.counts[it] for it in ("Success", "SQLITE_ERROR", "SQLITE_CONSTRAINT"))
 
 
-def test_a_new_leader_keeps_the_changes_of_a_failed_statement_or_reports_their_loss(
-    trio, database
-):
+def test_a_new_leader_keeps_the_changes_of_a_failed_statement_or_reports_their_loss(trio, database):
     follower = next(it for it in trio.nodes if it is not trio.leader())
     client = follower.client(database)
     client.ok(execute("CREATE TABLE t(a UNIQUE)"), CLOSE)
@@ -364,14 +264,8 @@ def test_random_requests_with_killed_members_and_new_leaders(trio, tmp_path):
 
 # Each bug replaces a pattern in the JSON of the requests.
 BUGS = {
-    "integers_pass_through_a_float": (
-        r'(?<="value": ")\d{17,18}(?=")',
-        lambda it: str(int(float(it[0]))),
-    ),
-    "a_skipped_step_counts_as_failed": (
-        r'"error", ("step": \d+)',
-        r'"not", "cond": {"type": "ok", \1}',
-    ),
+    "integers_pass_through_a_float": (r'(?<="value": ")\d{17,18}(?=")', lambda it: str(int(float(it[0])))),
+    "a_skipped_step_counts_as_failed": (r'"error", ("step": \d+)', r'"not", "cond": {"type": "ok", \1}'),
     "a_write_is_applied_twice": (r"count \+ 1", "count + 2"),
     "streams_are_forgotten": (r'"baton": "[^"]+"', '"baton": null'),
     "a_needless_error": ("PRAGMA user_version", "PRAGMA locking_mode"),
@@ -383,9 +277,7 @@ BUGS = {
 def test_a_planted_bug_is_found(member, tmp_path, bug):
     class Faulty(Client):
         def send(self, method, path, body=None, headers=None):
-            super().send(
-                method, path, re.sub(*BUGS[bug], json.dumps(body)).encode(), headers
-            )
+            super().send(method, path, re.sub(*BUGS[bug], json.dumps(body)).encode(), headers)
 
     trial = Trial(member.cluster, tmp_path, 1, Faulty)
     with pytest.raises(AssertionError, match="differs from sqlite3"):

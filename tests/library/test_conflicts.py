@@ -22,14 +22,10 @@ WRITE, UNRELATED = "INSERT INTO mark VALUES (1)", "INSERT INTO t VALUES (9, 9)"
 
 
 def outcomes():
-    return Counter(
-        resolved=metric("resolved_conflicts"), unresolved=metric("unresolved_conflicts")
-    )
+    return Counter(resolved=metric("resolved_conflicts"), unresolved=metric("unresolved_conflicts"))
 
 
-def outdate(
-    scene, read="SELECT a FROM t WHERE id = 1", change=UNRELATED, begin="BEGIN DEFERRED"
-):
+def outdate(scene, read="SELECT a FROM t WHERE id = 1", change=UNRELATED, begin="BEGIN DEFERRED"):
     scene.db.execute(begin)
     rows = scene.db.execute(read).fetchall()
     scene.other.execute(change)
@@ -44,18 +40,14 @@ def check_refused(scene):
 
 WRITES = {
     "plain": lambda db: db.execute("INSERT INTO mark VALUES (?), (?)", [1, 2]),
-    "returning": lambda db: db.execute(
-        "INSERT INTO mark VALUES (1), (2) RETURNING m"
-    ).fetchall(),
+    "returning": lambda db: db.execute("INSERT INTO mark VALUES (1), (2) RETURNING m").fetchall(),
     "batch": lambda db: db.executemany("INSERT INTO mark VALUES (?)", [[1], [2]]),
     "script": lambda db: db.executescript(f"{WRITE}; INSERT INTO mark VALUES (2)"),
 }
 
 
 @pytest.mark.parametrize("write", WRITES)
-@pytest.mark.parametrize(
-    ("begin", "end"), [("BEGIN DEFERRED", "COMMIT"), ("SAVEPOINT s", "RELEASE s")]
-)
+@pytest.mark.parametrize(("begin", "end"), [("BEGIN DEFERRED", "COMMIT"), ("SAVEPOINT s", "RELEASE s")])
 def test_an_unrelated_commit_is_no_conflict(scene, write, begin, end):
     before = outcomes()
     outdate(scene, begin=begin)
@@ -63,9 +55,7 @@ def test_an_unrelated_commit_is_no_conflict(scene, write, begin, end):
     assert scene.rows("SELECT m FROM mark") == []
     scene.proxy.cut(end)
     scene.db.execute(end)
-    assert scene.rows("SELECT m FROM mark") == [(1,), (2,)] and outcomes() - before == {
-        "resolved": 1
-    }
+    assert scene.rows("SELECT m FROM mark") == [(1,), (2,)] and outcomes() - before == {"resolved": 1}
 
 
 @pytest.mark.parametrize(
@@ -83,15 +73,11 @@ def test_a_true_conflict_keeps_the_transaction_and_takes_no_lock(scene, read, ch
     check_refused(scene)
     scene.other.executescript("PRAGMA busy_timeout = 0; BEGIN IMMEDIATE; ROLLBACK")
     check_refused(scene)
-    assert scene.db.execute(read).fetchall() == rows and outcomes() - before == {
-        "unresolved": 1
-    }
+    assert scene.db.execute(read).fetchall() == rows and outcomes() - before == {"unresolved": 1}
     scene.db.execute("COMMIT")
 
 
-@pytest.mark.parametrize(
-    "options", [{"replay": False}, {"replay": True, "replay_limit": 1024}]
-)
+@pytest.mark.parametrize("options", [{"replay": False}, {"replay": True, "replay_limit": 1024}])
 def test_a_conflict_stays_without_a_record(scene, options):
     scene.connect(**options)
     outdate(scene, f"SELECT a, '{'x' * 2000}' FROM t WHERE id = 1")
@@ -101,29 +87,20 @@ def test_a_conflict_stays_without_a_record(scene, options):
 def test_the_busy_timeout_limits_the_wait_for_the_lock(scene):
     scene.db.execute("PRAGMA busy_timeout = 100")
     outdate(scene)
-    scene.proxy.cut(
-        "dqlitepy_busy_timeout", lambda: scene.other.execute("BEGIN IMMEDIATE")
-    )
+    scene.proxy.cut("dqlitepy_busy_timeout", lambda: scene.other.execute("BEGIN IMMEDIATE"))
     check_refused(scene)
     assert scene.db.execute("SELECT count(*) FROM t").fetchall() == [(2,)]
 
 
 def test_the_new_connection_has_the_settings_the_row_id_and_the_fence(scene):
     db, lease = scene.db, ctypes.c_uint64()
-    assert (
-        lib.dqlitepy_lease_open(
-            scene.other._session, b"conflict", b"test", 60_000, lease
-        )
-        == 0
-    )
+    assert lib.dqlitepy_lease_open(scene.other._session, b"conflict", b"test", 60_000, lease) == 0
     scene.stack.callback(lib.dqlitepy_lease_close, lease)
     assert lib.dqlitepy_lease_acquire(lease, 0, ctypes.c_uint64()) == 0
     assert lib.dqlitepy_session_set_lease(db._session, lease) == 0
     db.executescript("PRAGMA case_sensitive_like = ON; INSERT INTO t VALUES (40, 40)")
     outdate(scene)
-    assert db.execute(
-        "INSERT INTO mark VALUES (last_insert_rowid()) RETURNING m, 'a' LIKE 'A'"
-    ).fetchall() == [(40, 0)]
+    assert db.execute("INSERT INTO mark VALUES (last_insert_rowid()) RETURNING m, 'a' LIKE 'A'").fetchall() == [(40, 0)]
     assert lib.dqlitepy_lease_release(lease) == 0
     with pytest.raises(libdqlitepy.LeaseLostError):
         db.execute("COMMIT")
@@ -142,33 +119,18 @@ def test_concurrent_transfers_fail_only_for_shared_accounts(scene, shares_accoun
     writers, moves = 3, []
     all_have_read = threading.Barrier(writers, timeout=60)
     scene.other.execute("CREATE TABLE account(id INTEGER PRIMARY KEY, balance)")
-    scene.other.executemany(
-        "INSERT INTO account VALUES (?, 0)", [[key] for key in range(9)]
-    )
+    scene.other.executemany("INSERT INTO account VALUES (?, 0)", [[key] for key in range(9)])
 
     def work(writer):
-        dice, keys = (
-            random.Random(chosen_seed(writer)),
-            range(9) if shares_accounts else range(writer, 9, writers),
-        )
-        with closing(
-            libdqlitepy.connect(scene.node, scene.name, autocommit=True, replay=True)
-        ) as db:
+        dice, keys = random.Random(chosen_seed(writer)), range(9) if shares_accounts else range(writer, 9, writers)
+        with closing(libdqlitepy.connect(scene.node, scene.name, autocommit=True, replay=True)) as db:
             for _ in range(15):
                 move = dict(zip(dice.sample(keys, 2), (-1, 1), strict=True))
                 db.execute("BEGIN DEFERRED")
-                seen = {
-                    key: db.execute(
-                        "SELECT balance FROM account WHERE id = ?", [key]
-                    ).fetchall()[0][0]
-                    for key in move
-                }
+                seen = {key: db.execute("SELECT balance FROM account WHERE id = ?", [key]).fetchall()[0][0] for key in move}
                 all_have_read.wait()
                 try:
-                    db.executemany(
-                        "UPDATE account SET balance = ? WHERE id = ?",
-                        [[seen[key] + move[key], key] for key in move],
-                    )
+                    db.executemany("UPDATE account SET balance = ? WHERE id = ?", [[seen[key] + move[key], key] for key in move])
                     moves.append(move)
                 except libdqlitepy.OperationalError as error:
                     if error.sqlite_errorcode != BUSY_SNAPSHOT:
@@ -177,7 +139,5 @@ def test_concurrent_transfers_fail_only_for_shared_accounts(scene, shares_accoun
 
     with ThreadPoolExecutor(writers) as pool:
         list(pool.map(work, range(writers)))
-    assert scene.rows("SELECT * FROM account") == [
-        (key, sum(move.get(key, 0) for move in moves)) for key in range(9)
-    ]
+    assert scene.rows("SELECT * FROM account") == [(key, sum(move.get(key, 0) for move in moves)) for key in range(9)]
     assert (len(moves) < 15 * writers) == shares_accounts

@@ -22,13 +22,9 @@ from .test_receipts import OUTCOME
 pytestmark = pytest.mark.filterwarnings("ignore:a transaction was rolled back")
 names = (f"replay{number}.db" for number in itertools.count())
 SCHEMA = "CREATE TABLE t(id INTEGER PRIMARY KEY, a UNIQUE); INSERT INTO t VALUES (1, 1), (2, 2); CREATE TABLE mark(m)"
-NUMBERS = (
-    "WITH RECURSIVE s(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE n < 10) "
-)
+NUMBERS = "WITH RECURSIVE s(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE n < 10) "
 # Five messages, of which only the second depends on the table.
-LONG = (
-    NUMBERS + "SELECT n, zeroblob(40000), iif(n = 3, (SELECT max(a) FROM t), 0) FROM s"
-)
+LONG = NUMBERS + "SELECT n, zeroblob(40000), iif(n = 3, (SELECT max(a) FROM t), 0) FROM s"
 
 
 @pytest.fixture(scope="module")
@@ -41,25 +37,13 @@ class Scene:
     """`db` has replay and goes through the proxy; `other` does neither."""
 
     def __init__(self, node, stack):
-        self.node, self.proxy, self.stack, self.name = (
-            node,
-            node.proxy,
-            stack,
-            next(names),
-        )
-        self.other = stack.enter_context(
-            closing(libdqlitepy.connect(node, self.name, autocommit=True))
-        )
+        self.node, self.proxy, self.stack, self.name = node, node.proxy, stack, next(names)
+        self.other = stack.enter_context(closing(libdqlitepy.connect(node, self.name, autocommit=True)))
         self.other.executescript(SCHEMA)
         self.connect(replay=True)
 
     def connect(self, **options):
-        self.db = libdqlitepy.connect(
-            addresses=[self.node.address],
-            database=self.name,
-            autocommit=True,
-            **options,
-        )
+        self.db = libdqlitepy.connect(addresses=[self.node.address], database=self.name, autocommit=True, **options)
         self.stack.callback(self.db.close)
 
     def begin(self):
@@ -94,21 +78,12 @@ def scene(node):
     with ExitStack() as stack:
         yield Scene(node, stack)
     unused = node.proxy.fault or node.proxy.countdowns
-    node.proxy.fault, node.proxy.always, node.proxy.unknown, node.proxy.countdowns = (
-        None,
-        None,
-        None,
-        [],
-    )
+    node.proxy.fault, node.proxy.always, node.proxy.unknown, node.proxy.countdowns = None, None, None, []
     assert not unused, "the fault did not happen"
 
 
 def counters():
-    return (
-        metric("replays"),
-        metric("replay_mismatches"),
-        metric("errors", kind="transaction_lost"),
-    )
+    return metric("replays"), metric("replay_mismatches"), metric("errors", kind="transaction_lost")
 
 
 def attempt(call, *arguments):
@@ -135,25 +110,10 @@ RESULTS = {
     "other error": ("INSERT INTO t VALUES (9, 2)", "INSERT INTO t VALUES (9, 9)"),
     "error's text": ("SELECT json_extract('1', 'x' || max(a)) FROM t", CHANGE),
     "error of prepare": ("SELECT * FROM absent", "CREATE TABLE absent(a)"),
-    "error after rows": (
-        NUMBERS
-        + "SELECT zeroblob(40000), json(iif(n - 3 = (SELECT max(a) FROM t), '{', 1)) FROM s",
-        CHANGE,
-    ),
-    "batch": (
-        lambda db: db.executemany("DELETE FROM t WHERE a = ?", [[1], [2]]),
-        CHANGE,
-    ),
-    "failed batch": (
-        lambda db: db.executemany("INSERT INTO t VALUES (?, ?)", [[8, 8], [9, 2]]),
-        CHANGE,
-    ),
-    "script": (
-        lambda db: db.executescript(
-            "INSERT INTO t VALUES (8, 8); INSERT INTO t VALUES (9, 2)"
-        ),
-        CHANGE,
-    ),
+    "error after rows": (NUMBERS + "SELECT zeroblob(40000), json(iif(n - 3 = (SELECT max(a) FROM t), '{', 1)) FROM s", CHANGE),
+    "batch": (lambda db: db.executemany("DELETE FROM t WHERE a = ?", [[1], [2]]), CHANGE),
+    "failed batch": (lambda db: db.executemany("INSERT INTO t VALUES (?, ?)", [[8, 8], [9, 2]]), CHANGE),
+    "script": (lambda db: db.executescript("INSERT INTO t VALUES (8, 8); INSERT INTO t VALUES (9, 2)"), CHANGE),
     "description": (lambda db: [db.describe("SELECT * FROM t")], "ALTER TABLE t ADD b"),
 }
 
@@ -216,9 +176,7 @@ def test_nothing_runs_after_a_replayed_statement_has_rolled_back(scene):
 @pytest.mark.smoke
 def test_values_and_settings_are_those_of_the_first_run(scene):
     db, buffer = scene.db, bytearray(b"a\0b")
-    db.executescript(
-        "CREATE TABLE v(x CHECK (x IS NOT -1)); PRAGMA ignore_check_constraints = ON"
-    )
+    db.executescript("CREATE TABLE v(x CHECK (x IS NOT -1)); PRAGMA ignore_check_constraints = ON")
     db.execute("INSERT INTO t VALUES (40, 40) RETURNING id").fetchall()
     db.execute("BEGIN")
     db.execute("INSERT INTO v VALUES (last_insert_rowid())")
@@ -228,22 +186,12 @@ def test_values_and_settings_are_those_of_the_first_run(scene):
     db.execute("PRAGMA ignore_check_constraints = OFF")
     db.execute("INSERT INTO mark VALUES (1)")
     scene.commit()
-    assert [x for (x,) in scene.rows("SELECT x FROM v")] == [
-        40,
-        None,
-        -1,
-        0.5,
-        "é",
-        "",
-        b"a\0b",
-    ]
+    assert [x for (x,) in scene.rows("SELECT x FROM v")] == [40, None, -1, 0.5, "é", "", b"a\0b"]
     assert db.execute("PRAGMA ignore_check_constraints").fetchall() == [(0,)]
 
 
 def test_a_migration_is_replayed_without_foreign_keys(scene):
-    scene.other.executescript(
-        "CREATE TABLE child(t REFERENCES t ON DELETE CASCADE); INSERT INTO child VALUES (1), (2)"
-    )
+    scene.other.executescript("CREATE TABLE child(t REFERENCES t ON DELETE CASCADE); INSERT INTO child VALUES (1), (2)")
     db = scene.begin()
     for mode, row in ((2, 1), (1, 2)):
         assert lib.dqlitepy_session_set_foreign_keys(db._session, mode) == 0
@@ -266,30 +214,22 @@ def test_an_applied_commit_is_not_replayed(scene):
     assert scene.rows("SELECT m FROM mark") == [(1,)]
 
 
-@pytest.mark.parametrize(
-    ("begin", "end"), [("BEGIN", "COMMIT"), ("SAVEPOINT s", "RELEASE s")]
-)
+@pytest.mark.parametrize(("begin", "end"), [("BEGIN", "COMMIT"), ("SAVEPOINT s", "RELEASE s")])
 def test_an_unknown_commit_is_not_replayed(scene, begin, end):
     scene.db.execute(begin)
     scene.db.execute("UPDATE t SET a = a + 10")
-    scene.proxy.lose(
-        "answer", end, lambda: scene.proxy.failures.update({OUTCOME: 1005})
-    )
+    scene.proxy.lose("answer", end, lambda: scene.proxy.failures.update({OUTCOME: 1005}))
     with pytest.raises(libdqlitepy.OutcomeUnknownError):
         scene.db.execute(end)
     assert scene.rows("SELECT a FROM t") == [(11,), (12,)]
 
 
 def test_a_refused_commit_is_not_sent_again(scene):
-    scene.other.execute(
-        "CREATE TABLE child(t REFERENCES t DEFERRABLE INITIALLY DEFERRED)"
-    )
+    scene.other.execute("CREATE TABLE child(t REFERENCES t DEFERRABLE INITIALLY DEFERRED)")
     scene.begin().execute("INSERT INTO child VALUES (3)")
     with pytest.raises(libdqlitepy.IntegrityError):
         scene.db.execute("COMMIT")
-    scene.fail(
-        "earlier COMMIT", lambda: scene.other.execute("INSERT INTO t VALUES (3, 3)")
-    )
+    scene.fail("earlier COMMIT", lambda: scene.other.execute("INSERT INTO t VALUES (3, 3)"))
 
 
 def test_no_replay_after_an_interrupt(scene):
@@ -303,11 +243,7 @@ def test_no_replay_after_an_interrupt(scene):
 def test_no_replay_after_an_operators_end(scene, sql):
     scene.begin()
     with libdqlitepy.Client([scene.node.address]) as client:
-        (holder,) = (
-            it
-            for it in client.sessions().sessions
-            if it.database == scene.name and it.write_lock_ms is not None
-        )
+        (holder,) = (it for it in client.sessions().sessions if it.database == scene.name and it.write_lock_ms is not None)
         client.end_session(holder.id)
     with pytest.raises(TransactionLostError, match="an operator has ended"):
         scene.db.execute(sql)
@@ -316,39 +252,22 @@ def test_no_replay_after_an_operators_end(scene, sql):
 
 @pytest.mark.parametrize("is_inside", [False, True])
 def test_no_replay_after_an_operators_end_in_the_middle_of_rows(scene, is_inside):
-    scene.db = scene.stack.enter_context(
-        closing(
-            libdqlitepy.connect(scene.node, scene.name, autocommit=True, replay=True)
-        )
-    )
+    scene.db = scene.stack.enter_context(closing(libdqlitepy.connect(scene.node, scene.name, autocommit=True, replay=True)))
     # Without the proxy, no buffer can take one of these rows. So the leader keeps sending.
-    cursor = (scene.begin() if is_inside else scene.db).execute(
-        NUMBERS + "SELECT zeroblob(8000000) FROM s"
-    )
+    cursor = (scene.begin() if is_inside else scene.db).execute(NUMBERS + "SELECT zeroblob(8000000) FROM s")
     with libdqlitepy.Client([scene.node.address]) as client:
         (holder,) = support.wait_until(
-            lambda: [
-                it
-                for it in client.sessions().sessions
-                if (it.database, it.state) == (scene.name, "sending")
-            ]
+            lambda: [it for it in client.sessions().sessions if (it.database, it.state) == (scene.name, "sending")]
         )
         client.end_session(holder.id)
-    with pytest.raises(
-        libdqlitepy.OperationalError,
-        match="an operator" if is_inside else "a retry is safe",
-    ):
+    with pytest.raises(libdqlitepy.OperationalError, match="an operator" if is_inside else "a retry is safe"):
         cursor.fetchall()
     if is_inside:
         scene.check_lost()
 
 
-@pytest.mark.parametrize(
-    "sql", ["PRAGMA main.data_version;", "SELECT * FROM pragma_data_version", None]
-)
-def test_no_replay_after_the_caller_has_checked_that_the_database_is_unchanged(
-    scene, sql
-):
+@pytest.mark.parametrize("sql", ["PRAGMA main.data_version;", "SELECT * FROM pragma_data_version", None])
+def test_no_replay_after_the_caller_has_checked_that_the_database_is_unchanged(scene, sql):
     db = scene.begin()
     db.execute(sql).fetchall() if sql else db.database_version()
     scene.fail("database's version", lambda: scene.other.execute(CHANGE))
@@ -358,25 +277,16 @@ def test_no_replay_after_the_caller_has_checked_that_the_database_is_unchanged(
 
 def test_no_replay_after_the_version_was_read_during_another_call(scene):
     db = scene.begin()
-    scene.fail(
-        "database's version",
-        lambda: (db.database_version(), scene.other.execute(CHANGE)),
-    )
+    scene.fail("database's version", lambda: (db.database_version(), scene.other.execute(CHANGE)))
     db.database_version()
     scene.begin()
     scene.commit()
 
 
 def test_no_replay_after_a_wait_has_found_no_change(scene):
-    since, session = (
-        ctypes.c_uint64(scene.db.database_version()),
-        ctypes.c_uint64(scene.begin()._open()),
-    )
+    since, session = ctypes.c_uint64(scene.db.database_version()), ctypes.c_uint64(scene.begin()._open())
     assert lib.dqlitepy_session_set_timeout(session, 1) == 0
-    assert (
-        lib.dqlitepy_session_await_change(session, since, ctypes.byref(since))
-        == libdqlitepy.errors.TIMEOUT
-    )
+    assert lib.dqlitepy_session_await_change(session, since, ctypes.byref(since)) == libdqlitepy.errors.TIMEOUT
     assert lib.dqlitepy_session_set_timeout(session, 30_000) == 0
     scene.fail("database's version", lambda: scene.other.execute(CHANGE))
 
@@ -402,18 +312,10 @@ def test_data_version_shows_a_commit_between_two_connections(scene, replay):
 
 
 def test_no_replay_after_the_limit_for_idle_transactions(tmp_path):
-    with (
-        proxied_node(tmp_path, idle_transaction_timeout_ms=50) as node,
-        ExitStack() as stack,
-    ):
-        scene, client = (
-            Scene(node, stack),
-            stack.enter_context(libdqlitepy.Client([node.address])),
-        )
+    with proxied_node(tmp_path, idle_transaction_timeout_ms=50) as node, ExitStack() as stack:
+        scene, client = Scene(node, stack), stack.enter_context(libdqlitepy.Client([node.address]))
         scene.db.execute("BEGIN IMMEDIATE")
-        support.wait_until(
-            lambda: any(it.state == "ended" for it in client.sessions().sessions)
-        )
+        support.wait_until(lambda: any(it.state == "ended" for it in client.sessions().sessions))
         with pytest.raises(TransactionLostError, match="was idle"):
             scene.db.execute("COMMIT")
 
@@ -431,9 +333,7 @@ def test_no_replay_after_a_limit_or_a_cancelled_statement(scene, code):
 def test_no_replay_without_the_temporary_tables(scene, is_inside):
     if is_inside:
         scene.begin()
-    scene.db.execute(
-        "CREATE TEMP TRIGGER audit AFTER INSERT ON mark BEGIN DELETE FROM t; END"
-    )
+    scene.db.execute("CREATE TEMP TRIGGER audit AFTER INSERT ON mark BEGIN DELETE FROM t; END")
     if not is_inside:
         scene.begin()
     scene.fail("temporary tables")
@@ -446,11 +346,7 @@ def test_no_replay_without_the_temporary_tables(scene, is_inside):
         ("CREATE TEMP TABLE x(a); BEGIN; DROP TABLE x; COMMIT", "", True),
         ("BEGIN; CREATE TEMP TABLE x(a); ROLLBACK", "", True),
         ("", "CREATE TEMP TABLE x(a); DROP TABLE x", True),
-        (
-            "CREATE TEMP TABLE x(a); CREATE TEMP VIEW y AS SELECT 1; DROP TABLE x",
-            "",
-            False,
-        ),
+        ("CREATE TEMP TABLE x(a); CREATE TEMP VIEW y AS SELECT 1; DROP TABLE x", "", False),
         ("CREATE TEMP TABLE x(a); BEGIN; DROP TABLE x; ROLLBACK", "", False),
         ("CREATE TEMP TABLE x(a)", "DROP TABLE x", False),
     ],
@@ -464,12 +360,7 @@ def test_a_dropped_temporary_table_prevents_no_replay(scene, before, inside, sur
 @pytest.mark.parametrize("moment", ["before", "after"])
 def test_a_lease_that_ends_before_or_after_the_replay_stops_the_commit(scene, moment):
     lease = ctypes.c_uint64()
-    assert (
-        lib.dqlitepy_lease_open(
-            scene.other._session, moment.encode(), b"test", 60_000, lease
-        )
-        == 0
-    )
+    assert lib.dqlitepy_lease_open(scene.other._session, moment.encode(), b"test", 60_000, lease) == 0
     scene.stack.callback(lib.dqlitepy_lease_close, lease)
     assert lib.dqlitepy_lease_acquire(lease, 0, ctypes.c_uint64()) == 0
     assert lib.dqlitepy_session_set_lease(scene.db._session, lease) == 0
@@ -489,10 +380,7 @@ def test_no_replay_into_a_restored_database(scene, tmp_path, is_older):
     scene.other.dump(tmp_path / "copy")
     scene.proxy.cut("DELETE")
     scene.begin().execute("DELETE FROM t")
-    scene.fail(
-        "deleted or restored",
-        lambda: scene.other.restore(tmp_path / "copy", replace=True),
-    )
+    scene.fail("deleted or restored", lambda: scene.other.restore(tmp_path / "copy", replace=True))
     scene.begin()
     scene.commit()
 
@@ -521,11 +409,7 @@ def test_a_restarted_node_continues_and_a_new_cluster_does_not(tmp_path, folder)
     with libdqlitepy.Node(address, tmp_path / folder) as node, closing(db):
         prepare(node)
         found = attempt(db.execute, "SELECT a FROM t")
-        assert (
-            found == [(1,)]
-            if folder == "first"
-            else "deleted or restored" in str(found)
-        )
+        assert found == [(1,)] if folder == "first" else "deleted or restored" in str(found)
 
 
 def test_the_deadline_holds(scene):
@@ -565,19 +449,12 @@ def test_replay_is_off_by_default_and_the_error_names_it(scene, monkeypatch):
         scene.begin()
         scene.fail("replay=True, DQLITEPY_REPLAY=yes")
     scene.connect()
-    assert (
-        lib.dqlitepy_session_set_replay(scene.begin()._session, 0)
-        == libdqlitepy.errors.MISUSE
-    )
+    assert lib.dqlitepy_session_set_replay(scene.begin()._session, 0) == libdqlitepy.errors.MISUSE
     scene.commit()
 
 
 def test_wrong_settings_are_refused(scene, monkeypatch):
-    for options in (
-        {"replay": "no"},
-        {"replay_limit": 5},
-        {"replay": True, "replay_limit": -1},
-    ):
+    for options in ({"replay": "no"}, {"replay_limit": 5}, {"replay": True, "replay_limit": -1}):
         with pytest.raises(libdqlitepy.ProgrammingError, match="replay"):
             scene.connect(**options)
     monkeypatch.setenv("DQLITEPY_REPLAY", "maybe")
@@ -588,9 +465,7 @@ def test_wrong_settings_are_refused(scene, monkeypatch):
 def test_the_url_of_sqlalchemy(scene):
     import libdqlitepy.sqlalchemy  # noqa: F401 (registers the dialect)
 
-    engine = sqlalchemy.create_engine(
-        f"libdqlitepy://{scene.node.address}/{scene.name}?replay=true&replay_limit=5000"
-    )
+    engine = sqlalchemy.create_engine(f"libdqlitepy://{scene.node.address}/{scene.name}?replay=true&replay_limit=5000")
     scene.stack.callback(engine.dispose)
     with engine.begin() as connection:
         connection.exec_driver_sql("INSERT INTO mark VALUES (1)")
@@ -609,34 +484,24 @@ def test_a_writer_that_had_no_lock_leaves_it_to_the_replay_first(tmp_path):
         assert time.monotonic() - began >= 0.25
 
 
-@pytest.mark.parametrize(
-    "package", ["dqlitepy", pytest.param("libdqlitepy", marks=pytest.mark.long)]
-)
-def test_a_transaction_on_a_follower_outlives_the_leader(
-    tmp_path, monkeypatch, package
-):
+@pytest.mark.parametrize("package", ["dqlitepy", pytest.param("libdqlitepy", marks=pytest.mark.long)])
+def test_a_transaction_on_a_follower_outlives_the_leader(tmp_path, monkeypatch, package):
     with voters(tmp_path, 3) as members, ExitStack() as stack:
         members.make_leader(members[1])
         own = members[3]
         own.kill()
         if package == "dqlitepy":
             monkeypatch.setenv("DQLITEPY_REPLAY", "yes")
-            node = dqlitepy.Node(
-                own.address, own.dir, node_id=3, cluster=members.addresses
-            )
+            node = dqlitepy.Node(own.address, own.dir, node_id=3, cluster=members.addresses)
             stack.callback(support.end, node)
             node.start()
             node.open_db("app.db")
             execute, query = node.exec, node.query
         else:
-            node = libdqlitepy.Node(
-                own.address, own.dir, node_id=3, cluster=members.addresses, replay=True
-            )
+            node = libdqlitepy.Node(own.address, own.dir, node_id=3, cluster=members.addresses, replay=True)
             node.start()
             stack.callback(node.stop)
-            db = stack.enter_context(
-                closing(libdqlitepy.connect(node, "app.db", autocommit=True))
-            )
+            db = stack.enter_context(closing(libdqlitepy.connect(node, "app.db", autocommit=True)))
             execute, query = db.executescript, lambda sql: db.execute(sql).fetchall()
         members.wait_for_voters()
         members.make_leader(members[1], embedded=[own])
@@ -651,25 +516,15 @@ def test_a_transaction_on_a_follower_outlives_the_leader(
 
 def test_the_json_of_a_nodes_handle_continues_where_it_was_lost(tmp_path):
     with proxied_node(tmp_path / "leader") as leader:
-        node = libdqlitepy.Node(
-            support.free_address(), tmp_path / "follower", cluster=[leader.address]
-        )
+        node = libdqlitepy.Node(support.free_address(), tmp_path / "follower", cluster=[leader.address])
         handle = ctypes.c_uint64(node.handle)
         assert lib.dqlitepy_node_set_replay(handle, ctypes.c_uint64(4096)) == 0
 
         def query(sql):
-            return json.loads(
-                text_from(
-                    lambda own, out: lib.dqlitepy_node_query(own, sql.encode(), out),
-                    handle,
-                )
-            )
+            return json.loads(text_from(lambda own, out: lib.dqlitepy_node_query(own, sql.encode(), out), handle))
 
         with node:
-            assert (
-                lib.dqlitepy_node_set_replay(handle, ctypes.c_uint64(0))
-                == libdqlitepy.errors.MISUSE
-            )
+            assert lib.dqlitepy_node_set_replay(handle, ctypes.c_uint64(0)) == libdqlitepy.errors.MISUSE
             assert lib.dqlitepy_node_open_db(handle, b"app.db") == 0
             for sql in ("BEGIN", *SCHEMA.split(";")):
                 assert query(sql) == []
@@ -682,11 +537,7 @@ def test_the_json_of_a_nodes_handle_continues_where_it_was_lost(tmp_path):
 def test_a_transaction_with_unread_rows_outlasts_a_transfer(tmp_path):
     with voters(tmp_path, 3) as members:
         members.make_leader(members[1])
-        with closing(
-            libdqlitepy.connect(
-                addresses=members.addresses, database="app.db", replay=True
-            )
-        ) as db:
+        with closing(libdqlitepy.connect(addresses=members.addresses, database="app.db", replay=True)) as db:
             db.executescript(SCHEMA)
             db.execute("INSERT INTO mark VALUES (1)")
             cursor = db.execute(LONG.replace("n < 10", "n < 1000"))
