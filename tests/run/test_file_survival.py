@@ -339,8 +339,12 @@ with open("copy.db", "wb") as file:
         if "copy.db" in Path("{tmp_path}/calls").read_text():
             break
         time.sleep(0.01)
+    else:
+        sys.exit("no round has opened the empty file, so the race was missed")
     file.write(data)
     file.flush()
+    opened = next(line for line in Path("{tmp_path}/calls").read_text().splitlines() if "copy.db" in line)
+    assert " = " not in opened, "the round's open has preceded the bytes, so the race was missed"
     os.kill(int(Path("{tmp_path}/tracer").read_text()), signal.SIGTERM)
     commit()  # The round ends before the close lets the folder import the file.
 commit()
@@ -351,7 +355,7 @@ commit()
         with suppress(FileNotFoundError, ProcessLookupError):
             threads.setdefault((task / "comm").read_text().strip(), task.name)
     # strace logs each open before it delays it, so the bytes arrive between the round's stat and its open.
-    delay = ["-e", "openat", "-e", "inject=openat:delay_enter=50000", "-o", tmp_path / "calls"]
+    delay = ["-e", "openat", "-e", "inject=openat:delay_enter=300000", "-o", tmp_path / "calls"]
     with subprocess.Popen(["strace", "-p", threads["run-files"], *delay], stderr=subprocess.PIPE) as tracer:
         try:
             assert b"attached" in tracer.stderr.readline()
