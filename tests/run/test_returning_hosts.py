@@ -83,8 +83,10 @@ def test_unstored_changes_of_resting_files_do_not_pass_for_edits(hosts, kept):
         changes = """mv d moved; echo 1 1<> written; echo 2 > draft; mv draft replaced; chmod 700 mode
             mkdir d; echo 3 > d/a; rm -r e recreated; echo 4 > e; echo 5 > recreated"""
         host.attach("sh", "-ec", changes)
-        with open(host.folder / "longer", "r+b") as file:
-            os.posix_fallocate(file.fileno(), 0, 9)
+        file = os.open(host.folder / "longer", os.O_RDWR)
+        os.posix_fallocate(file, 0, 9)
+        with pytest.raises(OSError, match="Input/output error"):
+            os.close(file)
         host.lose_power("all", kept)
         change_boot_id(host)
         assert tree(active(start(host, "--mount")).folder, False) == expected
