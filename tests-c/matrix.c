@@ -41,7 +41,7 @@ typedef void (*function)(void);
  *   l list of addresses, d directory, f file, D database, E fences, N name; numbers: i int, u unsigned, U and k 64 bits, I signed
  *   64 bits, F double; o output, T output of text, H output of a handle; v values, w room for values, C their number,
  *   K room for completions, b bytes, B their number, P callback of progress, G of pages, L of messages, x its data, X what is freed
- *   y handle of a lease, O room for a column's description, Y entry point of an extension
+ *   y handle of a lease, O room for a column's description, Y entry point of an extension, R URI, W callback of a transaction
  */
 static const struct callee {
 	const char *name, *signature;
@@ -208,6 +208,11 @@ static const struct callee {
 	CALLEE(rows_close, "ir"),
 	CALLEE(session_open, "inDH"),
 	CALLEE(session_open_addresses, "ilDH"),
+	CALLEE(open, "iRH"),
+	CALLEE(shutdown, "i"),
+	CALLEE(session_exec_values, "ieszvCoo"),
+	CALLEE(session_query_values, "ieszvCH"),
+	CALLEE(session_run_transaction, "ieWx"),
 	CALLEE(session_close, "ie"),
 	CALLEE(session_exec, "ieszoo"),
 	CALLEE(session_query, "ieszH"),
@@ -349,6 +354,11 @@ static int paged(void *data, const dqlitepy_page_run *run)
 	return data != NULL && run->page_count > 1;
 }
 
+static int transacted(void *data, dqlitepy_handle session)
+{
+	return dqlitepy_session_exec(session, data ? "SELECT 1" : "NONSENSE", -1, NULL, NULL);
+}
+
 static void logged(void *data, int level, const char *message)
 {
 	(void)data, (void)level, (void)message;
@@ -415,6 +425,9 @@ static uint64_t argument(char kind, int place, int i, int *count)
 	case 'y': return handle_argument(good.lease, i, count);
 	case 'O': *count = 3; return i % 3 == 2 ? 0 : (uintptr_t)&columns[i % 3];
 	case 'Y': *count = 2; return i % 2 ? 0 : (uintptr_t)extended;
+	case 'W': *count = 2; return i % 2 ? 0 : (uintptr_t)transacted;
+	case 'R':
+		TEXTS("file:a?cluster=127.0.0.1:1", NULL, "", "/", "file:", "file://", "file:?&=&", "file:%?%f=%ff", "file:%00", huge, BAD_UTF8);
 	case 'E': TEXTS("", NULL, "test.db/2/1/0=x", "nonsense", ",", huge, BAD_UTF8);
 	case 's':
 		TEXTS("SELECT 1", NULL, "", " ", ";;;", "SELECT", "NONSENSE", BAD_UTF8, "SELECT '\xc3", huge, "BEGIN", "COMMIT",

@@ -6,6 +6,7 @@ mod public;
 mod rust;
 mod shared_types;
 mod sources;
+mod topics;
 
 use std::error::Error;
 use std::process::ExitCode;

@@ -1,6 +1,6 @@
 //! Generates the public headers from src/ffi.
 
-use crate::Result;
+use crate::{Result, topics};
 
 pub(crate) fn generate() -> Result<String> {
     let config = cbindgen::Config::from_file("cbindgen.toml")?;
@@ -8,7 +8,7 @@ pub(crate) fn generate() -> Result<String> {
     let builder = cbindgen::Builder::new().with_config(config).with_src("src/ffi/mod.rs");
     let mut generated = Vec::new();
     builder.generate()?.write(&mut generated);
-    let text = with_topics(without_safety(&String::from_utf8(generated)?))?;
+    let text = topics::arrange(&without_safety(&String::from_utf8(generated)?))?;
     Ok(text.replace("@VERSION@", env!("CARGO_PKG_VERSION")))
 }
 
@@ -33,56 +33,6 @@ pub(crate) fn for_ffi_parsers(header: &str) -> Result<String> {
         }
     }
     Ok(text)
-}
-
-/// The first function of each topic of the header, in the order of src/ffi/mod.rs, and the heading in front of it.
-const TOPICS: &[(&str, &str)] = &[
-    ("dqlitepy_last_error", "Errors, memory, versions"),
-    (
-        "dqlitepy_node_create",
-        "Nodes: create, start, stop, and SQL on one database",
-    ),
-    ("dqlitepy_node_set_bind_address", "Options of nodes, before their start"),
-    (
-        "dqlitepy_client_create",
-        "Clients: the members of a cluster and their roles",
-    ),
-    (
-        "dqlitepy_client_sessions",
-        "Operators: list, end and limit the sessions of a cluster",
-    ),
-    (
-        "dqlitepy_session_open",
-        "Sessions: databases and transactions, any number at once",
-    ),
-    ("dqlitepy_statement_parameter_count", "Prepared statements"),
-    ("dqlitepy_rows_step", "Rows of a result"),
-    ("dqlitepy_session_set_column_info", "Descriptions of columns"),
-    (
-        "dqlitepy_lease_open",
-        "Leases: one holder at a time, and a fence for its commits",
-    ),
-    ("dqlitepy_session_reset", "Connection pools"),
-    ("dqlitepy_session_dump", "Copies of whole databases"),
-    ("dqlitepy_pager_open", "Pagers: transactions of pages, for file systems"),
-    (
-        "dqlitepy_queue_open",
-        "Queues: the same calls without blocking, for event loops",
-    ),
-    ("dqlitepy_directory_inspect", "Data directories, log, metrics"),
-    ("dqlitepy_set_tls", "TLS: who may connect"),
-    ("sqlite3_dqlitepy_init", "The SQLite extension"),
-];
-
-fn with_topics(mut header: String) -> Result<String> {
-    for (function, title) in TOPICS {
-        let comment = header
-            .find(&format!("{function}("))
-            .and_then(|at| header[..at].rfind("/**"))
-            .ok_or_else(|| format!("the header has no function {function}"))?;
-        header.insert_str(comment, &format!("/* ======== {title} ======== */\n\n"));
-    }
-    Ok(header)
 }
 
 /// Rust's safety sections repeat, for Rust's tools, what the comment above them says of each pointer.

@@ -37,6 +37,10 @@ const NOT_WRAPPED: &[&str] = &[
     "dqlitepy_session_sqlite_code",
     // Rust's parsers read integers of 64 bits exactly.
     "dqlitepy_json_quote_integers",
+    // Connection's execute, query and run_transaction do the same with Rust's types.
+    "dqlitepy_session_exec_values",
+    "dqlitepy_session_query_values",
+    "dqlitepy_transaction_callback",
     // The crate begins no transaction implicitly.
     "dqlitepy_statement_set_begin",
     "DQLITEPY_AUTOCOMMIT",
@@ -81,7 +85,9 @@ pub(crate) fn generate(header: &str) -> Result<String> {
 }
 
 fn is_wrapped(line: &str) -> bool {
-    !line.split([' ', '*', '(', ';']).any(|word| NOT_WRAPPED.contains(&word))
+    !line
+        .split([' ', '*', '(', ')', ';'])
+        .any(|word| NOT_WRAPPED.contains(&word))
 }
 
 fn between<'a>(line: &'a str, start: &str, end: &str) -> Option<&'a str> {

@@ -5,6 +5,7 @@ mod cluster;
 mod leases;
 mod manual;
 mod node;
+mod open;
 mod pools;
 mod queue;
 mod released;
