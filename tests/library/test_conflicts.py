@@ -1,4 +1,4 @@
-"""With replay, a transaction that reads and then writes survives other commits if its reads are unchanged (docs/using/replay.md)."""
+"""With replay, a transaction that reads and then writes survives other commits if its reads are unchanged."""
 
 import ctypes
 import random

@@ -193,7 +193,7 @@ static void end_statement(struct exec *exec)
 		*(uint64_t *)buffer__advance(req->buffer, sizeof(uint64_t)) = 0;
 		req->cb(req, 0, DQLITE_RESPONSE_EMPTY, 0);
 	} else if (exec->status == RAFT_BUSY || exec->status == RAFT_ERROR) {
-		refuse(req, exec->status == RAFT_ERROR && exec->leader->conn->is_outdated ? SQLITE_BUSY_SNAPSHOT : SQLITE_BUSY);
+		refuse(req, exec->status == RAFT_ERROR && gateway->leader->conn->is_outdated ? SQLITE_BUSY_SNAPSHOT : SQLITE_BUSY);
 	} else {
 		refuse(req, exec->status == RAFT_NOTLEADER ? SQLITE_IOERR_NOT_LEADER : SQLITE_IOERR_LEADERSHIP_LOST);
 	}
