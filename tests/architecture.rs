@@ -420,6 +420,7 @@ fn every_export_stands_behind_the_guard() {
                 "guard_always_on(",
                 "guard_code(",
                 "guard_code_on(",
+                "guard_release(",
                 "guard_value(",
                 "configure(",
             ]
