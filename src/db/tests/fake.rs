@@ -70,11 +70,11 @@ fn serve(mut stream: TcpStream, address: &str, sessions: &Mutex<usize>, is_ours:
                 let mut sessions = sessions.lock();
                 number_of_session = *sessions;
                 *sessions += 1;
-                Some(words(4, &[0, is_ours(number_of_session).into(), 1, 1, 1]))
+                Some(of_words(4, &[0, is_ours(number_of_session).into(), 1, 1, 1]))
             }
-            Request::Writer { .. } => Some(words(208, &[1; 4])),
-            Request::Outcome { .. } => Some(words(209, &[3, 0])),
-            Request::Cluster { .. } => Some(words(3, &[0])),
+            Request::Writer { .. } => Some(of_words(208, &[1; 4])),
+            Request::Outcome { .. } => Some(of_words(209, &[3, 0])),
+            Request::Cluster { .. } => Some(of_words(3, &[0])),
             request if sql(&request) == "PRAGMA dqlitepy_no_columns" => Some(rows(1, &[], COMPLETE)),
             request => script(number_of_session, &request, word[6]),
         };
@@ -83,7 +83,7 @@ fn serve(mut stream: TcpStream, address: &str, sessions: &Mutex<usize>, is_ours:
     }
 }
 
-pub(super) fn words(kind: u8, words: &[u64]) -> Vec<u8> {
+pub(super) fn of_words(kind: u8, words: &[u64]) -> Vec<u8> {
     message(kind, |out| words.iter().for_each(|word| number(*word, out)))
 }
 

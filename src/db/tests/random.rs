@@ -187,7 +187,7 @@ impl World {
         let mut done = Duration::ZERO;
         let answered = |bytes: Vec<u8>| match yields && bytes[4] == 6 {
             true => rows(1, ids, COMPLETE),
-            false if when == 3 && bytes[4] == 6 => words(6, &[ids.len() as u64; 2]),
+            false if when == 3 && bytes[4] == 6 => of_words(6, &[ids.len() as u64; 2]),
             false => bytes,
         };
         let behind = |answer: Vec<u8>| match yields {
