@@ -101,6 +101,18 @@ def test_a_handover_without_a_majority_does_not_use_up_its_timeout(tmp_path):
             late.close()
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("size", [5, 7])
+def test_members_that_close_together_do_not_wait_for_a_successor_that_has_gone(tmp_path, size):
+    addresses = [free_address() for _ in range(size)]
+    nodes = [db.Node(it, tmp_path / str(number), cluster=addresses, timeout_ms=120_000) for number, it in enumerate(addresses)]
+    with ExitStack() as stack, ThreadPoolExecutor(size) as pool:
+        for node in nodes:
+            stack.enter_context(node)
+        with before_timer(NODE_TIMEOUT):
+            list(pool.map(db.Node.close, nodes))
+
+
 @pytest.mark.parametrize("shared", [False, True])
 def test_a_wait_for_a_lease_ends_with_the_node(address, tmp_path, shared):
     with ThreadPoolExecutor(1) as pool, db.Node(address, tmp_path, shared=shared) as node:

@@ -121,8 +121,10 @@ pub fn handover(connector: &Connector, me: u64, deadline: Instant) -> Result<()>
     if *my_address == leader {
         change::move_lead(connector, &leader, &roles::next_leaders(&peers, me), deadline)?;
     }
+    // The promotion of a member that has stopped would block this change for the rest of the time.
+    let soon = deadline.min(Instant::now() + limits::CHANGE);
     if (matches!(given, Ok(true)) || roles::should_resign(&peers, me))
-        && let Err(error) = change::assign(connector, me, Role::Spare, deadline)
+        && let Err(error) = change::assign(connector, me, Role::Spare, soon)
         // Somebody else who leaves at the same time was quicker, and the last vote stays.
         && !is_only_voter(connector, me, deadline)
     {
@@ -197,7 +199,7 @@ fn give_role(connector: &Connector, peers: &mut [Peer], me: u64, deadline: Insta
 fn first_that_accepts(connector: &Connector, change: &Change, deadline: Instant) -> Result<u64> {
     let mut failures = Vec::new();
     for id in &change.candidates {
-        match change::assign(connector, *id, change.role, deadline) {
+        match promote(connector, *id, change.role, deadline) {
             Ok(()) => return Ok(*id),
             Err(error) if error.kind() == Kind::Internal => {
                 failures.push(error.message().to_owned());
@@ -207,6 +209,32 @@ fn first_that_accepts(connector: &Connector, change: &Change, deadline: Instant)
         }
     }
     Err(Error::internal(failures.join("; ")))
+}
+
+/// Assigns a role, but waits only while the member answers. The leader would wait much longer for one that has stopped meanwhile.
+fn promote(connector: &Connector, id: u64, role: Role, deadline: Instant) -> Result<()> {
+    let soon = || deadline.min(Instant::now() + limits::PROBE);
+    let is_gone = || {
+        let found = connector.leader(soon());
+        let present = found.and_then(|(mut conn, _)| members(&mut conn, soon()));
+        let member = present.ok().and_then(|all| all.into_iter().find(|it| it.id == id));
+        probe(connector, member.as_slice(), deadline)
+            .iter()
+            .any(|it| !it.online)
+    };
+    let mut unknown = None;
+    loop {
+        let error = match change::assign(connector, id, role, soon()) {
+            Err(error) if matches!(error.kind(), Kind::Unknown | Kind::Timeout | Kind::NoLeader) => error,
+            done => return done.map_err(|error| unknown.unwrap_or(error)),
+        };
+        if Instant::now() + limits::QUICK >= deadline || connector.dialer().call().check().is_err() || is_gone() {
+            return Err(unknown.unwrap_or(error));
+        }
+        if error.kind() == Kind::Unknown {
+            unknown = Some(error);
+        }
+    }
 }
 
 /// Connects to node `me` at `address`, and returns the connection if that node is the leader.
