@@ -1,0 +1,99 @@
+"""Runs the tests of peewee and sqlite-utils on replicated databases. As a program, this file is the runner.
+
+A case that fails on plain files too, for example because it needs :memory: or another SQLite, is no difference.
+"""
+
+import itertools
+import json
+import os
+import sqlite3
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from support import ROOT, free_address
+
+from extension.hosts import marker
+
+# The other modules of peewee need another driver, a server or its compiled parts.
+PEEWEE = """
+    dataset db_tests expressions extra_fields fields hybrid keys kv manytomany migrations model_save models pool prefetch_tests
+    pwiz_integration queries reflection regressions results returning schema shortcuts signals sqlite_changelog
+    sqlite_udf sqliteq transactions
+""".split()
+MODULES = {"peewee": [f"tests/{name}.py" for name in PEEWEE], "sqlite-utils": ["tests"]}
+BEGINS_IN_WAL = "Each connection to a replicated database begins in the journal mode WAL."
+COLUMN_NAME = "SQLite names the column after its value when a VFS answers a PRAGMA, here journal_mode."
+CHILD = "It starts a process that has not loaded the extension."
+DIFFERENCES = {
+    "peewee": {},
+    "sqlite-utils": {
+        "test_enable_wal": BEGINS_IN_WAL,
+        "test_disable_wal": BEGINS_IN_WAL,
+        "test_enable_disable_wal": BEGINS_IN_WAL,
+        "test_enable_wal_inside_transaction_raises": BEGINS_IN_WAL,
+        "test_dry_run_non_transactional_operations_fail": BEGINS_IN_WAL,
+        "test_query_pragma": COLUMN_NAME,
+        "test_query_comment_prefixed_pragma": COLUMN_NAME,
+        "test_cli_bulk_batch_size": CHILD,
+        "test_insert_streaming_batch_size_1": CHILD,
+        "test_create_database": "It reads the file's header, and finds a marker.",
+        "test_record_is_equivalent_to_running": "It copies the file, and a marker holds no data.",
+    },
+}
+
+
+def run(source, cases, folder, address=""):
+    folder.mkdir()
+    paths = os.pathsep.join(map(str, [source, source / "packages", os.environ["PYTHONPATH"]]))
+    options = ["-q", "--tb=short", "-c", os.devnull, f"--rootdir={source}", f"--confcutdir={source}", f"--basetemp={folder}/tmp"]
+    options += ["--assert=plain", "--disable-warnings", "-pno:cacheprovider"]
+    command = [sys.executable, __file__, address, *options, *(f"{source}/{case}" for case in cases)]
+    subprocess.run(command, cwd=folder, env=os.environ | {"PYTHONPATH": paths}, check=True, timeout=3600)
+    return json.loads((folder / "report").read_text())
+
+
+@pytest.mark.long
+@pytest.mark.downloads
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="needs Python 3.11, for sqlite-utils")
+@pytest.mark.parametrize("name", MODULES)
+def test_only_the_listed_cases_differ(name, tmp_path):
+    subprocess.run([ROOT / "scripts/fetch-library-suites", name], check=True, timeout=900)
+    source = ROOT / "build/suites" / name
+    report = run(source, MODULES[name], tmp_path / "replicated", free_address())
+    assert min(report["passed"], report["connections"]) > 500
+    failed = set(report["failed"])
+    if failed:
+        failed -= set(run(source, sorted({case.partition("[")[0] for case in failed}), tmp_path / "plain")["failed"])
+    assert {case.partition("[")[0].rpartition("::")[2] for case in failed} == DIFFERENCES[name].keys()
+
+
+class Runner:
+    """A plugin of pytest. With an address, each :memory: database and each new file becomes a marker of a new database."""
+
+    def __init__(self, address):
+        self.folder, self.address, self.numbers = Path.cwd(), address, itertools.count()
+        self.report = {"passed": 0, "failed": [], "connections": 0}
+        self.plain_connect = sqlite3.connect
+        sqlite3.connect = sqlite3.dbapi2.connect = self.connect
+
+    def connect(self, database, *arguments, **options):
+        name = f"db{next(self.numbers)}"
+        path = self.folder / name if database == ":memory:" else Path(database)
+        if self.address and not options.get("uri") and path.parent.is_dir():
+            if not path.exists() or not path.stat().st_size:
+                marker(path, database=name, address=self.address, dir=self.folder / "node")
+            self.report["connections"] += path.stat().st_size % 512 != 0
+        return self.plain_connect(path if database == ":memory:" else database, *arguments, **options)
+
+    def pytest_runtest_logreport(self, report):
+        self.report["passed"] += report.passed and report.when == "call"
+        if report.failed:
+            self.report["failed"].append(report.nodeid)
+
+
+if __name__ == "__main__":
+    runner = Runner(sys.argv[1])
+    assert pytest.main(sys.argv[2:], [runner]) in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED)
+    (runner.folder / "report").write_text(json.dumps(runner.report))
