@@ -1477,6 +1477,22 @@ int dqlitepy_session_sqlite_code(dqlitepy_handle session);
 int dqlitepy_session_restrict(dqlitepy_handle session,
                               int restriction);
 
+/**
+ * Lets the leader roll the session's transaction back if it holds the write lock and sends nothing for this long.
+ *
+ * That frees the lock even if this process is frozen. The leader checks once a second, and the session's next statement fails with
+ * the reason. The session's next call opens a new connection. Leaders before 0.7 do not enforce the timeout, and those before 0.6
+ * then cannot tell the outcome of a write whose answer was lost.
+ *
+ * @param session a session without a transaction, unread rows or temporary objects
+ * @param msecs milliseconds, at most 16777215; 0 (default): no limit
+ * @note Waits for a running call of the session.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the session is not as described)
+ * @since 0.7.0
+ */
+int dqlitepy_session_set_idle_lock_timeout(dqlitepy_handle session,
+                                           unsigned int msecs);
+
 /* ======== Applications - prepared statements ======== */
 
 /**

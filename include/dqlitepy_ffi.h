@@ -145,6 +145,7 @@ char *dqlitepy_session_last_error(dqlitepy_handle session);
 int dqlitepy_session_error_code(dqlitepy_handle session);
 int dqlitepy_session_sqlite_code(dqlitepy_handle session);
 int dqlitepy_session_restrict(dqlitepy_handle session, int restriction);
+int dqlitepy_session_set_idle_lock_timeout(dqlitepy_handle session, unsigned int msecs);
 int dqlitepy_statement_parameter_count(dqlitepy_handle statement, int *count_out);
 int dqlitepy_statement_parameter_index(dqlitepy_handle statement, const char *name, int *index_out);
 int dqlitepy_statement_parameter_name(dqlitepy_handle statement, int index, char **name_out);

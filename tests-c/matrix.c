@@ -232,6 +232,7 @@ static const struct callee {
 	CALLEE(session_set_max_result, "ieU"),
 	CALLEE(session_set_read_mode, "ieiu"),
 	CALLEE(session_set_replay, "ieU"),
+	CALLEE(session_set_idle_lock_timeout, "ieu"),
 	CALLEE(session_restrict, "iei"),
 	CALLEE(session_await_change, "ieUo"),
 	CALLEE(session_database_version, "ieo"),
@@ -542,7 +543,7 @@ static void renew(const struct callee *callee, int rc)
 	int ended = 0;
 	for (size_t i = 0; i < sizeof ends / sizeof *ends; i++)
 		ended |= strstr(callee->name, ends[i]) != NULL;
-	if (rc == 0 && strcmp(callee->name, "session_restrict") == 0) {
+	if (rc == 0 && (strcmp(callee->name, "session_restrict") == 0 || strcmp(callee->name, "session_set_idle_lock_timeout") == 0)) {
 		close_all();
 		make_all();
 		short_patience();

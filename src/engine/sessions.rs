@@ -173,7 +173,7 @@ extern "C" fn glue_monitor_explain_lock(node: Node, holder: &View, message: &mut
 
 /// Writes the error message for a stopped statement or session.
 #[unsafe(no_mangle)]
-extern "C" fn glue_monitor_explain_stop(node: Node, cause: c_uint, message: &mut Message) {
-    let text = with(node, |monitor| monitor.explain_stop(cause_of(cause)));
+extern "C" fn glue_monitor_explain_stop(node: Node, cause: c_uint, idle_lock_ms: u32, message: &mut Message) {
+    let text = with(node, |monitor| monitor.explain_stop(cause_of(cause), idle_lock_ms));
     write_text(&text, message);
 }

@@ -1,6 +1,6 @@
-//! Exports the function that restricts a session.
+//! Exports the functions that restrict a session.
 
-use std::ffi::c_int;
+use std::ffi::{c_int, c_uint};
 
 use crate::db::{Restriction, SharedSession};
 use crate::error::Error;
@@ -29,5 +29,23 @@ pub extern "C" fn dqlitepy_session_restrict(session: dqlitepy_handle, restrictio
             other => return Err(Error::invalid(format!("the restriction is 1 or 2, not {other}"))),
         };
         session.call(|core, deadline| core.restrict(restriction, deadline))
+    })
+}
+
+/// Lets the leader roll the session's transaction back if it holds the write lock and sends nothing for this long.
+///
+/// That frees the lock even if this process is frozen. The leader checks once a second, and the session's next statement fails with
+/// the reason. The session's next call opens a new connection. Leaders before 0.7 do not enforce the timeout, and those before 0.6
+/// then cannot tell the outcome of a write whose answer was lost.
+///
+/// @param session a session without a transaction, unread rows or temporary objects
+/// @param msecs milliseconds, at most 16777215; 0 (default): no limit
+/// @note Waits for a running call of the session.
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the session is not as described)
+/// @since 0.7.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_session_set_idle_lock_timeout(session: dqlitepy_handle, msecs: c_uint) -> c_int {
+    guard_on(session, || {
+        object::<SharedSession>(session)?.call(|core, _| core.set_idle_lock_timeout(msecs))
     })
 }

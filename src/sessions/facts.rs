@@ -75,6 +75,10 @@ pub(crate) struct Facts {
     /// extension repeats its request for the lock, this field keeps the time of the first request, whereas `Times::wait_began`
     /// changes to the time of the latest.
     pub(super) waiting_since_ms: u64,
+    /// The id of the member whose process has the session, if that member answers this leader's heartbeats. Otherwise 0.
+    pub(super) host: u64,
+    /// The session's own limit for an idle write lock, or 0.
+    pub(super) idle_lock_ms: u32,
     /// The protocol type code of the client's latest request.
     pub(super) request: u8,
     pub(crate) is_in_process: bool,

@@ -183,6 +183,11 @@ impl Monitor {
         if facts.state() == State::IdleInTransaction && idle_limit.is_some_and(|limit| facts.in_state() >= limit) {
             return Verdict::EndIdle;
         }
+        let own_limit =
+            Limits::of_millis(facts.idle_lock_ms).filter(|_| facts.holds_lock || facts.state() == State::Waiting);
+        if own_limit.is_some_and(|limit| self.is_abandoned(facts, limit)) {
+            return Verdict::EndIdle;
+        }
         if facts.holds_lock && facts.has_waiters && times.blocking == 0 {
             times.blocking = facts.now;
         }
@@ -199,10 +204,17 @@ impl Monitor {
                 session.id
             ));
         }
-        match blocks || (facts.in_transaction && idle_limit.is_some()) {
+        match blocks || own_limit.is_some() || (facts.in_transaction && idle_limit.is_some()) {
             true => Verdict::Watch,
             false => Verdict::Forget,
         }
+    }
+
+    /// All sessions of a silent member end together. Otherwise each waiting one would get the lock, and keep it for the limit.
+    fn is_abandoned(&self, facts: &Facts, limit: Duration) -> bool {
+        let is_quiet = facts.since(nanos(Duration::from_millis(facts.active_ms))) >= limit;
+        (facts.state() == State::IdleInTransaction && facts.in_state() >= limit)
+            || (is_quiet && facts.host != 0 && self.silence(facts.host) >= limit)
     }
 
     /// Returns a "database is locked" message that names the session in `facts` as the holder of the lock. The message omits that
@@ -212,13 +224,14 @@ impl Monitor {
     }
 
     /// Returns the error message for a client whose statement was cancelled or whose session was ended.
-    pub(crate) fn explain_stop(&self, cause: Cause) -> String {
+    pub(crate) fn explain_stop(&self, cause: Cause, idle_lock_ms: u32) -> String {
+        let limits = [self.limits.idle_transaction, Limits::of_millis(idle_lock_ms)];
         match cause {
             Cause::Cancelled => "interrupted: an operator has cancelled the statement".to_owned(),
             Cause::Ended => format!("an operator {SESSION_ENDED}"),
             Cause::Idle => format!(
                 "the node {SESSION_ENDED}, because its transaction was idle for {}",
-                Seconds(self.limits.idle_transaction.unwrap_or_default())
+                Seconds(limits.into_iter().flatten().min().unwrap_or_default())
             ),
         }
     }

@@ -178,6 +178,7 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_session_set_replay(session: u64, max_bytes: u64) -> c_int;
     pub(crate) fn dqlitepy_session_leader(session: u64, address_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_session_restrict(session: u64, restriction: c_int) -> c_int;
+    pub(crate) fn dqlitepy_session_set_idle_lock_timeout(session: u64, msecs: c_uint) -> c_int;
     pub(crate) fn dqlitepy_statement_parameter_count(statement: u64, count_out: *mut c_int) -> c_int;
     pub(crate) fn dqlitepy_statement_parameter_index(statement: u64, name: *const c_char, index_out: *mut c_int) -> c_int;
     pub(crate) fn dqlitepy_statement_parameter_name(statement: u64, index: c_int, name_out: *mut *mut c_char) -> c_int;

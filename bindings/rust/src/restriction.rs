@@ -1,6 +1,8 @@
 //! Restricts what a connection's SQL may do.
 
-use crate::call::check;
+use std::time::Duration;
+
+use crate::call::{check, milliseconds};
 use crate::connection::Connection;
 use crate::error::Result;
 use crate::ffi;
@@ -22,5 +24,12 @@ impl Connection {
     pub fn restrict(&self, restriction: Restriction) -> Result<()> {
         // SAFETY: the function takes any numbers.
         check(unsafe { ffi::dqlitepy_session_restrict(self.session, restriction as i32) })
+    }
+
+    /// Lets the leader roll a transaction back that holds the write lock and is idle for so long, even if this process is frozen.
+    /// Call it right after opening the connection. Leaders before 0.7 do not enforce it. Since 0.7.
+    pub fn set_idle_lock_timeout(&self, timeout: Duration) -> Result<()> {
+        // SAFETY: the function takes any numbers.
+        check(unsafe { ffi::dqlitepy_session_set_idle_lock_timeout(self.session, milliseconds(timeout)) })
     }
 }

@@ -84,6 +84,8 @@ struct Target {
     connector: Arc<Connector>,
     database: String,
     wake: Arc<WakeSlot>,
+    /// The leader ends the session if it holds the write lock and is idle for so long. 0: never.
+    idle_lock_ms: u32,
 }
 
 pub(crate) struct Session {
@@ -107,6 +109,7 @@ impl Session {
     pub(crate) fn new(connector: Arc<Connector>, database: String, wake: Arc<WakeSlot>) -> Self {
         Self {
             target: Target {
+                idle_lock_ms: 0,
                 connector,
                 database,
                 wake,
@@ -138,9 +141,11 @@ impl Session {
             connector,
             database,
             wake,
+            ..
         } = &self.target;
         let mut sibling = Self::new(Arc::clone(connector), database.clone(), Arc::clone(wake));
         sibling.settings.busy = self.settings.busy;
+        sibling.target.idle_lock_ms = self.target.idle_lock_ms;
         sibling.settings.restriction = self.settings.restriction;
         sibling.settings.fence.clone_from(&self.settings.fence);
         sibling.undecided = Arc::clone(&self.undecided);
@@ -238,6 +243,23 @@ impl Session {
             self.drop_connection("the session was restricted");
         }
         self.open(deadline)
+    }
+
+    /// The leader learns the limit from OPEN, so the next call connects again.
+    pub(crate) fn set_idle_lock_timeout(&mut self, msecs: u32) -> Result<()> {
+        if msecs >= 1 << 24 {
+            return Err(Error::invalid(format!(
+                "the timeout is at most 16777215 ms, not {msecs}"
+            )));
+        }
+        if self.in_transaction() || self.state.has_objects() {
+            return Err(Error::misuse(
+                "the session has a transaction or temporary state: set this timeout right after opening it",
+            ));
+        }
+        self.target.idle_lock_ms = msecs;
+        self.drop_connection("the session got a timeout for idle locks");
+        Ok(())
     }
 
     /// Ends both connections. An open transaction is lost.

@@ -108,7 +108,9 @@ impl<'a> Statement<'a> {
 
     /// Returns true if the statement changes neither the database nor the connection.
     pub(super) fn only_reads(&self) -> bool {
-        self.kind == Kind::Read || self.controls_transaction()
+        self.kind == Kind::Read
+            || self.controls_transaction()
+            || (self.kind == Kind::Pragma && pragma::only_reports(Tokens::new(self.text).skip(1)))
     }
 
     pub(super) fn drops_table(&self) -> bool {

@@ -20,6 +20,20 @@ pub(super) fn sets_connection<'a>(rest: impl Iterator<Item = Token<&'a str>>) ->
     false
 }
 
+/// Returns true if the PRAGMA only reports on the database, so that each copy gives the same answer.
+pub(super) fn only_reports<'a>(mut rest: impl Iterator<Item = Token<&'a str>>) -> bool {
+    const WITH_ARGUMENT: &str = "foreign_key_check foreign_key_list index_info index_list index_xinfo integrity_check quick_check \
+        table_info table_list table_xinfo";
+    const WITHOUT_ARGUMENT: &str = "application_id auto_vacuum collation_list compile_options encoding freelist_count function_list \
+        module_list page_count page_size pragma_list schema_version user_version";
+    let names = rest
+        .by_ref()
+        .take_while(|token| !matches!(token.text, "(" | "=" | "=="));
+    let name = Name(names.last().map_or("", |token| token.text)).key();
+    let is_in = |names: &str| names.split(' ').any(|it| it == name);
+    is_in(WITH_ARGUMENT) || (rest.next().is_none() && is_in(WITHOUT_ARGUMENT))
+}
+
 /// The space-separated names of the PRAGMAs that only change a setting, and so can be replayed after a reconnect.
 const REPEATABLE: &str = "analysis_limit automatic_index cache_size cache_spill case_sensitive_like cell_size_check \
     checkpoint_fullfsync count_changes empty_result_callbacks foreign_keys full_column_names fullfsync \

@@ -101,6 +101,7 @@ impl Connection {
             connector,
             database,
             wake,
+            idle_lock_ms,
         } = target;
         let (mut repeats, mut pause, seeks_leader) = (0, RECONNECT_PAUSE, self.role != Role::Copy);
         let mut process = sessions::own_process().announcement();
@@ -112,7 +113,7 @@ impl Connection {
             database: database.clone(),
             flags: restriction.open_flag()
                 | if seeks_leader {
-                    OPEN_WRITER | (waited_ms << 32)
+                    OPEN_WRITER | (u64::from(*idle_lock_ms) << 8) | (waited_ms << 32)
                 } else {
                     OPEN_LOCAL
                 },
