@@ -7,6 +7,7 @@ import itertools
 from support import free_address, wait_until
 from support.harness import Cluster
 from support.metrics import metric_values, scrape
+from support.network import Namespaces
 from support.program import Server, run
 
 from .raw import Client
@@ -28,6 +29,9 @@ class Member(Server):
         super().__init__(*arguments, **options)
         self.id = lib.dqlitepy_generate_node_id(self.address.encode())
         self.sql, self.http = free_address(), free_address()
+        if isinstance(self.cluster.net, Namespaces):
+            host = self.cluster.net.host(self.number)
+            self.sql, self.http, self.arguments = f"{host}:8080", f"{host}:9090", ("--sql-plain",)
         self.url = f"http://{self.sql}"
 
     def launch(self, *options, **variables):
@@ -60,8 +64,8 @@ class Member(Server):
 class SqlCluster(Cluster):
     """Members with one secret, which have not started yet. Use it in a with statement."""
 
-    def __init__(self, work, size):
-        super().__init__(work, size, node=Member)
+    def __init__(self, work, size, **options):
+        super().__init__(work, size, node=Member, **options)
         self.secret, self.tokens = self.work / "secret", {}
         printed("secret", self.secret)
 
@@ -71,6 +75,12 @@ class SqlCluster(Cluster):
             member.ready()
         self.settle()
         return self
+
+    def settle(self, **options):
+        if not isinstance(self.net, Namespaces):
+            return super().settle(**options)
+        # The observer has no certificate, which members demand beyond loopback.
+        wait_until(lambda: all(it.probe("/readyz") == 200 for it in self.nodes if it.alive), 30, "all members are ready")
 
     def wait_for_sessions(self, database, state, count=1):
         """Returns these sessions, as `dqlitepy sessions` lists them."""

@@ -1,4 +1,4 @@
-"""Real clients write through the manual's round-robin HAProxy, while members are killed or stopped."""
+"""Real clients write through the manual's round-robin HAProxy or through nginx, while members are killed or stopped."""
 
 import itertools
 import random
@@ -12,6 +12,7 @@ from contextlib import ExitStack, contextmanager
 import pytest
 from support import ROOT, free_address, host_and_port, wait_until
 from support.harness import Process
+from support.network import Namespaces, call_in
 from support.seeds import chosen_seed
 from support.tools import need
 
@@ -21,16 +22,16 @@ from .servers import SqlCluster
 pytestmark = [pytest.mark.long, pytest.mark.needs("node")]
 
 HAPROXY = ROOT / "build/programs/haproxy"
+NGINX = ROOT / "build/programs/nginx"
 WAYS = [("javascript", "statement"), ("javascript", "batch"), *((kind, "transaction") for kind in KINDS)]
 WHOLE = [1, 2, 3]
 ALLOWED = {"acknowledged": [WHOLE], "failed": [[]], "unknown": [WHOLE, []]}
 
 
-def start_balancer(cluster):
-    """Returns a project whose clients use the balancer. Only addresses and paths differ from the manual."""
+def haproxy(cluster, address, certificate, key):
+    """Only addresses and paths differ from the manual."""
     need(HAPROXY / "complete")
-    address, work = free_address(), cluster.work
-    certificate, key = self_signed(work, host_and_port(address)[0])
+    work = cluster.work
     (work / "sql.pem").write_text(certificate.read_text() + key.read_text())
     (text,) = re.findall(r"```text\n(global\n.*?)```", (ROOT / "docs/using/http.md").read_text(), re.DOTALL)
     text = text.replace(" :443 ", f" {address} ").replace("/etc/haproxy", str(work))
@@ -39,7 +40,27 @@ def start_balancer(cluster):
     assert address in text and " 10.0.0." not in text
     (work / "haproxy.cfg").write_text(text)
     libraries = {"LD_LIBRARY_PATH": ":".join(map(str, HAPROXY.glob("usr/lib/*-gnu*")))}
-    process = Process([HAPROXY / "usr/sbin/haproxy", "-db", "-f", work / "haproxy.cfg"], work / "haproxy.log", env=libraries)
+    return Process([HAPROXY / "usr/sbin/haproxy", "-db", "-f", work / "haproxy.cfg"], work / "haproxy.log", env=libraries)
+
+
+def nginx(cluster, address, certificate, key):
+    """Has nginx's defaults, and so no health check."""
+    need(NGINX / "complete")
+    work, servers = cluster.work, "".join(f"server {it.sql};" for it in cluster.nodes)
+    paths = "".join(f"{kind}_temp_path {work}/{kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
+    (work / "nginx.conf").write_text(
+        f"daemon off; master_process off; pid {work}/nginx.pid; events {{}} http {{ access_log off; {paths}"
+        f"upstream sql {{ {servers} }} server {{ listen {address} ssl; ssl_certificate {certificate};"
+        f"ssl_certificate_key {key}; location / {{ proxy_pass http://sql; }} }} }}"
+    )
+    return Process([NGINX / "usr/sbin/nginx", "-e", "stderr", "-c", work / "nginx.conf"], work / "nginx.log")
+
+
+def start_balancer(cluster, balancer):
+    """Returns a project whose clients use the balancer."""
+    address, work = free_address(), cluster.work
+    certificate, key = self_signed(work, host_and_port(address)[0])
+    process = balancer(cluster, address, certificate, key)
     cluster.workers.append(process)
     wait_until(lambda: cluster.observer.ok("connects", address=address), what=process.log.read_text)
     return Project(work / "project", f"https://{address}", cluster.token(), certificate)
@@ -75,9 +96,9 @@ class Load:
         self.ended, self.hurry, self.futures = threading.Event(), threading.Event(), []
 
     @contextmanager
-    def running(self):
+    def running(self, balancer=haproxy):
         self.cluster[1].client().sql(PARTS)
-        project = start_balancer(self.cluster)
+        project = start_balancer(self.cluster, balancer)
         with ThreadPoolExecutor(len(WAYS)) as threads, ExitStack() as writers:
             for kind, way in WAYS:
                 self.futures.append(threads.submit(self.keep_writing, writers.enter_context(Writer(project, kind)), way))
@@ -148,12 +169,19 @@ def test_killed_members_lose_double_or_halve_no_write(load, kills):
 
 
 @pytest.mark.alone
-def test_orderly_restarts_cause_no_error(load):
-    with load.running():
-        for member in load.cluster.nodes:
-            load.cluster.settle()
-            load.wait_for_writes()
-            assert member.stop() == 0
-            load.restart(member)
-    load.check()
-    assert [error for _, error in load.outcomes.values() if error] == []
+@pytest.mark.needs("networks")
+@pytest.mark.parametrize("balancer", [haproxy, nginx])
+def test_orderly_restarts_cause_no_error(tmp_path, balancer):
+    def restart_all():
+        load = Load(cluster.start())
+        with load.running(balancer):
+            for member in cluster.nodes:
+                cluster.settle()
+                load.wait_for_writes()
+                assert member.stop() == 0
+                member.start()
+        load.check()
+        assert [error for _, error in load.outcomes.values() if error] == []
+
+    with SqlCluster(tmp_path, 3, network=Namespaces) as cluster:
+        call_in(cluster.net.name(cluster.observer_host), restart_all)

@@ -10,7 +10,7 @@ from support.forwarder import Forwarder
 from .clients import KINDS, PARTS, Project, Writer
 from .proxy import proxy_to
 from .raw import CLOSE, LOST, execute, rows
-from .servers import SqlCluster, new_database
+from .servers import new_database
 
 pytestmark = pytest.mark.needs("node")
 
@@ -151,18 +151,3 @@ def test_no_statement_commits_alone_after_an_http_error(member, start, kind, sta
         application.ok("rollback")
         application.check_next_transaction()
         assert application.stored() == []
-
-
-@pytest.mark.long
-def test_a_rollback_that_reaches_a_starting_member(member, start, tmp_path):
-    with SqlCluster(tmp_path / "waiting", 3) as waiting, proxy_to(member.sql) as proxy:
-        # This member accepts the same tokens, and keeps waiting for the rest of its cluster.
-        waiting.secret = member.cluster.secret
-        waiting[2].launch().wait_for_log("SQL: ")
-        application = start("python", member, proxy.url)
-        application.begin()
-        proxy.target = waiting[2].sql
-        assert "the member is starting" in application.call("rollback")
-        proxy.target = member.sql
-        errors = [application.call("insert", "next", 1), application.call("commit")]
-        assert application.stored() == [] and all(errors)

@@ -5,8 +5,9 @@ import ssl
 
 import pytest
 from support import ROOT, host_and_port
+from support.tools import need
 
-from .clients import Project, self_signed
+from .clients import INSTALLED, Project, self_signed
 from .raw import describe, sequence
 
 pytestmark = pytest.mark.needs("node")
@@ -112,3 +113,15 @@ def test_a_push_of_drizzle_deletes_no_children(project, client, dialect):
         project.run(KIT, "migrate")
         assert client.sql(IS_NAME_REQUIRED) == [(1,)]
         assert client.sql("SELECT * FROM books") == [(1, 1), (2, 1)]
+
+
+@pytest.mark.long
+def test_two_instances_of_prisma_create_unrelated_rows(project, client):
+    need(INSTALLED / "node_modules/prisma")
+    client.ok(sequence("CREATE TABLE Author(id INTEGER PRIMARY KEY); INSERT INTO Author VALUES (1), (2)"))
+    client.sql("CREATE TABLE Book(id INTEGER PRIMARY KEY AUTOINCREMENT, authorId INTEGER NOT NULL REFERENCES Author)")
+    # Otherwise Prisma would look for updates, and download an engine that only its migrations need.
+    project.settings["env"] |= {"CHECKPOINT_DISABLE": "1", "PRISMA_SCHEMA_ENGINE_BINARY": "/bin/true"}
+    project.run("node_modules/prisma/build/index.js", "generate", "--no-hints")
+    project.run("prisma.mjs")
+    assert client.sql("SELECT authorId, count(*) FROM Book GROUP BY 1") == [(1, 50), (2, 50)]

@@ -16,6 +16,7 @@ from support.memory import memory_bytes
 from support.metrics import metric_value, samples, scrape
 
 from .raw import CLOSE, LOST, PIPELINE, SECONDS, Client, codes, execute, is_readable, store_sql
+from .servers import SqlCluster
 
 TABLE, INSERT, COUNT = "CREATE TABLE t(x)", "INSERT INTO t VALUES (1)", "SELECT count(*) FROM t"
 BODY = json.dumps({"requests": [execute(INSERT), CLOSE]}).encode()
@@ -169,8 +170,9 @@ def test_a_stop_fails_the_probes_first_and_lets_transactions_finish(own_member):
     member.worker.process.send_signal(signal.SIGTERM)
     wait_until(lambda: member.probe("/readyz") == newcomer.request("GET", "/health").status == 503)
     assert newcomer.sql(COUNT) == [(0,)]
-    wait_until(lambda: holder.sql(COUNT) and newcomer.post(execute(COUNT)).status != 200)
-    assert newcomer.post(execute(INSERT)).refusal == (503, "UNAVAILABLE")
+    # The time for a load balancer passes, and the transaction keeps the port open.
+    until = time.monotonic() + 7
+    wait_until(lambda: holder.sql(COUNT) and newcomer.sql(COUNT) and time.monotonic() > until, 30)
     holder.sql("COMMIT")
     assert codes(waiting.finish()) == [None] * 3
     assert member.wait_for_exit() == 0
@@ -207,11 +209,11 @@ def test_waiting_writers_leave_a_connection_for_the_holder(own_member):
 
 
 @pytest.mark.long
-def test_refused_requests_do_not_prolong_a_stop(own_member):
+def test_new_requests_do_not_prolong_a_stop(own_member):
     client, process = own_member.start().client(), own_member.worker.process
     client.sql(TABLE)
     process.send_signal(signal.SIGTERM)
-    with before_timer(13):
+    with before_timer(16):
         for _ in range(2000):
             with suppress(OSError, HTTPException):
                 client.move(own_member.sql).post(execute(COUNT))
@@ -219,3 +221,32 @@ def test_refused_requests_do_not_prolong_a_stop(own_member):
                 process.wait(0.01)
                 break
     assert own_member.wait_for_exit() == 0
+
+
+def test_a_starting_member_refuses_connections_and_keeps_its_port(tmp_path):
+    with SqlCluster(tmp_path, 3) as cluster:
+        member = cluster[2].launch()
+        member.wait_for_log("HTTP: ")
+        assert member.probe("/readyz") == 503
+        with pytest.raises(ConnectionRefusedError):
+            connect(member)
+        with pytest.raises(OSError, match="in use"):
+            socket.create_server(host_and_port(member.sql))
+
+
+def test_a_wrong_method_is_told_the_right_ones(client):
+    for method, path, allowed in [("GET", PIPELINE, "POST"), ("POST", "/health", "GET, HEAD")]:
+        answer = client.request(method, path)
+        assert (answer.status, answer.headers["Allow"]) == (405, allowed)
+
+
+def test_the_port_of_the_probes_refuses_what_is_no_http(member):
+    for request, status in [
+        (b"GET /livez?a=b HTTP/1.1\r\nCookie: " + b"x" * 3000 + b"\r\n\r\n", 200),
+        (b"\x16\x03\x01", 400),
+        (b"GET / HTTP/1.1\r\nno colon\r\n\r\n", 400),
+    ]:
+        with socket.create_connection(host_and_port(member.http), SECONDS) as connection:
+            connection.sendall(request)
+            connection.shutdown(socket.SHUT_WR)
+            assert statuses(connection) == [status]

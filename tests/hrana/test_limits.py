@@ -9,7 +9,21 @@ import pytest
 from support import wait_until
 from support.memory import memory_bytes
 
-from .raw import CLOSE, CURSOR, GET_AUTOCOMMIT, PIPELINE, batch, close_sql, codes, execute, negated, sequence, step, store_sql
+from .raw import (
+    CLOSE,
+    CURSOR,
+    GET_AUTOCOMMIT,
+    PIPELINE,
+    batch,
+    close_sql,
+    codes,
+    execute,
+    is_readable,
+    negated,
+    sequence,
+    step,
+    store_sql,
+)
 
 MIB = 1 << 20
 MESSAGE, STEPS, SESSIONS = 16 * MIB, 20_000, 128
@@ -222,9 +236,6 @@ def test_memory_under_many_large_requests(own_member, load):
     member.wait_for_metric("http_sql_buffered_bytes", 0)
     clients[0].send("POST", PIPELINE, request)
     assert outcome(clients[0]) is None
-    # The node lets statements take 128 MiB here, and does not count the two copies of a row on its way to the session.
-    if load == "large_rows" and 256 <= peak < 256 + 2 * 128:
-        pytest.xfail(f"known fault: large rows took {peak} MiB under a limit of 256")
     assert peak < 256
 
 
@@ -236,3 +247,35 @@ def test_a_batch_whose_time_has_ended_still_rolls_back(client, member, database)
     assert errors[-2]["code"] == "DQLITEPY_TIMEOUT" and errors[-1] is None
     client.ok(execute(INSERT), CLOSE)
     assert client.sql(COUNT) == [(1,)]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("begin", ["SELECT 1", "BEGIN READ ONLY"])
+@pytest.mark.parametrize(("readers", "count", "size"), [(20, 1, 5_000_000), (60, 3000, 1000)])
+def test_many_readers_stay_within_the_memory_limit(own_member, readers, count, size, begin):
+    member = own_member.start("--memory-limit-mb=256")
+    member.client().ok(execute(f"CREATE TABLE t AS SELECT randomblob({size}) FROM {numbers(count)}"), CLOSE)
+
+    def read(client):
+        client.sql(begin)
+        return client.post(execute("SELECT * FROM t"), CLOSE).body[:200]
+
+    with ThreadPoolExecutor(readers) as pool:
+        starts = list(pool.map(read, [member.client(read_only=True) for _ in range(3 * readers)]))
+    peak = memory_bytes("VmHWM", pid=member.worker.process.pid) // MIB
+    print(f"at most {peak} MiB")
+    assert peak < 256
+    assert [it for it in starts if b'"cols"' not in it] == []
+
+
+@pytest.mark.long
+def test_slow_readers_time_out_and_delay_no_writer(own_member):
+    member = own_member.start("--memory-limit-mb=64")
+    holder, endless = member.client(), f"SELECT zeroblob(1000) FROM {numbers(-1)} WHERE i % 100000 = 0"
+    holder.ok(execute(TABLE), execute("BEGIN"), execute(INSERT))
+    readers = [member.client(read_only=True).begin(execute(endless)) for _ in range(4)]
+    member.wait_for_metric("http_sql_sessions", 5)
+    for sql in (COUNT, "COMMIT", INSERT):
+        holder.sql(sql)
+    assert not any(is_readable(it.http.sock) for it in readers)
+    assert [codes(it.finish()) for it in readers] == [["DQLITEPY_TIMEOUT"]] * 4

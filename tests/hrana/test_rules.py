@@ -1,5 +1,6 @@
 """The rules beyond Hrana's specification, which keep clients' transactions whole in a cluster."""
 
+import time
 from contextlib import closing
 
 import pytest
@@ -282,3 +283,47 @@ def test_a_pooled_session_follows_a_migration_on_another_member(members, databas
     ]:
         other.ok(execute(migration), CLOSE)
         pooled.ok(execute(sql), CLOSE)
+
+
+def test_a_long_batch_runs_on_the_leader(members, database):
+    follower, request = members[1], transaction("DELETE FROM t", *["INSERT INTO t VALUES (1)"] * 200)
+
+    def is_forwarded():
+        before = follower.metric("http_sql_forwarded_total")
+        results = follower.client(database).ok(request, CLOSE)["step_results"]
+        assert [int(it["last_insert_rowid"]) for it in results[2:202]] == list(range(1, 201))
+        return follower.metric("http_sql_forwarded_total") == before + 1
+
+    # The follower looks for the leader every few seconds.
+    wait_until(lambda: is_forwarded() or time.sleep(1), 30)
+    members[0].kill()
+    is_forwarded()
+
+
+@pytest.mark.long
+def test_a_frozen_member_loses_the_lock_and_its_places_in_the_queue(trio, members, database):
+    leader, frozen, _ = members
+    holder, writer = frozen.client(database), leader.client(database)
+    holder.ok(execute("BEGIN IMMEDIATE"), execute(INSERT, 1))
+    waiting = [frozen.client(database).begin(execute("BEGIN IMMEDIATE")) for _ in range(3)]
+    trio.wait_for_sessions(database, "waiting", len(waiting))
+    frozen.worker.pause()
+    try:
+        writer.ok(execute("PRAGMA busy_timeout = 12000"), execute(INSERT, 2))
+    finally:
+        frozen.worker.resume()
+    assert holder.error("COMMIT")["code"] == LOST
+    assert writer.sql(SELECT) == [(2,)]
+
+
+def test_a_read_transaction_may_inspect_the_schema(members, database):
+    for client in (it.client(database) for it in members[:2]):
+        texts = ["PRAGMA table_info(t)", "PRAGMA main.user_version;", "PRAGMA user_version = 1"]
+        result = client.ok(transaction(*texts, begin="BEGIN TRANSACTION READONLY"))
+        assert [it and it["code"] for it in result["step_errors"][:4]] == [None, None, None, "SQLITE_READONLY"]
+        assert rows(result["step_results"][1]) == client.sql(texts[0])
+
+
+def test_a_description_says_what_sqlite_counts_as_read_only(client):
+    for sql in ("BEGIN", "COMMIT", "END", "ROLLBACK", "SAVEPOINT s", "RELEASE s", "BEGIN IMMEDIATE"):
+        assert client.ok(describe(sql))["is_readonly"] == (sql != "BEGIN IMMEDIATE"), sql

@@ -10,12 +10,7 @@ pub const EXPIRY_REMEDY: &str = "Replace its certificate; `dqlitepy certs` issue
 
 /// Returns whether each has expired, and a text that follows "the certificate of".
 pub fn expiring(members: &[Member]) -> BTreeSet<(bool, String)> {
-    let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-    let describe = |owner: &str, expiry: u64| match expiry.saturating_sub(now).div_ceil(DAY) {
-        0 => Some((true, format!("{owner} has expired"))),
-        1 => Some((false, format!("{owner} expires within a day"))),
-        days => (days <= 30).then(|| (false, format!("{owner} expires in {days} days"))),
-    };
+    let describe = |owner: &str, expiry| describe(owner, expiry, 30);
     let mut found = BTreeSet::new();
     for (member, answer) in members.iter().filter_map(|it| Some((it, it.answer.as_ref()?))) {
         found.extend(answer.certificate_expiry.and_then(|at| describe(&member.address, at)));
@@ -23,4 +18,14 @@ pub fn expiring(members: &[Member]) -> BTreeSet<(bool, String)> {
         found.extend(client.and_then(|it| describe(&format!("the client {}", it.name), it.expiry)));
     }
     found
+}
+
+/// Returns whether `owner` has expired, and a text that says when. Returns None if more than `most_days` are left.
+pub(super) fn describe(owner: &str, expiry: u64, most_days: u64) -> Option<(bool, String)> {
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    match expiry.saturating_sub(now).div_ceil(DAY) {
+        0 => Some((true, format!("{owner} has expired"))),
+        1 => Some((false, format!("{owner} expires within a day"))),
+        days => (days <= most_days).then(|| (false, format!("{owner} expires in {days} days"))),
+    }
 }

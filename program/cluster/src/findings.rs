@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use super::expiry;
 use super::note::{BackupState, HIDDEN, Note};
 use super::survey::Member;
 
@@ -86,6 +87,7 @@ pub fn findings(members: &[Member]) -> Vec<Finding> {
             .flat_map(|host| [outside(host), backup(host), secret(host)])
             .flatten(),
     );
+    found.extend(hosts.iter().filter_map(sql).flatten().flatten());
     if hosts.len() == members.len() {
         found.extend(lone_program(&hosts));
     }
@@ -100,6 +102,31 @@ pub(super) fn backup_summary(members: &[Member]) -> Option<String> {
         true => format!("{} s old", best.age_seconds),
         false => "none has succeeded since the start".to_owned(),
     })
+}
+
+fn sql((address, note): &Host<'_>) -> Option<[Option<Finding>; 3]> {
+    let state = note.sql_state.as_ref()?;
+    let finding = |is_fault, text, remedy: &str| Finding {
+        is_fault,
+        text,
+        remedy: remedy.to_owned(),
+    };
+    // Public certificates are usually renewed 30 days ahead, and a token lasts 30 days by default.
+    let certificate = state
+        .certificate_expiry
+        .and_then(|at| expiry::describe(&format!("the --sql-cert of {address}"), at, 14));
+    let token = state
+        .token
+        .as_ref()
+        .and_then(|(at, database)| expiry::describe(&format!("a token for {database:?} in use at {address}"), *at, 7));
+    Some([
+        certificate.map(|(has_expired, text)| finding(has_expired, text, "renew its files, which needs no restart")),
+        token.map(|(_, text)| finding(false, text, "give its client a new one from `dqlitepy token`")),
+        state.unreachable.as_ref().map(|port| {
+            let text = format!("{address} cannot forward SQL to {port}, so transactions fail behind a load balancer");
+            finding(true, text, "let the members reach each other's port of --sql")
+        }),
+    ])
 }
 
 fn grouped<'a>(hosts: &[Host<'a>], key: &str) -> BTreeMap<&'a str, Vec<Host<'a>>> {

@@ -19,7 +19,7 @@ pub use activate::{Activate, activate};
 pub use change::{add, assign, remove, transfer};
 pub use expiry::{EXPIRY_REMEDY, expiring};
 pub use findings::{Finding, findings};
-pub use note::{BackupState, Note};
+pub use note::{BackupState, Note, SqlState};
 pub use status::{Status, status};
 pub use survey::{Database, Member, Survey, leader_of};
 pub use suspension::without_program;

@@ -30,6 +30,19 @@ pub struct Note {
     /// The address to which other members forward SQL over HTTP. ":PORT" means the node's host.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sql: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sql_state: Option<SqlState>,
+}
+
+/// What can keep clients from using `--sql`. Times are seconds since 1970.
+#[derive(Clone, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct SqlState {
+    pub certificate_expiry: Option<u64>,
+    /// The expiry and the database of the token in use that expires first.
+    pub token: Option<(u64, String)>,
+    /// A running member's SQL port to which this member cannot connect.
+    pub unreachable: Option<String>,
 }
 
 #[derive(Clone, Default, Deserialize, Serialize)]

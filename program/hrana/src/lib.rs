@@ -28,5 +28,5 @@ mod tls;
 mod token;
 
 pub use options::SqlOptions;
-pub use server::SqlServer;
+pub use server::{SqlPort, SqlServer};
 pub use token::{TokenOptions, print_token};

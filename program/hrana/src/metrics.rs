@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use dqlitepy_base::lock;
+use dqlitepy_cluster::SqlState;
 
 pub(crate) struct Counter(AtomicU64);
 
@@ -36,7 +37,7 @@ pub(crate) fn count_request(status: u16, time: Duration) {
     MICROSECONDS.add(time.as_micros() as u64);
 }
 
-pub(crate) fn text(connections: usize, sessions: usize, buffered: usize) -> String {
+pub(crate) fn text(connections: usize, sessions: usize, buffered: usize, state: &SqlState) -> String {
     const PREFIX: &str = "dqlitepy_http_sql_";
     let head = |name: &str, help: &str| {
         let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
@@ -48,7 +49,27 @@ pub(crate) fn text(connections: usize, sessions: usize, buffered: usize) -> Stri
     for (status, count) in statuses {
         text += &format!("{PREFIX}requests_total{{status=\"{status}\"}} {count}\n");
     }
-    for (name, help, value) in [
+    let expiries = [
+        (
+            "certificate_expiry_timestamp_seconds",
+            "When --sql-cert expires.",
+            state.certificate_expiry,
+        ),
+        (
+            "token_expiry_timestamp_seconds",
+            "When the first token in use expires.",
+            state.token.as_ref().map(|it| it.0),
+        ),
+    ];
+    let expiries = expiries
+        .into_iter()
+        .filter_map(|(name, help, at)| Some((name, help, at? as f64)));
+    for (name, help, value) in expiries.chain([
+        (
+            "member_unreachable",
+            "1 if a running member's SQL port cannot be reached.",
+            state.unreachable.is_some().into(),
+        ),
         (
             "request_seconds_total",
             "Time of all requests.",
@@ -69,7 +90,7 @@ pub(crate) fn text(connections: usize, sessions: usize, buffered: usize) -> Stri
         ("connections", "Open HTTP connections.", connections as f64),
         ("sessions", "Open sessions, including idle ones.", sessions as f64),
         ("buffered_bytes", "Memory of requests and answers.", buffered as f64),
-    ] {
+    ]) {
         text += &format!("{}{PREFIX}{name} {value}\n", head(name, help));
     }
     text

@@ -1,19 +1,20 @@
 //! Starts and stops the server.
 
 use std::io;
-use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::net::{Shutdown, SocketAddr, TcpListener, ToSocketAddrs};
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use dqlitepy::Node;
 use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_cluster::SqlState;
 use rustix::process::{Resource, getrlimit, setrlimit};
-use socket2::SockRef;
+use socket2::{Domain, SockFilter, Socket, Type};
+use tokio::runtime::Handle;
 
 use crate::http::{Backend, Connections, Front, accept};
-use crate::limits::{BUFFER_BYTES, CONNECTIONS, IDLE_TRANSACTION};
+use crate::limits::{CONNECTIONS, IDLE_CONNECTION, IDLE_TRANSACTION, REQUEST};
 use crate::metrics;
 use crate::options::SqlOptions;
 use crate::tls::Certificates;
@@ -23,27 +24,35 @@ use crate::token::Verifier;
 const STACK: usize = 8 << 20;
 /// The node accepts its full number of clients with so many descriptors, and the server too.
 const DESCRIPTORS: u64 = 8192;
-/// The time that a load balancer gets to notice a stop.
-const NOTICE: Duration = Duration::from_secs(3);
+/// The time that a load balancer gets to notice a stop. nginx avoids a member for up to 11 s after a refused connection, so two
+/// more stops must take longer than that.
+const NOTICE: Duration = Duration::from_secs(6);
+/// The time in which a TCP handshake that has begun ends.
+const HANDSHAKE: Duration = Duration::from_millis(200);
 
-pub struct SqlServer {
-    front: Arc<Front>,
-    directory: String,
+/// The bound port of a member that is starting. It refuses connections, so that load balancers try another member.
+pub struct SqlPort {
+    verifier: Verifier,
+    certificates: Arc<Certificates>,
+    connections: Arc<Connections>,
+    /// The first is for clients and members, and a second one only for members.
+    sockets: Vec<Socket>,
     /// The address to which other members forward requests. ":PORT" means the node's host.
     pub address_for_members: String,
 }
 
-impl SqlServer {
-    /// Listens at `address`, and answers with 503 until `open`. Call it before the node starts, which counts the descriptors.
-    pub fn listen(options: &SqlOptions, address: &str, directory: &str, node_address: &str) -> Result<Self> {
+pub struct SqlServer {
+    front: Arc<Front>,
+    sockets: Vec<Socket>,
+    runtime: Handle,
+}
+
+impl SqlPort {
+    /// Call it before the node starts, which counts the descriptors.
+    pub fn bind(options: &SqlOptions, address: &str, directory: &str, node_address: &str) -> Result<Self> {
         let public = options.sql_cert.as_deref().zip(options.sql_key.as_deref());
-        let front = Arc::new(Front {
-            verifier: Verifier::new(directory.as_ref())?,
-            certificates: Arc::new(Certificates::new(directory.as_ref(), public)?),
-            connections: Connections::new(CONNECTIONS.min(raise_descriptor_limit() as usize / 4)),
-            backend: OnceLock::new(),
-            is_stopping: AtomicBool::new(false),
-        });
+        let verifier = Verifier::new(directory.as_ref())?;
+        let certificates = Arc::new(Certificates::new(directory.as_ref(), public)?);
         let failed = |error| Failure::new(format!("listening for SQL at {address}: {error}"));
         let places: Vec<SocketAddr> = address.to_socket_addrs().map_err(failed)?.collect();
         if public.is_none() && !options.sql_plain && !places.iter().all(|it| it.ip().is_loopback()) {
@@ -52,108 +61,163 @@ impl SqlServer {
                  --sql-key, or --sql-plain if you trust the network"
             )));
         }
-        let for_all = TcpListener::bind(&*places).map_err(failed)?;
-        let at = for_all.local_addr().map_err(failed)?;
+        let none = Err(io::ErrorKind::AddrNotAvailable.into());
+        let (for_all, at) = places
+            .iter()
+            .fold(none, |bound, it| bound.or_else(|_| bind(*it)))
+            .map_err(failed)?;
         let for_members = listener_for_members(at, node_address);
         let address_for_members = match at.ip().is_unspecified() || for_members.is_some() {
             true => format!(":{}", at.port()),
             false => at.to_string(),
         };
-        start_threads(&front, for_all, for_members).map_err(failed)?;
         log::info!("SQL: {}://{at}", public.map_or("http", |_| "https"));
         Ok(Self {
-            front,
-            directory: directory.to_owned(),
+            verifier,
+            certificates,
+            connections: Connections::new(CONNECTIONS.min(raise_descriptor_limit() as usize / 4)),
+            sockets: [for_all].into_iter().chain(for_members).collect(),
             address_for_members,
         })
     }
 
     /// Begins to run requests on the started node. `memory_limit` is in bytes.
-    pub fn open(&self, node: &Arc<Node>, memory_limit: Option<usize>) -> Result<()> {
-        let bytes = memory_limit.map_or(BUFFER_BYTES, |limit| BUFFER_BYTES.min(limit / 8));
-        let backend = Backend::new(node, &self.directory, Arc::clone(&self.front.certificates), bytes)?;
-        self.front.backend.get_or_init(|| backend);
-        Ok(())
-    }
-
-    pub fn metrics(&self) -> impl Fn() -> String + Send + Sync + use<> {
-        let front = Arc::clone(&self.front);
-        move || {
-            let (sessions, buffered) = front
-                .backend
-                .get()
-                .map_or((0, 0), |it| (it.pool.sessions(), it.budget.used()));
-            metrics::text(front.connections.count(), sessions, buffered)
-        }
-    }
-
-    /// Serves until a load balancer has turned away, and then lets running requests and open transactions finish.
-    pub fn drain(&self) {
-        self.front.is_stopping.store(true, Ordering::Relaxed);
-        let Some(backend) = self.front.backend.get() else {
-            return;
-        };
-        let was_active = |time| {
-            self.front
-                .connections
-                .last_activity()
-                .is_some_and(|at| at.elapsed() < time)
-        };
-        wait_while(NOTICE, || was_active(NOTICE / 3));
-        backend.pool.close();
-        wait_while(IDLE_TRANSACTION, || {
-            backend.pool.has_work() || was_active(Duration::from_millis(100))
+    pub fn listen(self, node: &Arc<Node>, directory: &str, memory_limit: usize) -> Result<SqlServer> {
+        let front = Arc::new(Front {
+            backend: Backend::new(node, directory, Arc::clone(&self.certificates), memory_limit)?,
+            verifier: self.verifier,
+            certificates: self.certificates,
+            connections: self.connections,
         });
+        let failed = |error| Failure::new(format!("listening for SQL at {}: {error}", self.address_for_members));
+        Ok(SqlServer {
+            runtime: start_threads(&front, &self.sockets).map_err(failed)?,
+            sockets: self.sockets,
+            front,
+        })
     }
 }
 
+impl SqlServer {
+    pub fn state(&self) -> SqlState {
+        SqlState {
+            certificate_expiry: self.front.certificates.public_expiry(),
+            token: self.front.verifier.soonest(),
+            unreachable: self.front.backend.forwarder.peers().unreachable,
+        }
+    }
+
+    pub fn metrics(&self) -> String {
+        let Backend { pool, budget, .. } = &self.front.backend;
+        metrics::text(
+            self.front.connections.count(),
+            pool.sessions(),
+            budget.used(),
+            &self.state(),
+        )
+    }
+
+    /// Serves until a load balancer has turned away, and the open transactions have ended.
+    pub fn drain(&self) {
+        self.front.backend.pool.begin_stopping();
+        wait_while(NOTICE, || self.was_active(Duration::from_secs(1)));
+        wait_while(IDLE_TRANSACTION, || self.front.backend.pool.has_transactions());
+    }
+
+    /// Closes the port, and answers the requests that it has accepted.
+    pub fn close(&self) {
+        // Closing resets the connections that wait to be accepted, whose requests no proxy may repeat. So first drop new ones:
+        // load TCP's flags, test SYN, drop the packet or keep it. The repeated SYN is then refused.
+        let without_syn = [(0x30, 0, 13), (0x45, 1, 2), (0x06, 0, 0), (0x06, 0, u32::MAX)];
+        let without_syn = without_syn.map(|(code, skip, value)| SockFilter::new(code, 0, skip, value));
+        self.sockets.iter().for_each(|it| drop(it.attach_filter(&without_syn)));
+        // The thread that accepts does the waiting, in case it lags.
+        let _ = self
+            .runtime
+            .block_on(self.runtime.spawn(async { tokio::time::sleep(HANDSHAKE).await }));
+        self.sockets.iter().for_each(|it| drop(it.shutdown(Shutdown::Read)));
+        let Front {
+            connections, backend, ..
+        } = &*self.front;
+        wait_while(REQUEST, || {
+            connections.has_new() || self.was_active(HANDSHAKE) || backend.pool.has_buffers()
+        });
+        connections.expire(Instant::now() + IDLE_CONNECTION);
+    }
+
+    fn was_active(&self, within: Duration) -> bool {
+        self.front
+            .connections
+            .last_activity()
+            .is_some_and(|at| at.elapsed() < within)
+    }
+}
+
+fn bind(place: SocketAddr) -> io::Result<(Socket, SocketAddr)> {
+    let socket = Socket::new(Domain::for_address(place), Type::STREAM.nonblocking(), None)?;
+    socket.set_reuse_address(true)?;
+    socket.bind(&place.into())?;
+    // With this option, another socket could take the port until this one listens.
+    socket.set_reuse_address(false)?;
+    let at = socket.local_addr()?.as_socket().unwrap_or(place);
+    Ok((socket, at))
+}
+
 /// Behind a proxy on each host, the server listens on loopback. The other members still have to reach it.
-fn listener_for_members(clients: SocketAddr, node_address: &str) -> Option<TcpListener> {
+fn listener_for_members(clients: SocketAddr, node_address: &str) -> Option<Socket> {
     let mut places = clients
         .ip()
         .is_loopback()
         .then(|| node_address.to_socket_addrs().ok())??;
     let place = SocketAddr::new(places.find(|it| !it.ip().is_loopback())?.ip(), clients.port());
     let warn = |error: &io::Error| log::warn!("other members cannot forward SQL to {place}: {error}");
-    TcpListener::bind(place).inspect_err(warn).ok()
+    Some(bind(place).inspect_err(warn).ok()?.0)
 }
 
-fn start_threads(front: &Arc<Front>, for_all: TcpListener, for_members: Option<TcpListener>) -> io::Result<()> {
+fn start_threads(front: &Arc<Front>, sockets: &[Socket]) -> io::Result<Handle> {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder
         .enable_all()
         .thread_name("sql")
         .thread_stack_size(STACK)
         .build()?;
-    for (listener, takes_clients) in for_members.map(|it| (it, false)).into_iter().chain([(for_all, true)]) {
+    for (index, socket) in sockets.iter().enumerate() {
         let _context = runtime.enter();
-        listener.set_nonblocking(true)?;
-        SockRef::from(&listener).listen(CONNECTIONS as i32)?;
-        runtime.spawn(accept(listener.try_into()?, Arc::clone(front), takes_clients));
+        socket.set_reuse_address(true)?;
+        socket.listen(CONNECTIONS as i32)?;
+        let listener = TcpListener::from(socket.try_clone()?);
+        runtime.spawn(accept(listener.try_into()?, Arc::clone(front), index == 0));
     }
+    let handle = runtime.handle().clone();
     let named = |name: &str| thread::Builder::new().name(name.to_owned());
     named("sql-sockets").spawn(move || runtime.block_on(std::future::pending::<()>()))?;
-    let repeat = |name: &str, task: fn(&Front)| {
-        let front = Arc::clone(front);
+    let repeat = |name: &str, task: fn(&Front, &Handle)| {
+        let (front, handle) = (Arc::clone(front), handle.clone());
         let thread = named(name).spawn(move || {
             loop {
                 thread::sleep(Duration::from_millis(500));
-                task(&front);
+                task(&front, &handle);
             }
         });
         thread.map(drop)
     };
-    repeat("sql-expiry", |front| {
-        front.connections.expire();
-        if let Some(backend) = front.backend.get() {
-            backend.pool.expire();
+    repeat("sql-expiry", |front, _| {
+        front.connections.expire(Instant::now());
+        front.backend.pool.expire();
+    })?;
+    repeat("sql-members", |Front { backend, .. }, runtime| {
+        backend.forwarder.survey(backend.pool.member, runtime);
+        // A stopping member needs current places for new streams.
+        for _ in (0..9).take_while(|_| !backend.pool.is_stopping()) {
+            thread::sleep(Duration::from_millis(500));
         }
     })?;
     // A file that blocks must not keep an idle transaction's lock.
-    repeat("sql-reload", |front| {
+    repeat("sql-reload", |front, _| {
         front.verifier.reload();
         front.certificates.reload();
-    })
+    })?;
+    Ok(handle)
 }
 
 /// Returns the limit that is in effect afterwards.

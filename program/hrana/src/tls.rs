@@ -1,8 +1,7 @@
 //! Builds the configurations of rustls: HTTPS with the operator's certificate, and mutual TLS between members.
 //!
-//! `sources` reads certificates, `watched` follows their changes, and `members` tells members from other peers.
+//! `sources` reads certificates, `watched` follows their changes, and crates/trust tells members from other peers.
 
-mod members;
 pub(crate) mod sources;
 pub(crate) mod watched;
 
@@ -11,13 +10,14 @@ use std::sync::{Arc, Mutex};
 
 use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_base::lock;
+use dqlitepy_trust::certificate::Facts;
+use dqlitepy_trust::{AnyMember, Pools, Rights};
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::kx_group;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ServerConfig};
 
-use members::MemberVerifier;
 use sources::{Chain, Content, NodeSources};
 use watched::Watched;
 
@@ -25,7 +25,8 @@ use watched::Watched;
 pub(crate) const MEMBER_PROTOCOL: &[u8] = b"dqlitepy-member/1";
 
 pub(crate) struct Certificates {
-    public: Option<Watched<ServerConfig, 2>>,
+    /// With the expiry, in seconds since 1970.
+    public: Option<Watched<(Arc<ServerConfig>, u64), 2>>,
     identity: Watched<Identity, 3>,
     /// The pools of administrators, clients and readers.
     pools: [Watched<Chain>; 3],
@@ -57,7 +58,10 @@ impl Certificates {
         ];
         let public = public.map(|(certificate, key)| Watched::new([certificate.into(), key.into()], https));
         Ok(Self {
-            public: public.transpose()?,
+            // An expired certificate must not cost the cluster a member, but it replaces no other one.
+            public: public
+                .transpose()?
+                .map(|it| it.reloading_with(|files| check_dates(&files[0]).and_then(|()| https(files)))),
             mutual: Mutex::new(Mutual::new(&identity.get(), &pools, Chain::new())?),
             identity,
             pools,
@@ -79,7 +83,11 @@ impl Certificates {
     }
 
     pub(crate) fn for_clients(&self) -> Option<Arc<ServerConfig>> {
-        self.public.as_ref().map(Watched::get)
+        self.public.as_ref().map(|it| Arc::clone(&it.get().0))
+    }
+
+    pub(crate) fn public_expiry(&self) -> Option<u64> {
+        self.public.as_ref().map(|it| it.get().1)
     }
 
     pub(crate) fn for_members(&self) -> Arc<ServerConfig> {
@@ -93,6 +101,7 @@ impl Certificates {
 
 impl Identity {
     fn parse([certificate, key, members]: &[Content; 3]) -> Result<Self> {
+        check_dates(certificate)?;
         Ok(Self {
             pair: pair(certificate, key)?,
             members: members.certificates()?,
@@ -106,12 +115,18 @@ impl Mutual {
             others.retain(|known| !pool.contains(known));
             others.extend(pool.iter().cloned());
         }
-        let verifier = Arc::new(MemberVerifier::new(&identity.pair.cert, &identity.members, &others));
+        // The node reads the same pools, and warns of their mistakes.
+        let lesser = [(Rights::Client, others.clone())];
+        let pools = Pools::new(&identity.pair.cert, &identity.members, &lesser, &provider(), |_| {});
+        let verifier = Arc::new(AnyMember {
+            pools: pools.map_err(Failure::new)?,
+            provider: provider(),
+        });
         let own = Arc::new(SingleCertAndKey::from(Arc::clone(&identity.pair)));
         let mut server = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(tls_failed)?
-            .with_client_cert_verifier(Arc::<MemberVerifier>::clone(&verifier))
+            .with_client_cert_verifier(Arc::<AnyMember>::clone(&verifier))
             .with_cert_resolver(Arc::<SingleCertAndKey>::clone(&own));
         let mut client = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13])
@@ -131,23 +146,25 @@ impl Mutual {
     }
 }
 
-fn https([certificate, key]: &[Content; 2]) -> Result<ServerConfig> {
+fn https([certificate, key]: &[Content; 2]) -> Result<(Arc<ServerConfig>, u64)> {
+    let facts = certificate.certificates()?.first().and_then(|own| Facts::read(own));
+    if let Err(failure) = check_dates(certificate) {
+        log::warn!("clients will refuse HTTPS: {failure}");
+    }
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(tls_failed)?
         .with_no_client_auth()
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(pair(certificate, key)?)));
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    Ok(config)
+    Ok((
+        Arc::new(config),
+        facts.map_or(0, |it| it.not_after.0.max(0).unsigned_abs()),
+    ))
 }
 
 fn pair(certificate: &Content, key: &Content) -> Result<Arc<CertifiedKey>> {
-    let chain = certificate.certificates()?;
-    if !chain.first().is_some_and(|own| is_valid_now(own)) {
-        return Err(certificate
-            .refusal("the certificate has expired, or is not valid yet. What to do: renew it, or set the clock"));
-    }
-    let pair = CertifiedKey::from_der(chain, key.key()?, &provider());
+    let pair = CertifiedKey::from_der(certificate.certificates()?, key.key()?, &provider());
     pair.map(Arc::new).map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => key.refusal(&format!(
             "the key does not belong to the first certificate in {}",
@@ -162,8 +179,13 @@ fn pair(certificate: &Content, key: &Content) -> Result<Arc<CertifiedKey>> {
     })
 }
 
-fn is_valid_now(certificate: &[u8]) -> bool {
-    x509_parser::parse_x509_certificate(certificate).is_ok_and(|(_, parsed)| parsed.validity().is_valid())
+fn check_dates(certificate: &Content) -> Result<()> {
+    let is_valid = |own: &[u8]| x509_parser::parse_x509_certificate(own).is_ok_and(|(_, it)| it.validity().is_valid());
+    match certificate.certificates()?.first().is_some_and(|own| is_valid(own)) {
+        true => Ok(()),
+        false => Err(certificate
+            .refusal("the certificate has expired, or is not valid yet. What to do: renew it, or set the clock")),
+    }
 }
 
 #[allow(deprecated, reason = "ring has no post-quantum key exchange")]

@@ -1,15 +1,22 @@
 //! The HTTP pages of `serve`: the status page, /metrics for Prometheus, and /livez, /healthz, /readyz and /active for probes.
 
 use std::collections::VecDeque;
-use std::io::{self, Read, Write};
+use std::io;
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_base::terminal::log_metrics;
+use hyper::body::Incoming;
+use hyper::server::conn::http1::Builder;
+use hyper::service::service_fn;
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
 
 use super::service::{Service, lock};
 use super::status::StatusPage;
@@ -21,26 +28,21 @@ const ANSWERING: usize = 32;
 /// The longest request, and how long it may take to arrive.
 const REQUEST: usize = 8 << 10;
 const PATIENCE: Duration = Duration::from_secs(5);
+/// The time for a whole connection, after which a client that does not read loses its answer.
+const CONNECTION: Duration = Duration::from_secs(30);
 /// The most header fields that a request may have.
 const HEADERS: usize = 256;
 
-/// Keeps a browser from loading anything but the status page's own files, and from guessing another content type.
-const BROWSER_RULES: &str = "Content-Security-Policy: default-src 'none'; script-src 'self'; style-src 'self'; \
-    connect-src 'self'; img-src data:; base-uri 'none'; form-action 'none'\r\nX-Content-Type-Options: nosniff\r\n\
-    Cache-Control: no-store";
+/// Keeps a browser from loading anything but the status page's own files.
+const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
+    base-uri 'none'; form-action 'none'";
 
 const TEXT: &str = "text/plain; charset=utf-8";
-const OK: &str = "200 OK";
-const UNAVAILABLE: &str = "503 Service Unavailable";
+const OK: StatusCode = StatusCode::OK;
+const UNAVAILABLE: StatusCode = StatusCode::SERVICE_UNAVAILABLE;
 
 /// The status, the content type and the body.
-type Page = (&'static str, &'static str, String);
-
-struct Request {
-    method: String,
-    /// The target without its query.
-    path: String,
-}
+type Page = (StatusCode, &'static str, String);
 
 struct Server {
     service: Arc<Service>,
@@ -48,8 +50,8 @@ struct Server {
     status: Option<Arc<StatusPage>>,
     /// Connections to any other address than 127.0.0.1 get only /active.
     is_local: bool,
-    /// The connections that wait for their request, oldest first.
-    waiting: Mutex<VecDeque<Arc<TcpStream>>>,
+    /// The connections that may still send a request, oldest first.
+    waiting: Mutex<VecDeque<Weak<TcpStream>>>,
     answering: AtomicUsize,
 }
 
@@ -75,63 +77,102 @@ pub(super) fn open(
         waiting: Mutex::default(),
         answering: AtomicUsize::new(0),
     });
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .thread_name("http")
+        .build()
+        .map_err(failed)?;
+    listener.set_nonblocking(true).map_err(failed)?;
+    let listener = runtime.block_on(async { listener.try_into() }).map_err(failed)?;
     thread::Builder::new()
         .name("http-accept".to_owned())
-        .spawn(move || server.accept(&listener))
+        .spawn(move || runtime.block_on(server.accept(listener)))
         .map_err(failed)?;
     Ok(address)
 }
 
 impl Server {
-    fn accept(self: &Arc<Self>, listener: &TcpListener) {
-        for connection in listener.incoming() {
-            let Ok(connection) = connection.map(Arc::new) else {
+    async fn accept(self: Arc<Self>, listener: tokio::net::TcpListener) {
+        loop {
+            match listener.accept().await.and_then(|(socket, _)| socket.into_std()) {
+                Ok(socket) => drop(tokio::spawn(timeout(
+                    CONNECTION,
+                    Arc::clone(&self).serve(Arc::new(socket)),
+                ))),
                 // No descriptor is left: the queue of connections waits.
-                thread::sleep(Duration::from_millis(100));
-                continue;
-            };
-            let mut waiting = lock(&self.waiting);
-            if waiting.len() >= WAITING
-                && let Some(oldest) = waiting.pop_front()
-            {
-                // Its thread still reads a request that has arrived, and answers it.
-                let _ = oldest.shutdown(Shutdown::Read);
+                Err(_) => sleep(Duration::from_millis(100)).await,
             }
-            let (server, served) = (Arc::clone(self), Arc::clone(&connection));
-            let thread = thread::Builder::new().name("http".to_owned());
-            if thread.spawn(move || drop(server.answer(&served))).is_ok() {
-                waiting.push_back(connection);
-            }
+            tokio::task::yield_now().await;
         }
     }
 
     /// Answers one request.
-    fn answer(&self, connection: &Arc<TcpStream>) -> io::Result<()> {
-        let request = read_request(connection);
-        lock(&self.waiting).retain(|other| !Arc::ptr_eq(other, connection));
-        let Some(Request { method, path }) = request? else {
-            let page = ("400 Bad Request", TEXT, "this is no HTTP/1 request\n".to_owned());
-            return send(connection, page, true);
-        };
-        let is_busy = self.answering.fetch_add(1, Ordering::SeqCst) >= ANSWERING;
-        let is_local = || {
-            connection
-                .local_addr()
-                .is_ok_and(|at| at.ip().to_canonical() == Ipv4Addr::LOCALHOST)
-        };
-        let page = match method.as_str() {
-            "GET" | "HEAD" if path != "/active" && (self.status.is_none() || self.is_local && !is_local()) => {
-                ("404 Not Found", TEXT, "this address has only /active\n".to_owned())
+    async fn serve(self: Arc<Self>, socket: Arc<TcpStream>) -> io::Result<()> {
+        self.make_room_for(&socket);
+        let is_local = socket.local_addr()?.ip().to_canonical() == Ipv4Addr::LOCALHOST;
+        let has_all_pages = self.status.is_some() && (is_local || !self.is_local);
+        let io = TokioIo::new(tokio::net::TcpStream::from_std(socket.try_clone()?)?);
+        let connection = Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(PATIENCE)
+            .max_buf_size(REQUEST)
+            .max_headers(HEADERS)
+            .keep_alive(false)
+            .half_close(true)
+            .title_case_headers(true)
+            .serve_connection(
+                io,
+                service_fn(move |request| Arc::clone(&self).answer(request, has_all_pages)),
+            );
+        connection.await.map_err(io::Error::other)
+    }
+
+    fn make_room_for(&self, socket: &Arc<TcpStream>) {
+        let mut waiting = lock(&self.waiting);
+        waiting.retain(|it| it.strong_count() > 0);
+        if waiting.len() >= WAITING
+            && let Some(oldest) = waiting.pop_front().and_then(|it| it.upgrade())
+        {
+            // A request that has arrived is still read and answered.
+            let _ = oldest.shutdown(Shutdown::Read);
+        }
+        waiting.push_back(Arc::downgrade(socket));
+    }
+
+    async fn answer(self: Arc<Self>, request: Request<Incoming>, has_all_pages: bool) -> io::Result<Response<String>> {
+        let is_busy = self.answering.load(Ordering::SeqCst) >= ANSWERING;
+        let (status, kind, body) = match request.uri().path() {
+            _ if ![Method::GET, Method::HEAD].contains(request.method()) => {
+                (StatusCode::METHOD_NOT_ALLOWED, TEXT, "only GET and HEAD\n".to_owned())
             }
+            path @ "/active" => self.page(path),
+            _ if !has_all_pages => (
+                StatusCode::NOT_FOUND,
+                TEXT,
+                "this address has only /active\n".to_owned(),
+            ),
             // A busy process is alive.
-            "GET" | "HEAD" if is_busy && path == "/livez" => (OK, TEXT, "ok\n".to_owned()),
-            "GET" | "HEAD" if is_busy && path != "/active" => (UNAVAILABLE, TEXT, "too many requests\n".to_owned()),
-            "GET" | "HEAD" => self.page(&path),
-            _ => ("405 Method Not Allowed", TEXT, "only GET and HEAD\n".to_owned()),
+            "/livez" if is_busy => (OK, TEXT, "ok\n".to_owned()),
+            _ if is_busy => (UNAVAILABLE, TEXT, "too many requests\n".to_owned()),
+            _ => {
+                self.answering.fetch_add(1, Ordering::SeqCst);
+                let work = move || {
+                    let page = self.page(request.uri().path());
+                    self.answering.fetch_sub(1, Ordering::SeqCst);
+                    page
+                };
+                spawn_blocking(work).await?
+            }
         };
-        let sent = send(connection, page, method != "HEAD");
-        self.answering.fetch_sub(1, Ordering::SeqCst);
-        sent
+        Response::builder()
+            .status(status)
+            .header("Content-Type", kind)
+            .header("Allow", "GET, HEAD")
+            .header("Content-Security-Policy", CONTENT_POLICY)
+            .header("X-Content-Type-Options", "nosniff")
+            .header("Cache-Control", "no-store")
+            .body(body)
+            .map_err(io::Error::other)
     }
 
     fn page(&self, path: &str) -> Page {
@@ -143,7 +184,7 @@ impl Server {
         match path {
             "/metrics" => match self.service.metrics() {
                 Ok(text) => (OK, "text/plain; version=0.0.4; charset=utf-8", text + &log_metrics()),
-                Err(failure) => ("500 Internal Server Error", TEXT, format!("{failure}\n")),
+                Err(failure) => (StatusCode::INTERNAL_SERVER_ERROR, TEXT, format!("{failure}\n")),
             },
             "/livez" => verdict(self.service.live().map(|()| "ok\n".to_owned())),
             "/active" => verdict(self.service.active().map(|()| "ok\n".to_owned())),
@@ -153,75 +194,9 @@ impl Server {
                 Some((kind, content)) => (OK, kind, content),
                 None => {
                     let pages = "there are /, /status.json, /metrics, /livez, /healthz, /readyz and /active\n";
-                    ("404 Not Found", TEXT, pages.to_owned())
+                    (StatusCode::NOT_FOUND, TEXT, pages.to_owned())
                 }
             },
         }
-    }
-}
-
-fn send(mut connection: &TcpStream, (status, kind, body): Page, with_body: bool) -> io::Result<()> {
-    connection.set_write_timeout(Some(PATIENCE))?;
-    let answer = format!(
-        "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\nAllow: GET, HEAD\r\n{BROWSER_RULES}\r\n\
-         Connection: close\r\n\r\n{}",
-        body.len(),
-        if with_body { &body } else { "" }
-    );
-    connection.write_all(answer.as_bytes())
-}
-
-/// Waits for the head of a request. Returns None if it is not valid HTTP/1.
-fn read_request(mut connection: &TcpStream) -> io::Result<Option<Request>> {
-    let deadline = Instant::now() + PATIENCE;
-    let mut head = Vec::new();
-    let mut piece = [0; 1024];
-    loop {
-        let left = deadline.saturating_duration_since(Instant::now());
-        if head.len() > REQUEST || left.is_zero() {
-            return Err(io::ErrorKind::InvalidData.into());
-        }
-        connection.set_read_timeout(Some(left))?;
-        match connection.read(&mut piece)? {
-            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-            count => head.extend_from_slice(&piece[..count]),
-        }
-        let mut headers = [httparse::EMPTY_HEADER; HEADERS];
-        let mut parsed = httparse::Request::new(&mut headers);
-        match parsed.parse(&head) {
-            Ok(httparse::Status::Partial) => {}
-            Ok(httparse::Status::Complete(_)) => {
-                let path = parsed.path.and_then(|target| target.split('?').next());
-                return Ok(parsed.method.zip(path).map(|(method, path)| Request {
-                    method: method.to_owned(),
-                    path: path.to_owned(),
-                }));
-            }
-            Err(_) => return Ok(None),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn parsed(bytes: &[u8]) -> io::Result<Option<String>> {
-        let listener = TcpListener::bind("127.0.0.1:0")?;
-        TcpStream::connect(listener.local_addr()?)?.write_all(bytes)?;
-        let request = read_request(&listener.accept()?.0)?;
-        Ok(request.map(|request| format!("{} {}", request.method, request.path)))
-    }
-
-    #[test]
-    fn requests_are_parsed_or_refused() -> io::Result<()> {
-        let long = format!("GET /livez?a=b HTTP/1.1\r\nCookie: {}\r\n\r\n", "x".repeat(3000));
-        assert_eq!(parsed(long.as_bytes())?.as_deref(), Some("GET /livez"));
-        assert_eq!(parsed(b"HEAD / HTTP/1.0\n\n")?.as_deref(), Some("HEAD /"));
-        // The first bytes of TLS are refused without waiting for the end of a head.
-        assert_eq!(parsed(b"\x16\x03\x01")?, None);
-        assert_eq!(parsed(b"GET / HTTP/1.1\r\nno colon\r\n\r\n")?, None);
-        assert!(parsed(b"GET / HTTP/1.1\r\n").is_err());
-        Ok(())
     }
 }

@@ -39,8 +39,8 @@ pub fn serve(options: &Serve) -> Result<i32> {
     sql::check(options)?;
     let mut server = Server::new(&options.directory, &options.node)?;
     let events = events::listen(Arc::clone(&server.service))?;
-    let mut sql = None;
-    let is_started = match server.start_with(|server| sql::listen(options, server).map(|it| sql = it)) {
+    let mut port = None;
+    let is_started = match server.start_with(|server| sql::bind(options, server).map(|it| port = it)) {
         Err(failure) if server.forbids_restart(&failure) => {
             report_error(&failure.message);
             return Ok(NEEDS_OPERATOR);
@@ -48,16 +48,14 @@ pub fn serve(options: &Serve) -> Result<i32> {
         started => started?,
     };
     if is_started {
-        if let Some(sql) = &sql {
-            sql::open(sql, &server)?;
-        }
+        let sql = port.map(|port| sql::listen(port, options, &server)).transpose()?;
         server.announce()?;
         while !server.service.is_stopping() {
             let _ = events.recv_timeout(CHECK);
         }
-    }
-    if let Some(sql) = sql.filter(|_| server.service.failure().is_none()) {
-        sql.drain();
+        if let Some(sql) = sql.filter(|_| server.service.failure().is_none()) {
+            sql::stop(&sql, &server);
+        }
     }
     server.stop()
 }

@@ -1,7 +1,9 @@
 //! Connects SQL over HTTP to the node of `serve`, its note and its metrics.
 
+use std::sync::Arc;
+
 use dqlitepy_base::failure::{Failure, Result};
-use dqlitepy_hrana::SqlServer;
+use dqlitepy_hrana::{SqlPort, SqlServer};
 
 use super::http_places::HttpPlaces;
 use super::options::{Serve, listening_address};
@@ -18,19 +20,32 @@ pub(super) fn check(options: &Serve) -> Result<()> {
     options.sql.check()
 }
 
-pub(super) fn listen(options: &Serve, server: &Server<'_>) -> Result<Option<SqlServer>> {
+pub(super) fn bind(options: &Serve, server: &Server<'_>) -> Result<Option<SqlPort>> {
     let Some(given) = &options.sql.sql else { return Ok(None) };
     let Ok(address) = listening_address(given);
     let address = HttpPlaces::new(&address, None).pages;
-    let sql = SqlServer::listen(&options.sql, &address, &options.directory, &server.address)?;
-    server.service.add_metrics(sql.metrics());
-    server
-        .service
-        .edit_note(|note| note.sql = Some(sql.address_for_members.clone()));
-    Ok(Some(sql))
+    SqlPort::bind(&options.sql, &address, &options.directory, &server.address).map(Some)
 }
 
-pub(super) fn open(sql: &SqlServer, server: &Server<'_>) -> Result<()> {
-    let memory_limit = Figures::of(&server.node).value("memory_limit_bytes");
-    sql.open(&server.node, memory_limit.map(|bytes| bytes as usize))
+pub(super) fn listen(port: SqlPort, options: &Serve, server: &Server<'_>) -> Result<Arc<SqlServer>> {
+    let memory_limit = Figures::of(&server.node)
+        .value("memory_limit_bytes")
+        .map_or(usize::MAX, |bytes| bytes as usize);
+    server
+        .service
+        .edit_note(|note| note.sql = Some(port.address_for_members.clone()));
+    let sql = Arc::new(port.listen(&server.node, &options.directory, memory_limit)?);
+    let (measured, noted) = (Arc::clone(&sql), Arc::clone(&sql));
+    server.service.add_metrics(move || measured.metrics());
+    server
+        .service
+        .add_note_source(move |note| note.sql_state = Some(noted.state()));
+    Ok(sql)
+}
+
+pub(super) fn stop(sql: &SqlServer, server: &Server<'_>) {
+    sql.drain();
+    // Otherwise the other members would report the closed port as a fault.
+    server.service.edit_note(|note| note.sql = None);
+    sql.close();
 }

@@ -1,8 +1,7 @@
 //! Names the algorithms of certificates for error messages.
 
 use der::asn1::{AnyRef, BitStringRef, ObjectIdentifier, UintRef};
-
-use super::certificate::{elements, first_sequence};
+use dqlitepy_trust::certificate::{elements, first_sequence};
 
 /// The list of supported algorithms, appended to error messages about an unsupported one.
 pub(super) const SUPPORTED: &str =

@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use dqlitepy_trust::Rights;
+use dqlitepy_trust::certificate::common_name;
 use parking_lot::{Mutex, RwLock};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, ServerConnection};
 
-use super::certificate::common_name;
 use super::expiring::{Clients, SOON, WARN_AGAIN};
-use super::fault::{Reason, Rights};
+use super::fault::Reason;
 use super::loaded::{Identity, Loaded, internal};
 use super::session::Session;
 use super::signature;

@@ -5,10 +5,9 @@
 
 use der::asn1::AnyRef;
 use der::{Encode, Tag, TagNumber, Tagged};
+use dqlitepy_trust::certificate::{elements, first_sequence};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-
-use super::certificate::{elements, first_sequence};
 
 /// An error message about an unusable certificate or key. It is static, so it cannot leak key material.
 pub(super) type Problem = &'static str;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::certificate::Moment;
+use dqlitepy_trust::certificate::Moment;
 
 const DAY: i64 = 24 * 3600;
 /// The time before a certificate's expiry at which warnings begin, in seconds.

@@ -1,8 +1,8 @@
 //! Turns the error of a handshake into a message for the operator.
 
+use dqlitepy_trust::certificate::Moment;
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
-use super::certificate::Moment;
 use super::fault::{Fault, Reason};
 use super::{NOT_ACCEPTED, algorithm};
 

@@ -1,31 +1,6 @@
-//! Defines the results of a handshake: the peer's permissions, or the reason for a refusal.
+//! Defines the reasons for which a TLS connection fails.
 
 use std::fmt;
-
-/// The permissions of a peer whose certificate is accepted. Each level includes the levels before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Rights {
-    /// The peer may read databases.
-    Reader,
-    /// The peer may read, write and create databases.
-    Client,
-    /// The peer has a client's rights, and may also change the cluster's members, their roles and the leader.
-    Administrator,
-    /// The peer is a cluster member. It has an administrator's rights, and may also open Raft connections.
-    Member,
-}
-
-impl Rights {
-    /// Returns the plural noun that messages use for peers with these rights.
-    pub(crate) fn owners(self) -> &'static str {
-        match self {
-            Self::Reader => "readers",
-            Self::Client => "clients",
-            Self::Administrator => "administrators",
-            Self::Member => "members",
-        }
-    }
-}
 
 /// The category of a TLS failure. The metrics have a counter for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

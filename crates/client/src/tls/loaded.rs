@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use dqlitepy_trust::certificate::{Facts, secret_id};
+use dqlitepy_trust::{Accepted, Certificates, Expected, Pools, Rights};
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::{self, kx_group};
@@ -9,11 +11,7 @@ use rustls::pki_types::ServerName;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ServerConfig};
 
-use super::certificate::{Facts, secret_id};
-use super::fault::Rights;
-use super::pools::{Certificates, Pools};
 use super::source::{self, Pem};
-use super::trust::{Accepted, Expected};
 use super::{algorithm, explain};
 use crate::error::{Error, Result};
 
@@ -82,7 +80,8 @@ pub(super) struct Loaded {
 impl Loaded {
     pub(super) fn new(identity: Arc<Identity>, others: Vec<(Rights, Certificates)>) -> Result<Arc<Self>> {
         let provider = provider();
-        let pools = Pools::new(&identity.pair.cert, &identity.members, &others, &provider);
+        let warn = |mistake: &str| crate::log::warn(format_args!("TLS: {mistake}"));
+        let pools = Pools::new(&identity.pair.cert, &identity.members, &others, &provider, warn);
         let pools = Arc::new(pools.map_err(Error::invalid)?);
         let own = Arc::new(SingleCertAndKey::from(Arc::clone(&identity.pair)));
 

@@ -1,6 +1,6 @@
 //! Implements mutual TLS without socket I/O (docs/operating/security.md). `net::Stream` does the I/O of outgoing connections. For
 //! an incoming connection, the `listener` module does the I/O at first, and then dqlite's C event loop takes over. A *pool* is a
-//! set of trusted certificates.
+//! set of trusted certificates, and crates/trust decides which rights the pools grant.
 //!
 //! | file | holds |
 //! | --- | --- |
@@ -8,10 +8,7 @@
 //! | `published` | reading a certificate from a socket of the program |
 //! | `encoding` | their formats: PEM, DER and base64 |
 //! | `process` | the process-wide default settings |
-//! | `certificate` | parsing a certificate's names and validity dates |
 //! | `algorithm` | names of algorithms |
-//! | `pool`, `trust` | whose certificates are accepted |
-//! | `pools` | which rights an accepted certificate grants |
 //! | `loaded`, `configured` | the configurations of rustls, and their renewal when files change |
 //! | `expiring` | when the clients' certificates expire |
 //! | `session` | one connection |
@@ -25,15 +22,12 @@ use parking_lot::Mutex;
 use crate::secret::Secret;
 
 mod algorithm;
-mod certificate;
 mod configured;
 mod encoding;
 mod expiring;
 mod explain;
 mod fault;
 mod loaded;
-mod pool;
-mod pools;
 mod process;
 mod published;
 mod session;
@@ -43,9 +37,9 @@ mod source;
 pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
-mod trust;
 
-pub use fault::{Fault, Reason, Rights};
+pub use dqlitepy_trust::Rights;
+pub use fault::{Fault, Reason};
 pub use process::{of_process, set_for_process};
 pub use {configured::Tls, session::Session};
 

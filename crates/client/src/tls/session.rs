@@ -3,15 +3,14 @@
 use std::io::{BufRead, IoSlice, Read, Write};
 use std::sync::Arc;
 
+use dqlitepy_trust::certificate::Facts;
+use dqlitepy_trust::{Pools, Rights, Usage};
 use rustls::pki_types::UnixTime;
 use rustls::{Connection, HandshakeKind};
 
-use super::certificate::Facts;
 use super::explain::explain;
-use super::fault::{Fault, Reason, Rights};
+use super::fault::{Fault, Reason};
 use super::loaded::Identity;
-use super::pool::Usage;
-use super::pools::Pools;
 
 /// The TLS state of one connection. Its memory use is bounded, because rustls limits handshake messages to 64 KiB. After the
 /// handshake, the session buffers at most the input of one `receive` call plus one TLS record.

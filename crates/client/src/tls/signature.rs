@@ -1,12 +1,11 @@
 //! Signs a statement with a member's key, so that other members can check it after the signer has changed its certificate.
 
+use dqlitepy_trust::certificate::{Facts, elements};
+use dqlitepy_trust::{Rights, Usage};
 use rustls::pki_types::{CertificateDer, UnixTime};
 
-use super::certificate::{Facts, elements};
 use super::encoding::{decode_base64, encode_base64};
-use super::fault::Rights;
 use super::loaded::Loaded;
-use super::pool::Usage;
 
 /// Returns the certificate and its key's signature, as two words of base64.
 pub(super) fn sign(loaded: &Loaded, statement: &str) -> Option<String> {

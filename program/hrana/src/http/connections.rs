@@ -80,8 +80,8 @@ impl Connections {
         }
     }
 
-    pub(crate) fn expire(&self) {
-        let now = Instant::now();
+    /// Closes the connections whose time has ended at `now`.
+    pub(crate) fn expire(&self, now: Instant) {
         let expired: Vec<_> = lock(&self.open)
             .extract_if(|_, it| it.deadline.is_some_and(|at| at < now))
             .collect();
@@ -98,6 +98,13 @@ impl Connections {
     pub(super) fn is_crowded(&self) -> bool {
         let (open, most) = (lock(&self.open), self.most / 4 * 3);
         open.len() >= most && open.values().filter(|it| it.deadline.is_none()).count() >= most
+    }
+
+    /// Returns true if a connection of the last few seconds has not sent its request yet.
+    pub(crate) fn has_new(&self) -> bool {
+        let open = lock(&self.open);
+        let new = Instant::now() + FIRST_REQUEST / 2..=Instant::now() + FIRST_REQUEST;
+        open.values().any(|it| it.deadline.is_some_and(|at| new.contains(&at)))
     }
 
     /// Returns the last time at which an authorized request was running.

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use dqlitepy::Node;
-use dqlitepy_hrana_requests::{Route, STEPS};
+use dqlitepy_hrana_requests::{self as requests, Route, STEPS};
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Request, StatusCode};
@@ -17,7 +17,7 @@ use crate::answer::Answer;
 use crate::baton::Baton;
 use crate::budget::Budget;
 use crate::fault::{Fault, Result};
-use crate::limits::REQUEST;
+use crate::limits::{BUFFER_BYTES, LONG_BATCH, REQUEST};
 use crate::streams::{self, Pool};
 use crate::tls::Certificates;
 use crate::token::Rights;
@@ -26,12 +26,11 @@ use crate::token::Rights;
 pub(crate) struct Backend {
     pub(crate) pool: Arc<Pool>,
     pub(crate) budget: Arc<Budget>,
-    forwarder: Forwarder,
+    pub(crate) forwarder: Forwarder,
 }
 
 pub(super) struct Exchange<'a> {
-    /// None while the node starts.
-    pub(super) backend: Option<&'a Backend>,
+    pub(super) backend: &'a Backend,
     pub(super) route: Route,
     pub(super) rights: Rights,
     pub(super) is_forwarded: bool,
@@ -44,15 +43,16 @@ impl Backend {
         node: &Arc<Node>,
         directory: &str,
         certificates: Arc<Certificates>,
-        buffer_bytes: usize,
+        memory_limit: usize,
     ) -> dqlitepy::Result<Self> {
-        let budget = Budget::new(buffer_bytes);
+        let budget = Budget::new(BUFFER_BYTES.min(memory_limit / 8));
         let address = dqlitepy::directory_addresses(format!("{directory}/info.yaml"))?.concat();
         Ok(Self {
             pool: Arc::new(Pool::new(
                 node,
                 dqlitepy::generate_node_id(&address)?,
                 Arc::clone(&budget),
+                memory_limit,
             )),
             budget,
             forwarder: Forwarder::new(directory, certificates),
@@ -64,17 +64,10 @@ impl Exchange<'_> {
     pub(super) async fn answer(&self, request: Request<Incoming>) -> Result<(StatusCode, Bytes)> {
         let (head, body) = request.into_parts();
         let mut upload = Upload::new(body);
-        let budget = self.backend.map_or_else(|| Budget::new(0), |it| Arc::clone(&it.budget));
-        let outcome = match (self.backend, upload.receive(self.route, &self.rights, &budget).await) {
-            (Some(backend), Ok(received)) => self.deliver(backend, &head, received, &mut upload.baton).await,
-            (Some(_), Err(fault)) => Err(fault),
-            (None, _) => {
-                // The request may be a ROLLBACK, and the client's next transaction must not join the abandoned one.
-                if let Some(baton) = &mut upload.baton {
-                    baton.home = None;
-                }
-                Err(Fault::unavailable("the member is starting"))
-            }
+        let budget = &self.backend.budget;
+        let outcome = match upload.receive(self.route, &self.rights, budget).await {
+            Ok(received) => self.deliver(&head, received, &mut upload.baton).await,
+            Err(fault) => Err(fault),
         };
         let fault = match outcome {
             Err(fault) if upload.in_transaction() && fault.code != Baton::invalid().code => fault,
@@ -89,14 +82,29 @@ impl Exchange<'_> {
         Ok((StatusCode::OK, answer.finish(upload.baton.as_ref())))
     }
 
+    /// Returns the members that should rather run a request whose stream has no session yet.
+    fn better_places(&self, requests: &[requests::Request], closes: bool) -> Vec<u64> {
+        let is_long =
+            |it: &requests::Request| matches!(it, requests::Request::Batch(steps) if steps.len() >= LONG_BATCH);
+        if !closes && self.backend.pool.is_stopping() {
+            // A new transaction could outlast this member.
+            self.backend.forwarder.peers().reachable
+        } else if requests.iter().any(is_long) && !streams::only_read(requests, None) {
+            // Here each statement would cost a round trip under the write lock.
+            Vec::from_iter(self.backend.forwarder.peers().leader)
+        } else {
+            Vec::new()
+        }
+    }
+
     async fn deliver(
         &self,
-        backend: &Backend,
         head: &Parts,
         received: Received,
         baton: &mut Option<Baton>,
     ) -> Result<(StatusCode, Bytes)> {
-        let Received { json, pipeline, room } = received;
+        let (backend, Received { json, pipeline, room }) = (self.backend, received);
+        let closes = matches!(pipeline.requests.last(), Some(requests::Request::Close));
         let in_transaction = baton.as_ref().is_some_and(|it| it.in_transaction);
         if self.is_crowded && !in_transaction {
             return Err(Fault::new(
@@ -117,10 +125,24 @@ impl Exchange<'_> {
                 return Ok(answer);
             }
         } else {
+            if !self.is_forwarded && baton.as_ref().is_none_or(|it| it.home.is_none()) {
+                for member in self.better_places(&pipeline.requests, closes) {
+                    if let Some(answer) = backend
+                        .forwarder
+                        .offer(member, head, json.clone(), reservation())
+                        .await?
+                    {
+                        return Ok(answer);
+                    }
+                }
+            }
             drop(json);
         }
         let deadline = Instant::now() + REQUEST;
+        let _delays_stop = (!closes).then(|| Arc::clone(&backend.pool.continuing));
         let admission = backend.pool.admit(baton.as_ref()).await?;
+        let only_reads = self.rights.is_read_only || admission.only_reads(&pipeline.requests);
+        let turn = backend.pool.turn(only_reads, deadline).await;
         let mut answer = Answer::new(self.route, reservation());
         let (pool, rights, baton) = (Arc::clone(&backend.pool), self.rights.clone(), baton.clone());
         let guards_transactions = self.route == Route::Cursor || head.uri.path().starts_with("/v2/");
@@ -134,11 +156,12 @@ impl Exchange<'_> {
                 guards_transactions,
             );
             drop(room);
+            stream.may_hold_lock = !only_reads;
             let (baton, stream) = pool.settle(stream)?;
-            Ok((answer.finish(baton.as_ref()), stream))
+            Ok((answer.finish(baton.as_ref()), stream, turn))
         });
         // If the client has gone, nobody awaits the stream. It is dropped then, which rolls its transaction back.
-        let (answer, stream) = work.await.map_err(Fault::unknown)??;
+        let (answer, stream, _turn) = work.await.map_err(Fault::unknown)??;
         if let Some(stream) = stream {
             backend.pool.keep(stream);
         }

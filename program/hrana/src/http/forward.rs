@@ -1,14 +1,14 @@
-//! Sends a request to the member that has its stream, with the members' mutual TLS.
+//! Sends a request to the member that has its stream or should get it, with the members' mutual TLS.
 //!
 //! A baton names only a member's number. The address comes from the cluster, so a client cannot direct a request elsewhere.
 
 use std::collections::HashMap;
 use std::error::Error;
-use std::fmt::Display;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use dqlitepy::{Client, generate_node_id};
 use dqlitepy_base::lock;
 use dqlitepy_cluster::Note;
 use dqlitepy_connect::{Connect, SHARED_NAME};
@@ -17,10 +17,11 @@ use hyper::body::{Body, Incoming};
 use hyper::client::conn::http1::{Builder, SendRequest};
 use hyper::header::AUTHORIZATION;
 use hyper::http::request::Parts;
-use hyper::{Request, StatusCode};
+use hyper::{Request, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
+use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -41,13 +42,25 @@ const LOOKUPS: usize = 32;
 
 type Link = SendRequest<Full<Bytes>>;
 
-pub(super) struct Forwarder {
+pub(crate) struct Forwarder {
     directory: String,
     certificates: Arc<Certificates>,
     addresses: Mutex<HashMap<u64, String>>,
     lookups: Arc<Semaphore>,
     idle: Mutex<Vec<(u64, Instant, Link)>>,
-    warned: Mutex<Option<Instant>>,
+    peers: Mutex<Peers>,
+}
+
+/// The other members' SQL ports, as `survey` has found them.
+#[derive(Clone, Default)]
+pub(crate) struct Peers {
+    pub(super) reachable: Vec<u64>,
+    /// None unless it is one of `reachable`.
+    pub(super) leader: Option<u64>,
+    failed: Vec<String>,
+    has_leader: bool,
+    /// A port that has failed twice in a row. One failure may come from a restart.
+    pub(crate) unreachable: Option<String>,
 }
 
 impl Forwarder {
@@ -58,8 +71,69 @@ impl Forwarder {
             addresses: Mutex::default(),
             lookups: Arc::new(Semaphore::new(LOOKUPS)),
             idle: Mutex::default(),
-            warned: Mutex::default(),
+            peers: Mutex::default(),
         }
+    }
+
+    pub(crate) fn peers(&self) -> Peers {
+        lock(&self.peers).clone()
+    }
+
+    /// Connects to the SQL port of each running member except `own`. Blocks.
+    pub(crate) fn survey(&self, own: u64, runtime: &Handle) {
+        let (before, mut found) = (self.peers(), Peers::default());
+        let Some((client, known)) = cluster(&self.directory, !before.has_leader) else {
+            return;
+        };
+        let leader = client.leader().ok();
+        found.has_leader = leader.is_some();
+        for node in known.split(',') {
+            let Some(member) = generate_node_id(node).ok().filter(|it| *it != own) else {
+                continue;
+            };
+            let Some(address) = sql_address(&client, node) else {
+                continue;
+            };
+            if let Err(error) = runtime.block_on(self.connect(&address)) {
+                if before.failed.contains(&address) {
+                    found.unreachable = Some(address.clone());
+                }
+                if found.unreachable.is_some() && before.unreachable.is_none() {
+                    log::warn!(
+                        "SQL over HTTP loses the transactions that began at {address}, because this member cannot connect to it: \
+                         {error}. What to do: let the members reach each other's port of --sql"
+                    );
+                }
+                found.failed.push(address);
+            } else {
+                found.reachable.push(member);
+                found.leader = found.leader.or((leader.as_deref() == Some(node)).then_some(member));
+            }
+        }
+        *lock(&self.peers) = found;
+    }
+
+    /// Like `send`, for a request that could run elsewhere. It does not go to a member that is stopping or silent.
+    pub(super) async fn offer(
+        &self,
+        member: u64,
+        head: &Parts,
+        json: Bytes,
+        room: Reservation,
+    ) -> Result<Option<(StatusCode, Bytes)>> {
+        let healthy_link = async {
+            let (mut link, mut probe) = (self.link(member).await?, Request::default());
+            *probe.uri_mut() = Uri::from_static("/health");
+            let answer = link
+                .send_request(probe)
+                .await
+                .ok()
+                .filter(|it| it.status() == StatusCode::OK)?;
+            answer.collect().await.ok()?;
+            link.ready().await.ok().map(|()| link)
+        };
+        let link = timeout(SILENCE, healthy_link).await.ok().flatten();
+        self.send_on(link, member, head, json, room).await
     }
 
     /// Returns the member's answer, or None if it certainly did not run the request.
@@ -70,7 +144,18 @@ impl Forwarder {
         json: Bytes,
         room: Reservation,
     ) -> Result<Option<(StatusCode, Bytes)>> {
-        let Some(mut link) = self.link(member).await else {
+        self.send_on(self.link(member).await, member, head, json, room).await
+    }
+
+    async fn send_on(
+        &self,
+        link: Option<Link>,
+        member: u64,
+        head: &Parts,
+        json: Bytes,
+        room: Reservation,
+    ) -> Result<Option<(StatusCode, Bytes)>> {
+        let Some(mut link) = link else {
             return Ok(None);
         };
         let mut request = Request::new(Full::new(json));
@@ -84,11 +169,11 @@ impl Forwarder {
                 Ok(answer) if answer.status() == StatusCode::MISDIRECTED_REQUEST => {
                     // The next request asks for the address again.
                     if let Some(address) = lock(&self.addresses).remove(&member) {
-                        self.warn(&address, "another member answers at that address");
+                        log::warn!("SQL over HTTP has lost a stream, because another member answers at {address}");
                     }
                     Ok(None)
                 }
-                // The member is stopping, or has not seen a rotation yet.
+                // The member has no leader, or has not seen a rotation yet.
                 Ok(answer)
                     if [StatusCode::SERVICE_UNAVAILABLE, StatusCode::UNAUTHORIZED].contains(&answer.status()) =>
                 {
@@ -123,10 +208,7 @@ impl Forwarder {
             .await
             .ok()?
             .0?;
-        let link = self
-            .connect(&address)
-            .await
-            .inspect_err(|error| self.warn(&address, error));
+        let link = self.connect(&address).await;
         lock(&self.addresses).insert(member, address);
         link.ok()
     }
@@ -152,28 +234,32 @@ impl Forwarder {
         tokio::spawn(connection);
         Ok(link)
     }
-
-    fn warn(&self, address: &str, error: impl Display) {
-        let mut warned = lock(&self.warned);
-        if warned.is_none_or(|at| at.elapsed() > Duration::from_secs(60)) {
-            *warned = Some(Instant::now());
-            log::warn!(
-                "SQL over HTTP loses the transactions that began at {address}, because this member cannot connect to it: {error}. \
-                 What to do: let the members reach each other's port of --sql"
-            );
-        }
-    }
 }
 
-/// Asks a member where it takes forwarded requests.
+/// Returns a client, and the members' addresses that the directory knows. Choosing the certificate can cost refused connections.
+fn cluster(directory: &str, chooses_certificate: bool) -> Option<(Client, String)> {
+    let known = match chooses_certificate {
+        true => dqlitepy_connect::prepare(directory, &Connect::default()).ok()?,
+        false => dqlitepy::directory_addresses(directory).ok()?.join(","),
+    };
+    Some((
+        dqlitepy_connect::client(&known, SILENCE.as_millis() as u32).ok()?,
+        known,
+    ))
+}
+
 fn look_up(directory: &str, member: u64) -> Option<String> {
-    let known = dqlitepy_connect::prepare(directory, &Connect::default()).ok()?;
-    let client = dqlitepy_connect::client(&known, SILENCE.as_millis() as u32).ok()?;
-    let is_wanted = |address: &String| dqlitepy::generate_node_id(address) == Ok(member);
+    let (client, known) = cluster(directory, true)?;
+    let is_wanted = |address: &String| generate_node_id(address) == Ok(member);
     // The directory's list needs no leader, but can lack a new member.
     let node = known.split(',').map(str::to_owned).find(is_wanted);
     let node = node.or_else(|| client.members().ok()?.into_iter().map(|it| it.address).find(is_wanted))?;
-    let note: Note = serde_json::from_str(client.status(&node).ok()?["note"].as_str()?).ok()?;
+    sql_address(&client, &node)
+}
+
+/// Asks a member where it takes forwarded requests.
+fn sql_address(client: &Client, node: &str) -> Option<String> {
+    let note: Note = serde_json::from_str(client.status(node).ok()?["note"].as_str()?).ok()?;
     let address = note.sql?;
     Some(match address.starts_with(':') {
         true => format!("{}{address}", node.rsplit_once(':')?.0),

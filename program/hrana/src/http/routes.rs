@@ -1,14 +1,13 @@
 //! Checks a request's origin, path and token, before its body is read.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
 use dqlitepy_hrana_requests::Route;
 use http_body_util::Full;
 use hyper::body::Incoming;
-use hyper::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, HeaderValue, ORIGIN, WWW_AUTHENTICATE};
+use hyper::header::{ALLOW, AUTHORIZATION, CONNECTION, CONTENT_TYPE, HeaderValue, ORIGIN, WWW_AUTHENTICATE};
 use hyper::{HeaderMap, Method, Request, Response, StatusCode};
 use serde_json::json;
 
@@ -19,13 +18,14 @@ use crate::metrics;
 use crate::tls::Certificates;
 use crate::token::{Rights, Verifier};
 
+const PROBES: [&str; 3] = ["/v2", "/v3", "/health"];
+
 /// The state that all connections share.
 pub(crate) struct Front {
     pub(crate) verifier: Verifier,
     pub(crate) certificates: Arc<Certificates>,
     pub(crate) connections: Arc<Connections>,
-    pub(crate) backend: OnceLock<Backend>,
-    pub(crate) is_stopping: AtomicBool,
+    pub(crate) backend: Backend,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -39,6 +39,11 @@ pub(super) enum Peer {
 impl Front {
     pub(super) async fn respond(&self, request: Request<Incoming>, peer: Peer) -> Response<Full<Bytes>> {
         let (began, is_post) = (Instant::now(), request.method() == Method::POST);
+        let allowed = if PROBES.contains(&request.uri().path()) {
+            "GET, HEAD"
+        } else {
+            "POST"
+        };
         let (status, body) = self.route(request, peer).await.unwrap_or_else(|fault| {
             // Some clients show `message`, and others `error`.
             let body = json!({"message": fault.message, "error": fault.message, "code": fault.code});
@@ -54,8 +59,11 @@ impl Front {
         if status == StatusCode::UNAUTHORIZED {
             set(WWW_AUTHENTICATE, "Bearer");
         }
-        // Only clients with a token keep their connection.
-        if status != StatusCode::OK || !is_post || self.is_stopping.load(Ordering::Relaxed) {
+        if status == StatusCode::METHOD_NOT_ALLOWED {
+            set(ALLOW, allowed);
+        }
+        // Only members and clients with a token keep their connection.
+        if status != StatusCode::OK || !(is_post || peer == Peer::Member) || self.backend.pool.is_stopping() {
             set(CONNECTION, "close");
         }
         response
@@ -74,13 +82,13 @@ impl Front {
         let route = match request.uri().path() {
             "/v2/pipeline" | "/v3/pipeline" => Route::Pipeline,
             "/v3/cursor" => Route::Cursor,
-            "/v2" | "/v3" | "/health" if ![Method::GET, Method::HEAD].contains(request.method()) => {
+            path if PROBES.contains(&path) && ![Method::GET, Method::HEAD].contains(request.method()) => {
                 return Err(Fault::new("METHOD_NOT_ALLOWED", "this path needs GET"));
             }
-            "/health" if self.backend.get().is_none() || self.is_stopping.load(Ordering::Relaxed) => {
-                return Err(Fault::new("UNAVAILABLE", "the member is starting or stopping"));
+            "/health" if self.backend.pool.is_stopping() => {
+                return Err(Fault::new("UNAVAILABLE", "the member is stopping"));
             }
-            "/v2" | "/v3" | "/health" => return Ok((StatusCode::OK, "{}\n".into())),
+            path if PROBES.contains(&path) => return Ok((StatusCode::OK, "{}\n".into())),
             _ => {
                 let message = "send SQL to /v3/pipeline. Give a client an http:// or https:// URL without a path: the token names the database";
                 return Err(Fault::new("NOT_FOUND", message));
@@ -90,7 +98,7 @@ impl Front {
             return Err(Fault::new("METHOD_NOT_ALLOWED", "this path needs POST"));
         }
         let exchange = Exchange {
-            backend: self.backend.get(),
+            backend: &self.backend,
             route,
             rights: self.rights(request.headers())?,
             is_forwarded: peer == Peer::Member,

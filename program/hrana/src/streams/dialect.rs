@@ -1,8 +1,12 @@
 //! Recognizes the few statements that libSQL's clients need treated specially. No right depends on this module.
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 
 use dqlitepy_common::sql::{Class, Tokens, content};
+use dqlitepy_hrana_requests::{Request, Sql};
+
+use super::texts::Texts;
 
 /// Replaces libSQL's `BEGIN [TRANSACTION] READONLY`. SQLite would take the last word for a name, and allow writes.
 pub(super) fn translate(sql: &str) -> Cow<'_, str> {
@@ -22,6 +26,49 @@ pub(super) fn translate(sql: &str) -> Cow<'_, str> {
         0 => sql.into(),
         _ => (translated + &sql[copied..]).into(),
     }
+}
+
+/// Returns true if none of the requests can take the write lock. `texts` has the texts that earlier ones have stored.
+pub(crate) fn only_read(requests: &[Request], texts: Option<&Texts>) -> bool {
+    // Thousands of steps may name one long text.
+    let mut seen = HashSet::new();
+    let mut reads = |sql: &Sql| match sql {
+        Sql::Text(text) => only_reads(text),
+        Sql::Stored(id) => !seen.insert(*id) || texts.and_then(|it| it.get(sql)).is_none_or(only_reads),
+    };
+    requests.iter().all(|request| match request {
+        Request::Execute(statement) => reads(&statement.sql),
+        Request::Batch(steps) => steps.iter().all(|it| reads(&it.stmt.sql)),
+        Request::Sequence(sql) => reads(sql),
+        Request::StoreSql(_, text) => only_reads(text),
+        Request::Describe(_) | Request::CloseSql(_) | Request::GetAutocommit | Request::Close => true,
+    })
+}
+
+/// As in SQLite, statements that only control a transaction count as reads.
+pub(super) fn only_reads(sql: &str) -> bool {
+    const VERBS: [&str; 8] = [
+        "SELECT",
+        "WITH",
+        "VALUES",
+        "COMMIT",
+        "END",
+        "ROLLBACK",
+        "SAVEPOINT",
+        "RELEASE",
+    ];
+    let mut forbidden: Option<&[&str]> = None;
+    Tokens::new(sql).all(|token| {
+        let is_in = |words: &[&str]| words.iter().any(|it| token.is(it));
+        forbidden = match forbidden {
+            _ if token.class == Class::Semicolon => None,
+            Some(words) => return !is_in(words),
+            None if token.is("BEGIN") => Some(&["IMMEDIATE", "EXCLUSIVE"]),
+            None if is_in(&VERBS) => Some(&["INTO", "UPDATE", "DELETE"]),
+            None => return false,
+        };
+        true
+    })
 }
 
 pub(super) fn is_blank(sql: &str) -> bool {

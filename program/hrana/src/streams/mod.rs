@@ -6,5 +6,6 @@ mod pool;
 mod run;
 mod texts;
 
+pub(crate) use dialect::only_read;
 pub(crate) use pool::Pool;
 pub(crate) use run::run;

@@ -4,20 +4,23 @@
 //! write lock never waits for a session. Sessions without a permit are closed when others need their place.
 
 use std::cell::Cell;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Instant;
 
 use dqlitepy::{Connection, ErrorKind, ForeignKeys, Node, REPLAY_LIMIT, ReadMode, Restriction};
 use dqlitepy_base::lock;
+use dqlitepy_hrana_requests::Request;
 use ring::rand::{SystemRandom, generate};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
+use tokio::time::{timeout, timeout_at};
 
+use super::dialect::only_read;
 use super::texts::Texts;
 use crate::baton::{Baton, Home};
 use crate::budget::Budget;
 use crate::fault::{Fault, Result};
-use crate::limits::{IDLE_SESSION, IDLE_TRANSACTION, MESSAGE_BYTES, REQUEST, SESSION_WAIT, SESSIONS};
+use crate::limits::{IDLE_SESSION, IDLE_TRANSACTION, MESSAGE_BYTES, READ_BYTES, REQUEST, SESSION_WAIT, SESSIONS};
 use crate::metrics;
 use crate::token::Rights;
 
@@ -26,6 +29,11 @@ pub(crate) struct Pool {
     pub(crate) member: u64,
     budget: Arc<Budget>,
     permits: Arc<Semaphore>,
+    /// Limits the requests that only read. Writers take no turn, because they would keep it while they wait for the lock.
+    turns: Arc<Semaphore>,
+    /// Each running request that leaves its stream open holds a clone.
+    pub(crate) continuing: Arc<()>,
+    is_stopping: AtomicBool,
     /// The streams that do not run, from the oldest to the newest. Those without a home are reset, and free for reuse.
     idle: Mutex<Vec<(Instant, Stream)>>,
 }
@@ -36,6 +44,8 @@ pub(crate) struct Stream {
     pub(super) is_closed: bool,
     /// The last statement was a deferred BEGIN that succeeded.
     pub(super) has_only_begun: Cell<bool>,
+    /// Matters only inside a transaction.
+    pub(crate) may_hold_lock: bool,
     rights: Rights,
     home: Option<Home>,
     in_transaction: bool,
@@ -48,13 +58,26 @@ pub(crate) enum Admission {
     New(OwnedSemaphorePermit),
 }
 
+impl Admission {
+    /// Returns true if the stream neither holds the write lock, nor takes it with these requests.
+    pub(crate) fn only_reads(&self, requests: &[Request]) -> bool {
+        match self {
+            Self::Continued(it) => !(it.in_transaction && it.may_hold_lock) && only_read(requests, Some(&it.texts)),
+            Self::New(_) => only_read(requests, None),
+        }
+    }
+}
+
 impl Pool {
-    pub(crate) fn new(node: &Arc<Node>, member: u64, budget: Arc<Budget>) -> Self {
+    pub(crate) fn new(node: &Arc<Node>, member: u64, budget: Arc<Budget>, memory_limit: usize) -> Self {
         Self {
             node: Arc::downgrade(node),
             member,
             budget,
             permits: Arc::new(Semaphore::new(SESSIONS)),
+            turns: Arc::new(Semaphore::new((memory_limit / READ_BYTES).clamp(2, SESSIONS))),
+            continuing: Arc::default(),
+            is_stopping: AtomicBool::new(false),
             idle: Mutex::default(),
         }
     }
@@ -64,11 +87,10 @@ impl Pool {
             return Ok(Admission::Continued(stream));
         }
         let permit = timeout(SESSION_WAIT, Arc::clone(&self.permits).acquire_owned()).await;
-        let permit = permit.map_err(|_| {
+        let permit = permit.ok().and_then(std::result::Result::ok).ok_or_else(|| {
             let message = format!("the request did not run, because the member's {SESSIONS} sessions stayed in use");
             Fault::new("TOO_MANY_STREAMS", message)
         })?;
-        let permit = permit.map_err(|_| Fault::unavailable("the member is stopping"))?;
         Ok(match self.take_continued(baton, false) {
             Some(mut stream) => {
                 stream.permit = Some(permit);
@@ -76,6 +98,12 @@ impl Pool {
             }
             None => Admission::New(permit),
         })
+    }
+
+    /// Waits until a request has the memory to run. After the deadline it needs none, because its statements fail.
+    pub(crate) async fn turn(&self, only_reads: bool, deadline: Instant) -> Option<OwnedSemaphorePermit> {
+        let turn = only_reads.then(|| Arc::clone(&self.turns).acquire_owned())?;
+        timeout_at(deadline.into(), turn).await.ok()?.ok()
     }
 
     /// An outdated baton ends its stream, which frees the write lock at once.
@@ -112,6 +140,7 @@ impl Pool {
             session,
             texts: Texts::new(self.budget.reservation(false)),
             is_closed: false,
+            may_hold_lock: false,
             has_only_begun: Cell::new(false),
             rights: rights.clone(),
             home: None,
@@ -143,7 +172,7 @@ impl Pool {
         if !stream.is_closed {
             let state = stream.session.state().map_err(Fault::unknown)?;
             let needs_session = state.in_transaction || state.has_temporary_state || !stream.texts.is_empty();
-            let home = (needs_session || state.has_counters)
+            let home = (needs_session || (state.has_counters && !self.is_stopping()))
                 .then(|| self.next_home(stream.home))
                 .flatten();
             baton = Some(Baton {
@@ -200,16 +229,24 @@ impl Pool {
         }
     }
 
-    /// Admits only the streams that hold a permit from now on.
-    pub(crate) fn close(&self) {
-        self.permits.close();
+    /// From now on, a stream stays on this member only if it needs its session.
+    pub(crate) fn begin_stopping(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
     }
 
-    /// Returns true while a transaction is open, or a request or its answer has a buffer.
-    pub(crate) fn has_work(&self) -> bool {
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Relaxed)
+    }
+
+    /// Returns true while a transaction may need another request.
+    pub(crate) fn has_transactions(&self) -> bool {
         let idle = lock(&self.idle);
-        let stored: usize = idle.iter().map(|(_, it)| it.texts.bytes).sum();
-        self.budget.used() > stored || idle.iter().any(|(_, it)| it.in_transaction)
+        Arc::strong_count(&self.continuing) > 1 || idle.iter().any(|(_, it)| it.in_transaction)
+    }
+
+    /// Returns true while a request or its answer has a buffer.
+    pub(crate) fn has_buffers(&self) -> bool {
+        self.budget.used() > lock(&self.idle).iter().map(|(_, it)| it.texts.bytes).sum()
     }
 
     pub(crate) fn sessions(&self) -> usize {
@@ -220,6 +257,8 @@ impl Pool {
 
 fn new_session(node: &Node, rights: &Rights) -> dqlitepy::Result<Connection> {
     let session = node.open(&rights.database)?;
+    // `expire` cannot free the lock while this process is frozen.
+    session.set_idle_lock_timeout(IDLE_TRANSACTION)?;
     session.restrict(if rights.is_read_only {
         Restriction::ReadOnly
     } else {

@@ -159,7 +159,7 @@ impl Runner<'_> {
         };
         arguments::bind(&mut prepared, statement)?;
         self.limit_time()?;
-        self.guard_transaction(move || self.read(prepared, step, statement.wants_rows, answer))?;
+        self.guard_transaction(|| self.read(prepared, &sql, step, statement.wants_rows, answer))?;
         self.has_only_begun.set(dialect::is_deferred_begin(&sql));
         self.check_discarded_state(&sql, ends_request)
     }
@@ -167,6 +167,7 @@ impl Runner<'_> {
     fn read(
         &self,
         mut prepared: dqlitepy::Statement<'_>,
+        sql: &str,
         step: usize,
         wants_rows: bool,
         answer: &mut Answer,
@@ -189,7 +190,11 @@ impl Runner<'_> {
                 Err(error) => break Some(Fault::from(error)),
             }
             if Instant::now() > self.deadline {
-                return Err(Fault::unknown("its time ended while rows arrived"));
+                let reason = "the request's time ended while rows arrived";
+                return Err(match dialect::only_reads(sql) {
+                    true => Fault::new("DQLITEPY_TIMEOUT", reason),
+                    false => Fault::unknown(reason),
+                });
             }
         };
         let changes = match error {
@@ -249,7 +254,8 @@ impl Runner<'_> {
         };
         let (found, names) = (prepared.describe()?, arguments::described_names(&prepared, &sql)?);
         self.release_snapshot()?;
-        answer.description(&names, &found.columns, dialect::is_explain(&sql), found.read_only)
+        let is_read_only = found.read_only || (found.columns.is_empty() && dialect::only_reads(&sql));
+        answer.description(&names, &found.columns, dialect::is_explain(&sql), is_read_only)
     }
 
     /// A description reads the schema, and a transaction that has read cannot wait for other writers. Python's client describes

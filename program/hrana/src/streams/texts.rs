@@ -8,7 +8,7 @@ use crate::budget::Reservation;
 use crate::fault::{Fault, Result};
 use crate::limits::{MESSAGE_BYTES, TEXTS};
 
-pub(super) struct Texts {
+pub(crate) struct Texts {
     by_id: HashMap<i32, String>,
     pub(super) bytes: usize,
     room: Reservation,

@@ -43,6 +43,10 @@ impl<T, const N: usize> Watched<T, N> {
         })
     }
 
+    pub(super) fn reloading_with(self, parse: fn(&[Content; N]) -> Result<T>) -> Self {
+        Self { parse, ..self }
+    }
+
     /// Never waits for a disk.
     pub(crate) fn get(&self) -> Arc<T> {
         Arc::clone(&lock(&self.value))

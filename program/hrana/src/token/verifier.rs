@@ -16,6 +16,8 @@ use crate::tls::watched::Watched;
 /// Enough for the longest name and the signature of the largest RSA key.
 const LONGEST_TOKEN: usize = 2048;
 const CACHED_TOKENS: usize = 1024;
+/// A token counts as in use for so many seconds after a request.
+const IN_USE: u64 = 3600;
 
 const UNKNOWN: &str = "the token is damaged, or none of this cluster's present authorities has signed it. What to do: get one with \
                        `dqlitepy token`";
@@ -26,6 +28,8 @@ pub(crate) struct Verifier {
     readers: Watched<Chain>,
     clients: Watched<Chain>,
     trusted: Mutex<Arc<Trusted>>,
+    /// The token in use that expires first: its last use, its expiry and its database.
+    soonest: Mutex<(u64, u64, String)>,
 }
 
 /// The cache is replaced together with the keys, so no token outlasts its authority.
@@ -53,6 +57,7 @@ impl Verifier {
             readers,
             clients,
             trusted: Mutex::new(trusted),
+            soonest: Mutex::default(),
         })
     }
 
@@ -61,7 +66,17 @@ impl Verifier {
         let trusted = Arc::clone(&lock(&self.trusted));
         let cached = lock(&trusted.cache).get(token).cloned();
         let (rights, expiry) = cached.map_or_else(|| trusted.verify(token), Ok)?;
-        (UnixTime::now().as_secs() < expiry).then_some(rights).ok_or(EXPIRED)
+        let (now, mut soonest) = (UnixTime::now().as_secs(), lock(&self.soonest));
+        if expiry <= soonest.1 || now > soonest.0 + IN_USE {
+            *soonest = (now, expiry, rights.database.clone());
+        }
+        (now < expiry).then_some(rights).ok_or(EXPIRED)
+    }
+
+    /// Returns the expiry and the database of the token in use that expires first.
+    pub(crate) fn soonest(&self) -> Option<(u64, String)> {
+        let (used, expiry, database) = lock(&self.soonest).clone();
+        (UnixTime::now().as_secs() <= used + IN_USE).then_some((expiry, database))
     }
 
     /// Reads the pools again, which may block. An unusable pool does not delay the change of the other one.

@@ -25,29 +25,29 @@ const fn context_tag(number: u32, constructed: bool) -> Tag {
 
 /// A Unix timestamp in seconds, which is displayed as a date in UTC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Moment(pub(super) i64);
+pub struct Moment(pub i64);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Facts {
+pub struct Facts {
     /// True for X.509 version 1, which has no extensions.
-    pub(super) is_version_1: bool,
-    pub(super) not_before: Moment,
-    pub(super) not_after: Moment,
+    pub is_version_1: bool,
+    pub not_before: Moment,
+    pub not_after: Moment,
     /// The subject alternative names: first the DNS names, then the IP addresses.
-    pub(super) names: Vec<String>,
+    pub names: Vec<String>,
     /// The number of DNS names at the start of `names`. The remaining entries are IP addresses.
-    pub(super) dns_names: usize,
+    pub dns_names: usize,
     /// The DER content of the issuer's name. The next three fields likewise hold the DER content of the subject's name, the
     /// signature algorithm and the SubjectPublicKeyInfo.
-    pub(super) issuer: Vec<u8>,
-    pub(super) subject: Vec<u8>,
-    pub(super) signature: Vec<u8>,
-    pub(super) key: Vec<u8>,
+    pub issuer: Vec<u8>,
+    pub subject: Vec<u8>,
+    pub signature: Vec<u8>,
+    pub key: Vec<u8>,
 }
 
 impl Facts {
     /// Parses a certificate. Returns None if `der` is not a valid one.
-    pub(super) fn read(der: &[u8]) -> Option<Self> {
+    pub fn read(der: &[u8]) -> Option<Self> {
         let body = first_sequence(first_sequence(der)?)?;
         // The serial number follows the version.
         let mut fields = elements(body).skip_while(|it| it.tag() == VERSION).skip(1);
@@ -86,13 +86,13 @@ impl Facts {
         self.names.extend(with(IP_ADDRESS).filter_map(ip_address));
     }
 
-    pub(super) fn first_dns_name(&self) -> Option<&str> {
+    pub fn first_dns_name(&self) -> Option<&str> {
         self.names[..self.dns_names].first().map(String::as_str)
     }
 }
 
 /// Returns the common name in a subject or an issuer, with `?` for every byte that is not printable ASCII.
-pub(super) fn common_name(name: &[u8]) -> Option<String> {
+pub fn common_name(name: &[u8]) -> Option<String> {
     elements(name)
         .flat_map(|set| elements(set.value()))
         .find_map(|attribute| {
@@ -110,7 +110,7 @@ pub(super) fn common_name(name: &[u8]) -> Option<String> {
 }
 
 /// Returns the id of the secret from which the program dqlitepy has derived the authority with this name.
-pub(super) fn secret_id(authority: &[u8]) -> Option<String> {
+pub fn secret_id(authority: &[u8]) -> Option<String> {
     let name = common_name(authority)?;
     name.strip_prefix("dqlitepy ca of the secret ")
         .filter(|id| id.len() == 8)
@@ -127,7 +127,7 @@ fn ip_address(bytes: &[u8]) -> Option<String> {
 }
 
 /// Iterates over the DER elements, stopping at the first malformed one.
-pub(super) fn elements(der: &[u8]) -> impl Iterator<Item = AnyRef<'_>> {
+pub fn elements(der: &[u8]) -> impl Iterator<Item = AnyRef<'_>> {
     let mut reader = SliceReader::new(der).ok();
     std::iter::from_fn(move || reader.as_mut()?.decode().ok()).fuse()
 }
@@ -138,7 +138,7 @@ fn content(element: AnyRef<'_>, tag: Tag) -> Option<&[u8]> {
 }
 
 /// Returns the content bytes of the first DER element in `der` if that element is a SEQUENCE.
-pub(super) fn first_sequence(der: &[u8]) -> Option<&[u8]> {
+pub fn first_sequence(der: &[u8]) -> Option<&[u8]> {
     content(elements(der).next()?, Tag::Sequence)
 }
 

@@ -1,11 +1,11 @@
 //! Tests reading certificates.
 
+use dqlitepy_certificates::{Authority, Pair};
 use proptest::prelude::*;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
 use super::*;
-use crate::tls::testing::{Authority, Pair};
 
 fn der(pair: &Pair) -> CertificateDer<'static> {
     CertificateDer::from_pem_slice(pair.certificate.as_bytes()).unwrap()

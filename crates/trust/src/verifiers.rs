@@ -11,25 +11,32 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 use super::certificate::Facts;
-use super::fault::Rights;
 use super::pool::Usage;
 use super::pools::Pools;
 
 /// The rustls verifier with which a node checks the certificates of incoming connections.
 #[derive(Debug)]
-pub(super) struct Accepted {
-    pub(super) pools: Arc<Pools>,
-    pub(super) provider: Arc<CryptoProvider>,
+pub struct Accepted {
+    pub pools: Arc<Pools>,
+    pub provider: Arc<CryptoProvider>,
 }
 
 /// The rustls verifier with which an outgoing connection checks the node's certificate.
 #[derive(Debug)]
-pub(super) struct Expected {
-    pub(super) pools: Arc<Pools>,
+pub struct Expected {
+    pub pools: Arc<Pools>,
     /// The first DNS name in our own certificate. The peer's certificate must be valid either for the dialled host name or for
     /// `own_name`. The latter is allowed because all members of a go-dqlite cluster present certificates with the same DNS name.
-    pub(super) own_name: Option<ServerName<'static>>,
-    pub(super) provider: Arc<CryptoProvider>,
+    pub own_name: Option<ServerName<'static>>,
+    pub provider: Arc<CryptoProvider>,
+}
+
+/// The verifier for both ends of a connection between members' SQL ports. It ignores names, because such a port may have another
+/// address than its node.
+#[derive(Debug)]
+pub struct AnyMember {
+    pub pools: Pools,
+    pub provider: Arc<CryptoProvider>,
 }
 
 impl Expected {
@@ -107,10 +114,42 @@ impl ServerCertVerifier for Expected {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         // A node would send its log to whoever passes for a member here.
-        if self.pools.rights(own, rest, now, Usage::Node)? != Rights::Member {
-            return Err(CertificateError::InvalidPurpose.into());
-        }
+        self.pools.check_member(own, rest, now)?;
         self.check_name(own, name).map(|()| ServerCertVerified::assertion())
+    }
+
+    signatures!();
+}
+
+impl ClientCertVerifier for AnyMember {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        rest: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        self.pools.check_member(own, rest, now)?;
+        Ok(ClientCertVerified::assertion())
+    }
+
+    signatures!();
+}
+
+impl ServerCertVerifier for AnyMember {
+    fn verify_server_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        rest: &[CertificateDer<'_>],
+        _name: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        self.pools.check_member(own, rest, now)?;
+        Ok(ServerCertVerified::assertion())
     }
 
     signatures!();

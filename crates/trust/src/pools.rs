@@ -13,18 +13,17 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::{CertificateError, Error};
 
 use super::certificate::Facts;
-use super::fault::Rights;
 use super::pool::{Pool, Usage, unix};
-use crate::log;
+use super::rights::Rights;
 
-pub(super) type Certificates = Vec<CertificateDer<'static>>;
+pub type Certificates = Vec<CertificateDer<'static>>;
 
 /// The maximum number of intermediate certificates that rustls accepts in a chain.
 const MOST_INTERMEDIATES: usize = 6;
 
 /// All sets of certificates (pools) that a node or client trusts, each with the rights that it grants.
 #[derive(Debug)]
-pub(super) struct Pools {
+pub struct Pools {
     members: Pool,
     /// The certificates in `members`, plus our own certificate chain.
     ///
@@ -39,12 +38,13 @@ pub(super) struct Pools {
 
 impl Pools {
     /// Builds the sets of trusted certificates, one per level of rights. `own` is our own certificate chain. An error names the
-    /// set that cannot be used.
-    pub(super) fn new(
+    /// set that cannot be used, and `warn` gets a mistake that is tolerated.
+    pub fn new(
         own: &[CertificateDer<'static>],
         members: &[CertificateDer<'static>],
         others: &[(Rights, Certificates)],
         provider: &Arc<CryptoProvider>,
+        warn: fn(&str),
     ) -> Result<Self, String> {
         let pool = |certificates: Certificates, rights: Rights| {
             Pool::new(certificates, provider).map_err(|error| format!("the pool of the {}: {error}", rights.owners()))
@@ -71,7 +71,7 @@ impl Pools {
                 if *rights != Rights::Client {
                     return Err(overlap);
                 }
-                log::warn(format_args!("TLS: {overlap}"));
+                warn(&overlap);
             }
             if !kept.is_empty() {
                 pools.others.push((*rights, pool(kept, *rights)?));
@@ -101,13 +101,13 @@ impl Pools {
     }
 
     /// Returns true if no certificates are trusted with restricted rights, so that every accepted peer has a member's rights.
-    pub(super) fn has_only_members(&self) -> bool {
+    pub fn has_only_members(&self) -> bool {
         self.others.is_empty()
     }
 
     /// Detects a CA that is configured to grant restricted rights but is also trusted for cluster members. Returns those
     /// restricted rights, or None if there is no such CA.
-    pub(super) fn below_members(&self) -> Option<Rights> {
+    pub fn below_members(&self) -> Option<Rights> {
         let is_below = |pool: &Pool| pool.certificates().any(|authority| self.members.covers(authority));
         let found = self.others.iter().find(|(_, pool)| is_below(pool));
         found.map(|(rights, _)| *rights)
@@ -116,7 +116,7 @@ impl Pools {
     /// Checks whether a change of the trusted certificates would give the rights of members to peers that had fewer rights.
     /// `before` holds the old certificates and `self` the new ones. Returns the previous rights of such peers, or None if there
     /// are none.
-    pub(super) fn promotes(&self, before: &Self) -> Option<Rights> {
+    pub fn promotes(&self, before: &Self) -> Option<Rights> {
         let is_promoted =
             |authority| self.members.covers(authority) && !self.others.iter().any(|(_, pool)| pool.covers(authority));
         let found = before
@@ -126,8 +126,21 @@ impl Pools {
         found.map(|(rights, _)| *rights)
     }
 
+    /// Fails unless the certificate may serve as a member's.
+    pub(crate) fn check_member(
+        &self,
+        own: &CertificateDer<'_>,
+        rest: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        match self.rights(own, rest, now, Usage::Node)? {
+            Rights::Member => Ok(()),
+            _ => Err(CertificateError::InvalidPurpose.into()),
+        }
+    }
+
     /// Verifies a peer's certificate `own` with its intermediates `rest`, and returns the rights that it grants.
-    pub(super) fn rights(
+    pub fn rights(
         &self,
         own: &CertificateDer<'_>,
         rest: &[CertificateDer<'_>],

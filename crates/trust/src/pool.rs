@@ -13,14 +13,14 @@ use super::certificate::{Facts, Moment};
 
 /// The side of a connection for which a certificate is presented.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Usage {
+pub enum Usage {
     Client,
     Node,
 }
 
 /// A set of trusted certificates. Certificates that they have signed are trusted too.
 #[derive(Debug)]
-pub(super) struct Pool {
+pub(crate) struct Pool {
     certificates: Vec<CertificateDer<'static>>,
     roots: Arc<RootCertStore>,
     clients: Arc<dyn ClientCertVerifier>,
@@ -28,7 +28,7 @@ pub(super) struct Pool {
 }
 
 impl Pool {
-    pub(super) fn new(
+    pub(crate) fn new(
         certificates: Vec<CertificateDer<'static>>,
         provider: &Arc<CryptoProvider>,
     ) -> Result<Self, String> {
@@ -46,17 +46,17 @@ impl Pool {
         })
     }
 
-    pub(super) fn certificates(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
+    pub(crate) fn certificates(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
         self.certificates.iter()
     }
 
-    pub(super) fn lists(&self, certificate: &CertificateDer<'_>) -> bool {
+    pub(crate) fn lists(&self, certificate: &CertificateDer<'_>) -> bool {
         self.certificates().any(|own| own.as_ref() == certificate.as_ref())
     }
 
     /// Returns true if this set of trusted certificates contains `certificate` or its issuer. The issuer is matched by name,
     /// without verifying a signature, so `certificate` must come from the operator's configuration and not from a peer.
-    pub(super) fn covers(&self, certificate: &CertificateDer<'_>) -> bool {
+    pub(crate) fn covers(&self, certificate: &CertificateDer<'_>) -> bool {
         let issuer = Facts::read(certificate).filter(|facts| facts.issuer != facts.subject);
         let mut listed = self.certificates().filter_map(|own| Facts::read(own));
         self.lists(certificate) || issuer.is_some_and(|signed| listed.any(|own| own.subject == signed.issuer))
@@ -82,7 +82,7 @@ impl Pool {
 
     /// Verifies a peer's certificate `own`. The certificate must be in the trusted set itself, or chain to a trusted certificate
     /// through the intermediates `rest`.
-    pub(super) fn check(
+    pub(crate) fn check(
         &self,
         own: &CertificateDer<'_>,
         rest: &[CertificateDer<'_>],
@@ -97,7 +97,7 @@ impl Pool {
 
     /// Verifies that a peer's certificate `own` chains to a trusted certificate through the intermediates `rest`. Unlike `check`,
     /// this does not accept a certificate just because it is itself in the trusted set.
-    pub(super) fn check_path(
+    pub(crate) fn check_path(
         &self,
         own: &CertificateDer<'_>,
         rest: &[CertificateDer<'_>],
@@ -116,7 +116,7 @@ impl Pool {
     }
 }
 
-pub(super) fn unix(moment: Moment) -> UnixTime {
+pub(crate) fn unix(moment: Moment) -> UnixTime {
     let seconds = u64::try_from(moment.0).unwrap_or_default();
     UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds))
 }
