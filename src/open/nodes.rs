@@ -19,19 +19,19 @@ struct Started {
     node: Arc<Node>,
 }
 
-/// Returns the node that runs with these settings.
+/// Returns the node with these settings, even if it is lost: a pool must not silently continue on a new, empty directory.
 pub(super) fn find(cluster: &Cluster, is_shared: bool) -> Option<Arc<Node>> {
-    let all = STARTED.get().lock();
-    let equal = all
+    let is_equal = |it: &&Started| it.cluster == *cluster && it.is_shared == is_shared;
+    STARTED
+        .get()
+        .lock()
         .iter()
-        .filter(|it| it.cluster == *cluster && it.is_shared == is_shared);
-    equal.map(|it| &it.node).find(|node| node.connector().is_ok()).cloned()
+        .find(is_equal)
+        .map(|it| Arc::clone(&it.node))
 }
 
 /// Starts a node and keeps it. Threads that come at the same time each add a handle of the same node.
 pub(super) fn start(node: Node, cluster: &Cluster, is_shared: bool) -> Result<Arc<Node>> {
-    // A lost node may still have the port.
-    let _ = stop(|it| it.node.connector().is_err());
     node.configure(|config| {
         config.is_shared = is_shared;
         config.options.prefers_files = true;

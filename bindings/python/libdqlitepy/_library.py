@@ -180,6 +180,7 @@ _NEWER_SIGNATURES: dict[str, list[Any]] = {
     "session_state": [Handle, POINTER(c_int), _TEXT_OUT],
     "session_resume": [Handle, c_char_p],
     "session_restrict": [Handle, c_int],
+    "shutdown": [],
     "open": [c_char_p, _HANDLE_OUT],
 }
 

@@ -50,6 +50,12 @@ class Target:
         return session.value
 
 
+def shutdown() -> None:
+    """Stops the nodes that open() has started, and ends their connections. A normal exit does this too. Since 0.7.0."""
+    if hasattr(lib, "dqlitepy_shutdown"):
+        check(lib.dqlitepy_shutdown())
+
+
 def _quoted(key: str, value: object) -> str:
     if isinstance(value, bool):
         return "yes" if value else "no"

@@ -87,7 +87,7 @@ for keys in (node | {"address": far}, node | {"bind": "0.0.0.0:9001"}, node | {"
 assert os.listdir() == []
 db.open("app.db", dir="data", address=far, require_tls=False).execute("SELECT 1")
 db.open("app.db", cluster=far, require_tls=False).execute("SELECT 1")
-assert db._lib.dqlitepy_shutdown() == 0
+db.shutdown()
 subprocess.run([os.environ["PROGRAM"], "certs", "certs", far, "--client", "app"], check=True)
 subprocess.run("cp -p certs/192.0.2.1*/* data", shell=True, check=True)
 db.open("app.db", dir="data", address=far).execute("SELECT 1")
@@ -149,6 +149,19 @@ def test_a_taken_port_is_reported_and_a_later_call_succeeds(process, keys):
     with socket.create_server(host_and_port(keys["address"])), pytest.raises(Raised, match="in use"):
         worker("db.open('app.db', **keys)")
     worker("c = db.open('app.db', **keys); " + write(1))
+
+
+def test_a_lost_directory_is_replaced_only_after_a_shutdown(process):
+    worker = process()
+    worker(write(1))
+    os.rename("data", "moved")
+    with pytest.raises(Raised, match="deleted"):
+        wait_until(lambda: worker("c.close(); c = db.open('app.db', **keys); " + ROWS))
+    for _ in range(3):
+        with pytest.raises(Raised, match="deleted"):
+            worker("c = db.open('app.db', **keys); " + write(2))
+    worker("db.shutdown(); c = db.open('app.db', **keys); " + write(3))
+    assert worker(ROWS) == [3]
 
 
 def test_only_statements_wait_for_the_other_hosts(process, keys):
