@@ -1481,8 +1481,7 @@ int dqlitepy_session_restrict(dqlitepy_handle session,
  * Lets the leader roll the session's transaction back if it holds the write lock and sends nothing for this long.
  *
  * That frees the lock even if this process is frozen. The leader checks once a second, and the session's next statement fails with
- * the reason. The session's next call opens a new connection. Leaders before 0.7 do not enforce the timeout, and those before 0.6
- * then cannot tell the outcome of a write whose answer was lost.
+ * the reason. The session's next call opens a new connection. Leaders before 0.7 do not enforce the timeout.
  *
  * @param session a session without a transaction, unread rows or temporary objects
  * @param msecs milliseconds, at most 16777215; 0 (default): no limit

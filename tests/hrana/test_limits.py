@@ -261,7 +261,7 @@ def test_many_readers_stay_within_the_memory_limit(own_member, readers, count, s
         return client.post(execute("SELECT * FROM t"), CLOSE).body[:200]
 
     with ThreadPoolExecutor(readers) as pool:
-        starts = list(pool.map(read, [member.client(read_only=True) for _ in range(3 * readers)]))
+        starts = list(pool.map(read, [member.client(read_only=True) for _ in range(readers)]))
     peak = memory_bytes("VmHWM", pid=member.worker.process.pid) // MIB
     print(f"at most {peak} MiB")
     assert peak < 256

@@ -25,7 +25,7 @@ pub struct Status {
     /// Show it anew every so many seconds
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "2")]
     watch: Option<u32>,
-    /// Exit with 1 if a member is unreachable, cannot reach another voter, lags, is in doubt, belongs to another cluster, has an address that leads to another node, has damaged or differing data, or a full or failing disk; if settings that must agree differ, a backup fails, a secret's file is unusable, or this host's environment file has an ignored line; or if the program of `run` works on no host, cannot be taken over by a waiting host, has its databases outside the folder, or has files that need --mount
+    /// Exit with 1 if a member is unreachable, cannot reach another voter, lags, is in doubt, belongs to another cluster, has an address that leads to another node, has damaged or differing data, or a full or failing disk; if settings that must agree differ, a backup fails, a secret's file is unusable, a --sql-cert has expired, members cannot reach each other's --sql port, or this host's environment file has an ignored line; or if the program of `run` works on no host, cannot be taken over by a waiting host, has its databases outside the folder, or has files that need --mount
     #[arg(long, conflicts_with = "watch")]
     check: bool,
 }

@@ -80,6 +80,7 @@ pub(super) enum Place {
 }
 
 /// What a session connects to, and how another thread interrupts it.
+#[derive(Clone)]
 struct Target {
     connector: Arc<Connector>,
     database: String,

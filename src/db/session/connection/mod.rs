@@ -140,9 +140,13 @@ impl Connection {
             }
             match opened? {
                 // Leaders before 0.6 keep no receipts if OPEN has further flags.
-                Response::Db { writer: None, .. } if waited_ms != 0 => {
+                Response::Db { writer: None, .. } if waited_ms != 0 || (seeks_leader && *idle_lock_ms != 0) => {
                     drop(conn);
-                    return self.open(target, restriction, Duration::ZERO, deadline);
+                    let plain = Target {
+                        idle_lock_ms: 0,
+                        ..target.clone()
+                    };
+                    return self.open(&plain, restriction, Duration::ZERO, deadline);
                 }
                 Response::Db {
                     writer,
