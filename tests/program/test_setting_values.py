@@ -96,5 +96,7 @@ def test_the_variables_of_the_manual_and_of_kubernetes_are_known():
     pages = ["reference/environment.md", "internals/testing.md", "operating/backup-stores.md"]
     texts = [(ROOT / "docs" / page).read_text() for page in pages]
     names = re.findall(r"\bDQLITEPY?_\w*[A-Z]\b", "".join(texts)) + ["DQLITE_SOURCE", "DQLITEPY_SERVICE_HOST", "DQLITEPY_PORT"]
-    names += [f"DQLITEPY_BACKUP_{name}" for name in re.findall(r"`((?:AWS|GOOGLE|AZURE)_\w+)`", texts[2])]
+    of_buckets = re.findall(r"\b(?:AWS|GOOGLE|AZURE)_\w+", texts[2] + run("help", "backup").stdout)
+    assert "AWS_ROLE_ARN" in of_buckets
+    names += [f"DQLITEPY_BACKUP_{name}" for name in of_buckets]
     assert warnings(dict.fromkeys(names, "tcp://x")) == ""

@@ -59,3 +59,24 @@ Without a command, the program is an SQL shell:
 
 Options of the shell:
 {options}";
+
+/// Adds the reference text that follows a command's options in `--help`. Its lines fit the 76 columns of the manual page.
+pub(super) fn with_details(command: clap::Command) -> clap::Command {
+    let details = match command.get_name() {
+        "activate" => include_str!("details/activate.txt"),
+        "backup" => include_str!("details/backup.txt"),
+        "certs" => include_str!("details/certs.txt"),
+        "changes" => include_str!("details/changes.txt"),
+        "diff" => include_str!("details/diff.txt"),
+        "init" => include_str!("details/init.txt"),
+        "restore" => include_str!("details/restore.txt"),
+        "run" => include_str!("details/run.txt"),
+        "secret" => include_str!("details/secret.txt"),
+        "sessions" => include_str!("details/sessions.txt"),
+        "status" => include_str!("details/status.txt"),
+        "token" => include_str!("details/token.txt"),
+        "undo" => include_str!("details/undo.txt"),
+        _ => return command,
+    };
+    command.after_long_help(details)
+}

@@ -22,6 +22,7 @@ use crate::commands::secret::SecretOptions;
         "The configuration file. It supplies a CLUSTER, DIR or secret that is left out [default: /etc/dqlitepy/dqlitepy.toml]"
     ),
     help_template = super::help::TEMPLATE,
+    mut_subcommands = super::help::with_details,
     args_conflicts_with_subcommands = true,
     subcommand_negates_reqs = true
 )]
