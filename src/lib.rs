@@ -12,11 +12,11 @@ mod listener;
 #[cfg(test)]
 #[path = "../benches/micro.rs"]
 mod micro;
+mod monitoring;
 mod node;
 mod open;
 mod queue;
 mod render;
-mod sessions;
 mod statements;
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     (
         "ffi",
         &[
-            "sessions",
+            "monitoring",
             "handle",
             "queue",
             "node",
@@ -39,7 +39,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     (
         "extension",
         &[
-            "sessions",
+            "monitoring",
             "node",
             "client",
             "db",
@@ -56,13 +56,23 @@ const MAY_USE: &[(&str, &[&str])] = &[
     (
         "node",
         &[
-            "sessions", "db", "client", "listener", "engine", "net", "wire", "tls", "store", "pages", "raft_log",
+            "monitoring",
+            "db",
+            "client",
+            "listener",
+            "engine",
+            "net",
+            "wire",
+            "tls",
+            "store",
+            "pages",
+            "raft_log",
         ],
     ),
     (
         "db",
         &[
-            "sessions",
+            "monitoring",
             "client",
             "render",
             "wire",
@@ -82,7 +92,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     (
         "engine",
         &[
-            "sessions",
+            "monitoring",
             "consensus",
             "tls",
             "pages",
@@ -92,7 +102,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "raft_log",
         ],
     ),
-    ("sessions", &["wire"]),
+    ("monitoring", &["wire"]),
     ("statements", &[]),
     ("raft_log", &["consensus", "store", "variation"]),
     ("store", &["pages", "frames", "variation"]),

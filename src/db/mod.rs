@@ -53,7 +53,7 @@ pub(crate) use crate::db::sql::{statements, words};
 pub(crate) use crate::db::transport::PagedSession;
 use crate::wire::Rows;
 pub(crate) use backup::{Restore, Snapshot, older_member};
-pub(crate) use dqlitepy_session::paged::Wait;
+pub(crate) use dqlitepy_session_rules::paged::Wait;
 pub(crate) use name::check_name;
 
 pub(crate) use crate::statements::restriction::Restriction;

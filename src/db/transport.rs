@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use dqlitepy_session::transport::Transport;
+use dqlitepy_session_rules::transport::Transport;
 
 use crate::client::{Broken, Conn, Connector};
 use crate::db::session::call::Call;
@@ -13,7 +13,7 @@ use crate::db::shared_state;
 use crate::db::sql::{Statement, statements};
 use crate::error::Result;
 
-pub(crate) type PagedSession = dqlitepy_session::paged::PagedSession<Session>;
+pub(crate) type PagedSession = dqlitepy_session_rules::paged::PagedSession<Session>;
 
 impl Transport for Session {
     type Conn = Conn;

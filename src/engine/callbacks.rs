@@ -14,7 +14,7 @@ use super::owner::{Owner, Piece, Progress, Reach, Stage, Start};
 use super::store::Storage;
 use super::{cipher, sys, temporary_files, write_text};
 use crate::error::{Error, Kind};
-use crate::sessions::Monitor;
+use crate::monitoring::Monitor;
 use crate::store::Store;
 
 /// The state that the C code reaches through the `data` argument of its callbacks.

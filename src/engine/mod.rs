@@ -46,7 +46,7 @@ use parking_lot::{Mutex, RwLock};
 
 pub(crate) use crate::consensus::LONGEST_DRAIN_MS;
 use crate::error::{Error, Kind, Result};
-use crate::sessions::Monitor;
+use crate::monitoring::Monitor;
 use callbacks::{Callbacks, forget_if_lost};
 use dqlitepy_bridge::boundary::{self, write_text};
 pub(crate) use dqlitepy_bridge::{lz4, store};

@@ -8,7 +8,7 @@ use super::store::StorageMode;
 use super::visit;
 use crate::error::{Error, Result};
 use crate::limits;
-use crate::sessions::Limits;
+use crate::monitoring::Limits;
 
 /// The settings for starting a node in dqlite's C code.
 pub(crate) struct Options<'a> {

@@ -14,7 +14,7 @@ use socket2::SockRef;
 use super::boundary::caught;
 use super::visit::millis;
 use super::{Callbacks, sys, write_text};
-use crate::sessions::{self, Cause, Facts, LONGEST_STATEMENT, Monitor, Texts, Times, Verdict};
+use crate::monitoring::{self, Cause, Facts, LONGEST_STATEMENT, Monitor, Texts, Times, Verdict};
 
 type Node<'a> = Option<&'a Callbacks>;
 
@@ -56,7 +56,7 @@ impl View {
         let announcement = text(self.announcement).unwrap_or_default();
         Texts {
             peer,
-            process: sessions::client_process(socket.and_then(peer_process), &announcement),
+            process: monitoring::client_process(socket.and_then(peer_process), &announcement),
             database: text(self.database),
             sql: (!self.sql.is_null()).then(|| self.statement()),
         }

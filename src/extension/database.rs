@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Instant;
 
-use dqlitepy_session::snapshot::{self, Shared};
+use dqlitepy_session_rules::snapshot::{self, Shared};
 use parking_lot::{FairMutex, Mutex};
 
 use super::access::Access;

@@ -21,7 +21,7 @@ mod settings;
 mod write_behind;
 
 use dqlitepy_common::{aliases, directory, marker};
-use dqlitepy_session::snapshot;
+use dqlitepy_session_rules::snapshot;
 pub(crate) use file::{File, Level};
 pub(crate) use host::{Host, Place, Running};
 pub(crate) use journal::Journal;

@@ -7,10 +7,10 @@ use super::marker::Content;
 use crate::db::{self, ReadMode};
 use crate::engine::store::StorageMode;
 use crate::error::{Error, Result};
+use crate::monitoring::Limits;
 use crate::net::{self, Address};
 use crate::node::Bootstrap;
 use crate::pages::Fence;
-use crate::sessions::Limits;
 use crate::tls;
 use crate::wire::LeaderPriority;
 

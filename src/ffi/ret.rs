@@ -133,7 +133,7 @@ pub const DQLITEPY_RESTRICT_READ_ONLY: c_int = 2;
 
 /// The usual limit for dqlitepy_session_set_replay: 1 MiB. Since 0.6.0.
 pub const DQLITEPY_REPLAY_LIMIT: c_int = 1_048_576;
-const _: () = assert!(DQLITEPY_REPLAY_LIMIT as u64 == dqlitepy_session::replay::DEFAULT_LIMIT);
+const _: () = assert!(DQLITEPY_REPLAY_LIMIT as u64 == dqlitepy_session_rules::replay::DEFAULT_LIMIT);
 
 /// Metrics format: JSON. Since 0.2.0.
 pub const DQLITEPY_METRICS_JSON: c_int = 0;

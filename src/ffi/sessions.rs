@@ -7,8 +7,8 @@ use crate::client::{Client, MemberSessions, SessionInfo, Stop};
 use crate::ffi::guard::{guard_on, with};
 use crate::ffi::options::configure;
 use crate::ffi::{alloc, args, dqlitepy_handle, object};
+use crate::monitoring::Limits;
 use crate::render::Tree;
-use crate::sessions::Limits;
 
 /// Lists the client sessions on all cluster members, and shows which ones hold or wait for a write lock.
 ///

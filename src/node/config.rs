@@ -13,8 +13,8 @@ use crate::engine::store::StorageMode;
 use crate::error::{Error, Result};
 use crate::limits::{self, Timeout};
 use crate::listener::Hold;
+use crate::monitoring;
 use crate::net::Address;
-use crate::sessions;
 use crate::tls::Tls;
 use crate::wire::LeaderPriority;
 
@@ -87,7 +87,7 @@ pub(crate) struct Options {
     pub(crate) block_size: Option<u32>,
     /// Whether SQL statements from this process may run on the caller's thread instead of an engine thread.
     pub(crate) caller_threads: bool,
-    pub(crate) sessions: sessions::Limits,
+    pub(crate) sessions: monitoring::Limits,
     pub(crate) extensions: Extensions,
     pub(crate) bootstrap: Bootstrap,
     /// The id of the cluster that the node must belong to. If set, the node refuses to belong to any other cluster.
@@ -117,7 +117,7 @@ impl Default for Options {
             snapshots: None,
             block_size: None,
             caller_threads: true,
-            sessions: sessions::Limits::default(),
+            sessions: monitoring::Limits::default(),
             extensions: Extensions::default(),
             bootstrap: Bootstrap::default(),
             cluster_id: None,

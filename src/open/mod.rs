@@ -6,7 +6,7 @@ mod uri;
 use std::env;
 use std::sync::Arc;
 
-use dqlitepy_session::replay::DEFAULT_LIMIT;
+use dqlitepy_session_rules::replay::DEFAULT_LIMIT;
 pub(crate) use nodes::{all_nodes, shut_down};
 use uri::Uri;
 

@@ -13,7 +13,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "bridge",
             "client",
             "os",
-            "session",
+            "session-rules",
             "core",
             "common",
             "features",
@@ -28,8 +28,8 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
         &["rust", "base", "common", "connect", "files", "folder", "rows"],
     ),
     ("crates/bridge", &["os", "core"]),
-    ("crates/session", &["os", "core"]),
-    ("crates/client", &["session", "os", "core", "common", "trust"]),
+    ("crates/session-rules", &["os", "core"]),
+    ("crates/client", &["session-rules", "os", "core", "common", "trust"]),
     ("crates/os", &["core", "common"]),
     ("crates/certificates", &[]),
     ("crates/common", &[]),
@@ -60,7 +60,15 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ),
     (
         "program/hrana",
-        &["rust", "base", "cluster", "common", "connect", "hrana-requests", "trust"],
+        &[
+            "rust",
+            "base",
+            "cluster",
+            "common",
+            "connect",
+            "hrana-requests",
+            "trust",
+        ],
     ),
     ("program/hrana-requests", &[]),
     (
@@ -94,7 +102,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "supervisor",
         ],
     ),
-    ("tests/simulation", &["bridge", "core", "instance", "session"]),
+    ("tests/simulation", &["bridge", "core", "instance", "session-rules"]),
 ];
 
 fn code_in(folder: &str) -> impl Iterator<Item = (String, String)> {
@@ -127,7 +135,7 @@ fn crates_depend_only_on_the_crates_below_them() {
 fn the_pure_crates_do_no_io() {
     for folder in [
         "crates/core/src",
-        "crates/session/src",
+        "crates/session-rules/src",
         "program/run/instance/src",
         "program/rows/src",
         "program/run/view/src",

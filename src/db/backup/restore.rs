@@ -37,7 +37,7 @@ const REQUEST: u32 = 240;
 const ATTEMPTS: u32 = 5;
 /// The amount by which each commit of a restore raises SQLite's schema version. Ordinary statements raise it by only 1. So if a
 /// commit's response is lost, the schema version shows whether that commit succeeded.
-const VERSION_STEP: u32 = dqlitepy_session::replay::RESTORE_STEP;
+const VERSION_STEP: u32 = dqlitepy_session_rules::replay::RESTORE_STEP;
 /// The timeout for freeing the pages that a failed restore has already committed.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use dqlitepy_session::policy::Tries;
+use dqlitepy_session_rules::policy::Tries;
 
 use crate::client::WakeSlot;
 use crate::db::handles::rows::{ResultRows, start};

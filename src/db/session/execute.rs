@@ -6,8 +6,8 @@
 use std::borrow::Cow;
 use std::time::Instant;
 
-use dqlitepy_session::policy::{RECONNECT_PAUSE, Scope, Situation, Step, Tries};
-use dqlitepy_session::replay::is_lost_leader;
+use dqlitepy_session_rules::policy::{RECONNECT_PAUSE, Scope, Situation, Step, Tries};
+use dqlitepy_session_rules::replay::is_lost_leader;
 
 use super::call::Call;
 use super::failure::{self, Failed};

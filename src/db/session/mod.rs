@@ -1,6 +1,6 @@
 //! Runs a caller's statements on one database, across connections and leaders.
 //!
-//! Each method here describes its work as a `Call`. `execute` has the whole way of a call, and `dqlitepy_session::policy` decides
+//! Each method here describes its work as a `Call`. `execute` has the whole way of a call, and `dqlitepy_session_rules::policy` decides
 //! what follows a failure. The state is divided by its lifetime:
 //!
 //! | lasts as long as | place |
@@ -31,7 +31,7 @@ pub(super) mod variants;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub(super) use dqlitepy_session::failure::{self, Attempt};
+pub(super) use dqlitepy_session_rules::failure::{self, Attempt};
 use parking_lot::Mutex;
 
 use crate::client::{Connector, WakeSlot};

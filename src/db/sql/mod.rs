@@ -9,7 +9,7 @@ mod pragma;
 pub(super) mod value;
 
 use dqlitepy_common::sql::{Class, Token, Tokens, content};
-use dqlitepy_session::failure::Classified;
+use dqlitepy_session_rules::failure::Classified;
 use memchr::{memchr2, memchr3};
 
 use crate::error::Result;

@@ -6,7 +6,7 @@ use crate::memory;
 use crate::render;
 use crate::wire::Value;
 
-pub(crate) use dqlitepy_session::failure::TOO_BIG;
+pub(crate) use dqlitepy_session_rules::failure::TOO_BIG;
 
 /// A parameter value that owns its bytes.
 #[derive(Debug, Default, PartialEq)]

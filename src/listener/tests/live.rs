@@ -80,7 +80,7 @@ impl Live {
             failure_domain: 0,
             weight: 0,
             memory_limit: None,
-            sessions: crate::sessions::Limits::default(),
+            sessions: crate::monitoring::Limits::default(),
             storage: None,
             fetches_pages: false,
             extensions: &engine::extensions::Extensions::default(),

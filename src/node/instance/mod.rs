@@ -28,6 +28,7 @@ use crate::limits;
 use crate::listener::{self, Listener};
 use crate::log;
 use crate::metrics::Metrics;
+use crate::monitoring::Monitor;
 use crate::net::{self, Address, ListenSocket, Stream};
 use crate::node::config::Config;
 use crate::node::directory::busy::DirectoryGuard;
@@ -36,7 +37,6 @@ use crate::node::directory::files::{self, Entry};
 use crate::node::instance::background::Background;
 use crate::node::instance::engine_callbacks::EngineCallbacks;
 use crate::node::start::Plan;
-use crate::sessions::Monitor;
 use crate::tls::Tls;
 
 /// How long dqlite may take to report its members or its raft state. It answers from memory.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dqlitepy_core::pages::PAGE_SIZE;
-use dqlitepy_session::paged::Wait;
+use dqlitepy_session_rules::paged::Wait;
 
 use super::database::{Database, Snapshot};
 use crate::client::Connector;

@@ -4,8 +4,8 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use dqlitepy_core::pages::{PAGE_SIZE, delta};
-use dqlitepy_session::broken::{Broken, Cause};
-use dqlitepy_session::transport::Connection;
+use dqlitepy_session_rules::broken::{Broken, Cause};
+use dqlitepy_session_rules::transport::Connection;
 
 use super::local_reads::ReadIndex;
 use crate::model::{stamp_of, writer_of};

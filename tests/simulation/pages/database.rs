@@ -5,8 +5,8 @@ use std::ops::DerefMut;
 use std::sync::Arc;
 use std::time::Instant;
 
-use dqlitepy_session::paged::PagedSession;
-use dqlitepy_session::snapshot::{self, Shared};
+use dqlitepy_session_rules::paged::PagedSession;
+use dqlitepy_session_rules::snapshot::{self, Shared};
 
 use super::local_reads::Reads;
 use super::session;

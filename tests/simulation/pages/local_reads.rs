@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 
 use dqlitepy_core::freshness::{BootTime, CommitIndex, LatestBootTime, OwnCopy, SharedProofs, behind};
-use dqlitepy_session::transport::{Connection, Transport};
+use dqlitepy_session_rules::transport::{Connection, Transport};
 
 use super::session::{Session, TRIES};
 use crate::client::Conn;

@@ -5,9 +5,9 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use dqlitepy_core::pages::{PAGE_SIZE, Page};
-use dqlitepy_session::paged::Wait;
-use dqlitepy_session::snapshot::{BUSY_SNAPSHOT, RUN_AGAIN, Shared as _};
-use dqlitepy_session::transport::Connection as _;
+use dqlitepy_session_rules::paged::Wait;
+use dqlitepy_session_rules::snapshot::{BUSY_SNAPSHOT, RUN_AGAIN, Shared as _};
+use dqlitepy_session_rules::transport::Connection as _;
 
 use super::database::{Database, Session, Snapshot};
 use crate::client::{Conn, Connector};

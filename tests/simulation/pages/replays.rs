@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
-use dqlitepy_session::failure::{Attempt, Classified, Failed, ended, refused};
-use dqlitepy_session::replay::{DEFAULT_LIMIT, Digest, Obstacle, Origin, Record, is_busy, is_lost_leader};
-use dqlitepy_session::transport::{Connection as _, Transport as _};
+use dqlitepy_session_rules::failure::{Attempt, Classified, Failed, ended, refused};
+use dqlitepy_session_rules::replay::{DEFAULT_LIMIT, Digest, Obstacle, Origin, Record, is_busy, is_lost_leader};
+use dqlitepy_session_rules::transport::{Connection as _, Transport as _};
 
 use super::programs::{pause, up_to};
 use super::session::{Recorded, Session, Sql};

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dqlitepy_core::freshness::{OwnCopy, Proof, prove};
-use dqlitepy_session::broken::Broken;
-use dqlitepy_session::failure::{Attempt, Classified, Failed, not_applied};
-use dqlitepy_session::policy::{Scope, Situation, Step, Tries};
-use dqlitepy_session::replay::Obstacle;
-use dqlitepy_session::transport::{Connection, Transport};
+use dqlitepy_session_rules::broken::Broken;
+use dqlitepy_session_rules::failure::{Attempt, Classified, Failed, not_applied};
+use dqlitepy_session_rules::policy::{Scope, Situation, Step, Tries};
+use dqlitepy_session_rules::replay::Obstacle;
+use dqlitepy_session_rules::transport::{Connection, Transport};
 
 use super::local_reads;
 use crate::client::{Conn, Connector};

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-pub use dqlitepy_session::broken::Cause;
+pub use dqlitepy_session_rules::broken::Cause;
 use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
 
 use crate::error::{Error, Kind, Result};

@@ -235,8 +235,8 @@ fn an_interrupted_batch_says_so_and_is_kept_nowhere() {
         insert.bind(1, Value::Integer(value)).unwrap();
         insert.add_batch().unwrap();
     }
-    // The question whether conditions are heeded, and BEGIN; what is endless comes behind them.
-    let before = 48 + 40;
+    // The endless statement comes behind the 32 bytes of BEGIN.
+    let before = 32;
     let error = interrupted(&session, before + 1, || insert.exec_batch());
     assert_eq!(error.kind(), Kind::Interrupted, "{error}");
     assert!(!session.in_transaction().unwrap());

@@ -13,7 +13,7 @@ pub(in crate::db) mod statements;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dqlitepy_session::policy::RECONNECT_PAUSE;
+use dqlitepy_session_rules::policy::RECONNECT_PAUSE;
 
 use crate::client::{Broken, Conn, Opening};
 use crate::db::session::failure::{Failed, code, failure, not_run};
@@ -21,7 +21,7 @@ use crate::db::session::transaction::{Cause, Transaction};
 use crate::db::session::{Attempt, Target};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
-use crate::sessions;
+use crate::monitoring;
 use crate::statements::restriction::Restriction;
 use crate::wire::{Request, Response, Writer, host_mark};
 
@@ -104,7 +104,7 @@ impl Connection {
             idle_lock_ms,
         } = target;
         let (mut repeats, mut pause, seeks_leader) = (0, RECONNECT_PAUSE, self.role != Role::Copy);
-        let mut process = sessions::own_process().announcement();
+        let mut process = monitoring::own_process().announcement();
         if let Some(address) = connector.own_node() {
             process.extend(host_mark(address.as_bytes()).map(char::from));
         }

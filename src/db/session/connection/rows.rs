@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use dqlitepy_session::replay::Digest;
+use dqlitepy_session_rules::replay::Digest;
 
 use super::Connection;
 use crate::client::Conn;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use dqlitepy_session::replay::{DEFAULT_LIMIT, Obstacle, Origin, Record};
+use dqlitepy_session_rules::replay::{DEFAULT_LIMIT, Obstacle, Origin, Record};
 
 use crate::db::session::Keep;
 use crate::db::session::failure::Failed;

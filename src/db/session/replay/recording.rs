@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use dqlitepy_session::replay::{Digest, Record, is_busy};
+use dqlitepy_session_rules::replay::{Digest, Record, is_busy};
 
 use super::{Method, Recorded, Recording};
 use crate::db::session::call::Call;

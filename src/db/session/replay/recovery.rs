@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 use std::{iter, mem};
 
-use dqlitepy_session::replay::{Digest, Obstacle, Origin, Step, is_repeatable};
+use dqlitepy_session_rules::replay::{Digest, Obstacle, Origin, Step, is_repeatable};
 
 use super::recording::digest;
 use super::{Method, Recorded, Recording, survey};

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use dqlitepy_session::replay::{Origin, time_to_yield};
+use dqlitepy_session_rules::replay::{Origin, time_to_yield};
 
 use crate::db::session::connection::Connection;
 use crate::db::session::failure::{Failed, not_run};

@@ -17,7 +17,7 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
-pub use dqlitepy_session::broken::Broken;
+pub use dqlitepy_session_rules::broken::Broken;
 
 use crate::limits;
 use crate::memory;

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use dqlitepy_session::transport::Connection;
+use dqlitepy_session_rules::transport::Connection;
 
 use super::{Broken, Conn};
 use crate::wire::{Request, Response};
