@@ -162,6 +162,22 @@ def test_a_takeover_does_not_convert_back(worker, place):
         worker(storage="memory")
 
 
+def test_memory_mode_is_refused_during_a_takeover_too(worker):
+    first, second = worker(storage="file"), worker()
+    second.pause()
+    first("node.close()")
+    with pytest.raises(Raised, match="file mode"):
+        worker(storage="memory")
+
+
+def test_a_plain_handle_of_the_same_process_outlives_the_shared_one(place):
+    with db.Node(*place, shared=True) as shared, db.Node(*place) as plain:
+        connection = db.connect(plain, autocommit=True)
+        shared.close()
+        connection.execute("CREATE TABLE t AS SELECT 1 AS a")
+        assert connection.execute("SELECT a FROM t").fetchall() == [(1,)]
+
+
 def test_wrong_uses_of_the_setting_are_refused(place, monkeypatch):
     with pytest.raises(db.ProgrammingError, match="True or False"):
         db.Node(*place, shared="no")

@@ -10,6 +10,7 @@ use std::ops::Range;
 use twox_hash::XxHash3_64;
 
 use crate::engine::store::StorageMode;
+use crate::engine::store::files::is_in_file_mode;
 use crate::error::{Error, Result};
 use crate::memory::Budget;
 use crate::node::config::Config;
@@ -65,7 +66,11 @@ impl Claims {
 
     /// Fails if the data that the other users may store would not fit after a takeover with `config`.
     pub(crate) fn check_room(&self, config: &Config) -> Result<()> {
-        if config.options.storage == Some(StorageMode::Memory) && self.sees_storage(StorageMode::File) {
+        // During a start or a takeover, no node announces the mode that handles without the setting use.
+        let keep_files =
+            || self.sees_handles() && !self.sees_storage(StorageMode::Memory) && is_in_file_mode(&config.dir);
+        if config.options.storage == Some(StorageMode::Memory) && (self.sees_storage(StorageMode::File) || keep_files())
+        {
             return Err(refusal(config, "file mode as their storage"));
         }
         let default = Budget::new("", None).figures().limit.unwrap_or(u64::MAX);

@@ -22,6 +22,7 @@ use crate::node::config::Goal;
 use crate::node::directory::claims::Claims;
 use crate::node::directory::{files, lock_watch};
 use crate::node::handle::{Node, Phase, destroyed};
+use crate::node::instance::end_of_drain;
 use crate::node::launch::complete;
 use crate::sys;
 
@@ -271,10 +272,12 @@ impl Keeper {
 
     fn finish(&self) {
         let deadline = self.state.lock().leaves_by;
+        let drained = deadline.map(end_of_drain);
         if let (Ok(running), Some(deadline)) = (self.node.running(), deadline) {
-            running.step_down(deadline);
+            running.give_lead_away(deadline);
         }
-        self.node.destroy();
+        // The node continues if a handle without a keeper uses it too.
+        self.node.destroy_after(drained);
         self.release();
         self.change(|state| state.has_left = true);
     }

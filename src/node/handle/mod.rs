@@ -376,7 +376,11 @@ impl Node {
             return launch.give_up(deadline);
         }
         let running = self.running()?;
-        running.step_down(deadline);
+        let drained = end_of_drain(deadline);
+        running.give_lead_away(deadline);
+        if let Some(instance) = running.backend.own() {
+            instance.resign(drained);
+        }
         *self.phase.lock() = Phase::Stopped;
         let stopped = Error::new(
             Kind::Shutdown,
@@ -395,6 +399,11 @@ impl Node {
 
     /// Destroys this handle and cancels its calls. Also stops the node if this was its last handle.
     pub(crate) fn destroy(&self) {
+        self.destroy_after(None);
+    }
+
+    /// Like `destroy`. `drained` replaces the end of the wait for open transactions.
+    fn destroy_after(&self, drained: Option<Instant>) {
         let deadline = Instant::now() + self.stop_timeout.get();
         // Who is stopping it still has said so to its caller; there is nobody else left to tell.
         let _changing = self.change(deadline);
@@ -406,7 +415,7 @@ impl Node {
         if let Phase::Running(running) = phase {
             let end_calls = || running.end_calls(destroyed(), deadline);
             if let Some(instance) = running.backend.own() {
-                return instance.leave_after(end_calls, deadline);
+                return instance.leave_after(drained.unwrap_or_else(|| end_of_drain(deadline)), end_calls, deadline);
             }
             end_calls();
             running.backend.leave(deadline);
@@ -508,8 +517,8 @@ impl Running {
             .call(|call| client::while_led(&self.connector, address, call, body))
     }
 
-    /// Lets open transactions end before the node stops. Transfers the leadership if it can, to avoid an election.
-    fn step_down(&self, deadline: Instant) {
+    /// Tries to transfer the leadership before the node stops, to avoid an election. A failure is only logged.
+    fn give_lead_away(&self, deadline: Instant) {
         // The keeper does it for a shared node.
         let Some(instance) = self.backend.own() else { return };
         let (me, began) = (instance.me(), Instant::now());
@@ -536,7 +545,6 @@ impl Running {
                 me.address
             ));
         }
-        instance.resign(drained);
     }
 
     /// Cancels the calls in flight with the error `why`, and waits until they have returned or the deadline has passed.

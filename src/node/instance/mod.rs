@@ -295,11 +295,11 @@ impl Instance {
 
     /// Unregisters a handle, and stops the node if that was the last one.
     pub(crate) fn leave(&self, deadline: Instant) {
-        self.leave_after(|| (), deadline);
+        self.leave_after(end_of_drain(deadline), || (), deadline);
     }
 
     /// Like `leave`, and calls `end_calls` between the wait for open transactions, which may be the handle's own, and the stop.
-    pub(crate) fn leave_after(&self, end_calls: impl FnOnce(), deadline: Instant) {
+    pub(crate) fn leave_after(&self, drained: Instant, end_calls: impl FnOnce(), deadline: Instant) {
         let mut users = self.users.lock();
         *users = users.saturating_sub(1);
         let is_last = *users == 0;
@@ -309,7 +309,7 @@ impl Instance {
         }
         // A start on the same directory waits for this guard.
         let _busy = DirectoryGuard::take(&self.dir);
-        self.resign(end_of_drain(deadline));
+        self.resign(drained);
         end_calls();
         // There is nobody left to tell.
         let _ = self.stop(deadline);
