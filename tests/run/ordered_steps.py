@@ -1,11 +1,13 @@
 """File operations for the model of ordered files. As a program, it makes those of each line of its input in a folder."""
 
 import ctypes
+import errno
 import json
 import mmap
 import os
 import random
 import sqlite3
+import subprocess
 import sys
 
 PUNCH_HOLE = 3
@@ -40,6 +42,12 @@ class Steps:
 
     def write(self, slot, at, length, seed):
         os.pwrite(self.file(slot), random.Random(seed).randbytes(length) if seed else bytes(length), at)
+
+    def write_in_child(self, slot, at, length, seed):
+        """The child exits without a `close`."""
+        code = f"import os, random; os.pwrite(1, random.Random({seed}).randbytes({length}), {at}); os._exit(0)"
+        if subprocess.call([sys.executable, "-SEc", code], stdout=self.file(slot), stderr=subprocess.DEVNULL):
+            raise OSError(errno.EIO, "the child has failed")
 
     def store(self, slot, at, seed):
         if size := os.fstat(self.file(slot)).st_size:

@@ -20,6 +20,9 @@ import threading
 file = open('upload', 'wb'); commit(); file.write(b'content')
 thread = threading.Thread(target=file.close); thread.start(); thread.join()""",
     "stored in part, without a commit": f"file = open('upload', 'wb', 0); {IN_TWO_PARTS}",
+    "written by a child that exits without a close": """
+import subprocess
+with open('upload', 'wb') as file: subprocess.run('printf con; sync .; printf tent', shell=True, stdout=file, check=True)""",
     "continued after a close that has waited": """
 file = open('upload', 'wb'); commit(); file.write(b'con'); file.close()
 file = open('upload', 'ab'); file.write(b'tent'); file.close()""",

@@ -59,7 +59,7 @@ def upload(chance, name):
         ("open", slot, name, CREATE | os.O_TRUNC),
         ("write", slot, 0, half, seed),
         *chance.choice([[], [("sync", slot)], [("sync", chance.choice(SLOTS))], [("commit", seed)]]),
-        ("write", slot, half, half, seed + 1),
+        ("write" if seed % 3 else "write_in_child", slot, half, half, seed + 1),
         ("close", slot),
     ]
 
@@ -137,7 +137,7 @@ class Model:
                 self.partial[len(planned)] = range(opened[step[1]], len(self.moments))
             result, version = (0, step[1]) if step[0] == "commit" else (plain.perform(*step), self.moments[-1][1])
             before, files = files, read_folder(self.plain)
-            self.moments += [(summarize(it), version) for it in [*(torn(before, files) if step[0] == "write" else ()), files]]
+            self.moments += [(summarize(it), version) for it in [*(torn(before, files) if "write" in step[0] else ()), files]]
             # The sync of an excluded file is local.
             local = [file[1] for path, file in files.items() if is_local(path)]
             is_sync = step[0] == "sync" and not result and os.fstat(plain.file(step[1])).st_ino not in local

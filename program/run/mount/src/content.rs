@@ -227,10 +227,11 @@ impl Tree {
                     let _ = replacement.spoil();
                 }
                 let finished = if is_writer {
-                    self.finish(open, &mut writing, caller.thread)
+                    self.finish(open, &mut writing)
                 } else {
                     self.finish_unwritten(open, &writing, caller.thread)
                 };
+                let finished = finished.and_then(|()| self.finish_upload(open, &mut writing, caller.thread));
                 let _ = self.nodes.lock().get(open.node).map(|node| node.note_close(handle));
                 self.locks
                     .close(handle, caller.owner, &|other| self.is_same_file(open.node, other));
@@ -242,7 +243,7 @@ impl Tree {
     }
 
     /// Has the folder import what was written.
-    fn finish(&self, open: &OpenFile, writing: &mut Writing, thread: u32) -> io::Result<()> {
+    fn finish(&self, open: &OpenFile, writing: &mut Writing) -> io::Result<()> {
         writing.writer = None;
         open.set_busy(false);
         if writing.is_lost {
@@ -282,9 +283,7 @@ impl Tree {
         {
             self.context.folder.written(&path, found.ino())?;
         }
-        if writing.is_new {
-            self.finish_upload(open.node, &path, &found, thread)?;
-        }
+        writing.awaits_close = writing.is_new;
         Ok(())
     }
 

@@ -41,6 +41,8 @@ pub(crate) struct Writing {
     pub(crate) is_changed: bool,
     /// The file was created or emptied through this handle, or created shortly before its open.
     pub(crate) is_new: bool,
+    /// The writer of a new file is done. If it has merely exited, the `close` of its parent ends the upload.
+    pub(crate) awaits_close: bool,
     pub(crate) is_lost: bool,
     pub(crate) replacement: Option<Arc<Replacement>>,
 }

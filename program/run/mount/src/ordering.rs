@@ -11,6 +11,7 @@ use dqlitepy_files::{Edit, Recorder, Turn};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::beneath::{announced_size, fail};
+use crate::handle::{OpenFile, Writing};
 use crate::processes::is_exiting;
 use crate::tree::Tree;
 
@@ -86,15 +87,20 @@ impl Tree {
 
     /// Holds the `close` of a new file until a majority has it, if a successor could get a part of it or a row that refers to it.
     /// Servers acknowledge an upload without a sync. Waiting for every new file would cost each small one a commit.
-    pub(crate) fn finish_upload(&self, id: u64, path: &Path, found: &Metadata, thread: u32) -> io::Result<()> {
+    pub(crate) fn finish_upload(&self, open: &OpenFile, writing: &mut Writing, thread: u32) -> io::Result<()> {
         let host = &self.context.cluster.host;
-        let recorder = (self.recorder()).filter(|it| found.nlink() > u64::from(it.excludes(path)));
+        let recorder = (self.recorder()).filter(|_| writing.awaits_close && writing.writer.is_none());
         // A killed program has finished nothing, and must not wait for a leader.
         let Some(recorder) = recorder.filter(|_| !host.is_waiting() && (thread == 0 || !is_exiting(thread))) else {
             return Ok(());
         };
-        recorder.keep(found)?;
-        if self.node(id)?.moments != self.moments() {
+        writing.awaits_close = false;
+        let (path, found) = (self.path(open.node).unwrap_or_default(), open.file.metadata()?);
+        if found.nlink() <= u64::from(recorder.excludes(&path)) {
+            return Ok(());
+        }
+        recorder.keep(&found)?;
+        if self.node(open.node)?.moments != self.moments() {
             host.before_commit().or_else(|_| fail(libc::EIO))?;
         }
         Ok(())
