@@ -27,8 +27,7 @@ pub struct Activate {
 pub fn activate(Activate { cluster, member }: &Activate) -> Result<i32> {
     let now = Now::new(cluster)?;
     let address = &now.find(member)?.address;
-    let all: Vec<&str> = now.members.iter().map(|it| it.address.as_str()).collect();
-    let leases = Leases::connect(&all.join(","), cluster.connect.timeout_ms(10))?;
+    let leases = Leases::connect(&now.addresses, cluster.connect.timeout_ms(10))?;
     if !leases.is_one_instance()? {
         return Err(Failure::new(
             "this cluster has no active host. What to do: start `dqlitepy run` with --one-instance",
@@ -37,7 +36,7 @@ pub fn activate(Activate { cluster, member }: &Activate) -> Result<i32> {
     let [to_accept, to_start] = [10, 60].map(|seconds| connect::milliseconds(cluster.connect.timeout_ms(seconds)));
     // The last report of a holder that has died says that its program runs.
     if leases.read(Right::Run)?.is_some_and(|lease| lease.holder == *address)
-        && let Err(error) = connect::client(address, PATIENCE_MS)?.status(address)
+        && let Err(error) = connect::client(&now.addresses, PATIENCE_MS)?.status(address)
     {
         return Err(Failure {
             cause: Cause::Timeout,

@@ -10,6 +10,8 @@ use serde_json::json;
 /// The present state of the cluster, which every change needs.
 pub(super) struct Now {
     client: Client,
+    /// The user's list, which may have forwarded ports. The library remembers the other members for it.
+    pub(super) addresses: String,
     pub(super) members: Vec<Member>,
     leader: String,
     /// The timeout of the change, which for a new voter includes catching up.
@@ -18,14 +20,13 @@ pub(super) struct Now {
 
 impl Now {
     pub(super) fn new(cluster: &Cluster) -> Result<Self> {
-        let client = connect::client(
-            &connect::prepare(&cluster.addresses, &cluster.connect)?,
-            cluster.connect.timeout_ms(10),
-        )?;
+        let addresses = connect::prepare(&cluster.addresses, &cluster.connect)?;
+        let client = connect::client(&addresses, cluster.connect.timeout_ms(10))?;
         let members = client.members()?;
         let leader = client.leader()?;
         Ok(Self {
             client,
+            addresses,
             members,
             leader,
             timeout_ms: cluster.connect.timeout_ms(60),
