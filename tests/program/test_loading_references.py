@@ -1,6 +1,8 @@
 """`.read` and `.import` load the exports of databases with foreign keys, and keep those keys for everything else."""
 
+import csv
 import random
+import select
 import sqlite3
 import subprocess
 import uuid
@@ -53,7 +55,7 @@ def random_database(path, pick, for_csv=False):
     types = {name: pick.choice(["INTEGER", "TEXT"]) for name in names}
     keys = {name: pick.sample(range(1, 99), pick.randint(1, 12)) for name in names}
     for name in names:
-        keys[name] += [""] * (types[name] == "TEXT" and pick.random() < 0.5 and not for_csv)
+        keys[name] += [""] * (types[name] == "TEXT" and pick.random() < 0.5)
     with closing(sqlite3.connect(path)) as file, file:
         file.execute("PRAGMA synchronous = OFF")
         for name in pick.sample(names, len(names)):
@@ -69,8 +71,9 @@ def random_database(path, pick, for_csv=False):
                 own, other = pick.choice([("", ""), ("", "(ID)"), (", part", "(id, part)")])
                 action = pick.choice(["", "ON DELETE CASCADE", "ON UPDATE SET NULL", "DEFERRABLE INITIALLY DEFERRED"])
                 constraints.append(f'FOREIGN KEY(R{n}{own}) REFERENCES "{parent}"{other} {action}')
+                is_ambiguous = for_csv and "" in keys[parent]  # an empty field then means that key
                 for row in rows:
-                    row.append(pick.choice(keys[parent]) if is_required or pick.random() < 0.6 else None)
+                    row.append(pick.choice(keys[parent]) if is_required or is_ambiguous or pick.random() < 0.6 else None)
             if not for_csv:
                 pick.choice(rows)[2:4] = pick.randbytes(3), None
             ending = "" if key else pick.choice(["", " WITHOUT ROWID"])
@@ -111,12 +114,23 @@ def test_random_databases_load_equal_from_dumps(alone, writer):
         assert content("copy.db") == content(path), f"seed {seed}"
 
 
-def test_random_databases_load_equal_from_csv(alone):
-    for seed in range(chosen_seed(0), chosen_seed(4)):
+def export_csv(cluster, path, names, writer):
+    """Unlike the shell, Python writes an empty text without quotes."""
+    if writer == "shell":
+        exports = [it for n, name in enumerate(names) for it in (f".once {n}.csv", f'SELECT * FROM "{name}"')]
+        quiet(*new(cluster), f".restore {path}", ".mode csv", *exports)
+        return
+    for n, name in enumerate(names):
+        with closing(sqlite3.connect(path)) as file, open(f"{n}.csv", "w", newline="") as output:
+            csv.writer(output).writerows(file.execute(f'SELECT * FROM "{name}"'))
+
+
+@pytest.mark.parametrize("writer", ["shell", "python"])
+def test_random_databases_load_equal_from_csv(alone, writer):
+    for seed in range(chosen_seed(0), chosen_seed(6)):
         path = f"{seed}.db"
         names = random_database(path, random.Random(seed), for_csv=True)
-        exports = [it for n, name in enumerate(names) for it in (f".once {n}.csv", f'SELECT * FROM "{name}"')]
-        quiet(*new(alone), f".restore {path}", ".mode csv", *exports)
+        export_csv(alone, path, names, writer)
         with closing(sqlite3.connect(path)) as file:
             script = [sql for (sql,) in file.execute("SELECT sql FROM sqlite_master WHERE name NOT LIKE 'sqlite%'")]
         script += [f'.import --csv {n}.csv "{name}"' for n, name in enumerate(names)]
@@ -161,6 +175,29 @@ def test_other_scripts_keep_the_actions(db, script, children):
     assert (done.stdout, done.stderr) == (children, "")
 
 
+def test_a_dump_keeps_the_checks_that_the_session_has_asked_for(db):
+    assert "FOREIGN KEY constraint failed" in read((*db, "pragma foreign_keys=on"), PARENT + CHILD + ORPHAN).stderr
+    assert quiet(*db, "SELECT * FROM c") == "1\n"
+
+
+def test_a_migration_that_copies_rows_is_no_dump(db):
+    done = read((*db, PARENT), f"BEGIN; {CHILD} INSERT INTO c SELECT id + 1 FROM p; COMMIT;")
+    assert "FOREIGN KEY constraint failed" in done.stderr
+    assert quiet(*db, ".tables").split() == ["p"]
+
+
+def test_a_script_that_continues_after_errors_keeps_its_other_rows(db):
+    done = read((*db, PARENT + CHILD, ".bail off"), D1 + "INSERT INTO p VALUES(8);\n" + ORPHAN, "SELECT * FROM p")
+    assert (done.returncode, done.stdout) == (1, "1\n8\n")
+
+
+def test_a_pipe_gets_the_rows_of_returning(db):
+    with subprocess.Popen([PROGRAM, *db], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+        print(f"BEGIN TRANSACTION; {PARENT} INSERT INTO p VALUES(NULL) RETURNING id;", file=process.stdin, flush=True)
+        assert select.select([process.stdout], [], [], 10 * BUSY)[0]
+        assert process.communicate("COMMIT;", timeout=30 * BUSY)[0] == "2\n"
+
+
 def test_other_scripts_keep_the_checks(db):
     for before in (
         "PRAGMA foreign_keys = ON;" + PARENT + CHILD,
@@ -197,6 +234,11 @@ def test_an_empty_field_is_null_only_if_its_row_would_be_refused(db, column, bef
     done = run(*db, schema, ".import --csv --columns ,p,n c.csv c")
     assert quiet(*db, ".mode quote", "SELECT * FROM c") == stored
     assert done.stderr.count("INSERT failed") == 2 - stored.count("\n")
+
+
+def test_the_empty_lines_of_a_single_column_are_reported(db):
+    Path("c.csv").write_text("1\n\n1\n\n")
+    assert "empty lines were left out: 2." in run(*db, PARENT + CHILD, ".import --csv c.csv c").stderr
 
 
 def test_a_large_tree_is_imported(db):

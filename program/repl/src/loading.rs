@@ -5,7 +5,7 @@ use dqlitepy_base::failure::Result;
 use dqlitepy_base::terminal::{Running, warn};
 
 use crate::shell::Shell;
-use crate::sql::Dump;
+use crate::sql::{Dump, words};
 
 #[derive(Default)]
 pub(crate) struct Loading {
@@ -20,8 +20,12 @@ impl Loading {
     pub(crate) fn begin(&mut self, shell: &mut Shell, name: &str, dump: Dump) -> Result<()> {
         let _running = Running::session(&shell.session);
         self.remaining = dump.statements;
-        let needs_transaction = dump.needs_transaction() && !shell.session.in_transaction();
-        if !dump.children.is_empty() && !dump.fills_other_tables {
+        let state = shell.session.state()?;
+        // After `.bail off`, one refused row must not take the others with it at the commit.
+        let needs_transaction = dump.needs_transaction() && shell.bail && !state.in_transaction;
+        // The saved state lists the PRAGMAs that the user has set.
+        let has_chosen_keys = words(&state.saved).any(|word| word == "FOREIGN_KEYS");
+        if !dump.children.is_empty() && !dump.fills_other_tables && !has_chosen_keys {
             // CREATE TABLE IF NOT EXISTS may name a table that has rows and triggers.
             let existing =
                 shell.texts("SELECT name FROM sqlite_master UNION ALL SELECT name FROM sqlite_temp_master")?;

@@ -83,7 +83,9 @@ impl Dump {
             ["insert", "into", table, ..] => {
                 self.fills_other_tables |= !self.tables.contains(table);
                 let fills_old_table = self.fills_other_tables && !self.defers_keys;
-                return !(fills_old_table || self.may_delete || has_keyword(sql, "update"));
+                // An upsert can start an action, a migration copies rows, and the writer of a pipe waits for returned ones.
+                let is_plain = !Tokens::new(sql).any(|it| it.is("update") || it.is("select") || it.is("returning"));
+                return is_plain && !fills_old_table && !self.may_delete;
             }
             ["create", "table", "if", "not", "exists", table, next]
             | ["create", "table", table, next, ..]

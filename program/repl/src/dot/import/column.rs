@@ -23,7 +23,8 @@ pub(super) enum Empty {
 pub(super) struct Column {
     pub(super) name: String,
     pub(super) empty: Empty,
-    pub(super) refers_to_own_table: bool,
+    /// The columns of its own table to which it refers.
+    pub(super) own_keys: Vec<String>,
     holds_numbers: bool,
     /// The stored values that are no numbers. Empty ones are counted apart, so that they hide no others.
     texts: [Option<Texts>; 2],
@@ -59,7 +60,9 @@ pub(super) fn describe(session: &Session, table: &str, names: &[Option<String>])
             continue;
         };
         column.holds_numbers = is_numeric(declared);
-        column.refers_to_own_table |= is_enforced == "1" && parent.eq_ignore_ascii_case(table);
+        if is_enforced == "1" && parent.eq_ignore_ascii_case(table) {
+            column.own_keys.push(key.clone());
+        }
         if is_optional == "1" {
             let is_refused = is_enforced == "1" && !key.is_empty() && !has_empty_key(session, parent, key)?;
             column.empty = column

@@ -66,13 +66,19 @@ impl<'a> Inserter<'a> {
             bytes += record.fields.iter().map(String::len).sum::<usize>() + self.targets.len() + 16;
             batch.push(self.row(record));
             if bytes >= BATCH {
-                self.write(&std::mem::take(&mut batch), records.lines.number)?;
+                self.write(&mut std::mem::take(&mut batch), records.lines.number)?;
                 bytes = 0;
                 // The size changes with the encoding.
                 bar.update(records.lines.bytes.min(size), size);
             }
         }
-        self.write(&batch, records.lines.number)
+        if self.columns.len() == 1 && records.empty_lines > 0 {
+            warn(&format!(
+                "{}: empty lines were left out: {}. If they stand for NULL, export the rows with a second column",
+                self.path, records.empty_lines
+            ));
+        }
+        self.write(&mut batch, records.lines.number)
     }
 
     /// The record's values for the columns.
@@ -92,12 +98,9 @@ impl<'a> Inserter<'a> {
         let mut fields = record.fields.into_iter();
         let fields = self.columns.iter().map(|column| (column, fields.next())).enumerate();
         let (mut values, mut optional) = (Vec::with_capacity(self.targets.len()), Vec::new());
-        for ((at, (_, mut value)), target) in fields.filter(|(_, (column, _))| column.is_some()).zip(&self.targets) {
-            match target.empty {
-                Empty::Text => {}
-                _ if value.as_deref() != Some("") || record.quoted_empty.contains(&at) => {}
-                Empty::NullIfRefused => optional.push(values.len()),
-                Empty::Null => value = None,
+        for ((at, (_, value)), target) in fields.filter(|(_, (column, _))| column.is_some()).zip(&self.targets) {
+            if target.empty != Empty::Text && value.as_deref() == Some("") && !record.quoted_empty.contains(&at) {
+                optional.push(values.len());
             }
             values.push(value);
         }
@@ -108,10 +111,28 @@ impl<'a> Inserter<'a> {
         }
     }
 
+    /// Replaces the empty references that no parent matches. In a tree, one of the rows may be that parent.
+    fn set_nulls(&mut self, rows: &mut [Row]) {
+        let has_empty = |at: usize| rows.iter().any(|row| row.values[at].as_deref() == Some(""));
+        let with_empty = self.targets.iter().enumerate().filter(|(at, _)| has_empty(*at));
+        let with_empty: Vec<String> = with_empty.map(|(_, it)| it.name.clone()).collect();
+        for target in &mut self.targets {
+            if target.own_keys.iter().any(|key| with_empty.contains(key)) {
+                target.empty = target.empty.min(Empty::NullIfRefused);
+            }
+        }
+        for row in rows {
+            for at in row.optional.extract_if(.., |at| self.targets[*at].empty == Empty::Null) {
+                row.values[at] = None;
+            }
+        }
+    }
+
     /// Inserts the rows of one batch, which end in line `end`.
-    fn write(&mut self, rows: &[Row], end: u64) -> Result<()> {
+    fn write(&mut self, rows: &mut [Row], end: u64) -> Result<()> {
+        self.set_nulls(rows);
         // SQLite checks references at the end of a statement, so a row may precede a parent of the same statement.
-        let is_tree = self.targets.iter().any(|it| it.refers_to_own_table);
+        let is_tree = self.targets.iter().any(|it| !it.own_keys.is_empty());
         let parameters = if is_tree { MOST_PARAMETERS } else { PARAMETERS };
         let several = (parameters / self.targets.len()).max(1);
         let (most, rest) = rows.split_at(rows.len() - rows.len() % several);

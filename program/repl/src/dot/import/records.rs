@@ -71,6 +71,8 @@ pub(super) struct Records<'a> {
     dialect: Dialect,
     /// Set when `next` has failed for this reason.
     pub(super) bad_quote: Option<BadQuote>,
+    /// The number of empty lines that `next` has left out.
+    pub(super) empty_lines: u64,
 }
 
 impl<'a> Records<'a> {
@@ -81,6 +83,7 @@ impl<'a> Records<'a> {
                 lines,
                 dialect,
                 bad_quote: None,
+                empty_lines: 0,
             })
         };
         let mut records = from_start()?;
@@ -98,8 +101,10 @@ impl<'a> Records<'a> {
     /// The next record. Empty lines are left out, and so is the end-of-file character of DOS.
     pub(super) fn next(&mut self) -> Result<Option<Record>> {
         while let Some(line) = self.lines.next()? {
-            if !matches!(without_end(&line), "" | "\x1a") {
-                return self.parse(line).map(Some);
+            match without_end(&line) {
+                "" => self.empty_lines += 1,
+                "\x1a" => {}
+                _ => return self.parse(line).map(Some),
             }
         }
         Ok(None)
