@@ -215,6 +215,7 @@ LOADS = {
 
 
 @pytest.mark.long
+@pytest.mark.alone  # the readers take turns, and all must have had theirs within 30 s
 @pytest.mark.parametrize("load", LOADS)
 def test_memory_under_many_large_requests(own_member, load):
     """Together the requests need several times the member's limit. No client reads before all have sent."""
@@ -279,3 +280,14 @@ def test_slow_readers_time_out_and_delay_no_writer(own_member):
         holder.sql(sql)
     assert not any(is_readable(it.http.sock) for it in readers)
     assert [codes(it.finish()) for it in readers] == [["DQLITEPY_TIMEOUT"]] * 4
+
+
+@pytest.mark.long
+def test_open_read_transactions_stay_within_the_memory_limit(own_member):
+    member = own_member.start("--memory-limit-mb=256")
+    member.client().ok(execute(f"CREATE TABLE t AS SELECT randomblob(1000) FROM {numbers(3000)}"), CLOSE)
+    for client in [member.client(read_only=True) for _ in range(SESSIONS)]:
+        client.ok(execute("BEGIN READ ONLY"), execute(COUNT))
+    peak = memory_bytes("VmHWM", pid=member.worker.process.pid) // MIB
+    print(f"at most {peak} MiB, with {member.metric('http_sql_sessions')} sessions")
+    assert peak < 256
