@@ -170,7 +170,7 @@ bench-extension: setup shell ## the SQLite extension and the mount against a pla
 bench-python: setup lib python-module ## the Python driver against sqlite3, aiosqlite and psycopg, with targets
 	[ -e build/bench/python ] || build/venv/bin/python -m pip install --quiet --no-deps --target build/bench/python \
 	  aiosqlite==0.22.1 psycopg==3.3.11 psycopg-binary==3.3.11
-	build/venv/bin/python benches/python_driver.py
+	build/venv/bin/python benches/python_driver.py $(BENCH)
 
 bench-http: setup shell ## SQL over HTTP against native sessions and etcd's gateway, with targets; HTTP="--etcd PATH"
 	build/venv/bin/python benches/http_sql.py $(HTTP)

@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """Measures backups against their targets, with one node and a folder as the store:  benches/backup.py --megabytes 1000
 
 Times are compared with `sqlite3 .backup` of the same file, and write rates with those without a backup, in alternating rounds.

@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """Measures `diff` and `changes` against their targets, with one node:  benches/changed_rows.py --megabytes 1000
 
 It needs SQLite's sqldiff (Debian: sqlite3-tools), and disk space for ten times the size. Rounds alternate.

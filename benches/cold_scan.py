@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """Measures a cold scan of a database in file mode that random updates have scattered, against plain SQLite."""
 
 import argparse

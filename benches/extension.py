@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """What `run` and the SQLite extension cost through Python's sqlite3, against a plain file in WAL mode with synchronous=FULL.
 
 The parts `sessions` and `leases` compare sessions with each other instead. Both sides of a row take turns, and the ratios are

@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """Counts what changes of ordinary files cost on three hosts, with and without the mount.
 
 It exits with 1 if a count misses its target. It needs `ss`, and the right to mount a FUSE file system.

@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """Measures file mode against its targets, with each node in a cgroup of 256 MiB of its own.
 
 The script needs the right to create cgroups, and disk space for the largest of --alone, three times --three,

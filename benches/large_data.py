@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """Measures memory, disk writes and pauses with a large database and with many databases, against their targets.
 
 Each node has a process of its own, which is this file with the argument "node". Only functions that the first releases have are

@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """Measures `run --files` against its targets: the cost of a commit, and a takeover with many files.
 
 Each `run` of the takeover is in a cgroup of 256 MiB, so the script needs the right to create cgroups. It needs disk space for

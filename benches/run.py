@@ -13,6 +13,7 @@ import sys
 import time
 from pathlib import Path
 
+import page
 import report
 
 TOP = Path(__file__).resolve().parent.parent
@@ -263,6 +264,7 @@ def main():
     parser.add_argument("--sqlite", choices=("system", "own"), default="system",
                         help="plain SQLite: the package of this system, or the one within the library, called directly")
     parser.add_argument("--out", default=TOP / "build/bench", type=Path)
+    parser.add_argument("--write", action="store_true", help="put the times into docs/reference/performance.md")
     given = parser.parse_args()
     cache = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache"))
     root = Path(os.environ.get("ROOT", cache / "dqlitepy-peer")) if given.peer else None
@@ -291,6 +293,8 @@ def main():
                 print(f"round {number + 1} of {given.rounds}, load {os.getloadavg()[0]:.2f}", file=sys.stderr)
         about["load"] += " to %.2f" % os.getloadavg()[0]
         print(report.write(run.records, about, given.out))
+        if given.write:
+            page.write_statements(report.collect(run.records))
     except (Failed, subprocess.SubprocessError) as error:
         sys.exit(f"bench: {error}")
     finally:

@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """CPU time of a SQL script in the command-line program plus its node, against sqlite3 on a file, in alternating rounds.
 
 The script has one INSERT for each row, as .dump writes it: once in lines, and once with all statements in one line.

@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """What TLS costs against plain TCP, in alternating rounds: SELECT 1 from another process, INSERT on three nodes, and the time
 from a kill -9 of the leader to the next acknowledged write (--failovers).
 

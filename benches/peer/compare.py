@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """Compares the library with hiqlite and etcd: three nodes of each on loopback, each node in a process, measured in turns."""
 
 import argparse
