@@ -143,7 +143,7 @@ class Balancer:
     def __init__(self, cluster):
         need(PROGRAMS / "haproxy/complete")
         self.cluster, usr = cluster, PROGRAMS / "haproxy/usr"
-        command = Recipe("HAProxy").install(cluster.work, cluster.work)
+        command = Recipe("HAProxy", "../operating/balancers.md").install(cluster.work, cluster.work)
         variables = {"PATH": f"{usr}/sbin:{os.environ['PATH']}", "LD_LIBRARY_PATH": ":".join(map(str, usr.glob("lib/*-gnu*")))}
         words = [*cluster.net.enter(cluster.observer_host), "sh", "-c", f"exec {command}"]
         self.process = Process(words, cluster.work / "haproxy.log", env=variables)

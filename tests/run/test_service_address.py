@@ -102,7 +102,7 @@ def test_the_balancer_follows_the_names_of_pods(machines):
     machines.workers.append(
         Process([*machines.net.enter(observer), sys.executable, "-c", NAME_SERVER, str(zone)], work / "dns.log")
     )
-    command = Recipe("HAProxy on Kubernetes", "containers.md").install(work, work)
+    command = Recipe("HAProxy on Kubernetes", "../operating/balancers.md").install(work, work)
     spawn(machines, observer, "haproxy", f"mount --bind {work}/resolv.conf /etc/resolv.conf; exec {command}")
     start(machines)
     # Each name resolves only after the balancer's start. The last one then changes its address.
