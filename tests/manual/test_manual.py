@@ -8,10 +8,22 @@ README = (ROOT / "README.md").read_text()
 DOCS = ROOT / "docs"
 # Of SQLite, the kernel, and the parser of the command line.
 MESSAGES_OF_OTHERS = {"disk I/O error", "file is not a database", "invalid value", "Transport endpoint is not connected"}
+BUDGETS = {
+    "Start": 3000,
+    "Concepts": 1800,
+    "Library": 7900,
+    "Unchanged programs": 6800,
+    "Tools": 3100,
+    "Running a cluster": 4200,
+    "Protecting the data": 3500,
+    "Monitoring": 2000,
+    "Reference": 7800,
+    "Contributors": 30500,
+}
 
 
 def test_the_readme_is_short():
-    assert len([word for word in README.split() if re.search(r"\w", word)]) <= 900
+    assert words_in(ROOT / "README.md") <= 900
 
 
 def test_the_readme_reads_as_plain_text():
@@ -26,10 +38,30 @@ def test_the_figures_of_the_readme_are_those_of_the_performance_page():
     assert [figure for figure in figures if not re.search(rf" {re.escape(figure)}[ ,;]", page)] == []
 
 
-def test_the_index_lists_every_page():
-    index = "".join(re.findall(r"^\|.*", (DOCS / "README.md").read_text(), re.MULTILINE))  # the site's navigation
-    pages = [str(page.relative_to(DOCS)) for page in DOCS.glob("*/*.md")]
-    assert [page for page in pages if f"]({page})" not in index] == []
+def parts_of(index):
+    """Returns the pages of each row of an index, from which the site takes its navigation."""
+    rows = re.findall(r"^\| (.*?) \| (\[.*) \|$", index.read_text(), re.MULTILINE)
+    return {part: [(index.parent / link).resolve() for link in re.findall(r"\]\((.*?)\)", cell)] for part, cell in rows}
+
+
+def words_in(page):
+    """Counts text and samples, but not the borders of tables."""
+    return sum(1 for word in page.read_text().split() if re.search(r"\w", word))
+
+
+def test_every_page_is_in_one_index():
+    indexes = (DOCS / "README.md", DOCS / "internals/README.md")
+    listed = [page for index in indexes for pages in parts_of(index).values() for page in pages]
+    assert [page for page in DOCS.glob("*/*.md") if listed.count(page) != 1] == []
+
+
+def test_each_part_keeps_its_budget():
+    """CONTRIBUTING.md says where a fact belongs if its guide has no room."""
+    parts = parts_of(DOCS / "README.md")
+    del parts["Project"]
+    parts["Contributors"] = [*DOCS.glob("internals/**/*.md"), *parts_of(DOCS / "internals/README.md")["Formats"]]
+    words = {part: sum(map(words_in, pages)) for part, pages in parts.items()}
+    assert {part: count for part, count in words.items() if count > BUDGETS[part]} == {}
 
 
 def test_the_messages_of_the_troubleshooting_page_exist():
@@ -44,7 +76,7 @@ def test_the_messages_of_the_troubleshooting_page_exist():
 
 
 def test_only_the_page_on_upgrades_tells_users_of_older_versions():
-    pages = [*DOCS.glob("using/*.md"), *DOCS.glob("operating/*.md")]
+    pages = [*DOCS.glob("concepts/*.md"), *DOCS.glob("using/*.md"), *DOCS.glob("operating/*.md")]
     pages += [DOCS / f"reference/{name}.md" for name in ("environment", "errors", "glossary", "limits", "performance")]
     code_or_figure = re.compile(r"^```(?s:.*?)^```|^    .*|\| [\d.]+ (?=\|)", re.MULTILINE)
     version = re.compile(r".{0,30}(?<![\d.])0\.[2-9](?:\.\d)?(?!\.?\d|\s*%|\s+(?:[mu]?s|[kKMG]i?B|million|times|of|to \d)\b)")

@@ -1,6 +1,7 @@
 """Writes the pages that Sphinx reads:  sources.py PROGRAM FOLDER
 
-They are the README, all that its links lead to, and the generated references. The tables of docs/README.md become the navigation.
+They are the README, all that its links lead to, and the generated references. The tables of docs/README.md become the navigation,
+and those of docs/internals/README.md the chapters of the contributors' book.
 """
 
 import html
@@ -16,6 +17,7 @@ from markup import directive, with_c_links
 
 ROOT = Path(__file__).resolve().parents[2]
 README, INDEX = ROOT / "README.md", ROOT / "docs/README.md"
+BOOK = ROOT / "docs/internals/README.md"
 LINK = re.compile(r"(?P<image>!?)\[(?P<label>[^\[\]]*)\]\((?!\w+:)(?P<path>[^)#\s]+)(?P<anchor>#[^)]*)?\)")
 LANGUAGES = {".c": "c", ".cpp": "cpp", ".h": "c", ".js": "js", ".lua": "lua", ".py": "python", ".rb": "ruby", ".rs": "rust"}
 
@@ -29,10 +31,10 @@ def capitalized(label: str) -> str:
     return (label[0].upper() + label[1:]).replace("`", "")
 
 
-def navigation() -> str:
-    text = directive("toctree", "", f":hidden:\n\n{page_of(INDEX)}")
-    for caption, cell in re.findall(r"^\| (.*?) \| (\[.*) \|$", INDEX.read_text(), re.MULTILINE):
-        entries = [f"{capitalized(to['label'])} <{page_of((INDEX.parent / to['path']).resolve())}>" for to in LINK.finditer(cell)]
+def navigation(index: Path) -> str:
+    text = ""
+    for caption, cell in re.findall(r"^\| (.*?) \| (\[.*) \|$", index.read_text(), re.MULTILINE):
+        entries = [f"{capitalized(to['label'])} </{page_of((index.parent / to['path']).resolve())}>" for to in LINK.finditer(cell)]
         text += directive("toctree", "", "\n".join([":hidden:", f":caption: {capitalized(caption)}", "", *entries]))
     return text
 
@@ -75,7 +77,8 @@ def with_parent(file: Path) -> Path:
 def main(program: str, folder: Path) -> None:
     header = (ROOT / "include/dqlitepy.h").read_text()
     pages = written_pages(folder)
-    pages["index.md"] += navigation()
+    pages["index.md"] += directive("toctree", "", f":hidden:\n\n{page_of(INDEX)}") + navigation(INDEX)
+    pages[page_of(BOOK)] += navigation(BOOK)
     references = {
         "docs/reference/c-api": c_reference.pages(header),
         "docs/reference/python-api": python_reference.pages(),
