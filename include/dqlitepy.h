@@ -1388,6 +1388,10 @@ int dqlitepy_session_set_deferred_prepare(dqlitepy_handle session, int deferred)
  * them inside a transaction. There, a DROP TABLE that has to keep other rows and would change them fails with DQLITEPY_SQL + 19.
  * See docs/using/sql.md.
  *
+ * With DQLITEPY_FOREIGN_KEYS_KEEP_ROWS, ALTER TABLE RENAME runs without foreign keys too. Reading PRAGMA foreign_keys,
+ * setting it to OFF and then to ON only restores the default, and does not count as switching them on. After a DROP TABLE
+ * that has kept rows, COMMIT can still fail for a deferred foreign key, and so can an INSERT whose rows refer to each other.
+ *
  * @param session the session
  * @param mode DQLITEPY_FOREIGN_KEYS_DEFAULT, DQLITEPY_FOREIGN_KEYS_KEEP_ROWS or DQLITEPY_FOREIGN_KEYS_OFF
  * @note Does not block.
@@ -3180,6 +3184,14 @@ int dqlitepy_node_set_storage(dqlitepy_handle handle,
  * dqlitepy_node_start fails with DQLITEPY_INVALID if a setting differs that a takeover must not change, and with
  * DQLITEPY_INTERNAL if the node runs without this setting. A start that fails may leave an empty directory.
  *
+ * The processes must agree on the addresses, ids, TLS settings, extensions and automatic recovery. Each has its own
+ * timeouts, read mode and replay. Other settings apply when their process runs the node, but a takeover never returns to
+ * memory mode.
+ *
+ * SQL, leases and probes work in every process. A takeover ends a read-only transaction on the host's copy. Recovery and a
+ * change of the address are refused while another process runs the node. A shared node cannot hold clients, or change its
+ * leader priority after the start.
+ *
  * @param handle a node that is not running
  * @param enabled 0 to disable, any other value to enable; default: enabled if the environment has DQLITEPY_SHARED=yes
  * @note Does not block.
@@ -3194,6 +3206,10 @@ int dqlitepy_node_set_shared(dqlitepy_handle handle,
  * every member the same extensions, 16 at most. See docs/using/node-extensions.md.
  *
  * The code is never unloaded, and its crash ends the process. It must not call this library.
+ *
+ * The entry point runs on the event loop for each connection, sees an empty database, and cannot write. It cannot replace
+ * the authorizer, trim, instr, replace or unhex. Functions run on the thread pool. A statement fails with DQLITEPY_SQL + 4
+ * if its function ends the caller's transaction, leaves its own open, or begins one inside a write.
  *
  * @param handle a node that is not running
  * @param path NUL-terminated UTF-8 absolute path; the suffix ".so" is optional

@@ -29,6 +29,10 @@ fn add(handle: dqlitepy_handle, load: impl FnOnce() -> Result<Extension>) -> Res
 ///
 /// The code is never unloaded, and its crash ends the process. It must not call this library.
 ///
+/// The entry point runs on the event loop for each connection, sees an empty database, and cannot write. It cannot replace
+/// the authorizer, trim, instr, replace or unhex. Functions run on the thread pool. A statement fails with DQLITEPY_SQL + 4
+/// if its function ends the caller's transaction, leaves its own open, or begins one inside a write.
+///
 /// @param handle a node that is not running
 /// @param path NUL-terminated UTF-8 absolute path; the suffix ".so" is optional
 /// @param entry_point NUL-terminated name of the function that initializes it, or NULL to derive that from the path as SQLite does

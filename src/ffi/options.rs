@@ -454,6 +454,14 @@ pub extern "C" fn dqlitepy_node_set_storage(handle: dqlitepy_handle, mode: c_int
 /// dqlitepy_node_start fails with DQLITEPY_INVALID if a setting differs that a takeover must not change, and with
 /// DQLITEPY_INTERNAL if the node runs without this setting. A start that fails may leave an empty directory.
 ///
+/// The processes must agree on the addresses, ids, TLS settings, extensions and automatic recovery. Each has its own
+/// timeouts, read mode and replay. Other settings apply when their process runs the node, but a takeover never returns to
+/// memory mode.
+///
+/// SQL, leases and probes work in every process. A takeover ends a read-only transaction on the host's copy. Recovery and a
+/// change of the address are refused while another process runs the node. A shared node cannot hold clients, or change its
+/// leader priority after the start.
+///
 /// @param handle a node that is not running
 /// @param enabled 0 to disable, any other value to enable; default: enabled if the environment has DQLITEPY_SHARED=yes
 /// @note Does not block.

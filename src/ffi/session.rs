@@ -565,6 +565,10 @@ pub extern "C" fn dqlitepy_session_set_deferred_prepare(session: dqlitepy_handle
 /// them inside a transaction. There, a DROP TABLE that has to keep other rows and would change them fails with DQLITEPY_SQL + 19.
 /// See docs/using/sql.md.
 ///
+/// With DQLITEPY_FOREIGN_KEYS_KEEP_ROWS, ALTER TABLE RENAME runs without foreign keys too. Reading PRAGMA foreign_keys,
+/// setting it to OFF and then to ON only restores the default, and does not count as switching them on. After a DROP TABLE
+/// that has kept rows, COMMIT can still fail for a deferred foreign key, and so can an INSERT whose rows refer to each other.
+///
 /// @param session the session
 /// @param mode DQLITEPY_FOREIGN_KEYS_DEFAULT, DQLITEPY_FOREIGN_KEYS_KEEP_ROWS or DQLITEPY_FOREIGN_KEYS_OFF
 /// @note Does not block.

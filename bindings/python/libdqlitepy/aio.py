@@ -7,7 +7,7 @@
 
 Names, values, errors and transactions are those of libdqlitepy.connect. Tasks that share a connection wait for each other,
 and share its transaction: tasks that write beside each other take a connection each. A task that is cancelled ends its
-statement.
+statement, and rolls back a transaction which that call has begun. rollback() finishes however often it is cancelled.
 """
 
 from __future__ import annotations

@@ -406,6 +406,7 @@ class Connection(BlockingConnection):
         """Waits until the database has a version above `since`, and returns it; None if it has none after `timeout` seconds.
 
         Other threads can use the connection meanwhile. A call may return although nothing has changed (docs/using/reads.md).
+        Without a leader, it can raise NoLeaderError after the timeout.
         """
         check_wait(since, timeout)
         with Request(lib.dqlitepy_queue_session_await_change, self._open(), since) as request:
@@ -421,7 +422,10 @@ class Connection(BlockingConnection):
         return version if version > since else None
 
     def interrupt(self) -> None:
-        """Ends the statement that another thread is running on this connection, and waits for changes."""
+        """Ends the statement that another thread is running on this connection, and waits for changes.
+
+        Ctrl-C takes effect only when a statement's rows or result arrive, so not while it waits for the write lock or a leader.
+        """
         self._was_interrupted = True
         check(lib.dqlitepy_session_interrupt(self._open()))
         self._end_waits()
