@@ -86,6 +86,6 @@ if __name__ == "__main__":
     if "early-sync" in sys.argv:
         os.fsync = os.fstat
     if "early-close" in sys.argv:
-        os.close = os.fstat
+        steps.close = lambda slot: steps.slots.pop(slot, None)
     for line in sys.stdin:
         print(steps.perform(*json.loads(line)), flush=True)
