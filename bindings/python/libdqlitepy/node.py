@@ -215,9 +215,9 @@ class Node:
         return self._handle in _running or self._handle == _FOREIGN_RUNNING
 
     def __getstate__(self) -> dict[str, Any]:
-        """A handle means something else in another process. The copy of a shared node gets its own, as a forked child does."""
-        if not self._is_shared:
-            raise TypeError("cannot pickle a Node without shared=True: pass its address, for connect(addresses=...)")
+        """A handle means something else in another process. So the copy has none, and works as in a forked child."""
+        if not self._is_shared and not self.is_running:
+            raise TypeError("cannot pickle a Node that neither runs nor has shared=True: create it in the other process")
         handle = self._handle and (_FOREIGN_RUNNING if self.is_running else _FOREIGN_STOPPED)
         return {**vars(self), "_handle": handle, "_process": 0, "_closer": Closer(int, 0)}
 
@@ -234,6 +234,8 @@ class Node:
             raise errors.ProgrammingError("the node is closed")
         if self._is_inherited and self._is_shared:
             self._reopen(start=self.is_running)
+        if self._handle == _FOREIGN_RUNNING:
+            raise errors.ProgrammingError("the pickled copy of a Node without shared=True works only with connect()")
         return self._handle
 
     def _reopen(self, *, start: bool) -> None:
