@@ -33,7 +33,8 @@ def haproxy(cluster, address, certificate, key):
     need(HAPROXY / "complete")
     work = cluster.work
     (work / "sql.pem").write_text(certificate.read_text() + key.read_text())
-    (text,) = re.findall(r"```text\n(global\n.*?)```", (ROOT / "docs/using/http.md").read_text(), re.DOTALL)
+    section = (ROOT / "docs/operating/balancers.md").read_text().partition("\n## SQL over HTTP\n")[2]
+    (text,) = re.findall(r"```text\n(global\n.*?)```", section, re.DOTALL)
     text = text.replace(" :443 ", f" {address} ").replace("/etc/haproxy", str(work))
     for member in cluster.nodes:
         text = text.replace(f"10.0.0.{member.number}:8080", f"{member.sql} port {host_and_port(member.http)[1]}")
