@@ -1,9 +1,6 @@
 """Writes measured tables into the manual's performance page, so that nobody copies figures by hand."""
 
-import statistics
 from pathlib import Path
-
-import report
 
 PAGE = Path(__file__).resolve().parent.parent / "docs/reference/performance.md"
 # The labels of the page's rows, and those of the same rows in report.py.
@@ -34,11 +31,6 @@ def write_table(header: list[str], rows: list[list[str]]) -> None:
     PAGE.write_text(before + top + "\n".join(map(line_of, rows)) + "\n\n" + after)
 
 
-def write_statements(results: list[report.Result]) -> None:
-    by_label = {result.row.label: result for result in results}
-    rows = []
-    for label, name in STATEMENTS.items():
-        if (result := by_label.get(name)) and result.peer:
-            medians = [statistics.median(rounds.values() or [0]) for rounds in (result.ours, result.sqlite, result.peer)]
-            rows.append([label, *(f"{report.number(median)} {result.row.unit}" if median else "" for median in medians)])
+def write_statements(times: dict[str, list[str]]) -> None:
+    rows = [[label, *times[name]] for label, name in STATEMENTS.items() if name in times]
     write_table(["statement", "library", "SQLite", "Go shim"], rows)

@@ -133,6 +133,12 @@ def number(x):
     return f"{x:.0f}" if abs(x) >= 1000 or x == int(x) else f"{x:.3g}"
 
 
+def beside_peer(results):
+    """Returns the medians of the library, SQLite and the peer as text, for each row that the peer has run."""
+    return {result.row.label: [f"{number(statistics.median(rounds.values()))} {result.row.unit}" if rounds else ""
+                               for rounds in (result.ours, result.sqlite, result.peer)] for result in results if result.peer}
+
+
 def spread(of):
     """Median, and in brackets the quarters around it."""
     numbers = sorted(of.values())

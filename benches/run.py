@@ -294,7 +294,7 @@ def main():
         about["load"] += " to %.2f" % os.getloadavg()[0]
         print(report.write(run.records, about, given.out))
         if given.write:
-            page.write_statements(report.collect(run.records))
+            page.write_statements(report.beside_peer(report.collect(run.records)))
     except (Failed, subprocess.SubprocessError) as error:
         sys.exit(f"bench: {error}")
     finally:

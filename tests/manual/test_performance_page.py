@@ -19,12 +19,12 @@ def test_its_scripts_are_executable():
 
 def test_only_a_complete_run_replaces_its_table(monkeypatch, tmp_path):
     monkeypatch.syspath_prepend(ROOT / "benches")
-    page = importlib.import_module("page")
+    page, report = map(importlib.import_module, ("page", "report"))
     monkeypatch.setattr(page, "PAGE", shutil.copy(PAGE, tmp_path / "page.md"))
-    results = [page.report.Result(row, {0: 1, 1: 2, 2: 9}, {}, {}, {0: 7}) for row in page.report.ROWS]
+    results = [report.Result(row, {0: 1, 1: 2, 2: 9}, {}, {}, {0: 7}) for row in report.ROWS]
     with pytest.raises(SystemExit, match="unchanged"):
-        page.write_statements(results[1:])
-    page.write_statements(results)
+        page.write_statements(report.beside_peer(results[1:]))
+    page.write_statements(report.beside_peer(results))
     lines = zip(PAGE.read_text().splitlines(), page.PAGE.read_text().splitlines(), strict=True)
     changed = [new for old, new in lines if old != new]
     assert len(changed) == len(page.STATEMENTS)

@@ -34,7 +34,9 @@ def capitalized(label: str) -> str:
 def navigation(index: Path) -> str:
     text = ""
     for caption, cell in re.findall(r"^\| (.*?) \| (\[.*) \|$", index.read_text(), re.MULTILINE):
-        entries = [f"{capitalized(to['label'])} </{page_of((index.parent / to['path']).resolve())}>" for to in LINK.finditer(cell)]
+        entries = [
+            f"{capitalized(to['label'])} </{page_of((index.parent / to['path']).resolve())}>" for to in LINK.finditer(cell)
+        ]
         text += directive("toctree", "", "\n".join([":hidden:", f":caption: {capitalized(caption)}", "", *entries]))
     return text
 
