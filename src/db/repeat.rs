@@ -27,10 +27,10 @@ impl SharedSession {
                 Err(error) => error.kind() == Kind::TransactionLost,
             };
             let may_repeat = is_lost && self.state().is_ok_and(|state| !state.was_stopped);
-            // Other failures of a rollback end the transaction too, and must not hide an unknown outcome.
+            // A failed rollback matters only if the transaction stays open, and must not hide an unknown outcome.
             if self.in_transaction().unwrap_or(false)
                 && let (Err(error), Ok(_)) = (self.rollback(), &outcome)
-                && error.kind() == Kind::Misuse
+                && self.in_transaction().unwrap_or(false)
             {
                 return Err(error);
             }

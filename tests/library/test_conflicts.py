@@ -92,6 +92,20 @@ def test_the_busy_timeout_limits_the_wait_for_the_lock(scene):
     assert scene.db.execute("SELECT count(*) FROM t").fetchall() == [(2,)]
 
 
+def test_an_interrupt_is_not_reported_as_a_conflict(scene):
+    outdate(scene)
+    scene.proxy.cut("BEGIN IMMEDIATE", scene.db.interrupt)
+    with pytest.raises(libdqlitepy.TransactionLostError, match="interrupted"):
+        scene.db.execute(WRITE)
+    scene.check_lost()
+
+
+def test_asking_for_the_default_encoding_is_no_obstacle(scene):
+    scene.db.execute('PRAGMA encoding = "UTF-8"')
+    outdate(scene)
+    assert scene.db.execute(WRITE).rowcount == 1
+
+
 def test_the_new_connection_has_the_settings_the_row_id_and_the_fence(scene):
     db, lease = scene.db, ctypes.c_uint64()
     assert lib.dqlitepy_lease_open(scene.other._session, b"conflict", b"test", 60_000, lease) == 0

@@ -160,6 +160,39 @@ def test_a_read_outside_a_transaction_continues_too(scene, countdowns):
     assert scene.db.execute(LONG).fetchall() == expected and not scene.db.in_transaction
 
 
+def open_rows(session, sql):
+    rows = ctypes.c_uint64()
+    assert lib.dqlitepy_session_query(ctypes.c_uint64(session), sql.encode(), ctypes.c_int64(-1), ctypes.byref(rows)) == 0
+    return rows
+
+
+def test_closing_a_lost_read_does_not_repeat_it(scene):
+    before, scene.proxy.countdowns = metric("replays"), [1]
+    assert lib.dqlitepy_rows_close(open_rows(scene.db._open(), LONG)) == 0
+    assert metric("replays") == before and scene.db.execute("SELECT 5").fetchall() == [(5,)]
+
+
+@pytest.mark.parametrize("way", ["run_transaction", "ROLLBACK", "ROLLBACK TO s; RELEASE s"])
+def test_an_error_among_unread_rows_stops_no_rollback(scene, way):
+    session, opened = scene.db._open(), []
+
+    @ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_uint64)
+    def give_up(_, session):
+        lib.dqlitepy_session_exec(session, b"SAVEPOINT s; INSERT INTO mark VALUES (1)", -1, None, None)
+        opened.append(open_rows(session, NUMBERS + "SELECT zeroblob(40000), json(iif(n = 9, '{', 1)) FROM s"))
+        return -1
+
+    if way == "run_transaction":
+        assert lib.dqlitepy_session_run_transaction(ctypes.c_uint64(session), give_up, None) == -1
+    else:
+        give_up(None, session)
+        assert lib.dqlitepy_session_exec(session, way.encode(), -1, None, None) == 0
+    assert [lib.dqlitepy_rows_step(opened[0]) for _ in range(10)][-1] == 1001
+    lib.dqlitepy_rows_close(opened[0])
+    scene.db.execute("INSERT INTO mark VALUES (2)")
+    assert scene.rows("SELECT m FROM mark") == [(2,)]
+
+
 def test_such_a_read_fails_if_its_first_rows_have_changed(scene):
     scene.proxy.countdowns = [3]
     with pytest.raises(libdqlitepy.OperationalError, match="a retry is safe"):
@@ -343,6 +376,7 @@ def test_no_replay_without_the_temporary_tables(scene, is_inside):
     ("before", "inside", "survives"),
     [
         ("CREATE TEMP TABLE x(a); DROP TABLE x", "", True),
+        ("CREATE TEMP TABLE x(a INTEGER PRIMARY KEY AUTOINCREMENT); ANALYZE x; DROP TABLE x", "", True),
         ("CREATE TEMP TABLE x(a); BEGIN; DROP TABLE x; COMMIT", "", True),
         ("BEGIN; CREATE TEMP TABLE x(a); ROLLBACK", "", True),
         ("", "CREATE TEMP TABLE x(a); DROP TABLE x", True),

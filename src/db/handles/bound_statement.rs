@@ -103,7 +103,7 @@ pub(crate) fn exec(
     check_total(values, sql.text())?;
     let values = as_values(values)?;
     let (statement, params) = (sql.get(), Params::new(&values));
-    session.call_sql(|core, deadline| {
+    session.call_sql(sql.text(), |core, deadline| {
         core.after_begin(begin, &statement, params, deadline, |core| {
             core.exec_with(&statement, params, deadline)
         })
@@ -172,7 +172,7 @@ pub(crate) fn exec_batch(
     for set in sets {
         check_total(set, sql.text())?;
     }
-    session.call_sql(|core, deadline| {
+    session.call_sql(sql.text(), |core, deadline| {
         let (inside, mut tries) = (begin.is_some() || core.in_transaction(), Tries::default());
         loop {
             match run_batch(core, &statement, sets, begin, deadline) {

@@ -46,7 +46,7 @@ impl SharedSession {
             self.check_open()?;
             return Ok((None, sql.len()));
         };
-        let parameters = self.call_sql(|core, deadline| core.prepare(&statement, deadline))?;
+        let parameters = self.call_sql(sql, |core, deadline| core.prepare(&statement, deadline))?;
         let end = statement.text.as_ptr() as usize - sql.as_ptr() as usize + statement.text.len();
         let rest = &sql[end..];
         let blanks = rest.len() - rest.trim_start().len();
@@ -115,9 +115,9 @@ impl PreparedStatement {
     /// Asks the leader for the columns. Returns their number, and whether the statement only reads.
     pub(crate) fn describe(&self) -> Result<(usize, bool)> {
         let mut bound = self.lock()?;
-        let found = self
-            .session
-            .call_sql(|core, deadline| core.describe(&self.sql.get(), deadline))?;
+        let found = self.session.call_sql(self.sql.text(), |core, deadline| {
+            core.describe(&self.sql.get(), deadline)
+        })?;
         Ok((bound.columns.insert(found.columns).len(), found.only_reads))
     }
 

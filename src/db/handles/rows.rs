@@ -82,29 +82,28 @@ fn next_number() -> u64 {
 /// Runs a statement and returns a cursor over its result, once the first rows have arrived.
 pub(crate) fn start(
     session: &Arc<SharedSession>,
-    mut sql: Arc<OwnedStatement>,
+    sql: Arc<OwnedStatement>,
     values: &[Value<'_>],
     keep: Keep,
     begin: Option<&str>,
 ) -> Result<ResultRows> {
     let number = next_number();
     let mut part = Part::empty();
-    let feed = session.call_sql(|core, deadline| {
+    let mut write = None;
+    let feed = session.call_sql(sql.text(), |core, deadline| {
         let (statement, params) = (sql.get(), Params::new(values));
         core.after_begin(begin, &statement, params, deadline, |core| {
             core.start(&statement, params, keep, &mut part, deadline)
         })?;
-        if core.select_wrote {
-            sql = Arc::new(sql.to_write());
-        }
-        let feed = (!part.is_last()).then(|| Arc::new(Feed::new(Arc::clone(&sql))));
+        write = core.select_wrote.then(|| Arc::new(sql.to_write()));
+        let feed = (!part.is_last()).then(|| Arc::new(Feed::new(Arc::clone(write.as_ref().unwrap_or(&sql)))));
         Ok(feed.inspect(|feed| session.begin_streaming(number, feed)))
     })?;
     Ok(ResultRows {
         number,
         session: Arc::clone(session),
         stream: Mutex::new(Stream {
-            sql: Some(sql),
+            sql: write.or(Some(sql)),
             size: part.size() as u64,
             has_succeeded: part.is_last(),
             feed,
@@ -440,6 +439,9 @@ impl Stream {
         self.closing = true;
         // Whatever else the connection holds would be lost with it.
         let keep = may_change(&sql.get()) || !(feed.has_ended() || session.may_drop());
+        if !keep && !feed.has_ended() {
+            session.forget_read();
+        }
         let deadline = session.deadline();
         let drain_until = deadline.min(Instant::now() + limits::DRAIN_TIME);
         let mut read = 0;

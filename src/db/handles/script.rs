@@ -23,7 +23,7 @@ impl SharedSession {
             done: 0,
             kept: false,
         };
-        let result = self.call_sql(|core, _| {
+        let result = self.call_sql(sql, |core, _| {
             let result = script.run(core, self, progress);
             result.map_err(|error| if script.kept { after_commits(error) } else { error })
         });

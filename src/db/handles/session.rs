@@ -412,7 +412,7 @@ impl SharedSession {
 
     /// Runs all statements of `sql`. Returns the rowid and row count of the last INSERT, UPDATE or DELETE.
     pub(crate) fn exec(&self, sql: &str) -> Result<Changes> {
-        self.call_sql(|core, deadline| core.exec_all(sql, deadline, |_, _| ()))
+        self.call_sql(sql, |core, deadline| core.exec_all(sql, deadline, |_, _| ()))
     }
 
     pub(crate) fn begin(&self, mode: Mode) -> Result<()> {
@@ -470,13 +470,14 @@ impl SharedSession {
     }
 
     /// Like `call`, for a statement. An unfinished result does not prevent it, because its rows are received first.
-    pub(super) fn call_sql<T>(&self, body: impl FnOnce(&mut Session, Instant) -> Result<T>) -> Result<T> {
-        self.call_after(Self::keep_unread_rows, body)
+    pub(super) fn call_sql<T>(&self, sql: &str, body: impl FnOnce(&mut Session, Instant) -> Result<T>) -> Result<T> {
+        self.call_after(|session, deadline| session.keep_unread_rows(sql, deadline), body)
     }
 
     /// A failure stops the next statement too, which could otherwise commit without a failed write, or run outside its transaction.
+    /// A rollback still runs, because callers rarely check its result.
     #[cold]
-    fn keep_unread_rows(&self, deadline: Instant) -> Result<()> {
+    fn keep_unread_rows(&self, next: &str, deadline: Instant) -> Result<()> {
         let Some(feed) = self.feed.lock().clone() else {
             return Ok(());
         };
@@ -487,13 +488,16 @@ impl SharedSession {
             }
             self.next_rows(&feed.sql.get(), part, deadline)
         });
+        if !self.is_streaming() && Statement::of(next).begins_with("ROLLBACK") {
+            return Ok(());
+        }
         kept.map_err(|error| error.at("this statement has not run, because of the unread rows of an earlier one"))
     }
 
     /// Calls `make_free` while an unfinished result has the connection.
     fn call_after<T>(
         &self,
-        make_free: fn(&Self, Instant) -> Result<()>,
+        make_free: impl Fn(&Self, Instant) -> Result<()>,
         body: impl FnOnce(&mut Session, Instant) -> Result<T>,
     ) -> Result<T> {
         self.check_open()?;
@@ -608,6 +612,14 @@ impl SharedSession {
     /// Returns true if dropping the connection loses no transaction and no connection state.
     pub(super) fn may_drop(&self) -> bool {
         !self.in_transaction.load(Ordering::Acquire) && !self.core.lock().is_tainted()
+    }
+
+    /// Prevents the replay of a read that is being closed, which would wait for a leader only to discard the rows.
+    pub(super) fn forget_read(&self) {
+        let mut core = self.core.lock();
+        if !core.in_transaction() {
+            core.replay.stop_recording();
+        }
     }
 
     pub(crate) fn metrics(&self) -> &Metrics {

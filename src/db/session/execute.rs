@@ -22,6 +22,9 @@ use crate::error::{Error, Kind, Result};
 use crate::fork;
 use crate::metrics::Count;
 
+/// SQLite's own tables, such as sqlite_sequence, outlast the caller's.
+const TEMPORARY_OBJECTS: &str = "SELECT count(*) FROM temp.sqlite_master WHERE substr(name, 1, 7) <> 'sqlite_'";
+
 impl Session {
     pub(in crate::db) fn execute(
         &mut self,
@@ -123,6 +126,10 @@ impl Session {
                 }
                 Step::StopReplaying => return Err(recovery::stop(self, failed)),
                 Step::ResolveConflict if recovery::resolve_conflict(self, at.busy_left, deadline) => {}
+                // An interrupt has ended the first connection too.
+                Step::ResolveConflict if self.wake().check().is_err() => {
+                    answer = Some(Err(Failed::Woken { unknown: false }))
+                }
                 Step::ResolveConflict => return Err(failed.into_error()),
             }
             outcome = match answer {
@@ -311,9 +318,7 @@ impl Session {
             self.copy.connection.forget_pragmas();
         }
         if self.state.may_have_dropped_all() && !self.is_inside() && !self.leader.has_more_rows() {
-            let count = self
-                .leader
-                .follow_up("SELECT count(*) FROM temp.sqlite_master", deadline);
+            let count = self.leader.follow_up(TEMPORARY_OBJECTS, deadline);
             self.state.note_temporary(!matches!(count, Ok(Some([0]))));
         }
     }

@@ -125,6 +125,7 @@ pub(super) fn setting<'a>(rest: impl Iterator<Item = Token<&'a str>>) -> Option<
         ("read_uncommitted", None) => Some(Setting::GetReadUncommitted),
         ("read_uncommitted", Some(value)) if is_one_of(&value, "0 off no false") => Some(Setting::Nothing),
         ("page_size", Some(bytes)) if bytes == "4096" => Some(Setting::Nothing),
+        ("encoding", Some(name)) if is_one_of(&name, "utf-8 utf8") => Some(Setting::Nothing),
         ("wal_checkpoint", _) => Some(Setting::Checkpoint),
         // As in SQLite, anything but a positive number means 0.
         ("wal_autocheckpoint", pages) => Some(Setting::Autocheckpoint(pages.map(|it| it.parse().unwrap_or(0).max(0)))),

@@ -1,0 +1,48 @@
+"""Random statements run between the rows of unfinished results, and give the results of plain SQLite."""
+
+import ctypes
+import random
+import sqlite3
+from contextlib import closing
+
+from libdqlitepy._library import lib
+from libdqlitepy.errors import ROW
+from support.seeds import chosen_seed
+
+from . import test_replay
+
+node, scene = test_replay.node, test_replay.scene
+SQL_ERROR = 1001
+TOTAL = "SELECT coalesce(sum(m), 0) FROM mark"
+
+
+def check_rows(rows, total, fails):
+    value, values = ctypes.c_int64(), []
+    while (code := lib.dqlitepy_rows_step(rows)) == ROW:
+        assert lib.dqlitepy_rows_column_int64(rows, 0, ctypes.byref(value)) == 0
+        values.append(value.value - total)
+    assert (values, code == SQL_ERROR) == (list(range(1, 9 if fails else 11)), fails)
+    assert lib.dqlitepy_rows_close(rows) == 0
+
+
+def test_statements_between_unread_rows(scene):
+    dice, session, unread = random.Random(chosen_seed(1)), scene.db._open(), []
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as model:
+        model.executescript(test_replay.SCHEMA)
+        for number in range(60):
+            fails, total = dice.random() < 0.4, model.execute(TOTAL).fetchone()[0]
+            read = f"SELECT n + ({TOTAL}), zeroblob(40000), json(iif(n = 9 AND {fails}, '[', 1)) FROM s"
+            unread.append((test_replay.open_rows(session, test_replay.NUMBERS + read), total, fails))
+            controls = ["COMMIT", "ROLLBACK", "ROLLBACK TO s"] if model.in_transaction else ["SAVEPOINT s"]
+            sql = dice.choice([dice.choice(controls), f"INSERT INTO mark VALUES ({number})"])
+            runs = not fails or sql.startswith("ROLLBACK")
+            assert lib.dqlitepy_session_exec(session, sql.encode(), -1, None, None) == (0 if runs else SQL_ERROR)
+            if runs:
+                model.execute(sql)
+            if not model.in_transaction:
+                assert scene.rows(TOTAL) == model.execute(TOTAL).fetchall()
+            if len(unread) > 3:
+                check_rows(*unread.pop(dice.randrange(4)))
+    for result in unread:
+        check_rows(*result)
+    scene.db.rollback()
