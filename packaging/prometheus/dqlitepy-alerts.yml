@@ -124,6 +124,28 @@ groups:
           summary: "The certificate of the client {{ $labels.client }} expires within 30 days, or has expired"
           remedy: Renew it with dqlitepy certs. The alert ends when the client connects to this node with the new one.
 
+      - alert: DqlitepySqlCertificateExpires
+        expr: dqlitepy_http_sql_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The --sql-cert of {{ $labels.instance }} expires within 14 days, or has expired"
+          remedy: Renew its files. The member reads them without a restart.
+
+      - alert: DqlitepySqlTokenExpires
+        expr: dqlitepy_http_sql_token_expiry_timestamp_seconds - time() < 7 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "A token in use at {{ $labels.instance }} expires within 7 days, or has expired"
+          remedy: Find its database with dqlitepy status, and give its client a new token. The alert ends an hour later.
+
+      - alert: DqlitepySqlPortUnreachable
+        expr: dqlitepy_http_sql_member_unreachable == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot forward SQL to another member, so transactions fail behind a load balancer"
+          remedy: Let the members reach each other's port of --sql. dqlitepy status names the address.
+
       # The time stamp also ages in a --metrics-file whose process has ended. It is 0 before the first backup.
       - alert: DqlitepyBackupOld
         expr: >-

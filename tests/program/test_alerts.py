@@ -30,6 +30,12 @@ OF_RUN = {
     "files_failing": (PROCESS, 0),
     "files_unsafe": (PROCESS, 0),
 }
+# Only `serve --sql` has these. tests/hrana checks their names.
+OF_SQL = {
+    "http_sql_certificate_expiry_timestamp_seconds": (PROCESS, 15 * DAY),
+    "http_sql_token_expiry_timestamp_seconds": (PROCESS, 8 * DAY),
+    "http_sql_member_unreachable": (PROCESS, 0),
+}
 # The metrics of a healthy leader. A value is a constant, or a series in promtool's notation with one sample a minute.
 HEALTHY: dict[str, tuple[str, Any]] = {
     "node_up": (NODE, 1),
@@ -58,6 +64,7 @@ HEALTHY: dict[str, tuple[str, Any]] = {
     "checksum_mismatches_total": (NODE, 0),
     "damaged_pages_total": (NODE, 0),
     **OF_RUN,
+    **OF_SQL,
 }
 # Changes to those metrics, and the one alert that then fires at the end. None removes a metric.
 CASES: list[tuple[dict[str, Any], str | None]] = [
@@ -87,6 +94,10 @@ CASES: list[tuple[dict[str, Any], str | None]] = [
     ({"node_tls_certificate_expiry_timestamp_seconds": 2 * DAY}, "CertificateExpires"),
     ({"node_tls_certificate_expiry_timestamp_seconds": 1}, "CertificateExpires"),
     ({"node_tls_client_certificate_expiry_timestamp_seconds": 29 * DAY}, "ClientCertificateExpires"),
+    ({"http_sql_certificate_expiry_timestamp_seconds": 13 * DAY}, "SqlCertificateExpires"),
+    ({"http_sql_token_expiry_timestamp_seconds": 6 * DAY}, "SqlTokenExpires"),
+    ({"http_sql_member_unreachable": 1}, "SqlPortUnreachable"),
+    ({"http_sql_member_unreachable": "0x19 1"}, None),
     ({"backup_age_seconds": 3601}, "BackupOld"),
     ({"backup_failures_total": "0+1x20"}, "BackupFails"),
     ({"backup_failures_total": "0x17 1x2"}, None),
@@ -151,7 +162,7 @@ def test_a_real_leader_has_the_metrics_of_the_rules(tmp_path: Path) -> None:
         run("status", cluster.list, f"--cert={certs}/r/cluster.crt", f"--key={certs}/r/cluster.key")
         used = set(re.findall(r"\bdqlitepy_\w+", RULES.read_text()))
         assert used == {f"dqlitepy_{name}" for name in HEALTHY}
-        used -= {f"dqlitepy_{name}" for name in OF_RUN}
+        used -= {f"dqlitepy_{name}" for name in OF_RUN | OF_SQL}
         direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
         def complete() -> str | None:
