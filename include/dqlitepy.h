@@ -527,6 +527,8 @@ typedef struct {
  * Runs the statements of a transaction for dqlitepy_session_run_transaction, on the caller's thread.
  *
  * It must close its rows and return. It must not commit, and must have no other effects that may not happen twice.
+ * Return the first failure: it may have ended the transaction, and later statements would then commit one by one.
+ * If it returns a failure although no call has failed, the last error is SQLITE_ABORT.
  *
  * @param data the pointer that was given with the callback
  * @param session the session
@@ -741,7 +743,7 @@ int dqlitepy_session_exec(dqlitepy_handle session,
                           int64_t *rows_affected_out);
 
 /**
- * Executes one statement with values for its parameters. Without values it is dqlitepy_session_exec.
+ * Executes one statement with values for its parameters. SQL without parameters runs as in dqlitepy_session_exec.
  *
  * @param session the session
  * @param sql as for dqlitepy_session_exec

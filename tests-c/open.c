@@ -36,6 +36,10 @@ static void the_node_runs_until_the_shutdown(void)
 	const char *address = free_address();
 	dqlitepy_handle db = open_node("node", address, ""), client;
 	CHECK_OK(dqlitepy_session_exec_values(db, "CREATE TABLE t (a); INSERT INTO t VALUES (1)", -1, NULL, 0, NULL, NULL));
+	dqlitepy_handle rows;
+	CHECK_RC(dqlitepy_session_exec_values(db, "INSERT INTO t VALUES (?)", -1, NULL, 0, NULL, NULL), DQLITEPY_INVALID);
+	CHECK_RC(dqlitepy_session_query_values(db, "SELECT :a", -1, NULL, 0, &rows), DQLITEPY_INVALID);
+	CHECK_OK(dqlitepy_session_exec_values(db, "SELECT '?' AS a$b -- :a", -1, NULL, 0, NULL, NULL));
 	CHECK_OK(dqlitepy_session_close(db));
 	CHECK_OK(dqlitepy_session_open_addresses(address, "app.db", &client));
 	CHECK_OK(insert(client, 2));
@@ -99,6 +103,8 @@ static void transactions_are_repeated_only_when_lost(void)
 		CHECK_RC(dqlitepy_session_run_transaction(db, work, &it), cases[i].code);
 		if (cases[i].code > DQLITEPY_SQL)
 			CHECK_ERROR_HAS("UNIQUE");
+		if (cases[i].code == -7)
+			CHECK_ERROR_HAS("the callback returned -7");
 		CHECK_INT(it.runs, cases[i].runs);
 		CHECK_INT(sum_above(db, 0), cases[i].sum);
 	}

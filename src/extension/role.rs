@@ -28,8 +28,9 @@ pub(crate) enum Role<'a> {
 }
 
 impl Cluster {
-    pub(crate) fn has_node(&self) -> bool {
-        self.node.is_some()
+    /// Returns the data directory of this host's node, if the settings name one.
+    pub(crate) fn dir(&self) -> Option<&Path> {
+        self.node.as_ref().map(|node| node.dir.as_path())
     }
 
     /// Resolves no names, so `localhost` is the only one that counts.

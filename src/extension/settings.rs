@@ -130,8 +130,11 @@ impl Settings {
         })
     }
 
-    pub(crate) fn check_key(key: &str) -> Result<()> {
-        let keys = [&NODE_KEYS[..], &CLIENT_KEYS].concat();
+    pub(crate) fn keys() -> Vec<&'static str> {
+        [&NODE_KEYS[..], &CLIENT_KEYS].concat()
+    }
+
+    pub(crate) fn check_key(key: &str, keys: &[&str]) -> Result<()> {
         if keys.contains(&key) {
             return Ok(());
         }
@@ -143,7 +146,7 @@ impl Settings {
 
     fn new(path: &Path, pairs: &[(&str, &str)]) -> Result<Self> {
         for (at, (key, value)) in pairs.iter().enumerate() {
-            Self::check_key(key)?;
+            Self::check_key(key, &Self::keys())?;
             if value.is_empty() || pairs[..at].iter().any(|(earlier, _)| earlier == key) {
                 return Err(Error::invalid(format!("{key} needs exactly one value")));
             }

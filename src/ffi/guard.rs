@@ -100,6 +100,20 @@ pub(super) fn guard_release(handles: impl Handles, body: impl FnOnce() -> Result
     code
 }
 
+/// Runs a caller's callback. If it fails although none of its calls has, stores an error, so that no older one seems the cause.
+pub(super) fn explained(handle: dqlitepy_handle, callback: impl FnOnce() -> c_int) -> c_int {
+    const SQLITE_ABORT: c_int = 4;
+    let earlier = LAST_ERROR.try_with(RefCell::take).ok().flatten();
+    let code = callback();
+    if code != ret::DQLITEPY_OK && last_codes().0 == ret::DQLITEPY_OK {
+        let error = Error::sql(SQLITE_ABORT, format!("the callback returned {code}"));
+        fail(&[handle], &error);
+    } else if let (Some(earlier), None) = (earlier, last(|_| ())) {
+        keep(earlier);
+    }
+    code
+}
+
 /// Like `guard_code`, and also stores a failure as the last error of `handles`.
 pub(super) fn guard_code_on(handles: impl Handles, body: impl FnOnce() -> Result<c_int>) -> c_int {
     run(handles.list(), body)

@@ -2,15 +2,17 @@
 
 use std::ffi::{c_char, c_int, c_void};
 
-use crate::db::SharedSession;
+use crate::db::{SharedSession, check_no_parameters};
 use crate::error::Error;
-use crate::ffi::guard::{check_memory, guard_code_on, guard_on, with};
+use crate::ffi::guard::{check_memory, explained, guard_code_on, guard_on, with};
 use crate::ffi::queue::text_and_values;
 use crate::ffi::{args, dqlitepy_handle, dqlitepy_value, object, ret, rows_handle};
 
 /// Runs the statements of a transaction for dqlitepy_session_run_transaction, on the caller's thread.
 ///
 /// It must close its rows and return. It must not commit, and must have no other effects that may not happen twice.
+/// Return the first failure: it may have ended the transaction, and later statements would then commit one by one.
+/// If it returns a failure although no call has failed, the last error is SQLITE_ABORT.
 ///
 /// @param data the pointer that was given with the callback
 /// @param session the session
@@ -19,7 +21,7 @@ use crate::ffi::{args, dqlitepy_handle, dqlitepy_value, object, ret, rows_handle
 pub type dqlitepy_transaction_callback =
     Option<unsafe extern "C" fn(data: *mut c_void, session: dqlitepy_handle) -> c_int>;
 
-/// Executes one statement with values for its parameters. Without values it is dqlitepy_session_exec.
+/// Executes one statement with values for its parameters. SQL without parameters runs as in dqlitepy_session_exec.
 ///
 /// @param session the session
 /// @param sql as for dqlitepy_session_exec
@@ -54,7 +56,7 @@ pub unsafe extern "C" fn dqlitepy_session_exec_values(
                 // SAFETY: the caller's promise.
                 out.set(
                     match unsafe { text_and_values(&session, sql, sql_size, values, count, 1) }? {
-                        (text, None) => session.exec(text)?,
+                        (text, None) => check_no_parameters(text).and_then(|()| session.exec(text))?,
                         (_, Some(bound)) => bound.exec()?,
                     },
                 );
@@ -94,7 +96,7 @@ pub unsafe extern "C" fn dqlitepy_session_query_values(
             let session = object::<SharedSession>(session)?;
             // SAFETY: the caller's promise.
             let rows = match unsafe { text_and_values(&session, sql, sql_size, values, count, 1) }? {
-                (text, None) => session.query(text)?,
+                (text, None) => check_no_parameters(text).and_then(|()| session.query(text))?,
                 (_, Some(bound)) => bound.query()?,
             };
             *out = rows_handle(rows)?;
@@ -129,7 +131,8 @@ pub unsafe extern "C" fn dqlitepy_session_run_transaction(
         check_memory()?;
         let callback = callback.ok_or_else(|| Error::invalid("callback is NULL"))?;
         // SAFETY: the caller's promise.
-        let body = || Some(unsafe { callback(data, session) }).filter(|code| *code != ret::DQLITEPY_OK);
+        let call = || unsafe { callback(data, session) };
+        let body = || Some(explained(session, call)).filter(|code| *code != ret::DQLITEPY_OK);
         let failure = object::<SharedSession>(session)?.run_transaction(body, ret::DQLITEPY_TRANSACTION_LOST)?;
         Ok(failure.unwrap_or(ret::DQLITEPY_OK))
     })

@@ -1,6 +1,8 @@
 //! Opens a session from a URI or a marker, with the recommended defaults (docs/using/open.md).
 
+mod directories;
 mod nodes;
+mod opener;
 mod uri;
 
 use std::env;
@@ -8,13 +10,13 @@ use std::sync::Arc;
 
 use dqlitepy_session_rules::replay::DEFAULT_LIMIT;
 pub(crate) use nodes::{all_nodes, shut_down};
+use opener::WithoutSqlite;
 use uri::Uri;
 
 use crate::db::{SharedSession, replay_of_environment};
 use crate::error::{Error, Result};
-use crate::extension::{Cluster, Opener, Role, Settings, look_up};
+use crate::extension::{Cluster, Role, Settings, look_up};
 use crate::limits::{self, Timeout};
-use crate::log;
 use crate::node::is_shared_by_environment;
 
 /// Starts the node if the settings name one, and returns a session that connects at its first statement.
@@ -22,7 +24,7 @@ pub(crate) fn open(text: &str) -> Result<SharedSession> {
     let mut uri = Uri::parse(text)?;
     let (replay, shared) = (uri.take_flag("replay")?, uri.take_flag("shared")?);
     let settings = settings_of(uri)?;
-    if shared.is_some() && !settings.cluster.has_node() {
+    if shared.is_some() && settings.cluster.dir().is_none() {
         return Err(Error::invalid(
             "shared is a setting of a node, which needs both address and dir",
         ));
@@ -44,10 +46,13 @@ pub(crate) fn open(text: &str) -> Result<SharedSession> {
 fn settings_of(Uri { path, mut keys }: Uri) -> Result<Settings> {
     // The extension's URIs work here too, but nothing would apply SQLite's other parameters, such as mode=ro.
     keys.retain(|(key, value)| key != "vfs" || value != "dqlitepy");
+    let mut known = Settings::keys();
+    known.retain(|key| *key != "fence");
+    known.extend(["replay", "shared"]);
     for (key, _) in &keys {
-        Settings::check_key(key).map_err(|error| error.with("this call also takes replay and shared"))?;
+        Settings::check_key(key, &known)?;
     }
-    let mut settings = match look_up(&path, &keys, &WithoutSqlite) {
+    let mut settings = match look_up(&path, &keys, &WithoutSqlite(&path)) {
         Some(settings) => settings?,
         None if keys.is_empty() => {
             return Err(Error::invalid(format!(
@@ -74,27 +79,15 @@ fn session_on(cluster: &Cluster, database: &str, is_shared: bool) -> Result<Shar
     if let Some(node) = nodes::find(cluster, is_shared) {
         return node.unconnected_session(database);
     }
+    cluster.dir().map(directories::check).transpose()?;
     match cluster.role()? {
-        Role::Host(node, _) => nodes::start(*node, cluster, is_shared)?.unconnected_session(database),
+        Role::Host(node, dir) => {
+            let node = nodes::start(*node, cluster, is_shared)?;
+            directories::remember(dir);
+            node.unconnected_session(database)
+        }
         Role::Client(connector, _) => {
             SharedSession::unconnected(database, connector, Arc::default(), Timeout::new(&limits::NODE_CALL))
         }
-    }
-}
-
-struct WithoutSqlite;
-
-impl Opener for WithoutSqlite {
-    fn may_create(&self) -> bool {
-        false
-    }
-
-    /// The file may be a database on which the program's SQLite has locks.
-    fn read_start(&self, _length: usize) -> Option<Vec<u8>> {
-        None
-    }
-
-    fn warn(&self, message: &str) {
-        log::warn(format_args!("{message}"));
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use super::directories;
 use crate::error::Result;
 use crate::extension::Cluster;
 use crate::fork::PerProcess;
@@ -56,6 +57,7 @@ pub(crate) fn all_nodes() -> Vec<Arc<Node>> {
 }
 
 pub(crate) fn shut_down() -> Result<()> {
+    directories::forget_all();
     stop(|_| true)
 }
 

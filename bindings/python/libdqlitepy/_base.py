@@ -215,7 +215,8 @@ class BaseConnection:
     def __init__(self, session: int, options: Options) -> None:
         self._session, self._process = session, os.getpid()
         self._close_session = Closer(lib.dqlitepy_session_close, session)
-        self._timeout = (options.timeout_ms or _DEFAULT_TIMEOUT_MS) / 1000
+        timeout_of_key = options.target.timeout_ms if options.target else None
+        self._timeout = int(options.timeout_ms or timeout_of_key or _DEFAULT_TIMEOUT_MS) / 1000
         self._node = options.node  # which would stop if nobody held it
         self._autocommit, self._level, self._detect_types = options.autocommit, options.level, options.detect_types
         self.row_factory: RowFactory | None = None

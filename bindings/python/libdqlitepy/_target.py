@@ -6,7 +6,7 @@ import os
 from collections.abc import Iterable
 from ctypes import byref
 from typing import Any
-from urllib.parse import quote
+from urllib.parse import parse_qsl, quote
 
 from libdqlitepy import errors
 from libdqlitepy._library import Handle, check, lib, text
@@ -39,6 +39,19 @@ class Target:
             path = os.path.join(quote(os.getcwdb()), path)
         pairs = (f"{quote(key)}={_quoted(key, value)}" for key, value in keys if value is not None)
         self._uri = "&".join([f"file:{path}?{query}", *pairs])
+        self.timeout_ms = dict(parse_qsl(self._uri.partition("?")[2])).get("timeout_ms")
+        """For the waits inside the driver. open_session checks it."""
+
+    def arguments(self, options: dict[str, Any]) -> dict[str, Any]:
+        """Returns the arguments of connect() for this target and some options."""
+        if options.get("timeout") is not None and self.timeout_ms is not None:
+            raise errors.ProgrammingError("give either timeout or timeout_ms")
+        arguments = {"node": self, "database": self.database, **options}
+        if options.get("replay") in ("yes", "no"):
+            arguments["replay"] = options["replay"] == "yes"
+        if options.get("replay_limit") is not None:
+            arguments.setdefault("replay", True)
+        return arguments
 
     def open_session(self, database: str) -> int:
         """Starts the node if necessary. Waits for no other host."""
@@ -46,7 +59,12 @@ class Target:
             raise errors.NotSupportedError("open() needs libdqlitepy.so 0.7 or later")
         other = "" if database == self.database else f"&database={_quoted('database', database)}"
         session = Handle()
-        check(lib.dqlitepy_open(text(self._uri + other, "the URI"), byref(session)))
+        try:
+            check(lib.dqlitepy_open(text(self._uri + other, "the URI"), byref(session)))
+        except errors.ProgrammingError as error:
+            if str(error).endswith("replay, shared"):  # the library's list of keys
+                error.args = (f"{error}. Python's open() also has the arguments {', '.join(_OPTIONS)}",)
+            raise
         return session.value
 
 
@@ -66,15 +84,10 @@ def _quoted(key: str, value: object) -> str:
     # The first member founds the cluster, so a set will not do.
     if key == "cluster" and isinstance(value, Iterable) and not isinstance(value, set | frozenset):
         return ",".join(_quoted(key, member) for member in value)
-    raise errors.ProgrammingError(f"{key} cannot be a {type(value).__name__}")
+    raise errors.ProgrammingError(f"open() has no key {key} that takes a {type(value).__name__}; only cluster takes a list")
 
 
 def connect_arguments(database: str | os.PathLike[str], keys: dict[str, Any]) -> dict[str, Any]:
     """Returns the arguments of connect() for those of open()."""
-    if keys.get("timeout") is not None and keys.get("timeout_ms") is not None:
-        raise errors.ProgrammingError("give either timeout or timeout_ms")
     target = Target(database, (pair for pair in keys.items() if pair[0] not in _OPTIONS))
-    options = {key: value for key, value in keys.items() if key in _OPTIONS}
-    if options.get("replay_limit") is not None:
-        options.setdefault("replay", True)
-    return {"node": target, "database": target.database, **options}
+    return target.arguments({key: value for key, value in keys.items() if key in _OPTIONS})

@@ -158,7 +158,7 @@ class Dialect(SQLiteDialect):
         if addresses:
             options["addresses"] = addresses
         if has_keys:
-            options["node"] = Target(options["database"], keys)
+            options = Target(options["database"], keys).arguments(options)
             # This starts the node. The other hosts need its vote, even if this one gets no request.
             dbapi.connect(**options).close()
         return [], options

@@ -4,8 +4,10 @@ import copy
 import os
 import pickle
 import socket
+import sqlite3
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 
 import pytest
@@ -54,6 +56,8 @@ def test_a_star_import_keeps_the_builtin(module):
     ("wrong", "message"),
     [
         ({"clustr": "127.0.0.1:1"}, "clustr"),
+        ({"clustr": []}, "no key clustr .* cluster"),
+        ({"timeot": 1}, "timeot(?!.*fence).*shared.*busy_timeout"),
         ({"mode": "ro"}, '"mode"'),
         ({"address": None}, "dir .* needs both address and dir"),
         ({"cluster": []}, "cluster"),
@@ -164,6 +168,56 @@ def test_a_lost_directory_is_replaced_only_after_a_shutdown(process):
     assert worker(ROWS) == [3]
 
 
+@pytest.mark.parametrize("loss", ["rm -r data", "rm -r data/*", "mv data moved; mkdir data; touch data/dqlite-lock"])
+def test_a_child_does_not_replace_a_lost_directory(process, loss):
+    parent = process()
+    parent(write(1))
+    child = parent.fork()
+    parent("db.shutdown()")
+    subprocess.run(["sh", "-c", loss], check=True)
+    for code in (write(2), "db.open('app.db', **keys)"):
+        with pytest.raises(Raised, match="deleted"):
+            child(code)
+    child("db.shutdown(); c = db.open('app.db', **keys); " + write(3))
+    assert child(ROWS) == [3]
+
+
+def test_a_marker_may_have_the_size_of_a_database(process, keys, tmp_path):
+    text = f"dqlitepy marker 1\ndatabase=app.db\ndir=data\naddress={keys['address']}\n"
+    (tmp_path / "marker").write_text(text.ljust(507, "#") + "\nend\n")
+    worker = process()
+    worker(write(1))
+    for arguments in ("'marker', **keys", "'marker'"):
+        worker(f"c = db.open({arguments})")
+        assert worker(ROWS) == [1]
+    worker("import sqlite3; local = sqlite3.connect('local'); local.executescript('CREATE TABLE t (a); BEGIN EXCLUSIVE')")
+    for _ in range(2):
+        with pytest.raises(Raised, match="not a marker"):
+            worker("db.open('local')")
+    with closing(sqlite3.connect("local", timeout=0)) as local, pytest.raises(sqlite3.OperationalError, match="locked"):
+        local.execute("BEGIN IMMEDIATE")
+
+
+@pytest.mark.parametrize(("word", "limit"), [("yes", 1 << 20), ("no", 0)])
+def test_replay_takes_the_words_of_the_other_keys(word, limit):
+    with closing(db.open("app.db", cluster=free_address(), replay=word)) as connection:
+        assert connection._options.replay == limit
+
+
+def test_timeout_ms_limits_the_wait_for_another_thread():
+    with closing(db.open("app.db", cluster=free_address(), timeout_ms=50)) as connection:
+        with ThreadPoolExecutor() as pool, connection._lock:
+            error = pool.submit(connection.execute, "SELECT 1").exception(10)
+        assert "busy for 0.05 s" in str(error)
+
+
+def test_a_url_has_the_rules_of_open(process):
+    worker = process(f"from sqlalchemy import create_engine; url = 'libdqlitepy:///app.db?cluster={free_address()}'")
+    with pytest.raises(Raised, match="either timeout or timeout_ms"):
+        worker("create_engine(url + '&timeout=1&timeout_ms=5')")
+    worker("create_engine(url + '&replay_limit=5000').dispose()")
+
+
 def test_only_statements_wait_for_the_other_hosts(process, keys):
     members = [keys["address"], free_address(), free_address()]
     first = process(cluster=members, busy_timeout=7)
@@ -259,8 +313,19 @@ def test_asyncio_also_in_a_child(process):
         child("asyncio.run(c.execute('DELETE FROM t'))")
 
 
-def test_only_a_shared_node_can_be_pickled(process, keys, node, connection):
-    for it in (node, connection):
+def test_a_pickled_node_that_is_not_shared_only_connects(process, node):
+    other = process(f"import pickle; own = db.Node(keys['address'], 'data'); node = pickle.loads({pickle.dumps(node)!r})")
+    other(f"c = db.connect(node, 'pickled'); {write(1)}")
+    for call in ("start", "stop", "state"):
+        with pytest.raises(Raised, match="pickled"):
+            other(f"node.{call}()")
+    other("node.close(); own.state()")
+    with closing(db.connect(node, "pickled")) as connection:
+        assert connection.execute("SELECT a FROM t").fetchall() == [(1,)]
+
+
+def test_only_what_works_elsewhere_can_be_pickled(process, keys, node, connection):
+    for it in (db.Node(free_address(), "unstarted"), connection):
         with pytest.raises(TypeError, match=r"cannot pickle a (Node|connection)"):
             pickle.dumps(it)
     assert copy.deepcopy({"node": node})["node"].is_running

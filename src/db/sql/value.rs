@@ -139,6 +139,14 @@ pub(crate) fn check_count(parameters: u64, given: usize) -> Result<()> {
     )))
 }
 
+/// Fails if `sql` has parameters, which SQLite would set to NULL.
+pub(crate) fn check_no_parameters(sql: &str) -> Result<()> {
+    match super::first_placeholder(sql) {
+        Some(name) => Err(Error::invalid(format!("the parameter {name} has no value"))),
+        None => Ok(()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
