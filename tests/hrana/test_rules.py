@@ -165,7 +165,8 @@ def test_idle_streams_lose_their_session_and_never_expire(members, database):
     home = members[1]
     streams = streams_of_each_kind(home, database)
     home.client(database).ok(execute("DELETE FROM t"), CLOSE)
-    assert home.metric("http_sql_expired_transactions_total") > 0
+    # The leader may free the lock a moment before this member ends the stream.
+    wait_until(lambda: home.metric("http_sql_expired_transactions_total") > 0)
     streams[2].sql(1)
     home.wait_for_metric("http_sql_sessions", 0, seconds=61)
     assert_reopened(streams, members)

@@ -140,9 +140,10 @@ impl Exchange<'_> {
         }
         let deadline = Instant::now() + REQUEST;
         let _delays_stop = (!closes).then(|| Arc::clone(&backend.pool.continuing));
-        let admission = backend.pool.admit(baton.as_ref()).await?;
-        let only_reads = self.rights.is_read_only || admission.only_reads(&pipeline.requests);
-        let turn = backend.pool.turn(only_reads, deadline).await;
+        let (admission, turn) = backend
+            .pool
+            .admit(baton.as_ref(), &self.rights, &pipeline.requests, deadline)
+            .await?;
         let mut answer = Answer::new(self.route, reservation());
         let (pool, rights, baton) = (Arc::clone(&backend.pool), self.rights.clone(), baton.clone());
         let guards_transactions = self.route == Route::Cursor || head.uri.path().starts_with("/v2/");
@@ -156,7 +157,7 @@ impl Exchange<'_> {
                 guards_transactions,
             );
             drop(room);
-            stream.may_hold_lock = !only_reads;
+            stream.may_hold_lock = !turn.only_reads;
             let (baton, stream) = pool.settle(stream)?;
             Ok((answer.finish(baton.as_ref()), stream, turn))
         });

@@ -30,17 +30,28 @@ pub(super) fn translate(sql: &str) -> Cow<'_, str> {
 
 /// Returns true if none of the requests can take the write lock. `texts` has the texts that earlier ones have stored.
 pub(crate) fn only_read(requests: &[Request], texts: Option<&Texts>) -> bool {
+    all_texts(requests, texts, only_reads)
+}
+
+/// Returns true if one of the requests has a query, whose rows may be large.
+pub(super) fn have_query(requests: &[Request], texts: Option<&Texts>) -> bool {
+    let lacks_query = |sql: &str| !Tokens::new(sql).any(|it| it.is("SELECT") || it.is("VALUES"));
+    !all_texts(requests, texts, lacks_query)
+}
+
+/// Returns true if `test` holds for all SQL that the requests run or store.
+fn all_texts(requests: &[Request], texts: Option<&Texts>, test: fn(&str) -> bool) -> bool {
     // Thousands of steps may name one long text.
     let mut seen = HashSet::new();
-    let mut reads = |sql: &Sql| match sql {
-        Sql::Text(text) => only_reads(text),
-        Sql::Stored(id) => !seen.insert(*id) || texts.and_then(|it| it.get(sql)).is_none_or(only_reads),
+    let mut passes = |sql: &Sql| match sql {
+        Sql::Text(text) => test(text),
+        Sql::Stored(id) => !seen.insert(*id) || texts.and_then(|it| it.get(sql)).is_none_or(test),
     };
     requests.iter().all(|request| match request {
-        Request::Execute(statement) => reads(&statement.sql),
-        Request::Batch(steps) => steps.iter().all(|it| reads(&it.stmt.sql)),
-        Request::Sequence(sql) => reads(sql),
-        Request::StoreSql(_, text) => only_reads(text),
+        Request::Execute(statement) => passes(&statement.sql),
+        Request::Batch(steps) => steps.iter().all(|it| passes(&it.stmt.sql)),
+        Request::Sequence(sql) => passes(sql),
+        Request::StoreSql(_, text) => test(text),
         Request::Describe(_) | Request::CloseSql(_) | Request::GetAutocommit | Request::Close => true,
     })
 }

@@ -15,7 +15,7 @@ use ring::rand::{SystemRandom, generate};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{timeout, timeout_at};
 
-use super::dialect::only_read;
+use super::dialect::{have_query, only_read};
 use super::texts::Texts;
 use crate::baton::{Baton, Home};
 use crate::budget::Budget;
@@ -31,6 +31,8 @@ pub(crate) struct Pool {
     permits: Arc<Semaphore>,
     /// Limits the requests that only read. Writers take no turn, because they would keep it while they wait for the lock.
     turns: Arc<Semaphore>,
+    /// Limits the permits of readers that wait for a turn outside a transaction, so that writers still get one.
+    waiting_readers: Semaphore,
     /// Each running request that leaves its stream open holds a clone.
     pub(crate) continuing: Arc<()>,
     is_stopping: AtomicBool,
@@ -58,14 +60,11 @@ pub(crate) enum Admission {
     New(OwnedSemaphorePermit),
 }
 
-impl Admission {
-    /// Returns true if the stream neither holds the write lock, nor takes it with these requests.
-    pub(crate) fn only_reads(&self, requests: &[Request]) -> bool {
-        match self {
-            Self::Continued(it) => !(it.in_transaction && it.may_hold_lock) && only_read(requests, Some(&it.texts)),
-            Self::New(_) => only_read(requests, None),
-        }
-    }
+/// A request's share of the memory, until it is dropped.
+pub(crate) struct Turn {
+    /// The stream neither holds the write lock, nor takes it with this request.
+    pub(crate) only_reads: bool,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Pool {
@@ -76,13 +75,48 @@ impl Pool {
             budget,
             permits: Arc::new(Semaphore::new(SESSIONS)),
             turns: Arc::new(Semaphore::new((memory_limit / READ_BYTES).clamp(2, SESSIONS))),
+            waiting_readers: Semaphore::new(SESSIONS / 4),
             continuing: Arc::default(),
             is_stopping: AtomicBool::new(false),
             idle: Mutex::default(),
         }
     }
 
-    pub(crate) async fn admit(&self, baton: Option<&Baton>) -> Result<Admission> {
+    /// Waits until a request has a permit, and the memory to run. After the deadline it needs no memory, because its statements fail.
+    pub(crate) async fn admit(
+        &self,
+        baton: Option<&Baton>,
+        rights: &Rights,
+        requests: &[Request],
+        deadline: Instant,
+    ) -> Result<(Admission, Turn)> {
+        let reads = |texts: Option<&Texts>| rights.is_read_only || only_read(requests, texts);
+        let is_new_reader = baton.is_none_or(|it| !it.in_transaction) && reads(None) && have_query(requests, None);
+        let _place = match is_new_reader {
+            true => timeout_at(deadline.into(), self.waiting_readers.acquire()).await.ok(),
+            false => None,
+        };
+        let admission = self.stream_or_permit(baton).await?;
+        let (texts, may_hold_lock) = match &admission {
+            Admission::Continued(it) => (Some(&it.texts), it.in_transaction && it.may_hold_lock),
+            Admission::New(_) => (None, false),
+        };
+        let only_reads = !may_hold_lock && reads(texts);
+        // A writer's BEGIN and its descriptions only read too, but need no memory.
+        let permit = match only_reads && have_query(requests, texts) {
+            true => timeout_at(deadline.into(), Arc::clone(&self.turns).acquire_owned())
+                .await
+                .ok(),
+            false => None,
+        };
+        let turn = Turn {
+            only_reads,
+            _permit: permit.and_then(std::result::Result::ok),
+        };
+        Ok((admission, turn))
+    }
+
+    async fn stream_or_permit(&self, baton: Option<&Baton>) -> Result<Admission> {
         if let Some(stream) = self.take_continued(baton, true) {
             return Ok(Admission::Continued(stream));
         }
@@ -98,12 +132,6 @@ impl Pool {
             }
             None => Admission::New(permit),
         })
-    }
-
-    /// Waits until a request has the memory to run. After the deadline it needs none, because its statements fail.
-    pub(crate) async fn turn(&self, only_reads: bool, deadline: Instant) -> Option<OwnedSemaphorePermit> {
-        let turn = only_reads.then(|| Arc::clone(&self.turns).acquire_owned())?;
-        timeout_at(deadline.into(), turn).await.ok()?.ok()
     }
 
     /// An outdated baton ends its stream, which frees the write lock at once.
