@@ -1,5 +1,8 @@
 """What the orderly end of a node waits for, and which waits it ends."""
 
+import socketserver
+import struct
+import time
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing
 
@@ -111,6 +114,37 @@ def test_members_that_close_together_do_not_wait_for_a_successor_that_has_gone(t
             stack.enter_context(node)
         with before_timer(NODE_TIMEOUT):
             list(pool.map(db.Node.close, nodes))
+
+
+class LeavingSuccessor(socketserver.StreamRequestHandler):
+    """Answers probes until its server's `end`, and never catches up."""
+
+    timeout = 5
+    DESCRIBE, METADATA = 18, 10
+
+    def handle(self):
+        if self.rfile.read(24)[12:13] == bytes([self.DESCRIBE]) and time.monotonic() < self.server.end:
+            self.wfile.write(struct.pack("<IIQQ", 2, self.METADATA, 0, 0))
+
+
+@pytest.mark.long
+def test_a_handover_waits_only_once_for_a_promotion_that_is_stuck(tmp_path):
+    *addresses, third = (free_address() for _ in range(3))
+    with ExitStack() as stack:
+        nodes = [stack.enter_context(db.Node(it, tmp_path / it, cluster=addresses, **SLOW_TIMERS)) for it in addresses]
+        client = stack.enter_context(db.Client(addresses))
+        wait_until(lambda: [member.role for member in client.cluster()] == [db.VOTER] * 2, 30)
+        client.add(3, third)
+        host, port = third.split(":")
+        server = stack.enter_context(socketserver.ThreadingTCPServer((host, int(port)), LeavingSuccessor))
+        server.end = time.monotonic() + 3
+        stack.enter_context(ThreadPoolExecutor(1)).submit(server.serve_forever)
+        stack.callback(server.shutdown)
+        # The promotion is given up after 4 s, and a demotion alone may take 5 s.
+        with before_timer(4 + 5), pytest.raises(db.Error, match="a spare"):
+            nodes[1].handover()
+        for node in nodes:
+            node.stop()
 
 
 @pytest.mark.parametrize("shared", [False, True])

@@ -101,6 +101,7 @@ pub fn adjust_once(connector: &Connector, me: u64, address: &str, targets: Targe
 /// Hands the role and leadership of node `me` over to other members, if possible, before the node leaves. Succeeds without a
 /// change if the node is the only member, or if it has no vote and no data (a spare). [protocol 9.4]
 pub fn handover(connector: &Connector, me: u64, deadline: Instant) -> Result<()> {
+    let began = Instant::now();
     let (mut conn, leader) = connector.leader(deadline)?;
     let present = members(&mut conn, deadline)?;
     drop(conn);
@@ -121,12 +122,13 @@ pub fn handover(connector: &Connector, me: u64, deadline: Instant) -> Result<()>
     if *my_address == leader {
         change::move_lead(connector, &leader, &roles::next_leaders(&peers, me), deadline)?;
     }
-    // The promotion of a member that has stopped would block this change for the rest of the time.
-    let soon = deadline.min(Instant::now() + limits::CHANGE);
+    // The promotion of a member that has stopped would block this change for the rest of the time. The steps above may
+    // have waited for the same promotion, so their time counts.
+    let soon = deadline.min((began + limits::CHANGE).max(Instant::now() + limits::PROBE));
     if (matches!(given, Ok(true)) || roles::should_resign(&peers, me))
         && let Err(error) = change::assign(connector, me, Role::Spare, soon)
         // Somebody else who leaves at the same time was quicker, and the last vote stays.
-        && !is_only_voter(connector, me, deadline)
+        && !is_only_voter(connector, me, deadline.min(soon + limits::QUICK))
     {
         return Err(error);
     }

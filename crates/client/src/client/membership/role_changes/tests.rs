@@ -175,3 +175,14 @@ fn alone_or_among_the_silent_there_is_nobody_to_hand_over_to() {
     assert_eq!(error.kind(), Kind::Retry, "{error}");
     assert_eq!(fake.log(), [""; 0]);
 }
+
+#[test]
+fn a_failed_demotion_does_not_wait_for_the_next_leader() {
+    let fake = Fake::new("VV");
+    fake.world().lose_answers = 1;
+    fake.world().lose_leader = true;
+    let began = Instant::now();
+    let error = handover(&connector(&fake.addresses), 2, began + 4 * limits::CHANGE).unwrap_err();
+    assert_eq!(error.kind(), Kind::Unknown, "{error}");
+    assert!(began.elapsed() < 3 * limits::CHANGE, "only the deadline has ended it");
+}
