@@ -25,10 +25,6 @@ pub(crate) enum Work {
 }
 
 /// The result of a successful request.
-#[expect(
-    clippy::large_enum_variant,
-    reason = "rows are the usual outcome, and a box would cost each query an allocation"
-)]
 pub(crate) enum Outcome {
     Done,
     Changed(Changes),

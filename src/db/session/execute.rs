@@ -108,7 +108,7 @@ impl Session {
                     self.wake().pause(RECONNECT_PAUSE)?;
                 }
                 Step::AskReceipt => {
-                    answer = Some(receipts::resolve(self, &statement, call, failed.into_error(), deadline))
+                    answer = Some(receipts::resolve(self, &statement, call, failed.into_error(), deadline));
                 }
                 Step::AskTransaction => match self.connection().ask_transaction(deadline) {
                     Ok(true) => answer = Some(Err(failed)),
@@ -122,13 +122,13 @@ impl Session {
                     (self.place, self.select_wrote) = (Place::Leader, statement.variant == Variant::AnnouncedWrite);
                 }
                 Step::Replay => {
-                    answer = recovery::replay(self, failed, call.continues(), &mut lost_leaders, deadline)?.map(Err)
+                    answer = recovery::replay(self, failed, call.continues(), &mut lost_leaders, deadline)?.map(Err);
                 }
                 Step::StopReplaying => return Err(recovery::stop(self, failed)),
                 Step::ResolveConflict if recovery::resolve_conflict(self, at.busy_left, deadline) => {}
                 // An interrupt has ended the first connection too.
                 Step::ResolveConflict if self.wake().check().is_err() => {
-                    answer = Some(Err(Failed::Woken { unknown: false }))
+                    answer = Some(Err(Failed::Woken { unknown: false }));
                 }
                 Step::ResolveConflict => return Err(failed.into_error()),
             }

@@ -22,7 +22,7 @@ pub(in crate::db::session) fn before(session: &mut Session, call: &mut Call<'_>)
         (Call::Query(.., receiver), Some(_)) => receiver.hashed = Hashed::All,
         (Call::Query(.., receiver), None) => receiver.hashed = Hashed::AllButLast,
         (Call::NextRows(receiver), Some(open)) => {
-            (receiver.hashed, receiver.seen) = (Hashed::All, open.record.last_seen())
+            (receiver.hashed, receiver.seen) = (Hashed::All, open.record.last_seen());
         }
         _ => {}
     }
@@ -77,7 +77,7 @@ pub(in crate::db::session) fn after(
         }
         // An error tells the caller about the schema, and a PRAGMA takes effect when it is prepared.
         Call::Prepare(_) if done.is_err() || statement.kind == Sql::Pragma => {
-            record.push(recorded(Method::Prepare), sql, [], seen)
+            record.push(recorded(Method::Prepare), sql, [], seen);
         }
         Call::Describe(_) => record.push(recorded(Method::Describe), sql, [], seen),
         Call::Prepare(_) | Call::Group(..) | Call::Requests(_) => {}
