@@ -27,12 +27,10 @@ impl SharedSession {
                 Err(error) => error.kind() == Kind::TransactionLost,
             };
             let may_repeat = is_lost && self.state().is_ok_and(|state| !state.was_stopped);
-            // A failed rollback matters only if the transaction stays open, and must not hide an unknown outcome.
-            if self.in_transaction().unwrap_or(false)
-                && let (Err(error), Ok(_)) = (self.rollback(), &outcome)
-                && self.in_transaction().unwrap_or(false)
-            {
-                return Err(error);
+            // Later writes would join a transaction that stays open, and be lost with it.
+            let is_open = || self.in_transaction().unwrap_or(false);
+            if is_open() && self.rollback().is_err() && is_open() {
+                self.abandon_transaction();
             }
             if !may_repeat || self.interrupts() != interrupts || attempts == MOST_ATTEMPTS || Instant::now() >= deadline
             {

@@ -159,7 +159,8 @@ pub unsafe extern "C" fn dqlitepy_session_exec(
 /// The first rows have arrived when the function returns. A write is final once its rows have been read up to DQLITEPY_DONE or
 /// closed without an error. Since 0.7.0, another statement on the session first receives the remaining rows into memory. It does
 /// not run if they end with an error, which it returns, or exceed 64 MiB, which gives DQLITEPY_MISUSE. Calls that run no statement
-/// return DQLITEPY_MISUSE while more rows are to come. A ROLLBACK runs even after an error among the rows.
+/// return DQLITEPY_MISUSE while more rows are to come. A ROLLBACK runs even after an error among the rows. If they are too many or
+/// too late, it closes the connection: they end with SQLITE_ABORT_ROLLBACK, and ROLLBACK TO loses the whole transaction.
 ///
 /// @param session the session
 /// @param sql as for dqlitepy_session_exec. Several statements are an error. A text without a statement gives no rows and no

@@ -115,7 +115,7 @@ pub unsafe extern "C" fn dqlitepy_session_query_values(
 /// @param data is passed to the callback; may be NULL
 /// @note Blocks as dqlitepy_session_exec, for each statement.
 /// @return DQLITEPY_OK: committed once. DQLITEPY_UNKNOWN: perhaps committed. DQLITEPY_MISUSE: a transaction was open already, or
-///   the callback has left too many unread rows; close them before you roll back. Otherwise the callback's result, or as
+///   the callback has left too many unread rows, so it was rolled back. Otherwise the callback's result, or as
 ///   dqlitepy_session_exec
 /// @since 0.7.0
 ///

@@ -93,6 +93,11 @@ impl Feed {
         ended
     }
 
+    /// Like `end_with`, for a result whose reader continues. It gets the error of `end` after the kept parts.
+    pub(super) fn fail_with(&self, end: impl FnOnce() -> Error) {
+        self.backlog.lock().end.get_or_insert_with(|| Err(end()));
+    }
+
     pub(super) fn has_ended(&self) -> bool {
         self.backlog.lock().end.is_some()
     }

@@ -23,6 +23,8 @@ use crate::metrics::Metrics;
 use crate::statements::restriction::Restriction;
 
 const BUSY_IS_SET: u64 = u64::MAX;
+/// SQLite's code for a statement that a rollback has ended.
+const ABORT_ROLLBACK: i32 = 516;
 
 /// The initial interval between cancellation checks while a call waits for the session's lock. Each check costs the call its
 /// place in the lock's queue. The interval therefore doubles after each check, so that the call eventually reaches the front.
@@ -488,10 +490,35 @@ impl SharedSession {
             }
             self.next_rows(&feed.sql.get(), part, deadline)
         });
-        if !self.is_streaming() && Statement::of(next).begins_with("ROLLBACK") {
-            return Ok(());
+        if Statement::of(next).begins_with("ROLLBACK") {
+            if self.in_transaction.load(Ordering::Acquire) {
+                self.drop_rows_for_rollback(&feed);
+            }
+            if !self.is_streaming() {
+                return Ok(());
+            }
         }
         kept.map_err(|error| error.at("this statement has not run, because of the unread rows of an earlier one"))
+    }
+
+    /// Closes the connection if `feed` still has it. The reader gets an error behind the rows that were kept.
+    fn drop_rows_for_rollback(&self, feed: &Feed) {
+        feed.fail_with(|| {
+            self.drop_rows();
+            Error::sql(ABORT_ROLLBACK, "a rollback has discarded the remaining rows")
+        });
+    }
+
+    /// Ends the transaction by closing its connection, after waiting for another thread's call without a deadline.
+    pub(in crate::db) fn abandon_transaction(&self) {
+        let feed = self.feed.lock().clone();
+        if let Some(feed) = feed {
+            self.drop_rows_for_rollback(&feed);
+        }
+        let mut core = self.core.lock();
+        core.drop_connection("its rollback has failed");
+        core.roll_back(self.deadline());
+        self.in_transaction.store(core.in_transaction(), Ordering::Release);
     }
 
     /// Calls `make_free` while an unfinished result has the connection.
