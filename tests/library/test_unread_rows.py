@@ -33,25 +33,11 @@ def test_statements_between_unread_rows(scene):
         for number in range(60):
             fails, total = dice.random() < 0.4, model.execute(TOTAL).fetchone()[0]
             read = f"SELECT n + ({TOTAL}), zeroblob(40000), json(iif(n = 9 AND {fails}, '[', 1)) FROM s"
-            unread.append(
-                (
-                    test_replay.open_rows(session, test_replay.NUMBERS + read),
-                    total,
-                    fails,
-                )
-            )
-            controls = (
-                ["COMMIT", "ROLLBACK", "ROLLBACK TO s"]
-                if model.in_transaction
-                else ["SAVEPOINT s"]
-            )
-            sql = dice.choice(
-                [dice.choice(controls), f"INSERT INTO mark VALUES ({number})"]
-            )
+            unread.append((test_replay.open_rows(session, test_replay.NUMBERS + read), total, fails))
+            controls = ["COMMIT", "ROLLBACK", "ROLLBACK TO s"] if model.in_transaction else ["SAVEPOINT s"]
+            sql = dice.choice([dice.choice(controls), f"INSERT INTO mark VALUES ({number})"])
             runs = not fails or sql.startswith("ROLLBACK")
-            assert lib.dqlitepy_session_exec(session, sql.encode(), -1, None, None) == (
-                0 if runs else SQL_ERROR
-            )
+            assert lib.dqlitepy_session_exec(session, sql.encode(), -1, None, None) == (0 if runs else SQL_ERROR)
             if runs:
                 model.execute(sql)
             if not model.in_transaction:
@@ -63,32 +49,22 @@ def test_statements_between_unread_rows(scene):
     scene.db.rollback()
 
 
-@pytest.mark.parametrize(
-    "way", ["failed callback", "refused commit", "ROLLBACK", "ROLLBACK TO s"]
-)
+@pytest.mark.parametrize("way", ["failed callback", "refused commit", "ROLLBACK", "ROLLBACK TO s"])
 def test_too_many_unread_rows_stop_no_rollback(scene, way):
     session, opened = scene.db._open(), []
     misuse, abort_rollback = 4, 516
 
     @ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_uint64)
     def leave_rows(_, session):
-        lib.dqlitepy_session_exec(
-            session, b"SAVEPOINT s; INSERT INTO mark VALUES (1)", -1, None, None
-        )
-        opened.append(
-            test_replay.open_rows(
-                session, test_replay.NUMBERS + "SELECT zeroblob(1000000) FROM s, s AS b"
-            )
-        )
+        lib.dqlitepy_session_exec(session, b"SAVEPOINT s; INSERT INTO mark VALUES (1)", -1, None, None)
+        opened.append(test_replay.open_rows(session, test_replay.NUMBERS + "SELECT zeroblob(1000000) FROM s, s AS b"))
         return -1 if way == "failed callback" else 0
 
     if way.startswith("ROLLBACK"):
         leave_rows(None, session)
         lib.dqlitepy_session_exec(session, way.encode(), -1, None, None)
     else:
-        code = lib.dqlitepy_session_run_transaction(
-            ctypes.c_uint64(session), leave_rows, None
-        )
+        code = lib.dqlitepy_session_run_transaction(ctypes.c_uint64(session), leave_rows, None)
         assert code == (-1 if way == "failed callback" else misuse)
     steps = [lib.dqlitepy_rows_step(opened[0]) for _ in range(100)]
     ending = lib.dqlitepy_last_sqlite_code()
@@ -96,11 +72,6 @@ def test_too_many_unread_rows_stop_no_rollback(scene, way):
     if way == "ROLLBACK TO s":
         assert lib.dqlitepy_session_exec(session, b"COMMIT", -1, None, None) != 0
         assert lib.dqlitepy_session_exec(session, b"ROLLBACK", -1, None, None) == 0
-    assert (
-        lib.dqlitepy_session_exec(
-            session, b"INSERT INTO mark VALUES (2)", -1, None, None
-        )
-        == 0
-    )
+    assert lib.dqlitepy_session_exec(session, b"INSERT INTO mark VALUES (2)", -1, None, None) == 0
     assert scene.rows("SELECT m FROM mark") == [(2,)]
     assert 64 < steps.count(ROW) < 100 and ending == abort_rollback
