@@ -52,4 +52,7 @@ def _leave_parent() -> None:
         connection._leave_parent(saved)
 
 
-os.register_at_fork(before=_save_states, after_in_parent=_take_states, after_in_child=_leave_parent)
+# Strong references would keep this module alive at exit, with the effect that _closer.py describes.
+os.register_at_fork(
+    before=weakref.proxy(_save_states), after_in_parent=weakref.proxy(_take_states), after_in_child=weakref.proxy(_leave_parent)
+)
