@@ -10,6 +10,7 @@ const TRANSACTION_VERBS: [&str; 6] = ["BEGIN", "COMMIT", "END", "ROLLBACK", "SAV
 pub(crate) const LONGEST_ROW_VERB: usize = "REPLACE".len();
 
 /// Returns true if the text begins with a keyword that reads or changes rows (`ROW_VERBS`). Leading whitespace is not skipped.
+#[inline(always)]
 pub(crate) fn works_on_rows(sql: &[u8]) -> bool {
     ROW_VERBS.iter().any(|verb| has_verb(sql, verb))
 }
@@ -33,6 +34,7 @@ pub(crate) fn begins_with(sql: &[u8], word: &[u8]) -> bool {
 }
 
 /// Returns true if the statement is `PRAGMA name`, with or without a schema prefix.
+#[inline(always)]
 pub(crate) fn is_pragma(sql: &[u8], name: &[u8]) -> bool {
     matches!(from_verb(sql), [b'p' | b'P', ..])
         && pragma_name(sql).is_some_and(|it| {

@@ -90,7 +90,7 @@ impl<T> Tokens<T> {
 impl<'a, T: AsRef<[u8]> + Index<Range<usize>, Output = T> + ?Sized> Iterator for Tokens<&'a T> {
     type Item = Token<&'a T>;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             let start = self.at;

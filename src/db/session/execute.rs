@@ -143,6 +143,7 @@ impl Session {
     }
 
     /// Sends a call once. The outer error ends the call without a decision, because nothing was sent.
+    #[inline(always)]
     fn attempt(
         &mut self,
         statement: &Statement<'_>,
@@ -193,6 +194,7 @@ impl Session {
         Ok(())
     }
 
+    #[inline(always)]
     pub(super) fn send_to_leader(
         &mut self,
         statement: &Statement<'_>,
@@ -297,6 +299,7 @@ impl Session {
         }
     }
 
+    #[inline(always)]
     fn note_success(&mut self, statement: &Statement<'_>, call: &Call<'_>, changes: Changes, deadline: Instant) {
         if call.only_compiles() || call.continues() {
             return;

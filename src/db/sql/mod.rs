@@ -281,6 +281,7 @@ pub(super) fn parameters(sql: &str) -> Vec<Option<String>> {
 }
 
 /// Returns the first placeholder that needs a value. Those of an EXPLAIN need none, and a virtual table's arguments are not SQL.
+#[inline(always)]
 pub(super) fn first_placeholder(sql: &str) -> Option<&str> {
     // Most texts need not be split.
     match sql.len() {
