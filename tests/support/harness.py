@@ -437,6 +437,10 @@ class Cluster:
 
     def find_leader(self, addresses=None):
         reply = self.watch("leader", addresses)
+        if addresses and reply.code == OK and reply.value not in addresses.split(","):
+            # A client stays with a leader that is cut off for as long as that one claims to lead. A new one asks the list first.
+            self.observer.ok("client_close", name=addresses)
+            self.observed.discard(addresses)
         return next((node for node in self.nodes if reply.code == OK and node.address == reply.value), None)
 
     def members(self, addresses=None, seconds=20.0):
