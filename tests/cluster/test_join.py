@@ -1,4 +1,4 @@
-"""How nodes in separate processes become one cluster, and stay one: the rules of docs/design.md 4, issue 3 point 1."""
+"""How nodes in separate processes become one cluster, and stay one: the rules of docs/operating/clusters.md."""
 
 import itertools
 import random

@@ -1,4 +1,7 @@
-"""The extension guesses from earlier transactions whether the next one writes."""
+"""The extension guesses from earlier transactions whether the next one writes.
+
+For another run of `-k plain_file`, set DQLITEPY_TEST_SEEDS=100.
+"""
 
 import os
 import random

@@ -1,4 +1,7 @@
-"""Statements in autocommit mode that run behind commits which are not durable yet."""
+"""Statements in autocommit mode that run behind commits which are not durable yet.
+
+For another run, set DIFFERENTIAL_SEED=7.
+"""
 
 import os
 import random

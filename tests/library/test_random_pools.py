@@ -1,4 +1,7 @@
-"""Each user of a pooled session gets the results of a new sqlite3 connection, whatever earlier users have done."""
+"""Each user of a pooled session gets the results of a new sqlite3 connection, whatever earlier users have done.
+
+For another run, set DQLITEPY_TEST_SEEDS=20.
+"""
 
 import os
 import random

@@ -1,4 +1,7 @@
-"""Virtual tables run statements within statements. It must not show that the node gives some up and starts them again."""
+"""Virtual tables run statements within statements. It must not show that the node gives some up and starts them again.
+
+For another run, set DQLITEPY_TEST_VIRTUAL_SEEDS="5 500" (first seed, number).
+"""
 
 import os
 import random

@@ -1,4 +1,7 @@
-"""After a script of `diff` or an `undo`, a database answers further random statements as its target does."""
+"""After a script of `diff` or an `undo`, a database answers further random statements as its target does.
+
+For another run of `-k behaves`, set DQLITEPY_TEST_SCRIPT_SEEDS="10 200" (first seed, number).
+"""
 
 import ctypes
 import os

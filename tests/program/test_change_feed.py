@@ -1,4 +1,7 @@
-"""`dqlitepy changes` delivers every step at least once, whatever fails."""
+"""`dqlitepy changes` delivers every step at least once, whatever fails.
+
+For another run of `-k stays_equal`, set CHANGES_SEED=7 CHANGES_KILLS=100.
+"""
 
 from __future__ import annotations
 

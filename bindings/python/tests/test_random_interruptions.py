@@ -1,6 +1,8 @@
 """Random programs give the rows of sqlite3 although other calls, KeyboardInterrupt and cancellations interrupt their calls.
 
 Each step runs once on the driver. On sqlite3 it runs in every order that the interruption allows, and one of them has to agree.
+
+For another run, set DQLITEPY_TEST_SEEDS=200.
 """
 
 import asyncio

@@ -1,6 +1,8 @@
 """Processes of shared nodes start, write, read, close, fork and are killed at random, beside a process with the extension.
 
 A takeover may end a read-only transaction, but must not change its rows. No other call may fail.
+
+For another run, set DQLITEPY_TEST_SHARED="7 2000" (seed, steps).
 """
 
 import itertools

@@ -1,4 +1,7 @@
-"""Applications that start a shared node, under real web servers."""
+"""Applications that start a shared node, under real web servers.
+
+For another run of `-k killed`, set DQLITEPY_TEST_WEB="7 30" (seed, kills).
+"""
 
 import http.client
 import itertools
