@@ -55,9 +55,7 @@ def run(tmp_path):
 
     def run(*command):
         command = [*unshare, "sh", "-c", SANDBOX, "sh", installed, *command]
-        result = subprocess.run(
-            command, check=False, capture_output=True, text=True, timeout=240, cwd=tmp_path, env=environment
-        )
+        result = subprocess.run(command, check=False, capture_output=True, text=True, timeout=240, cwd=tmp_path, env=environment)
         if result.returncode == 77 or "unshare" in result.stderr:
             pytest.skip(f"needs namespaces: {result.stderr.strip()}")
         assert (result.returncode, result.stderr) == (0, "")
@@ -99,8 +97,8 @@ def test_the_c_program_of_the_readme_builds_in_a_checkout_and_prints_its_errors(
     (command,) = re.findall(r"^    (cc .*)", readme.read_text(), re.MULTILINE)
     for folder in ("include", "target"):
         (tmp_path / folder).symlink_to(ROOT / folder)
-    (tmp_path / "app.c").write_text(sample.replace("FROM note", "FROM missing"))
-    assert re.fullmatch(r"SQLITE_ERROR: .*no such table: missing.*\n1\n", run("sh", "-c", f"{command} 2>&1; echo $?"))
+    (tmp_path / "app.c").write_text(sample.replace("INTO note", "INTO missing"))
+    assert re.fullmatch(r"a.out: SQLITE_ERROR: .*no such table: missing.*\n1\n", run("sh", "-c", f"{command} 2>&1; echo $?"))
 
 
 @having("sql")

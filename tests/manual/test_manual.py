@@ -1,6 +1,8 @@
 """The README and the manual agree with each other and with the messages in the source."""
 
 import re
+import runpy
+from urllib.parse import quote
 
 from support import ROOT
 
@@ -9,21 +11,22 @@ DOCS = ROOT / "docs"
 # Of SQLite, the kernel, and the parser of the command line.
 MESSAGES_OF_OTHERS = {"disk I/O error", "file is not a database", "invalid value", "Transport endpoint is not connected"}
 BUDGETS = {
-    "Start": 3000,
-    "Concepts": 1800,
-    "Library": 7900,
-    "Unchanged programs": 6800,
-    "Tools": 3100,
-    "Running a cluster": 4200,
+    "Start": 2650,
+    "Concepts": 1700,
+    "Library": 7100,
+    "Unchanged programs": 6100,
+    "Tools": 2900,
+    "Running a cluster": 4400,
     "Protecting the data": 3500,
-    "Monitoring": 2000,
-    "Reference": 7800,
-    "Contributors": 30500,
+    "Monitoring": 1400,
+    "Reference": 6850,
+    "Contributors": 29640,
 }
 
 
 def test_the_readme_is_short():
-    assert words_in(ROOT / "README.md") <= 900
+    assert words_in(ROOT / "README.md") <= 850
+    assert README.partition("\n|")[0].count("\n") <= 72, "two screens before the first table"
 
 
 def test_the_readme_reads_as_plain_text():
@@ -64,11 +67,25 @@ def test_each_part_keeps_its_budget():
     assert {part: count for part, count in words.items() if count > BUDGETS[part]} == {}
 
 
-def test_the_messages_of_the_troubleshooting_page_exist():
+def product_source():
     folders = ("src", "program", "crates")
     files = [file for folder in folders for file in (ROOT / folder).rglob("*.rs") if "tests" not in file.parts]
     files += (ROOT / "vendor/glue").rglob("*.c")
-    source = re.sub(r"\\\n\s*", "", "".join(file.read_text() for file in files))
+    files += (ROOT / "bindings/python/libdqlitepy").rglob("*.py")
+    files += (ROOT / "packaging/prometheus").glob("*.yml")
+    return re.sub(r"\\\n\s*", "", "".join(file.read_text() for file in files))
+
+
+def test_the_links_in_messages_and_comments_lead_somewhere(tmp_path):
+    links = set(re.findall(r"\bdocs/[\w/-]+\.md(?:#[\w-]+)?", product_source()))
+    assert links
+    page = tmp_path / "links.md"
+    page.write_text("".join(f"[link]({quote(str(ROOT))}/{link})" for link in links))
+    assert runpy.run_path(str(ROOT / "scripts/links"))["dead_links"](page) == []
+
+
+def test_the_messages_of_the_troubleshooting_page_exist():
+    source = product_source()
     page = (DOCS / "operating/troubleshooting.md").read_text()
     messages = re.findall(r'^\| [^|"]*"([^"]+)"', page, re.MULTILINE)
     assert messages

@@ -65,7 +65,7 @@ def wait_for_answer(visitor, machine):
 @pytest.mark.downloads
 def test_the_floating_address_follows_the_active_host(machines):
     need(PROGRAMS / "keepalived/complete", "curl")
-    command = Recipe("keepalived").install(machines.work, machines.work)
+    command = Recipe("keepalived", "../operating/balancers.md").install(machines.work, machines.work)
     for it in machines.nodes:
         spawn(machines, it.number, "keepalived", f"exec {command}")
 
