@@ -5,7 +5,7 @@ CARGO := scripts/cargo
 .NOTPARALLEL:
 .PHONY: all lib static header docs demo check test test-long asan cluster-test simulate storm soak power-loss peer-test setup fmt clean distclean help
 .PHONY: bench bench-peer bench-micro bench-instructions bench-growth bench-reads bench-extension bench-tls bench-failover bench-network bench-counts hot-functions
-.PHONY: bench-databases bench-http bench-python python-module bench-wagtail cures leave-one-out fuzz-short fuzz kill9 valgrind tsan
+.PHONY: bench-workloads bench-databases bench-http bench-python python-module bench-wagtail cures leave-one-out fuzz-short fuzz kill9 valgrind tsan
 .PHONY: shell wheel manylinux crate dist python-test install uninstall deb arm64 check-install upgrade lint demo-run test-full help-all
 
 all: lib ## the shared library (default)
@@ -141,6 +141,9 @@ else
 bench: setup lib ## speed against the bare engine, into build/bench; BENCH="--rounds 15 --seconds 1". NAME=tls runs bench-tls
 	build/venv/bin/python benches/run.py $(BENCH)
 endif
+
+bench-workloads: setup lib ## TPC-B, YCSB and Kubernetes' pattern beside SQLite and PostgreSQL, with targets (root only); BENCH="--megabytes 30"
+	build/venv/bin/python benches/workloads.py $(BENCH)
 
 bench-databases: setup shell ## 10,000 databases under run and in a backup, with 1,024 descriptors (twenty minutes)
 	DQLITEPY_TEST_DATABASES=10000 CLUSTER_TEST_SECONDS=3600 build/venv/bin/python -m pytest -q -s --durations=2 \

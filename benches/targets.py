@@ -1,4 +1,4 @@
-"""Prints figures beside their targets."""
+"""Prints tables of figures, and figures beside their targets."""
 
 import operator
 from collections.abc import Sequence
@@ -15,6 +15,18 @@ class Figure(NamedTuple):
 
     def is_reached(self) -> bool:
         return bool(RELATIONS[self.relation](self.value, self.target))
+
+
+def number(value: float) -> str:
+    return f"{value:,.{0 if value >= 20 else 1 if value >= 2 else 2}f}"
+
+
+def print_table(title: str, rows: dict[str, dict[str, str]]) -> None:
+    """Takes the cells by row and column."""
+    if columns := list(dict.fromkeys(column for cells in rows.values() for column in cells)):
+        print("\n|", " | ".join([title, *columns]), "|\n|" + " --- |" * (1 + len(columns)))
+        for name, cells in rows.items():
+            print("|", " | ".join([name, *(cells.get(column, "") for column in columns)]), "|", flush=True)
 
 
 def check(figures: Sequence[Figure]) -> int:
