@@ -55,7 +55,9 @@ def run(tmp_path):
 
     def run(*command):
         command = [*unshare, "sh", "-c", SANDBOX, "sh", installed, *command]
-        result = subprocess.run(command, check=False, capture_output=True, text=True, timeout=240, cwd=tmp_path, env=environment)
+        result = subprocess.run(
+            command, check=False, capture_output=True, text=True, timeout=240, cwd=tmp_path, env=environment
+        )
         if result.returncode == 77 or "unshare" in result.stderr:
             pytest.skip(f"needs namespaces: {result.stderr.strip()}")
         assert (result.returncode, result.stderr) == (0, "")
