@@ -484,3 +484,12 @@ pub fn descriptor_limit() -> u64 {
         Err(_) => 1024,
     }
 }
+
+/// Returns the free pages of malloc's heaps to the kernel. By itself, glibc shrinks a heap only at its end.
+pub fn trim_heaps() {
+    // SAFETY: the call has no preconditions.
+    #[cfg(target_env = "gnu")]
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}

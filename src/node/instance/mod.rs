@@ -565,6 +565,8 @@ fn end(core: Arc<Core>) -> Result<()> {
     let stopped = core.engine.stop();
     // With its descriptors, which whoever waits may count.
     drop(core);
+    // The threads of the next start may get other heaps, and each heap would keep the memory of one raft log.
+    crate::sys::trim_heaps();
     stopped
 }
 

@@ -28,15 +28,7 @@ impl Heap {
         };
         if size >= LARGE && self.untrimmed.fetch_add(size as u64, Relaxed) + size as u64 >= allowed() {
             self.untrimmed.store(0, Relaxed);
-            trim();
+            dqlitepy_os::sys::trim_heaps();
         }
-    }
-}
-
-pub(super) fn trim() {
-    // SAFETY: the call has no preconditions.
-    #[cfg(target_env = "gnu")]
-    unsafe {
-        libc::malloc_trim(0);
     }
 }
