@@ -72,7 +72,7 @@ def test_a_start_is_refused_with_advice(own_member, tmp_path):
         (tmp_path / "certs" / host(member), [], "--client NAME"),
         (member.dir, [secret, https(pair)[0]], "--sql-key"),
         (member.dir, [secret, *https([tmp_path / "missing", pair[1]])], "missing: No such file"),
-        (member.dir, [secret, *https(pair[::-1])], "a certificate is missing"),
+        (member.dir, [secret, *https(pair[::-1])], "holds no certificate"),
         (member.dir, [secret, *https([pair[0], other[1].read_text()])], "does not belong"),
         (member.dir, [secret, *https([pair[0], readable])], "chmod 600"),
     ]:

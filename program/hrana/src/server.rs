@@ -51,8 +51,8 @@ impl SqlPort {
     /// Call it before the node starts, which counts the descriptors.
     pub fn bind(options: &SqlOptions, address: &str, directory: &str, node_address: &str) -> Result<Self> {
         let public = options.sql_cert.as_deref().zip(options.sql_key.as_deref());
-        let verifier = Verifier::new(directory.as_ref())?;
         let certificates = Arc::new(Certificates::new(directory.as_ref(), public)?);
+        let verifier = Verifier::new(&certificates)?;
         let failed = |error| Failure::new(format!("listening for SQL at {address}: {error}"));
         let places: Vec<SocketAddr> = address.to_socket_addrs().map_err(failed)?.collect();
         if public.is_none() && !options.sql_plain && !places.iter().all(|it| it.ip().is_loopback()) {
@@ -214,8 +214,9 @@ fn start_threads(front: &Arc<Front>, sockets: &[Socket]) -> io::Result<Handle> {
     })?;
     // A file that blocks must not keep an idle transaction's lock.
     repeat("sql-reload", |front, _| {
-        front.verifier.reload();
-        front.certificates.reload();
+        if front.certificates.reload() {
+            front.verifier.renew(&front.certificates);
+        }
     })?;
     Ok(handle)
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use dqlitepy_trust::Rights;
-use dqlitepy_trust::certificate::common_name;
+use dqlitepy_trust::certificate::{common_name, now};
 use parking_lot::{Mutex, RwLock};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, ServerConnection};
@@ -16,7 +16,7 @@ use super::loaded::{Identity, Loaded, internal};
 use super::session::Session;
 use super::signature;
 use super::source::{self, Pem, Stamp};
-use super::{PoolSource, Settings, source::now};
+use super::{PoolSource, Settings};
 use crate::error::{Error, Result};
 use crate::log;
 

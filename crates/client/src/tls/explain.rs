@@ -1,10 +1,11 @@
 //! Turns the error of a handshake into a message for the operator.
 
+use dqlitepy_trust::algorithm;
 use dqlitepy_trust::certificate::Moment;
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
+use super::NOT_ACCEPTED;
 use super::fault::{Fault, Reason};
-use super::{NOT_ACCEPTED, algorithm};
 
 /// Converts a rustls error to a `Fault`. `is_first` is true if no application data was received before the error. `is_client` is
 /// true if the peer is a client rather than a node.

@@ -3,16 +3,14 @@
 use std::sync::Arc;
 
 use dqlitepy_trust::certificate::{Facts, secret_id};
-use dqlitepy_trust::{Accepted, Certificates, Expected, Pools, Rights};
+use dqlitepy_trust::{Accepted, Certificates, Expected, Pools, Rights, algorithm, mutual_configs, provider};
 use rustls::client::Resumption;
-use rustls::crypto::CryptoProvider;
-use rustls::crypto::ring::{self, kx_group};
 use rustls::pki_types::ServerName;
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig};
 
+use super::explain;
 use super::source::{self, Pem};
-use super::{algorithm, explain};
 use crate::error::{Error, Result};
 
 /// Our own certificate and key, and the certificates trusted for cluster members. All three may share a file, so they are read
@@ -33,7 +31,7 @@ impl Identity {
     /// certificates in `certificate` are trusted instead.
     pub(super) fn read(certificate: &Pem, key: &Pem, pool: Option<&Pem>) -> Result<Arc<Self>> {
         let provider = provider();
-        let (pair, facts) = source::identity(certificate, key, &provider)?;
+        let (pair, facts) = source::identity(certificate, key)?;
         let members = source::certificates(pool.unwrap_or(certificate), "trusted pool")?;
         let known: Vec<Facts> = pair
             .cert
@@ -83,31 +81,24 @@ impl Loaded {
         let warn = |mistake: &str| crate::log::warn(format_args!("TLS: {mistake}"));
         let pools = Pools::new(&identity.pair.cert, &identity.members, &others, &provider, warn);
         let pools = Arc::new(pools.map_err(Error::invalid)?);
-        let own = Arc::new(SingleCertAndKey::from(Arc::clone(&identity.pair)));
-
         let accepted = Accepted {
             pools: Arc::clone(&pools),
             provider: Arc::clone(&provider),
         };
-        let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
-            .with_safe_default_protocol_versions()
-            .map_err(internal)?
-            .with_client_cert_verifier(Arc::new(accepted))
-            .with_cert_resolver(Arc::<SingleCertAndKey>::clone(&own));
-        server.send_tls13_tickets = 1;
-
         let own_name = identity.facts.first_dns_name();
         let expected = Expected {
             pools: Arc::clone(&pools),
             own_name: own_name.and_then(|name| ServerName::try_from(name.to_owned()).ok()),
             provider: Arc::clone(&provider),
         };
-        let mut client = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(internal)?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(expected))
-            .with_client_cert_resolver(own);
+        let configs = mutual_configs(
+            &identity.pair,
+            rustls::DEFAULT_VERSIONS,
+            Arc::new(accepted),
+            Arc::new(expected),
+        );
+        let (mut server, mut client) = configs.map_err(internal)?;
+        server.send_tls13_tickets = 1;
         client.resumption = Resumption::in_memory_sessions(64);
 
         Ok(Arc::new(Self {
@@ -118,16 +109,6 @@ impl Loaded {
             client: Arc::new(client),
         }))
     }
-}
-
-fn provider() -> Arc<CryptoProvider> {
-    #[allow(deprecated, reason = "what it lacks are key exchanges that ring does not have")]
-    Arc::new(CryptoProvider {
-        // Without P-384: a server of rustls prefers it to the others, and asks for it in a further round trip. ring has no
-        // assembly for it, so that each side would compute for a millisecond longer.
-        kx_groups: vec![kx_group::X25519, kx_group::SECP256R1],
-        ..ring::default_provider()
-    })
 }
 
 pub(super) fn internal(error: rustls::Error) -> Error {

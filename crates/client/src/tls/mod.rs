@@ -4,11 +4,9 @@
 //!
 //! | file | holds |
 //! | --- | --- |
-//! | `source` | reading and validating certificates and keys from files or text |
+//! | `source` | where a certificate or key comes from; crates/trust reads and validates it |
 //! | `published` | reading a certificate from a socket of the program |
-//! | `encoding` | their formats: PEM, DER and base64 |
 //! | `process` | the process-wide default settings |
-//! | `algorithm` | names of algorithms |
 //! | `loaded`, `configured` | the configurations of rustls, and their renewal when files change |
 //! | `expiring` | when the clients' certificates expire |
 //! | `session` | one connection |
@@ -21,9 +19,7 @@ use parking_lot::Mutex;
 
 use crate::secret::Secret;
 
-mod algorithm;
 mod configured;
-mod encoding;
 mod expiring;
 mod explain;
 mod fault;

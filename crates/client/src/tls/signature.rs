@@ -1,10 +1,10 @@
 //! Signs a statement with a member's key, so that other members can check it after the signer has changed its certificate.
 
 use dqlitepy_trust::certificate::{Facts, elements};
+use dqlitepy_trust::encoding::{decode_base64, encode_base64};
 use dqlitepy_trust::{Rights, Usage};
 use rustls::pki_types::{CertificateDer, UnixTime};
 
-use super::encoding::{decode_base64, encode_base64};
 use super::loaded::Loaded;
 
 /// Returns the certificate and its key's signature, as two words of base64.

@@ -3,15 +3,16 @@
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use dqlitepy_base::failure::Result;
+use dqlitepy_base::failure::Failure;
 use dqlitepy_base::lock;
+use dqlitepy_trust::Content;
 
-use super::sources::{Chain, Content};
+use super::sources::read;
 
 /// A value that is parsed from `N` sources.
-pub(crate) struct Watched<T, const N: usize = 1> {
+pub(super) struct Watched<T, const N: usize = 1> {
     sources: [PathBuf; N],
-    parse: fn(&[Content; N]) -> Result<T>,
+    parse: fn(&[Content; N]) -> Result<T, String>,
     value: Mutex<Arc<T>>,
     progress: Mutex<Progress<N>>,
 }
@@ -22,17 +23,12 @@ struct Progress<const N: usize> {
     has_warned: bool,
 }
 
-impl Watched<Chain> {
-    pub(crate) fn pool(source: PathBuf) -> Result<Self> {
-        Self::new([source], |[content]| content.pool())
-    }
-}
-
 impl<T, const N: usize> Watched<T, N> {
-    pub(super) fn new(sources: [PathBuf; N], parse: fn(&[Content; N]) -> Result<T>) -> Result<Self> {
-        let used = sources.each_ref().map(|it| Content::read(it));
+    pub(super) fn new(sources: [PathBuf; N], parse: fn(&[Content; N]) -> Result<T, String>) -> Result<Self, Failure> {
+        let used = sources.each_ref().map(|it| read(it));
+        let value = parse(&used).map_err(|reason| Failure::new(format!("--sql: {reason}")))?;
         Ok(Self {
-            value: Mutex::new(Arc::new(parse(&used)?)),
+            value: Mutex::new(Arc::new(value)),
             progress: Mutex::new(Progress {
                 last_seen: used.clone(),
                 used,
@@ -43,21 +39,18 @@ impl<T, const N: usize> Watched<T, N> {
         })
     }
 
-    pub(super) fn reloading_with(self, parse: fn(&[Content; N]) -> Result<T>) -> Self {
+    pub(super) fn reloading_with(self, parse: fn(&[Content; N]) -> Result<T, String>) -> Self {
         Self { parse, ..self }
     }
 
     /// Never waits for a disk.
-    pub(crate) fn get(&self) -> Arc<T> {
+    pub(super) fn get(&self) -> Arc<T> {
         Arc::clone(&lock(&self.value))
     }
 
     /// Returns whether the value has changed.
-    pub(crate) fn reload(&self) -> bool {
-        let (mut progress, seen) = (
-            lock(&self.progress),
-            self.sources.each_ref().map(|it| Content::read(it)),
-        );
+    pub(super) fn reload(&self) -> bool {
+        let (mut progress, seen) = (lock(&self.progress), self.sources.each_ref().map(|it| read(it)));
         // Only a content that is seen twice counts, because the first part of a file can be a valid pool or chain.
         if seen != progress.last_seen {
             (progress.last_seen, progress.has_warned) = (seen, false);
@@ -70,7 +63,7 @@ impl<T, const N: usize> Watched<T, N> {
                 }
                 Err(_) if progress.has_warned => {}
                 Err(failure) => {
-                    log::warn!("the former certificates stay in use, because {failure}");
+                    log::warn!("the former certificates stay in use: {failure}");
                     progress.has_warned = true;
                 }
             }

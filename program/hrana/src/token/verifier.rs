@@ -1,7 +1,6 @@
 //! Decides which rights a token gives, by the pool whose authority has signed it.
 
 use std::collections::HashMap;
-use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use dqlitepy_base::failure::{Failure, Result};
@@ -10,8 +9,7 @@ use rustls::pki_types::UnixTime;
 
 use super::keys::PublicKey;
 use super::{Claims, Rights, check_database};
-use crate::tls::sources::{Chain, NodeSources};
-use crate::tls::watched::Watched;
+use crate::tls::Certificates;
 
 /// Enough for the longest name and the signature of the largest RSA key.
 const LONGEST_TOKEN: usize = 2048;
@@ -25,8 +23,6 @@ const EXPIRED: &str = "the token has expired. What to do: get a new one with `dq
 const BAD_DATABASE: &str = "the token names a reserved or invalid database. What to do: get one with `dqlitepy token`";
 
 pub(crate) struct Verifier {
-    readers: Watched<Chain>,
-    clients: Watched<Chain>,
     trusted: Mutex<Arc<Trusted>>,
     /// The token in use that expires first: its last use, its expiry and its database.
     soonest: Mutex<(u64, u64, String)>,
@@ -41,11 +37,8 @@ struct Trusted {
 }
 
 impl Verifier {
-    /// Reads the pools of the node with this data directory.
-    pub(crate) fn new(directory: &Path) -> Result<Self> {
-        let sources = NodeSources::find(directory)?;
-        let (readers, clients) = (Watched::pool(sources.readers)?, Watched::pool(sources.clients)?);
-        let trusted = Trusted::new(&readers.get(), &clients.get());
+    pub(crate) fn new(certificates: &Certificates) -> Result<Self> {
+        let trusted = Trusted::new(certificates);
         if trusted.keys.is_empty() {
             return Err(Failure::new(
                 "--sql needs an authority of clients or readers for its tokens, and the node has neither pool. What to do: run \
@@ -54,8 +47,6 @@ impl Verifier {
             ));
         }
         Ok(Self {
-            readers,
-            clients,
             trusted: Mutex::new(trusted),
             soonest: Mutex::default(),
         })
@@ -79,20 +70,18 @@ impl Verifier {
         (UnixTime::now().as_secs() <= used + IN_USE).then_some((expiry, database))
     }
 
-    /// Reads the pools again, which may block. An unusable pool does not delay the change of the other one.
-    pub(crate) fn reload(&self) {
-        if self.readers.reload() | self.clients.reload() {
-            *lock(&self.trusted) = Trusted::new(&self.readers.get(), &self.clients.get());
-        }
+    pub(crate) fn renew(&self, certificates: &Certificates) {
+        *lock(&self.trusted) = Trusted::new(certificates);
     }
 }
 
 impl Trusted {
-    fn new(readers: &Chain, clients: &Chain) -> Arc<Self> {
+    fn new(certificates: &Certificates) -> Arc<Self> {
+        let [_, clients, readers] = certificates.pools();
         // Readers come first, so that an authority in both pools gives the fewer rights.
         let keys = readers
             .iter()
-            .chain(clients)
+            .chain(&*clients)
             .filter_map(|it| Some((PublicKey::of(it)?, readers.contains(it))));
         Arc::new(Self {
             keys: keys.collect(),

@@ -1,10 +1,11 @@
 //! Names the algorithms of certificates for error messages.
 
 use der::asn1::{AnyRef, BitStringRef, ObjectIdentifier, UintRef};
-use dqlitepy_trust::certificate::{elements, first_sequence};
+
+use crate::certificate::{elements, first_sequence};
 
 /// The list of supported algorithms, appended to error messages about an unsupported one.
-pub(super) const SUPPORTED: &str =
+pub const SUPPORTED: &str =
     "supported are ECDSA on P-256 or P-384, Ed25519, and RSA with 2048 to 8192 bits, with SHA-256 or SHA-384";
 
 const RSA: &str = "1.2.840.113549.1.1.1";
@@ -44,7 +45,7 @@ const NAMES: &[(&str, &str)] = &[
 
 /// Returns an algorithm's name, such as "ECDSA on P-521", or its dotted OID if it is unknown. `identifier` is the DER content of
 /// an AlgorithmIdentifier.
-pub(super) fn name(identifier: &[u8]) -> String {
+pub fn name(identifier: &[u8]) -> String {
     let mut parts = elements(identifier);
     let Some(algorithm) = parts.next().and_then(dotted) else {
         return "an unknown algorithm".to_owned();
@@ -56,7 +57,7 @@ pub(super) fn name(identifier: &[u8]) -> String {
 }
 
 /// Returns the name of a public key's algorithm, with the key size for RSA. `info` is the DER content of a SubjectPublicKeyInfo.
-pub(super) fn key_name(info: &[u8]) -> String {
+pub fn key_name(info: &[u8]) -> String {
     let algorithm = name(first_sequence(info).unwrap_or_default());
     match rsa_bits(info) {
         Some(bits) => format!("{algorithm} with {bits} bits"),
@@ -66,7 +67,7 @@ pub(super) fn key_name(info: &[u8]) -> String {
 
 /// Returns true if this library can verify signatures with the public key `info`. `info` is the DER content of a
 /// SubjectPublicKeyInfo.
-pub(super) fn is_supported_key(info: &[u8]) -> bool {
+pub fn is_supported_key(info: &[u8]) -> bool {
     match rsa_bits(info) {
         Some(bits) => (2048..=8192).contains(&bits),
         None => ["ECDSA on P-256", "ECDSA on P-384", "Ed25519"].contains(&key_name(info).as_str()),
@@ -74,7 +75,7 @@ pub(super) fn is_supported_key(info: &[u8]) -> bool {
 }
 
 /// Returns the size of an RSA key in bits, or None for other key types.
-pub(super) fn rsa_bits(info: &[u8]) -> Option<usize> {
+pub fn rsa_bits(info: &[u8]) -> Option<usize> {
     if dotted(elements(first_sequence(info)?).next()?)? != RSA {
         return None;
     }

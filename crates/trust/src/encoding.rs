@@ -5,12 +5,13 @@
 
 use der::asn1::AnyRef;
 use der::{Encode, Tag, TagNumber, Tagged};
-use dqlitepy_trust::certificate::{elements, first_sequence};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
+use crate::certificate::{elements, first_sequence};
+
 /// An error message about an unusable certificate or key. It is static, so it cannot leak key material.
-pub(super) type Problem = &'static str;
+pub type Problem = &'static str;
 
 const BEGIN: &str = "-----BEGIN ";
 const DASHES: &str = "-----";
@@ -20,13 +21,13 @@ const ENCRYPTED: Problem = "it is encrypted; write it without a passphrase (open
 const PKCS12: Problem = "it is a PKCS #12 archive; convert it to PEM (openssl pkcs12 -in FILE -noenc -out NEW)";
 
 /// Returns true if `text` is the content of a certificate or key file, and not a path.
-pub(super) fn is_content(text: &str) -> bool {
+pub fn is_content(text: &str) -> bool {
     let is_file = |bytes: Vec<u8>| is_der(&bytes) || String::from_utf8_lossy(&bytes).contains(BEGIN);
     text.contains(BEGIN) || decode_base64(text).is_some_and(is_file)
 }
 
 /// Parses all certificates in `content`. Fails if there are none.
-pub(super) fn certificates(content: &[u8]) -> Result<Vec<CertificateDer<'static>>, Problem> {
+pub fn certificates(content: &[u8]) -> Result<Vec<CertificateDer<'static>>, Problem> {
     let mut found = Vec::new();
     for bytes in blocks(content, |label| {
         ["CERTIFICATE", "X509 CERTIFICATE", "TRUSTED CERTIFICATE"].contains(&label)
@@ -43,7 +44,7 @@ pub(super) fn certificates(content: &[u8]) -> Result<Vec<CertificateDer<'static>
 
 /// Returns the first private key in `content`. `public_key` is the DER content of the matching certificate's
 /// SubjectPublicKeyInfo.
-pub(super) fn private_key(content: &[u8], public_key: &[u8]) -> Result<PrivateKeyDer<'static>, Problem> {
+pub fn private_key(content: &[u8], public_key: &[u8]) -> Result<PrivateKeyDer<'static>, Problem> {
     const NONE: Problem = "it holds no private key";
     let keys = blocks(content, |label| label.ends_with("PRIVATE KEY"))?;
     let key = keys.into_iter().next().ok_or(NONE)?;
@@ -99,7 +100,7 @@ fn is_commented_out(before: &str) -> bool {
 }
 
 /// Decodes base64 that may have quotes around it, and spaces or escaped line ends in it.
-pub(super) fn decode_base64(text: &str) -> Option<Vec<u8>> {
+pub fn decode_base64(text: &str) -> Option<Vec<u8>> {
     let text = text.trim().trim_matches(['"', '\'']);
     let text = text.replace("\\r", "").replace("\\n", "");
     let text: String = text.split_whitespace().collect();
@@ -109,7 +110,7 @@ pub(super) fn decode_base64(text: &str) -> Option<Vec<u8>> {
     Some(decoded.to_vec())
 }
 
-pub(super) fn encode_base64(bytes: &[u8]) -> String {
+pub fn encode_base64(bytes: &[u8]) -> String {
     const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let digits = |group: &[u8]| {
         let bits = group.iter().fold(0, |bits, byte| (bits << 8) | usize::from(*byte)) << (8 * (3 - group.len()));
