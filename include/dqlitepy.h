@@ -564,6 +564,28 @@ typedef struct {
 } dqlitepy_column;
 
 /**
+ * The changes of one statement of dqlitepy_session_exec_writes. Since 0.7.0.
+ */
+typedef struct {
+  /**
+   * 1 if the statement has succeeded. Otherwise all members are 0.
+   */
+  int has_succeeded;
+  /**
+   * 1 if the statement is an INSERT that has changed rows.
+   */
+  int has_id;
+  /**
+   * The value of last_insert_rowid() after the statement, if `has_id` is 1.
+   */
+  int64_t last_insert_id;
+  /**
+   * The number of rows that the statement has changed.
+   */
+  int64_t rows_affected;
+} dqlitepy_changes;
+
+/**
  * Reports the progress of a long operation.
  *
  * The callback runs on the thread that made the call, 50 times a second at most, and at the end with `done` equal
@@ -2110,6 +2132,41 @@ int dqlitepy_rows_changes(dqlitepy_handle rows,
                           int64_t *last_insert_id_out,
                           int64_t *rows_affected_out,
                           int *has_id_out);
+
+/**
+ * Prepares a write for dqlitepy_session_exec_writes without asking the leader. Its run reports the errors in its text.
+ *
+ * @param session the session
+ * @param sql as for dqlitepy_session_exec
+ * @param sql_size as for dqlitepy_session_exec
+ * @param statement_out receives the statement, which the caller ends with dqlitepy_statement_finalize. It receives 0 unless the
+ *   text is one INSERT, UPDATE or DELETE of at most 64 KiB without RETURNING; use dqlitepy_session_prepare then
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_NOMEM, DQLITEPY_SHUTDOWN or DQLITEPY_STOPPED
+ * @since 0.7.0
+ */
+int dqlitepy_session_prepare_write(dqlitepy_handle session,
+                                   const char *sql,
+                                   int64_t sql_size,
+                                   dqlitepy_handle *statement_out);
+
+/**
+ * Runs writes with their bound values in the open transaction, and stops at the first error.
+ *
+ * The effect is that of dqlitepy_statement_exec for each, but 64 KiB of them share one round trip if the leader has 0.7 or later.
+ *
+ * @param session the session
+ * @param statements `count` different statements of dqlitepy_session_prepare_write on this session
+ * @param count the number of statements
+ * @param changes_out receives `count` entries, also after a failure. The error belongs to the first that has not succeeded
+ * @note Blocks as dqlitepy_session_exec, with one timeout for all statements.
+ * @return as dqlitepy_statement_exec; DQLITEPY_MISUSE also without a transaction, or for another kind of statement
+ * @since 0.7.0
+ */
+int dqlitepy_session_exec_writes(dqlitepy_handle session,
+                                 const dqlitepy_handle *statements,
+                                 uint64_t count,
+                                 dqlitepy_changes *changes_out);
 
 /* ======== Applications - queues, for event loops ======== */
 

@@ -86,6 +86,7 @@ typedef void (*dqlitepy_extension_entry)(void);
 typedef struct { int type; int64_t integer; double real; const void *data; uint64_t size; } dqlitepy_value;
 typedef int (*dqlitepy_transaction_callback)(void *data, dqlitepy_handle session);
 typedef struct { uint64_t size; const char *name; const char *declared_type; const char *table; const char *origin; } dqlitepy_column;
+typedef struct { int has_succeeded; int has_id; int64_t last_insert_id; int64_t rows_affected; } dqlitepy_changes;
 typedef int (*dqlitepy_progress_callback)(void *data, uint64_t done, uint64_t total);
 typedef struct { uint64_t size; uint64_t lineage; uint64_t index; uint32_t database_pages; uint32_t is_complete; uint32_t first_page; uint32_t page_count; const uint8_t *bytes; } dqlitepy_page_run;
 typedef int (*dqlitepy_pages_callback)(void *data, const dqlitepy_page_run *run);
@@ -190,6 +191,8 @@ int dqlitepy_session_state(dqlitepy_handle session, int *flags_out, char **saved
 int dqlitepy_session_resume(dqlitepy_handle session, const char *saved);
 int dqlitepy_statement_run(dqlitepy_handle statement, dqlitepy_handle *rows_out);
 int dqlitepy_rows_changes(dqlitepy_handle rows, int64_t *last_insert_id_out, int64_t *rows_affected_out, int *has_id_out);
+int dqlitepy_session_prepare_write(dqlitepy_handle session, const char *sql, int64_t sql_size, dqlitepy_handle *statement_out);
+int dqlitepy_session_exec_writes(dqlitepy_handle session, const dqlitepy_handle *statements, uint64_t count, dqlitepy_changes *changes_out);
 int dqlitepy_queue_open(uint64_t capacity, dqlitepy_handle *queue_out);
 int dqlitepy_queue_fd(dqlitepy_handle queue, int *fd_out);
 int dqlitepy_queue_poll(dqlitepy_handle queue, dqlitepy_completion *completions, uint64_t max, uint64_t *count_out);

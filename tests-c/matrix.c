@@ -42,6 +42,7 @@ typedef void (*function)(void);
  *   64 bits, F double; o output, T output of text, H output of a handle; v values, w room for values, C their number,
  *   K room for completions, b bytes, B their number, P callback of progress, G of pages, L of messages, x its data, X what is freed
  *   y handle of a lease, O room for a column's description, Y entry point of an extension, R URI, W callback of a transaction
+ *   M list of statements
  */
 static const struct callee {
 	const char *name, *signature;
@@ -72,6 +73,8 @@ static const struct callee {
 	CALLEE(session_reset, "ie"),
 	CALLEE(session_state, "ieoT"),
 	CALLEE(session_resume, "ieN"),
+	CALLEE(session_prepare_write, "ieszH"),
+	CALLEE(session_exec_writes, "ieMCw"),
 	CALLEE(statement_run, "imH"),
 	CALLEE(rows_changes, "irooo"),
 	CALLEE(code_name, "ki"),
@@ -420,6 +423,11 @@ static uint64_t argument(char kind, int place, int i, int *count)
 	case 'c': return handle_argument(good.client, i, count);
 	case 'e': return handle_argument(good.session, i, count);
 	case 'm': return handle_argument(good.statement, i, count);
+	case 'M': {
+		static _Thread_local dqlitepy_handle list[ARRAY];
+		list[0] = list[1] = handle_argument(good.statement, i, count);
+		return list[0] == 0 ? 0 : (uintptr_t)list;
+	}
 	case 'r': return handle_argument(good.rows, i, count);
 	case 'q': return handle_argument(good.queue, i, count);
 	case 'p': return handle_argument(good.pager, i, count);

@@ -17,6 +17,11 @@ type Node<'a> = Option<&'a Callbacks>;
 /// A C buffer that receives the error message when an operation is refused because of the memory limit.
 type Reason = [c_char; sys::GLUE_ERRMSG_SIZE as usize];
 
+/// While SQLite's heap is smaller, statements save the time to ask for the budget.
+const SMALL_HEAP: u64 = 8 << 20;
+/// A connection may always keep a page cache of this size, which suffices for lookups by key.
+const SMALL_CACHE: u64 = 256 << 10;
+
 /// Calls `body` with the node's memory budget. Returns None if `node` is NULL or `body` panics.
 fn with<T>(node: Node, body: impl FnOnce(&Budget) -> T) -> Option<T> {
     let budget = &node?.storage.budget;
@@ -77,17 +82,43 @@ unsafe extern "C" fn glue_budget_begin_statement(node: Node, growing: *mut ffi::
         let Some(allowance) = budget.statement_allowance() else {
             return;
         };
-        let (mut held, mut unused) = (0, 0);
+        let mut held = 0;
         // Many small statements can fill a temporary table in memory, so what the connection keeps of its pages counts too.
         if !growing.is_null() && sqlite_heap::total() > allowance {
-            // SAFETY: the glue passes an open connection, and the outputs are writable.
+            // SAFETY: the glue passes an open connection.
             unsafe {
                 ffi::sqlite3_db_release_memory(growing);
-                ffi::sqlite3_db_status(growing, ffi::SQLITE_DBSTATUS_CACHE_USED, &mut held, &mut unused, 0);
+                held = cache_size(growing);
             }
         }
-        sqlite_heap::begin_statement(StatementMemory::new(allowance, taken, held.cast_unsigned().into()));
+        sqlite_heap::begin_statement(StatementMemory::new(allowance, taken, held));
     });
+}
+
+/// Empties the page cache after a statement if memory is short. Each idle connection would otherwise keep up to 2 MiB.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_budget_trim_cache(node: Node, conn: *mut ffi::sqlite3) {
+    with(node, |budget| {
+        let heap = sqlite_heap::total();
+        let is_short = heap > SMALL_HEAP && budget.statement_allowance().is_some_and(|allowed| heap > allowed / 4);
+        // SAFETY: the glue passes an open connection whose statement has ended.
+        unsafe {
+            if is_short && cache_size(conn) > SMALL_CACHE {
+                ffi::sqlite3_db_release_memory(conn);
+            }
+        }
+    });
+}
+
+/// Returns the bytes in a connection's page caches.
+///
+/// # Safety
+/// The connection is open.
+unsafe fn cache_size(conn: *mut ffi::sqlite3) -> u64 {
+    let (mut bytes, mut unused) = (0, 0);
+    // SAFETY: the caller's promise, and the outputs are writable.
+    unsafe { ffi::sqlite3_db_status(conn, ffi::SQLITE_DBSTATUS_CACHE_USED, &mut bytes, &mut unused, 0) };
+    bytes.cast_unsigned().into()
 }
 
 /// True: an allocation was refused.

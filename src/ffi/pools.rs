@@ -1,10 +1,12 @@
 //! Exports the functions for connection pools and servers, which run other programs' SQL on shared sessions.
 
 use std::ffi::{c_char, c_int};
+use std::mem::MaybeUninit;
 
 use crate::db::{PreparedStatement, ResultRows, SharedSession};
 use crate::ffi::guard::{check_memory, guard_always_on, guard_on, with};
 use crate::ffi::{alloc, args, dqlitepy_handle, object, rows, rows_handle, statement};
+use crate::{handle, memory};
 
 /// Flag of dqlitepy_session_state: a transaction is open, or is lost and awaits its ROLLBACK. Since 0.6.0.
 pub const DQLITEPY_STATE_TRANSACTION: c_int = 1;
@@ -18,6 +20,20 @@ pub const DQLITEPY_STATE_FOREIGN_KEYS_OFF: c_int = 8;
 /// Flag of dqlitepy_session_state: do not repeat the lost transaction automatically. An operator or the limit for idle transactions
 /// has ended it, or two leaders have failed while they ran it. Since 0.6.0.
 pub const DQLITEPY_STATE_STOPPED: c_int = 16;
+
+/// The changes of one statement of dqlitepy_session_exec_writes. Since 0.7.0.
+#[repr(C)]
+#[derive(Clone, Copy, Default)]
+pub struct dqlitepy_changes {
+    /// 1 if the statement has succeeded. Otherwise all members are 0.
+    pub has_succeeded: c_int,
+    /// 1 if the statement is an INSERT that has changed rows.
+    pub has_id: c_int,
+    /// The value of last_insert_rowid() after the statement, if `has_id` is 1.
+    pub last_insert_id: i64,
+    /// The number of rows that the statement has changed.
+    pub rows_affected: i64,
+}
 
 /// Prepares a session for its next user: rolls back, and discards temporary objects, attached databases, the settings of PRAGMAs,
 /// and the values of last_insert_rowid(), changes() and total_changes().
@@ -154,5 +170,83 @@ pub unsafe extern "C" fn dqlitepy_rows_changes(
         numbers.set(changes);
         args::set(has_id, has_inserted.into());
         Ok(())
+    })
+}
+
+/// Prepares a write for dqlitepy_session_exec_writes without asking the leader. Its run reports the errors in its text.
+///
+/// @param session the session
+/// @param sql as for dqlitepy_session_exec
+/// @param sql_size as for dqlitepy_session_exec
+/// @param statement_out receives the statement, which the caller ends with dqlitepy_statement_finalize. It receives 0 unless the
+///   text is one INSERT, UPDATE or DELETE of at most 64 KiB without RETURNING; use dqlitepy_session_prepare then
+/// @note Does not block.
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_NOMEM, DQLITEPY_SHUTDOWN or DQLITEPY_STOPPED
+/// @since 0.7.0
+///
+/// # Safety
+/// As for dqlitepy_session_prepare.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_session_prepare_write(
+    session: dqlitepy_handle,
+    sql: *const c_char,
+    sql_size: i64,
+    statement_out: *mut dqlitepy_handle,
+) -> c_int {
+    // SAFETY: the caller's promise.
+    guard_on(
+        session,
+        with(unsafe { args::out(statement_out, "statement_out") }, |out| {
+            // SAFETY: the caller's promise.
+            let sql = unsafe { args::text_of(sql, sql_size, "sql") }?;
+            *out = object::<SharedSession>(session)?
+                .prepare_write(sql)?
+                .map_or(Ok(0), handle::insert)?;
+            Ok(())
+        }),
+    )
+}
+
+/// Runs writes with their bound values in the open transaction, and stops at the first error.
+///
+/// The effect is that of dqlitepy_statement_exec for each, but 64 KiB of them share one round trip if the leader has 0.7 or later.
+///
+/// @param session the session
+/// @param statements `count` different statements of dqlitepy_session_prepare_write on this session
+/// @param count the number of statements
+/// @param changes_out receives `count` entries, also after a failure. The error belongs to the first that has not succeeded
+/// @note Blocks as dqlitepy_session_exec, with one timeout for all statements.
+/// @return as dqlitepy_statement_exec; DQLITEPY_MISUSE also without a transaction, or for another kind of statement
+/// @since 0.7.0
+///
+/// # Safety
+/// `statements` is NULL or has `count` readable entries, and `changes_out` is NULL or has `count` writable ones.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_session_exec_writes(
+    session: dqlitepy_handle,
+    statements: *const dqlitepy_handle,
+    count: u64,
+    changes_out: *mut dqlitepy_changes,
+) -> c_int {
+    guard_always_on(session, || {
+        // SAFETY: the caller's promise.
+        let places = unsafe { args::places(changes_out, count, "changes_out") }?;
+        places.fill(MaybeUninit::new(dqlitepy_changes::default()));
+        check_memory()?;
+        // SAFETY: the caller's promise.
+        let handles = unsafe { args::list(statements, count, "statements") }?;
+        let session = object::<SharedSession>(session)?;
+        let writes = memory::collect(handles.iter().map(|it| object::<PreparedStatement>(*it)), "statements")?;
+        let mut places = places.iter_mut();
+        session.exec_writes(&writes, |changes, has_id| {
+            if let Some(place) = places.next() {
+                place.write(dqlitepy_changes {
+                    has_succeeded: 1,
+                    has_id: has_id.into(),
+                    last_insert_id: changes.last_insert_id,
+                    rows_affected: changes.rows_affected,
+                });
+            }
+        })
     })
 }

@@ -83,7 +83,7 @@ def negated(condition):
 
 def transaction(*texts, begin="BEGIN IMMEDIATE"):
     """The batch of @libsql/client: each step needs the one before it, and ROLLBACK follows unless COMMIT succeeds."""
-    chain = [step(sql, when=succeeded(number)) for number, sql in enumerate([*texts, "COMMIT"])]
+    chain = [it | {"condition": succeeded(number)} for number, it in enumerate(batch(*texts, "COMMIT")["batch"]["steps"])]
     return batch(begin, *chain, step("ROLLBACK", when=negated(succeeded(len(chain)))))
 
 

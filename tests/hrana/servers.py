@@ -82,6 +82,11 @@ class SqlCluster(Cluster):
         # The observer has no certificate, which members demand beyond loopback.
         wait_until(lambda: all(it.probe("/readyz") == 200 for it in self.nodes if it.alive), 30, "all members are ready")
 
+    def leader_first(self):
+        """Unlike `leader`, this also works in namespaces."""
+        leader = wait_until(lambda: next((it for it in self.nodes if it.metric("node_leads")), None), 30)
+        return sorted(self.nodes, key=lambda it: it is not leader)
+
     def wait_for_sessions(self, database, state, count=1):
         """Returns these sessions, as `dqlitepy sessions` lists them."""
         import libdqlitepy

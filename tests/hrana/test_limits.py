@@ -283,13 +283,13 @@ def test_slow_readers_time_out_and_delay_no_writer(own_member):
 
 
 @pytest.mark.long
-@pytest.mark.xfail(strict=True, reason="known fault: each open transaction keeps its memory")
-def test_open_read_transactions_stay_within_the_memory_limit(own_member):
+@pytest.mark.parametrize("begin", ["BEGIN READ ONLY", "BEGIN"])
+def test_open_read_transactions_stay_within_the_memory_limit(own_member, begin):
     member = own_member.start("--memory-limit-mb=256")
     member.client().ok(execute(f"CREATE TABLE t AS SELECT randomblob(1000) FROM {numbers(3000)}"), CLOSE)
     clients = [member.client(read_only=True) for _ in range(SESSIONS)]
     for number, client in enumerate(clients):
-        client.ok(execute("BEGIN READ ONLY"), execute(COUNT))
+        client.ok(execute(begin), execute(COUNT))
         for earlier in clients[number % 8 : number : 8]:
             earlier.ok(GET_AUTOCOMMIT)  # keeps its transaction from expiring
     peak = memory_bytes("VmHWM", pid=member.worker.process.pid) // MIB

@@ -29,6 +29,7 @@ from .raw import (
     sequence,
     statement,
     store_sql,
+    succeeded,
     transaction,
 )
 from .servers import new_database
@@ -65,6 +66,8 @@ WRITES = [
     "INSERT INTO extra(a) VALUES (:value)",
     "DROP TABLE extra",
 ]
+# These rarely fail, so that a long batch gets far.
+SAFE_WRITES = [it for it in WRITES if re.search("IGNORE|REPLACE|count \\+|DELETE", it)]
 CONTROLS = ["BEGIN", "BEGIN IMMEDIATE", "COMMIT", "COMMIT", "SAVEPOINT s", "RELEASE s", "ROLLBACK TO s"]
 
 
@@ -83,9 +86,9 @@ class Requests:
     def literal(self, texts):
         return re.sub(r":\w+", lambda _: str(self.rng.randrange(8)), self.rng.choice(texts))
 
-    def statement(self):
-        rng = self.rng
-        source = rng.choice(self.texts + 5 * [number for number, sql in self.stored.items() if sql in self.texts])
+    def statement(self, texts=None):
+        rng, texts = self.rng, texts or self.texts
+        source = rng.choice(texts + 5 * [number for number, sql in self.stored.items() if sql in texts])
         values = {"key": rng.randrange(8), "value": self.value()}
         names = re.findall(r":(\w+)", self.stored.get(source, source))
         fields = rng.choice([{}, {}, {"want_rows": True}, {"want_rows": False}])
@@ -103,7 +106,21 @@ class Requests:
                 return negated(self.condition(step, depth - 1))
         return {"type": "is_autocommit"}
 
+    def long_batch(self):
+        """Some stay open or commit after a failed step, so that a write shows if it has run although it was skipped."""
+        rng = self.rng
+        kinds = rng.choices([SAFE_WRITES, WRITES, self.texts], [30, 4, 1], k=rng.randrange(20, 80))
+        steps = [{"stmt": self.statement(texts)} for texts in kinds]
+        if rng.random() < 0.3:
+            return transaction(*steps)
+        for number, it in enumerate(steps):
+            if rng.random() < 0.9:
+                it["condition"] = succeeded(number) if rng.random() < 0.9 else self.condition(number + 1)
+        return batch("BEGIN", *steps, CONTENT[0], *rng.choice([[], ["COMMIT"]]))
+
     def batch(self):
+        if self.may_write and self.rng.random() < 0.3:
+            return self.long_batch()
         count = self.rng.randrange(6)
         if self.may_write and self.rng.random() < 0.3:
             return transaction(*(self.literal(WRITES) for _ in range(count)))
@@ -266,6 +283,7 @@ def test_random_requests_with_killed_members_and_new_leaders(trio, tmp_path):
 BUGS = {
     "integers_pass_through_a_float": (r'(?<="value": ")\d{17,18}(?=")', lambda it: str(int(float(it[0])))),
     "a_skipped_step_counts_as_failed": (r'"error", ("step": \d+)', r'"not", "cond": {"type": "ok", \1}'),
+    "a_long_batch_continues_after_a_failure": (r'"ok", "step": \d\d', '"and", "conds": []'),
     "a_write_is_applied_twice": (r"count \+ 1", "count + 2"),
     "streams_are_forgotten": (r'"baton": "[^"]+"', '"baton": null'),
     "a_needless_error": ("PRAGMA user_version", "PRAGMA locking_mode"),

@@ -1,13 +1,13 @@
 """The rules beyond Hrana's specification, which keep clients' transactions whole in a cluster."""
 
-import time
 from contextlib import closing
 
 import pytest
 from support import wait_until
+from support.network import Namespaces, call_in
 
 from .raw import CLOSE, LOST, batch, codes, describe, execute, rows, sequence, store_sql, transaction
-from .servers import printed
+from .servers import SqlCluster, printed
 
 INSERT, SELECT = "INSERT INTO t VALUES (?)", "SELECT x FROM t"
 SETTINGS_LOST = "DQLITEPY_SETTINGS_LOST"
@@ -286,35 +286,30 @@ def test_a_pooled_session_follows_a_migration_on_another_member(members, databas
         pooled.ok(execute(sql), CLOSE)
 
 
-def test_a_long_batch_runs_on_the_leader(members, database):
-    follower, request = members[1], transaction("DELETE FROM t", *["INSERT INTO t VALUES (1)"] * 200)
-
-    def is_forwarded():
-        before = follower.metric("http_sql_forwarded_total")
-        results = follower.client(database).ok(request, CLOSE)["step_results"]
-        assert [int(it["last_insert_rowid"]) for it in results[2:202]] == list(range(1, 201))
-        return follower.metric("http_sql_forwarded_total") == before + 1
-
-    # The follower looks for the leader every few seconds.
-    wait_until(lambda: is_forwarded() or time.sleep(1), 30)
-    members[0].kill()
-    is_forwarded()
-
-
 @pytest.mark.long
-def test_a_frozen_member_loses_the_lock_and_its_places_in_the_queue(trio, members, database):
-    leader, frozen, _ = members
-    holder, writer = frozen.client(database), leader.client(database)
-    holder.ok(execute("BEGIN IMMEDIATE"), execute(INSERT, 1))
-    waiting = [frozen.client(database).begin(execute("BEGIN IMMEDIATE")) for _ in range(3)]
-    trio.wait_for_sessions(database, "waiting", len(waiting))
-    frozen.worker.pause()
-    try:
-        writer.ok(execute("PRAGMA busy_timeout = 12000"), execute(INSERT, 2))
-    finally:
-        frozen.worker.resume()
-    assert holder.error("COMMIT")["code"] == LOST
-    assert writer.sql(SELECT) == [(2,)]
+@pytest.mark.needs("networks")
+def test_a_frozen_member_loses_the_lock_and_its_places_in_the_queue(tmp_path):
+    def freeze():
+        leader, frozen, _ = cluster.start().leader_first()
+        holder, writer = frozen.client(), leader.client()
+        holder.ok(execute("CREATE TABLE t(x)"), execute("BEGIN IMMEDIATE"), execute(INSERT, 1))
+        waiting = [frozen.client().begin(execute("BEGIN IMMEDIATE")) for _ in range(3)]
+
+        def all_wait():
+            holder.sql(SELECT)  # restarts its idle time
+            return printed("sessions", "--json", leader.dir).count('"waiting"') == len(waiting)
+
+        wait_until(all_wait)
+        frozen.worker.pause()
+        try:
+            writer.ok(execute("PRAGMA busy_timeout = 12000"), execute(INSERT, 2))
+        finally:
+            frozen.worker.resume()
+        assert holder.error("COMMIT")["code"] == LOST
+        assert writer.sql(SELECT) == [(2,)]
+
+    with SqlCluster(tmp_path, 3, network=Namespaces) as cluster:
+        call_in(cluster.net.name(cluster.observer_host), freeze)
 
 
 def test_a_read_transaction_may_inspect_the_schema(members, database):

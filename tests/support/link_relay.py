@@ -62,6 +62,8 @@ class Link:
         if stream is None or stream.is_of_members:
             return
         self.counts["exchanges"] += is_sent and stream.is_answered
+        self.counts[f"exchanges of port {key[1]}"] += is_sent and stream.is_answered
+        self.counts[f"data of port {key[1]}"] += is_sent * len(payload)
         stream.is_answered = not is_sent
         while is_sent and stream.next_header is not None and (at := (stream.next_header - sequence) % 2**32) + 8 <= len(payload):
             size, kind = struct.unpack_from("<IB", payload, at)

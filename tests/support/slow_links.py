@@ -106,6 +106,7 @@ class SlowLinks(Namespaces):
         packets         TCP packets with data that the host has sent
         dials           TCP connections that it has begun
         exchanges       times that it has begun to send on one of those; without raft's messages and heartbeats
+        exchanges of port P, data of port P  the same and the sent bytes, for one connection. With TLS, raft's count too
         request N       its requests with the code N to other hosts' nodes; only without TLS
         """
         return sum((self.ask(number, {}) for number in numbers or range(1, self.size + 1)), Counter())

@@ -106,6 +106,16 @@ pub(crate) struct RawColumn {
     pub(crate) origin: *const c_char,
 }
 
+/// dqlitepy_changes
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub(crate) struct RawChanges {
+    pub(crate) has_succeeded: c_int,
+    pub(crate) has_id: c_int,
+    pub(crate) last_insert_id: i64,
+    pub(crate) rows_affected: i64,
+}
+
 pub(crate) type ProgressCallback = Option<unsafe extern "C" fn(data: *mut c_void, done: u64, total: u64) -> c_int>;
 
 /// dqlitepy_page_run
@@ -215,6 +225,8 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_session_resume(session: u64, saved: *const c_char) -> c_int;
     pub(crate) fn dqlitepy_statement_run(statement: u64, rows_out: *mut u64) -> c_int;
     pub(crate) fn dqlitepy_rows_changes(rows: u64, last_insert_id_out: *mut i64, rows_affected_out: *mut i64, has_id_out: *mut c_int) -> c_int;
+    pub(crate) fn dqlitepy_session_prepare_write(session: u64, sql: *const c_char, sql_size: i64, statement_out: *mut u64) -> c_int;
+    pub(crate) fn dqlitepy_session_exec_writes(session: u64, statements: *const u64, count: u64, changes_out: *mut RawChanges) -> c_int;
     pub(crate) fn dqlitepy_queue_open(capacity: u64, queue_out: *mut u64) -> c_int;
     pub(crate) fn dqlitepy_queue_fd(queue: u64, fd_out: *mut c_int) -> c_int;
     pub(crate) fn dqlitepy_queue_poll(queue: u64, completions: *mut RawCompletion, max: u64, count_out: *mut u64) -> c_int;

@@ -76,6 +76,38 @@ impl Connection {
         })?;
         Ok((handle != 0).then(|| (Statement::owning(handle), sql.get(used as usize..).unwrap_or_default())))
     }
+
+    /// Prepares a statement for [`execute_writes`](Self::execute_writes) without a round trip. Returns `None` unless the text is one
+    /// INSERT, UPDATE or DELETE of at most 64 KiB without RETURNING. Since 0.7.
+    pub fn prepare_write(&self, sql: &str) -> Result<Option<Statement<'_>>> {
+        // SAFETY: the text has the given size, and `output` passes a writable place.
+        let handle = output(|out| unsafe {
+            ffi::dqlitepy_session_prepare_write(self.session, sql.as_ptr().cast(), size(sql), out)
+        })?;
+        Ok((handle != 0).then(|| Statement::owning(handle)))
+    }
+
+    /// Runs writes with their bound values in the open transaction, in few round trips, and stops at the first error. Appends the
+    /// changes of each successful one to `changes`. Since 0.7.
+    pub fn execute_writes(&self, writes: &[Statement<'_>], changes: &mut Vec<Changes>) -> Result<()> {
+        let handles: Vec<u64> = writes.iter().map(|it| it.handle).collect();
+        let none = ffi::RawChanges {
+            has_succeeded: 0,
+            has_id: 0,
+            last_insert_id: 0,
+            rows_affected: 0,
+        };
+        let mut raw = vec![none; handles.len()];
+        // SAFETY: both arrays have the given length, and live through the call.
+        let done = check(unsafe {
+            ffi::dqlitepy_session_exec_writes(self.session, handles.as_ptr(), raw.len() as u64, raw.as_mut_ptr())
+        });
+        changes.extend(raw.iter().take_while(|it| it.has_succeeded != 0).map(|it| Changes {
+            rows: count(it.rows_affected),
+            last_insert_rowid: (it.has_id != 0).then_some(it.last_insert_id),
+        }));
+        done
+    }
 }
 
 impl<'a> Statement<'a> {

@@ -70,6 +70,15 @@ pub struct Step {
     pub stmt: Statement,
 }
 
+impl Step {
+    /// Returns true if the step is to run after these outcomes of the earlier ones.
+    pub fn is_due<E>(&self, outcomes: &[Option<Result<(), E>>], is_autocommit: bool) -> bool {
+        self.condition
+            .as_ref()
+            .is_none_or(|it| it.holds(outcomes, is_autocommit))
+    }
+}
+
 #[derive(Deserialize)]
 #[serde(try_from = "StatementFields")]
 pub struct Statement {

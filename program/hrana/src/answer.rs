@@ -8,7 +8,7 @@ use std::io::{self, Write};
 use base64::display::Base64Display;
 use base64::prelude::BASE64_STANDARD_NO_PAD;
 use bytes::Bytes;
-use dqlitepy::{Column, ValueRef};
+use dqlitepy::{Changes, Column, ValueRef};
 use dqlitepy_hrana_requests::Route;
 use serde::Serialize;
 
@@ -130,20 +130,20 @@ impl Answer {
         self.either("]", "]}\n").make_room(0)
     }
 
-    pub(crate) fn end_rows(&mut self, changed: u64, rowid: Option<i64>) {
+    pub(crate) fn end_rows(&mut self, changes: Changes) {
         // Some clients require libSQL's statistics.
         self.either(
             r#"],"rows_read":0,"rows_written":0,"query_duration_ms":0"#,
             r#"{"type":"step_end""#,
         );
-        self.raw(r#","affected_row_count":"#).value(&changed);
+        self.raw(r#","affected_row_count":"#).value(&changes.rows);
         self.raw(r#","last_insert_rowid":"#)
-            .value(&rowid.map(|it| it.to_string()));
+            .value(&changes.last_insert_rowid.map(|it| it.to_string()));
         self.either("}", "}\n");
     }
 
-    pub(crate) fn without_rows(&mut self, step: usize) -> Result<()> {
-        self.begin_rows(step, &[]).map(|()| self.end_rows(0, None))
+    pub(crate) fn without_rows(&mut self, step: usize, changes: Changes) -> Result<()> {
+        self.begin_rows(step, &[]).map(|()| self.end_rows(changes))
     }
 
     pub(crate) fn description(

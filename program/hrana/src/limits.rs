@@ -14,8 +14,6 @@ pub(crate) const BUFFER_BYTES: usize = 128 << 20;
 pub(crate) const SESSIONS: usize = 128;
 /// The part of the memory limit for each running read. Its current row exists three times outside the buffers.
 pub(crate) const READ_BYTES: usize = 6 * MESSAGE_BYTES;
-/// A batch with so many steps runs on the leader if it writes. Shorter ones stay, so that a lost leader never hides their outcome.
-pub(crate) const LONG_BATCH: usize = 50;
 pub(crate) const CONNECTIONS: usize = 2048;
 
 /// The time to receive a request's body, and again to run it.

@@ -147,7 +147,7 @@ pub(super) fn run(
     Ok(rows.with_changes(counters.map(|(rowid, count)| numbers(&statement, rowid, count))))
 }
 
-fn as_values(values: &[Owned]) -> Result<Vec<Value<'_>>> {
+pub(super) fn as_values(values: &[Owned]) -> Result<Vec<Value<'_>>> {
     memory::collect(values.iter().map(|value| Ok(value.as_value())), "values")
 }
 

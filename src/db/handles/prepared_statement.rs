@@ -6,18 +6,19 @@
 use std::iter;
 use std::sync::Arc;
 
+use dqlitepy_common::sql::Tokens;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::db::handles::bound_statement::{self, BoundStatement};
 use crate::db::handles::rows::ResultRows;
 use crate::db::handles::session::{Mode, SharedSession};
-use crate::db::session::Changes;
 use crate::db::session::columns::Column;
+use crate::db::session::{Changes, bulk};
 use crate::db::sql::value::{Owned, check_total};
-use crate::db::sql::{OwnedStatement, Statement, parameters, statements};
+use crate::db::sql::{Kind as Sql, OwnedStatement, Statement, parameters, statements};
 use crate::error::{Error, Kind, Result};
 use crate::memory;
-use crate::wire::Value;
+use crate::wire::{Params, Value};
 
 /// A prepared statement with its bound values. A statement handle of the C API refers to one.
 pub(crate) struct PreparedStatement {
@@ -62,6 +63,54 @@ impl SharedSession {
             tail
         };
         Ok((Some(PreparedStatement::new(self, &statement, parameters)?), tail))
+    }
+
+    /// Returns a statement for `exec_writes` without asking the leader, or None if `sql` is anything else.
+    pub(crate) fn prepare_write(self: &Arc<Self>, sql: &str) -> Result<Option<PreparedStatement>> {
+        self.check_open()?;
+        // `parameters` does not count the placeholders that begin with this sign.
+        let can_count = || !sql.contains('#') || !Tokens::new(sql).any(|it| it.text.starts_with('#'));
+        let mut all = statements(sql);
+        let write = all
+            .next()
+            .filter(|it| bulk::fits(it) && all.next().is_none() && can_count());
+        let counted = write.map(|it| (parameters(it.text).len(), it));
+        counted
+            .filter(|(count, _)| *count <= crate::limits::PARAMETERS)
+            .map(|(count, it)| PreparedStatement::new(self, &it, count as u64))
+            .transpose()
+    }
+
+    /// Runs writes of the open transaction until one fails. `ran` gets the changes of each, and whether it has inserted rows.
+    pub(crate) fn exec_writes(
+        self: &Arc<Self>,
+        writes: &[Arc<PreparedStatement>],
+        mut ran: impl FnMut(Changes, bool),
+    ) -> Result<()> {
+        if !writes
+            .iter()
+            .all(|it| Arc::ptr_eq(&it.session, self) && bulk::fits(&it.sql.get()))
+        {
+            return Err(Error::misuse(
+                "each statement must come from dqlitepy_session_prepare_write on this session",
+            ));
+        }
+        let bound = memory::collect(writes.iter().map(|it| it.lock()), "statements")?;
+        let values = iter::zip(writes, &bound).map(|(write, bound)| {
+            check_total(&bound.values, write.sql.text())?;
+            bound_statement::as_values(&bound.values)
+        });
+        let values = memory::collect(values, "sets of values")?;
+        let chain = iter::zip(writes, &values).map(|(write, values)| Ok((write.sql.get(), Params::new(values))));
+        let chain = memory::collect(chain, "statements")?;
+        self.call_sql("", |core, deadline| {
+            if !core.in_transaction() {
+                return Err(Error::misuse("these writes need a transaction: begin one first"));
+            }
+            core.exec_chain(&chain, deadline, |write, changes| {
+                ran(changes, write.kind == Sql::Insert && changes.rows_affected > 0);
+            })
+        })
     }
 }
 

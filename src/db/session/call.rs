@@ -1,6 +1,7 @@
 //! Describes what a caller wants of a statement. A call can be sent any number of times, on any connection.
 
 use super::bulk::Sets;
+use super::connection::chain::Write;
 use super::connection::describe::Description;
 use super::connection::pipeline::Begun;
 use super::connection::rows::Receiver;
@@ -20,6 +21,8 @@ pub(in crate::db) enum Call<'a> {
     Batch(Sets<'a>),
     /// Runs the statement and some of these further ones, and counts those that succeed.
     Script(&'a [Statement<'a>], &'a mut usize),
+    /// Like `Exec`, and may already send these writes, which have to be the next calls until one fails.
+    Chained(Params<'a>, &'a [Write<'a>]),
     /// Runs BEGIN, and may already send this statement, which has to be the next call.
     Begin(&'a Statement<'a>, Params<'a>),
     /// Runs BEGIN and these independent statements.

@@ -250,6 +250,11 @@ impl Session {
             Call::NextRows(receiver) => on.next_rows(statement, receiver, deadline)?,
             Call::Batch(sets) => return on.exec_sets(statement, *sets, deadline),
             Call::Script(others, done) => return on.exec_script(statement, others, done, deadline),
+            Call::Chained(params, later) => {
+                // A write that the session will refuse must not run ahead.
+                let later = later.iter().take_while(|(next, _)| !self.state.may_refuse(next));
+                return self.leader.exec_chained(statement, *params, later, deadline);
+            }
             Call::Begin(next, params) => {
                 let needs_more =
                     |next: &Statement<'_>| self.settings.foreign_keys.are_off_for(next) || self.state.may_refuse(next);

@@ -42,6 +42,7 @@ use crate::statements::restriction::Restriction;
 use crate::wire::{Params, Rows, Value, Writer};
 use bulk::Sets;
 use call::Call;
+use connection::chain::Write;
 use connection::describe::Description;
 use connection::pipeline::Begun;
 use connection::rows::{Receiver, each_value};
@@ -353,6 +354,23 @@ impl Session {
             done += usize::from(result.is_ok());
         }
         (done, result.map(drop))
+    }
+
+    /// Runs writes until one fails, and passes the changes of each to `ran`. Inside a transaction they share round trips.
+    pub(super) fn exec_chain(
+        &mut self,
+        writes: &[Write<'_>],
+        deadline: Instant,
+        mut ran: impl FnMut(&Statement<'_>, Changes),
+    ) -> Result<()> {
+        let done = writes.iter().enumerate().try_for_each(|(at, (statement, params))| {
+            self.execute(statement, &mut Call::Chained(*params, &writes[at + 1..]), deadline)
+                .map(|changes| ran(statement, changes))
+        });
+        if self.leader.has_request_ahead() {
+            self.drop_connection("a statement was refused after it had been sent");
+        }
+        done
     }
 
     /// Runs the text `begin` unless a transaction is open, and then `run`, which has to run `statement` with `params`. To a leader

@@ -136,6 +136,7 @@ fn name_and_type(declaration: &str) -> Result<(&str, String)> {
 
 fn rust_type(c_type: &str) -> Result<&'static str> {
     Ok(match c_type {
+        "dqlitepy_changes" => "RawChanges",
         "dqlitepy_column" => "RawColumn",
         "dqlitepy_extension_entry" => "ExtensionEntry",
         "int" => "c_int",

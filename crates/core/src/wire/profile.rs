@@ -30,6 +30,7 @@ const LOCK_BEHIND: u64 = 64;
 const EXTENSIONS: u64 = 1 << 24;
 const NOTE: u64 = 1 << 25;
 const NODE_ID: u64 = 1 << 26;
+const CHAINS: u64 = 1 << 27;
 const PREFERRED: u64 = 256;
 const URGENT: u64 = 512;
 const ORDERED_FILES: u64 = 4096;
@@ -147,6 +148,7 @@ impl Profile {
             (true, GUESSES),
             (true, HEADER_FLAGS),
             (true, DELTAS),
+            (true, CHAINS),
             (self.serves_leases, LEASES),
             (self.orders_files, ORDERED_FILES),
             (self.has_note, NOTE),
@@ -202,6 +204,11 @@ impl Profile {
     /// The same for the flags in a request's header.
     pub fn offers_header_flags(body: &[u8]) -> bool {
         Self::has_flag(body, HEADER_FLAGS)
+    }
+
+    /// The same for `When::AfterSuccess`.
+    pub fn offers_chains(body: &[u8]) -> bool {
+        Self::has_flag(body, CHAINS)
     }
 
     fn has_flag(body: &[u8], flag: u64) -> bool {

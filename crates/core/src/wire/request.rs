@@ -26,6 +26,8 @@ pub enum When {
     /// Like `InTransaction`, and also marks a bulk request. The parameters of a bulk request hold several sets of values or
     /// several statements. [protocol 5.4]
     Bulk = 3,
+    /// Like `InTransaction`, and only if the previous request was answered with a RESULT.
+    AfterSuccess = 4,
 }
 
 impl Header {

@@ -17,7 +17,7 @@ use crate::answer::Answer;
 use crate::baton::Baton;
 use crate::budget::Budget;
 use crate::fault::{Fault, Result};
-use crate::limits::{BUFFER_BYTES, LONG_BATCH, REQUEST};
+use crate::limits::{BUFFER_BYTES, REQUEST};
 use crate::streams::{self, Pool};
 use crate::tls::Certificates;
 use crate::token::Rights;
@@ -82,21 +82,6 @@ impl Exchange<'_> {
         Ok((StatusCode::OK, answer.finish(upload.baton.as_ref())))
     }
 
-    /// Returns the members that should rather run a request whose stream has no session yet.
-    fn better_places(&self, requests: &[requests::Request], closes: bool) -> Vec<u64> {
-        let is_long =
-            |it: &requests::Request| matches!(it, requests::Request::Batch(steps) if steps.len() >= LONG_BATCH);
-        if !closes && self.backend.pool.is_stopping() {
-            // A new transaction could outlast this member.
-            self.backend.forwarder.peers().reachable
-        } else if requests.iter().any(is_long) && !streams::only_read(requests, None) {
-            // Here each statement would cost a round trip under the write lock.
-            Vec::from_iter(self.backend.forwarder.peers().leader)
-        } else {
-            Vec::new()
-        }
-    }
-
     async fn deliver(
         &self,
         head: &Parts,
@@ -113,31 +98,29 @@ impl Exchange<'_> {
             ));
         }
         let reservation = || backend.budget.reservation(in_transaction);
-        if let Some(baton) = baton.as_mut()
-            && let Some(home) = baton.home.filter(|home| home.member != backend.pool.member)
-        {
-            if self.is_forwarded {
-                return Ok((StatusCode::MISDIRECTED_REQUEST, Bytes::new()));
+        let (forwarder, is_new) = (&backend.forwarder, baton.as_ref().is_none_or(|it| it.home.is_none()));
+        // Without an answer from its home, the transaction must not continue.
+        let elsewhere = baton
+            .as_mut()
+            .and_then(|it| it.home.take_if(|it| it.member != backend.pool.member));
+        let members = match elsewhere {
+            Some(_) if self.is_forwarded => return Ok((StatusCode::MISDIRECTED_REQUEST, Bytes::new())),
+            Some(home) => vec![home.member],
+            // A new transaction could outlast this member.
+            None if is_new && !closes && !self.is_forwarded && backend.pool.is_stopping() => {
+                forwarder.peers().reachable
             }
-            // Without an answer from there, the transaction must not continue.
-            baton.home = None;
-            if let Some(answer) = backend.forwarder.send(home.member, head, json, reservation()).await? {
+            None => Vec::new(),
+        };
+        for member in members {
+            if let Some(answer) = forwarder
+                .send(member, is_new, head, json.clone(), reservation())
+                .await?
+            {
                 return Ok(answer);
             }
-        } else {
-            if !self.is_forwarded && baton.as_ref().is_none_or(|it| it.home.is_none()) {
-                for member in self.better_places(&pipeline.requests, closes) {
-                    if let Some(answer) = backend
-                        .forwarder
-                        .offer(member, head, json.clone(), reservation())
-                        .await?
-                    {
-                        return Ok(answer);
-                    }
-                }
-            }
-            drop(json);
         }
+        drop(json);
         let deadline = Instant::now() + REQUEST;
         let _delays_stop = (!closes).then(|| Arc::clone(&backend.pool.continuing));
         let (admission, turn) = backend

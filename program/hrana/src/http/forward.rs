@@ -17,7 +17,7 @@ use hyper::body::{Body, Incoming};
 use hyper::client::conn::http1::{Builder, SendRequest};
 use hyper::header::AUTHORIZATION;
 use hyper::http::request::Parts;
-use hyper::{Request, StatusCode, Uri};
+use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
@@ -55,8 +55,6 @@ pub(crate) struct Forwarder {
 #[derive(Clone, Default)]
 pub(crate) struct Peers {
     pub(super) reachable: Vec<u64>,
-    /// None unless it is one of `reachable`.
-    pub(super) leader: Option<u64>,
     failed: Vec<String>,
     has_leader: bool,
     /// A port that has failed twice in a row. One failure may come from a restart.
@@ -85,8 +83,7 @@ impl Forwarder {
         let Some((client, known)) = cluster(&self.directory, !before.has_leader) else {
             return;
         };
-        let leader = client.leader().ok();
-        found.has_leader = leader.is_some();
+        found.has_leader = client.leader().is_ok();
         for node in known.split(',') {
             let Some(member) = generate_node_id(node).ok().filter(|it| *it != own) else {
                 continue;
@@ -107,54 +104,25 @@ impl Forwarder {
                 found.failed.push(address);
             } else {
                 found.reachable.push(member);
-                found.leader = found.leader.or((leader.as_deref() == Some(node)).then_some(member));
             }
         }
         *lock(&self.peers) = found;
     }
 
-    /// Like `send`, for a request that could run elsewhere. It does not go to a member that is stopping or silent.
-    pub(super) async fn offer(
-        &self,
-        member: u64,
-        head: &Parts,
-        json: Bytes,
-        room: Reservation,
-    ) -> Result<Option<(StatusCode, Bytes)>> {
-        let healthy_link = async {
-            let (mut link, mut probe) = (self.link(member).await?, Request::default());
-            *probe.uri_mut() = Uri::from_static("/health");
-            let answer = link
-                .send_request(probe)
-                .await
-                .ok()
-                .filter(|it| it.status() == StatusCode::OK)?;
-            answer.collect().await.ok()?;
-            link.ready().await.ok().map(|()| link)
-        };
-        let link = timeout(SILENCE, healthy_link).await.ok().flatten();
-        self.send_on(link, member, head, json, room).await
-    }
-
-    /// Returns the member's answer, or None if it certainly did not run the request.
+    /// Returns the member's answer, or None if it certainly did not run the request. A stream that `is_new` could begin elsewhere,
+    /// so it does not go to a member that is stopping or silent.
     pub(super) async fn send(
         &self,
         member: u64,
+        is_new: bool,
         head: &Parts,
         json: Bytes,
         room: Reservation,
     ) -> Result<Option<(StatusCode, Bytes)>> {
-        self.send_on(self.link(member).await, member, head, json, room).await
-    }
-
-    async fn send_on(
-        &self,
-        link: Option<Link>,
-        member: u64,
-        head: &Parts,
-        json: Bytes,
-        room: Reservation,
-    ) -> Result<Option<(StatusCode, Bytes)>> {
+        let link = match is_new {
+            true => timeout(SILENCE, self.healthy_link(member)).await.ok().flatten(),
+            false => self.link(member).await,
+        };
         let Some(mut link) = link else {
             return Ok(None);
         };
@@ -189,6 +157,14 @@ impl Forwarder {
             idle.push((member, Instant::now(), link));
         }
         Ok(answer)
+    }
+
+    async fn healthy_link(&self, member: u64) -> Option<Link> {
+        let mut link = self.link(member).await?;
+        let probe = Request::get("/health").body(Full::default()).ok()?;
+        let (head, body) = link.send_request(probe).await.ok()?.into_parts();
+        body.collect().await.ok()?;
+        (head.status == StatusCode::OK && link.ready().await.is_ok()).then_some(link)
     }
 
     async fn link(&self, member: u64) -> Option<Link> {

@@ -29,7 +29,7 @@ pub(super) fn translate(sql: &str) -> Cow<'_, str> {
 }
 
 /// Returns true if none of the requests can take the write lock. `texts` has the texts that earlier ones have stored.
-pub(crate) fn only_read(requests: &[Request], texts: Option<&Texts>) -> bool {
+pub(super) fn only_read(requests: &[Request], texts: Option<&Texts>) -> bool {
     all_texts(requests, texts, only_reads)
 }
 
@@ -80,10 +80,6 @@ pub(super) fn only_reads(sql: &str) -> bool {
         };
         true
     })
-}
-
-pub(super) fn is_blank(sql: &str) -> bool {
-    Tokens::new(sql).all(|token| token.class == Class::Semicolon)
 }
 
 pub(super) fn is_explain(sql: &str) -> bool {

@@ -6,6 +6,5 @@ mod pool;
 mod run;
 mod texts;
 
-pub(crate) use dialect::only_read;
 pub(crate) use pool::Pool;
 pub(crate) use run::run;

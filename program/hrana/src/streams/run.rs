@@ -2,9 +2,10 @@
 
 use std::borrow::Cow;
 use std::cell::Cell;
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use dqlitepy::{Connection, ErrorKind};
+use dqlitepy::{Changes, Connection, ErrorKind};
 use dqlitepy_hrana_requests::{Request, Sql, Statement, Step};
 
 use super::pool::Stream;
@@ -19,6 +20,8 @@ const LOST: &str = "DQLITEPY_TRANSACTION_LOST";
 const REPEATS: u32 = 5;
 /// The time for a ROLLBACK after the request's own time has ended.
 const LATE_ROLLBACK: Duration = Duration::from_secs(3);
+/// The SQL of the steps that are prepared at once. Each has its own copy of a stored text.
+const WRITES_BYTES: usize = 64 << 10;
 
 struct Runner<'a> {
     session: &'a Connection,
@@ -99,19 +102,23 @@ impl Runner<'_> {
     fn batch(&self, steps: &[Step], answer: &mut Answer) -> Result<()> {
         let mut outcomes: Vec<Outcome> = Vec::with_capacity(steps.len());
         let (mut before_begin, mut repeats) = (None, 0);
+        let (mut ahead, mut has_failed) = (VecDeque::new(), false);
         answer.begin_batch();
         while let Some(step) = steps.get(outcomes.len()) {
             let (index, start) = (outcomes.len(), answer.position());
-            let is_autocommit = !self.session.in_transaction();
+            let is_autocommit = ahead.is_empty() && !self.session.in_transaction();
             if is_autocommit {
                 let state = self.session.state().ok().filter(|it| !it.has_temporary_state);
                 before_begin = state.map(|state| (index, start, state.saved));
+            } else if ahead.is_empty() && !has_failed {
+                // Each further failure would discard the work on the later steps. The last step needs the checks of `execute`.
+                ahead = self.run_writes(&steps[index..steps.len() - 1], &mut outcomes);
             }
-            let is_due = step
-                .condition
-                .as_ref()
-                .is_none_or(|it| it.holds(&outcomes, is_autocommit));
-            let outcome = is_due.then(|| self.execute(&step.stmt, index, index + 1 == steps.len(), answer));
+            let is_due = step.is_due(&outcomes, is_autocommit);
+            let outcome = is_due.then(|| match ahead.pop_front() {
+                Some(changes) => answer.without_rows(index, changes?),
+                None => self.execute(&step.stmt, index, index + 1 == steps.len(), answer),
+            });
             let outcome = outcome.map(|it| it.map_err(|fault| answer.limit_message(&fault)));
             let fault = outcome.as_ref().and_then(|it| it.as_ref().err());
             match (fault.map(|it| it.code), &before_begin) {
@@ -134,10 +141,38 @@ impl Runner<'_> {
                 answer.rewind(start);
                 answer.step_without_result(index, fault);
             }
+            has_failed |= fault.is_some();
             outcomes.push(outcome);
         }
         answer.end_batch(&outcomes);
         Ok(())
+    }
+
+    /// Runs the plain writes at the start of `steps` together, which saves round trips under the write lock. Returns their results,
+    /// up to the first error. A write runs only if those before it succeed, so its condition is decided on that assumption.
+    fn run_writes(&self, steps: &[Step], outcomes: &mut Vec<Outcome>) -> VecDeque<Result<Changes>> {
+        let (known, mut room, mut changes) = (outcomes.len(), WRITES_BYTES, Vec::new());
+        let prepare = |step: &Step| {
+            self.limit_time().ok()?;
+            let sql = self
+                .texts
+                .get(&step.stmt.sql)
+                .filter(|_| step.is_due(outcomes, false))?;
+            room = room.checked_sub(sql.len())?;
+            let mut write = self.session.prepare_write(sql).ok()??;
+            arguments::bind(&mut write, &step.stmt).ok()?;
+            outcomes.push(Some(Ok(())));
+            Some(write)
+        };
+        let writes: Vec<_> = steps.iter().map_while(prepare).collect();
+        outcomes.truncate(known);
+        if writes.is_empty() {
+            return VecDeque::new();
+        }
+        self.has_only_begun.set(false);
+        self.ends_with_foreign_keys.set(false);
+        let done = self.guard_transaction(|| Ok(self.session.execute_writes(&writes, &mut changes)?));
+        changes.into_iter().map(Ok).chain(done.err().map(Err)).collect()
     }
 
     fn execute(&self, statement: &Statement, step: usize, ends_request: bool, answer: &mut Answer) -> Result<()> {
@@ -149,13 +184,13 @@ impl Runner<'_> {
         {
             self.session.set_timeout(LATE_ROLLBACK)?;
             self.session.execute_batch("ROLLBACK")?;
-            return answer.without_rows(step);
+            return answer.without_rows(step, Changes::default());
         }
         let sql = self.text(&statement.sql)?;
         let Some(mut prepared) = self.prepare(&sql)? else {
             return self
                 .check_discarded_state(&sql, ends_request)
-                .and_then(|()| answer.without_rows(step));
+                .and_then(|()| answer.without_rows(step, Changes::default()));
         };
         arguments::bind(&mut prepared, statement)?;
         self.limit_time()?;
@@ -209,7 +244,7 @@ impl Runner<'_> {
         };
         drop(rows);
         match written {
-            Ok(()) => answer.end_rows(changes.rows, changes.last_insert_rowid),
+            Ok(()) => answer.end_rows(changes),
             // A write to a view counts no rows.
             Err(fault) if changes.rows == 0 && prepared.describe().is_ok_and(|it| it.read_only) => return Err(fault),
             Err(fault) => {
@@ -334,7 +369,7 @@ impl Runner<'_> {
 
     fn prepare(&self, sql: &str) -> Result<Option<dqlitepy::Statement<'_>>> {
         match self.session.prepare_first(sql)? {
-            Some((_, rest)) if !dialect::is_blank(rest) => Err(Fault::new(
+            Some((_, rest)) if !rest.is_empty() => Err(Fault::new(
                 "SQL_MANY_STATEMENTS",
                 "the text contains more than one statement; send them as a batch or a script",
             )),

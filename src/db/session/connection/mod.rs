@@ -3,6 +3,7 @@
 mod apply;
 mod cache;
 mod cascade;
+pub(super) mod chain;
 pub(super) mod describe;
 mod foreign_keys;
 pub(super) mod legacy;
@@ -10,6 +11,7 @@ pub(super) mod pipeline;
 pub(super) mod rows;
 pub(in crate::db) mod statements;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -18,7 +20,7 @@ use dqlitepy_session_rules::policy::RECONNECT_PAUSE;
 use crate::client::{Broken, Conn, Opening};
 use crate::db::session::failure::{Failed, code, failure, not_run};
 use crate::db::session::transaction::{Cause, Transaction};
-use crate::db::session::{Attempt, Target};
+use crate::db::session::{Attempt, Changes, Target};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::monitoring;
@@ -71,6 +73,8 @@ struct Live {
     applied: apply::Applied,
     switch: foreign_keys::Switch,
     has_more_rows: bool,
+    /// The answers to the next calls of a chain, each with its `reported_rowid`.
+    answers: VecDeque<(Attempt<Changes>, Option<i64>)>,
 }
 
 impl Connection {
@@ -214,7 +218,7 @@ impl Connection {
     }
 
     pub(super) fn has_request_ahead(&self) -> bool {
-        self.live.conn.as_ref().is_some_and(Conn::has_request_ahead)
+        !self.live.answers.is_empty() || self.live.conn.as_ref().is_some_and(Conn::has_request_ahead)
     }
 
     pub(super) fn is_current(&self, age: Option<Duration>) -> bool {

@@ -19,6 +19,11 @@ impl Conn {
         *self.is_distant.get_or_init(|| !self.stream.is_within_host())
     }
 
+    /// Returns true if the node knows `When::AfterSuccess`, and is not in this process, where single requests are faster.
+    pub fn gains_from_chains(&self) -> bool {
+        self.takes_chains && !self.stream.has_shortcut()
+    }
+
     /// Sends the first requests of a session at once. The next call of each type gets the stored answer.
     pub(crate) fn greet_and_open(&mut self, open: &Request<'_>, deadline: Instant) -> Result<(), Broken> {
         let requests = [Request::Leader, Request::Cluster { format: 1 }, *open];
@@ -104,6 +109,7 @@ impl Conn {
         let profile = Profile::decode(self.last_body()).map_err(|fault| garbled("LEADER", &fault))?;
         self.checks_fences = Profile::offers_fences(self.last_body());
         self.holds = Profile::offers_holds(self.last_body());
+        self.takes_chains = Profile::offers_chains(self.last_body());
         self.takes_flags = Profile::offers_header_flags(self.last_body());
         self.takes_deltas = Profile::offers_deltas(self.last_body());
         self.revokes_guesses = Profile::offers_guesses(self.last_body());

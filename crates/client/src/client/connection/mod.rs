@@ -71,6 +71,8 @@ pub struct Conn {
     pub holds: bool,
     /// The same for flags in a request's header.
     pub(crate) takes_flags: bool,
+    /// The same for `When::AfterSuccess`.
+    takes_chains: bool,
     next_flags: u8,
     /// Whether the leader can answer instead. A call then gives up early enough to ask it.
     pub(crate) has_fallback: bool,
@@ -154,6 +156,7 @@ impl Conn {
             takes_deltas: false,
             holds: false,
             takes_flags: false,
+            takes_chains: false,
             next_flags: 0,
             has_fallback: false,
             runs_statement: false,
