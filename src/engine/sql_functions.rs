@@ -35,6 +35,11 @@ pub(super) unsafe fn define(conn: *mut ffi::sqlite3) -> c_int {
     ffi::SQLITE_OK
 }
 
+/// Returns true if `define` has registered a function with this user data.
+pub(super) fn is_own(data: *const std::ffi::c_void) -> bool {
+    FUNCTIONS.as_ptr_range().contains(&data.cast())
+}
+
 struct Function {
     name: &'static CStr,
     arguments: c_int,

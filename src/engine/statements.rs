@@ -1,14 +1,13 @@
 //! Exposes the `statements` module to the C glue code.
 //!
 //! vendor/glue/rust_functions.h declares the functions as hidden, so the library does not export them. The glue passes only
-//! pointers that are valid for the call, and uses a connection's state only while it holds the event loop's lock. This makes the
+//! pointers that are valid for the call, and uses a connection's state on one thread at a time. This makes the
 //! references in the signatures sound.
 //!
 //! When an assertion fails in dqlite's VFS, a longjmp exits the running SQLite call (vendor/glue/node/assertions.c). So no value
 //! with a destructor may be alive here or in `statements` while SQLite runs.
 
-use std::cell::Cell;
-use std::ffi::{CStr, c_char, c_int};
+use std::ffi::{CStr, c_char, c_int, c_void};
 use std::ptr::{self, NonNull};
 use std::slice;
 
@@ -18,24 +17,37 @@ use libsqlite3_sys as ffi;
 
 use super::{regexp, sql_functions};
 use crate::engine::boundary::{caught, or_default, or_fail_node};
+use crate::statements::admission::{self, Backoff, Facts, Limits, Pace};
 use crate::statements::authorizer::{self, Action, Verdict};
-use crate::statements::bounds::Bounds;
 use crate::statements::cache::{self, Cache};
 use crate::statements::nested_writes::NestedWrites;
-use crate::statements::program::{self, Connection, Extent, Instruction, Listing};
 use crate::statements::restriction::Restriction;
-use crate::statements::{hash, resets, text};
+use crate::statements::{resets, text};
 
 /// SQLite's optimization flag that enables the use of ANALYZE statistics.
 const USE_OF_STATISTICS: c_int = 0x800;
+/// The length in bytes up to which a statement is compiled a second time to find out which databases it writes.
+const LONGEST_EXAMINED: usize = 16 << 10;
 
 type Statement = *mut ffi::sqlite3_stmt;
 
-/// Caches one connection's prepared statements, and records which statements are certain to finish quickly. C sees it as the opaque
+// vendor/glue/sqlite_additions.h documents these.
+unsafe extern "C" {
+    fn glue_sqlite_inspect(
+        stmt: Statement,
+        facts: &mut Facts,
+        cost: unsafe extern "C" fn(&bool, *const c_char, bool, *const c_void) -> u16,
+        has_regexp: &bool,
+    );
+    fn glue_sqlite_dirty_pages(conn: *mut ffi::sqlite3, most: u32) -> u32;
+    fn glue_sqlite_recompile(stmt: Statement) -> bool;
+}
+
+/// Caches one connection's prepared statements, and records which statements were long. C sees it as the opaque
 /// `struct glue_statements`.
 struct Statements {
     conn: Sqlite,
-    bounds: Bounds,
+    backoff: Backoff,
     cache: Cache<Statement>,
     has_regexp: bool,
 }
@@ -43,8 +55,6 @@ struct Statements {
 /// A connection that stays open as long as this value exists.
 struct Sqlite {
     raw: *mut ffi::sqlite3,
-    /// The prepared statement that reads the schema version. NULL until first used.
-    version_query: Cell<Statement>,
 }
 
 /// Borrows a C string. Returns an empty string for NULL.
@@ -81,10 +91,10 @@ unsafe fn text_of<'a>(stmt: Statement) -> &'a CStr {
 impl Sqlite {
     /// Prepares a statement. Returns a NULL pointer on error. It is safe to pass that pointer to sqlite3_reset and
     /// sqlite3_finalize.
-    fn prepare(&self, sql: &CStr, flags: u32) -> Statement {
+    fn prepare(&self, sql: &CStr) -> Statement {
         let mut stmt = ptr::null_mut();
         // SAFETY: the connection is open.
-        unsafe { ffi::sqlite3_prepare_v3(self.raw, sql.as_ptr(), -1, flags, &raw mut stmt, ptr::null_mut()) };
+        unsafe { ffi::sqlite3_prepare_v2(self.raw, sql.as_ptr(), -1, &raw mut stmt, ptr::null_mut()) };
         stmt
     }
 
@@ -103,97 +113,55 @@ impl Sqlite {
         // SAFETY: this operation takes a connection and a mask.
         unsafe { ffi::sqlite3_test_control(ffi::SQLITE_TESTCTRL_OPTIMIZATIONS, self.raw, bits) };
     }
-}
 
-/// Steps the statement once and returns its first column as an integer. Returns None if `stmt` is a NULL pointer or the step
-/// yields no row.
-///
-/// # Safety
-/// `stmt` is NULL or valid.
-unsafe fn step_to_number(stmt: Statement) -> Option<i64> {
-    // SAFETY: the caller's promise.
-    unsafe {
-        (!stmt.is_null() && ffi::sqlite3_step(stmt) == ffi::SQLITE_ROW).then(|| ffi::sqlite3_column_int64(stmt, 0))
-    }
-}
-
-/// Reads the current row of an EXPLAIN statement.
-///
-/// # Safety
-/// `listing` is at a row of EXPLAIN, and stays there while the result is used.
-unsafe fn instruction<'a>(listing: Statement) -> Instruction<'a> {
-    // SAFETY: the caller's promise.
-    let number = |column| unsafe { ffi::sqlite3_column_int(listing, column) };
-    // SAFETY: the caller's promise.
-    let text = |column| unsafe { c_str(ffi::sqlite3_column_text(listing, column).cast()) }.to_bytes();
-    Instruction {
-        address: number(0),
-        opcode: text(1),
-        p1: number(2),
-        p2: number(3),
-        p3: number(4),
-        p4: text(5),
-        p5: number(6),
-    }
-}
-
-impl Connection for Sqlite {
-    fn explain(&self, sql: &CStr, visit: &mut dyn FnMut(&Instruction<'_>) -> bool) -> Listing {
+    /// Returns true if EXPLAIN shows that the statement takes write locks, and none on the main database.
+    fn writes_only_own(&self, sql: &CStr) -> bool {
         // SAFETY: the format takes one text. The new text and the statement are freed here, after their last use.
         unsafe {
             let explain = ffi::sqlite3_mprintf(c"EXPLAIN %s".as_ptr(), sql.as_ptr());
-            let listing = self.prepare(c_str(explain), 0);
+            let listing = self.prepare(c_str(explain));
             ffi::sqlite3_free(explain.cast());
             if listing.is_null() {
-                return Listing::NotCompiled;
+                return false;
             }
-            let end = loop {
-                match ffi::sqlite3_step(listing) {
-                    ffi::SQLITE_ROW if visit(&instruction(listing)) => {}
-                    ffi::SQLITE_DONE => break Listing::Complete,
-                    _ => break Listing::Incomplete,
-                }
-            };
-            ffi::sqlite3_finalize(listing);
-            end
+            let (mut writes, mut writes_main) = (false, false);
+            while ffi::sqlite3_step(listing) == ffi::SQLITE_ROW {
+                let opcode = c_str(ffi::sqlite3_column_text(listing, 1).cast());
+                let locks = opcode == c"Transaction" && ffi::sqlite3_column_int(listing, 3) != 0;
+                writes |= locks;
+                writes_main |= locks && ffi::sqlite3_column_int(listing, 2) == 0;
+            }
+            ffi::sqlite3_finalize(listing) == ffi::SQLITE_OK && writes && !writes_main
         }
-    }
-
-    fn first_number(&self, sql: &CStr) -> Option<i64> {
-        let stmt = self.prepare(sql, 0);
-        // SAFETY: the statement is NULL or valid, and is not used afterwards.
-        unsafe {
-            let number = step_to_number(stmt);
-            ffi::sqlite3_finalize(stmt);
-            number
-        }
-    }
-
-    fn schema_version(&self) -> Option<i64> {
-        if self.version_query.get().is_null() {
-            let query = self.prepare(c"PRAGMA main.schema_version", ffi::SQLITE_PREPARE_PERSISTENT);
-            self.version_query.set(query);
-        }
-        // SAFETY: the statement is NULL, or valid until glue_statements_free.
-        unsafe {
-            let version = step_to_number(self.version_query.get());
-            ffi::sqlite3_reset(self.version_query.get());
-            version
-        }
-    }
-
-    fn in_transaction(&self) -> bool {
-        // SAFETY: the connection is open.
-        unsafe { ffi::sqlite3_get_autocommit(self.raw) == 0 }
-    }
-
-    fn has_attached_databases(&self) -> bool {
-        // SAFETY: the connection is open. Databases 0 and 1 are main and temp.
-        !unsafe { ffi::sqlite3_db_name(self.raw, 2) }.is_null()
     }
 }
 
+unsafe extern "C" fn function_cost(
+    has_regexp: &bool,
+    name: *const c_char,
+    is_builtin: bool,
+    data: *const c_void,
+) -> u16 {
+    caught(|| {
+        // SAFETY: SQLite keeps a function's name until its connection is closed.
+        let name = unsafe { c_str(name) }.to_bytes();
+        let is_own =
+            sql_functions::is_own(data) || name.starts_with(b"dqlitepy_") || (*has_regexp && name == b"regexp");
+        admission::function_cost(name, is_builtin || is_own)
+    })
+    .unwrap_or(u16::MAX)
+}
+
 impl Statements {
+    /// # Safety
+    /// `stmt` is a statement of this connection, whose mutex the caller holds.
+    unsafe fn facts(&self, stmt: Statement) -> Facts {
+        let mut facts = Facts::default();
+        // SAFETY: the caller's promise.
+        unsafe { glue_sqlite_inspect(stmt, &mut facts, function_cost, &self.has_regexp) };
+        facts
+    }
+
     /// Registers or removes the SQL function `regexp`. Returns true if the registration has changed.
     fn set_regexp(&mut self, defined: bool) -> bool {
         // SAFETY: the connection is open and the engine's.
@@ -237,11 +205,8 @@ unsafe extern "C" fn glue_statements_new(conn: *mut ffi::sqlite3) -> Option<NonN
         unsafe {
             let place = NonNull::new(libc::malloc(size_of::<Statements>()).cast::<Statements>())?;
             place.write(Statements {
-                conn: Sqlite {
-                    raw: conn,
-                    version_query: Cell::new(ptr::null_mut()),
-                },
-                bounds: Bounds::default(),
+                conn: Sqlite { raw: conn },
+                backoff: Backoff::default(),
                 cache: Cache::default(),
                 has_regexp: false,
             });
@@ -255,7 +220,7 @@ unsafe extern "C" fn glue_statements_free(state: *mut Statements) {
     or_default(|| {
         // SAFETY: glue_statements_new has made the state, which owns these statements. The glue does not use it afterwards.
         unsafe {
-            for stmt in (*state).cache.drain().chain([(*state).conn.version_query.get()]) {
+            for stmt in (*state).cache.drain() {
                 ffi::sqlite3_finalize(stmt);
             }
             libc::free(state.cast());
@@ -327,12 +292,9 @@ unsafe extern "C" fn glue_statements_compile(
         }
         // SAFETY: SQLite has written NULL or a statement there.
         let compiled = unsafe { (code == ffi::SQLITE_OK && !(*stmt).is_null()).then(|| text_of(*stmt).to_bytes()) };
-        if let Some(sql) = compiled {
-            // ALTER TABLE checks a new column only while it runs, and accepts functions that it does not know.
-            if text::alters_with_regexp(sql) {
-                state.set_regexp(true);
-            }
-            state.bounds.compiled(sql);
+        // ALTER TABLE checks a new column only while it runs, and accepts functions that it does not know.
+        if compiled.is_some_and(text::alters_with_regexp) {
+            state.set_regexp(true);
         }
         code
     })
@@ -355,39 +317,55 @@ unsafe extern "C" fn glue_statements_release(state: &mut Statements, stmt: State
     })
 }
 
-/// The statement is about to run.
+/// Returns the limits of an attempt to run a statement whose parameters are bound. Needs the connection's mutex.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn glue_statements_enter(state: &mut Statements, stmt: Statement) {
-    or_fail_node(|| {
-        // SAFETY: the glue passes a statement of this connection.
-        state.bounds.enter(&state.conn, unsafe { text_of(stmt) }.to_bytes());
-    });
-}
-
-/// Adds to the time that the open transaction has taken.
-#[unsafe(no_mangle)]
-extern "C" fn glue_statements_spent(state: &mut Statements, ns: u64) {
-    or_fail_node(|| {
-        state.bounds.spent(ns);
-    });
-}
-
-/// The statement ends soon whatever the database holds. Only for one that runs at once, and has the write lock if it writes.
-#[unsafe(no_mangle)]
-unsafe extern "C" fn glue_statements_is_bounded(state: &mut Statements, stmt: Statement) -> bool {
-    or_fail_node(|| {
-        // SAFETY: the glue passes a statement of this connection.
-        state.bounds.is_bounded(&state.conn, unsafe { text_of(stmt) })
+unsafe extern "C" fn glue_statements_admit(state: &mut Statements, stmt: Statement, is_behind: bool) -> Limits {
+    or_default(|| {
+        // SAFETY: the glue passes a statement of this connection. Its text is not used after it was compiled again.
+        unsafe {
+            let sql = text_of(stmt).to_bytes();
+            if sql.len() > admission::LARGEST_ROW as usize
+                || !text::works_on_rows(text::from_verb(sql))
+                || state.backoff.skips(sql, is_behind)
+            {
+                return None;
+            }
+            let facts = state.facts(stmt);
+            let limits = facts.limits()?;
+            // After ANALYZE, and with LIKE, each new parameter may expire the plan.
+            match facts.is_expired {
+                true => glue_sqlite_recompile(stmt).then(|| state.facts(stmt).limits())?,
+                false => Some(limits),
+            }
+        }
     })
+    .unwrap_or_default()
 }
 
+/// Records the outcome of an attempt.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn glue_statements_extent(state: &Statements, stmt: Statement) -> Extent {
-    caught(|| {
+unsafe extern "C" fn glue_statements_learn(state: &mut Statements, stmt: Statement, pace: Pace) {
+    // SAFETY: the glue passes a statement of this connection.
+    or_default(|| state.backoff.learn(|| unsafe { text_of(stmt) }.to_bytes(), pace));
+}
+
+/// The statement begins or ends a transaction or a savepoint.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_statement_controls_transaction(stmt: Statement) -> bool {
+    // SAFETY: the glue passes a statement.
+    or_default(|| text::controls_transaction(unsafe { text_of(stmt) }.to_bytes()))
+}
+
+/// Such a statement ends soon. `written` counts the changed pages outside SQLite's cache. Needs the connection's mutex.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_statements_is_small_transaction(state: &Statements, stmt: Statement, written: u32) -> bool {
+    or_default(|| {
         // SAFETY: the glue passes a statement of this connection.
-        program::extent(&state.conn, unsafe { text_of(stmt) })
+        unsafe {
+            let dirty = glue_sqlite_dirty_pages(state.conn.raw, admission::MANY_PAGES);
+            state.facts(stmt).is_small_transaction(written.saturating_add(dirty))
+        }
     })
-    .unwrap_or(Extent::Tables)
 }
 
 /// The statement is certain to write only to temporary or attached databases.
@@ -395,44 +373,18 @@ unsafe extern "C" fn glue_statements_extent(state: &Statements, stmt: Statement)
 unsafe extern "C" fn glue_statements_writes_only_own(state: &Statements, stmt: Statement) -> bool {
     or_default(|| {
         // SAFETY: the glue passes a statement of this connection.
-        program::writes_only_own(&state.conn, unsafe { text_of(stmt) })
+        let sql = unsafe { text_of(stmt) };
+        // Many PRAGMAs take effect when they are compiled.
+        sql.count_bytes() <= LONGEST_EXAMINED
+            && !text::begins_with(sql.to_bytes(), b"PRAGMA")
+            && state.conn.writes_only_own(sql)
     })
-}
-
-/// The connection has temporary objects or attached databases.
-#[unsafe(no_mangle)]
-extern "C" fn glue_statements_has_own_objects(state: &Statements) -> bool {
-    or_fail_node(|| state.bounds.has_own_objects())
-}
-
-/// The database has so few pages that counting rows takes no longer than finding one.
-#[unsafe(no_mangle)]
-extern "C" fn glue_statements_has_small_database(state: &Statements) -> bool {
-    or_fail_node(|| program::is_small_database(&state.conn))
 }
 
 /// The last failure on the connection was a pattern of LIKE or GLOB beyond the limit.
 #[unsafe(no_mangle)]
 extern "C" fn glue_statements_pattern_was_long(state: &mut Statements) -> bool {
     or_fail_node(|| state.conn.pattern_was_long())
-}
-
-/// Returns the same hash for statements on a database that differ only in digits and in text between single quotes.
-#[unsafe(no_mangle)]
-unsafe extern "C" fn glue_statement_kind(stmt: Statement, database: *const c_char) -> u32 {
-    or_fail_node(|| {
-        // SAFETY: the glue passes a statement and a text.
-        unsafe { hash::kind(text_of(stmt).to_bytes(), c_str(database).to_bytes()) }
-    })
-}
-
-/// The statement may do all its work in one instruction, which nothing can interrupt.
-#[unsafe(no_mangle)]
-unsafe extern "C" fn glue_statement_is_one_step(stmt: Statement) -> bool {
-    or_fail_node(|| {
-        // SAFETY: the glue passes a statement.
-        text::is_one_step(unsafe { text_of(stmt) }.to_bytes())
-    })
 }
 
 /// Judges a statement in a transaction that the node has ended.
@@ -468,11 +420,11 @@ unsafe extern "C" fn glue_statement_renew_plan(stmt: Statement) {
         let conn = Sqlite {
             // SAFETY: the glue passes a statement.
             raw: unsafe { ffi::sqlite3_db_handle(stmt) },
-            version_query: Cell::new(ptr::null_mut()),
         };
         // SQLite checks its schema before it reports a missing table. A query that runs would also fix the snapshot of a
         // transaction that has not read yet.
-        conn.first_number(c"SELECT 1 FROM main.sqlite_missing");
+        // SAFETY: the new statement is NULL or valid.
+        unsafe { ffi::sqlite3_finalize(conn.prepare(c"SELECT 1 FROM main.sqlite_missing")) };
         // Each change of this option, which is off, expires the connection's statements.
         for is_on in [1, 0] {
             // SAFETY: the connection is open, and this option takes a number and an optional place for one.

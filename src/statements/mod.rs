@@ -7,8 +7,7 @@
 //! | --- | --- |
 //! | `text` | what the first words of a statement say |
 //! | `hash` | which texts count as the same statement |
-//! | `program` | how much work a compiled statement can do |
-//! | `bounds` | whether a statement is certain to finish quickly on a given connection, whatever the database contains |
+//! | `admission` | which statements run where they arrive |
 //! | `cache` | which compiled statements are kept |
 //! | `authorizer` | which statements are refused while they are compiled |
 //! | `restriction` | what restricted sessions and readers may use |
@@ -16,13 +15,12 @@
 //! | `nested_writes` | whether a SELECT fails because of what its functions write |
 //! | `functions` | the results of `trim`, `instr`, `replace` and `unhex` |
 
+pub(crate) mod admission;
 pub(crate) mod authorizer;
-pub(crate) mod bounds;
 pub(crate) mod cache;
 pub(crate) mod functions;
-pub(crate) mod hash;
+mod hash;
 pub(crate) mod nested_writes;
-pub(crate) mod program;
 pub(crate) mod resets;
 pub(crate) mod restriction;
 #[cfg(test)]

@@ -15,17 +15,10 @@ pub(crate) fn works_on_rows(sql: &[u8]) -> bool {
     ROW_VERBS.iter().any(|verb| has_verb(sql, verb))
 }
 
-/// Returns true if the statement may change how other statements compile. That is assumed for all statements except those that
-/// read or change rows and those that control transactions.
-pub(super) fn may_change_programs(sql: &[u8]) -> bool {
+/// Returns true if the statement begins or ends a transaction or a savepoint.
+pub(crate) fn controls_transaction(sql: &[u8]) -> bool {
     let sql = from_verb(sql);
-    !works_on_rows(sql) && !TRANSACTION_VERBS.iter().any(|verb| has_verb(sql, verb))
-}
-
-/// Returns true if the statement may create a temporary object or attach a database: it contains "temp" or "attach" and is not a
-/// PRAGMA.
-pub(super) fn may_create_own_objects(sql: &[u8]) -> bool {
-    !has_prefix(from_verb(sql), "PRAGMA") && (contains(sql, "temp") || contains(sql, "attach"))
+    TRANSACTION_VERBS.iter().any(|verb| has_verb(sql, verb))
 }
 
 /// Returns true if the first word of `sql` is `word`, ignoring case.
@@ -53,13 +46,6 @@ fn pragma_name(sql: &[u8]) -> Option<&[u8]> {
     Some(if is_schema { tokens.next()?.text } else { name.text })
 }
 
-/// Returns true if the statement may be uninterruptible, because it may do all its work in one SQLite VM instruction. That is
-/// assumed for a DELETE without WHERE, and for anything other than a query or a row change, such as a PRAGMA or a schema change.
-pub(crate) fn is_one_step(sql: &[u8]) -> bool {
-    let sql = from_verb(sql);
-    !works_on_rows(sql) || (has_verb(sql, "DELETE") && !contains(sql, "WHERE"))
-}
-
 /// Returns true if the statement may be an ALTER TABLE that adds a column using REGEXP.
 pub(crate) fn alters_with_regexp(sql: &[u8]) -> bool {
     begins_with(sql, b"ALTER") && contains(sql, "regexp")
@@ -85,7 +71,7 @@ fn contains(text: &[u8], word: &str) -> bool {
 
 /// Skips the blanks and empty statements before the first keyword.
 #[inline]
-fn from_verb(mut sql: &[u8]) -> &[u8] {
+pub(crate) fn from_verb(mut sql: &[u8]) -> &[u8] {
     // Most callers need only the first letter, so the keyword is not scanned.
     while !sql.first().is_some_and(u8::is_ascii_alphabetic)
         && let Some((Class::Blank | Class::Semicolon, length)) = first(sql)

@@ -1,5 +1,4 @@
-"""Statements that write inside a transaction run on the engine's own loop if they cannot take long: it would not answer
-anybody else meanwhile, and to interrupt them would end the transaction. All others go by a thread of the pool."""
+"""Checks which writes inside a transaction run where they arrive, and which on the thread pool."""
 
 import random
 
@@ -21,8 +20,7 @@ def inside(node, statements):
 
 
 def repeated_by_pool(execute, run):
-    """Counts only the repetitions of run(n) inside a transaction. The pool runs the first statement of a kind, and by design it
-    runs the COMMIT if the transaction has taken long."""
+    """Counts only the repetitions of run(n) inside a transaction. The first run may have to load the schema."""
     execute("BEGIN")
     run(0)
     turns_taken = by_pool(lambda: [run(n) for n in range(1, EACH + 1)])
@@ -47,6 +45,19 @@ SHORT = {
     "strict, without rowid": ("CREATE TABLE d (a TEXT PRIMARY KEY) STRICT, WITHOUT ROWID", "INSERT INTO d VALUES ('{0}')"),
     "autoincrement": ("CREATE TABLE d (id INTEGER PRIMARY KEY AUTOINCREMENT, a)", "INSERT INTO d(a) VALUES ({0})"),
     "ignored": ("CREATE UNIQUE INDEX i ON t(a)", "INSERT OR IGNORE INTO t(a, b) VALUES (1, {0})"),
+    "many rows": ("", "INSERT INTO t(a) SELECT {0} FROM (SELECT 1 UNION ALL SELECT 2)"),
+    "subquery": ("", "INSERT INTO t(a) VALUES ((SELECT count(*) FROM t))"),
+    "trigger": ("CREATE TRIGGER g AFTER INSERT ON t BEGIN DELETE FROM t WHERE id = -1; END", "INSERT INTO t(a) VALUES ({0})"),
+    "view": ("CREATE VIEW v AS SELECT 1 AS a; CREATE TRIGGER g INSTEAD OF INSERT ON v BEGIN DELETE FROM t; END",
+             "INSERT INTO v VALUES ({0})"),
+    "function in check": ("CREATE TABLE d (a TEXT CHECK (a NOT LIKE '%a%a%a%b'))", "INSERT INTO d VALUES ('{0}')"),
+    "function in index": ("CREATE INDEX i ON t(hex(a))", "INSERT INTO t(a) VALUES ({0})"),
+    "function": ("", "INSERT INTO t(a) VALUES (zeroblob({0}))"),
+    "replaced rows": ("", "INSERT OR REPLACE INTO t(id) VALUES (1)"),
+    "updated rows": ("INSERT INTO t(id) VALUES (1)", "UPDATE t SET a = {0} WHERE id = 1"),
+    "deleted rows": ("", "DELETE FROM t WHERE id = {0}"),
+    "temporary trigger": ("CREATE TEMP TRIGGER g AFTER INSERT ON main.t BEGIN DELETE FROM t WHERE id = -1; END",
+                          "INSERT INTO t(a) VALUES ({0})"),
 }
 
 
@@ -64,22 +75,13 @@ def test_begin_immediate_runs_where_it_arrives(node):
 
 
 LONG = {
-    "many rows": ("", "INSERT INTO t(a) SELECT {0} FROM (SELECT 1 UNION ALL SELECT 2)"),
-    "subquery": ("", "INSERT INTO t(a) VALUES ((SELECT count(*) FROM t))"),
-    "trigger": ("CREATE TRIGGER g AFTER INSERT ON t BEGIN DELETE FROM t WHERE id = -1; END", "INSERT INTO t(a) VALUES ({0})"),
-    "temporary trigger": ("CREATE TEMP TRIGGER g AFTER INSERT ON main.t BEGIN DELETE FROM t WHERE id = -1; END",
-                          "INSERT INTO t(a) VALUES ({0})"),
     "temporary table": ("CREATE TEMP TABLE t (a)", "INSERT INTO t(a) VALUES ({0})"),
-    "view": ("CREATE VIEW v AS SELECT 1 AS a; CREATE TRIGGER g INSTEAD OF INSERT ON v BEGIN DELETE FROM t; END",
-             "INSERT INTO v VALUES ({0})"),
     "full text": ("CREATE VIRTUAL TABLE f USING fts5(x)", "INSERT INTO f VALUES ('{0}')"),
-    "expensive check": ("CREATE TABLE d (a TEXT CHECK (a NOT LIKE '%a%a%a%b'))", "INSERT INTO d VALUES ('{0}')"),
-    "expensive index": ("CREATE INDEX i ON t(hex(a))", "INSERT INTO t(a) VALUES ({0})"),
-    "function": ("", "INSERT INTO t(a) VALUES (zeroblob({0}))"),
-    "replaced rows may be large": ("", "INSERT OR REPLACE INTO t(id) VALUES (1)"),
-    "updated rows may be large": ("INSERT INTO t(id) VALUES (1)", "UPDATE t SET a = {0} WHERE id = 1"),
-    "deleted rows may be large": ("", "DELETE FROM t WHERE id = {0}"),
-    "a long text": ("", "INSERT INTO t(a) VALUES ({0}{pad})"),
+    "large constant": ("", "INSERT INTO t(a, b) VALUES ({0}, '{pad}')"),
+    "large constant in a trigger": (
+        f"CREATE TRIGGER g AFTER INSERT ON t BEGIN UPDATE t SET b = x'{'00' * 9000}' WHERE id = -1; END", "INSERT INTO t(a) VALUES ({0})"),
+    "slow function": ("", "UPDATE t SET b = json_patch(a, {0}) WHERE id = 1"),
+    "many patterns": ("", "UPDATE t SET b = " + "(a LIKE b) + " * 20 + "{0} WHERE id = 1"),
 }
 
 
@@ -90,7 +92,7 @@ def test_what_may_be_long_goes_by_the_pool(node, kind):
     node.exec(setup)
     inside(node, [f"INSERT INTO t(a) VALUES ({n})" for n in range(5)])
     for _ in range(3):
-        assert by_pool(lambda: inside(node, [statement.format(n, pad=" " * 5000) for n in range(EACH)])) > EACH / 2
+        assert by_pool(lambda: inside(node, [statement.format(n, pad=" " * 9000) for n in range(EACH)])) > EACH / 2
 
 
 def test_the_end_of_a_transaction_that_did_more(node):
@@ -103,6 +105,19 @@ def test_the_end_of_a_transaction_that_did_more(node):
         node.exec("INSERT INTO f VALUES ('some words')")
         node.exec("INSERT INTO t VALUES (1)")
         assert by_pool(lambda: node.exec("COMMIT")) >= 1
+
+
+def test_a_large_row_and_a_large_commit_go_by_the_pool(node):
+    """A single instruction frees all pages of a row."""
+    node.exec("CREATE TABLE t (a)")
+    node.exec("BEGIN")
+    node.exec("INSERT INTO t VALUES (zeroblob(10000000))")
+    assert by_pool(lambda: node.exec("COMMIT")) > 0
+    node.exec("BEGIN")
+    node.exec("INSERT INTO t VALUES (2)")
+    assert by_pool(lambda: node.exec("DELETE FROM t WHERE rowid = 1")) > 0
+    node.exec("COMMIT")
+    assert node.query("SELECT a, integrity_check FROM t, pragma_integrity_check") == [{"a": 2, "integrity_check": "ok"}]
 
 
 CHANGES = {

@@ -1,4 +1,4 @@
-"""Statements whose like has proved quick run on the engine's own loop. What matters is that nobody can tell, except by the
+"""Short statements run on the engine's own loop. What matters is that nobody can tell, except by the
 clock: also when one of them turns out to be long in the middle, and is taken back and begun anew elsewhere."""
 
 from concurrent.futures import ThreadPoolExecutor
@@ -115,6 +115,25 @@ def like(n):
 def test_an_instruction_that_nothing_can_stop(node):
     make_quick(lambda: node.query("SELECT " + like(3)))
     check_computed_by_pool(lambda: node.query("SELECT " + like(12_000)))
+
+
+def test_a_function_that_is_slow_within_the_limits_moves_to_the_pool(node):
+    """The statement has too few instructions to be stopped, and takes several milliseconds."""
+    match = f"(printf('%.*c', 16000, 'a') LIKE '%{'a' * 60}b')"
+    assert by_pool(lambda: [node.query(f"SELECT {match}, {match}, {match}") for _ in range(12)]) >= 4
+
+
+DOUBLING = [
+    "a || a", "printf('%s%s', a, a)", "concat(a, a)", "concat_ws(a, a, a)", "hex(a)", "quote(CAST(a AS BLOB))", "replace(a, 'Y', 'YYY')",
+    "strftime(a, 0)", "json_array(a, a)", "jsonb_array(a, a)", "json_pretty('[1, 2]', a)", "json_set('{}', '$.a', a, '$.b', a)",
+    "(SELECT group_concat(a || key) FROM json_each('[1, 2]'))", "(SELECT json_group_array(a || key) FROM json_each('[1, 2]'))",
+]
+
+
+def test_no_function_hides_that_its_result_exceeds_the_limit(node):
+    node.exec(f"CREATE TABLE t AS SELECT '{'%Y' * 5000}' AS a")
+    for call in DOUBLING:
+        assert node.query(f"SELECT length({call}) AS n FROM t")[0]["n"] >= 20_000, call
 
 
 def test_patterns_of_any_length(node):

@@ -44,7 +44,11 @@ FAULTY_DISK = r"""
     }
     ssize_t pread64(int fd, void *into, size_t size, off_t at) {
         if (is_set(fd, "read-fails")) return errno = EIO, -1;
-        if (is_set(fd, "read-hangs")) close(creat(strcat(path, "-now"), 0600));
+        if (is_set(fd, "read-hangs")) {
+            int now = creat(strcat(path, "-now"), 0600);
+            dprintf(now, "%d", gettid());
+            close(now);
+        }
         for (int i = 0; i < 12000 && is_set(fd, "read-hangs"); i++) usleep(10000);
         return syscall(SYS_pread64, fd, into, size, at);
     }
@@ -61,6 +65,7 @@ FAULTY_DISK = r"""
             if (is_set(a[0], "read-fails")) return errno = EIO, -1;
             attempts = a[3] == block ? attempts + 1 : 1;
             block = a[3];
+            if (is_set(a[0], "is-cold")) return errno = EAGAIN, -1;
             if (is_set(a[0], "read-hangs") || (attempts < 3 && is_set(a[0], "is-slow"))) return errno = EAGAIN, -1;
         }
         real = real ? real : dlsym(RTLD_NEXT, "syscall");

@@ -222,7 +222,6 @@ static void end_on_pool(void *data, uint64_t result)
 static void run_on_pool(struct exec *exec)
 {
 	struct gateway *gateway = exec->data;
-	glue_past_learn(here->process->glue.quick.learning, chance(700) ? 0 : UINT64_MAX);
 	gateway->work = (struct raft_io_async_work){ .data = exec, .cb = glue_work_done(gateway, work_done) };
 	gateway->req->parameters_bound = true;
 	int result = glue_step_to_end(exec->stmt);

@@ -161,19 +161,19 @@ bool glue_begins_with(sqlite3_stmt *stmt, const char *word)
 	return strncmp(verbs[stmt->verb], word, strlen(word)) == 0;
 }
 
-bool glue_statement_is_one_step(sqlite3_stmt *stmt)
+bool glue_statement_controls_transaction(sqlite3_stmt *stmt)
 {
 	return stmt->verb > SET;
 }
 
-uint32_t glue_statement_kind(sqlite3_stmt *stmt, const char *database)
+struct glue_attempt_limits glue_statements_admit(struct glue_statements *state, sqlite3_stmt *stmt, bool is_behind)
 {
-	return 1 + stmt->verb;
+	return (struct glue_attempt_limits){ .budget = stmt->verb <= SET && chance(stmt->conn->in_transaction ? 600 : 900) };
 }
 
-bool glue_statements_is_bounded(struct glue_statements *state, sqlite3_stmt *stmt)
+bool glue_statements_is_small_transaction(const struct glue_statements *state, sqlite3_stmt *stmt, uint32_t written)
 {
-	return chance(600);
+	return chance(stmt->verb == BEGIN_IMMEDIATE ? 900 : 600);
 }
 
 int sqlite3_get_autocommit(sqlite3 *conn)

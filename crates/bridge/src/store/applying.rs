@@ -48,9 +48,6 @@ struct Effect {
     /// False if the entry has to wait.
     is_applied: bool,
     has_deleted: bool,
-    has_first_page: bool,
-    /// The schema version in the first page.
-    schema_version: u32,
     pages: u32,
 }
 
@@ -83,8 +80,6 @@ extern "C" fn glue_store_apply(storage: &Storage, entry: &Entry, effect: &mut Ef
         *effect = Effect {
             is_applied: applied.is_some(),
             has_deleted: done.has_deleted,
-            has_first_page: done.schema_version.is_some(),
-            schema_version: done.schema_version.unwrap_or(0),
             pages: done.pages as u32,
         };
         Ok(())

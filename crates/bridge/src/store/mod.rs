@@ -20,7 +20,7 @@ mod vfs;
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::AtomicBool;
 
 use dqlitepy_core::store::{self, CHECKPOINT_FORMAT, FileMode, Store};
 use parking_lot::Mutex;
@@ -62,8 +62,6 @@ pub struct Storage {
     /// The log index and term of the snapshot that was loaded or received and is about to be restored.
     prepared: Mutex<(u64, u64)>,
     catch_up: Mutex<catch_up::CatchUp>,
-    /// When a statement last had to wait for the disk, in seconds since the machine's boot. 0: never.
-    last_miss: AtomicU64,
     /// The writer ids of the last sessions that an operator or a limit has ended, newest first.
     ended_writers: Mutex<VecDeque<u64>>,
     /// Whether this node's dqlite instance has stopped. The data directory must not be accessed afterwards, because another node
@@ -110,7 +108,6 @@ impl Storage {
             file,
             prepared: Mutex::default(),
             catch_up: Mutex::default(),
-            last_miss: AtomicU64::new(0),
             ended_writers: Mutex::default(),
             is_closed: AtomicBool::new(false),
         })

@@ -4,10 +4,9 @@
 use std::ffi::{c_int, c_void};
 use std::ptr::NonNull;
 use std::slice;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
-use dqlitepy_core::store::{self, Connection, Fault, Need, Result, Transaction, Wait};
+use dqlitepy_core::store::{self, Answer, Connection, Fault, Need, Result, Transaction, Wait};
 use libsqlite3_sys as ffi;
 
 use super::Storage;
@@ -15,14 +14,12 @@ use super::locks::WalIndex;
 use super::outcome::{Outcome, Reason, reported, sqlite_code};
 use crate::boundary::{caught, or_default, or_fail_node};
 use crate::pages::{PAGE_SIZE, Page};
-use crate::since_boot;
 
 /// The number of pages between two memory checks of a growing transaction. A smaller transaction is checked only at its end.
 const PAGES_PER_CHECK: usize = 64;
 
-/// After a page cache miss, further misses are expected for this many seconds. During that time, a statement runs on a worker
-/// thread unless it can be interrupted and restarted. Its disk reads then do not block the event loop.
-const COLD_SECONDS: u64 = 10;
+/// Reading this many pages costs a statement as much of its budget as a hundred instructions.
+const READS_PER_LOOK: u8 = 8;
 
 /// These values choose what a statement does when a page is not in memory (`enum glue_patience` in store_glue.h):
 ///
@@ -38,6 +35,8 @@ unsafe extern "C" {
     /// Returns a value such as `RESTARTS` that says what the connection's statement does when a page is not in memory. Defined in
     /// vendor/glue/leader/disk_reads.c.
     fn glue_statement_must_wait(connection: *mut c_void) -> c_int;
+    /// Charges the budget of the connection's statement. Returns true if that has to stop. Defined in interrupt.c.
+    fn glue_budget_is_spent(connection: *mut c_void) -> bool;
 }
 
 /// A database file that one SQLite connection has open. C knows it as `struct glue_file` (store_glue.h).
@@ -52,6 +51,9 @@ pub struct File {
     /// The cause of the last failure, which SQLite reports only as a code.
     fault: Option<Fault>,
     submitted: Weak<Transaction>,
+    reads: u8,
+    /// The last page that was not in memory.
+    missed: u32,
 }
 
 impl File {
@@ -64,6 +66,8 @@ impl File {
             asks_for_deletion: false,
             fault: None,
             submitted: Weak::new(),
+            reads: 0,
+            missed: 1,
         }
     }
 
@@ -72,14 +76,32 @@ impl File {
         result.map_or_else(|fault| sqlite_code(self.fault.insert(fault)), |()| ffi::SQLITE_OK)
     }
 
+    /// Stops single instructions that count or clear a table, or free a large row. A rollback reads page 1, and must not fail.
+    fn exceeds_budget(&mut self, number: u32) -> bool {
+        self.reads = (self.reads + 1) % READS_PER_LOOK;
+        // SAFETY: the pointer is NULL, or the glue keeps it valid until it resets it.
+        self.reads == 0 && number != 1 && unsafe { glue_budget_is_spent(self.owner) }
+    }
+
+    pub(super) fn read_frame(&mut self, at: usize, into: &mut Page) -> c_int {
+        if self.exceeds_budget(self.connection.frame_number(at)) {
+            return ffi::SQLITE_INTERRUPT;
+        }
+        let read = self.connection.read_frame(at, into);
+        self.code(read)
+    }
+
     pub(super) fn read_page(&mut self, number: u32, into: &mut Page) -> c_int {
+        if self.exceeds_budget(number) {
+            return ffi::SQLITE_INTERRUPT;
+        }
         let mut wait = Wait::No;
         loop {
             let read = self.connection.read(number, into, wait);
             if wait != Wait::No || !matches!(read, Err(Fault::WouldBlock)) {
                 return self.code(read);
             }
-            self.storage.last_miss.store(since_boot().as_secs().max(1), Relaxed);
+            self.missed = number;
             // SAFETY: the pointer is NULL, or the glue keeps it valid until it resets it.
             wait = match unsafe { glue_statement_must_wait(self.owner) } {
                 RESTARTS => return ffi::SQLITE_INTERRUPT,
@@ -153,13 +175,22 @@ extern "C" fn glue_file_set_owner(file: &mut File, owner: *mut c_void) {
     or_default(|| file.owner = owner);
 }
 
-/// False: statements have recently had to wait for the disk.
+/// Returns a job that loads the last page that the connection did not find in memory.
 #[unsafe(no_mangle)]
-extern "C" fn glue_file_is_cached(file: &File) -> bool {
-    or_default(|| match file.storage.last_miss.load(Relaxed) {
-        0 => true,
-        missed => since_boot().as_secs() >= missed + COLD_SECONDS,
-    })
+extern "C" fn glue_file_load_missed(file: &File) -> Option<Box<Answer>> {
+    or_default(|| Some(Box::new(file.connection.load(file.missed))))
+}
+
+/// Counts the pages that the open transaction has handed to the store.
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_pages_written(file: &File) -> u32 {
+    or_fail_node(|| (file.connection.frames_written() + file.connection.pages_staged()) as u32)
+}
+
+/// The open transaction keeps its pages in a temporary file, or is close to that.
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_may_spill(file: &File) -> bool {
+    or_fail_node(|| file.connection.spills(file.connection.frames_written() * 3 / 2))
 }
 
 /// The connection can read the first page without waiting for the disk.

@@ -258,10 +258,7 @@ extern "C" fn read_wal(raw: Raw, into: *mut c_void, size: c_int, offset: i64) ->
         // SAFETY: SQLite passes `size` bytes of room.
         let into = unsafe { slice::from_raw_parts_mut(into.cast::<u8>(), size as usize) };
         match (place_in_wal(file, offset), <&mut Page>::try_from(&mut *into)) {
-            (Some((at, FRAME_HEADER)), Ok(page)) => {
-                let read = file.connection.read_frame(at, page);
-                file.code(read)
-            }
+            (Some((at, FRAME_HEADER)), Ok(page)) => file.read_frame(at, page),
             (_, Ok(_)) => ffi::SQLITE_IOERR_READ,
             // The page number 0 in a header that is written back means that the frame keeps its number.
             _ => {

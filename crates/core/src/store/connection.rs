@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use super::Store;
+use super::answers::Answer;
 use super::blocks::Access;
 use super::command;
 use super::conditions::{Fences, Reservation};
@@ -191,6 +192,14 @@ impl Connection {
         }
     }
 
+    /// Returns a job that brings the applied version of a page into the cache.
+    pub fn load(&self, number: u32) -> Answer {
+        let view = self.database.inner.lock().view(false);
+        Answer::new(0, move |blocks, _, wait| {
+            view.read(blocks, number, &mut [0; PAGE_SIZE], Access::cached(wait))
+        })
+    }
+
     pub fn end_read(&mut self) {
         (self.view, self.read_ahead) = (None, ReadAhead::default());
         self.wal.clear();
@@ -257,6 +266,11 @@ impl Connection {
         self.wal.items.last().map_or(0, |item| item.number)
     }
 
+    /// Returns the page number of the WAL frame at index `at`, or 0 if there is none.
+    pub fn frame_number(&self, at: usize) -> u32 {
+        self.wal.items.get(at).map_or(0, |item| item.number)
+    }
+
     /// Writes the header of the WAL frame at index `at`. The page number 0 leaves an existing frame as it is.
     pub fn write_frame_header(&mut self, at: usize, number: u32) -> Result<()> {
         match self.half.take() {
@@ -280,7 +294,7 @@ impl Connection {
             Some(Half::Header { at: written, number }) if written == at => self.write_frame(at, number, page),
             Some(half) if half.needs_other() => Err(UNKNOWN_ORDER),
             _ => {
-                let number = self.wal.items.get(at).map_or(0, |item| item.number);
+                let number = self.frame_number(at);
                 self.write_frame(at, number, page)?;
                 self.half = Some(Half::Page {
                     at,

@@ -1,0 +1,154 @@
+//! Decides which statements run where they arrive, and not on the thread pool (vendor/glue/leader/immediate_statements.c).
+//!
+//! A statement on rows gets an *attempt* if none of its instructions can take long. The attempt is rolled back when it exceeds its
+//! budget, meets a large value or needs the disk. A statement that controls a transaction cannot be rolled back, so it runs only if
+//! its transaction is small.
+
+use super::hash;
+
+/// The limit in bytes for requests, and for the values of writes that call no function.
+pub(crate) const LARGEST_ROW: u32 = 64 * 1024;
+/// The limit for other values. At this size LIKE takes up to 10 ms, and most functions 0.1 ms.
+const LARGEST_VALUE: u32 = 16 * 1024;
+/// SQLite checks the length of a constant once at most, and uses NULL instead of a blob above the limit.
+const LARGEST_CONSTANT: u32 = LARGEST_VALUE / 2;
+/// SQLite can be stopped only at jumps, so a program may run through all its instructions. Each costs 1, plus its `function_cost`.
+const HIGHEST_COST: u16 = 2000;
+/// The budget, in hundreds of instructions. Longer reads gain from other processors, but only one write runs at a time.
+const READ_BUDGET: u32 = 40;
+const WRITE_BUDGET: u32 = 160;
+/// Committing or rolling back this many pages takes less than a millisecond.
+pub(crate) const MANY_PAGES: u32 = 256;
+
+/// Describes a compiled statement, including its triggers and views, and its connection.
+#[derive(Clone, Copy, Default)]
+#[repr(C)]
+pub(crate) struct Facts {
+    instructions: u32,
+    function_cost: u32,
+    largest_constant: u32,
+    /// The size of the savepoints' journal, or `u32::MAX` if that is a file.
+    journal_pages: u32,
+    writes: bool,
+    pub(crate) is_expired: bool,
+    /// It uses a virtual table or an extension's collation. These may not stop, or may ignore a failure.
+    uses_foreign_code: bool,
+    /// It uses a temporary or attached database. These are files, and their commits cannot be taken back.
+    uses_other_databases: bool,
+    /// Writes and commits involve hooks, virtual tables or other running statements.
+    has_foreign_work: bool,
+    has_other_databases: bool,
+    /// A commit would move pages to shrink the database.
+    vacuums: bool,
+}
+
+/// The limits of an attempt. A budget of 0 means that the statement gets none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[repr(C)]
+pub(crate) struct Limits {
+    pub(crate) budget: u32,
+    largest_value: u32,
+    /// The statement calls functions, so it can be slow within its budget.
+    is_timed: bool,
+}
+
+/// `is_known` is false for the functions of extensions.
+pub(crate) fn function_cost(name: &[u8], is_known: bool) -> u16 {
+    match name {
+        _ if !is_known => HIGHEST_COST,
+        // The first two take quadratic time, and the last compiles any text.
+        b"json_patch" | b"jsonb_patch" | b"dqlitepy_describe" => HIGHEST_COST,
+        b"like" | b"glob" | b"regexp" => 100,
+        _ => 4,
+    }
+}
+
+impl Facts {
+    fn may_write(&self) -> bool {
+        !self.has_foreign_work && self.journal_pages < MANY_PAGES
+    }
+
+    /// Judges a statement that reads or changes rows.
+    pub(crate) fn limits(&self) -> Option<Limits> {
+        let is_short = self.instructions.saturating_add(self.function_cost) <= HIGHEST_COST.into()
+            && self.largest_constant <= LARGEST_CONSTANT
+            && !self.uses_foreign_code
+            && !self.uses_other_databases
+            && (!self.writes || self.may_write());
+        let is_timed = self.function_cost > 0;
+        is_short.then_some(Limits {
+            budget: if self.writes { WRITE_BUDGET } else { READ_BUDGET },
+            largest_value: if self.writes && !is_timed {
+                LARGEST_ROW
+            } else {
+                LARGEST_VALUE
+            },
+            is_timed,
+        })
+    }
+
+    /// Judges a statement that controls a transaction with so many changed pages.
+    pub(crate) fn is_small_transaction(&self, pages: u32) -> bool {
+        pages < MANY_PAGES && self.may_write() && !self.has_other_databases && !self.vacuums
+    }
+}
+
+/// What an attempt has shown about its statement.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+#[repr(C)]
+#[allow(dead_code, reason = "the glue creates the values")]
+pub(crate) enum Pace {
+    #[default]
+    Short,
+    Long,
+    /// It needed the disk.
+    Cold,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Kind {
+    hash: u32,
+    /// The number of runs that follow the next failure without an attempt. Failures double it, and successes halve it.
+    penalty: u8,
+    skips: u8,
+    is_cold: bool,
+}
+
+/// Spares a connection the attempts of statements that usually fail theirs.
+#[derive(Default)]
+pub(crate) struct Backoff {
+    kinds: [Kind; 32],
+    /// A bit for each of `kinds` that has a penalty. Without any, no text is hashed.
+    failing: u32,
+}
+
+impl Backoff {
+    /// Returns true if the statement gets no attempt now. Behind other transactions, missing pages are loaded for it.
+    pub(crate) fn skips(&mut self, sql: &[u8], is_behind: bool) -> bool {
+        if self.failing == 0 {
+            return false;
+        }
+        let hash = hash::kind(sql);
+        let kind = &mut self.kinds[(hash % u32::BITS) as usize];
+        let skips = kind.hash == hash && kind.skips > 0 && !(is_behind && kind.is_cold);
+        kind.skips -= u8::from(skips && !is_behind);
+        skips
+    }
+
+    pub(crate) fn learn<'a>(&mut self, sql: impl FnOnce() -> &'a [u8], pace: Pace) {
+        if self.failing == 0 && pace == Pace::Short {
+            return;
+        }
+        let hash = hash::kind(sql());
+        let at = hash % u32::BITS;
+        let kind = &mut self.kinds[at as usize];
+        if pace != Pace::Short {
+            kind.penalty *= u8::from(kind.hash == hash);
+            (kind.hash, kind.skips, kind.is_cold) = (hash, kind.penalty, pace == Pace::Cold);
+            kind.penalty = kind.penalty << 1 | 1;
+        } else if kind.hash == hash {
+            kind.penalty >>= 1;
+        }
+        self.failing = self.failing & !(1 << at) | u32::from(kind.penalty > 0) << at;
+    }
+}

@@ -1,0 +1,184 @@
+"""Compares statements that are stopped where they arrive, rolled back alone and started again with plain SQLite."""
+
+import random
+import sqlite3
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import ExitStack, closing
+
+import libdqlitepy as db
+import pytest
+from support.seeds import chosen_seed
+from support.storage import faulty_disk, stored
+
+from .test_file_mode import checkpoint, forget_pages
+
+ROWS = 400
+NUMBERS = "WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < {})"
+# Exceeds the budget only at the last row, when the others have been changed.
+LATE = f"({NUMBERS.format('iif(id = :key + 3, :steps, 1)')} SELECT count(*) FROM s)"
+SCHEMA = [
+    "CREATE TABLE t (id INTEGER PRIMARY KEY, n, filling)",
+    "CREATE INDEX by_n ON t (n)",
+    "CREATE TABLE log (id INTEGER PRIMARY KEY AUTOINCREMENT, n, filling)",
+    "CREATE TABLE child (id INTEGER PRIMARY KEY, n REFERENCES t DEFERRABLE INITIALLY DEFERRED, filling)",
+    "CREATE TRIGGER logs AFTER DELETE ON t BEGIN INSERT INTO log (n) VALUES (old.n); END",
+    f"{NUMBERS.format(ROWS)} INSERT INTO t SELECT i, i, zeroblob(1500) FROM s",
+]
+SOME = "id BETWEEN :key AND :key + 3"
+STATEMENTS = {
+    "UPDATE t SET n = n + 1 WHERE id = :key": 6,
+    f"UPDATE t SET n = n + {LATE} WHERE {SOME}": 6,
+    f"UPDATE t SET n = n + 1, filling = zeroblob(iif(id = :key + 3, :size, 900)) WHERE {SOME}": 4,
+    # SQLite itself gives the next two no statement journal.
+    f"UPDATE t SET n = n + 1, filling = filling WHERE {SOME}": 4,
+    f"{NUMBERS.format(':steps')} INSERT INTO log (n) SELECT i FROM s WHERE i % 500 = 1": 4,
+    "UPDATE t SET n = n + 1 WHERE id BETWEEN :key AND :key + :steps / 30 RETURNING id, filling": 3,
+    f"UPDATE t SET n = n + 1 + (n LIKE iif(id = :key + 3, :pattern, '1%')) WHERE {SOME}": 2,
+    f"UPDATE OR FAIL t SET id = id + 2, n = {LATE} WHERE {SOME}": 2,
+    f"DELETE FROM t WHERE {SOME} AND {LATE} RETURNING n": 1,
+    f"INSERT INTO child (n, filling) SELECT id + 1, {LATE} FROM t WHERE {SOME}": 2,
+    "INSERT INTO t VALUES (:key, 0, zeroblob(:size)) ON CONFLICT DO UPDATE SET n = n + 7 RETURNING n": 4,
+    "INSERT OR REPLACE INTO t VALUES (:key, 1, zeroblob(:size))": 2,
+    "INSERT OR ROLLBACK INTO t VALUES (:key, 1, 1)": 0.3,
+    "DELETE FROM child": 2,
+    f"SELECT id, n, {LATE} FROM t WHERE {SOME}": 3,
+    "BEGIN": 3,
+    "BEGIN IMMEDIATE": 3,
+    "COMMIT": 3,
+    "ROLLBACK": 0.5,
+    "SAVEPOINT s": 2,
+    "RELEASE s": 1,
+    "ROLLBACK TO s": 1,
+    "CREATE INDEX IF NOT EXISTS of_log ON log (n)": 0.3,
+    "DROP INDEX IF EXISTS of_log": 0.3,
+    "ANALYZE log": 0.2,
+    "PRAGMA cache_size = 5": 0.2,
+    "PRAGMA cache_size = 500": 0.2,
+}
+
+
+def outcome(connection, sql, values):
+    try:
+        cursor = connection.execute(sql, values)
+        return sorted(cursor if cursor.description else [], key=lambda row: row[0]), connection.in_transaction
+    except (sqlite3.Error, db.Error) as error:
+        return getattr(error, "sqlite_errorcode", None) or error, connection.in_transaction
+
+
+class Pair:
+    """A replicated database and its model."""
+
+    def __init__(self, connect, dice):
+        self.connect, self.dice, self.ours = connect, dice, connect()
+        self.create()
+
+    def create(self):
+        self.plain = sqlite3.connect(":memory:", isolation_level=None)
+        self.plain.execute("PRAGMA foreign_keys = ON")
+        for sql in SCHEMA:
+            self.run(sql)
+
+    def close(self):
+        self.ours.close()
+        self.plain.close()
+
+    def run(self, sql, **values):
+        assert outcome(self.ours, sql, values) == outcome(self.plain, sql, values), (sql, values)
+
+    def step(self):
+        pick = self.dice.choice
+        self.run(
+            self.dice.choices(list(STATEMENTS), STATEMENTS.values())[0],
+            key=self.dice.randrange(ROWS),
+            steps=pick([1, 1, 2000]),
+            size=pick([10, 10, 9000, 70_000]),
+            pattern=pick(["%1", "%" * 70]),
+        )
+
+    def check(self):
+        self.run("COMMIT")
+        self.run("ROLLBACK")
+        for table in ("t", "log", "child"):
+            self.run(f"SELECT id, n, length(filling) FROM {table}")
+        self.run("PRAGMA integrity_check")
+
+
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 12))])
+def test_writes_that_start_again_give_the_results_of_sqlite(tmp_path, address, seed):
+    with db.Node(address, tmp_path) as node:
+        pair = Pair(lambda: db.connect(node, "test.db", autocommit=True), random.Random(chosen_seed(seed)))
+        with closing(pair):
+            for _ in range(8):
+                for _ in range(100):
+                    pair.step()
+                    pair.run("SELECT last_insert_rowid(), changes(), total_changes()")
+                pair.check()
+
+
+def add(pair, keys):
+    with closing(pair.connect()) as connection:
+        for key in keys:
+            connection.execute("UPDATE t SET n = n + 1 WHERE id = ?", (key,))
+
+
+def interrupt(pair, threads):
+    pair.ours.execute("BEGIN IMMEDIATE")
+    pair.ours.execute("UPDATE t SET n = 0 WHERE id < 9")
+    endless = threads.submit(pair.ours.execute, f"{NUMBERS.format(10**15)} INSERT INTO log (n) SELECT i FROM s WHERE i < 3")
+    for _ in range(3000):
+        if wait([endless], 0.01).done:
+            break
+        pair.ours.interrupt()
+    assert "interrupt" in str(endless.exception(0))
+    pair.ours.close()
+    pair.ours = pair.connect()
+
+
+def delete(pair, threads):
+    writers = [threads.submit(add, pair, range(first, ROWS, 40)) for first in (1, 20)]
+    pair.ours.executescript("BEGIN IMMEDIATE; PRAGMA delete_database; COMMIT")
+    assert all(writer.exception() is None or "no such table" in str(writer.exception()) for writer in writers)
+    pair.close()
+    pair.ours = pair.connect()
+    pair.create()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("mode", ["memory", "file"])
+def test_with_faults_cold_pages_and_concurrent_writers(tmp_path, mode, seed):
+    """The concurrent writes commute, so their order does not matter to the model."""
+    dice = random.Random(chosen_seed(seed))
+    with ExitStack() as stack:
+        cluster = stack.enter_context(stored(tmp_path / "three", [mode] * 3, faulty_disk(tmp_path), snapshot_params=[8, 8, 0]))
+        threads = stack.enter_context(ThreadPoolExecutor(10))
+        pairs = [stack.enter_context(closing(Pair(lambda it=it: cluster.connect(it, timeout=60), dice))) for it in "ab"]
+        for node in cluster.nodes:
+            node.fault("is-cold").touch()
+        faults = [
+            lambda: cluster.make_leader(cluster.followers()[0]),
+            lambda: (leader.stop(), leader.restart()),
+            lambda: leader.restart(),
+            lambda: checkpoint(leader),
+            lambda: interrupt(pairs[0], threads),
+            lambda: delete(pairs[1], threads),
+        ]
+        for fault in dice.sample(faults, len(faults)):
+            cluster.settle()
+            forget_pages(leader := cluster.followers()[0])
+            for _ in range(150):
+                dice.choice(pairs).step()
+            for pair in pairs:
+                pair.check()
+            cluster.settle()
+            forget_pages(leader := cluster.followers()[0])
+            keys = [dice.randrange(ROWS) for _ in range(300)]
+            writers = [threads.submit(add, pairs[0], keys[first::6]) for first in range(6)]
+            wait(writers, dice.uniform(0, 0.05))
+            fault()
+            for writer in writers:
+                writer.result()
+            pairs[0].plain.executemany("UPDATE t SET n = n + 1 WHERE id = ?", zip(keys))
+            for pair in pairs:
+                pair.check()
+            dice.shuffle(pairs)
