@@ -18,6 +18,7 @@ ALWAYS_IN_CI = (
     "tests/extension/test_against_a_file.py::test_random_operations_give_the_results_of_a_file",
     "tests/hrana/test_model.py",
     "tests/lease_jobs/test_jobs.py::test_each_way_freezes_once",
+    "tests/library/test_attempts.py",
     "tests/library/test_conflicts.py",
     "tests/library/test_damaged_member.py::test_any_damage",
     "tests/library/test_random_pools.py",
@@ -32,6 +33,8 @@ ALWAYS_IN_CI = (
     "tests/run/test_file_model.py::test_files_agree_with_a_plain_folder",
     "tests/run/test_mount_model.py::test_three_mounts_behave_like_one_file",
     "tests/run/test_ordered_model.py::test_each_stored_state_has_existed",
+    # The counts of wake-ups and log entries.
+    "tests/library/test_wide_tables.py",
     # A cluster with go-dqlite, and the first pages that a user follows.
     "tests/interop/test_mixed.py::test_upgrade_in_place_and_back",
     "tests/manual/test_walkthroughs.py::test_the_commands_work",
