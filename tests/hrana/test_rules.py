@@ -220,7 +220,9 @@ def test_a_batch_repeats_its_lost_transaction(trio, members, database):
 def test_a_batch_does_not_repeat_a_transaction_that_an_operator_has_ended(trio, members, database, state):
     with closing(trio.connect(database)) as holder:
         holder.execute("BEGIN IMMEDIATE")
-        steps = batch("PRAGMA busy_timeout = 30000", "BEGIN", "INSERT INTO t VALUES (1)", "INSERT INTO t VALUES (2)", "COMMIT")
+        # The SELECT keeps the second INSERT from being sent with the first, before the operator acts.
+        texts = ["BEGIN", "INSERT INTO t VALUES (1)", SELECT, "INSERT INTO t VALUES (2)", "COMMIT"]
+        steps = batch("PRAGMA busy_timeout = 30000", *texts)
         client = members[1].client(database).begin(steps, CLOSE)
         trio.wait_for_sessions(database, "waiting")
         if state != "waiting":
