@@ -27,6 +27,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
 from support import ROOT, free_address, wait_until
 from support.memory import memory_bytes
+from targets import number, print_table
 
 ROW_BYTES = 1000
 
@@ -195,7 +196,10 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as folder:
         bench = Bench(options.build.resolve(), Path(folder), options.megabytes)
         results = bench.measure_copies(options.rounds) | bench.measure_following(options.rounds, options.seconds)
-    print(json.dumps(results) if options.json else "\n".join(f"{value:10.2f}  {name}" for name, value in results.items()))
+    if options.json:
+        print(json.dumps(results))
+    else:
+        print_table(f"backups of {options.megabytes} MB", {name: {"measured": number(value)} for name, value in results.items()})
 
 
 if __name__ == "__main__":

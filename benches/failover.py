@@ -24,6 +24,7 @@ from support.harness import OK, Cluster, Node
 from support.network import Namespaces
 from support.waiting import wait_until
 from takeover import TAKEOVERS
+from targets import print_table
 
 ROWS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 64) SELECT i FROM n"
 
@@ -128,7 +129,7 @@ def main() -> int:
     parser.add_argument("--case", action="append", choices=[*CASES, *others], help="default: all")
     parser.add_argument("--rounds", default=20, type=int)
     given = parser.parse_args()
-    missed = False
+    missed, rows = False, {}
     for name in given.case or [*CASES, *others]:
         if name not in CASES:
             missed |= not others[name](name, given.rounds)
@@ -143,6 +144,8 @@ def main() -> int:
             flush=True,
         )
         missed |= median > case.median or maximum > case.maximum
+        rows[name] = {"median": f"{median:.2f} s", "maximum": f"{maximum:.2f} s"}
+    print_table("until the next write", rows)
     return int(missed)
 
 

@@ -166,20 +166,6 @@ def three(cluster: Cluster, megabytes: int) -> Rows:
     return [*rows, ("bytes that a member fetches which has missed changes to 1 % of the pages", f"{share:.1%}", "2 %")]
 
 
-def cached(cluster: Cluster, megabytes: int) -> Rows:
-    other = Cluster(cluster.library, cluster.folder / "memory")
-    other.folder.mkdir()
-    with limited(cluster, 0) as file, limited(other, 0, "memory") as memory:
-        for node in file, memory:
-            node("start", TABLES), node("run", ADD_MEGABYTE, megabytes), node("force_snapshot")
-        kinds: dict[str, Callable[[Call], float]] = {
-            "SELECT": lambda node: node("select", megabytes * ROWS_PER_MB, 20_000),
-            "INSERT": lambda node: statistics.mean(node("run", INSERT, 1000)),
-        }
-        ratios = {name: statistics.median(once(file) / once(memory) for _ in range(7)) for name, once in kinds.items()}
-    return [(f"{name}, against memory mode", f"{ratio:.2f}", "1.2") for name, ratio in ratios.items()]
-
-
 def after_vacuum(cluster: Cluster, megabytes: int) -> Rows:
     rows = []
     for when, waits in ("killed at once", False), ("killed after the snapshot that follows", True):
@@ -238,7 +224,6 @@ PARTS: dict[str, tuple[Callable[[Cluster, int], Rows], int, str]] = {
     "rewritten": (rewritten, 2500, "one node"),
     "three": (three, 4000, "three nodes"),
     "interrupted": (interrupted, 2000, "three nodes"),
-    "cached": (cached, 50, "cached"),
     "vacuumed": (after_vacuum, 300, "memory mode, no cgroup"),
 }
 
@@ -249,8 +234,8 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 
 
 def table(given: argparse.Namespace, folder: Path) -> str:
-    """Runs the measurements in a temporary folder below this one, and returns their Markdown table."""
-    lines = ["| data | figure | measured | target: at most |", "|" + " --- |" * 4]
+    """Runs the measurements in a temporary folder below this one, and returns their Markdown tables."""
+    lines = []
     folder.mkdir(parents=True, exist_ok=True)
     for name, (measure, _, title) in PARTS.items():
         if not (megabytes := getattr(given, name)):
@@ -263,7 +248,8 @@ def table(given: argparse.Namespace, folder: Path) -> str:
         finally:
             shutil.rmtree(work)
         print(name, json.dumps(rows), f"load {os.getloadavg()[0]:.1f}", file=sys.stderr)
-        lines += [f"| {megabytes:,} MB, {title} | {' | '.join(row)} |" for row in rows]
+        lines += ["", f"| {megabytes:,} MB, {title} | measured | target: at most |", "|" + " --- |" * 3]
+        lines += [f"| {' | '.join(row)} |" for row in rows]
     return "\n".join(lines)
 
 

@@ -299,13 +299,13 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 
 
 def table(given: argparse.Namespace, folder: Path) -> str:
-    """Runs the measurements in a temporary folder below this one, and returns their Markdown table."""
+    """Runs the measurements in a temporary folder below this one, and returns their Markdown tables."""
     libraries = {"earlier": given.earlier, "library": given.library} if given.earlier else {"library": given.library}
     parts: list[tuple[str, Callable[[Cluster, int, Figures], None], int, dict[str, tuple[str, str]]]]
     parts = [(f"{size} MB", large_database, int(size), LARGE) for size in given.large.split(",") if size]
     parts += [(f"{given.databases:,} databases, 1,024 descriptors", many_databases, given.databases, MANY)]
     parts += [("one writer on three nodes", three_nodes, given.writes, TAIL)]
-    lines = [f"| data | figure | {' | '.join(libraries)} | target: at most |", "|" + " --- |" * (len(libraries) + 3)]
+    lines = []
     folder.mkdir(parents=True, exist_ok=True)
     for title, measure, size, rows in parts:
         if size == 0:
@@ -323,8 +323,9 @@ def table(given: argparse.Namespace, folder: Path) -> str:
             finally:
                 shutil.rmtree(work)
             print(title, name, columns[-1], f"load {os.getloadavg()[0]:.1f}", file=sys.stderr)
+        lines += ["", f"| {title} | {' | '.join(libraries)} | target: at most |", "|" + " --- |" * (len(libraries) + 2)]
         for key, (figure, target) in rows.items():
-            lines.append(f"| {title} | {figure} | {' | '.join(column.get(key, 'fails') for column in columns)} | {target} |")
+            lines.append(f"| {figure} | {' | '.join(column.get(key, 'fails') for column in columns)} | {target} |")
     return "\n".join(lines)
 
 

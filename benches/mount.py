@@ -272,7 +272,7 @@ def main() -> int:
     if not works("fuse"):
         print("The mount is left out: it needs /dev/fuse and fusermount3", file=sys.stderr)
         return 77
-    print("\n| the mount | | target | |\n| --- | --- | --- | --- |")
+    print("\n| the mount | measured | target | |\n| --- | --- | --- | --- |")
     missed = False
     with tempfile.TemporaryDirectory(prefix="dqlitepy-bench-") as folder:
         for part in options.parts:

@@ -21,7 +21,6 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
-import page
 import postgres
 import sqlalchemy
 from orm import POSTGRESQL_KEY, SQLITE_KEY, orm_table
@@ -194,8 +193,8 @@ def print_row(*cells: str) -> None:
     print("|", " | ".join(cells), "|", flush=True)
 
 
-def compare(subjects: dict[str, Subject], load: str, rounds: int) -> tuple[float, list[str]]:
-    """Prints the row of a load, and returns the driver's ratio to sqlite3 and each subject's time."""
+def compare(subjects: dict[str, Subject], load: str, rounds: int) -> float:
+    """Prints the row of a load, and returns the driver's ratio to sqlite3."""
     calls, _, run_of = LOADS[load]
     runs = [(name, run) for name, subject in subjects.items() if (run := run_of(subject))]
     times: dict[str, list[float]] = {name: [] for name in subjects}
@@ -208,7 +207,7 @@ def compare(subjects: dict[str, Subject], load: str, rounds: int) -> tuple[float
     medians = [statistics.median(each or [0]) for each in times.values()]
     cells = [f"{median:,.{int(median < 100)}f} us" if median else "" for median in medians]
     print_row(load, f"{ratio:.2f}", *cells)
-    return ratio, cells
+    return ratio
 
 
 def main() -> int:
@@ -216,7 +215,6 @@ def main() -> int:
     parser.add_argument("--rounds", default=31, type=int)
     parser.add_argument("--only", default="", help="a part of the names of the rows to measure")
     parser.add_argument("--no-postgresql", action="store_true")
-    parser.add_argument("--write", action="store_true", help="put the times into docs/reference/performance.md")
     given = parser.parse_args()
     if not ours._native.module:
         sys.exit("the native module is not beside the library. What to do: run make python-module")
@@ -224,9 +222,7 @@ def main() -> int:
         print_row("processor time", f"{NATIVE} / {SQLITE}", *subjects)
         print_row(*["---"] * (2 + len(subjects)))
         rows = {load: compare(subjects, load, given.rounds) for load in LOADS if given.only in load}
-    if given.write:
-        page.write_table(["processor time", *subjects], [[load, *cells] for load, (_, cells) in rows.items()])
-    missed = [f"{load} (target: {target})" for load, (ratio, _) in rows.items() if (target := LOADS[load][1]) and ratio > target]
+    missed = [f"{load} (target: {target})" for load, ratio in rows.items() if (target := LOADS[load][1]) and ratio > target]
     if missed:
         print("\nMissed:", "; ".join(missed))
     return int(bool(missed))

@@ -19,7 +19,6 @@ class Row:
     peer_target: float | None = None  # at least so many times better than the peer
     more_is_better: bool = False
     sqlite_target: float | None = None  # at most so many times plain SQLite
-    worst: bool = False  # only the round with the largest number
 
 
 def call(label, name, where, floor_target, peer_target, field="p50_us", unit="us", scale=1.0, sqlite_target=None):
@@ -52,11 +51,8 @@ ROWS = [
         floor={"call": "insert_1thread"}, floor_target=1, peer_target=4, more_is_better=True),
     Row("INSERT, 32 sessions, disk (floor: one session)", "calls/s", "disk", {"call": "insert_32sessions"}, "ops_s",
         floor={"call": "insert_1session"}, floor_target=6, more_is_better=True),
-    call("INSERT on three nodes, disk (floor: its writes and round trips)", "three_nodes", "disk", 1.4, None),
     *(Row(f"loading a {kind}, disk", "rows/s", "disk", {"call": f"load_{kind}", "who": "library"}, "ops_s", more_is_better=True,
           sqlite_target=0.5) for kind in ("file", "script", "batch")),
-    Row("next write after the leader goes silent", "s", "disk", {"mode": "failover"}, "seconds"),
-    Row("the same, in the worst round", "s", "disk", {"mode": "failover"}, "seconds", worst=True),
     Row("refused of them, tmpfs", "calls", "tmpfs", {"call": "insert_8threads"}, "refused"),
     outside("SELECT 1 from another process, by the library's client", "one processor", "library", 1.25, 2),
     outside("SELECT 1 from another process, bare bytes through the door", "one processor", "bare", 1.25, None),
@@ -120,8 +116,6 @@ def collect(records):
     results = []
     for row in ROWS:
         ours = values(records, row, "ours", row.pick)
-        if row.worst and ours:
-            ours = {0: max(ours.values())}
         floor = values(records, row, "ours", {**row.pick, **row.floor}) if row.floor else {}
         sqlite = values(records, row, "ours", {**row.pick, "who": "sqlite"}) if row.pick.get("who") == "library" else {}
         if ours:
@@ -134,9 +128,11 @@ def number(x):
 
 
 def beside_peer(results):
-    """Returns the medians of the library, SQLite and the peer as text, for each row that the peer has run."""
-    return {result.row.label: [f"{number(statistics.median(rounds.values()))} {result.row.unit}" if rounds else ""
-                               for rounds in (result.ours, result.sqlite, result.peer)] for result in results if result.peer}
+    """Returns the medians of the library, SQLite and the peer as text, by row and column."""
+    columns = ["library", "SQLite"] + ["Go shim"] * any(result.peer for result in results)
+    return {result.row.label.partition(" (floor")[0]:
+            {name: f"{number(statistics.median(rounds.values()))} {result.row.unit}" if rounds else ""
+             for name, rounds in zip(columns, (result.ours, result.sqlite, result.peer))} for result in results}
 
 
 def spread(of):

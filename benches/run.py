@@ -13,8 +13,8 @@ import sys
 import time
 from pathlib import Path
 
-import page
 import report
+from targets import print_table
 
 TOP = Path(__file__).resolve().parent.parent
 BUILD = TOP / "build" / "bench"
@@ -142,10 +142,7 @@ class Run:
                     if subject == "ours":
                         environment["BENCH_SQLITE"] = self.place.inside(self.place.base / "libsqlite3.so")
                     self.measure(context, mode, library, folder, env=environment)
-        disk = {"round": number, "where": "disk", "subject": "ours"}
-        self.load(disk)
-        self.measure(disk, "three-nodes", self.subjects["ours"], self.place.fresh("disk", "three"))
-        self.measure(disk, "failover", self.subjects["ours"], self.place.fresh("disk", "three"))
+        self.load({"round": number, "where": "disk", "subject": "ours"})
         for subject, library in subjects if self.outside else ():
             for where, placed in (("one processor", {"preexec_fn": stay_on_one_processor}), ("tmpfs", {})):
                 self.remote({"round": number, "where": where, "subject": subject}, library, placed)
@@ -226,12 +223,8 @@ class Run:
                 server.communicate(timeout=60)
 
 
-def peer_libraries(place, folder):
+def build_go_client(place, folder):
     """Builds the Go client where the peer lives; the stand-in itself is there already (benches/peer/chroot)."""
-    stand_in = "/peer/goshim/build/libdqlitepy-ordered.so"
-    for mount in ("proc", "dev", "dev/shm"):
-        if not os.path.ismount(place.root / mount):
-            subprocess.run(["mount", "--bind", f"/{mount}", place.root / mount], check=True)
     source = place.base / "src" / "client"
     source.mkdir(parents=True)
     shutil.copy2(folder / "client.go", source)
@@ -244,7 +237,6 @@ def peer_libraries(place, folder):
         export CGO_LDFLAGS_ALLOW='-Wl,-z,now'
         go build -o client ./src/client"""
     subprocess.run([TOP / "benches/peer/chroot", "sh", "-ec", script], check=True)
-    return {"peer": stand_in}
 
 
 def machine():
@@ -264,7 +256,6 @@ def main():
     parser.add_argument("--sqlite", choices=("system", "own"), default="system",
                         help="plain SQLite: the package of this system, or the one within the library, called directly")
     parser.add_argument("--out", default=TOP / "build/bench", type=Path)
-    parser.add_argument("--write", action="store_true", help="put the times into docs/reference/performance.md")
     given = parser.parse_args()
     cache = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache"))
     root = Path(os.environ.get("ROOT", cache / "dqlitepy-peer")) if given.peer else None
@@ -281,7 +272,9 @@ def main():
     try:
         subjects = {"ours": place.inside(place.base / given.library.name)}
         if given.peer:
-            subjects.update(peer_libraries(place, TOP / "benches/peer"))
+            subjects["peer"] = "/peer/goshim/build/libdqlitepy-ordered.so"
+            if not given.inside:
+                build_go_client(place, TOP / "benches/peer")
         given.out.mkdir(parents=True, exist_ok=True)
         about = {**machine(), "rounds": given.rounds, "seconds": given.seconds}
         with open(given.out / "raw.txt", "w") as raw:
@@ -293,8 +286,7 @@ def main():
                 print(f"round {number + 1} of {given.rounds}, load {os.getloadavg()[0]:.2f}", file=sys.stderr)
         about["load"] += " to %.2f" % os.getloadavg()[0]
         print(report.write(run.records, about, given.out))
-        if given.write:
-            page.write_statements(report.beside_peer(report.collect(run.records)))
+        print_table("median", report.beside_peer(report.collect(run.records)))
     except (Failed, subprocess.SubprocessError) as error:
         sys.exit(f"bench: {error}")
     finally:

@@ -143,12 +143,6 @@ void snapshots_watch(struct snapshots *found, const char *dir);
 void snapshots_print(struct snapshots *found, const char *extra);
 void snapshots_end(struct snapshots *found);
 
-/* --- three_nodes.c --- */
-
-/* `path` is that of the library, for the other processes. */
-int mode_three_nodes(const struct library *library, const char *path, const char *dir, double seconds);
-int mode_failover(const struct library *library, const char *path, const char *dir);
-
 /* --- batch.c --- */
 
 int mode_batch(const struct library *library, const char *dir, long rows);

@@ -507,12 +507,6 @@ int main(int argc, char **argv)
 	if (strcmp(mode, "replicated") == 0 && argc == 5) {
 		return mode_replicated(argv + 3);
 	}
-	if (strcmp(mode, "three-nodes") == 0) {
-		return mode_three_nodes(&library, argv[2], argv[3], budget);
-	}
-	if (strcmp(mode, "failover") == 0) {
-		return mode_failover(&library, argv[2], argv[3]);
-	}
 	if (strcmp(mode, "batch") == 0 && argc == 5) {
 		return mode_batch(&library, argv[3], atol(argv[4]));
 	}
@@ -534,7 +528,7 @@ int main(int argc, char **argv)
 	if (strcmp(mode, "setting") == 0) {
 		return mode_setting(&library, argv[3], argc - 4, argv + 4);
 	}
-	fprintf(stderr, "usage: driver start|calls|memory|serve|three-nodes|failover LIBRARY DIRECTORY, driver serve LIBRARY DIRECTORY LEADER,\n"
+	fprintf(stderr, "usage: driver start|calls|memory|serve LIBRARY DIRECTORY, driver serve LIBRARY DIRECTORY LEADER,\n"
 			"driver remote|add LIBRARY ADDRESS..., driver replicated LIBRARY LEADER LEADER,\n"
 			"driver count LIBRARY DIRECTORY KIND CALLS, or driver batch|growth|connections|cluster|values|results LIBRARY DIRECTORY NUMBER...,\n"
 			"or driver setting LIBRARY DIRECTORY MEGABYTES [THRESHOLD TRAILING|uncompressed]\n"

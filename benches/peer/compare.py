@@ -261,7 +261,11 @@ def report(systems: Sequence[System], results: dict[tuple[Case, System], list[Re
                 f"| {middle.cpu_us:,.1f} | {written:.1f} | {ratio} |"
             )
     print("\nThe ratio compares medians for one thread and rates for several. CPU and disk are those of all nodes and callers.\n")
-    print("| system | durability |\n| --- | --- |")
+    print("| calls a second |", " | ".join(system.name for system in systems), "|\n|" + " --- |" * (1 + len(systems)))
+    for case in CASES:
+        rates = (statistics.median(it.rate for it in results[case, system]) for system in systems)
+        print(f"| {case.title} |", " | ".join(f"{rate:,.0f}" for rate in rates), "|")
+    print("\n| system | durability |\n| --- | --- |")
     for system in systems:
         print(f"| {system.name} | {system.durability} |")
 

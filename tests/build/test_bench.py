@@ -26,7 +26,6 @@ def test_a_short_run_fills_the_table(tmp_path):
         assert abs(float(ratio) - expected) <= 0.011 * expected + 0.005
     for kind in ("file", "script", "batch"):
         assert all(float(rate) > 0 for rate in found[f"loading a {kind}, disk"][2:4])
-    assert float(found["the same, in the worst round"][2]) >= float(found["next write after the leader goes silent"][2]) > 0
     assert found["refused of them, tmpfs"][2] == "0"
     assert float(found["idle node: memory"][2].split()[0]) > 1
     assert "who=floor" in (tmp_path / "raw.txt").read_text()

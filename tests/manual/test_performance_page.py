@@ -1,31 +1,17 @@
-"""The scripts that the performance page names can be started, and the benchmarks can write its tables."""
+"""The commands of the performance page can be started, and benches/page.py writes their figures into its tables."""
 
-import importlib
-import os
-import re
-import shutil
+import runpy
 
-import pytest
 from support import ROOT
 
-PAGE = ROOT / "docs/reference/performance.md"
+page = runpy.run_path(str(ROOT / "benches/page.py"))
 
 
-def test_its_scripts_are_executable():
-    scripts = [ROOT / name for name in re.findall(r"(?<!python )benches/[\w/]+\.py", PAGE.read_text())]
-    assert scripts
-    assert [script for script in scripts if not (os.access(script, os.X_OK) and script.read_text().startswith("#!"))] == []
-
-
-def test_only_a_complete_run_replaces_its_table(monkeypatch, tmp_path):
-    monkeypatch.syspath_prepend(ROOT / "benches")
-    page, report = map(importlib.import_module, ("page", "report"))
-    monkeypatch.setattr(page, "PAGE", shutil.copy(PAGE, tmp_path / "page.md"))
-    results = [report.Result(row, {0: 1, 1: 2, 2: 9}, {}, {}, {0: 7}) for row in report.ROWS]
-    with pytest.raises(SystemExit, match="unchanged"):
-        page.write_statements(report.beside_peer(results[1:]))
-    page.write_statements(report.beside_peer(results))
-    lines = zip(PAGE.read_text().splitlines(), page.PAGE.read_text().splitlines(), strict=True)
-    changed = [new for old, new in lines if old != new]
-    assert len(changed) == len(page.STATEMENTS)
-    assert changed[0] == "| `SELECT 1` | 2 us |  | 7 us |"
+def test_a_row_is_written_only_if_its_table_has_printed_all_its_cells():
+    old = "| time | a | b |\n| --- | --- | --- |\n| x | 0 | 0 |\n| y | 0 | 0 |\n| z | 0 | 0 |\n\nText\n"
+    output = [
+        "| time | b | c | a |\n| --- | --- | --- | --- |\n| w | 9 | 9 | 9 |\n| x | 2 | 3 | 1 |",
+        "| time | a |\n| --- | --- |\n| y | 4 |",
+        "| rate | a | b |\n| --- | --- | --- |\n| z | 5 | 6 |",
+    ]
+    assert page["fill"](old, "\n\n".join(output)) == (old.replace("x | 0 | 0", "x | 1 | 2"), ["time: y", "time: z"])
