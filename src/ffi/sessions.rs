@@ -139,7 +139,7 @@ pub extern "C" fn dqlitepy_node_set_idle_transaction_timeout(handle: dqlitepy_ha
 /// Sets the slow-statement threshold. The node logs a warning for each statement that takes at least this long, including its
 /// wait for the write lock and its commit.
 ///
-/// The warning omits bound parameters, and replaces each string, blob and number in the SQL with `?`.
+/// The warning omits bound parameters, and replaces each string in single quotes, blob and number in the SQL with `?`.
 ///
 /// @param handle a node that is not running
 /// @param msecs milliseconds; 0 (default): no statement is logged

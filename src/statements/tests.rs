@@ -10,9 +10,14 @@ use super::{hash, text};
 
 /// Returns how many of so many runs get an attempt.
 fn attempts(backoff: &mut Backoff, sql: &[u8], pace: Pace, runs: usize) -> usize {
-    (0..runs)
-        .filter_map(|_| (!backoff.skips(sql, false)).then(|| backoff.learn(|| sql, pace)))
-        .count()
+    let mut count = 0;
+    for _ in 0..runs {
+        if !backoff.skips(sql, false) {
+            backoff.learn(|| sql, pace);
+            count += 1;
+        }
+    }
+    count
 }
 
 #[test]

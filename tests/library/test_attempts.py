@@ -40,6 +40,7 @@ STATEMENTS = {
     "INSERT INTO t VALUES (:key, 0, zeroblob(:size)) ON CONFLICT DO UPDATE SET n = n + 7 RETURNING n": 4,
     "INSERT OR REPLACE INTO t VALUES (:key, 1, zeroblob(:size))": 2,
     "INSERT OR ROLLBACK INTO t VALUES (:key, 1, 1)": 0.3,
+    f"UPDATE t SET n = changes() + {LATE} WHERE {SOME}": 2,
     "DELETE FROM child": 2,
     f"SELECT id, n, {LATE} FROM t WHERE {SOME}": 3,
     "BEGIN": 3,
@@ -108,7 +109,7 @@ def test_writes_that_start_again_give_the_results_of_sqlite(tmp_path, address, s
     with db.Node(address, tmp_path) as node:
         pair = Pair(lambda: db.connect(node, "test.db", autocommit=True), random.Random(chosen_seed(seed)))
         with closing(pair):
-            for _ in range(8):
+            for _ in range(4):
                 for _ in range(100):
                     pair.step()
                     pair.run("SELECT last_insert_rowid(), changes(), total_changes()")

@@ -83,7 +83,7 @@ def queue_writers(stack, address, writes):
     holder, jobs = stack.enter_context(connect(address)), []
     holder.execute("BEGIN IMMEDIATE")
     for group in (writes[:1], writes[1:]):
-        jobs += map(threads.submit, group)
+        jobs.extend(map(threads.submit, group))
         wait_until(lambda: sum(it.state == "waiting" for it in client.sessions().sessions) == len(jobs))
     return holder, jobs
 
@@ -121,7 +121,9 @@ def test_writers_share_an_entry_after_cold_pages_and_beside_a_stalled_read(cold)
         for key in range(2 * WRITERS):
             update(writers[key % WRITERS], 1 + 5 * key)
         keys = [250] + [1] * (WRITERS - 1)
-        holder, (stalled, *others) = queue_writers(stack, cold.address, [partial(update, *it) for it in zip(writers, keys)])
+        holder, (stalled, *others) = queue_writers(
+            stack, cold.address, [partial(update, *it) for it in zip(writers, keys, strict=True)]
+        )
         update(holder, 1)
         before = cold.cluster.status(cold)["last_index"]
         cold.fault("read-hangs").touch()
