@@ -369,8 +369,8 @@ static void nothing_acknowledged_is_lost_or_doubled(void)
 
 /* ---- statements that outlast the lead ---- */
 
-/* A false expression that waits inside one instruction of SQLite, where nothing can stop it. */
-#define SLOW "replace(hex(zeroblob(cosh(0))), '0', 'a') LIKE '%b'"
+/* A false expression that waits inside one instruction of SQLite, where nothing can stop it. json_patch sends it to the thread pool. */
+#define SLOW "replace(hex(zeroblob(cosh(json_patch(0, 0)))), '0', 'a') LIKE '%b'"
 
 static atomic_int is_held, is_released, ended;
 
