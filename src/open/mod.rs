@@ -56,11 +56,27 @@ fn settings_of(Uri { path, mut keys }: Uri) -> Result<Settings> {
         Some(settings) => settings?,
         None if keys.is_empty() => {
             return Err(Error::invalid(format!(
-                "{} is not a marker. Name one, or give keys, as in file:app.db?dir=data&address=127.0.0.1:9001",
+                "{} is not a marker. Name one, or give keys, as in file:app.db?dir=data&address=127.0.0.1:9001. \
+                 For a SQLite file, run `dqlitepy convert` first",
                 path.display()
             )));
         }
-        None => Settings::of_uri(&path, &keys)?,
+        None => {
+            let settings = Settings::of_uri(&path, &keys)?;
+            // Only for a new node: a backup that is later saved at this path must not stop the program.
+            let is_new = settings
+                .cluster
+                .dir()
+                .is_some_and(|it| !it.join("dqlite-lock").exists());
+            if is_new && path.metadata().is_ok_and(|it| it.is_file() && it.len() > 0) {
+                return Err(Error::invalid(format!(
+                    "{} is a local file, whose data the new node would not have. What to do: replicate it with \
+                     `dqlitepy convert`, or move it away",
+                    path.display()
+                )));
+            }
+            settings
+        }
     };
     if let Some(doubt) = &settings.doubt {
         return Err(Error::invalid(doubt));

@@ -182,6 +182,18 @@ def test_a_child_does_not_replace_a_lost_directory(process, loss):
     assert child(ROWS) == [3]
 
 
+def test_a_new_node_does_not_hide_a_local_database(process, keys):
+    with closing(sqlite3.connect("app.db")) as local:
+        local.execute("CREATE TABLE t AS SELECT 1 AS a")
+    with pytest.raises(Raised, match="dqlitepy convert"):
+        process()
+    assert os.listdir() == ["app.db"]
+    os.rename("app.db", "copy")
+    process()(write(2))
+    os.rename("copy", "app.db")
+    assert process()(ROWS) == [2]
+
+
 def test_a_marker_may_have_the_size_of_a_database(process, keys, tmp_path):
     text = f"dqlitepy marker 1\ndatabase=app.db\ndir=data\naddress={keys['address']}\n"
     (tmp_path / "marker").write_text(text.ljust(507, "#") + "\nend\n")
