@@ -28,7 +28,7 @@ use super::check::Check;
      [default: never]"
 )))]
 #[command(mut_arg("storage", |it| it.help(
-    "Where the node keeps its databases [default: as the directory does; file for a new one]"
+    "Where the node keeps its databases [default: as the directory does; file for a new one with --databases]"
 )))]
 pub struct Run {
     /// Replicate every SQLite database below this folder, which is created if it is missing
