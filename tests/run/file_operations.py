@@ -42,6 +42,11 @@ def operate(chance, db):
             opened.seek(offset)
             opened.write(data)
 
+    def rename():
+        # test_copies.py has the expected failure for this case.
+        if new.suffix != ".original" or not any(any_path.rglob("*.db")):
+            any_path.rename(new)
+
     def replace():
         draft.write_bytes(data)
         draft.rename(new)
@@ -69,7 +74,7 @@ def operate(chance, db):
             side.write(b"no index")
 
     operations = [
-        *[lambda: write(new, "wb"), lambda: write(file, "ab"), new.mkdir, lambda: any_path.rename(new)] * 3,
+        *[lambda: write(new, "wb"), lambda: write(file, "ab"), new.mkdir, rename] * 3,
         *[commit] * 3,
         lambda: write(file, "r+b", chance.choice(SIZES)),
         lambda: open(file, "r+b").truncate(len(data)),

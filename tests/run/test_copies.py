@@ -111,6 +111,14 @@ def test_a_directory_that_leaves_the_folder_takes_its_data_along(shared, tmp_pat
     assert plain_rows(tmp_path / "archive/a.db") == ["1"] and not (shared.folder / "tenant").exists()
 
 
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="docs/reference/known-faults.md")
+def test_a_directory_may_be_named_like_an_original(shared):
+    shared.attach("mkdir", "album")
+    shared.sql("album/a.db", CREATE.format(1))
+    python(shared, "os.rename('album', 'album.original')")
+    assert shared.rows("album.original/a.db") == ["1"]
+
+
 def test_a_database_that_is_moved_out_has_every_commit(shared, tmp_path):
     shared.sql("busy.db", f"{PADDING}; CREATE TABLE t(a)")
     code = """
