@@ -1,10 +1,39 @@
 """The commands of the performance page can be started, and benches/page.py writes their figures into its tables."""
 
+import re
 import runpy
+import shlex
 
-from support import ROOT
+import pytest
+from support import ROOT, run_python
 
 page = runpy.run_path(str(ROOT / "benches/page.py"))
+TEXT = page["PAGE"].read_text()
+COMMANDS = re.findall(r"^    (\S.*?)(?: +#.*)?$", TEXT, re.MULTILINE)
+# Ends a script once it has accepted its arguments. Only `make bench-python` installs aiosqlite.
+PARSE = """
+import argparse, os, runpy, sys, types
+parse = argparse.ArgumentParser.parse_args
+argparse.ArgumentParser.parse_args = lambda parser: (parse(parser), print("accepted"), sys.exit())
+sys.modules["aiosqlite"] = types.ModuleType("aiosqlite")
+del sys.argv[0]
+sys.path[0] = os.path.dirname(sys.argv[0])
+runpy.run_path(sys.argv[0], run_name="__main__")
+"""
+
+
+@pytest.mark.parametrize("command", COMMANDS, ids=lambda command: re.findall(r"(\w+)\.py|$", command)[0])
+def test_a_command_starts_and_accepts_its_arguments(command):
+    python, script, *arguments = shlex.split(command)
+    assert python == "build/venv/bin/python"
+    assert command in page["commands_of"](TEXT) or script == "benches/page.py"
+    code, out, err = run_python(PARSE, ROOT / script, *arguments)
+    assert (code, out) == (0, "accepted\n"), err
+
+
+def test_its_make_targets_exist():
+    named = {target for words in re.findall(r"`make ([a-z -]+)`", TEXT) for target in words.split()}
+    assert named and named <= set(re.findall(r"^([\w-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
 
 
 def test_a_row_is_written_only_if_its_table_has_printed_all_its_cells():
