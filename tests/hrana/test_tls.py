@@ -166,6 +166,21 @@ def test_certificates_work_from_the_directory_and_from_variables(tmp_path):
         assert rights(first, writer) == "writes"
 
 
+def test_a_pool_that_has_lost_a_line_gives_a_reader_no_more_rights(own_member, tmp_path):
+    member, certs = own_member, tmp_path / "certs"
+    printed("certs", certs, member.address, "--client=client", "--reader=reader")
+    shutil.copytree(certs / host(member), member.dir, dirs_exist_ok=True)
+    clients, readers = member.dir / "clients.crt", member.dir / "readers.crt"
+    clients.write_text(clients.read_text() + readers.read_text())
+    token, lines = token_of(certs, "--read-only"), readers.read_text().splitlines(keepends=True)
+    launch_without_secret(member).ready()
+    assert [rights(member, it) for it in (token_of(certs), token)] == ["writes", "SQLITE_READONLY"]
+    (tmp_path / "damaged").write_text("".join(lines[:3] + lines[4:]))
+    (tmp_path / "damaged").replace(readers)
+    wait_until(lambda: KEPT in member.log() or rights(member, token) == "writes", 30, member.log)
+    assert rights(member, token) == "SQLITE_READONLY"
+
+
 @pytest.mark.parametrize("kind", ["ec -pkeyopt ec_paramgen_curve:P-384", pytest.param("rsa:2048", marks=pytest.mark.long)])
 def test_a_client_below_the_members_root_is_no_member(own_member, tmp_path, kind):
     member, root = own_member, certify(tmp_path / "root")

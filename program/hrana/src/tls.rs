@@ -10,7 +10,6 @@ use std::sync::{Arc, Mutex};
 
 use dqlitepy_base::failure::Failure;
 use dqlitepy_base::lock;
-use dqlitepy_trust::certificate::Facts;
 use dqlitepy_trust::{AnyMember, Certificates as Chain, Content, Pools, Rights, mutual_configs, provider};
 use rustls::client::Resumption;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -50,7 +49,7 @@ impl Certificates {
     pub(crate) fn new(directory: &Path, public: Option<(&Path, &Path)>) -> Result<Self, Failure> {
         let node = NodeSources::find(directory)?;
         let identity = Watched::new([node.certificate, node.key, node.members], Identity::parse)?;
-        let pool = |source| Watched::new([source], |[content]| content.pool(true));
+        let pool = |source| Watched::new([source], |[content]| undamaged(content.pool(true)?, content));
         let pools = [pool(node.administrators)?, pool(node.clients)?, pool(node.readers)?];
         let public = public.map(|(certificate, key)| Watched::new([certificate.into(), key.into()], https));
         Ok(Self {
@@ -105,9 +104,10 @@ impl Certificates {
 impl Identity {
     fn parse([certificate, key, members]: &[Content; 3]) -> Result<Self, String> {
         certificate.check_dates()?;
+        undamaged(certificate.certificates("certificate")?, certificate)?;
         Ok(Self {
             pair: Arc::new(certificate.with_key(key)?.0),
-            members: members.certificates("trusted pool")?,
+            members: undamaged(members.certificates("trusted pool")?, members)?,
         })
     }
 }
@@ -138,11 +138,17 @@ impl Mutual {
     }
 }
 
+/// PEM that has lost a line still decodes. In a pool, such a certificate would silently change the rights of its tokens.
+fn undamaged(all: Chain, source: &Content) -> Result<Chain, String> {
+    match all.iter().all(|it| x509_parser::parse_x509_certificate(it).is_ok()) {
+        true => Ok(all),
+        false => Err(format!("a certificate in {source} is damaged; supply the whole file")),
+    }
+}
+
 fn https([certificate, key]: &[Content; 2]) -> Result<(Arc<ServerConfig>, u64), String> {
     let (pair, facts) = certificate.with_key(key)?;
-    if pair.cert.iter().any(|it| Facts::read(it).is_none()) {
-        return Err(format!("certificate {certificate}: its chain is damaged"));
-    }
+    undamaged(pair.cert.clone(), certificate)?;
     if let Err(reason) = certificate.check_dates() {
         log::warn!("clients will refuse HTTPS: {reason}");
     }
