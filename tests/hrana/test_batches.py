@@ -89,6 +89,12 @@ def test_no_step_runs_after_a_failed_one(client, failing, code):
     assert client.sql("SELECT count(*), total_changes(), last_insert_rowid() FROM t") == [(0, 60, 60)]
 
 
+def test_version_2_keeps_the_rowid_of_the_writes_before_a_rollback(client):
+    writes = transaction(step(INSERT, 1), step(INSERT, 2), "INSERT OR ROLLBACK INTO t VALUES (1)")
+    client.pipeline(writes, path="/v2/pipeline")
+    assert client.sql("SELECT count(*), last_insert_rowid() FROM t") == [(0, 2)]
+
+
 def test_writes_that_exceed_the_buffers_of_a_socket(client):
     steps = [step(INSERT, str(number) * (1 if number % 500 else 100_000)) for number in range(2000)]
     result = client.ok(transaction(*steps))

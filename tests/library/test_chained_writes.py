@@ -1,5 +1,6 @@
 """dqlitepy_session_exec_writes runs each write once and stops at an error, also if its connection breaks."""
 
+import os
 import struct
 from contextlib import closing
 from ctypes import byref, c_int64, c_uint64, create_string_buffer
@@ -8,6 +9,7 @@ import libdqlitepy
 import pytest
 from libdqlitepy import errors
 from libdqlitepy._library import Handle, check, lib
+from support.harness import Cluster
 
 from .replaying import proxied_node
 
@@ -55,6 +57,31 @@ def test_any_answer_may_be_lost(node, db):
         assert db.execute("SELECT x FROM t").fetchall() == [(2,)]
         assert node.proxy.countdowns == []
         db.execute("DELETE FROM t")
+
+
+def test_inserts_that_run_without_foreign_keys_do_not_each_send_all_later_ones(node, db):
+    for sql in ("CREATE TABLE loose(a)", "CREATE TABLE odd(a REFERENCES loose(a))", "BEGIN"):
+        db.execute(sql)
+    count, plenty = 50, 10_000
+    node.proxy.countdowns = [plenty]
+    inserts = [prepare(db, "INSERT INTO odd VALUES (1)") for _ in range(count)]
+    assert run(db, *inserts) == (0, [(1, 1, number + 1, 1) for number in range(count)])
+    assert plenty - node.proxy.countdowns[0] < 12 * count
+
+
+@pytest.mark.long
+@pytest.mark.release(since="0.6")
+@pytest.mark.skipif("CLUSTER_EARLIER_LIBRARY" not in os.environ, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
+def test_a_leader_of_an_earlier_release_runs_no_write_after_a_failed_one(tmp_path):
+    with Cluster(tmp_path, 1, listed=False) as cluster:
+        cluster[1].library = os.environ["CLUSTER_EARLIER_LIBRARY"]
+        with closing(libdqlitepy.connect(addresses=cluster[1].start().address, database="a", autocommit=True)) as db:
+            db.execute("CREATE TABLE t(x UNIQUE)")
+            for action, kept in [("ROLLBACK", []), ("ABORT", [(1,)])]:
+                db.execute("BEGIN")
+                inserts = [prepare(db, f"INSERT OR {action} INTO t VALUES ({it})") for it in (1, 1, 2)]
+                assert run(db, *inserts) == (CONSTRAINT, [(1, 1, 1, 1), NOT_RUN, NOT_RUN])
+                assert db.execute("SELECT x FROM t").fetchall() == kept
 
 
 def test_other_uses_are_refused(node, db):

@@ -21,7 +21,8 @@ pub(in crate::db) enum Call<'a> {
     Batch(Sets<'a>),
     /// Runs the statement and some of these further ones, and counts those that succeed.
     Script(&'a [Statement<'a>], &'a mut usize),
-    /// Like `Exec`, and may already send these writes, which have to be the next calls until one fails.
+    /// Like `Exec`, and may already send these writes, which have to be the next calls until one fails. The call empties the list if
+    /// they should be sent one by one.
     Chained(Params<'a>, &'a [Write<'a>]),
     /// Runs BEGIN, and may already send this statement, which has to be the next call.
     Begin(&'a Statement<'a>, Params<'a>),

@@ -251,6 +251,10 @@ impl Session {
             Call::Batch(sets) => return on.exec_sets(statement, *sets, deadline),
             Call::Script(others, done) => return on.exec_script(statement, others, done, deadline),
             Call::Chained(params, later) => {
+                // A variant's foreign keys must not apply to the later writes, and each further variant would send them in vain.
+                if statement.variant != Variant::Plain {
+                    *later = &[];
+                }
                 // A write that the session will refuse must not run ahead.
                 let later = later.iter().take_while(|(next, _)| !self.state.may_refuse(next));
                 return self.leader.exec_chained(statement, *params, later, deadline);

@@ -363,9 +363,12 @@ impl Session {
         deadline: Instant,
         mut ran: impl FnMut(&Statement<'_>, Changes),
     ) -> Result<()> {
+        let mut may_chain = true;
         let done = writes.iter().enumerate().try_for_each(|(at, (statement, params))| {
-            self.execute(statement, &mut Call::Chained(*params, &writes[at + 1..]), deadline)
-                .map(|changes| ran(statement, changes))
+            let mut call = Call::Chained(*params, if may_chain { &writes[at + 1..] } else { &[] });
+            let done = self.execute(statement, &mut call, deadline);
+            may_chain = !matches!(call, Call::Chained(_, []));
+            done.map(|changes| ran(statement, changes))
         });
         if self.leader.has_request_ahead() {
             self.drop_connection("a statement was refused after it had been sent");

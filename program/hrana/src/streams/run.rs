@@ -317,8 +317,14 @@ impl Runner<'_> {
         }
         let before = self.session.state()?;
         let outcome = run();
-        if outcome.as_ref().is_err_and(|it| it.code != "DQLITEPY_UNKNOWN") && !self.session.in_transaction() {
-            self.session.resume(&before.saved)?;
+        if let Err(fault) = &outcome
+            && fault.code != "DQLITEPY_UNKNOWN"
+            && !self.session.in_transaction()
+        {
+            // Writes before the failed one may have changed last_insert_rowid(). The state of a new transaction has that value.
+            let has_begun = fault.code.starts_with("SQLITE_") && self.session.execute_batch("BEGIN").is_ok();
+            let after = self.session.state().ok().filter(|_| has_begun);
+            self.session.resume(&after.unwrap_or(before).saved)?;
         }
         outcome
     }

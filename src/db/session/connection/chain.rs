@@ -12,7 +12,7 @@ use super::cache::Prepared;
 use crate::client::Conn;
 use crate::db::session::failure::ended;
 use crate::db::session::{Attempt, Changes};
-use crate::db::sql::{Statement, Variant};
+use crate::db::sql::Statement;
 use crate::limits;
 use crate::wire::{Params, Request, When};
 
@@ -28,9 +28,8 @@ impl Connection {
         later: impl Iterator<Item = &'a Write<'a>> + Clone,
         deadline: Instant,
     ) -> Attempt<Changes> {
-        // A variant's foreign keys must not apply to the later writes.
-        let may_chain = first.variant == Variant::Plain && self.is_inside();
-        if may_chain && self.live.answers.is_empty() && self.live.conn.as_ref().is_some_and(Conn::gains_from_chains) {
+        let may_chain = self.is_inside() && self.live.answers.is_empty();
+        if may_chain && self.live.conn.as_ref().is_some_and(Conn::gains_from_chains) {
             self.send_chain(first, params, later, deadline)?;
         }
         let Some((answer, rowid)) = self.live.answers.pop_front() else {
