@@ -40,6 +40,7 @@ unsafe extern "C" {
         has_regexp: &bool,
     );
     fn glue_sqlite_dirty_pages(conn: *mut ffi::sqlite3, most: u32) -> u32;
+    fn glue_sqlite_keep_changes(stmt: Statement);
     fn glue_sqlite_recompile(stmt: Statement) -> bool;
 }
 
@@ -124,6 +125,7 @@ impl Sqlite {
             if listing.is_null() {
                 return false;
             }
+            glue_sqlite_keep_changes(listing);
             let (mut writes, mut writes_main) = (false, false);
             while ffi::sqlite3_step(listing) == ffi::SQLITE_ROW {
                 let opcode = c_str(ffi::sqlite3_column_text(listing, 1).cast());

@@ -24,6 +24,7 @@ pub(crate) const MANY_PAGES: u32 = 256;
 #[derive(Clone, Copy, Default)]
 #[repr(C)]
 pub(crate) struct Facts {
+    /// If the statement counts or clears a table, this includes one for every two pages in SQLite's cache.
     instructions: u32,
     function_cost: u32,
     largest_constant: u32,
@@ -56,8 +57,8 @@ pub(crate) struct Limits {
 pub(crate) fn function_cost(name: &[u8], is_known: bool) -> u16 {
     match name {
         _ if !is_known => HIGHEST_COST,
-        // The first two take quadratic time, and the last compiles any text.
-        b"json_patch" | b"jsonb_patch" | b"dqlitepy_describe" => HIGHEST_COST,
+        // The first three take quadratic time, and the last compiles any text.
+        b"json_patch" | b"jsonb_patch" | b"json_pretty" | b"dqlitepy_describe" => HIGHEST_COST,
         b"like" | b"glob" | b"regexp" => 100,
         _ => 4,
     }

@@ -116,6 +116,32 @@ def test_writes_that_start_again_give_the_results_of_sqlite(tmp_path, address, s
                 pair.check()
 
 
+@pytest.mark.parametrize(
+    "rows",
+    ["VALUES (1), ('not a number')", """SELECT b.value FROM json_each('[[1], "bad"]') a, json_each(a.value) b""", "VALUES (1)"],
+    ids=["strict", "json", "full"],
+)
+def test_errors_for_which_sqlite_has_no_statement_journal(tmp_path, address, rows):
+    with db.Node(address, tmp_path) as node, closing(Pair(lambda: db.connect(node, "test.db", autocommit=True), None)) as pair:
+        pair.run("CREATE TABLE typed (n INT) STRICT")
+        pair.run("CREATE TABLE blobs (b)")
+        for connection in (pair.ours, pair.plain):
+            connection.execute("PRAGMA max_page_count = 1").fetchall()
+        pair.run("BEGIN")
+        pair.run(f"INSERT INTO typed {rows}")
+        pair.run("SELECT * FROM typed")
+        pair.run("INSERT INTO blobs VALUES (:blob)", blob=bytes(30_000))
+        pair.run("SELECT * FROM typed")
+
+
+def test_a_write_beside_a_temporary_table_sees_the_previous_changes(tmp_path, address):
+    with db.Node(address, tmp_path) as node, closing(Pair(lambda: db.connect(node, "test.db", autocommit=True), None)) as pair:
+        pair.run("CREATE TEMP TABLE own (a)")
+        pair.run("UPDATE t SET n = 0 WHERE id < 4")
+        pair.run("INSERT INTO log (n) VALUES (changes())")
+        pair.check()
+
+
 def add(pair, keys):
     with closing(pair.connect()) as connection:
         for key in keys:

@@ -81,6 +81,7 @@ LONG = {
     "large constant in a trigger": (
         f"CREATE TRIGGER g AFTER INSERT ON t BEGIN UPDATE t SET b = x'{'00' * 9000}' WHERE id = -1; END", "INSERT INTO t(a) VALUES ({0})"),
     "slow function": ("", "UPDATE t SET b = json_patch(a, {0}) WHERE id = 1"),
+    "indented JSON": ("", "UPDATE t SET b = json_pretty(a, {0}) WHERE id = 1"),
     "many patterns": ("", "UPDATE t SET b = " + "(a LIKE b) + " * 20 + "{0} WHERE id = 1"),
 }
 

@@ -284,6 +284,15 @@ def test_a_count_of_many_rows_is_left_to_the_pool(node):
     assert by_pool(rows) > 0
 
 
+def test_a_table_in_a_large_page_cache_is_counted_and_cleared_by_the_pool(node):
+    node.exec("PRAGMA cache_size = 10000; CREATE TABLE t (a)")
+    node.exec("BEGIN")
+    node.exec(f"{NUMBERS.format(4_500)} INSERT INTO t SELECT zeroblob(3000) FROM s")
+    assert by_pool(lambda: node.query("SELECT count(*) AS n FROM t")) > 0
+    assert by_pool(lambda: node.exec("DELETE FROM t")) > 0
+    node.exec("ROLLBACK")
+
+
 def test_a_write_that_begins_anew_knows_the_numbers_of_the_one_before(node):
     """The first attempt has changed them, and all but them was taken back."""
     node.exec("CREATE TABLE parent (id INTEGER PRIMARY KEY); CREATE TABLE child (parent, changed, n)")

@@ -282,7 +282,6 @@ impl<'t, 'a> Load<'t, 'a> {
         self.task.ignore_foreign_keys()?;
         self.task.exec("BEGIN IMMEDIATE")?;
         (self.open, self.bytes) = (true, 0);
-        // A PRAGMA inside the transaction would send all its INSERTs to the thread pool (src/statements/bounds.rs).
         if self
             .task
             .texts("SELECT foreign_keys FROM pragma_foreign_keys")?
