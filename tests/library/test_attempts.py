@@ -193,6 +193,9 @@ def test_with_faults_cold_pages_and_concurrent_writers(tmp_path, mode, seed):
         for fault in dice.sample(faults, len(faults)):
             cluster.settle()
             forget_pages(leader := cluster.followers()[0])
+            # After a lost connection, changes() is refused until the next write.
+            for pair in pairs:
+                pair.run("INSERT INTO log (n) VALUES (0)")
             for _ in range(150):
                 dice.choice(pairs).step()
             for pair in pairs:
