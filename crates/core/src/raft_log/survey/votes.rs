@@ -52,7 +52,11 @@ pub fn read(files: &dyn Files, has_log: bool, manifest: &Manifest) -> Votes {
             _ => true,
         };
         let what = "is missing or cut off; it may have held the node's last vote";
-        if is_damage {
+        if newest.version > 1 && !was_written {
+            // Only the other file's version says that this one was ever written, and that number has no checksum.
+            let other = VOTE_FILES[usize::from(name == VOTE_FILES[0])];
+            problems.push(Problem::damage(name, &format!("{what}, unless {other} is damaged")));
+        } else if is_damage {
             problems.push(Problem::damage(name, what));
         } else if was_written {
             let advice =
