@@ -127,6 +127,29 @@ def test_a_part_resumes_and_stays_passed_until_one_of_its_inputs_changes(project
 
 
 @pytest.mark.long
+def test_an_unfinished_part_repeats_only_the_cases_that_an_edit_can_reach(project):
+    project.append("tests/run/test_c.py", "import pytest\n@pytest.mark.long\ndef test_it(): assert False")
+    assert project.check("run") == (1, "FAILED", "missing")
+    for file, expected in {
+        "tests/run/test_c.py": [],
+        "tests/library/test_imported.py": ["2"],
+        "docs/sample.md": ["2"],
+        "src/lib.rs": ["2"],
+    }.items():
+        project.append(file)
+        assert project.check("run") == (1, "FAILED", "missing")
+        assert re.findall(r"^1 failed, (\d+) passed", project.said, re.MULTILINE) == expected, file
+
+
+@pytest.mark.long
+def test_an_edit_during_a_run_discards_the_cases_that_it_can_reach(project):
+    assert project.check("run", FAULT="open(PAGE, 'w').close()") == (1, "FAILED", "missing")
+    project.git("checkout", "-q", ".")
+    assert project.check("run") == (0, "passed", "missing")
+    assert "2 passed" in project.said
+
+
+@pytest.mark.long
 def test_a_failure_of_a_repeated_part_removes_its_record(project):
     assert project.check("run") == (0, "passed", "missing")
     for _ in range(2):
