@@ -250,7 +250,7 @@ static void closes_everything_and_opens_sockets(void)
 /* This thread's messages that went to the number of a file. A socket of the host would have accepted them. */
 static _Thread_local int misdirected;
 
-/* A statement that has proved quick runs on its caller's thread, which then writes to the followers' connections. */
+/* A short statement runs on its caller's thread, which then writes to the followers' connections. */
 static void closes_everything_between_writes(void)
 {
 	enum { FILES = 300 };

@@ -96,7 +96,7 @@ def test_commits_that_share_an_entry_do_not_follow_the_change_of_their_row(tmp_p
         writers[0].execute("CREATE TABLE t(a)")
         for _ in range(40):
             rules.execute("UPDATE rule SET state = '1'")
-            # Only statements that have proved quick can gather.
+            # Only statements that run on the event loop can share a commit.
             for is_last in [*[False] * 5, True]:
                 for session in writers:
                     session.send(insert)

@@ -65,7 +65,7 @@ def pause_and_fail(three, number):
     three.settle()
     leader, other, connections = open_at_leader(three, EACH * len(STATEMENTS))
     asked = list(zip(EACH * list(STATEMENTS), connections))
-    # The loop runs at once what proved quick.
+    # The event loop runs short statements at once.
     for what, connection in asked:
         for _ in range(BEFORE_QUICK):
             connection.send(request(what, number))
