@@ -23,6 +23,8 @@ PEEWEE = """
     sqlite_udf sqliteq transactions
 """.split()
 MODULES = {"peewee": [f"tests/{name}.py" for name in PEEWEE], "sqlite-utils": ["tests"]}
+# It deadlocks on plain files too if its writer starts a millisecond late: `stop` then holds the lock that `connect` needs.
+RACY_CASE = "tests/sqliteq.py::TestThreadedDatabaseThreads::test_timeout"
 BEGINS_IN_WAL = "Each connection to a replicated database begins in the journal mode WAL."
 COLUMN_NAME = "SQLite names the column after its value when a VFS answers a PRAGMA, here journal_mode."
 CHILD = "It starts a process that has not loaded the extension."
@@ -49,8 +51,10 @@ def run(source, cases, folder, address=""):
     paths = os.pathsep.join(map(str, [source, source / "packages", os.environ["PYTHONPATH"]]))
     options = ["-q", "--tb=short", "-c", os.devnull, f"--rootdir={source}", f"--confcutdir={source}", f"--basetemp={folder}/tmp"]
     options += ["--assert=plain", "--disable-warnings", "-pno:cacheprovider"]
+    options += [f"--deselect={RACY_CASE}", "-ofaulthandler_timeout=300"]
     command = [sys.executable, __file__, address, *options, *(f"{source}/{case}" for case in cases)]
-    subprocess.run(command, cwd=folder, env=os.environ | {"PYTHONPATH": paths}, check=True, timeout=3600)
+    # With CI set, Hypothesis takes fixed examples and does not time them.
+    subprocess.run(command, cwd=folder, env=os.environ | {"PYTHONPATH": paths, "CI": "true"}, check=True, timeout=3600)
     return json.loads((folder / "report").read_text())
 
 
