@@ -10,11 +10,13 @@ from support import ROOT, mptest
 
 from .hosts import PROGRAMS, execute, need
 from .recipes import Recipe, wait_for_active, wait_slowly
-from .visitors import NOT_ACKNOWLEDGED
+from .visitors import NO_ANSWER, UnexpectedStatus
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("fuse")]
 # The recipe for Bun answers on any path, in PocketBase's form.
 RECORDS = "/api/collections/notes/records"
+# A transaction that held the lost leader's write lock fails if the other survivor writes first (docs/using/extension.md).
+OVERTAKEN = "lost with the leader or a lease, and nothing was committed: another writer has changed the database"
 
 
 @pytest.mark.downloads
@@ -27,6 +29,7 @@ def test_three_servers_lose_no_record_with_their_leader(title, machines):
     for machine in machines.nodes:
         wait_for_active([machine])
     acknowledged, errors, done = {machine: [] for machine in machines.nodes}, {}, threading.Event()
+    refused = {}
 
     def write(machine):
         # From the host itself, where a crash ends the connection.
@@ -35,10 +38,12 @@ def test_three_servers_lose_no_record_with_their_leader(title, machines):
         for number in itertools.takewhile(lambda _: not done.wait(0.02), range(330)):
             try:
                 visitor.expect(200, RECORDS, {"text": (text := f"{machine.number}-{number}")})
-            except NOT_ACKNOWLEDGED as error:
+                acknowledged[machine].append(text)
+            except UnexpectedStatus:
+                refused[text] = machine
+            except NO_ANSWER as error:
                 errors[machine] = error
                 return
-            acknowledged[machine].append(text)
 
     def wait_for_records(writers):
         goals = {machine: len(acknowledged[machine]) + 30 for machine in writers}
@@ -49,19 +54,23 @@ def test_three_servers_lose_no_record_with_their_leader(title, machines):
         writing = pool.map(write, machines.nodes)
         try:
             wait_for_records(machines.nodes)
-            assert not errors
+            assert not errors and not refused
             leader.crash()
             wait_for_records([machine for machine in machines.nodes if machine is not leader])
         finally:
             done.set()
         list(writing)
     assert list(errors) == [leader], errors
+    # The leader's program may answer with an error while its host dies, which leaves that outcome unknown.
+    overtaken = {text for text, machine in refused.items() if machine is not leader}
+    assert len(overtaken) <= 1 and all(OVERTAKEN in refused[text].log() for text in overtaken), refused
 
     leader.boot(recipe)
     wait_for_active([leader])
     for machine in machines.nodes:
         found = [record["text"] for record in machine.visitor().expect(200, f"{RECORDS}?perPage=1000").json["items"]]
         assert (set(itertools.chain(*acknowledged.values())) - set(found), len(found)) == (set(), len(set(found)))
+        assert overtaken.isdisjoint(found)
 
 
 @pytest.mark.needs("musl-gcc")
