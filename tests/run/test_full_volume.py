@@ -5,6 +5,7 @@ import sys
 
 import pytest
 from support import wait_until
+from support.storage import faulty_disk
 
 # Retries with ever smaller rows, until nothing fits any more.
 FILL = """
@@ -68,6 +69,47 @@ def test_a_table_is_dropped_although_sqlite_overwrites_its_pages(full):
     assert int(*full.sql("app.db", "PRAGMA page_count")) > 30 * 256
     full.sql("app.db", "PRAGMA secure_delete = ON; DROP TABLE t")
     wait_for_room(full, "app.db")
+
+
+# An allocation that does not fit holds all free blocks for a moment. While the file $SLOW exists, that moment lasts for a second.
+SLOW_REFUSAL = """
+#include <errno.h>
+#include <fcntl.h>
+#include <stdlib.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+static _Atomic int is_held;
+int fallocate(int fd, int mode, off_t at, off_t size) {
+    if (syscall(SYS_fallocate, fd, mode, at, size) == 0) return 0;
+    if (errno != ENOSPC) return -1;
+    if (size == 8 << 20 && access(getenv("SLOW"), F_OK) == 0) is_held = 1, sleep(1), is_held = 0;
+    return errno = ENOSPC, -1;
+}
+ssize_t pwrite64(int fd, const void *data, size_t size, off_t at) {
+    int has_blocks = size < 4096 || (fcntl(fd, F_GETFL) & O_DSYNC); /* the manifest and the segments */
+    return is_held && !has_blocks ? errno = ENOSPC, -1 : syscall(SYS_pwrite64, fd, data, size, at);
+}
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("members", "is_shared"), [(1, True)])
+def test_a_segment_that_does_not_fit_leaves_room_for_the_checkpoint(full, tmp_path):
+    drop, content = "PRAGMA secure_delete = ON; DROP TABLE t", "SELECT hex(sha3_query('SELECT a FROM t')); PRAGMA integrity_check"
+    before, slow = full.sql("app.db", content), tmp_path / "slow"
+    full.stop()
+    full.start(SLOW=str(slow), **faulty_disk(tmp_path, SLOW_REFUSAL)).ready()
+    slow.touch()
+    has_failed = full.attach("sqlite3", "app.db", drop, check=False).returncode
+    slow.unlink()
+    if has_failed:
+        assert "could not take a snapshot" in full.log()
+        assert full.sql("app.db", content) == before
+        (full.dir / "ballast").unlink()
+        full.sql("app.db", drop)
+    wait_for_room(full, "app.db")
+    if has_failed:
+        pytest.xfail("docs/reference/known-faults.md")
 
 
 @pytest.mark.long
