@@ -38,6 +38,14 @@ def test_each_case_has_a_place_and_each_place_has_time_for_its_cases(tmp_path):
         assert seconds < 40 * 60, f"What to do: divide the part {name}"
 
 
+def test_no_fixture_imports_a_module_of_cases():
+    """The runner would not repeat the fixture's users after an edit of that module."""
+    conftests = [*ROOT.glob("tests/**/conftest.py"), *ROOT.glob("bindings/python/tests/conftest.py")]
+    pattern = re.compile(r"^ *(from|import) .*\btest_\w+", re.MULTILINE)
+    assert conftests
+    assert [file for file in [*conftests, *ROOT.glob("tests/support/*.py")] if pattern.search(file.read_text())] == []
+
+
 class Project:
     """A repository with the real runner and harness, two small parts, and nothing to build."""
 
