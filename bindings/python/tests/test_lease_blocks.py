@@ -362,8 +362,8 @@ def test_a_schedulers_other_jobs_write_after_a_block(connection, database, way):
             contexts.put_nowait(copy_context())
 
         scheduler.add_job(unrelated, "interval", seconds=0.01, misfire_grace_time=None)
+        # No timer is set before the block. One that had just expired would replace the block's timer, and hide the fault.
         scheduler.start()
-        await contexts.get()
         with (connection.hold_lease if way == "hold_lease" else connection.lease)(database, seconds=LONG):
             (Context() if way == "empty_context" else copy_context()).run(scheduler.add_job, int, "interval", hours=1)
         # The first runs may have been scheduled before the block.
