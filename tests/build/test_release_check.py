@@ -61,7 +61,7 @@ class Project:
         "tests/support/__init__.py": "",
         "tests/support/durations.txt": "9 9 tests/run/test_a.py::test_costly",
         "tests/library/test_b.py": "import pytest\n@pytest.mark.long\ndef test_it(): pass",
-        "tests/library/test_imported.py": 'PAGE = "docs/sample.md"',
+        "tests/library/test_imported.py": 'PAGE = "../docs/sample.md"[3:]\nMARK = dict(reason="docs/essay.md")',
         "tests/run/test_a.py": """
 import os, pytest
 from library.test_imported import PAGE
@@ -150,9 +150,10 @@ def test_an_unfinished_part_repeats_only_the_cases_that_an_edit_can_reach(projec
 
 
 @pytest.mark.long
-def test_an_edit_during_a_run_discards_the_cases_that_it_can_reach(project):
-    assert project.check("run", FAULT="open(PAGE, 'w').close()") == (1, "FAILED", "missing")
-    project.git("checkout", "-q", ".")
+@pytest.mark.parametrize("file", ["docs/sample.md", "src/lib.rs"])
+def test_even_an_undone_edit_during_a_run_discards_the_cases_that_it_can_reach(project, file):
+    assert project.check("run", FAULT=f"os.system('echo edit > {file}; echo > {file}')") == (1, "FAILED", "missing")
+    project.git("diff", "--quiet")
     assert project.check("run") == (0, "passed", "missing")
     assert "2 passed" in project.said
 
