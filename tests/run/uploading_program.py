@@ -44,4 +44,6 @@ for thread in threads:
 for (name,) in connect().execute("SELECT a FROM t WHERE rowid > 1").fetchall():
     assert Path(name).read_text() == name * 200
 for thread in threads:
-    thread.join()
+    # If another thread receives TERM, Python calls the handler only when this one wakes.
+    while thread.is_alive():
+        thread.join(0.1)
