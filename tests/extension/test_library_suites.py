@@ -23,7 +23,7 @@ PEEWEE = """
     sqlite_udf sqliteq transactions
 """.split()
 MODULES = {"peewee": [f"tests/{name}.py" for name in PEEWEE], "sqlite-utils": ["tests"]}
-# It deadlocks on plain files too if its writer starts a millisecond late: `stop` then holds the lock that `connect` needs.
+# This case deadlocks on plain files too if its writer starts a millisecond late: `stop` then holds the lock that `connect` needs.
 RACY_CASE = "tests/sqliteq.py::TestThreadedDatabaseThreads::test_timeout"
 BEGINS_IN_WAL = "Each connection to a replicated database begins in the journal mode WAL."
 COLUMN_NAME = "SQLite names the column after its value when a VFS answers a PRAGMA, here journal_mode."
