@@ -139,32 +139,43 @@ static void close_new(int fd)
 		close(fd);
 }
 
-/* Considers the other threads whose names contain `part`. */
-static int threads_sleep(void *part)
+/* Returns how often the other threads have gone to sleep, or -1 if one of them is awake. */
+static long count_sleeps(void)
 {
-	int awake = 0;
+	static const char label[] = "\nvoluntary_ctxt_switches:";
+	long sleeps = 0;
 	DIR *tasks = opendir("/proc/self/task");
 	CHECK(tasks != NULL);
-	for (struct dirent *task; (task = readdir(tasks)) != NULL;) {
-		char path[300], name[16], state = 'S';
-		snprintf(path, sizeof path, "/proc/self/task/%s/stat", task->d_name);
+	for (struct dirent *task; sleeps >= 0 && (task = readdir(tasks)) != NULL;) {
+		char path[300], status[8192];
+		snprintf(path, sizeof path, "/proc/self/task/%s/status", task->d_name);
 		FILE *file = task->d_name[0] != '.' && atoi(task->d_name) != getpid() ? fopen(path, "r") : NULL;
-		if (file != NULL) {
-			awake += fscanf(file, "%*d (%15[^)]) %c", name, &state) != 2 || (state != 'S' && strstr(name, part) != NULL);
-			fclose(file);
-		}
+		if (file == NULL)
+			continue;
+		status[fread(status, 1, sizeof status - 1, file)] = '\0';
+		fclose(file);
+		const char *count = strstr(status, label);
+		sleeps = count != NULL && strstr(status, "\nState:\tS") != NULL ? sleeps + strtol(count + strlen(label), NULL, 10) : -1;
 	}
 	closedir(tasks);
-	return awake == 0;
+	return sleeps;
+}
+
+/* One pass can miss work that moves between threads, as the preparation of segments does. Equal counts show that no thread ran. */
+static int threads_sleep(void *nothing)
+{
+	(void)nothing;
+	long before = count_sleeps();
+	return before >= 0 && count_sleeps() == before;
 }
 
 /* No library can protect a number that the host takes between a thread's check and its system call. */
 static void close_while_idle(void)
 {
-	WAIT_UNTIL(10, threads_sleep, "");
+	WAIT_UNTIL(10, threads_sleep, NULL);
 	each_descriptor(close_new);
-	/* A timer may have woken a loop just before. */
-	WAIT_UNTIL(10, threads_sleep, "dqlite-loop");
+	/* A timer may have woken a thread just before. */
+	WAIT_UNTIL(10, threads_sleep, NULL);
 }
 
 static const char text[] = "the host's own";
