@@ -138,6 +138,9 @@ class Pair:
             await self.run("execute", dice.choice(["COMMIT"] * 4 + ["ROLLBACK"]), (), 0)
         else:
             await self.run(*random_call(dice))
+        if self.saw_version:
+            # Waits for the rows of a closed cursor of asyncio. A loss meant for the other database would end this transaction.
+            await self.run("execute", "SELECT 1", (), ALL)
 
     async def meet_other_writer(self, dice, proxy):
         """Returns the transaction's fate."""
@@ -157,6 +160,7 @@ class Pair:
             return "survived"
         with pytest.raises(libdqlitepy.TransactionLostError, match="version" if self.saw_version else "another result|UNIQUE"):
             await self.fetch("SELECT 'lost'")
+        assert proxy.fault is None, "the transaction was lost before the other writer's turn"
         await self.check_lost()
         return "saw version" if is_same else "differed"
 
