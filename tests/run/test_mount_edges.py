@@ -10,6 +10,7 @@ from contextlib import ExitStack
 import pytest
 from support import PROGRAM, wait_until
 from support.seeds import chosen_seed
+from support.storage import faulty_disk
 
 from . import test_mount
 from .file_hosts import ANNOUNCED, active, switch
@@ -425,6 +426,50 @@ def test_a_path_descriptor_follows_its_database(hosts, tmp_path, count):
         moved = f'{{sys.argv[1]}}/{{number}}/d/c'
         print(rows(moved), os.stat(moved).st_mode)"""
     assert python(script, nodes[-1].folder, cwd=nodes[0].folder) == python(script, tmp_path, cwd=tmp_path)
+
+
+# The removal of a placeholder creates the file $BEGUN. It then takes a second, or fails if $FAULT says so.
+FAULTY_REMOVAL = """
+#include <errno.h>
+#include <fcntl.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+int unlink(const char *path) {
+    const char *name = strrchr(path, '/');
+    if (name && strcmp(name, "/held.db") == 0) {
+        close(creat(getenv("BEGUN"), 0600));
+        if (strcmp(getenv("FAULT"), "failing") == 0) return errno = EIO, -1;
+        sleep(1);
+    }
+    return unlinkat(AT_FDCWD, path, 0);
+}
+"""
+
+
+@pytest.mark.parametrize("fault", ["slow", "failing"])
+def test_an_open_during_another_hosts_removal_gets_no_placeholder(hosts, tmp_path, fault):
+    begun, copy, cluster = tmp_path / "begun", tmp_path / "copy.db", hosts(2)
+    here, there = cluster.nodes
+    variables = {"BEGUN": str(begun), "FAULT": fault, **faulty_disk(tmp_path, FAULTY_REMOVAL)}
+    for host in here.start("--mount", **variables), there.start("--mount"):
+        host.ready()
+    cluster.settle()
+    # A failed removal is repeated, which would signal the next round too early.
+    for number, change in enumerate(["rm held.db", "mv held.db new.db", "rm -r $PWD"] if fault == "slow" else ["rm held.db"]):
+        script = f"""
+            import time
+            assert os.system('mkdir {number} && sqlite3 {number}/held.db "CREATE TABLE t AS SELECT {number} a"') == 0
+            held, deadline = os.open('{number}/held.db', os.O_PATH), time.monotonic() + 30
+            assert not os.path.exists('{begun}') and os.system('cd {there.folder}/{number} && {change}') == 0
+            while not os.path.exists('{begun}'):
+                assert time.monotonic() < deadline
+                time.sleep(0.005)
+            open('{copy}', 'wb').write(open(f'/proc/self/fd/{{held}}', 'rb').read())"""
+        python(script, cwd=here.folder)
+        assert b"placeholder" not in copy.read_bytes(), change
+        assert execute("sqlite3", copy, "SELECT a FROM t").stdout == f"{number}\n", change
+        begun.unlink()
 
 
 @pytest.mark.long

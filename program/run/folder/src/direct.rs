@@ -228,6 +228,18 @@ impl Direct {
         self.folder.knows(path)
     }
 
+    /// Does the same after the present change, which forgets a path before it removes or replaces the placeholder.
+    /// Fails with `ESTALE` if a failed change has left the path's own placeholder behind.
+    pub fn knows_after_change(&self, path: &str) -> io::Result<bool> {
+        let change = self.folder.change();
+        match self.knows(path) {
+            false if change.is(path, &crate::machine::File::Outdated) => {
+                Err(io::Error::from_raw_os_error(libc::ESTALE))
+            }
+            is_known => Ok(is_known),
+        }
+    }
+
     /// Applies the other hosts' changes, if there is a leader. The folder itself is "".
     pub fn refresh(&self, path: &str) {
         let folder = &*self.folder;

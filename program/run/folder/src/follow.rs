@@ -187,7 +187,7 @@ impl Change<'_> {
         rests
     }
 
-    fn is(&self, path: &str, file: &File) -> bool {
+    pub(crate) fn is(&self, path: &str, file: &File) -> bool {
         placeholder::examine(&self.folder.rule.path(path), path, &self.folder.catalog.id)
             .is_ok_and(|found| found == *file)
     }

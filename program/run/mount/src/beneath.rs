@@ -7,8 +7,8 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
-use dqlitepy_folder::protocol::SQLITE_HEADER;
-use dqlitepy_folder::untouched;
+use dqlitepy_folder::protocol::{PLACEHOLDER_SIZE, SQLITE_HEADER};
+use dqlitepy_folder::{Databases, untouched};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::{ReadWriteFlags, pwritev2};
 
@@ -72,6 +72,14 @@ pub(crate) fn append(file: &File, mut bytes: &[u8]) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Returns whether the file is a placeholder, or a copy of one.
+pub(crate) fn is_placeholder(file: &File, found: &Metadata) -> bool {
+    let mut beginning = [0; 64];
+    found.len() == PLACEHOLDER_SIZE
+        && untouched::open(&path_of(file), 0).is_ok_and(|it| it.read_exact_at(&mut beginning, 0).is_ok())
+        && Databases::is_placeholder(&beginning)
 }
 
 /// Returns whether the file has the size of a SQLite file. A placeholder has not.

@@ -142,7 +142,17 @@ impl Tree {
                 .map_or(Ok(()), |it| self.protect(&it))?;
         }
         let (found, path) = (file.metadata()?, self.covered_node(id));
-        let is_known = path.as_ref().is_some_and(|path| self.context.folder.knows(path));
+        let folder = &self.context.folder;
+        let mut is_known = path.as_ref().is_some_and(|path| folder.knows(path));
+        // The database may be losing its path right now. A reader must not get the placeholder's text as its content.
+        if !is_known && beneath::is_placeholder(&file, &found) {
+            is_known = path
+                .as_ref()
+                .map_or(Ok(false), |path| folder.knows_after_change(path))?;
+            if !is_known && file.metadata()?.nlink() == 0 {
+                return fail(libc::ESTALE);
+            }
+        }
         let may_connect = is_known
             || (path.is_some()
                 && is_like_sqlite(flags)
