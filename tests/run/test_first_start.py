@@ -92,6 +92,29 @@ def test_different_files_wait_for_the_operator(hosts):
     assert plain_rows(one.folder / "only.db") == ["three"]
 
 
+@pytest.mark.parametrize("late_file", ["unchanged", *(pytest.param(it, marks=pytest.mark.long) for it in ("changed", "undecided"))])
+def test_the_choice_covers_only_an_unchanged_file_of_a_late_host(hosts, late_file):
+    one, two, late = cluster = hosts(3).nodes
+    plain_database(one.folder / "app.db", "one")
+    path = plain_database(late.folder / "app.db", "late")
+    for host in cluster:
+        host.start()
+    assert [host.wait_for_exit() for host in cluster] == [78] * 3
+
+    # The choice of a host without that file decides nothing about it.
+    one.start("--import-from", (two if late_file == "undecided" else one).address), two.start()
+    assert one.ready().rows("app.db") == ["one"]
+    if late_file == "changed":
+        execute("sqlite3", path, "INSERT INTO t VALUES ('new')")
+    before = path.read_bytes()
+    done = late.once(program=SELECT, check=False)
+    if late_file == "unchanged":
+        assert done.stdout.split() == ["one"], done.stderr
+        assert (late.folder / "app.db.original").read_bytes() == before
+    else:
+        assert done.returncode == 78 and "--keep-cluster" in done.stderr and path.read_bytes() == before
+
+
 @pytest.mark.long
 def test_no_program_starts_before_the_last_host_has_shown_its_files(hosts):
     one, two, three = hosts(3).nodes

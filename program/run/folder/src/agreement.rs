@@ -43,7 +43,8 @@ pub(crate) fn report(catalog: &Catalog, address: &str, choice: Option<&str>, fil
         if is_settled(session)? {
             return Ok(());
         }
-        withdraw(session, address)?;
+        session.execute("DELETE FROM hosts WHERE address = ?", params![address])?;
+        session.execute("DELETE FROM offers WHERE host = ?", params![address])?;
         session.execute("INSERT INTO hosts VALUES (?, ?, NULL)", params![address, choice])?;
         for file in files {
             let offer = params![address, file.relative, file.hash, file.description];
@@ -85,16 +86,10 @@ pub(crate) fn verdict(catalog: &Catalog, address: &str, listed: &[String]) -> Re
 /// Takes this host's report back after a refusal. Returns whether all other hosts have seen that refusal too.
 pub(crate) fn leave(catalog: &Catalog, address: &str) -> Result<bool> {
     catalog.write(|session| {
-        withdraw(session, address)?;
+        // Its offers stay, so that the operator's choice covers these files even if this host returns after the import.
+        session.execute("DELETE FROM hosts WHERE address = ?", params![address])?;
         session.query_row("SELECT count(refusal) = 0 FROM hosts", &[], |row| row.get(0))
     })
-}
-
-fn withdraw(session: &Session, address: &str) -> dqlitepy::Result<()> {
-    session.execute("DELETE FROM hosts WHERE address = ?", params![address])?;
-    session
-        .execute("DELETE FROM offers WHERE host = ?", params![address])
-        .map(drop)
 }
 
 pub(crate) fn is_settled(session: &Session) -> dqlitepy::Result<bool> {

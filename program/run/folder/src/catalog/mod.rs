@@ -292,8 +292,9 @@ fn publish(session: &Session, name: &str, path: &str, hash: Option<&str>) -> dql
     let importer: String = session.query_row(sql, params![name], |row| row.get(0))?;
     session.execute("UPDATE databases SET state = 'live' WHERE name = ?", params![name])?;
     session.execute("DELETE FROM imports WHERE path = ?", params![path])?;
-    // At a first start, this import settles the other hosts' files too.
-    let sql = "INSERT INTO imports SELECT ?1, hash, ?3 FROM (SELECT ?2 AS hash UNION SELECT hash FROM offers WHERE path = ?1) \
+    // At a first start, this import settles the other hosts' files too. An absent host's file yields only to the chosen host's.
+    let sql = "INSERT INTO imports SELECT ?1, hash, ?3 FROM (SELECT ?2 AS hash UNION SELECT hash FROM offers WHERE path = ?1 \
+               AND EXISTS (SELECT 1 FROM hosts WHERE refusal IS NULL AND (address = offers.host OR choice = ?3))) \
                WHERE hash IS NOT NULL";
     session.execute(sql, params![path, hash, importer]).map(drop)
 }
