@@ -1,5 +1,6 @@
 """`run --files`: what is replicated, what a commit waits for, and what a host does with its own files."""
 
+import errno
 import hashlib
 import json
 import os
@@ -19,14 +20,18 @@ from .hosts import Host, execute, need, plain_database, plain_rows
 as_root = pytest.mark.needs("root")
 
 
+def start_pair(cluster):
+    """Returns the active host and a waiting one."""
+    for host in cluster.nodes:
+        start(host)
+    first = active(*[host.ready() for host in cluster.nodes])
+    return first, cluster[3 - first.number]
+
+
 @pytest.fixture(scope="module")
 def pair(tmp_path_factory):
-    """The active host and a waiting one."""
     with Cluster(tmp_path_factory.mktemp("pair"), 2, node=Host) as cluster:
-        for host in cluster.nodes:
-            start(host)
-        first = active(*[host.ready() for host in cluster.nodes])
-        yield first, cluster[3 - first.number]
+        yield start_pair(cluster)
 
 
 def stored_bytes(host):
@@ -50,8 +55,9 @@ def test_all_kinds_of_files_follow_without_a_commit(pair):
 
 
 @pytest.mark.long
-def test_appends_renames_and_links_send_only_new_bytes(pair):
-    first, other = pair
+def test_appends_renames_and_links_send_only_new_bytes(hosts):
+    # The shared pair may still store the files that another case has deleted.
+    first, other = start_pair(hosts(2))
     script(first, "Path('grows').write_bytes(os.urandom(1_000_000)); commit()")
     before = stored_bytes(first)
     content = stored(first, "SELECT content FROM entries WHERE path = CAST('grows' AS BLOB)")
@@ -268,7 +274,14 @@ def check_failure(host, cause):
 def test_an_unreadable_file_fails_the_commit(host):
     without_rights = ("setpriv", "--bounding-set=-dac_override,-dac_read_search") if os.geteuid() == 0 else ()
     host.spawn_command(*without_rights, *host.run_words(("--one-instance", "--files", "*"), ANNOUNCED))
-    check_failure(active(host), "os.close(os.open('culprit', os.O_CREAT | os.O_WRONLY, 0))")
+    # If `run` sees the file while it is open, `close` waits for the replication, and reports the failure too.
+    cause = f"""
+try:
+    os.close(os.open("culprit", os.O_CREAT | os.O_WRONLY, 0))
+except OSError as error:
+    assert error.errno == {errno.EIO}
+"""
+    check_failure(active(host), cause)
 
 
 @as_root
@@ -296,11 +309,13 @@ def test_changes_that_inotify_does_not_report(pair):
     outer.write_text("through another name")
     wait_for_tree(other, tree(first.folder))
 
+    # The pause must be shorter than the lease, so the events are cheap ones. Two names keep the kernel from merging them.
+    names = [str(first.folder / name) for name in ("mapped", "noise")]
     first.worker.pause()
+    (first.folder / "noise").touch()
     with open("/proc/sys/fs/inotify/max_queued_events") as limit:
-        for _ in range(int(limit.read()) // 2):
-            (first.folder / "noise").touch()
-            (first.folder / "noise").unlink()
+        for number in range(int(limit.read())):
+            os.utime(names[number % 2])
     (first.folder / "after-the-overflow").write_text("x")
     first.worker.resume()
     script(first, "commit()")
