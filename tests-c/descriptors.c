@@ -8,16 +8,20 @@
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <linux/magic.h>
 #include <poll.h>
 #include <pthread.h>
+#include <sched.h>
 #include <signal.h>
 #include <stdatomic.h>
 #include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/mount.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
+#include <sys/statfs.h>
 #include <sys/uio.h>
 #include <unistd.h>
 
@@ -235,6 +239,19 @@ static void closes_all(int files)
 static void closes_everything(void) { closes_all(0); }
 static void closes_everything_and_opens_files(void) { closes_all(60); }
 
+/* There a worker thread writes the log. */
+static void closes_everything_on_overlayfs(void)
+{
+	struct statfs found;
+	CHECK(chdir(path_in_test_dir(".")) == 0 && statfs(".", &found) == 0);
+	CHECK(mkdir("node", 0700) == 0 && mkdir("upper", 0700) == 0 && mkdir("work", 0700) == 0);
+	if (found.f_type != OVERLAYFS_SUPER_MAGIC &&
+	    (unshare(CLONE_NEWNS) != 0 || mount(NULL, "/", NULL, MS_REC | MS_PRIVATE, NULL) != 0 ||
+	     mount("overlay", "node", "overlay", 0, "lowerdir=node,upperdir=upper,workdir=work") != 0))
+		check_skip("needs mounts: %s", strerror(errno));
+	closes_all(60);
+}
+
 static void closes_everything_and_opens_sockets(void)
 {
 	enum { SOCKETS = 100 };
@@ -385,6 +402,7 @@ int main(int argc, char **argv)
 		{ "a_host_without_standard_files", a_host_without_standard_files, 60 },
 		{ "closes_everything", closes_everything, 60 },
 		{ "closes_everything_and_opens_files", closes_everything_and_opens_files, 60 },
+		{ "closes_everything_on_overlayfs", closes_everything_on_overlayfs, 60 },
 		{ "closes_everything_between_writes", closes_everything_between_writes, 60 },
 		{ "closes_everything_and_opens_sockets", closes_everything_and_opens_sockets, 60 },
 		{ "a_file_replaces_a_socket_during_a_write", a_file_replaces_a_socket_during_a_write, 60 },

@@ -206,3 +206,11 @@ def test_the_program_uses_the_nodes_certificate(hosts, namespaces, tmp_path):
     # The timeout may expire before the node has refused.
     plain = host.command(PROGRAM, host.address, "app.db", "SELECT 1", "--timeout", "1")
     wait_until(lambda: "TLS" in execute(*plain, check=False).stderr)
+
+
+@pytest.mark.needs("strace")
+def test_a_start_needs_no_status_of_its_deleted_probe(host, tmp_path):
+    # The first call precedes the deletion.
+    faults = ("-P", host.dir / ".probe_direct", "-e", "inject=%fstat:error=ENOENT:when=2+")
+    execute("strace", "-f", "-o", tmp_path / "calls", *faults, *host.run_words([], ["true"]))
+    assert "INJECTED" in (tmp_path / "calls").read_text()
