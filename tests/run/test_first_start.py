@@ -92,7 +92,9 @@ def test_different_files_wait_for_the_operator(hosts):
     assert plain_rows(one.folder / "only.db") == ["three"]
 
 
-@pytest.mark.parametrize("late_file", ["unchanged", *(pytest.param(it, marks=pytest.mark.long) for it in ("changed", "undecided"))])
+@pytest.mark.parametrize(
+    "late_file", ["unchanged", *(pytest.param(it, marks=pytest.mark.long) for it in ("changed", "undecided"))]
+)
 def test_the_choice_covers_only_an_unchanged_file_of_a_late_host(hosts, late_file):
     one, two, late = cluster = hosts(3).nodes
     plain_database(one.folder / "app.db", "one")
