@@ -9,14 +9,18 @@ import sys
 
 import pytest
 from support import ROOT
-from support.parts import ALWAYS_IN_CI, PARTS
+from support.parts import ALWAYS_IN_CI, FAILURES, PARTS, PREVIOUS_RELEASE
 
 pytestmark = pytest.mark.needs("git")
 
 PLUGIN = """
 import json, pathlib
-from support.selection import homes, times_of
+from support.selection import applies_to, homes, times_of
+from support.parts import PREVIOUS_RELEASE
+RELEASES = {"upgrade": [PREVIOUS_RELEASE], "older": [f"0.{minor}" for minor in range(2, int(PREVIOUS_RELEASE[2:]))]}
 def pytest_collection_finish(session):
+    for it, home in homes(session.items).items():
+        assert home not in RELEASES or any(applies_to(it, release) for release in RELEASES[home]), f"no part runs {it.nodeid}"
     cases = [(it.nodeid, home, *times_of(it), bool(it.get_closest_marker("alone"))) for it, home in homes(session.items).items()]
     pathlib.Path(__file__).with_name("cases").write_text(json.dumps(cases))
 """
@@ -27,7 +31,8 @@ def test_each_case_has_a_place_and_each_place_has_time_for_its_cases(tmp_path):
     command = [sys.executable, "-m", "pytest", "--collect-only", "-qq", "-p", "lister"]
     subprocess.run(command, cwd=ROOT, env=os.environ | {"PYTHONPATH": f"{tmp_path}:{os.environ['PYTHONPATH']}"}, check=True)
     cases = json.loads((tmp_path / "cases").read_text())
-    assert {home for _, home, *_ in cases} == {"ci", "upgrade", *(name for name, part in PARTS.items() if part.cases != "$")}
+    with_files = [name for name, part in PARTS.items() if part.cases != "$"]
+    assert {home for _, home, *_ in cases} == {"ci", "upgrade", "older", *with_files}
     in_ci = {name: processor for name, home, _, processor, _ in cases if home == "ci"}
     assert [start for start in ALWAYS_IN_CI if not any(name.startswith(start) for name in in_ci)] == []
     assert sum(in_ci.values()) < 1000, "CI would exceed 50 minutes. What to do: lower CI in durations.py"
@@ -36,6 +41,10 @@ def test_each_case_has_a_place_and_each_place_has_time_for_its_cases(tmp_path):
         seconds = sum(wall if is_alone else max(wall / part.workers, processor / 2) for wall, processor, is_alone in own)
         print(f"{name}: {len(own)} cases, {seconds / 60:.0f} minutes")
         assert seconds < 40 * 60, f"What to do: divide the part {name}"
+
+
+def test_the_previous_release_is_the_second_of_the_changelog():
+    assert re.findall(r"^## (\d+\.\d+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)[1] == PREVIOUS_RELEASE
 
 
 def test_no_fixture_imports_a_module_of_cases():
@@ -165,6 +174,15 @@ def test_a_failure_of_a_repeated_part_removes_its_record(project):
         assert project.check("--again", FAULT="1 / 0") == (1, "FAILED", "passed")
         assert "1 failed, 1 passed" in project.said
     assert project.check("--status") == (1, "missing", "passed")
+
+
+def test_a_failure_stays_on_record_after_its_part_has_passed(project):
+    other_suites = "print('reads: FAIL stale: why', '---- db::lost stdout ----', sep=os.linesep)"
+    assert project.check("run", FAULT=f"{other_suites}; 1 / 0") == (1, "FAILED", "missing")
+    assert project.check("run") == (0, "passed", "missing")
+    failed = ["tests/run/test_a.py::test_long", "tests-c/reads::stale", "db::lost", "step: Python tests"]
+    assert (project.top / FAILURES).read_text().splitlines() == [f"10203 run {case}" for case in failed]
+    assert f"10203 run {failed[0]}" in project.said
 
 
 def test_no_part_is_recorded_for_sources_that_it_has_not_tested(project):

@@ -3,6 +3,10 @@
 import re
 from typing import NamedTuple
 
+FAILURES = "tests/release-failures.txt"
+# The version of the last commit in scripts/build-released.
+PREVIOUS_RELEASE = "0.7"
+
 # CI runs these cases whatever they cost, unless they are marked `long`. Each entry is the beginning of their names.
 ALWAYS_IN_CI = (
     "tests/cluster/test_storm.py::test_strict_storm",
@@ -70,6 +74,7 @@ PARTS = {
         workers=3,
     ),
     "storms": Part("clusters under load and random faults", cases=r"tests/\w+/test_\w*storm"),
+    "load": Part("ten minutes of a storm at full load"),
     "cluster": Part("joins, failover, power losses and leases", cases="tests/(cluster|lease_jobs)/", workers=4),
     "interop": Part("clusters and data directories of go-dqlite", cases="tests/interop/", reads="tests/library/", workers=3),
     "hosts": Part(
@@ -94,6 +99,8 @@ PARTS = {
     "upgrade": Part(
         "clusters and rolling upgrades with the previous release", signs=("EARLIER", "OLD_PROGRAM", "mark.release"), workers=3
     ),
+    "older": Part("the cases that need a release before the previous one", signs=("until=",), workers=3),
+    "fuzzers": Part("each fuzz target for a minute"),
     "sanitizers": Part("a short run of the address and the thread sanitizer"),
     "platforms": Part("the oldest Rust and glibc, and the oldest and newest Python", reads="bindings/|tests/library/"),
     "newcomer": Part("the README's commands in a new minimal Debian", reads=r".*\.py$|docs/|README.md", clones=True),

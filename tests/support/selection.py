@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from . import durations
-from .parts import ALWAYS_IN_CI, PARTS, part_of
+from .parts import ALWAYS_IN_CI, PARTS, PREVIOUS_RELEASE, part_of
 from .paths import ROOT
 from .tools import is_optional
 
@@ -91,7 +91,7 @@ def homes(items: list[pytest.Item]) -> dict[pytest.Item, str]:
 
     def home(item: pytest.Item) -> str:
         if needs_released_build(item):
-            return "upgrade"
+            return "upgrade" if applies_to(item, PREVIOUS_RELEASE) else "older"
         name = item.stash[NAME]
         is_wanted = name not in costly or name.startswith(ALWAYS_IN_CI) or item.get_closest_marker("smoke")
         return "ci" if item in short and is_wanted else part_of(name)
