@@ -2,6 +2,7 @@
 
 import csv
 import random
+import re
 import select
 import sqlite3
 import subprocess
@@ -90,6 +91,8 @@ def dump(cluster, path, writer):
     if writer == "python":
         with closing(sqlite3.connect(path)) as file:
             return "\n".join(file.iterdump())
+    if writer == "dropping":
+        return re.sub(r'(?m)^CREATE TABLE (".*?")', r"DROP TABLE IF EXISTS \1;\n\g<0>", dump(cluster, path, "python"))
     if writer == "sqlite3":
         return subprocess.check_output(["sqlite3", path, ".dump"], text=True)
     text = quiet(*new(cluster), f".restore {path}", ".dump")
@@ -97,7 +100,9 @@ def dump(cluster, path, writer):
     return D1 + text.split("\n", 2)[2].removesuffix("COMMIT;\n") if writer == "d1" else text
 
 
-@pytest.mark.parametrize("writer", ["shell", "python", "d1", pytest.param("sqlite3", marks=pytest.mark.needs("sqlite3"))])
+@pytest.mark.parametrize(
+    "writer", ["shell", "python", "d1", "dropping", pytest.param("sqlite3", marks=pytest.mark.needs("sqlite3"))]
+)
 def test_random_databases_load_equal_from_dumps(alone, writer):
     for seed in range(chosen_seed(0), chosen_seed(4)):
         db, path = new(alone), f"{seed}.db"
@@ -122,10 +127,11 @@ def export_csv(cluster, path, names, writer):
         return
     for n, name in enumerate(names):
         with closing(sqlite3.connect(path)) as file, open(f"{n}.csv", "w", newline="") as output:
-            csv.writer(output).writerows(file.execute(f'SELECT * FROM "{name}"'))
+            quoting = csv.QUOTE_ALL if writer == "quoted" else csv.QUOTE_MINIMAL
+            csv.writer(output, quoting=quoting).writerows(file.execute(f'SELECT * FROM "{name}"'))
 
 
-@pytest.mark.parametrize("writer", ["shell", "python"])
+@pytest.mark.parametrize("writer", ["shell", "python", "quoted"])
 def test_random_databases_load_equal_from_csv(alone, writer):
     for seed in range(chosen_seed(0), chosen_seed(6)):
         path = f"{seed}.db"
@@ -219,13 +225,13 @@ def test_an_open_pipe_is_not_held_back(db, script):
 @pytest.mark.parametrize(
     ("column", "before", "stored"),
     [
-        ("REFERENCES p", "", "1,NULL\n"),
+        ("REFERENCES p", "", "1,NULL\n2,NULL\n"),
         ("NOT NULL REFERENCES p", "", ""),
         ("INTEGER PRIMARY KEY REFERENCES p", "", ""),
         ("", "", "1,''\n2,''\n"),
         ("REFERENCES p", "INSERT INTO p VALUES('')", "1,''\n2,''\n"),
         ("REFERENCES p", "PRAGMA foreign_keys = OFF", "1,''\n2,''\n"),
-        ("REFERENCES p CHECK(p <> '')", "PRAGMA foreign_keys = OFF", "1,NULL\n"),
+        ("REFERENCES p CHECK(p <> '')", "PRAGMA foreign_keys = OFF", "1,NULL\n2,NULL\n"),
     ],
 )
 def test_an_empty_field_is_null_only_if_its_row_would_be_refused(db, column, before, stored):
@@ -245,3 +251,38 @@ def test_a_large_tree_is_imported(db):
     Path("t.csv").write_text("".join(f"{n},{n + 1 if n < 16_000 else ''}\n" for n in range(17_000)))
     table = "CREATE TABLE t(id INTEGER PRIMARY KEY, up INT REFERENCES t); CREATE INDEX i ON t(up)"
     assert quiet(*db, table, ".import --csv t.csv t", "SELECT count(*), count(up) FROM t") == "17000|16000\n"
+
+
+def test_a_dump_replaces_its_tables_unless_others_refer_to_them(db):
+    script = f"DROP TABLE IF EXISTS c; {CHILD} DROP TABLE IF EXISTS p; {PARENT}"
+    for _ in range(2):
+        done = read(db, script, "SELECT * FROM c")
+        assert (done.stdout, done.stderr) == ("1\n", "")
+    quiet(*db, "CREATE TABLE other(p REFERENCES p); INSERT INTO other VALUES(1)")
+    assert "FOREIGN KEY constraint failed" in read(db, script).stderr
+
+
+WIDE_TREE = f"CREATE TABLE t(id INTEGER PRIMARY KEY, up INT REFERENCES t, {', '.join(f'c{n}' for n in range(28))})"
+CASCADING_TRIGGER = "CREATE TRIGGER g AFTER INSERT ON t WHEN new.id = 2000 BEGIN DELETE FROM p; END"
+
+
+def write_tree(parents, padding):
+    Path("t.csv").write_text("".join(f"{n},{up}{f',{padding}' * 28}\n" for n, up in enumerate(parents)))
+
+
+@pytest.mark.parametrize("setting", ["plain", "transaction", "trigger"])
+def test_a_wide_table_loads_in_any_order(db, setting):
+    """The references form cycles, across statements and batches."""
+    parents = random.Random(chosen_seed(1)).sample(range(2400), 2400)
+    write_tree(parents, "x" * 20)
+    before, after = {"plain": ([], []), "transaction": (["BEGIN"], ["COMMIT"]), "trigger": ([CASCADING_TRIGGER], [])}[setting]
+    stored = quiet(*db, PARENT + CHILD + WIDE_TREE, *before, ".import --csv t.csv t", *after, "SELECT up FROM t ORDER BY id")
+    assert list(map(int, stored.split())) == parents
+    assert quiet(*db, "SELECT * FROM c") == ("" if setting == "trigger" else "1\n")
+
+
+def test_an_orphan_in_a_wide_tree_is_still_refused(db):
+    write_tree([*[0] * 1100, 9999, 0], "x")
+    done = run(*db, WIDE_TREE, ".import --csv t.csv t")
+    assert done.returncode == 1 and "t.csv:1101: INSERT failed" in done.stderr
+    assert quiet(*db, "SELECT count(*) FROM t", "PRAGMA foreign_key_check") == "1101\n"

@@ -3,6 +3,7 @@
 use dqlitepy::ForeignKeys;
 use dqlitepy_base::failure::Result;
 use dqlitepy_base::terminal::{Running, warn};
+use dqlitepy_connect::text_rows;
 
 use crate::shell::Shell;
 use crate::sql::{Dump, words};
@@ -25,14 +26,9 @@ impl Loading {
         let needs_transaction = dump.needs_transaction() && shell.bail && !state.in_transaction;
         // The saved state lists the PRAGMAs that the user has set.
         let has_chosen_keys = words(&state.saved).any(|word| word == "FOREIGN_KEYS");
-        if !dump.children.is_empty() && !dump.fills_other_tables && !has_chosen_keys {
-            // CREATE TABLE IF NOT EXISTS may name a table that has rows and triggers.
-            let existing =
-                shell.texts("SELECT name FROM sqlite_master UNION ALL SELECT name FROM sqlite_temp_master")?;
-            if !existing.iter().any(|it| dump.tables.contains(&it.to_ascii_lowercase())) {
-                shell.session.set_foreign_keys(ForeignKeys::Off)?;
-                self.unchecked = dump.children;
-            }
+        if !dump.children.is_empty() && !has_chosen_keys && !reaches_other_rows(shell, &dump)? {
+            shell.session.set_foreign_keys(ForeignKeys::Off)?;
+            self.unchecked = dump.children;
         }
         if needs_transaction {
             shell.session.execute_batch("BEGIN IMMEDIATE")?;
@@ -77,4 +73,18 @@ impl Loading {
         }
         Ok(shell.session.set_foreign_keys(ForeignKeys::Default)?)
     }
+}
+
+/// Returns true if the dump may affect a table that exists, and that it does not replace.
+fn reaches_other_rows(shell: &Shell, dump: &Dump) -> Result<bool> {
+    let sql = "SELECT lower(m.name), lower(ifnull(k.[table], m.name)) \
+               FROM (SELECT name FROM sqlite_master UNION ALL SELECT name FROM sqlite_temp_master) AS m \
+               LEFT JOIN pragma_foreign_key_list(m.name) AS k";
+    let is_affected = |row: &Vec<String>| match row.as_slice() {
+        [table, _] if dump.dropped.contains(table) => false,
+        // CREATE TABLE IF NOT EXISTS may name a table that has rows and triggers.
+        [table, parent] => dump.tables.contains(table) || dump.dropped.contains(parent),
+        _ => true,
+    };
+    Ok(dump.fills_other_tables || text_rows(&shell.session, sql)?.iter().any(is_affected))
 }

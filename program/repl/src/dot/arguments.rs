@@ -86,13 +86,8 @@ fn is_option(word: &str, name: &str) -> bool {
     word.strip_prefix("--").or_else(|| word.strip_prefix('-')) == Some(name)
 }
 
-/// Parses a boolean: on, off, yes, no, true, false, 1 or 0.
 pub(super) fn switch(word: &str) -> Result<bool> {
-    match word.to_ascii_lowercase().as_str() {
-        "on" | "yes" | "true" | "1" => Ok(true),
-        "off" | "no" | "false" | "0" => Ok(false),
-        _ => Err(Failure::new(format!("\"{word}\" is neither on nor off"))),
-    }
+    dqlitepy_common::setting::switch(word).ok_or_else(|| Failure::new(format!("\"{word}\" is neither on nor off")))
 }
 
 #[cfg(test)]

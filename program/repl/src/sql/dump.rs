@@ -1,4 +1,4 @@
-//! Recognizes a dump: a script that only creates tables and fills them.
+//! Recognizes a dump: a script that only creates or replaces tables and fills them.
 //!
 //! Dumps list child rows before their parents, and even before the parent table. Those of Python and D1 do not switch foreign keys
 //! off for that. No statement of a dump can start a foreign key's action, so the shell may do it for them.
@@ -20,6 +20,8 @@ pub(crate) struct Dump {
     /// The tables that it creates, and those among them that have foreign keys, in lower case.
     pub(crate) tables: BTreeSet<String>,
     pub(crate) children: Vec<String>,
+    /// The tables that it drops before it creates them.
+    pub(crate) dropped: BTreeSet<String>,
     pub(crate) fills_other_tables: bool,
     bytes: usize,
     /// It begins with `BEGIN TRANSACTION`, as Python's does.
@@ -97,6 +99,10 @@ impl Dump {
                 self.may_delete |= !self.is_generated() && has_keyword(sql, "replace");
                 return next != ".";
             }
+            ["drop", "table", "if", "exists", table, ";"] | ["drop", "table", table, ";"] => {
+                self.dropped.insert(table.to_owned());
+                return !self.tables.contains(table);
+            }
             ["create", "trigger", ..] => self.may_delete = true,
             ["begin", ref rest @ ..] => {
                 self.is_transaction |= is_first && rest == ["transaction", ";"];
@@ -107,6 +113,7 @@ impl Dump {
             ["create", "index" | "unique" | "view", ..]
             | ["pragma", "writable_schema" | "user_version" | "application_id", "=", ..]
             | ["delete", "from", "sqlite_sequence", ..]
+            | ["drop", "index" | "view" | "trigger", ..]
             | ["analyze", ..] => {}
             _ => return false,
         }
@@ -120,7 +127,7 @@ fn lower_case(token: Token<&[u8]>) -> String {
     String::from_utf8_lossy(&bytes).to_ascii_lowercase()
 }
 
-fn has_keyword(sql: &[u8], keyword: &str) -> bool {
+pub(crate) fn has_keyword(sql: &[u8], keyword: &str) -> bool {
     Tokens::new(sql).any(|token| token.is(keyword))
 }
 

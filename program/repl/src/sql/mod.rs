@@ -7,7 +7,7 @@ mod splitter;
 
 use dqlitepy_common::sql::{Class, pieces, unquoted};
 
-pub(crate) use dump::Dump;
+pub(crate) use dump::{Dump, has_keyword};
 pub(crate) use raw_bytes::to_utf8;
 pub use source::Source;
 pub(crate) use source::{open, protect_line_ends};

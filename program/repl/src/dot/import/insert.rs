@@ -1,16 +1,20 @@
 //! Inserts the records of a file in batches, and reports the rows that the table refuses.
 
-use dqlitepy::{Connection as Session, ErrorKind};
+use dqlitepy::Connection as Session;
 use dqlitepy_base::failure::Result;
 use dqlitepy_base::output::quoted_identifier;
 use dqlitepy_base::terminal::{Bar, Unit, warn};
 
 use super::column::{self, Column, Empty};
 use super::header::Layout;
+use super::is_refusal;
+use super::late_check::{self, is_accepted};
 use super::records::{Record, Records};
 
 /// Bytes of rows that go in one transaction: all of them or none.
 const BATCH: usize = 1 << 20;
+/// The most bytes of rows that wait in memory for a parent in their own table.
+const MOST_WAITING: usize = 64 << 20;
 /// The usual number of parameters of one INSERT. One statement per row would take several times as long.
 const PARAMETERS: usize = 1000;
 /// SQLite's limit.
@@ -19,6 +23,7 @@ const MOST_PARAMETERS: usize = 32_766;
 pub(super) struct Inserter<'a> {
     session: &'a Session,
     path: &'a str,
+    table: &'a str,
     columns: &'a [Option<String>],
     insert: String,
     /// The columns that receive a value.
@@ -32,18 +37,20 @@ pub(super) struct Inserter<'a> {
 struct Row {
     /// The row's first line.
     line: u64,
+    bytes: usize,
     values: Vec<Option<String>>,
     /// The positions of the values that become NULL if the table refuses the row.
     optional: Vec<usize>,
 }
 
 impl<'a> Inserter<'a> {
-    pub(super) fn new(session: &'a Session, path: &'a str, table: &str, layout: &'a Layout) -> Result<Self> {
+    pub(super) fn new(session: &'a Session, path: &'a str, table: &'a str, layout: &'a Layout) -> Result<Self> {
         let targets = column::describe(session, table, &layout.columns)?;
         let names: Vec<String> = targets.iter().map(|it| quoted_identifier(&it.name)).collect();
         Ok(Self {
             session,
             path,
+            table,
             columns: &layout.columns,
             insert: format!("INSERT INTO {}({}) VALUES", quoted_identifier(table), names.join(",")),
             targets,
@@ -56,18 +63,19 @@ impl<'a> Inserter<'a> {
     /// `size` is that of the file, for the progress bar.
     pub(super) fn run(&mut self, mut records: Records<'_>, size: u64) -> Result<()> {
         let bar = Bar::new("import", Unit::Bytes);
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let (mut batch, mut bytes, mut limit) = (Vec::new(), 0, BATCH);
         while let Some(record) = records.next()? {
             let is_blank = self.columns.len() > 1 && record.fields.len() == 1 && record.filled() == 0;
             if is_blank {
                 continue;
             }
-            // Empty fields count too, because they take memory.
-            bytes += record.fields.iter().map(String::len).sum::<usize>() + self.targets.len() + 16;
-            batch.push(self.row(record));
-            if bytes >= BATCH {
-                self.write(&mut std::mem::take(&mut batch), records.lines.number)?;
-                bytes = 0;
+            let row = self.row(record);
+            bytes += row.bytes;
+            batch.push(row);
+            if bytes >= limit {
+                let done = self.write(&mut batch, records.lines.number, bytes < MOST_WAITING)?;
+                bytes -= batch.drain(..done).map(|row| row.bytes).sum::<usize>();
+                limit = (2 * bytes).clamp(BATCH, MOST_WAITING);
                 // The size changes with the encoding.
                 bar.update(records.lines.bytes.min(size), size);
             }
@@ -78,7 +86,7 @@ impl<'a> Inserter<'a> {
                 self.path, records.empty_lines
             ));
         }
-        self.write(&mut batch, records.lines.number)
+        self.write(&mut batch, records.lines.number, false).map(drop)
     }
 
     /// The record's values for the columns.
@@ -95,17 +103,20 @@ impl<'a> Inserter<'a> {
                 "{path}:{line}: expected {expected} columns but found {found} - {outcome}"
             ));
         }
+        // Empty fields count too, because they take memory.
+        let bytes = record.fields.iter().map(String::len).sum::<usize>() + self.targets.len() + 16;
         let mut fields = record.fields.into_iter();
-        let fields = self.columns.iter().map(|column| (column, fields.next())).enumerate();
+        let fields = self.columns.iter().map(|column| (column, fields.next()));
         let (mut values, mut optional) = (Vec::with_capacity(self.targets.len()), Vec::new());
-        for ((at, (_, value)), target) in fields.filter(|(_, (column, _))| column.is_some()).zip(&self.targets) {
-            if target.empty != Empty::Text && value.as_deref() == Some("") && !record.quoted_empty.contains(&at) {
+        for ((_, value), target) in fields.filter(|(column, _)| column.is_some()).zip(&self.targets) {
+            if target.empty != Empty::Text && value.as_deref() == Some("") {
                 optional.push(values.len());
             }
             values.push(value);
         }
         Row {
             line: record.line,
+            bytes,
             values,
             optional,
         }
@@ -128,47 +139,61 @@ impl<'a> Inserter<'a> {
         }
     }
 
-    /// Inserts the rows of one batch, which end in line `end`.
-    fn write(&mut self, rows: &mut [Row], end: u64) -> Result<()> {
+    /// Inserts the rows of one batch, which end in line `end`, and returns how many it has dealt with. With `may_wait`, it
+    /// stops before rows whose parents may still follow.
+    fn write(&mut self, rows: &mut [Row], end: u64, may_wait: bool) -> Result<usize> {
         self.set_nulls(rows);
         // SQLite checks references at the end of a statement, so a row may precede a parent of the same statement.
         let is_tree = self.targets.iter().any(|it| !it.own_keys.is_empty());
         let parameters = if is_tree { MOST_PARAMETERS } else { PARAMETERS };
         let several = (parameters / self.targets.len()).max(1);
-        let (most, rest) = rows.split_at(rows.len() - rows.len() % several);
-        self.insert(most, several, rest.first().map_or(end, |next| next.line - 1))?;
-        self.insert(rest, if is_tree { rest.len() } else { 1 }, end)
+        let together = if is_tree {
+            several
+        } else {
+            (rows.len() - rows.len() % several).max(several)
+        };
+        let mut may_check_late = is_tree;
+        for (n, part) in rows.chunks(together).enumerate() {
+            let rest = &rows[n * together..];
+            let part_end = rest.get(part.len()).map_or(end, |next| next.line - 1);
+            if is_accepted(self.send(part, several))? {
+                self.note_all_kept(part, part_end);
+                continue;
+            }
+            if std::mem::take(&mut may_check_late) {
+                let send_rest = || rest.chunks(several).try_for_each(|some| self.send(some, several));
+                if late_check::load(self.session, self.table, send_rest)? {
+                    self.note_all_kept(rest, end);
+                    break;
+                }
+                if may_wait {
+                    return Ok(n * together);
+                }
+            }
+            self.insert_each(part, part_end)?;
+        }
+        Ok(rows.len())
     }
 
-    /// Inserts the rows, `several` with each statement. If the table refuses one, they are retried one by one to find
-    /// it.
-    fn insert(&mut self, rows: &[Row], several: usize, end: u64) -> Result<()> {
-        if rows.is_empty() {
-            return Ok(());
-        }
+    fn sql_for(&self, rows: usize) -> String {
         let places = format!("({})", vec!["?"; self.targets.len()].join(","));
-        let sql = format!("{} {}", self.insert, vec![places.as_str(); several].join(","));
-        let mut statement = self.session.prepare(&sql)?;
+        format!("{} {}", self.insert, vec![places.as_str(); rows].join(","))
+    }
+
+    /// Inserts all rows or none, `several` with each statement. Their number is a multiple of that, or smaller.
+    fn send(&self, rows: &[Row], several: usize) -> dqlitepy::Result<()> {
+        let mut statement = self.session.prepare(&self.sql_for(several.min(rows.len())))?;
         for some in rows.chunks(several) {
             let values: Vec<Option<&str>> = some.iter().flat_map(|row| &row.values).map(Option::as_deref).collect();
             statement.bind_all(&values)?;
             statement.add_batch()?;
         }
-        match statement.run_batch() {
-            Ok(_) => {
-                for row in rows {
-                    self.note_kept(row.line, &row.values);
-                }
-                self.last_line = end;
-                Ok(())
-            }
-            Err(failure) if is_refusal(&failure) => self.insert_each(rows, &format!("{} {places}", self.insert), end),
-            Err(failure) => Err(failure.into()),
-        }
+        statement.run_batch().map(drop)
     }
 
-    fn insert_each(&mut self, rows: &[Row], sql: &str, end: u64) -> Result<()> {
-        let mut statement = self.session.prepare(sql)?;
+    /// Inserts the rows one by one, to find those that the table refuses.
+    fn insert_each(&mut self, rows: &[Row], end: u64) -> Result<()> {
+        let mut statement = self.session.prepare(&self.sql_for(1))?;
         for (n, row) in rows.iter().enumerate() {
             let mut values = row.values.clone();
             statement.bind_all(&values)?;
@@ -193,6 +218,13 @@ impl<'a> Inserter<'a> {
         Ok(())
     }
 
+    fn note_all_kept(&mut self, rows: &[Row], end: u64) {
+        for row in rows {
+            self.note_kept(row.line, &row.values);
+        }
+        self.last_line = end;
+    }
+
     fn note_kept(&mut self, line: u64, values: &[Option<String>]) {
         self.kept += 1;
         for (column, value) in self.targets.iter_mut().zip(values) {
@@ -201,9 +233,4 @@ impl<'a> Inserter<'a> {
             }
         }
     }
-}
-
-/// Returns true if the table refused a row, by a constraint (19) or a wrong type (20).
-fn is_refusal(error: &dqlitepy::Error) -> bool {
-    matches!(error.kind(), ErrorKind::Sqlite(19 | 20))
 }

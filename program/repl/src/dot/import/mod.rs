@@ -6,6 +6,7 @@ mod encoding;
 mod header;
 mod input;
 mod insert;
+mod late_check;
 mod line;
 mod names;
 mod records;
@@ -162,4 +163,9 @@ fn options_to_continue(request: &Request, dialect: Dialect, layout: &Layout, exi
         options.push_str(", without --header");
     }
     options
+}
+
+/// Returns true if the table refused a row, by a constraint (19) or a wrong type (20).
+fn is_refusal(error: &dqlitepy::Error) -> bool {
+    matches!(error.kind(), dqlitepy::ErrorKind::Sqlite(19 | 20))
 }

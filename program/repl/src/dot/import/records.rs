@@ -23,8 +23,6 @@ pub(super) struct Dialect {
 pub(super) struct Record {
     /// At most `MOST_COLUMNS`, so that a line needs little more memory than its text.
     pub(super) fields: Vec<String>,
-    /// The positions of the fields that are written as `""`, which never means NULL.
-    pub(super) quoted_empty: Vec<usize>,
     /// The record has further fields that are not padding. That is no error while separators are only tried.
     pub(super) is_too_wide: bool,
     /// The record's first and last line.
@@ -124,7 +122,7 @@ impl<'a> Records<'a> {
                 text.bytes().take_while(|byte| *byte == b' ').count()
             }
         };
-        let (mut count, mut is_too_wide, mut quoted_empty) = (0, false, Vec::new());
+        let (mut count, mut is_too_wide) = (0, false);
         loop {
             let mut field = String::new();
             if padded {
@@ -133,7 +131,6 @@ impl<'a> Records<'a> {
             if quotes && line[at..].starts_with('"') {
                 let opened = self.lines.number;
                 field = self.quoted(&mut line, &mut at)?;
-                quoted_empty.extend((field.is_empty() && count < MOST_COLUMNS).then_some(count));
                 at += spaces(&line[at..]);
                 if !line[at..].starts_with(separator) && !without_end(&line[at..]).is_empty() {
                     return Err(self.refuse(opened, Some(self.lines.number)));
@@ -152,7 +149,6 @@ impl<'a> Records<'a> {
             if !line[at..].starts_with(separator) {
                 return Ok(Record {
                     fields,
-                    quoted_empty,
                     is_too_wide,
                     line: first,
                     end: self.lines.number,
