@@ -722,9 +722,10 @@ typedef struct {
  * The keys are those of markers. `dir` and `address` describe this host's node, and `cluster` lists the first members. With only
  * `cluster`, the process is a client. The defaults are a node that the host's processes share, the unanimous bootstrap, replay,
  * linearizable local reads, and file mode for a new directory. Addresses beyond loopback need a certificate, or `require_tls=no`.
- * docs/using/open.md has all keys.
+ * docs/reference/settings.md has all keys. The key `extensions` loads native code, so never pass an untrusted URI.
  *
- * The node outlives the session. It runs until dqlitepy_shutdown, or until the process exits.
+ * The node outlives the session. It runs until dqlitepy_shutdown, or until the process exits. For monitoring, give the session to
+ * dqlitepy_node_state, dqlitepy_node_probe, dqlitepy_node_metrics or dqlitepy_session_client.
  *
  * @param uri NUL-terminated UTF-8: a URI such as "file:app.db?dir=data&address=127.0.0.1:9001", or the path of a marker
  * @param session_out receives the session, which the caller closes with dqlitepy_session_close; 0 on failure
@@ -936,7 +937,7 @@ int dqlitepy_last_error_code(void);
 int dqlitepy_last_sqlite_code(void);
 
 /**
- * Returns the versions of the embedded dqlite and SQLite, such as "dqlite 1.18.7, SQLite 3.54.1".
+ * Returns the versions of the embedded dqlite and SQLite, such as "dqlite 1.18.7, SQLite 3.55.0".
  *
  * @return a static string, which must not be freed
  * @since 0.2.0
@@ -2884,6 +2885,7 @@ int dqlitepy_client_cluster(dqlitepy_handle handle, char **json_out);
  * those the highest `last_index`. Writes that only the lost members had are gone. Start the other members with empty data
  * directories and with the list of the cluster's addresses. Never start any other member, remaining or lost, with its old data,
  * because it would still belong to the former cluster. The recovered node may use a different address than before.
+ * The cluster gets a new id, so change each pinned `cluster_id` afterwards.
  *
  * @param handle a node that is not running. For later starts, use dqlitepy_node_start
  * @note Blocks as dqlitepy_node_start.
@@ -2984,7 +2986,7 @@ int dqlitepy_node_query_exact(dqlitepy_handle handle,
  * null until the node knows it. After a start that has failed, the state is stopped, and dqlitepy_node_last_error says why.
  * With dqlitepy_node_set_shared, the further member `runs_here` is true while this handle runs the node.
  *
- * @param handle the node
+ * @param handle the node or, since 0.8.0, a session of dqlitepy_open (after dqlitepy_shutdown: DQLITEPY_SHUTDOWN)
  * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
@@ -2999,7 +3001,7 @@ int dqlitepy_node_state(dqlitepy_handle handle,
  * A spare is a member that neither votes nor holds data. It passes the readiness probe once the cluster has its
  * configured number of voters and of stand-bys (non-voting replicas).
  *
- * @param handle the node
+ * @param handle the node or, since 0.8.0, a session of dqlitepy_open (after dqlitepy_shutdown: DQLITEPY_SHUTDOWN)
  * @param probe DQLITEPY_PROBE_LIVE, DQLITEPY_PROBE_MEMBER or DQLITEPY_PROBE_READY
  * @param leader_out receives the leader's address; "" for DQLITEPY_PROBE_LIVE; NULL on failure. The caller frees the string with
  *   dqlitepy_free
@@ -3262,6 +3264,23 @@ int dqlitepy_node_set_shared(dqlitepy_handle handle,
                              int enabled);
 
 /**
+ * Sets an option by its key in dqlitepy_open and in markers, such as "voters" or "scrub_seconds".
+ *
+ * docs/reference/settings.md lists the settings of a node. This function refuses the arguments of dqlitepy_node_create_with_cluster
+ * and dqlitepy_node_set_tls, as well as `shared` and `extensions`. So it never loads native code.
+ *
+ * @param handle a node that is not running
+ * @param key NUL-terminated UTF-8
+ * @param value NUL-terminated UTF-8, which the library copies
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
+ * @since 0.8.0
+ */
+int dqlitepy_node_set_option(dqlitepy_handle handle,
+                             const char *key,
+                             const char *value);
+
+/**
  * Loads a SQLite extension, whose functions, collations and virtual tables then serve all statements that this node runs. Give
  * every member the same extensions, 16 at most. See docs/using/node-extensions.md.
  *
@@ -3342,6 +3361,20 @@ int dqlitepy_node_set_sticky_leader(dqlitepy_handle handle,
                                     int enabled);
 
 /* ======== Administration - members and their roles ======== */
+
+/**
+ * Creates a client for the cluster of a session, with the session's addresses and certificate. It does not connect yet.
+ *
+ * The client outlives the session. If the session has a node, the client finds the cluster through it, and so needs it running.
+ *
+ * @param session the session, such as one of dqlitepy_open
+ * @param handle_out receives the client, which the caller closes with dqlitepy_client_close; 0 on failure
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_NOTFOUND, DQLITEPY_INVALID or DQLITEPY_MISUSE (a handle from before a fork)
+ * @since 0.8.0
+ */
+int dqlitepy_session_client(dqlitepy_handle session,
+                            dqlitepy_handle *handle_out);
 
 /**
  * Sets the timeout of later calls on the client.
@@ -3485,6 +3518,14 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
  *
  * Since 0.6.0, `unreached_voter` is null, or the id of a voter to which this voter has no working connection.
  * `note` is null, or the text of `dqlitepy_node_set_note`.
+ *
+ * Since 0.8.0, `setup` is null for an older node, or has these members:
+ *
+ * - `voters` and `cluster`: the configured number of voters and list of addresses.
+ * - `valid_from` and `valid_until`: the life of the first certificate to expire in the node's chain, in seconds since 1970. Both
+ *   are null without TLS.
+ * - `problem`: null, or why the node's files would make its next start fail.
+ * - `checked_ms_ago`: the age of that result, or null if there is none. Each call begins a check, so call again for its result.
  *
  * @param handle the client
  * @param address NUL-terminated UTF-8 "host:port" of the node
@@ -3785,14 +3826,18 @@ int dqlitepy_metrics(int format,
  * Returns the metrics of a node: calls through this handle and its sessions, whether the node runs, its role, leader,
  * term, log and databases, and the size of its data directory.
  *
- * @param handle the node
+ * With a session, every process that shares the node gets the metrics of the process that runs it, which counts only its own calls.
+ *
+ * @param handle the node or, since 0.8.0, a session of dqlitepy_open (after dqlitepy_shutdown: DQLITEPY_SHUTDOWN)
  * @param format DQLITEPY_METRICS_JSON or DQLITEPY_METRICS_PROMETHEUS
  * @param text_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
- * @note Blocks until the node has answered, two seconds at most.
+ * @note Blocks until the node has answered: two seconds at most, or six if its process is suspended.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (a handle from before a fork)
  * @since 0.2.0
  */
-int dqlitepy_node_metrics(dqlitepy_handle handle, int format, char **text_out);
+int dqlitepy_node_metrics(dqlitepy_handle handle,
+                          int format,
+                          char **text_out);
 
 /**
  * Returns the metrics of a client: the calls that were made with it.

@@ -3,6 +3,7 @@
 use std::ffi::{c_char, c_int, c_uint, c_ulonglong};
 
 use crate::client::{Client, Connector, Role};
+use crate::db::SharedSession;
 use crate::error::{Error, Result};
 use crate::ffi::guard::{guard, guard_always_on, guard_on, guard_release, remove_with_error, with};
 use crate::ffi::{alloc, args, dqlitepy_handle, dqlitepy_node_id, object};
@@ -42,6 +43,30 @@ pub unsafe extern "C" fn dqlitepy_client_create(
         *out = handle::insert(Client::with(Connector::of_list(csv)?).secured(tls::of_process()?))?;
         Ok(())
     }))
+}
+
+/// Creates a client for the cluster of a session, with the session's addresses and certificate. It does not connect yet.
+///
+/// The client outlives the session. If the session has a node, the client finds the cluster through it, and so needs it running.
+///
+/// @param session the session, such as one of dqlitepy_open
+/// @param handle_out receives the client, which the caller closes with dqlitepy_client_close; 0 on failure
+/// @note Does not block.
+/// @return DQLITEPY_OK, DQLITEPY_NOTFOUND, DQLITEPY_INVALID or DQLITEPY_MISUSE (a handle from before a fork)
+/// @since 0.8.0
+///
+/// # Safety
+/// `handle_out` is NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_session_client(session: dqlitepy_handle, handle_out: *mut dqlitepy_handle) -> c_int {
+    // SAFETY: the caller's promise.
+    guard_on(
+        session,
+        with(unsafe { args::out(handle_out, "handle_out") }, |out| {
+            *out = handle::insert(object::<SharedSession>(session)?.client())?;
+            Ok(())
+        }),
+    )
 }
 
 /// Sets the timeout of later calls on the client.

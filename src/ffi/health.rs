@@ -4,8 +4,9 @@ use std::ffi::{c_char, c_int};
 
 use crate::error::Error;
 use crate::ffi::guard::{guard_on, with};
-use crate::ffi::{alloc, args, dqlitepy_handle, object};
-use crate::node::{Node, Probe};
+use crate::ffi::open::observed_node;
+use crate::ffi::{alloc, args, dqlitepy_handle};
+use crate::node::Probe;
 use crate::render::Tree;
 
 /// Liveness probe: passes if the node is starting, or if its embedded dqlite responds. It needs no quorum. Since 0.2.0.
@@ -25,7 +26,7 @@ pub const DQLITEPY_PROBE_READY: c_int = 2;
 /// null until the node knows it. After a start that has failed, the state is stopped, and dqlitepy_node_last_error says why.
 /// With dqlitepy_node_set_shared, the further member `runs_here` is true while this handle runs the node.
 ///
-/// @param handle the node
+/// @param handle the node or, since 0.8.0, a session of dqlitepy_open (after dqlitepy_shutdown: DQLITEPY_SHUTDOWN)
 /// @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
@@ -39,7 +40,7 @@ pub unsafe extern "C" fn dqlitepy_node_state(handle: dqlitepy_handle, json_out: 
     guard_on(
         handle,
         with(unsafe { args::out_text(json_out, "json_out") }, |out| {
-            let state = object::<Node>(handle)?.state();
+            let state = observed_node(handle)?.state();
             let optional = |text: Option<String>| text.map_or(Tree::Null, Tree::Text);
             let mut fields = vec![
                 ("state", Tree::text(state.name)),
@@ -59,7 +60,7 @@ pub unsafe extern "C" fn dqlitepy_node_state(handle: dqlitepy_handle, json_out: 
 /// A spare is a member that neither votes nor holds data. It passes the readiness probe once the cluster has its
 /// configured number of voters and of stand-bys (non-voting replicas).
 ///
-/// @param handle the node
+/// @param handle the node or, since 0.8.0, a session of dqlitepy_open (after dqlitepy_shutdown: DQLITEPY_SHUTDOWN)
 /// @param probe DQLITEPY_PROBE_LIVE, DQLITEPY_PROBE_MEMBER or DQLITEPY_PROBE_READY
 /// @param leader_out receives the leader's address; "" for DQLITEPY_PROBE_LIVE; NULL on failure. The caller frees the string with
 ///   dqlitepy_free
@@ -81,7 +82,7 @@ pub unsafe extern "C" fn dqlitepy_node_probe(
     guard_on(
         handle,
         with(unsafe { args::out_text(leader_out, "leader_out") }, |out| {
-            let node = object::<Node>(handle)?;
+            let node = observed_node(handle)?;
             let probe = match probe {
                 DQLITEPY_PROBE_LIVE => Probe::Live,
                 DQLITEPY_PROBE_MEMBER => Probe::Member,

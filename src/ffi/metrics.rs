@@ -7,28 +7,22 @@ use crate::db::{PreparedStatement, ResultRows, SharedSession};
 use crate::engine;
 use crate::error::{Error, Result};
 use crate::ffi::guard::{guard, guard_on, with};
+use crate::ffi::open::observed_node;
 use crate::ffi::{alloc, args, dqlitepy_handle, object, ret};
 use crate::handle::{self, Object};
 use crate::metrics::{self, Families};
 use crate::node::{self, Node};
 use crate::queue::Queue;
-use crate::render;
+use crate::render::metrics::Format;
 
-/// Runs `collect`, renders the metrics in `format`, and stores the text in `out` for the caller to free.
-fn write(format: c_int, out: &mut *mut c_char, collect: impl FnOnce(&mut Families) -> Result<()>) -> Result<()> {
-    let render = match format {
-        ret::DQLITEPY_METRICS_JSON => render::metrics::json,
-        ret::DQLITEPY_METRICS_PROMETHEUS => render::metrics::prometheus,
-        unknown => {
-            return Err(Error::invalid(format!(
-                "format {unknown} is none of the formats of metrics"
-            )));
-        }
-    };
-    let mut families = Families::default();
-    collect(&mut families)?;
-    *out = alloc::handed_over(render(&families))?;
-    Ok(())
+fn format_of(number: c_int) -> Result<Format> {
+    match number {
+        ret::DQLITEPY_METRICS_JSON => Ok(Format::Json),
+        ret::DQLITEPY_METRICS_PROMETHEUS => Ok(Format::Prometheus),
+        unknown => Err(Error::invalid(format!(
+            "format {unknown} is none of the formats of metrics"
+        ))),
+    }
 }
 
 fn count<T: Object>(families: &mut Families) {
@@ -60,7 +54,7 @@ fn count<T: Object>(families: &mut Families) {
 pub unsafe extern "C" fn dqlitepy_metrics(format: c_int, text_out: *mut *mut c_char) -> c_int {
     // SAFETY: the caller's promise.
     guard(with(unsafe { args::out_text(text_out, "text_out") }, |out| {
-        write(format, out, |families| {
+        let text = format_of(format)?.render(|families| {
             let labels = vec![
                 ("version", env!("CARGO_PKG_VERSION").to_owned()),
                 ("engine", engine::version().to_string_lossy().into_owned()),
@@ -74,18 +68,21 @@ pub unsafe extern "C" fn dqlitepy_metrics(format: c_int, text_out: *mut *mut c_c
             count::<ResultRows>(families);
             count::<Queue>(families);
             node::metrics_of_all(&[handle::all::<Node>(), crate::open::all_nodes()].concat(), families);
-            Ok(())
-        })
+        });
+        *out = alloc::handed_over(text)?;
+        Ok(())
     }))
 }
 
 /// Returns the metrics of a node: calls through this handle and its sessions, whether the node runs, its role, leader,
 /// term, log and databases, and the size of its data directory.
 ///
-/// @param handle the node
+/// With a session, every process that shares the node gets the metrics of the process that runs it, which counts only its own calls.
+///
+/// @param handle the node or, since 0.8.0, a session of dqlitepy_open (after dqlitepy_shutdown: DQLITEPY_SHUTDOWN)
 /// @param format DQLITEPY_METRICS_JSON or DQLITEPY_METRICS_PROMETHEUS
 /// @param text_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
-/// @note Blocks until the node has answered, two seconds at most.
+/// @note Blocks until the node has answered: two seconds at most, or six if its process is suspended.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (a handle from before a fork)
 /// @since 0.2.0
 ///
@@ -101,10 +98,12 @@ pub unsafe extern "C" fn dqlitepy_node_metrics(
     guard_on(
         handle,
         with(unsafe { args::out_text(text_out, "text_out") }, |out| {
-            write(format, out, |families| {
-                node::figures(&*object::<Node>(handle)?, families);
-                Ok(())
-            })
+            let (format, node) = (format_of(format)?, observed_node(handle)?);
+            *out = alloc::handed_over(match handle::is_for::<Node>(handle) {
+                true => format.render(|families| node::figures(&node, families)),
+                false => node.full_metrics(format),
+            })?;
+            Ok(())
         }),
     )
 }
@@ -130,11 +129,9 @@ pub unsafe extern "C" fn dqlitepy_client_metrics(
     guard_on(
         handle,
         with(unsafe { args::out_text(text_out, "text_out") }, |out| {
-            write(format, out, |families| {
-                let figures = object::<Client>(handle)?.figures();
-                figures.describe("dqlitepy_client", &[], families);
-                Ok(())
-            })
+            let (format, figures) = (format_of(format)?, object::<Client>(handle)?.figures());
+            *out = alloc::handed_over(format.render(|families| figures.describe("dqlitepy_client", &[], families)))?;
+            Ok(())
         }),
     )
 }

@@ -1,9 +1,13 @@
 //! Exports the call that opens a replicated database, and the one that stops its node.
 
 use std::ffi::{c_char, c_int};
+use std::sync::Arc;
 
+use crate::db::SharedSession;
+use crate::error::{Error, Result};
 use crate::ffi::guard::{guard, guard_always, with};
-use crate::ffi::{args, dqlitepy_handle};
+use crate::ffi::{args, dqlitepy_handle, object};
+use crate::node::Node;
 use crate::{handle, open};
 
 /// Opens a replicated database, and starts this host's node unless it runs already.
@@ -11,9 +15,10 @@ use crate::{handle, open};
 /// The keys are those of markers. `dir` and `address` describe this host's node, and `cluster` lists the first members. With only
 /// `cluster`, the process is a client. The defaults are a node that the host's processes share, the unanimous bootstrap, replay,
 /// linearizable local reads, and file mode for a new directory. Addresses beyond loopback need a certificate, or `require_tls=no`.
-/// docs/using/open.md has all keys.
+/// docs/reference/settings.md has all keys. The key `extensions` loads native code, so never pass an untrusted URI.
 ///
-/// The node outlives the session. It runs until dqlitepy_shutdown, or until the process exits.
+/// The node outlives the session. It runs until dqlitepy_shutdown, or until the process exits. For monitoring, give the session to
+/// dqlitepy_node_state, dqlitepy_node_probe, dqlitepy_node_metrics or dqlitepy_session_client.
 ///
 /// @param uri NUL-terminated UTF-8: a URI such as "file:app.db?dir=data&address=127.0.0.1:9001", or the path of a marker
 /// @param session_out receives the session, which the caller closes with dqlitepy_session_close; 0 on failure
@@ -46,4 +51,19 @@ pub unsafe extern "C" fn dqlitepy_open(uri: *const c_char, session_out: *mut dql
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_shutdown() -> c_int {
     guard_always(open::shut_down)
+}
+
+/// Returns the node behind its own handle, or behind a session of `dqlitepy_open`.
+pub(super) fn observed_node(handle: dqlitepy_handle) -> Result<Arc<Node>> {
+    if !handle::is_for::<SharedSession>(handle) {
+        return object(handle);
+    }
+    let session = object::<SharedSession>(handle)?;
+    if let Some(node) = open::all_nodes().into_iter().find(|it| it.has_opened(&session)) {
+        return Ok(node);
+    }
+    session.node_calls().check()?;
+    Err(Error::invalid(format!(
+        "handle {handle} does not stand for a node: a session has one only if it comes from `open` with dir and address"
+    )))
 }

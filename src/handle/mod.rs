@@ -133,6 +133,11 @@ pub(crate) fn remove<T: Object>(handle: u64) -> Result<Arc<T>> {
         .ok_or_else(|| unknown(handle, &[T::KIND], T::NAME))
 }
 
+/// Returns true if the handle has the type tag of `T`, even if its object is gone.
+pub(crate) fn is_for<T: Object>(handle: u64) -> bool {
+    handle >> KIND_SHIFT == T::KIND
+}
+
 /// Fails if the handle's type tag belongs to an object type other than `T`.
 fn check_kind<T: Object>(handle: u64) -> Result<()> {
     let kind = handle >> KIND_SHIFT;

@@ -6,16 +6,16 @@ use std::time::{Duration, Instant};
 
 use socket2::Socket;
 
-use crate::net::IS_FULL;
 use crate::net::key::IS_PRIVATE;
 use crate::sys::{Interest, Ready};
 use crate::tls::{FIRST_BYTE, Fault, NEEDS_TLS, Reason, Tls};
 use crate::wire::{self, Refused};
 
 use super::context::Context;
-use super::hold::NOT_LEADER;
 use super::inbound::{Greeting, PARSE, Step};
 use super::permissions::NOT_AUTHORISED;
+use super::reserve;
+use super::scrape;
 use super::served;
 use super::socket::{End, Read};
 
@@ -53,7 +53,8 @@ enum Encryption {
 enum Phase {
     /// The first request has not arrived completely.
     Greeting(Greeting),
-    /// The connection has been handed to the dqlite engine, which serves it through a duplicate of the socket.
+    /// The connection has been handed to the dqlite engine, which serves it through a duplicate of the socket. Or `scrape`
+    /// prepares its only answer.
     Served {
         /// The client has closed its sending side, and may be gone.
         ended: bool,
@@ -162,16 +163,15 @@ impl Connection {
             {
                 return self.refuse(NOT_AUTHORISED, &identity, cx);
             }
-            if self.manner == Encryption::Unwanted
-                && matches!(step, Step::Request | Step::Link { .. } | Step::Join { .. })
-            {
+            let is_valid_request = !matches!(step, Step::More(_) | Step::Refused(_) | Step::Stranger);
+            if self.manner == Encryption::Unwanted && is_valid_request {
                 cx.count_handshake(Some(Reason::Plain));
                 let message = format!(
                     "{NEEDS_TLS}: give the command --tls-secret, or the client a certificate (DQLITEPY_TLS_CERT and DQLITEPY_TLS_KEY)"
                 );
                 return self.refuse(NOT_AUTHORISED, &message, cx);
             }
-            if matches!(step, Step::Request | Step::Link { .. } | Step::Join { .. }) {
+            if is_valid_request {
                 if self.needs_key && self.client.session().is_none() {
                     cx.tell_refused("the node is private, and the client is not known to have its user");
                     let message = format!(
@@ -183,7 +183,8 @@ impl Connection {
                 let permitted = match self.client.rights() {
                     Ok(rights) => greeting
                         .check_rights(rights)
-                        .and_then(|()| greeting.check_hold(&cx.shared.hold)),
+                        .and_then(|()| greeting.check(|header, body| cx.shared.hold.check(header, body)))
+                        .and_then(|()| greeting.check(|header, body| cx.occupancy().check(header, body))),
                     Err(fault) => return self.fail(&fault, cx),
                 };
                 match permitted {
@@ -210,9 +211,9 @@ impl Connection {
                 }
                 // Clients take the refusal of some other requests for the sign of an older node.
                 Step::Request if cx.is_full() && greeting.asks_for_leader() => {
-                    let message = format!("{IS_FULL} of {}", cx.most);
+                    let Refused { code, message } = reserve::refusal(cx.most);
                     cx.tell_refused(&message);
-                    return self.refuse(NOT_LEADER, &message, cx);
+                    return self.refuse(code, &message, cx);
                 }
                 Step::Request | Step::Join { .. } | Step::Refused(_) if cx.is_full() => return turn_away(cx),
                 Step::Request => return self.hand_over(cx),
@@ -226,6 +227,13 @@ impl Connection {
                         Err(refused) => wire::encode_failure(REFUSED, refused.message(), &mut answer),
                     }
                     return self.part(answer, cx);
+                }
+                Step::Metrics { format } => {
+                    if self.client.watch(Interest::END, &cx.epoll).is_err() || !scrape::begin(self.id, format, cx) {
+                        return turn_away(cx);
+                    }
+                    self.phase = Phase::Served { ended: false };
+                    return Next::Wait;
                 }
                 Step::Link { .. } | Step::Stranger => return turn_away(cx),
                 Step::Refused(Refused { code, message }) => return self.refuse(code, &message, cx),

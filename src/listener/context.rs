@@ -10,7 +10,8 @@ use crate::log;
 use crate::sys::{self, Epoll};
 use crate::tls::{Reason, Tls};
 
-use super::{Admit, Engine, Join, Limits, ListenerState, Private, Recovery};
+use super::reserve::{self, Occupancy};
+use super::{Admit, Engine, Join, Limits, ListenerState, Metrics, Private, Recovery};
 
 /// The shortest interval between two log lines about refused connections.
 const TELL_AGAIN: Duration = Duration::from_secs(10);
@@ -34,6 +35,7 @@ pub(super) struct Context {
     pub(super) admit: Admit,
     pub(super) join: Join,
     pub(super) recovery: Recovery,
+    pub(super) metrics: Metrics,
     pub(super) engine: Engine,
     pub(super) tls: Option<Arc<Tls>>,
     pub(super) private: Option<Private>,
@@ -54,9 +56,21 @@ impl Context {
         self.shared.refused.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Returns true if the connection limit is reached. Only Raft connections from other nodes are then admitted.
+    pub(super) fn occupancy(&self) -> Occupancy {
+        Occupancy {
+            served: self.served,
+            most: self.most,
+        }
+    }
+
+    /// Returns the connection limit plus the reserve.
+    pub(super) fn capacity(&self) -> usize {
+        self.most + reserve::size(self.most)
+    }
+
+    /// Returns true if the reserve is used up too. Only Raft connections from other nodes are then admitted.
     pub(super) fn is_full(&self) -> bool {
-        self.served >= self.most
+        self.served >= self.capacity()
     }
 
     /// Returns true if idle connections of the SQLite extension have to make room.

@@ -3,7 +3,6 @@
 //! The dqlite engine trusts its clients: a malformed request can crash it, block it or demote a voter. It also mistakes a
 //! database name ending in `-wal` or `-journal` for another database's file, which loses acknowledged writes.
 
-use super::hold::Hold;
 use super::permissions;
 use crate::net::key::{self, Key};
 use crate::tls::Rights;
@@ -27,6 +26,8 @@ pub(super) enum Step {
     Link { id: u64, address: String },
     /// A JOIN request, which asks this node to join a cluster as node `id`. `leader` is the address of that cluster's leader.
     Join { id: u64, leader: String },
+    /// A METRICS request, from another process that shares the node.
+    Metrics { format: u64 },
     /// A request that must not reach the dqlite engine.
     Refused(Refused),
     /// The first 8 bytes are not a version number of dqlite's protocol.
@@ -73,11 +74,10 @@ impl Greeting {
         head.map_or(Ok(()), |head| permissions::check_request(rights, Header::parse(head)))
     }
 
-    /// Fails if the connection's first request opens a database that is blocked during a restore (see `Hold`). The request must
-    /// be complete and valid.
-    pub(super) fn check_hold(&self, hold: &Hold) -> Result<(), Refused> {
+    /// Applies `rule` to the connection's first request, which must be complete and valid.
+    pub(super) fn check(&self, rule: impl FnOnce(Header, &[u8]) -> Result<(), Refused>) -> Result<(), Refused> {
         let request = self.bytes.get(WORD..).and_then(<[u8]>::split_first_chunk);
-        request.map_or(Ok(()), |(head, body)| hold.check(Header::parse(head), body))
+        request.map_or(Ok(()), |(head, body)| rule(Header::parse(head), body))
     }
 
     pub(super) fn step(&self, limit: u64) -> Step {
@@ -118,6 +118,7 @@ impl Greeting {
                 },
                 Err(_) => Step::Refused(parse("JOIN: leader: not UTF-8")),
             },
+            Ok(Request::Metrics { format }) => Step::Metrics { format },
             Ok(_) => Step::Request,
         }
     }
@@ -130,10 +131,9 @@ pub(super) struct LaterRequests {
 }
 
 impl LaterRequests {
-    /// Fails if this request opens a database that is blocked during a restore (see `Hold`). Call it between [`Self::header`] and
-    /// [`Self::body`].
-    pub(super) fn check_hold(&self, hold: &Hold, body: &[u8]) -> Result<(), Refused> {
-        self.header.map_or(Ok(()), |header| hold.check(header, body))
+    /// Applies `rule` to the present request. Call it between [`Self::header`] and [`Self::body`].
+    pub(super) fn check(&self, rule: impl FnOnce(Header) -> Result<(), Refused>) -> Result<(), Refused> {
+        self.header.map_or(Ok(()), rule)
     }
 
     /// Validates a request's header, before memory is allocated for its body.
@@ -141,7 +141,7 @@ impl LaterRequests {
         let header = check_header(bytes, limit)?;
         if header.comes_first() {
             return Err(parse(
-                "CONNECT, JOIN and PULSE: only the first request of a connection may be one",
+                "CONNECT, JOIN, PULSE and METRICS: only the first request of a connection may be one",
             ));
         }
         permissions::check_request(rights, header)?;

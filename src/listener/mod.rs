@@ -14,9 +14,11 @@
 //! | `permissions` | what each kind of certificate allows |
 //! | `private` | which users a private node serves |
 //! | `hold` | makes clients wait while a new cluster is restored |
+//! | `reserve` | room for administration on a full node |
 //! | `connection` | one client: its first request, the handover to the engine, the final error |
 //! | `context` | what all connections share |
 //! | `served` | the checks that the engine calls for later requests |
+//! | `scrape` | the answer to METRICS |
 //! | `socket` | a client's socket |
 //! | `accept` | accepting connections, also when descriptors run out |
 //! | `reactor` | the thread: readiness, deadlines, eviction |
@@ -34,6 +36,8 @@ mod inbound;
 mod permissions;
 mod private;
 mod reactor;
+mod reserve;
+mod scrape;
 mod served;
 mod socket;
 #[cfg(test)]
@@ -67,6 +71,9 @@ pub(crate) type Join = Box<dyn Fn(u64, &str) -> Result<()> + Send + Sync>;
 /// Returns the identity of the node's cluster as text, if it was recovered from the cluster with this short id.
 pub(crate) type Recovery = Box<dyn Fn(u64) -> Option<String> + Send + Sync>;
 
+/// Returns the node's metrics in the format with this number. Unlike the other callbacks, it may block.
+pub(crate) type Metrics = Arc<dyn Fn(u64) -> Result<Vec<u8>> + Send + Sync>;
+
 /// Hands a connection to the dqlite engine. The arguments are the socket, the bytes already read from it, the callback that
 /// validates each request, and the TLS session, if any.
 pub(crate) type Engine = Box<dyn Fn(OwnedFd, &[u8], Check, Option<SharedSession>) -> Result<()> + Send + Sync>;
@@ -77,6 +84,7 @@ pub(crate) struct Options {
     pub(crate) admit: Admit,
     pub(crate) join: Join,
     pub(crate) recovery: Recovery,
+    pub(crate) metrics: Metrics,
     pub(crate) engine: Engine,
     pub(crate) hold: Arc<Hold>,
     pub(crate) private: Option<Private>,
@@ -88,7 +96,7 @@ pub(crate) struct Options {
 #[derive(Clone, Debug)]
 pub(crate) struct Limits {
     /// The maximum number of concurrent connections. Each takes up to two file descriptors. The listener lowers this limit if the
-    /// connections would otherwise take more than half of the descriptors that `ulimit -n` allows.
+    /// connections would otherwise take more than half of the descriptors that `ulimit -n` allows. The `reserve` is extra.
     pub(crate) connections: usize,
     /// The number of extra connections reserved for Raft peers, so that clients cannot cut the node off from its cluster.
     pub(crate) links: usize,
@@ -167,6 +175,8 @@ struct ListenerState {
 struct Closed {
     id: u64,
     last_words: Vec<u8>,
+    /// Whether the connection limit has ended it.
+    lacked_room: bool,
 }
 
 impl Listener {

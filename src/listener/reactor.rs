@@ -18,7 +18,7 @@ use crate::tls::Tls;
 use super::accept::{Acceptor, Arrival};
 use super::connection::{Connection, Next};
 use super::context::{Context, Told, earliest};
-use super::{Closed, ListenerState, Options};
+use super::{Closed, ListenerState, Options, reserve};
 
 /// The maximum number of events per call of epoll.
 const EVENTS: usize = 256;
@@ -72,6 +72,7 @@ impl Reactor {
                 admit: options.admit,
                 join: options.join,
                 recovery: options.recovery,
+                metrics: options.metrics,
                 engine: options.engine,
                 tls: options.tls,
                 private: options.private,
@@ -138,7 +139,15 @@ impl Reactor {
             WAKE => {
                 self.cx.shared.wake.clear();
                 let left = mem::take(&mut *self.cx.shared.left.lock());
-                for Closed { id, last_words } in left {
+                for Closed {
+                    id,
+                    last_words,
+                    lacked_room,
+                } in left
+                {
+                    if lacked_room {
+                        self.cx.tell_refused(reserve::refusal(self.cx.most).message);
+                    }
                     self.serve(id, |connection, cx| connection.part(last_words, cx));
                 }
             }
@@ -199,10 +208,11 @@ impl Reactor {
                 self.remove(id);
             }
         }
-        if self.cx.is_full() {
+        if self.cx.served >= self.cx.most {
             self.evict(Connection::has_ended);
         }
-        if self.connections.len() >= self.cx.most + self.cx.limits.links && !self.evict(Connection::in_handshake) {
+        if self.connections.len() >= self.cx.capacity() + self.cx.limits.links && !self.evict(Connection::in_handshake)
+        {
             // Left in the queue instead, it would keep out those that come when there is room.
             return self.cx.count_refused();
         }

@@ -6,6 +6,31 @@ use super::json::string;
 use super::text::Text;
 use crate::metrics::{Families, Family, Number, Sample, Type};
 
+/// The numbers are those of the METRICS request.
+#[derive(Clone, Copy)]
+pub(crate) enum Format {
+    Json = 1,
+    Prometheus = 2,
+}
+
+impl Format {
+    pub(crate) fn with_number(number: u64) -> Option<Self> {
+        [Self::Json, Self::Prometheus]
+            .into_iter()
+            .find(|it| *it as u64 == number)
+    }
+
+    /// Returns the text of the metrics that `collect` adds.
+    pub(crate) fn render(self, collect: impl FnOnce(&mut Families)) -> Vec<u8> {
+        let mut families = Families::default();
+        collect(&mut families);
+        match self {
+            Self::Json => json(&families),
+            Self::Prometheus => prometheus(&families),
+        }
+    }
+}
+
 /// Returns a JSON object that maps each metric family's name to its type, help text and samples.
 pub(crate) fn json(families: &Families) -> Vec<u8> {
     let mut out = Text::from(b"{");

@@ -8,6 +8,7 @@ libdqlitepy.aio is the same for asyncio, libdqlitepy.sqlalchemy the dialect for 
 """
 
 from libdqlitepy._extension import register_vfs
+from libdqlitepy._host import Host
 from libdqlitepy._library import lib as _lib
 from libdqlitepy._target import shutdown
 from libdqlitepy.dbapi import *  # noqa: F403 (the names of PEP 249)
@@ -75,6 +76,7 @@ __all__ = [  # noqa: PLE0604
     "ClientConnectionError",
     "ClientError",
     "DqliteError",
+    "Host",
     "Node",
     "NodeAlreadyRunningError",
     "NodeError",

@@ -16,8 +16,10 @@ from libdqlitepy._closer import Closer
 from libdqlitepy._columns import Conversion, column_of, conversion_for, converters
 from libdqlitepy._inference import AnyLease, Grant, PoolName
 from libdqlitepy._inquiries import Orphans
+from libdqlitepy._host import Host
 from libdqlitepy._library import Handle, check, last_error, lib, text
 from libdqlitepy._porting import NO_LASTROWID, UNPROTECTED_READ, CommitWatch, ForeignKeysWatch, warn
+from libdqlitepy._repeat import Repeats
 from libdqlitepy._replay import replay_bytes
 from libdqlitepy._restriction import restrict
 from libdqlitepy._row import Description, Row, description_of
@@ -25,6 +27,7 @@ from libdqlitepy._spool import ROWS_LOST, Spool
 from libdqlitepy._state import has_states, require_states, saved_busy_timeout, state_of
 from libdqlitepy._statement import TEMPORARY, Cache, Statement
 from libdqlitepy._target import Target
+from libdqlitepy._turns import Level, Turns
 from libdqlitepy._values import PARSE_COLNAMES, PARSE_DECLTYPES, Values, parse_time
 from libdqlitepy.node import Node, addresses_csv, pin
 
@@ -212,6 +215,9 @@ class BaseConnection:
     IntegrityError, InternalError = errors.IntegrityError, errors.InternalError
     ProgrammingError, NotSupportedError = errors.ProgrammingError, errors.NotSupportedError
 
+    _turns: Turns
+    _repeats: Repeats | None = None  # of the run_transaction whose transaction is open
+
     def __init__(self, session: int, options: Options) -> None:
         self._session, self._process = session, os.getpid()
         self._close_session = Closer(lib.dqlitepy_session_close, session)
@@ -282,6 +288,11 @@ class BaseConnection:
     def _is_inherited(self) -> bool:
         """Whether the connection belongs to a process from which this one was forked. The library refuses it then."""
         return self._process != os.getpid()
+
+    @property
+    def host(self) -> Host:
+        """The readiness, the metrics and the cluster of the node that open() has started. Since 0.8.0."""
+        return Host(self._open)
 
     @property
     def in_transaction(self) -> bool:
@@ -367,6 +378,8 @@ class BaseConnection:
     def _mode_for(self, statement: Statement) -> str | None:
         """Returns the mode of the transaction that has to begin before a statement, if any."""
         kind = statement.kind
+        if self._turns.running:
+            self._turns.note_statement(statement, self._session)
         if self._keys_watch.difference and (kind.changes or kind.verb == "DROP"):
             self._watch_keys(statement.sql)
         if not kind.begins or self._autocommit or self.in_transaction:
@@ -397,6 +410,7 @@ class BaseConnection:
         """Follows a script that is about to run."""
         if not isinstance(script, str):
             return  # running it raises the error
+        self._turns.note_script(script, self._session)
         if not self._has_temporary and TEMPORARY.search(script):
             self._has_temporary = True
         if self.in_transaction:
@@ -407,6 +421,16 @@ class BaseConnection:
     def _watch_keys(self, sql: str) -> None:
         differs = self._expects_open_transaction and not self._autocommit and not self.in_transaction
         self._keys_watch.note(sql, self._watch, is_open_only_in_sqlite3=differs)
+
+    def _plan_level(self, level: Level) -> str | None:
+        """Returns the mode of the transaction that a level has to begin, if any."""
+        self._turns.plan(level, in_transaction=self.in_transaction, in_run_transaction=bool(self._repeats))
+        return None if level.is_nested else "READ ONLY" if level.read_only else "IMMEDIATE"
+
+    def _interrupt_session(self) -> None:
+        if repeats := self._repeats:
+            repeats.was_stopped = True
+        check(lib.dqlitepy_session_interrupt(self._open()))
 
     def _want_transaction(self) -> None:
         """Notes that the program knows the extent of the open transaction."""
@@ -455,6 +479,8 @@ class BaseConnection:
 
 class BaseCursor:
     """The parts of a cursor that do not wait."""
+
+    _level: Level | None = None  # of the `tx` that has made it
 
     def __init__(self, connection: BaseConnection) -> None:
         self.connection = connection

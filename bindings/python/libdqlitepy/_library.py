@@ -167,6 +167,7 @@ _NEWER_SIGNATURES: dict[str, list[Any]] = {
     "node_add_extension": [Handle, c_char_p, c_char_p],
     "node_set_reader_extensions": [Handle, c_int],
     "node_set_shared": [Handle, c_int],
+    "node_set_option": [Handle, c_char_p, c_char_p],
     "lease_open": [Handle, c_char_p, c_char_p, c_uint, _HANDLE_OUT],
     "lease_acquire": [Handle, c_uint, POINTER(c_uint64)],
     "lease_remaining": [Handle, POINTER(c_uint)],
@@ -180,6 +181,9 @@ _NEWER_SIGNATURES: dict[str, list[Any]] = {
     "session_state": [Handle, POINTER(c_int), _TEXT_OUT],
     "session_resume": [Handle, c_char_p],
     "session_restrict": [Handle, c_int],
+    "session_client": [Handle, _HANDLE_OUT],
+    "client_status": [Handle, c_char_p, _TEXT_OUT],
+    "node_probe": [Handle, c_int, _TEXT_OUT],
     "shutdown": [],
     "open": [c_char_p, _HANDLE_OUT],
 }

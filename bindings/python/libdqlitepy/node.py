@@ -7,7 +7,7 @@ import json
 import os
 import threading
 import weakref
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from ctypes import byref
 from pathlib import Path
@@ -64,6 +64,14 @@ def _add_extensions(node: int, extensions: Iterable[Any], serve_readers: bool | 
         check(lib.dqlitepy_node_set_reader_extensions(node, bool(serve_readers)))
 
 
+def _set_options(node: int, settings: Mapping[str, object]) -> None:
+    if settings and not hasattr(lib, "dqlitepy_node_set_option"):
+        raise errors.NotSupportedError("settings needs libdqlitepy.so 0.8 or later")
+    for key, value in settings.items():
+        written = value if isinstance(value, os.PathLike) else str(value)
+        check(lib.dqlitepy_node_set_option(node, text(key, "the key"), text(written, key)))
+
+
 class _Started(NamedTuple):
     """A started handle. Those of one process and directory share a node, which runs until the last one is destroyed."""
 
@@ -104,6 +112,9 @@ class Node:
     process that runs it ends. A forked child can use its parent's object. See docs/using/workers.md. Since 0.6.0.
 
     `replay` and `replay_limit` are the defaults of connect() for this node.
+
+    `settings` takes the keys of dqlitepy_node_set_option, such as {"scrub_seconds": 0}, and overrides the other arguments.
+    Since 0.8.0.
     """
 
     def __init__(
@@ -140,11 +151,13 @@ class Node:
         shared: bool | None = None,
         replay: bool | None = None,
         replay_limit: int | None = None,
+        settings: Mapping[str, str | int | os.PathLike[str] | None] | None = None,
     ) -> None:
         self._replay = replay_bytes(replay, replay_limit)
         # A forked child makes a shared node again from the same arguments.
         cluster = list(cluster) if isinstance(cluster, Iterator) else cluster
         extensions = list(extensions) if isinstance(extensions, Iterator) else extensions
+        settings = {key: value for key, value in (settings or {}).items() if value is not None}
         self._arguments = {**locals(), "data_dir": Path(data_dir).absolute()}
         del self._arguments["self"]
         self._database: str | None = None
@@ -205,6 +218,8 @@ class Node:
             if shared not in (True, False):
                 raise errors.ProgrammingError(f"shared is True or False, not {shared!r}")
             check(lib.dqlitepy_node_set_shared(self._handle, shared))
+        _set_options(self._handle, settings)
+        self.id = int(str(settings.get("node_id", self.id)))
         self._is_shared = "runs_here" in self.state()
         if tls:
             check(lib.dqlitepy_node_set_tls(self._handle, *tls.encode()))
@@ -422,6 +437,12 @@ class Client:
         if timeout_ms is not None:
             check(lib.dqlitepy_client_set_timeout(self._handle, timeout_ms))
 
+    @classmethod
+    def _of_handle(cls, handle: int) -> Client:
+        client = cls.__new__(cls)
+        client.cluster_addresses, client._handle, client._close = [], handle, Closer(lib.dqlitepy_client_close, handle)
+        return client
+
     def _open(self) -> int:
         if not self._handle:
             raise errors.ProgrammingError("the client is closed")
@@ -442,6 +463,12 @@ class Client:
     def cluster(self) -> list[NodeInfo]:
         """The members."""
         return [NodeInfo(**member) for member in json.loads(self._text(lib.dqlitepy_client_cluster))]
+
+    def status(self, address: str) -> dict[str, Any]:
+        """Asks one member for its log, databases, version and certificate, as dqlitepy_client_status does. Since 0.8.0."""
+        member = text(address, "the address")
+        status: dict[str, Any] = json.loads(self._text(lambda client, out: lib.dqlitepy_client_status(client, member, out)))
+        return status
 
     def add(self, node_id: int, address: str) -> None:
         """Makes a running node a member, and a voter if it answers."""

@@ -95,6 +95,8 @@ pub(crate) struct RawValue {
     pub(crate) size: u64,
 }
 
+pub(crate) type TransactionCallback = Option<unsafe extern "C" fn(data: *mut c_void, session: u64) -> c_int>;
+
 /// dqlitepy_column
 #[repr(C)]
 #[derive(Clone, Copy)]
@@ -156,6 +158,7 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_rows_step(rows: u64) -> c_int;
     pub(crate) fn dqlitepy_rows_row(rows: u64, values: *mut RawValue, count: u64) -> c_int;
     pub(crate) fn dqlitepy_rows_close(rows: u64) -> c_int;
+    pub(crate) fn dqlitepy_session_run_transaction(session: u64, callback: TransactionCallback, data: *mut c_void) -> c_int;
     pub(crate) fn dqlitepy_session_close(session: u64) -> c_int;
     pub(crate) fn dqlitepy_shutdown() -> c_int;
     pub(crate) fn dqlitepy_last_error() -> *mut c_char;
@@ -286,11 +289,13 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_node_set_memory_limit(handle: u64, bytes: u64) -> c_int;
     pub(crate) fn dqlitepy_node_set_storage(handle: u64, mode: c_int) -> c_int;
     pub(crate) fn dqlitepy_node_set_shared(handle: u64, enabled: c_int) -> c_int;
+    pub(crate) fn dqlitepy_node_set_option(handle: u64, key: *const c_char, value: *const c_char) -> c_int;
     pub(crate) fn dqlitepy_node_add_extension(handle: u64, path: *const c_char, entry_point: *const c_char) -> c_int;
     pub(crate) fn dqlitepy_node_add_linked_extension(handle: u64, name: *const c_char, entry: ExtensionEntry) -> c_int;
     pub(crate) fn dqlitepy_node_set_reader_extensions(handle: u64, enabled: c_int) -> c_int;
     pub(crate) fn dqlitepy_node_set_leader_priority(handle: u64, priority: c_int) -> c_int;
     pub(crate) fn dqlitepy_node_set_sticky_leader(handle: u64, enabled: c_int) -> c_int;
+    pub(crate) fn dqlitepy_session_client(session: u64, handle_out: *mut u64) -> c_int;
     pub(crate) fn dqlitepy_client_set_timeout(handle: u64, msecs: c_uint) -> c_int;
     pub(crate) fn dqlitepy_client_interrupt(handle: u64) -> c_int;
     pub(crate) fn dqlitepy_client_assign(handle: u64, id: u64, role: c_int) -> c_int;

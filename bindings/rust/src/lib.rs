@@ -29,6 +29,7 @@ mod directory;
 mod error;
 #[rustfmt::skip] // generated
 mod ffi;
+mod host;
 mod interrupt;
 mod lease;
 mod node;
@@ -55,6 +56,7 @@ pub use connection::{Connection, ForeignKeys, REPLAY_LIMIT, ReadMode};
 pub use convert::{FromSql, ToSql};
 pub use directory::{directory_addresses, extract_directory, inspect_directory, verify_directory};
 pub use error::{Error, ErrorKind, OptionalExtension, Outcome, Result};
+pub use host::Host;
 pub use interrupt::InterruptHandle;
 pub use lease::{Lease, LeaseGuard, LeaseStatus};
 pub use node::{Node, NodeState, NodeStatus, Probe, generate_node_id};

@@ -68,6 +68,28 @@ pub fn generate_node_id(address: &str) -> Result<u64> {
     Ok(unsafe { ffi::dqlitepy_generate_node_id(address.as_ptr()) })
 }
 
+impl NodeStatus {
+    pub(crate) fn of(handle: u64) -> Result<Self> {
+        // SAFETY: the function writes a string for us to free.
+        let json = unsafe { text_output(|out| ffi::dqlitepy_node_state(handle, out)) }?;
+        let status = parse_json(&json)?;
+        Ok(Self {
+            state: match status["state"].as_str() {
+                Some("stopped") => NodeState::Stopped,
+                Some("starting") => NodeState::Starting,
+                Some("joining") => NodeState::Joining,
+                Some("running") => NodeState::Running,
+                Some("removed") => NodeState::Removed,
+                Some("failed") => NodeState::Failed,
+                _ => return Err(unreadable(&json)),
+            },
+            error: status["error"].as_str().map(str::to_owned),
+            founded: status["founded"] == true,
+            cluster_id: status["cluster_id"].as_str().map(str::to_owned),
+        })
+    }
+}
+
 impl Node {
     /// Starts a node that is a cluster of its own.
     ///
@@ -142,23 +164,7 @@ impl Node {
 
     /// Returns what the node knows about itself. Does not block.
     pub fn status(&self) -> Result<NodeStatus> {
-        // SAFETY: the function writes a string for us to free.
-        let json = unsafe { text_output(|out| ffi::dqlitepy_node_state(self.handle, out)) }?;
-        let status = parse_json(&json)?;
-        Ok(NodeStatus {
-            state: match status["state"].as_str() {
-                Some("stopped") => NodeState::Stopped,
-                Some("starting") => NodeState::Starting,
-                Some("joining") => NodeState::Joining,
-                Some("running") => NodeState::Running,
-                Some("removed") => NodeState::Removed,
-                Some("failed") => NodeState::Failed,
-                _ => return Err(unreadable(&json)),
-            },
-            error: status["error"].as_str().map(str::to_owned),
-            founded: status["founded"] == true,
-            cluster_id: status["cluster_id"].as_str().map(str::to_owned),
-        })
+        NodeStatus::of(self.handle)
     }
 
     /// Checks the node within about 3 s. Returns the leader's address, which is empty for [`Probe::Live`], or the reason why

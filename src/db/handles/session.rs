@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard, ReentrantMutex};
 
-use crate::client::{Cancel, Change, Changed, Conn, Connector, ReadIndex, WakeSlot};
+use crate::client::{Cancel, Change, Changed, Client, Conn, Connector, ReadIndex, WakeSlot};
 use crate::db::handles::feed::Feed;
 use crate::db::lease::{Keeper, Lease};
 use crate::db::session::failure::Failed;
@@ -271,6 +271,15 @@ impl SharedSession {
     pub(crate) fn of_node(mut self, node_calls: Arc<WakeSlot>) -> Self {
         self.node_calls = node_calls;
         self
+    }
+
+    pub(crate) fn node_calls(&self) -> &Arc<WakeSlot> {
+        &self.node_calls
+    }
+
+    /// Creates a client of the session's cluster, with the session's certificate.
+    pub(crate) fn client(&self) -> Client {
+        Client::with(self.connector.counted_apart())
     }
 
     pub(crate) fn open_lease(&self, name: &str, holder: &str, length: Duration) -> Result<Lease> {

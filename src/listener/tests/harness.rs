@@ -153,6 +153,7 @@ pub(super) fn open(engine: listener::Engine, limits: Limits) -> (Listener, Socke
         }),
         engine,
         recovery: Box::new(|_| None),
+        metrics: Arc::new(|_| Ok(Vec::new())),
         hold: std::sync::Arc::default(),
         private: None,
         tls: None,

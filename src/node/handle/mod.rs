@@ -16,13 +16,13 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use crate::client::{self, Connector, WakeSlot};
-use crate::db::{Database, LikeIndexes, ReadMode, Reads, SharedSession};
+use crate::db::{Database, OutdatedIndexes, ReadMode, Reads, SharedSession};
 use crate::error::{Error, Kind, Result};
 use crate::limits::{self, Timeout};
 use crate::log;
 use crate::metrics::Metrics;
 use crate::net::Address;
-use crate::node::config::{Config, Goal, Options, is_shared_by_environment};
+use crate::node::config::{Config, Goal};
 use crate::node::directory::disk_probe::DiskProbe;
 use crate::node::directory::{files, tls_settings};
 use crate::node::handle::backend::Backend;
@@ -35,8 +35,6 @@ pub(crate) struct Node {
     phase: Mutex<Phase>,
     /// Serializes `stop`, `destroy` and the beginning of `start`. It is not held while `start` waits for the node to come up.
     changing: Mutex<()>,
-    start_timeout: Timeout,
-    stop_timeout: Timeout,
     /// Interrupts all calls that are waiting for the node to start.
     starts: WakeSlot,
     /// The counters of this handle's calls, kept across restarts.
@@ -77,7 +75,7 @@ pub(super) struct Running {
     /// Interrupts the calls made directly on this handle, but not those of its sessions.
     own: Arc<WakeSlot>,
     databases: Mutex<HashMap<String, Arc<Database>>>,
-    like_indexes: Arc<LikeIndexes>,
+    indexes: Arc<OutdatedIndexes>,
     current: Mutex<Option<Arc<Database>>>,
     /// The database that was current before the restart. It is opened at its first use, because a start may have no leader.
     previous_database: Option<String>,
@@ -96,28 +94,11 @@ impl Node {
     /// Creates a handle for a node that is not started yet. Validates the arguments and checks that an existing `dir` is
     /// writable. Creates no files and does not use the network.
     pub(crate) fn new(id: u64, address: &str, dir: &str, cluster: Vec<Address>) -> Result<Self> {
-        if id == 0 {
-            return Err(Error::invalid(
-                "id 0 is no node id; use dqlitepy_generate_node_id for one",
-            ));
-        }
-        if dir.is_empty() {
-            return Err(Error::invalid("data_dir is empty; name a directory"));
-        }
-        let config = Config {
-            id,
-            address: Address::parse_node(address, "address")?,
-            dir: std::path::absolute(dir).map_err(|error| Error::invalid(format!("data_dir {dir:?}: {error}")))?,
-            cluster,
-            bind: None,
-            options: Options::default(),
-            tls: None,
-            accepts_plain: None,
-            goal: Goal::Serve,
-            hold: Arc::default(),
-            is_shared: is_shared_by_environment()?,
-            is_complete: false,
-        };
+        Self::checked(Config::new(id, address, dir, cluster)?)
+    }
+
+    /// Like `new`, with all settings.
+    pub(crate) fn checked(config: Config) -> Result<Self> {
         files::check_dir(&config.dir)?;
         Self::of(config)
     }
@@ -127,8 +108,6 @@ impl Node {
             config: Mutex::new(config),
             phase: Mutex::new(Phase::Configured),
             changing: Mutex::new(()),
-            start_timeout: Timeout::new(&limits::START),
-            stop_timeout: Timeout::new(&limits::STOP),
             starts: WakeSlot::default(),
             metrics: Metrics::new(),
             ran_as: Mutex::default(),
@@ -184,12 +163,12 @@ impl Node {
 
     /// Sets the timeout for starting the node. It applies to future calls. 0 selects the process-wide value.
     pub(crate) fn set_start_timeout(&self, ms: u32) {
-        self.start_timeout.set(ms);
+        self.config.lock().options.start_timeout.set(ms);
     }
 
     /// Sets the timeout of `stop` and `destroy`. 0 selects the process-wide value.
     pub(crate) fn set_stop_timeout(&self, ms: u32) {
-        self.stop_timeout.set(ms);
+        self.config.lock().options.stop_timeout.set(ms);
     }
 
     /// Sets the read mode for this handle's own queries; its sessions are not affected. With `local_only`, a query fails if the
@@ -230,7 +209,7 @@ impl Node {
     }
 
     fn start_to(&self, goal: Goal) -> Result<()> {
-        let deadline = Instant::now() + self.start_timeout.get();
+        let deadline = Instant::now() + self.config.lock().options.start_timeout.get();
         self.starts.call(|call| {
             if let Some(launch) = self.launch(goal, deadline)? {
                 launch.wait(call, deadline)?;
@@ -327,7 +306,7 @@ impl Node {
         let dir = backend.own().map_or(backend.config().dir.as_path(), |it| it.dir());
         Running {
             connector: Arc::new(backend.connector(Arc::clone(&self.metrics))),
-            like_indexes: LikeIndexes::new(uncounted, Arc::clone(&wake), dir),
+            indexes: OutdatedIndexes::new(uncounted, Arc::clone(&wake), dir),
             backend,
             wake,
             own,
@@ -345,8 +324,12 @@ impl Node {
 
     /// Transfers this node's leadership and voter role to other members, if any can take them.
     pub(crate) fn handover(&self) -> Result<()> {
+        self.handover_until(None)
+    }
+
+    fn handover_until(&self, deadline: Option<Instant>) -> Result<()> {
         self.call(|running| {
-            let (me, deadline) = (running.backend.me().id, running.deadline());
+            let (me, deadline) = (running.backend.me().id, deadline.unwrap_or_else(|| running.deadline()));
             // The node stays for its other processes, and the cluster must not lose a voter whenever a worker ends.
             let stays = match &running.backend {
                 Backend::Own(_) => false,
@@ -370,7 +353,7 @@ impl Node {
 
     /// Stops the node, for all its handles. It can be started again. A shared node continues for its other handles.
     pub(crate) fn stop(&self) -> Result<()> {
-        let deadline = Instant::now() + self.stop_timeout.get();
+        let deadline = Instant::now() + self.config.lock().options.stop_timeout.get();
         let _changing = self.change(deadline)?;
         if let Some(launch) = self.unstarted(Phase::Stopped) {
             return launch.give_up(deadline);
@@ -404,7 +387,7 @@ impl Node {
 
     /// Like `destroy`. `drained` replaces the end of the wait for open transactions.
     fn destroy_after(&self, drained: Option<Instant>) {
-        let deadline = Instant::now() + self.stop_timeout.get();
+        let deadline = Instant::now() + self.config.lock().options.stop_timeout.get();
         // Who is stopping it still has said so to its caller; there is nobody else left to tell.
         let _changing = self.change(deadline);
         if let Some(launch) = self.unstarted(Phase::Destroyed) {
@@ -441,7 +424,7 @@ impl Node {
             let connector = Arc::clone(&running.connector);
             let deadline = running.deadline();
             let session = SharedSession::open(name, connector, wake, running.call_timeout.clone())?;
-            running.like_indexes.check(name, deadline);
+            running.indexes.check(name, deadline);
             Ok(session.of_node(Arc::clone(&running.wake)))
         })
     }
@@ -449,12 +432,21 @@ impl Node {
     /// Like `open_session`, but does not wait for a leader.
     pub(crate) fn unconnected_session(&self, name: &str) -> Result<SharedSession> {
         self.call(|running| {
+            if let Backend::Shared(shared) = &running.backend {
+                shared.keeper.check_data()?;
+            }
             let (connector, wake) = (Arc::clone(&running.connector), Arc::default());
             running.wake.adopt(&wake)?;
             let session = SharedSession::unconnected(name, connector, wake, running.call_timeout.clone())?;
-            running.like_indexes.check_soon(name, running.deadline());
+            running.indexes.check_soon(name, running.deadline());
             Ok(session.of_node(Arc::clone(&running.wake)))
         })
+    }
+
+    /// Returns true if the session was opened through this handle since its last start.
+    pub(crate) fn has_opened(&self, session: &SharedSession) -> bool {
+        self.running()
+            .is_ok_and(|it| Arc::ptr_eq(&it.wake, session.node_calls()))
     }
 
     /// Returns the connector that finds the leader through this node. Fails if the node is not running.
@@ -472,7 +464,9 @@ impl Node {
         let config = tls_settings::decide(&self.config.lock())?;
         let others = config.cluster.iter().filter(|other| **other != config.address);
         let addresses = [&config.address].into_iter().chain(others).cloned().collect();
-        Ok(Connector::new(None, addresses).secured(config.tls))
+        Ok(Connector::new(None, addresses)
+            .secured(config.tls)
+            .pinned(config.options.cluster_id))
     }
 
     /// Returns the node if this handle runs it.

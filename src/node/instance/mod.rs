@@ -4,9 +4,11 @@ pub(super) mod address_check;
 pub(super) mod background;
 pub(super) mod engine_callbacks;
 pub(super) mod local_node;
+pub(super) mod metrics;
 pub(super) mod newcomers;
 pub(super) mod outage;
 mod registry;
+mod start_check;
 pub(super) mod traffic;
 
 use std::path::{Path, PathBuf};
@@ -18,6 +20,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::node::instance::local_node::{DirectPath, LocalNode};
+use crate::node::instance::start_check::StartCheck;
 
 use crate::client::{Conn, Connector, Member, WakeSlot, members};
 use crate::db::LeaseHome;
@@ -120,6 +123,9 @@ impl Instance {
             Arc::clone(&background),
         ));
         callbacks.set_foreign_members(foreign);
+        callbacks
+            .start_check
+            .get_or_init(|| StartCheck::new(config, dir.clone()));
         callbacks.note.get_or_init(|| Arc::clone(&config.options.note));
         let place = me.address.clone();
         let instance = Self {
@@ -163,6 +169,7 @@ impl Instance {
             weight: set.weight,
             memory_limit: set.memory_limit,
             storage: set.storage,
+            keeps_reserve: set.keeps_reserve,
             fetches_pages: true,
             extensions: &set.extensions,
             sessions: set.sessions,
@@ -252,6 +259,7 @@ impl Instance {
             admit: Box::new(admit),
             join: Box::new(join),
             recovery: Box::new(recovery),
+            metrics: metrics::for_listener(self.me.address.clone()),
             hold: Arc::clone(&self.config.hold),
             private: listener::Private::read(&self.config.dir, &socket)?,
             engine: Box::new(move |socket, first, check, session| {
@@ -291,6 +299,10 @@ impl Instance {
         let mut users = self.users.lock();
         *users += usize::from(*users > 0);
         *users > 0
+    }
+
+    pub(crate) fn has_one_handle(&self) -> bool {
+        *self.users.lock() == 1
     }
 
     /// Unregisters a handle, and stops the node if that was the last one.

@@ -10,7 +10,7 @@
 //! | `fields` | the field types that `table` uses, and their validation |
 //! | `request`, `params` | encoding requests, and checking those from the network |
 //! | `response`, `rows`, `files` | decoding answers |
-//! | `profile` | the self-description that a node can append to its answer to LEADER |
+//! | `profile`, `setup` | the self-description that a node can append to its answer to LEADER |
 //! | `sessions` | the lists of a node's sessions and followers |
 //! | `link` | checking raft's messages between nodes, and sending their pages as deltas |
 //! | `value`, `cursor` | SQL values, and the primitive fields that encode them |
@@ -36,6 +36,7 @@ mod request;
 mod response;
 mod rows;
 mod sessions;
+mod setup;
 mod store;
 mod table;
 #[cfg(test)]
@@ -49,10 +50,11 @@ pub use files::{Files, Piece};
 pub use params::Params;
 pub use profile::{LeaderPriority, Profile};
 pub use refused::Refused;
-pub use request::{When, encode_empty, encode_failure};
+pub use request::{When, encode_empty, encode_failure, encode_metrics};
 pub use response::{Response, Role, Update, Writer};
 pub use rows::{End, Rows};
 pub use sessions::{Follower, Process, SESSION_ENDED, SessionInfo, State, host_mark};
+pub use setup::Setup;
 pub use store::StoreReport;
 pub use table::Request;
 pub use value::Value;

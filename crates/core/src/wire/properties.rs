@@ -195,6 +195,7 @@ fn requests<'a>(n: u64, text: &'a [u8], params: Params<'a>) -> Vec<Request<'a>> 
         Request::Describe { format: 0 },
         Request::Weight { weight: n },
         Request::Status,
+        Request::Metrics { format: n },
     ]
 }
 

@@ -71,7 +71,7 @@ fn columns_of_the_table() {
             3, 4, 5, 6, 8, 9, 12, 13, 14, 17, 202, 204, 205, 206, 207, 208, 212, 213, 214, 215
         ]
     );
-    assert_eq!(kinds(|spec| !spec.client), [11, 201, 203]);
+    assert_eq!(kinds(|spec| !spec.client), [11, 201, 203, 225]);
     assert_eq!(kinds(|spec| spec.schema == 1), [4, 5, 6, 8, 9]);
 }
 

@@ -1,9 +1,9 @@
 //! Encodes requests, and checks those that come from the network.
 
-use super::cursor::{Cursor, begin, finish, put_text, put_u64};
+use super::cursor::{Cursor, begin, finish, put_blob, put_text, put_u64};
 use super::params::Params;
 use super::refused::{PARSE, Refused};
-use super::response::{EMPTY, FAILURE};
+use super::response::{EMPTY, FAILURE, METRICS};
 use super::table::{Request, request_name, spec};
 use super::{Header, MAX_REQUEST_BODY};
 
@@ -134,6 +134,13 @@ impl<'a> Request<'a> {
 pub fn encode_empty(out: &mut Vec<u8>) {
     let start = begin(EMPTY, 0, out);
     put_u64(0, out);
+    finish(start, out);
+}
+
+/// Appends a METRICS response.
+pub fn encode_metrics(text: &[u8], out: &mut Vec<u8>) {
+    let start = begin(METRICS, 0, out);
+    put_blob(text, out);
     finish(start, out);
 }
 

@@ -32,11 +32,13 @@ mod kind {
     pub(super) const PROGRESS: u8 = 222;
     pub(super) const REPLICA: u8 = 223;
     pub(super) const STORE: u8 = 224;
+    pub(super) const METRICS: u8 = 225;
 }
 
 pub(super) const EMPTY: u8 = kind::EMPTY;
 pub(super) const FAILURE: u8 = kind::FAILURE;
 pub(super) const FILES: u8 = kind::FILES;
+pub(super) const METRICS: u8 = kind::METRICS;
 
 /// A member's role in its cluster. [protocol 5]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -215,6 +217,8 @@ pub enum Response<'a> {
     /// The undecoded response to a REPLICA request, with which members exchange pages and checksums. The page store decodes it.
     Replica(&'a [u8]),
     Store(StoreReport),
+    /// The node's metrics, in the requested format.
+    Metrics(&'a [u8]),
 }
 
 /// The body of a VERSION response: a database's latest log position, and the pages changed since the position that the client
@@ -288,6 +292,7 @@ impl<'a> Response<'a> {
             kind::PROGRESS => sessions::followers(&mut from).map(Self::Progress),
             kind::REPLICA => Ok(Self::Replica(body)),
             kind::STORE => store::report(&mut from).map(Self::Store),
+            kind::METRICS => from.blob("metrics").map(Self::Metrics),
             _ => fixed(header.kind, &mut from),
         }
     }
@@ -327,6 +332,7 @@ impl<'a> Response<'a> {
             Self::Progress(_) => "PROGRESS",
             Self::Replica(_) => "REPLICA",
             Self::Store(_) => "STORE",
+            Self::Metrics(_) => "METRICS",
         }
     }
 }

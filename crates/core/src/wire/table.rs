@@ -227,5 +227,7 @@ requests! {
         => Replica { question: &'a [u8] as Blob };
     224 STORE, schemas 0..=0 else 1005, served by any, sent by client
         => Store;
+    225 METRICS, schemas 0..=0 else 1005, served by any, sent by node
+        => Metrics { format: u64 as Word };
     never 2 HEARTBEAT;
 }

@@ -112,6 +112,14 @@ impl Connector {
         self
     }
 
+    /// Returns a copy of the connector with its own metrics.
+    pub fn counted_apart(&self) -> Self {
+        let mut copy = self.for_call(&Arc::default());
+        copy.dialer.metrics = Metrics::new();
+        copy.led_last = Arc::default();
+        copy
+    }
+
     /// Returns a copy of the connector whose blocking operations fail when `call` is interrupted or closed.
     pub fn for_call(&self, call: &Arc<WakeSlot>) -> Self {
         Self {
