@@ -32,8 +32,7 @@ class Lease(BaseLease):
             if is_held := await wait_for_grant(self, wait):
                 self._begin_grant()
                 if self._owner:
-                    async with self._owner._turn():
-                        await self._owner._set_lease(self)
+                    await self._owner._in_turn(self._owner._set_lease, self)
             else:
                 self._unclaim(caller())
         except BaseException:
@@ -59,10 +58,12 @@ class Lease(BaseLease):
             self._forget_grant(user)
 
     async def _on_connection(self, call: Callable[[Connection], Awaitable[None]]) -> None:
+        async def unless_lent(owner: Connection) -> None:
+            if self._has_connection():
+                await call(owner)
+
         if self._owner and self._has_connection():
-            async with self._owner._turn():
-                if self._has_connection():
-                    await call(self._owner)
+            await self._owner._in_turn(unless_lent, self._owner)
 
     async def status(self) -> LeaseStatus | None:
         """Asks the leader who has the lease; None if it is free."""

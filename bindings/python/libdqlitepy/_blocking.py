@@ -14,10 +14,12 @@ import _thread
 import threading
 import weakref
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from ctypes import byref, c_int64, c_uint64
-from functools import partial
+from functools import cached_property, partial
 from operator import methodcaller
-from typing import Any, Protocol, TypeVar
+from time import monotonic
+from typing import Any, Protocol, TypeVar, cast
 
 from libdqlitepy._base import BaseConnection, Options
 from libdqlitepy._calls import choose_calls
@@ -25,6 +27,7 @@ from libdqlitepy._inference import AnyLease, needed_fence, refuse_late_work, set
 from libdqlitepy._inquiries import Inquiry, refuse_new_orphans
 from libdqlitepy._library import Handle, check, lib, taken
 from libdqlitepy._statement import Statement, prepared, sql_bytes
+from libdqlitepy._turns import Level, Purpose, Scope, Turns, Waiter, entered
 from libdqlitepy._values import Stored
 from libdqlitepy.errors import NOTFOUND, TIMEOUT, Error, OperationalError, TransactionLostError, from_code
 
@@ -58,6 +61,11 @@ def _buffer_in_library(rows: Handle) -> None:
     """Frees the session from rows into which an outer call may hold pointers. That call gets a failure when it reads on."""
     if rows.value and hasattr(lib, "dqlitepy_rows_buffer"):
         lib.dqlitepy_rows_buffer(rows)
+
+
+def _ring(bell: threading.Lock) -> None:
+    with suppress(RuntimeError):  # it has been rung already
+        bell.release()
 
 
 class _Cursor(Protocol):
@@ -101,23 +109,32 @@ class BlockingConnection(BaseConnection):
     def __init__(self, session: int, options: Options) -> None:
         super().__init__(session, options)
         self._calls = choose_calls()
-        self._lock: Any = threading.RLock()  # every kind has _is_owned, for threading.Condition
+        self._lock = threading.RLock()  # every kind has _is_owned, for threading.Condition
+        self._turns = Turns(blocks_thread=True)
         self._guard = Handle()
         self._readers: dict[int, Reader] = {}  # by the id() of their rows
         self._new_rows: dict[_Cursor, Handle] = {}  # of running queries, most of which end before they need a Reader
         self._batch: Batch | None = None  # of an executemany that is reading its iterator
 
-    def _locked(self, call: Callable[..., T], *arguments: object) -> T:
-        """Makes a call while other threads wait."""
-        lock = self._lock
+    @cached_property
+    def _lock(self) -> Any:
+        """Replaces the parent's lock at a forked child's first call, because a worker of gevent patches after the fork."""
+        return vars(self).setdefault("_lock", threading.RLock())
+
+    def _locked(self, call: Callable[..., T], *arguments: object, level: Level | None = None, purpose: Purpose = "call") -> T:
+        """Makes a call in its turn, while other threads wait. `level` is that of the `tx` on which it was made."""
+        lock, turns = self._lock, self._turns
         if lock._is_owned():
             _revoke(self._guard)
             self._calls.catch_up(self._session)
-            return call(*arguments)
+            return call(*arguments) if purpose == "fetch" else self._in_turn(call, arguments, level, purpose, True)
         try:
             try:
                 if not lock.acquire(False):
                     self._wait_for_lock()
+                turns.running = None
+                if (turns.owner or turns.waiters or level or purpose == "begin" or entered.get()) and purpose != "fetch":
+                    return self._in_turn(call, arguments, level, purpose, False)
                 return call(*arguments)
             finally:
                 if lock._is_owned():
@@ -125,6 +142,101 @@ class BlockingConnection(BaseConnection):
         finally:
             if lock._is_owned():
                 lock.release()
+
+    def _in_turn(
+        self, call: Callable[..., T], arguments: tuple[object, ...], level: Level | None, purpose: Purpose, is_nested: bool
+    ) -> T:
+        turns = self._turns
+        outer = turns.running
+        if outer and not level and isinstance(outer, Level) and not outer.is_left:
+            level = outer
+        scope = turns.scope(level)
+        if not turns.is_free(scope, purpose, self._session):
+            waiter = Waiter(scope, level, purpose, self._timeout)
+            if is_nested:
+                turns.pause_for(waiter, in_transaction=self.in_transaction)
+            else:
+                self._wait_for_turn(waiter)
+            if waiter.is_needless:
+                return cast("T", None)
+            scope = waiter.scope
+        began, has_failed = monotonic(), True
+        try:
+            turns.running = scope
+            result = call(*arguments)
+            has_failed = False
+            return result
+        finally:
+            turns.finish(self._session, began, has_failed)
+            turns.running = outer
+
+    def _wait_for_turn(self, waiter: Waiter) -> None:
+        """Gives the lock up meanwhile. After an exception the caller may lack it."""
+        turns, will_run = self._turns, False
+        bell = threading.Lock()  # unlike an Event, it may be used by a signal handler inside its own wait
+        bell.acquire()
+        waiter.wake = partial(_ring, bell)
+        try:
+            while True:
+                self._undo_abandoned()
+                if not (seconds := turns.pause_for(waiter, in_transaction=self.in_transaction)):
+                    break
+                self._lock.release()
+                bell.acquire(timeout=seconds)
+                self._wait_for_lock()
+            will_run = not waiter.is_needless
+        finally:
+            turns.dismiss(waiter, will_run=will_run)
+
+    def _begin_level(self, level: Level) -> None:
+        self._send_early()
+        mode = self._plan_level(level)
+        try:
+            if mode:
+                self._ensure_transaction(mode)
+                self._want_transaction()
+            elif level.savepoint:
+                self._run(f"SAVEPOINT {level.savepoint}")
+            self._turns.push(level)
+        except BaseException:
+            if mode and self._session:
+                self._rollback()
+            raise
+
+    def _commit_level(self, level: Level) -> None:
+        self._send_early()
+        self._turns.close(level)
+        try:
+            if not level.is_nested:
+                self._commit()
+            elif level.savepoint:
+                self._run(f"RELEASE {level.savepoint}")
+        except Error:
+            self._abandon(level)  # before another thread gets the lock, and waits for a leader with it
+            raise
+        self._turns.pop(level)
+
+    def _abandon(self, level: Level) -> None:
+        if self._turns.abandon(level):
+            with suppress(Error):  # it would hide an unknown outcome, and the next caller tries again
+                self._locked(self._undo_abandoned, purpose="fetch")
+
+    def _undo_abandoned(self) -> None:
+        if scope := self._turns.abandoned():
+            if not self._undo_savepoint(scope):
+                self._rollback()
+            self._turns.note_undone(scope, in_transaction=self.in_transaction)
+
+    def _undo_savepoint(self, scope: Scope) -> bool:
+        """Returns False if the whole transaction has to be rolled back instead."""
+        if not isinstance(scope, Level) or not scope.is_nested:
+            return False
+        try:
+            if scope.savepoint:
+                self._run(f"ROLLBACK TO {scope.savepoint}; RELEASE {scope.savepoint}")
+        except Error as error:
+            return isinstance(error, TransactionLostError)  # the outer level gets that error too
+        return True
 
     def _state_for_child(self, patience: float) -> str | None:
         if self._pool or self._is_inherited or self._lock._is_owned() or not self._lock.acquire(timeout=patience):
@@ -136,7 +248,8 @@ class BlockingConnection(BaseConnection):
 
     def _leave_parent(self, saved: str) -> None:
         super()._leave_parent(saved)
-        self._lock, self._new_rows, self._batch = threading.RLock(), {}, None
+        vars(self).pop("_lock", None)
+        self._turns, self._new_rows, self._batch = Turns(blocks_thread=True), {}, None
 
     def _reopen(self) -> int:
         self._calls = choose_calls()  # a worker of gevent patches its modules after the fork
@@ -160,6 +273,8 @@ class BlockingConnection(BaseConnection):
         if self._batch:
             self._send_early()
         guard = self._guard = Handle(handle)
+        if not only_reads:
+            self._turns.last_writer = threading.get_ident()
         if self._readers or self._new_rows:
             self._buffer_rows()
         if self._orphans is not None and self._lacks_foreign_keys():
@@ -220,6 +335,8 @@ class BlockingConnection(BaseConnection):
     def _commit(self) -> None:
         if ties.get():
             refuse_late_work(self)
+        if self._turns.running:
+            self._turns.check_commit()
         before = self._orphans
         try:
             if before is not None and self.in_transaction:
@@ -229,6 +346,10 @@ class BlockingConnection(BaseConnection):
             self._end_watch()  # the program did not rely on an implicit commit
 
     def _rollback(self) -> None:
+        self._turns.note_rollback()
+        if repeats := self._repeats:
+            self._buffer_rows()
+            repeats.note_state(self._session)
         try:
             self._end_transaction(lib.dqlitepy_session_rollback)
         except TransactionLostError:  # from a library before 0.6, or from rows of an executemany

@@ -7,6 +7,7 @@ nothing. tests/test_call_counts.py counts the calls.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from time import monotonic
 from typing import TypeVar
 
 from libdqlitepy import _steps
@@ -196,12 +197,14 @@ class BlockingCursor(BaseCursor):
 
     def _fetch(self, *, for_other: bool = False) -> None:
         """Takes the next rows. A failure is raised when those rows are fetched, and not by whoever else needs the session."""
+        began = monotonic()
         try:
             if self._take_page(for_other) == DONE:
                 self._close_rows()
         except Error as error:
             self._failure = error
             self._release_rows()
+        self.connection._turns.patient_until += monotonic() - began
 
     def _buffer_all(self) -> None:
         while self._has_more():

@@ -41,7 +41,7 @@ _APPLIED_ON = (
 )
 
 
-def warn(message: str, *, may_raise: bool = False) -> None:
+def warn(message: str, *, may_raise: bool = False, category: type[Warning] = PortingWarning) -> None:
     """Warns in the name of the first caller outside this package.
 
     Only a warning before a statement may raise. A later one would make a committed write look failed, or replace the exception
@@ -51,11 +51,11 @@ def warn(message: str, *, may_raise: bool = False) -> None:
     while frame.f_back and frame.f_globals.get("__package__") == __package__:
         frame, level = frame.f_back, level + 1
     try:
-        warnings.warn(message, PortingWarning, stacklevel=level)
-    except PortingWarning as warning:
+        warnings.warn(message, category, stacklevel=level)
+    except category as warning:
         if may_raise:
             raise
-        warnings.showwarning(warning, PortingWarning, frame.f_code.co_filename, frame.f_lineno)
+        warnings.showwarning(warning, category, frame.f_code.co_filename, frame.f_lineno)
 
 
 class CommitWatch:

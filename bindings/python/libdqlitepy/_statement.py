@@ -23,6 +23,9 @@ _CHANGES = {"INSERT", "REPLACE", "UPDATE", "DELETE"}
 _BEGINS = _CHANGES | {"CREATE", "DROP", "ALTER", "REINDEX", "SAVEPOINT"}
 # It may match too much, which only costs a question to the leader.
 TEMPORARY = re.compile(r"""\b(?:ATTACH\b|TEMP(?:ORARY)?(?:\s*(?:TABLE|VIEW|TRIGGER|--|/\*)|["'`\]]?\s*\.))""", re.IGNORECASE)
+_MAY_END = re.compile("COMMIT|END|ROLLBACK", re.IGNORECASE)
+_TRIGGER = re.compile(r"\bCREATE\s+(?:TEMP\w*\s+)?TRIGGER\b.*?;\s*END\b", re.DOTALL)
+_ENDING = re.compile(r"(?:^|;)\s*(COMMIT|END|ROLLBACK)\b(?![^;]*\bTO\b)")
 _BEGIN_MODES = {None: -1, "DEFERRED": 0, "IMMEDIATE": 1, "EXCLUSIVE": 2}
 _MOST_CACHED, _LONGEST_CACHED = 100, 10_000
 _SETS_AT_ONCE = 1000  # other threads and signal handlers wait while the native module copies them
@@ -64,6 +67,15 @@ def outer_tokens(sql: str) -> Iterator[str]:
 def words_of(sql: str) -> list[str]:
     """The words and names outside of parentheses, in capitals and without quotes."""
     return [token.strip("'\"`[]").upper() for token in outer_tokens(sql)]
+
+
+def ending_of(script: str) -> str | None:
+    """Returns COMMIT, END or ROLLBACK if such a statement of the script ends a transaction."""
+    if not _MAY_END.search(script):
+        return None
+    bare = _TOKEN.sub(lambda it: " " if it[0][0] in "-/" else " x " if it[0][0] in "'\"`[" else it[0], script)
+    found = _ENDING.search(_TRIGGER.sub("x", bare.upper()))
+    return found[1] if found else None
 
 
 def _verb_and_returning(sql: str) -> tuple[str, str, bool]:

@@ -6,10 +6,11 @@ import os
 from collections.abc import Iterable
 from ctypes import byref
 from typing import Any
-from urllib.parse import parse_qsl, quote
+from urllib.parse import parse_qsl, quote, unquote
 
 from libdqlitepy import errors
 from libdqlitepy._library import Handle, check, lib, text
+from libdqlitepy.monitoring import _print_warnings
 
 # The arguments of connect() that open() takes too.
 _OPTIONS = (
@@ -23,6 +24,8 @@ _OPTIONS = (
     "isolation_level",
     "check_same_thread",
 )
+# The words of the library's switches.
+_SWITCH = dict.fromkeys(("yes", "true", "on", "1", "y", "t"), True) | dict.fromkeys(("no", "false", "off", "0", "n", "f"), False)
 
 
 class Target:
@@ -35,10 +38,15 @@ class Target:
         else:
             path = _quoted("the database's name", self.database)
             path, query = "//" + path if path.startswith("/") else path, ""
+        given = ((key, value) for key, value in keys if value is not None and not (key == "extensions" and value in ([], ())))
+        pairs = [*query.split("&"), *(f"{quote(key)}={_quoted(key, value)}" for key, value in given)]
+        # A bare name never conflicts with another path, but the library gets an absolute one. Before 0.8 it has no such check.
+        if "/" not in unquote(path) and hasattr(lib, "dqlitepy_node_set_option"):
+            aliases = {f"alias={word}" for word in _SWITCH}
+            pairs = [*(pair for pair in pairs if pair.lower() not in aliases), "alias=yes"]
         if path and not path.startswith("/"):
             path = os.path.join(quote(os.getcwdb()), path)
-        pairs = (f"{quote(key)}={_quoted(key, value)}" for key, value in keys if value is not None)
-        self._uri = "&".join([f"file:{path}?{query}", *pairs])
+        self._uri = f"file:{path}?{'&'.join(pairs)}"
         self.timeout_ms = dict(parse_qsl(self._uri.partition("?")[2])).get("timeout_ms")
         """For the waits inside the driver. open_session checks it."""
 
@@ -47,8 +55,8 @@ class Target:
         if options.get("timeout") is not None and self.timeout_ms is not None:
             raise errors.ProgrammingError("give either timeout or timeout_ms")
         arguments = {"node": self, "database": self.database, **options}
-        if options.get("replay") in ("yes", "no"):
-            arguments["replay"] = options["replay"] == "yes"
+        if isinstance(word := options.get("replay"), str):
+            arguments["replay"] = _SWITCH.get(word.strip().lower(), word)
         if options.get("replay_limit") is not None:
             arguments.setdefault("replay", True)
         return arguments
@@ -58,6 +66,7 @@ class Target:
         if not hasattr(lib, "dqlitepy_open"):
             raise errors.NotSupportedError("open() needs libdqlitepy.so 0.7 or later")
         other = "" if database == self.database else f"&database={_quoted('database', database)}"
+        _print_warnings()
         session = Handle()
         try:
             check(lib.dqlitepy_open(text(self._uri + other, "the URI"), byref(session)))
@@ -84,7 +93,19 @@ def _quoted(key: str, value: object) -> str:
     # The first member founds the cluster, so a set will not do.
     if key == "cluster" and isinstance(value, Iterable) and not isinstance(value, set | frozenset):
         return ",".join(_quoted(key, member) for member in value)
-    raise errors.ProgrammingError(f"open() has no key {key} that takes a {type(value).__name__}; only cluster takes a list")
+    if key == "extensions" and isinstance(value, list | tuple):
+        return ":".join(map(_quoted_extension, value))
+    kind = type(value).__name__
+    raise errors.ProgrammingError(f"open() has no key {key} that takes a {kind}; only cluster and extensions take a list")
+
+
+def _quoted_extension(extension: object) -> str:
+    """Takes a path, or a pair of a path and an entry point, as Node does."""
+    parts = extension if isinstance(extension, tuple) else (extension,)
+    quoted = "=".join(_quoted("extensions", part) for part in parts if part is not None)
+    if ":" in unquote(quoted):
+        raise errors.ProgrammingError("the paths in extensions cannot contain a colon")
+    return quoted
 
 
 def connect_arguments(database: str | os.PathLike[str], keys: dict[str, Any]) -> dict[str, Any]:

@@ -6,7 +6,7 @@
                 print(row)
 
 Names, values, errors and transactions are those of libdqlitepy.connect. Tasks that share a connection wait for each other,
-and share its transaction: tasks that write beside each other take a connection each. A task that is cancelled ends its
+and should write in `async with connection.transaction() as tx:`. A task that is cancelled ends its
 statement, and rolls back a transaction which that call has begun. rollback() finishes however often it is cancelled.
 """
 
@@ -16,8 +16,9 @@ import asyncio
 import os
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterable
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import cached_property
+from time import monotonic
 from typing import Any, TypeVar, cast
 
 from libdqlitepy import _steps, errors
@@ -49,12 +50,13 @@ from libdqlitepy._inference import (
 from libdqlitepy._inquiries import Inquiry, count_orphans, refuse_new_orphans, target_of
 from libdqlitepy._lease import BaseLease
 from libdqlitepy._library import check, lib
-from libdqlitepy._repeat import Repeats
+from libdqlitepy._repeat import Repeats, refuse_open_transaction
 from libdqlitepy._restriction import restrict
 from libdqlitepy._row import Row
 from libdqlitepy._state import ConnectionState, state_of
 from libdqlitepy._statement import Parameters, Statement, prepared, sql_bytes
 from libdqlitepy._target import connect_arguments
+from libdqlitepy._turns import Level, Purpose, Scope, Turns, Waiter, entered
 from libdqlitepy._values import Values, register_adapter
 from libdqlitepy.errors import (
     DatabaseError,
@@ -77,6 +79,7 @@ __all__ = [
     "OperationalError",
     "ProgrammingError",
     "Row",
+    "Transaction",
     "connect",
     "register_adapter",
     "register_converter",
@@ -199,12 +202,43 @@ class _Execution(Coroutine[Any, Any, "Cursor"]):
 T = TypeVar("T")
 
 
-class Connection(BaseConnection):
+class _Shortcuts:
+    """The calls of connections and transactions that make their own cursor."""
+
+    __slots__ = ()
+
+    def _new_cursor(self) -> Cursor:
+        raise NotImplementedError
+
+    def execute(self, sql: str, parameters: Parameters | None = ()) -> _Execution:
+        """Runs one statement on a new cursor, and returns that cursor."""
+        return _Execution(self._new_cursor().execute(sql, parameters))
+
+    def executemany(self, sql: str, sets: Iterable[Parameters]) -> _Execution:
+        """Calls `executemany` of a new cursor, and returns that cursor."""
+        return _Execution(self._new_cursor().executemany(sql, sets))
+
+    def executescript(self, script: str) -> _Execution:
+        """Runs all statements of a text. Each is committed by itself, unless a transaction is open or the text begins one."""
+        return _Execution(self._new_cursor().executescript(script))
+
+    async def execute_fetchall(self, sql: str, parameters: Parameters | None = ()) -> list[Any]:
+        """Runs a statement and returns its rows, if it has any."""
+        cursor = await self.execute(sql, parameters)
+        return await cursor.fetchall() if cursor.description else []
+
+    async def execute_insert(self, sql: str, parameters: Parameters | None = ()) -> tuple[int] | None:
+        """Runs an INSERT and returns a tuple of its `lastrowid`; None without one."""
+        cursor = await self.execute(sql, parameters)
+        return None if cursor.lastrowid is None else (cursor.lastrowid,)
+
+
+class Connection(BaseConnection, _Shortcuts):
     """A session with a database. It can be used in one event loop after another."""
 
     def __init__(self, queue: Queue, session: int, options: Options) -> None:
         super().__init__(session, options)
-        self._was_interrupted = False
+        self._turns = Turns(blocks_thread=False)
         self._queue = queue
         self._loop: asyncio.AbstractEventLoop | None = None
         self._lock = asyncio.Lock()
@@ -221,56 +255,83 @@ class Connection(BaseConnection):
     def _leave_parent(self, saved: str) -> None:
         super()._leave_parent(saved)
         vars(self).pop("_queue", None)
-        self._loop, self._lock = None, asyncio.Lock()
+        self._loop, self._lock, self._turns = None, asyncio.Lock(), Turns(blocks_thread=False)
 
-    def _turn(self) -> asyncio.Lock:
+    def _loop_lock(self) -> asyncio.Lock:
         """Returns the lock at which tasks wait for each other. A lock belongs to one event loop."""
         if (loop := asyncio.get_running_loop()) is not self._loop:
-            if self._lock.locked() and not self._is_inherited:
+            if (self._lock.locked() or self._turns.waiters) and not self._is_inherited:
                 raise ProgrammingError(OTHER_LOOP)
             self._loop, self._lock = loop, asyncio.Lock()
         return self._lock
 
-    async def _in_turn(self, call: Callable[..., Awaitable[None]], *arguments: object) -> None:
+    async def _in_turn(
+        self, call: Callable[..., Awaitable[T]], *arguments: object, level: Level | None = None, purpose: Purpose = "call"
+    ) -> T:
         """Makes a call while other tasks wait. If it is cancelled, a transaction that it has begun is rolled back."""
-        async with self._turn():
-            was_inside = self.in_transaction
-            try:
-                await call(*arguments)
-            except asyncio.CancelledError:
-                if not was_inside and self._session and self.in_transaction:
-                    with suppress(Error):  # then the transaction has ended with its connection
-                        await shielded(self, self._rollback)
-                raise
-            finally:
+        lock, turns = self._loop_lock(), self._turns
+        scope = turns.scope(level) if level or entered.get() else turns.outside
+        waiter = Waiter(scope, level, purpose, self._timeout) if purpose == "begin" else None  # its time runs from here
+        await lock.acquire()
+        takes_turn = turns.owner or turns.waiters or scope is not turns.outside or purpose == "begin"
+        if waiter or (takes_turn and not turns.is_free(scope, purpose, self._session)):
+            waiter = waiter or Waiter(scope, level, purpose, self._timeout)
+            if not await self._wait_for_turn(waiter, lock):
+                return cast("T", None)
+            scope = waiter.scope
+        began, has_failed, was_inside = monotonic(), True, True
+        try:
+            turns.running = scope if takes_turn else None
+            if not (was_inside := _steps.in_transaction(self._session) == 1):
+                turns.last_writer = id(asyncio.current_task())
+            result = await call(*arguments)
+            has_failed = False
+            return result
+        except asyncio.CancelledError:
+            if not was_inside and self._session and self.in_transaction:
+                with suppress(Error):  # then the transaction has ended with its connection
+                    await shielded(self, self._rollback)
+            raise
+        finally:
+            lock.release()
+            if turns.running:
+                turns.finish(self._session, began, has_failed)
+                turns.running = None
+            if self._watch:
                 self._check_watch()
+
+    async def _wait_for_turn(self, waiter: Waiter, lock: asyncio.Lock) -> bool:
+        """Gives the lock up meanwhile. The caller has it again only if the result is True."""
+        turns, bell, has_lock, will_run = self._turns, asyncio.Event(), True, False
+        waiter.wake = bell.set
+        try:
+            while True:
+                if turns.abandoned():
+                    await shielded(self, self._undo_abandoned)
+                bell.clear()
+                if not (seconds := turns.pause_for(waiter, in_transaction=self.in_transaction)):
+                    will_run = not waiter.is_needless
+                    return will_run
+                has_lock = False
+                lock.release()
+                timer = asyncio.get_running_loop().call_later(seconds, bell.set)
+                try:
+                    await bell.wait()
+                finally:
+                    timer.cancel()
+                has_lock = await lock.acquire()
+        finally:
+            if has_lock and not will_run:
+                lock.release()
+            turns.dismiss(waiter, will_run=will_run)
 
     def cursor(self) -> Cursor:
         """Returns a new cursor; `await` in front of the call is allowed."""
         self._open()
         return Cursor(self)
 
-    def execute(self, sql: str, parameters: Parameters | None = ()) -> _Execution:
-        """Runs one statement on a new cursor, and returns that cursor."""
-        return _Execution(Cursor(self).execute(sql, parameters))
-
-    def executemany(self, sql: str, sets: Iterable[Parameters]) -> _Execution:
-        """Calls `executemany` of a new cursor, and returns that cursor."""
-        return _Execution(Cursor(self).executemany(sql, sets))
-
-    def executescript(self, script: str) -> _Execution:
-        """Runs all statements of a text. Each is committed by itself, unless a transaction is open or the text begins one."""
-        return _Execution(Cursor(self).executescript(script))
-
-    async def execute_fetchall(self, sql: str, parameters: Parameters | None = ()) -> list[Any]:
-        """Runs a statement and returns its rows, if it has any."""
-        cursor = await self.execute(sql, parameters)
-        return await cursor.fetchall() if cursor.description else []
-
-    async def execute_insert(self, sql: str, parameters: Parameters | None = ()) -> tuple[int] | None:
-        """Runs an INSERT and returns a tuple of its `lastrowid`; None without one."""
-        cursor = await self.execute(sql, parameters)
-        return None if cursor.lastrowid is None else (cursor.lastrowid,)
+    def _new_cursor(self) -> Cursor:
+        return Cursor(self)
 
     async def _run(self, sql: str) -> None:
         await self._buffer_rows()
@@ -279,7 +340,11 @@ class Connection(BaseConnection):
 
     async def begin(self, mode: str = "DEFERRED", *, foreign_keys: bool = True) -> None:
         """As begin() of a connection that waits."""
-        await self._in_turn(self._begin, f"BEGIN {parse_mode(mode)}", foreign_keys)
+        await self._in_turn(self._begin_for_caller, f"BEGIN {parse_mode(mode)}", foreign_keys)
+
+    async def _begin_for_caller(self, sql: str, foreign_keys: bool) -> None:
+        self._turns.note_change(self._session)
+        await self._begin(sql, foreign_keys)
 
     async def _begin(self, sql: str, foreign_keys: bool) -> None:
         await self._make_ready()
@@ -319,11 +384,11 @@ class Connection(BaseConnection):
 
     async def commit(self) -> None:
         """Commits the transaction, if one is open."""
-        async with self._turn():
-            await self._commit()
+        await self._in_turn(self._commit, purpose="commit")
 
     async def _commit(self) -> None:
         refuse_late_work(self)
+        self._turns.check_commit()
         self._has_unprotected_read = False
         self._end_watch()  # the program does not rely on an implicit commit
         if self.in_transaction:
@@ -338,16 +403,20 @@ class Connection(BaseConnection):
     async def rollback(self) -> None:
         """Rolls the transaction back, if one is open. A cancellation takes effect only afterwards."""
         self._has_unprotected_read = False
-        if self._turn().locked() or self.in_transaction:
-            await shielded(self, self._rollback_in_turn)
+        if self._loop_lock().locked() or self.in_transaction or self._turns.scope().is_lost:
+            await shielded(self, lambda: self._in_turn(self._rollback_own, purpose="rollback"))
 
-    async def _rollback_in_turn(self) -> None:
-        async with self._turn():
-            if may_roll_back(self):
-                await self._rollback()
+    async def _rollback_own(self) -> None:
+        if may_roll_back(self):
+            await self._rollback()
 
     async def _rollback(self) -> None:
         if self.in_transaction:
+            self._turns.note_rollback()
+            if repeats := self._repeats:
+                with suppress(Error):
+                    await self._run("")  # waits for the requests that close rows
+                repeats.note_state(self._session)
             try:
                 await self._run("ROLLBACK")
             except errors.TransactionLostError:  # from a library before 0.6
@@ -360,58 +429,143 @@ class Connection(BaseConnection):
 
     async def state(self) -> ConnectionState:
         """As state() of a connection that waits."""
-        async with self._turn():
-            await self._run("")  # waits for the requests that close rows
-            return state_of(self._open())
+        return await self._in_turn(self._state)
+
+    async def _state(self) -> ConnectionState:
+        await self._run("")  # waits for the requests that close rows
+        return state_of(self._open())
 
     async def resume(self, saved: str) -> None:
         """As resume() of a connection that waits. A cancellation takes effect only afterwards."""
-        await shielded(self, lambda: self._resume(saved))
+        await shielded(self, lambda: self._in_turn(self._resume, saved))
 
     async def _resume(self, saved: str) -> None:
-        async with self._turn():
-            if not may_roll_back(self):
-                refuse_late_work(self)
-            await self._run("")  # waits for the requests that close rows
-            if self.in_transaction:
-                await on_thread(self, self._resume_session, saved)
-            else:
-                self._resume_session(saved)
-            self._end_watch(by_rollback=True)
+        if not may_roll_back(self):
+            refuse_late_work(self)
+        await self._run("")  # waits for the requests that close rows
+        if self.in_transaction:
+            self._turns.note_rollback()
+            await on_thread(self, self._resume_session, saved)
+        else:
+            self._resume_session(saved)
+        self._end_watch(by_rollback=True)
+
+    def transaction(self, *, read_only: bool = False) -> AbstractAsyncContextManager[Transaction]:
+        """As transaction() of a connection that waits, in `async with`. The block's tasks belong to it. Since 0.8.0."""
+        return self._transaction(None, read_only)
+
+    @asynccontextmanager
+    async def _transaction(self, outer: Level | None, read_only: bool) -> AsyncIterator[Transaction]:
+        level = Level(self._turns.scope(outer).live(), read_only=read_only)
+        await self._in_turn(self._begin_level, level, level=outer, purpose="begin")
+        try:
+            yield Transaction(self, level)
+            await self._in_turn(self._commit_level, level, level=level)
+        except BaseException:
+            await self._abandon(level)
+            raise
+
+    async def _begin_level(self, level: Level) -> None:
+        if mode := self._plan_level(level):
+            await self._begin_or_undo(mode)
+        elif level.savepoint:
+            await self._run(f"SAVEPOINT {level.savepoint}")
+        self._turns.push(level)
+
+    async def _begin_or_undo(self, mode: str) -> None:
+        """Leaves no transaction without an owner, for which all others would wait."""
+        try:
+            await self._begin(f"BEGIN {mode}", foreign_keys=True)
+        except Error:
+            if self._session:
+                await self._rollback()
+            raise
+
+    async def _commit_level(self, level: Level) -> None:
+        self._turns.close(level)
+        try:
+            if not level.is_nested:
+                await self._commit()
+            elif level.savepoint:
+                await self._run(f"RELEASE {level.savepoint}")
+        except Error:
+            with suppress(Error):  # before another task gets the lock, and waits for a leader with it
+                await shielded(self, self._undo_abandoned)
+            raise
+        self._turns.pop(level)
+
+    async def _abandon(self, level: Level) -> None:
+        async def undo() -> None:
+            async with self._loop_lock():
+                await self._undo_abandoned()
+
+        if self._turns.abandon(level):
+            with suppress(Error):  # it would hide an unknown outcome, and the next caller tries again
+                await shielded(self, undo)
+
+    async def _undo_abandoned(self) -> None:
+        while scope := self._turns.abandoned():
+            if not await self._undo_savepoint(scope):
+                await self._rollback()
+            self._turns.note_undone(scope, in_transaction=self.in_transaction)
+
+    async def _undo_savepoint(self, scope: Scope) -> bool:
+        """Returns False if the whole transaction has to be rolled back instead."""
+        if not isinstance(scope, Level) or not scope.is_nested:
+            return False
+        try:
+            if scope.savepoint:
+                await self._run(f"ROLLBACK TO {scope.savepoint}; RELEASE {scope.savepoint}")
+        except Error as error:
+            return isinstance(error, errors.TransactionLostError)  # the outer level gets that error too
+        return True
 
     async def run_transaction(self, function: Callable[[Connection], Awaitable[T]], *, timeout: float = 30) -> T:
         """Runs function(connection) in a transaction that begins IMMEDIATE, commits, and returns the function's result.
 
         If the transaction is lost with its leader, the function runs again, for `timeout` seconds and ten times at most. So it
         must not commit, and must have no other effects that may not happen twice. Any other exception rolls back and is raised.
+        A transaction that interrupt(), an operator or a limit has ended is not repeated.
         """
-        repeats = Repeats(timeout, in_transaction=self.in_transaction)
-        self._was_interrupted = False
+        repeats = Repeats(timeout)
         while True:
             try:
-                # Before `with`: if this fails, an open transaction is that of another task.
-                await self.begin("IMMEDIATE")
+                # Before `with`: if this fails, an open transaction is not this call's to roll back.
+                await self._in_turn(self._begin_attempt, repeats, purpose="begin")
                 async with self:
+                    self._turns.claim(self._turns.scope())
                     return await function(self)
             except errors.TransactionLostError:
-                if self._was_interrupted or not repeats.allows_another():
+                if not repeats.allows_another():
                     raise
+            finally:
+                if self._repeats is repeats:
+                    self._repeats = None
+
+    async def _begin_attempt(self, repeats: Repeats) -> None:
+        refuse_open_transaction(self.in_transaction)
+        self._repeats = repeats
+        await self._begin_or_undo("IMMEDIATE")
 
     async def describe(self, sql: str) -> StatementInfo:
         """Returns the columns of a statement, and whether it only reads, without running it."""
-        async with self._turn():
-            await self._make_ready()
-            statement = await self._prepare(sql)
-            return await on_thread(self, describe, statement.handle) if statement else StatementInfo([], read_only=True)
+        return await self._in_turn(self._describe, sql)
+
+    async def _describe(self, sql: str) -> StatementInfo:
+        await self._make_ready()
+        statement = await self._prepare(sql)
+        return await on_thread(self, describe, statement.handle) if statement else StatementInfo([], read_only=True)
 
     async def restrict(self, restriction: str) -> None:
         """As restrict() of a connection that waits. Since 0.6.0."""
-        async with self._turn():
-            await self._make_ready()
-            await self._run("")  # waits for the requests that close rows
-            await on_thread(self, restrict, self._open(), restriction)
-            self._restrictions.add(restriction)
-            self._arguments = None
+        await self._in_turn(self._restrict, restriction)
+
+    async def _restrict(self, restriction: str) -> None:
+        await self._make_ready()
+        await self._run("")  # waits for the requests that close rows
+        await on_thread(self, restrict, self._open(), restriction)
+        self._restrictions.add(restriction)
+        self._arguments = None
 
     def hold_lease(
         self, name: str, *, seconds: float = 10, holder: str | None = None, timeout: float | None = None
@@ -425,8 +579,7 @@ class Connection(BaseConnection):
 
     async def set_lease(self, lease: BaseLease | None) -> None:
         """As set_lease() of a connection that waits."""
-        async with self._turn():
-            await self._set_lease(lease)
+        await self._in_turn(self._set_lease, lease)
         leave_ended_grants(self)
 
     async def _set_lease(self, lease: BaseLease | None) -> None:
@@ -454,8 +607,7 @@ class Connection(BaseConnection):
 
     def interrupt(self) -> None:
         """Ends the statement that another task is running on this connection, and waits for changes."""
-        self._was_interrupted = True
-        check(lib.dqlitepy_session_interrupt(self._open()))
+        self._interrupt_session()
         self._queue.cancel_all()
 
     def terminate(self) -> None:
@@ -467,19 +619,40 @@ class Connection(BaseConnection):
         self.terminate()
 
     async def __aenter__(self) -> Connection:
+        """Begins a block, which takes turns with those of other tasks. Inside transaction() it is a savepoint."""
+        if level := self._turns.enter_block():
+            await self._in_turn(self._begin_level, level, purpose="begin")
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         """Commits; rolls back after an exception, also one of the commit. The connection stays open."""
+        scope = self._turns.ending_block()
         if kind is not None:
-            await self.rollback()
+            await self._fail_block(scope)
             return
         try:
-            await self.commit()
+            await (self._in_turn(self._commit_level, scope, level=scope) if isinstance(scope, Level) else self.commit())
         except BaseException:
+            with suppress(Error):  # it would hide an unknown outcome
+                await self._fail_block(scope)
+            raise
+        if scope:
+            self._turns.leave(scope, has_failed=False, is_abandoned=False)
+
+    async def _fail_block(self, scope: Scope | None) -> None:
+        if isinstance(scope, Level):
+            await self._abandon(scope)
+            return
+        is_abandoned = True
+        try:
+            if scope:
+                scope.has_failed = True  # so that no change of its tasks follows the rollback
             if self._session:
                 await self.rollback()
-            raise
+            is_abandoned = False
+        finally:
+            if scope:
+                self._turns.leave(scope, has_failed=True, is_abandoned=is_abandoned)
 
     async def _make_ready(self) -> None:
         """Prepares the session for the next statement."""
@@ -518,6 +691,27 @@ class Connection(BaseConnection):
             await self._run(f"BEGIN {mode}")
 
 
+class Transaction(_Shortcuts):
+    """As libdqlitepy.Transaction, for any task of the connection's event loop. Since 0.8.0."""
+
+    __slots__ = ("_connection", "_level")
+
+    def __init__(self, connection: Connection, level: Level) -> None:
+        self._connection, self._level = connection, level
+
+    def cursor(self) -> Cursor:
+        """Returns a new cursor whose statements belong to the transaction. Its rows can be read after the block too."""
+        cursor = self._connection.cursor()
+        cursor._level = self._level
+        return cursor
+
+    _new_cursor = cursor
+
+    def transaction(self, *, read_only: bool = False) -> AbstractAsyncContextManager[Transaction]:
+        """Sets a savepoint in `async with`. Calls of tasks outside that block wait, because a failure would undo them too."""
+        return self._connection._transaction(self._level, read_only)
+
+
 class HeldLease(AsyncHold):
     """As libdqlitepy.HeldLease, with `await` and `async with`. Since 0.7.0."""
 
@@ -549,7 +743,7 @@ class Cursor(BaseCursor):
 
     async def execute(self, sql: str, parameters: Parameters | None = ()) -> Cursor:
         """Runs one statement. The parameters are a sequence for `?`, or a mapping for `:name`."""
-        await self.connection._in_turn(self._execute, sql, () if parameters is None else parameters)
+        await self.connection._in_turn(self._execute, sql, () if parameters is None else parameters, level=self._level)
         return self
 
     async def _execute(self, sql: str, parameters: Parameters) -> None:
@@ -590,7 +784,7 @@ class Cursor(BaseCursor):
 
     async def executemany(self, sql: str, sets: Iterable[Parameters]) -> Cursor:
         """Runs a statement for all sets of parameters in one call to the cluster: for all of them, or for none."""
-        await self.connection._in_turn(self._execute_many, sql, sets)
+        await self.connection._in_turn(self._execute_many, sql, sets, level=self._level)
         return self
 
     async def _execute_many(self, sql: str, sets: Iterable[Parameters]) -> None:
@@ -605,7 +799,7 @@ class Cursor(BaseCursor):
 
     async def executescript(self, script: str) -> Cursor:
         """As executescript() of the connection."""
-        await self.connection._in_turn(self._execute_script, script)
+        await self.connection._in_turn(self._execute_script, script, level=self._level)
         return self
 
     async def _execute_script(self, script: str) -> None:
@@ -629,7 +823,7 @@ class Cursor(BaseCursor):
         limit = self._limit(size)
         # No row is taken before the last wait, so a cancelled call loses none.
         if len(self._fetched) < limit and self._has_more():
-            async with self.connection._turn():
+            async with self.connection._loop_lock():
                 while len(self._fetched) < limit and self._has_more():
                     await self._fetch()
         if len(self._fetched) < limit:
@@ -639,7 +833,7 @@ class Cursor(BaseCursor):
     async def fetchall(self) -> list[Any]:
         """Returns the remaining rows."""
         self._readable()
-        async with self.connection._turn():
+        async with self.connection._loop_lock():
             return self._convert_all(await self._all_rows())
 
     async def __aiter__(self) -> AsyncIterator[Any]:
@@ -649,7 +843,7 @@ class Cursor(BaseCursor):
     async def _has_next(self) -> bool:
         self._readable()
         if not self._fetched and self._has_more():
-            async with self.connection._turn():
+            async with self.connection._loop_lock():
                 await self._fill()
         return self._has_row()
 
@@ -668,9 +862,10 @@ class Cursor(BaseCursor):
             is_pending = self._is_loading and (for_other or not self._spool)
             code = errors.MORE if is_pending else self._take_page(for_other)
             if code == errors.MORE:
-                self._is_loading = True
+                self._is_loading, began = True, monotonic()
                 await self.connection._queue.request(lib.dqlitepy_queue_rows_more, self._rows, runs_on=for_other)
                 self._is_loading = False
+                self.connection._turns.patient_until += monotonic() - began
             elif code == errors.DONE:
                 check(_steps.close_rows(self._detach_rows()))
         except Error as error:

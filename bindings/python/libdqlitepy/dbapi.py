@@ -8,6 +8,7 @@ import math
 import os
 import time
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import Any, TypeVar, cast
 
 from libdqlitepy._base import (
@@ -27,12 +28,13 @@ from libdqlitepy._inference import leave_ended_grants, may_roll_back, refuse_lat
 from libdqlitepy._inquiries import Inquiry, count_orphans
 from libdqlitepy._lease import BaseLease, Lease
 from libdqlitepy._library import Progress, check, lib, text, text_from
-from libdqlitepy._repeat import Repeats
+from libdqlitepy._repeat import Repeats, refuse_open_transaction
 from libdqlitepy._restriction import restrict
 from libdqlitepy._row import TYPE_CODE, Row
 from libdqlitepy._state import ConnectionState, state_of
 from libdqlitepy._statement import Parameters, sql_bytes
 from libdqlitepy._target import connect_arguments
+from libdqlitepy._turns import Level
 from libdqlitepy._values import PARSE_COLNAMES, PARSE_DECLTYPES, register_adapter
 from libdqlitepy._waiting import Request, interruptible, open_session, with_progress
 from libdqlitepy.errors import (
@@ -94,6 +96,7 @@ __all__ = [
     "TimeFromTicks",
     "Timestamp",
     "TimestampFromTicks",
+    "Transaction",
     "TransactionLostError",
     "Warning",
     "apilevel",
@@ -205,17 +208,16 @@ T = TypeVar("T")
 
 
 class Connection(BlockingConnection):
-    """A session with a database. Threads that share it wait for each other."""
+    """A session with a database. Threads that share it should write in transaction()."""
 
     def __init__(self, session: int, options: Options) -> None:
         super().__init__(session, options)
-        self._was_interrupted = False
         self._waits: set[Request] = set()
 
     @property
     def leader(self) -> str:
         """The address of the node that runs the statements."""
-        return self._locked(self._leader)
+        return self._locked(self._leader, purpose="fetch")
 
     def _leader(self) -> str:
         self._buffer_rows()
@@ -252,6 +254,7 @@ class Connection(BlockingConnection):
         self._locked(self._begin, f"BEGIN {parse_mode(mode)}", foreign_keys)
 
     def _begin(self, sql: str, foreign_keys: bool) -> None:
+        self._turns.note_change(self._session)
         if foreign_keys:
             self._run(sql)
         else:
@@ -289,7 +292,7 @@ class Connection(BlockingConnection):
 
     def commit(self) -> None:
         """Commits the transaction, if one is open."""
-        self._locked(self._commit)
+        self._locked(self._commit, purpose="commit")
 
     def _commit_for_autocommit(self) -> None:
         # A pool resets the mode of each connection that it takes back, also from work that may no longer commit.
@@ -298,7 +301,7 @@ class Connection(BlockingConnection):
 
     def rollback(self) -> None:
         """Rolls the transaction back, if one is open."""
-        self._locked(self._rollback_own)
+        self._locked(self._rollback_own, purpose="rollback")
 
     def _rollback_own(self) -> None:
         if may_roll_back(self):
@@ -325,34 +328,66 @@ class Connection(BlockingConnection):
             refuse_late_work(self)
         self._send_early()
         self._buffer_rows()
+        self._turns.note_rollback()
         self._resume_session(saved)
         self._end_watch(by_rollback=True)
+
+    def transaction(self, *, read_only: bool = False) -> AbstractContextManager[Transaction]:
+        """`with db.transaction() as tx:` takes the write lock, and commits at its end or rolls back. Since 0.8.0.
+
+        Calls on `tx` from any thread belong to the transaction, and so do calls on this connection from the block's context.
+        All others wait, and raise RetryError after their timeout. Inside another transaction() or run_transaction it is a
+        savepoint; any other open transaction of the caller is a ProgrammingError. With `read_only` it takes no write lock, and
+        reads one state of the database, from this host's copy if the read mode allows that.
+        """
+        return self._transaction(None, read_only)
+
+    @contextmanager
+    def _transaction(self, outer: Level | None, read_only: bool) -> Iterator[Transaction]:
+        """As a generator, it also rolls back if a KeyboardInterrupt has kept __exit__ from running."""
+        level = Level(self._turns.scope(outer).live(), read_only=read_only)
+        try:
+            try:
+                self._locked(self._begin_level, level, level=outer, purpose="begin")
+                yield Transaction(self, level)
+                self._locked(self._commit_level, level, level=level)
+            except BaseException:
+                self._abandon(level)
+                raise
+        finally:
+            if not level.is_left:
+                self._abandon(level)
 
     def run_transaction(self, function: Callable[[Connection], T], *, timeout: float = 30) -> T:
         """Runs function(connection) in a transaction that begins IMMEDIATE, commits, and returns the function's result.
 
         If the transaction is lost with its leader, the function runs again, for `timeout` seconds and ten times at most. So it
         must not commit, and must have no other effects that may not happen twice. Any other exception rolls back and is raised.
+        A transaction that interrupt(), an operator or a limit has ended is not repeated.
         """
-        return self._locked(lambda: self._repeat_transaction(function, timeout))
+        return self._locked(lambda: self._repeat_transaction(function, timeout), purpose="begin")
 
     def _repeat_transaction(self, function: Callable[[Connection], T], timeout: float) -> T:
         self._send_early()
-        repeats = Repeats(timeout, in_transaction=self.in_transaction)
-        self._was_interrupted = False
+        refuse_open_transaction(self.in_transaction)
+        repeats = Repeats(timeout)
         while True:
             try:
+                self._repeats = repeats
                 with self:
                     self._ensure_transaction("IMMEDIATE")
+                    self._turns.claim(self._turns.scope())
                     self._want_transaction()
                     return function(self)
             except TransactionLostError:
-                if self._was_interrupted or not repeats.allows_another():
+                if not repeats.allows_another():
                     raise
             except BaseException:
                 if self._session:
                     self.rollback()  # a signal handler may have raised before __exit__ began
                 raise
+            finally:
+                self._repeats = None
 
     def describe(self, sql: str) -> StatementInfo:
         """Returns the columns of a statement, and whether it only reads, without running it."""
@@ -426,8 +461,7 @@ class Connection(BlockingConnection):
 
         Ctrl-C takes effect only when a statement's rows or result arrive, so not while it waits for the write lock or a leader.
         """
-        self._was_interrupted = True
-        check(lib.dqlitepy_session_interrupt(self._open()))
+        self._interrupt_session()
         self._end_waits()
 
     def _end_waits(self) -> None:
@@ -492,19 +526,72 @@ class Connection(BlockingConnection):
         self._close(self._end_waits)
 
     def __enter__(self) -> Connection:
+        """Begins a block, which takes turns with those of other threads. Inside transaction() it is a savepoint."""
+        if level := self._turns.enter_block():
+            try:
+                self._locked(self._begin_level, level, purpose="begin")
+            except BaseException:
+                self._abandon(level)
+                raise
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         """Commits; rolls back after an exception, also one of the commit. The connection stays open, as in sqlite3."""
+        scope, has_failed, is_abandoned = self._turns.ending_block(), True, True
+        if isinstance(scope, Level):
+            try:
+                if kind is None:
+                    self._locked(self._commit_level, scope, level=scope)
+                    has_failed = False
+            finally:
+                if has_failed:
+                    self._abandon(scope)
+            return
         try:
             if kind is None:
                 self.commit()
             else:
                 self.rollback()
+            has_failed, is_abandoned = kind is not None, False
         except BaseException:
-            if self._session:
+            with suppress(Error):  # it would hide an unknown outcome
                 self.rollback()
+                is_abandoned = False
             raise
+        finally:
+            if scope:
+                self._turns.leave(scope, has_failed=has_failed, is_abandoned=is_abandoned)
+
+
+class Transaction:
+    """The `tx` of Connection.transaction. Any thread may run statements on it until its block ends. Since 0.8.0."""
+
+    __slots__ = ("_connection", "_level")
+
+    def __init__(self, connection: Connection, level: Level) -> None:
+        self._connection, self._level = connection, level
+
+    def cursor(self) -> Cursor:
+        """Returns a new cursor whose statements belong to the transaction. Its rows can be read after the block too."""
+        cursor = self._connection.cursor()
+        cursor._level = self._level
+        return cursor
+
+    def execute(self, sql: str, parameters: Parameters = ()) -> Cursor:
+        """Runs one statement on a new cursor, and returns that cursor."""
+        return self.cursor().execute(sql, parameters)
+
+    def executemany(self, sql: str, sets: Iterable[Parameters]) -> Cursor:
+        """Calls `executemany` of a new cursor, and returns that cursor."""
+        return self.cursor().executemany(sql, sets)
+
+    def executescript(self, script: str) -> Cursor:
+        """Runs all statements of a text, which must not end the transaction."""
+        return self.cursor().executescript(script)
+
+    def transaction(self, *, read_only: bool = False) -> AbstractContextManager[Transaction]:
+        """Sets a savepoint in `with`. Other threads' calls on the outer `tx` wait, because a failure would undo them too."""
+        return self._connection._transaction(self._level, read_only)
 
 
 class HeldLease(Hold):
@@ -538,7 +625,7 @@ class Cursor(BlockingCursor):
 
     def execute(self, sql: str, parameters: Parameters = ()) -> Cursor:
         """Runs one statement. The parameters are a sequence for `?`, or a mapping for `:name`."""
-        self.connection._locked(self._execute, sql, parameters)
+        self.connection._locked(self._execute, sql, parameters, level=self._level)
         return self
 
     def executemany(self, sql: str, sets: Iterable[Parameters]) -> Cursor:
@@ -546,12 +633,12 @@ class Cursor(BlockingCursor):
 
         If the connection is used while an iterator is read, the sets so far are run first, and stay if a later one fails.
         """
-        self.connection._locked(self._execute_many, sql, sets)
+        self.connection._locked(self._execute_many, sql, sets, level=self._level)
         return self
 
     def executescript(self, script: str) -> Cursor:
         """As executescript() of the connection."""
-        self.connection._locked(self._execute_script, script)
+        self.connection._locked(self._execute_script, script, level=self._level)
         return self
 
     def fetchone(self) -> Any:
@@ -567,7 +654,7 @@ class Cursor(BlockingCursor):
 
     def fetchall(self) -> list[Any]:
         """Returns the remaining rows."""
-        return self._convert_all(self.connection._locked(self._use, self._all_rows))
+        return self._convert_all(self.connection._locked(self._use, self._all_rows, purpose="fetch"))
 
     def __iter__(self) -> Iterator[Any]:
         return self
@@ -579,7 +666,7 @@ class Cursor(BlockingCursor):
             row = self._fetched.popleft() if self._fetched and not self._is_in_use else None
         except IndexError:  # a nested call or another thread was faster
             row = None
-        if row is None and (row := self.connection._locked(self._use, self._next_row)) is None:
+        if row is None and (row := self.connection._locked(self._use, self._next_row, purpose="fetch")) is None:
             raise StopIteration
         is_plain = self.row_factory is None and self.connection.text_factory is str and not self._conversions
         return row if is_plain else self._convert(row)
@@ -587,7 +674,7 @@ class Cursor(BlockingCursor):
     def close(self) -> None:
         """Closes the cursor, and discards its unread rows."""
         if self._is_in_use or self._closer or self._rows or self._spool:
-            self.connection._locked(self._use, self._close)
+            self.connection._locked(self._use, self._close, purpose="fetch")
         else:
             self._discard()
 

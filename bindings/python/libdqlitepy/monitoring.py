@@ -5,10 +5,15 @@ from __future__ import annotations
 import atexit
 import ctypes
 import os
+import posix
+import re
+import sys
+from contextlib import suppress
 from ctypes import byref, c_char_p, c_int, c_void_p
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
+from libdqlitepy._closer import Closer
 from libdqlitepy._library import check, lib, taken
 
 if TYPE_CHECKING:
@@ -21,22 +26,53 @@ _address = c_void_p()  # of that callback
 _still_running: list[Any] = []  # removed callbacks whose last call had not returned
 _REMOVAL_WAIT_MS = 2000
 
+_PRINTED_LEVELS = {3: "warning", 4: "error"}
+_CONTROL_CHARACTER = re.compile(r"[\x00-\x1f\x7f-\x9f]")
+_printing: set[int] = set()  # ids of processes, because a forked child begins without a callback
+_ends_of_printing: set[str] = set()
+
+
+@_Callback
+def _print(_data: int | None, level: int, message: bytes) -> None:
+    """Runs none of the program's code, which may use the database: no handler, no sys.stderr, and no patched os.write."""
+    # Without a stderr at the start, its number belongs to some other file.
+    if level in _PRINTED_LEVELS and sys.__stderr__ and not sys.__stderr__.closed:
+        line = _CONTROL_CHARACTER.sub(lambda it: repr(it[0])[1:-1], message.decode("utf-8", "replace"))
+        with suppress(OSError):
+            posix.write(2, f"libdqlitepy: {_PRINTED_LEVELS[level]}: {line}\n".encode())
+
+
+def _print_warnings() -> None:
+    """Writes the library's warnings and errors to stderr from now on, unless the program has called log_to or is ending."""
+    if _ends_of_printing or os.getpid() in _printing or sys.is_finalizing():
+        return
+    _printing.add(os.getpid())
+    check(lib.dqlitepy_set_log_callback(_print, None))
+    if _ends_of_printing:  # another thread has called log_to meanwhile
+        check(lib.dqlitepy_set_log_callback(_callback, None))
+
 
 def log_to(logger: logging.Logger | None) -> None:
-    """Gives the library's messages to a logger, such as that a member is behind; None, the default, drops them."""
+    """Gives the library's messages to a logger, such as that a member is behind; None drops them.
+
+    Until the first call, a program that has used open() gets the warnings and errors on stderr.
+    """
     global _callback  # noqa: PLW0603 (the library has one, too)
 
     def receive(_data: int | None, level: int, message: bytes) -> None:
         if logger:
             logger.log(_LEVELS[level], "%s", message.decode("utf-8", "replace"))
 
-    callback = _Callback(receive) if logger else _Callback()
+    callback, previous = _Callback(receive) if logger else _Callback(), _callback
+    _still_running.append(previous)
+    _callback = callback
+    _ends_of_printing.add("log_to")
     if logger or not hasattr(lib, "dqlitepy_remove_log_callback"):
         check(lib.dqlitepy_set_log_callback(callback, None))
-    elif lib.dqlitepy_remove_log_callback(_REMOVAL_WAIT_MS):  # a handler may be waiting for a lock of this thread
-        _still_running.append(_callback)
+        _still_running.remove(previous)
+    elif not lib.dqlitepy_remove_log_callback(_REMOVAL_WAIT_MS):  # a handler may be waiting for a lock of this thread
+        _still_running.remove(previous)
     _address.value = ctypes.cast(callback, c_void_p).value
-    _callback = callback
     _keep_logging_after_fork()
 
 
@@ -49,6 +85,9 @@ def _keep_logging_after_fork() -> None:
 
 # No message may come while the interpreter ends.
 atexit.register(lib.dqlitepy_set_log_callback, _Callback(), None)
+atexit.register(_ends_of_printing.add, "exit")
+# If an atexit function has imported this module, Python never calls those two. It still frees their arguments in time.
+atexit.register(id, Closer(partial(lib.dqlitepy_set_log_callback, None), None))
 
 
 def metrics() -> str:

@@ -4,9 +4,9 @@
     create_engine("libdqlitepy:///app.db", connect_args={"node": node})    # a node in this process
     create_async_engine("libdqlitepy://10.0.0.1:9001/app.db?host=10.0.0.2:9001&host=10.0.0.3:9001")
 
-Isolation levels: READ COMMITTED (the default) begins a transaction with the first change; until then each query sees what
-is committed. SERIALIZABLE begins it with the first statement, and such transactions run one after the other. AUTOCOMMIT
-commits each statement by itself.
+Isolation levels: READ COMMITTED (the default) begins a transaction with the first change or with_for_update(), which lock
+the whole database; until then each query sees what is committed. SERIALIZABLE takes that lock with the first statement, so use
+it only for requests that write. AUTOCOMMIT commits each statement by itself, and with_for_update() locks nothing there.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import event, exc, types
-from sqlalchemy.dialects.sqlite.base import SQLiteDialect, SQLiteExecutionContext
+from sqlalchemy.dialects.sqlite.base import SQLiteCompiler, SQLiteDialect, SQLiteExecutionContext
 from sqlalchemy.engine import AdaptedConnection
 from sqlalchemy.pool import AsyncAdaptedQueuePool, Pool, QueuePool
 from sqlalchemy.util import asbool, await_only
@@ -95,12 +95,22 @@ class JSON(types.JSON):
 JSONB = JSON
 
 
+class _Compiler(SQLiteCompiler):
+    wants_write_lock = False
+
+    def for_update_clause(self, select: Any, **_: Any) -> str:
+        """SQLite has no such clause. This is also called for subqueries, and the result is cached with the statement."""
+        self.wants_write_lock = True
+        return ""
+
+
 class Dialect(SQLiteDialect):
     """The dialect that `create_engine` uses for `libdqlitepy://`."""
 
     driver = "libdqlitepy"
     supports_statement_cache = True
     returns_native_bytes = True
+    statement_compiler = _Compiler
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
@@ -216,19 +226,22 @@ class Dialect(SQLiteDialect):
     # -- statements
 
     def do_execute(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
-        self._run(cursor.connection, cursor.execute, statement, parameters)
+        self._run(cursor.connection, cursor.execute, statement, parameters, context)
 
     def do_execute_no_params(self, cursor: Any, statement: str, context: Any = None) -> None:
-        self._run(cursor.connection, cursor.execute, statement, ())
+        self._run(cursor.connection, cursor.execute, statement, (), context)
 
     def do_executemany(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
-        self._run(cursor.connection, cursor.executemany, statement, parameters)
+        self._run(cursor.connection, cursor.executemany, statement, parameters, context)
 
-    def _run(self, connection: Any, execute: Callable[[str, Any], object], statement: str, parameters: Any) -> None:
+    def _run(
+        self, connection: Any, execute: Callable[[str, Any], object], statement: str, parameters: Any, context: Any
+    ) -> None:
         if self._undecided:
             self._await_undecided()
-        if "alembic.op" in sys.modules:
-            self._begin_migration(connection, statement)
+        wants_lock = getattr(getattr(context, "compiled", None), "wants_write_lock", False)
+        if wants_lock or "alembic.op" in sys.modules:
+            self._begin_early(connection, statement, wants_lock)
         try:
             if _is_step_of_batch(connection, statement):
                 self._run_step_of_batch(connection, statement, lambda: execute(statement, parameters))
@@ -281,15 +294,15 @@ class Dialect(SQLiteDialect):
         finally:
             driver._switch_foreign_keys(off=False)
 
-    def _begin_migration(self, connection: Any, statement: str) -> None:
-        """Begins the transactions of Alembic's migrations without foreign keys.
+    def _begin_early(self, connection: Any, statement: str, wants_lock: bool) -> None:
+        """Begins the transactions of with_for_update(), and those of Alembic's migrations, which lack foreign keys.
 
         Its batch mode drops tables that others refer to. An older leader cannot switch foreign keys off in a transaction.
         """
-        if _is_migrated_by_alembic(connection) and not connection.autocommit and not connection.in_transaction:
-            begins = Kind(statement).begins
-            if begins:
-                connection.begin("IMMEDIATE", foreign_keys=False)
+        is_migration = _is_migrated_by_alembic(connection)
+        begins = wants_lock or (is_migration and Kind(statement).begins)
+        if begins and not connection.autocommit and not connection.in_transaction:
+            connection.begin("IMMEDIATE", foreign_keys=not is_migration)
 
 
 def _is_step_of_batch(connection: Any, statement: str) -> bool:

@@ -155,12 +155,12 @@ def test_a_refused_transaction_leaves_that_of_another_task_alone(node, database,
 
     async def main():
         async with aio.connect(node, database) as own:
-            # Both wait behind the read, so neither sees the other's transaction before its own BEGIN.
+            # Both wait behind the read. The second runs after the first, whose rows then refuse it.
             calls = (own.execute_fetchall("SELECT 1"), own.run_transaction(work), own.run_transaction(work))
             return await asyncio.gather(*calls, return_exceptions=True)
 
     _, first, second = asyncio.run(main())
-    assert (first, type(second), stored(connection)) == (None, db.OperationalError, [1, 2])
+    assert (first, type(second), stored(connection)) == (None, db.IntegrityError, [1, 2])
 
 
 HANDLERS = """

@@ -1,0 +1,327 @@
+"""The rules of `with db:` and `db.transaction()` on a shared connection. test_turns_model.py mixes them at random."""
+
+import asyncio
+import gc
+import itertools
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from contextvars import Context
+
+import pytest
+from sqlalchemy import column, create_engine, select, table
+from sqlalchemy.ext.asyncio import create_async_engine
+from support import free_address, wait_until
+from test_random_interruptions import at_bytecode, press_ctrl_c
+
+import libdqlitepy as db
+from libdqlitepy import _turns, aio
+
+INSERT = "INSERT INTO t VALUES (?)"
+
+
+@pytest.fixture(autouse=True)
+def other(node, database, monkeypatch):
+    monkeypatch.setattr(_turns, "PATIENCE_S", 600)
+    with closing(db.connect(node, database, autocommit=True, busy_timeout=0)) as other:
+        other.execute("CREATE TABLE t (a NOT NULL)")
+        yield other
+
+
+@pytest.fixture
+def pool():
+    with ThreadPoolExecutor(8) as pool:
+        yield pool
+
+
+@pytest.fixture
+def run(node, database):
+    async def main(work):
+        async with aio.connect(node, database) as shared:
+            return await work(shared)
+
+    return lambda work: asyncio.run(main(work))
+
+
+def stored(other):
+    return [a for (a,) in other.execute("SELECT a FROM t ORDER BY rowid")]
+
+
+def is_locked(other):
+    try:
+        other.executescript("BEGIN IMMEDIATE; ROLLBACK")
+    except db.OperationalError as error:
+        return error.sqlite_errorname == "SQLITE_BUSY"
+    return False
+
+
+def write(block, *values, then=lambda: None):
+    """The value None fails."""
+    with block as it:
+        for value in values:
+            it.execute(INSERT, [value])
+        then()
+
+
+async def write_async(block, *values):
+    async with block as it:
+        for value in values:
+            await it.execute(INSERT, [value])
+
+
+def queued(connection, pool, *call):
+    count = len(connection._turns.waiters)
+    future = pool.submit(*call)
+    wait_until(lambda: len(connection._turns.waiters) > count)
+    return future
+
+
+# -- blocks
+
+
+def test_blocks_wait_and_other_calls_do_not(connection, other, pool):
+    with connection:
+        connection.execute(INSERT, [1])
+        failing, second = queued(connection, pool, write, connection, 9, None), queued(connection, pool, write, connection, 3)
+        pool.submit(connection.execute, INSERT, [2]).result()
+    assert (type(failing.exception()), second.result(), stored(other)) == (db.IntegrityError, None, [1, 2, 3])
+
+
+def test_a_block_that_waits_for_its_threads_is_taken_over_with_a_warning(connection, other, pool, monkeypatch):
+    monkeypatch.setattr(_turns, "PATIENCE_S", 0.05)
+    with pytest.warns(RuntimeWarning, match="taken over"):
+        write(connection, 1, then=lambda: pool.submit(write, connection, 2).result())
+    with pytest.warns(RuntimeWarning, match="taken over"), pytest.raises(db.OperationalError, match="rolled this block"):
+        write(connection, 3, then=lambda: pool.submit(write, connection, None).exception())
+    assert stored(other) == [1, 2]
+
+
+@pytest.mark.parametrize("sql", [None, "ROLLBACK", "INSERT OR ROLLBACK INTO t VALUES (NULL)"])
+def test_a_block_learns_of_a_rollback_from_outside(connection, other, pool, sql):
+    call = (connection.execute, sql) if sql else (connection.rollback,)
+    with pytest.raises(db.OperationalError, match="rolled this block"):
+        write(connection, 1, then=lambda: pool.submit(*call).exception())
+    write(connection, 2)
+    assert stored(other) == [2]
+
+
+def test_an_owner_that_encloses_blocks_or_needs_their_thread_is_not_awaited(connection, other, run):
+    async def with_blocking_driver():
+        with connection:
+            connection.execute(INSERT, [4])
+            await asyncio.sleep(0)
+
+    async def work(shared):
+        async with shared:
+            await shared.execute(INSERT, [1])
+            await asyncio.gather(write_async(shared, 2, 2), write_async(shared, 3, 3))
+        await asyncio.gather(with_blocking_driver(), with_blocking_driver())
+
+    run(work)
+    assert stored(other) == [1, 2, 2, 3, 3, 4, 4]
+
+
+# -- transactions
+
+
+def test_only_a_writing_transaction_takes_the_lock(connection, other):
+    with connection.transaction():
+        assert is_locked(other)
+        with connection.transaction(read_only=True), pytest.raises(db.OperationalError, match="read_only"):
+            connection.execute(INSERT, [9])
+    with connection.transaction(read_only=True) as tx:
+        assert stored(tx) == []
+        other.execute(INSERT, [1])
+        assert stored(tx) == []
+        with pytest.raises(db.OperationalError, match="read_only"):
+            write(tx.transaction())
+    assert stored(connection) == [1]
+
+
+def test_a_read_only_transaction_stays_on_its_host(steady, tmp_path):
+    def members_with_transactions():
+        with local.transaction(read_only=True) as tx:
+            assert stored(tx) == [1]
+            return {it.member for it in client.sessions().sessions if it.transaction_ms is not None}
+
+    with db.Node(free_address(), tmp_path / "own", cluster=steady.addresses) as own, db.Client(steady.addresses) as client:
+        local = db.connect(own, read_mode="linearizable")
+        local.executescript("CREATE TABLE t AS SELECT 1 AS a")
+        wait_until(lambda: members_with_transactions() <= {own.address})  # once its copy has arrived
+        assert client.leader() != own.address
+
+
+@pytest.mark.parametrize("autocommit", [False, True])
+def test_each_form_nests_by_a_savepoint(connection, other, autocommit):
+    connection.autocommit = autocommit
+    with connection.transaction() as tx:
+        for value, nested in enumerate([connection.transaction, tx.transaction, lambda: connection]):
+            write(nested(), value)
+            with pytest.raises(db.IntegrityError):
+                write(nested(), 9, then=lambda: (tx.execute(INSERT, [9]), tx.execute(INSERT, [None])))
+        assert stored(other) == []
+    with pytest.raises(ZeroDivisionError):
+        connection.run_transaction(lambda _: write(connection.transaction(), 9) or 1 / 0)
+    assert stored(other) == [0, 1, 2]
+
+
+def test_others_wait_until_their_timeout_and_take_nothing_over(connection, other, pool, monkeypatch):
+    monkeypatch.setattr(_turns, "PATIENCE_S", 0)
+    connection._timeout = 0.05  # of the driver's waits alone
+    calls = [(stored, connection), (connection.commit,), (connection.rollback,), (connection.reset,), (write, connection, 9)]
+    with connection.transaction() as tx:
+        pool.submit(tx.execute, INSERT, [1]).result()
+        for call in [*calls, (write, connection.transaction(), 9), (connection.run_transaction, stored)]:
+            assert type(pool.submit(*call).exception()) is db.RetryError, call
+        rows = tx.execute("SELECT a FROM t")
+    assert (rows.fetchall(), stored(other)) == ([(1,)], [1])
+    for late in (tx, rows):
+        with pytest.raises(db.ProgrammingError, match="has ended"):
+            late.execute(INSERT, [9])
+
+
+def test_a_transaction_waits_for_open_changes_unless_they_are_its_callers(connection, other, pool):
+    connection.execute(INSERT, [1])
+    with pytest.raises(db.ProgrammingError, match="of its own"):
+        write(connection.transaction(), 9)
+    waiting = queued(connection, pool, write, connection.transaction(), 2)
+    connection.commit()
+    assert (waiting.result(), stored(other)) == (None, [1, 2])
+
+
+def test_a_transaction_cannot_be_committed_in_part(connection, other):
+    with suppress(ZeroDivisionError), connection.transaction() as tx:
+        tx.executescript("""INSERT INTO t VALUES ('; COMMIT'); SAVEPOINT a; ROLLBACK TO a; -- ; END
+            CREATE TRIGGER g AFTER DELETE ON t BEGIN SELECT CASE 1 WHEN 1 THEN 2 END; END""")
+        for end in (connection.commit, lambda: tx.execute("commit"), lambda: tx.executescript("SELECT 1; /**/ end")):
+            with pytest.raises(db.ProgrammingError, match="do not end it"):
+                end()
+        raise ZeroDivisionError
+
+    def continue_after_rollback():
+        with pytest.raises(db.IntegrityError):
+            connection.execute("INSERT OR ROLLBACK INTO t VALUES (NULL)")
+        with pytest.raises(db.OperationalError, match="ended before its block"):
+            connection.execute(INSERT, [2])
+
+    for end in (continue_after_rollback, connection.rollback):
+        with pytest.raises(db.OperationalError, match="ended before its block"):
+            write(connection.transaction(), 1, then=end)
+    assert (stored(other), is_locked(other)) == ([], False)
+
+
+def test_closing_ends_the_waits(node, database, pool):
+    connection, waiting = db.connect(node, database), []
+
+    def close():
+        waiting.append(queued(connection, pool, stored, connection))
+        connection.close()
+        assert "closed" in str(waiting[0].exception())
+
+    with pytest.raises(db.ProgrammingError, match="closed"):
+        write(connection.transaction(), 1, then=close)
+
+
+def test_tasks_of_a_transaction(other, run):
+    async def late(shared, has_ended, value):
+        await has_ended.wait()
+        await shared.execute(INSERT, [value])
+        await shared.commit()
+
+    async def work(shared):
+        has_ended = asyncio.Event()
+        async with shared.transaction() as tx:
+            parts = write_async(shared.transaction(), 9, None), write_async(shared, 1, 1), tx.execute(INSERT, [2])
+            await asyncio.gather(*parts, return_exceptions=True)
+            after_commit = asyncio.create_task(late(shared, has_ended, 3))
+        with suppress(db.IntegrityError):
+            async with shared.transaction() as tx:
+                after_failure = asyncio.create_task(late(shared, has_ended, 9))
+                await tx.execute(INSERT, [None])
+        has_ended.set()
+        await after_commit
+        with pytest.raises(db.ProgrammingError, match="has ended"):
+            await after_failure
+
+    run(work)
+    assert sorted(stored(other)) == [1, 1, 2, 3]
+
+
+def test_without_a_leader_the_timeouts_of_a_queue_do_not_add_up():
+    async def main():
+        async with aio.open("app.db", cluster=free_address(), timeout=0.2) as shared:
+            return await asyncio.gather(*(write_async(shared.transaction(), 1) for _ in range(20)), return_exceptions=True)
+
+    assert "kept the connection busy" in str(asyncio.run(main())[-1])
+
+
+def test_the_blocking_driver_does_not_wait_for_a_task_of_its_thread(connection):
+    async def main():
+        with connection.transaction(), pytest.raises(db.RetryError, match=r"libdqlitepy\.aio"):
+            Context().run(stored, connection)
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("form", ["block", "transaction", "savepoint"])
+@pytest.mark.parametrize("stride", [53, pytest.param(1, marks=pytest.mark.long)])
+def test_ctrl_c_leaves_all_or_nothing_and_a_free_connection(connection, other, pool, form, stride):
+    def work():
+        if form == "savepoint":
+            write(connection.transaction(), 1, then=lambda: write(connection, 1))
+        else:
+            write(connection if form == "block" else connection.transaction(), 1, 1)
+
+    for number in itertools.count(1, stride):
+        with suppress(KeyboardInterrupt), at_bytecode(number, press_ctrl_c) as counted:
+            work()
+        if form == "block":
+            connection.rollback()  # as the manual asks
+        gc.collect(0)
+        pool.submit(write, connection.transaction(), 2).result()
+        write(connection.transaction(), 3)
+        assert stored(other) in ([2, 3], [1, 1, 2, 3]), counted[number - 1 : number]
+        other.execute("DELETE FROM t")
+        if len(counted) < number:
+            break
+
+
+# -- SQLAlchemy
+
+T = table("t", column("a"))
+LOCKING = select(T).with_for_update()
+
+
+def test_with_for_update_loses_no_increment(node, database, other, pool):
+    engine, start = create_engine(f"libdqlitepy:///{database}", connect_args={"node": node}), threading.Barrier(4)
+    other.execute(INSERT, [0])
+
+    def count(_):
+        start.wait(60)
+        for _ in range(25):
+            with engine.begin() as connection:
+                connection.execute(T.update().values(a=connection.scalar(LOCKING) + 1))
+
+    list(pool.map(count, range(4)))
+    assert stored(other) == [100]
+
+
+@pytest.mark.parametrize("level", ["READ COMMITTED", "SERIALIZABLE", "AUTOCOMMIT"])
+def test_when_with_for_update_locks(node, database, other, level):
+    def check(connection):
+        for query in (LOCKING, select(LOCKING.subquery()), select(select(T).with_for_update(read=True).cte()), LOCKING):
+            connection.execute(select(T)).all()
+            assert is_locked(other) == (level == "SERIALIZABLE")
+            for _ in range(2):
+                connection.execute(query).all()
+                assert is_locked(other) == (level != "AUTOCOMMIT")
+            connection.rollback()
+
+    async def with_asyncio():
+        async with create_async_engine(url, **options).connect() as connection:
+            await connection.run_sync(check)
+
+    url, options = f"libdqlitepy:///{database}", {"connect_args": {"node": node}, "isolation_level": level}
+    with create_engine(url, **options).connect() as connection:
+        check(connection)
+    asyncio.run(with_asyncio())

@@ -1,0 +1,122 @@
+"""Random requests on one connection, and the check of what they have stored. Web servers import this module too."""
+
+import asyncio
+import random
+import time
+from collections import Counter
+from contextlib import suppress
+
+import libdqlitepy
+
+SCHEMA = "CREATE TABLE part (request NOT NULL); CREATE TABLE counter AS SELECT 0 AS n"
+INSERT = "INSERT INTO part VALUES (?)"
+FORMS = ["block", "block", "transaction", "transaction", "run_transaction", "read_only"]
+FAULTS = ["at once", "constraint", "rollback", "exception", "cancelled", *[None] * 7]
+FAILING = {
+    "at once": "INSERT INTO part VALUES (NULL)",
+    "constraint": "INSERT INTO part VALUES (NULL)",
+    "rollback": "INSERT OR ROLLBACK INTO part VALUES (NULL)",
+}
+
+
+class PlannedError(Exception):
+    pass
+
+
+class Request:
+    """Stores two parts, and raises a counter by the value that it has read."""
+
+    def __init__(self, seed, number, form=None):
+        dice = random.Random(f"{seed} {number}")
+        self.number, self.fault, self.form = number, dice.choice(FAULTS), form or dice.choice(FORMS)
+        self.delegates, self.nests = dice.random() < 0.3, dice.random() < 0.3 and self.form == "transaction"
+        self.cancelled_after = dice.random() ** 3 / 20 if self.fault == "cancelled" else None
+
+    def statements(self):
+        """Receives the rows of each."""
+        if self.form == "read_only":
+            [(count,)] = yield "SELECT n FROM counter", []
+            assert (yield "SELECT count(*) FROM part", []) == [(2 * count,)]
+            return
+        if self.fault == "at once":
+            yield FAILING[self.fault], []
+        if self.form == "block":  # it has the lock only from its first change
+            yield INSERT, [self.number]
+        [(count,)] = yield "SELECT n FROM counter", []
+        if self.form != "block":
+            yield INSERT, [self.number]
+        yield "UPDATE counter SET n = ?", [count + 1]
+        if self.fault in FAILING:
+            yield FAILING[self.fault], []
+        if self.fault == "exception":
+            raise PlannedError
+        yield INSERT, [self.number]
+
+    def _block(self, db):
+        return db if self.form == "block" else db.transaction(read_only=self.form == "read_only")
+
+    def work(self, it, helpers=None):
+        statements, rows = self.statements(), None
+        while statement := _next(statements, rows):
+            is_delegated = helpers and self.delegates and self.form == "transaction"
+            cursor = helpers.submit(it.execute, *statement).result() if is_delegated else it.execute(*statement)
+            rows = cursor.description and cursor.fetchall()
+            time.sleep(0.0001)  # lets other threads in
+            if self.nests:
+                with suppress(PlannedError), it.transaction() as inner:
+                    inner.execute(INSERT, [self.number])
+                    raise PlannedError
+
+    def run(self, db, helpers=None):
+        if self.form == "run_transaction":
+            return db.run_transaction(self.work)
+        with self._block(db) as it:
+            return self.work(it, helpers)
+
+    async def work_async(self, it):
+        async def undone():
+            with suppress(PlannedError):
+                async with it.transaction() as inner:
+                    await inner.execute(INSERT, [self.number])
+                    raise PlannedError
+
+        statements, rows = self.statements(), None
+        while statement := _next(statements, rows):
+            call = it.execute_fetchall(*statement)
+            if self.nests:
+                _, rows = await asyncio.gather(undone(), call)
+            else:
+                rows = await (asyncio.ensure_future(call) if self.delegates else call)
+
+    async def _run_async(self, db):
+        if self.form == "run_transaction":
+            return await db.run_transaction(self.work_async)
+        async with self._block(db) as it:
+            return await self.work_async(it)
+
+    async def run_async(self, db):
+        await asyncio.wait_for(self._run_async(db), self.cancelled_after)
+
+    def outcome(self, error=None):
+        if error is None:
+            return "read" if self.form == "read_only" else "stored"
+        if isinstance(error, PlannedError | libdqlitepy.IntegrityError):
+            return "failed"
+        if isinstance(error, asyncio.TimeoutError) and self.fault == "cancelled":
+            return "cancelled"
+        return "lost" if isinstance(error, libdqlitepy.TransactionLostError) else repr(error)
+
+
+def _next(statements, rows):
+    with suppress(StopIteration):
+        return statements.send(rows)
+
+
+def check(db, told, elections):
+    """`told` has the outcome of each request. An election may cost the transaction that is open, and nothing else may."""
+    allowed = {"stored": {2}, "read": {0}, "failed": {0}, "lost": {0}, "cancelled": {0, 2}}
+    parts, outcomes = Counter(number for (number,) in db.execute("SELECT request FROM part")), Counter(told.values())
+    assert {number: (it, parts[number]) for number, it in told.items() if parts[number] not in allowed.get(it, ())} == {}
+    assert db.execute("SELECT n FROM counter").fetchall() == [(len(parts),)]
+    assert outcomes["lost"] <= elections, outcomes
+    assert min(outcomes["stored"], outcomes["failed"]) > 0, outcomes
