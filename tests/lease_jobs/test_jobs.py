@@ -19,6 +19,7 @@ from pathlib import Path
 
 import pytest
 from support import LIBRARY, ROOT
+from support.crate import compile_with_crate
 from support.harness import Process, die_with_parent
 from support.seeds import chosen_seed
 from support.tools import RECIPES
@@ -40,15 +41,7 @@ def compiled(way, folder):
     if way == "c":
         subprocess.run(["cc", f"-I{ROOT}/include", HERE / "job.c", "-o", program, *link], check=True)
         return program
-    # Cargo would link the static library, whichever build is under test.
-    tools = subprocess.check_output([ROOT / "scripts/cargo", "--which"], text=True).strip()
-    built, crate = ROOT / "target/release/deps", folder / "libbinding.rlib"
-    json = max(built.glob("libserde_json-*.rlib"), key=os.path.getmtime)
-    rustc = [f"{tools}/rustc", "--edition=2024", f"-Ldependency={built}"]
-    source = ROOT / "bindings/rust/src/lib.rs"
-    subprocess.run([*rustc, "--crate-type=rlib", f"--extern=serde_json={json}", source, "-o", crate], check=True, cwd=ROOT)
-    subprocess.run([*rustc, f"--extern=dqlitepy={crate}", HERE / "job.rs", "-o", program, *link], check=True, cwd=ROOT)
-    return program
+    return compile_with_crate(HERE / "job.rs", program)
 
 
 class Job(Process):

@@ -10,6 +10,7 @@
     nodes.py         nodes in the test's own process
     sql_threads.py   on which threads those nodes run statements
     interpreters.py  Python code in another process; sharing.py has processes that take commands and fork
+    crate.py         programs that use the Rust crate
     checkers.py      what must hold for the records of writers
     wire.py          a raw client of the wire protocol
     forwarder.py     a proxy before a node, for lost and late messages

@@ -1,18 +1,14 @@
 //! Begins and ends transactions and savepoints.
 
-use std::ffi::CStr;
+use std::ffi::{CStr, c_int, c_void};
 use std::mem;
 use std::ops::Deref;
-use std::time::{Duration, Instant};
 
 use crate::call::check;
+use crate::callback::Callback;
 use crate::connection::Connection;
-use crate::error::{ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::ffi;
-
-/// `run_transaction` stops repeating at these limits, because the transaction itself may cause each loss of the connection.
-const MOST_ATTEMPTS: u32 = 10;
-const REPEAT_TIME: Duration = Duration::from_secs(30);
 
 /// One name serves nested savepoints, because SQLite takes the innermost one with it.
 const SAVEPOINT: &CStr = c"dqlitepy_savepoint";
@@ -49,22 +45,50 @@ impl Connection {
 
     /// Runs `function` in a transaction, commits, and returns the function's result.
     ///
-    /// If the transaction is lost with its leader, the function runs again, for 30 s and ten times at most. So it must have no
-    /// other effects that may not happen twice. Any other error rolls back and is returned.
+    /// If the transaction is lost with its leader, the function runs again: ten times at most, and only until the connection's
+    /// timeout has passed. So it must have no other effects that may not happen twice. Any other error rolls back and is
+    /// returned. A transaction that an interrupt, an operator or a limit has ended is not repeated.
     pub fn run_transaction<T>(&mut self, mut function: impl FnMut(&Transaction<'_>) -> Result<T>) -> Result<T> {
-        let (began, mut attempts) = (Instant::now(), 1);
-        loop {
-            let done = self.transaction().and_then(|transaction| {
-                let result = function(&transaction)?;
-                transaction.commit().map(|()| result)
-            });
-            let is_lost = matches!(&done, Err(error) if error.kind() == ErrorKind::TransactionLost);
-            if !is_lost || attempts == MOST_ATTEMPTS || began.elapsed() > REPEAT_TIME {
-                return done;
-            }
-            attempts += 1;
+        let (session, mut latest) = (self.session, None);
+        // The library ends the transaction, so dropping this must not.
+        let transaction = Transaction {
+            connection: self,
+            open: false,
+        };
+        let ended = run_attempts(session, &mut || {
+            let result = latest.insert(function(&transaction));
+            result.as_ref().map_or_else(Error::code, |_| ffi::OK)
+        });
+        match (ended, latest) {
+            // The library knows only the code of the function's error.
+            (Err(error), Some(Err(own))) if own.code() == error.code() => Err(own),
+            (Err(error), _) => Err(error),
+            (Ok(()), Some(result)) => result,
+            (Ok(()), None) => Err(Error::internal("the transaction's function was not run".to_owned())),
         }
     }
+}
+
+/// Runs the statements of a transaction, and returns the code of their failure.
+type Attempt<'a> = &'a mut dyn FnMut() -> c_int;
+
+fn run_attempts(session: u64, attempt: Attempt<'_>) -> Result<()> {
+    unsafe extern "C" fn run(data: *mut c_void, _session: u64) -> c_int {
+        // After a panic this code stays, and rolls back.
+        let mut code = ffi::INTERNAL;
+        // SAFETY: the library passes the data that it got with this function, on the thread that made the call.
+        unsafe {
+            Callback::<Attempt<'_>>::invoke(data, |attempt| {
+                code = attempt();
+                true
+            });
+        }
+        code
+    }
+    Callback::during(attempt, |data| {
+        // SAFETY: `data` is valid during the call, and has the type that `run` expects.
+        unsafe { ffi::dqlitepy_session_run_transaction(session, Some(run), data) }
+    })
 }
 
 /// A transaction. It is used like its connection, and rolled back when it is dropped.

@@ -37,10 +37,9 @@ const NOT_WRAPPED: &[&str] = &[
     "dqlitepy_session_sqlite_code",
     // Rust's parsers read integers of 64 bits exactly.
     "dqlitepy_json_quote_integers",
-    // Connection's execute, query and run_transaction do the same with Rust's types.
+    // Connection's execute and query do the same with Rust's types.
     "dqlitepy_session_exec_values",
     "dqlitepy_session_query_values",
-    "dqlitepy_transaction_callback",
     // The crate begins no transaction implicitly.
     "dqlitepy_statement_set_begin",
     "DQLITEPY_AUTOCOMMIT",
@@ -153,6 +152,7 @@ fn rust_type(c_type: &str) -> Result<&'static str> {
         "dqlitepy_completion" => "RawCompletion",
         "dqlitepy_progress_callback" => "ProgressCallback",
         "dqlitepy_pages_callback" => "PagesCallback",
+        "dqlitepy_transaction_callback" => "TransactionCallback",
         "dqlitepy_log_callback" => "LogCallback",
         other => return Err(format!("{} does not know the type {other}", file!()).into()),
     })
