@@ -86,7 +86,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.address }} is 90 % full, or has no room for a snapshot"
-          remedy: Free space or enlarge the disk. Do not delete files of the data directory.
+          remedy: Free space, enlarge the disk, or delete rows and run VACUUM. Do not delete files of the data directory.
 
       - alert: DqlitepyDiskFault
         expr: dqlitepy_node_disk{state!="ok"} == 1

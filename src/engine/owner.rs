@@ -113,7 +113,7 @@ pub(crate) trait Owner: Send + Sync {
     fn profile(&self) -> Vec<u8> {
         Vec::new()
     }
-    /// Returns the encoded text of `dqlitepy_node_set_note`.
+    /// Returns the encoded text of `dqlitepy_node_set_note`, followed by the node's setup.
     fn note(&self) -> Vec<u8> {
         Vec::new()
     }

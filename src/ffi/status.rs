@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::ffi::{c_char, c_int};
 
-use crate::client::{Client, StoreReport};
+use crate::client::{Client, Setup, StoreReport};
 use crate::ffi::guard::{guard_on, with};
 use crate::ffi::{alloc, args, dqlitepy_handle, object};
 use crate::net::Address;
@@ -58,6 +58,14 @@ use crate::render::Tree;
 ///
 /// Since 0.6.0, `unreached_voter` is null, or the id of a voter to which this voter has no working connection.
 /// `note` is null, or the text of `dqlitepy_node_set_note`.
+///
+/// Since 0.8.0, `setup` is null for an older node, or has these members:
+///
+/// - `voters` and `cluster`: the configured number of voters and list of addresses.
+/// - `valid_from` and `valid_until`: the life of the first certificate to expire in the node's chain, in seconds since 1970. Both
+///   are null without TLS.
+/// - `problem`: null, or why the node's files would make its next start fail.
+/// - `checked_ms_ago`: the age of that result, or null if there is none. Each call begins a check, so call again for its result.
 ///
 /// @param handle the client
 /// @param address NUL-terminated UTF-8 "host:port" of the node
@@ -164,6 +172,7 @@ pub unsafe extern "C" fn dqlitepy_client_status(
                     Tree::list(profile.iter().flat_map(|it| &it.extensions), extension),
                 ),
                 ("note", status.note.as_deref().map_or(Tree::Null, Tree::text)),
+                ("setup", status.setup.as_ref().map_or(Tree::Null, setup)),
                 ("doubt", doubt.unwrap_or(Tree::Null)),
                 (
                     "unreached_voter",
@@ -208,6 +217,19 @@ fn checksum(sum: u64) -> Tree {
 fn extension((name, sum): &(String, u64)) -> Tree {
     let sum = if *sum == 0 { Tree::Null } else { checksum(*sum) };
     Tree::Object(vec![("name", Tree::text(name)), ("checksum", sum)])
+}
+
+fn setup(setup: &Setup) -> Tree {
+    let number = |number: Option<u64>| number.map_or(Tree::Null, Tree::Number);
+    let (start, end) = setup.validity.unzip();
+    Tree::Object(vec![
+        ("voters", Tree::Number(setup.voters)),
+        ("cluster", Tree::list(&setup.cluster, |address| Tree::text(address))),
+        ("valid_from", number(start)),
+        ("valid_until", number(end)),
+        ("problem", setup.problem.as_deref().map_or(Tree::Null, Tree::text)),
+        ("checked_ms_ago", number(setup.checked_ms_ago)),
+    ])
 }
 
 fn storage(store: &StoreReport) -> Tree {

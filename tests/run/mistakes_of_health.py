@@ -113,7 +113,8 @@ def lost_hosts_return_after_a_recovery_and_a_rotation(site):
         host.crash()
     site.do(survivor, "systemctl stop dqlitepy; dqlitepy recover; systemctl start dqlitepy")
     survivor.sh("for step in add switch finish; do dqlitepy secret --rotate $step --timeout 120; done")
-    site.settle()
+    site.reported(survivor, "only 1 of 3 intended voters")
+    site.upload()
     for host in lost:
         host.boot()
     survivor.sh("dqlitepy invite")

@@ -146,7 +146,8 @@ def test_three_hosts_from_their_setup_to_a_recovery(lab):
     survivor.wait_for_unit("StatusText", "without a majority")
     recover, rejoin = manual("Recover from two lost hosts")
     assert "dqlitepy serve" not in survivor.sh(recover)
-    settle(lab)
+    lab.upload()
+    assert "only 1 of 3 intended voters" in survivor.sh("! dqlitepy status --check")
     for host in lost:
         host.boot()
         host.wait_for_boot()

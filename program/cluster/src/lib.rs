@@ -12,6 +12,7 @@ mod note;
 pub mod sessions;
 mod status;
 mod survey;
+mod survival;
 mod suspension;
 mod verdict;
 
@@ -22,5 +23,6 @@ pub use findings::{Finding, findings};
 pub use note::{BackupState, Note, SqlState};
 pub use status::{Status, status};
 pub use survey::{Database, Member, Survey, leader_of};
+pub use survival::hazards;
 pub use suspension::without_program;
 pub use verdict::{MIXED_MODES_REMEDY, Verdict, member_fault, mixed_modes, only_copy};

@@ -16,18 +16,22 @@ use serde::Serialize;
 use super::findings::{Finding, backup_summary, findings};
 use super::leases::Leases;
 use super::survey::{Database, Member, PATIENCE_MS, Survey};
+use super::survival::{self, hazards};
 use super::verdict::{self, Verdict};
 
 #[derive(Args, Debug)]
 pub struct Status {
     #[command(flatten)]
-    cluster: Cluster,
+    pub cluster: Cluster,
     /// Show it anew every so many seconds
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "2")]
     watch: Option<u32>,
-    /// Exit with 1 if a member is unreachable, cannot reach another voter, lags, is in doubt, belongs to another cluster, has an address that leads to another node, has damaged or differing data, or a full or failing disk; if settings that must agree differ, a backup fails, a secret's file is unusable, a --sql-cert has expired, members cannot reach each other's --sql port, or this host's environment file has an ignored line; or if the program of `run` works on no host, cannot be taken over by a waiting host, has its databases outside the folder, or has files that need --mount
+    /// Exit with 1 if the loss of a host or a restart of all could cost data or the service: if too few members vote, or a listed host runs outside the cluster; if a member could not start again, has a certificate near its end, is unreachable, cannot reach another voter, lags, is in doubt, belongs to another cluster, has an address that leads to another node, has damaged or differing data, or a full or failing disk; if settings that must agree differ, a backup fails, a secret's file is unusable, a --sql-cert has expired, members cannot reach each other's --sql port, or this host's environment file has an ignored line; or if the program of `run` works on no host, cannot be taken over by a waiting host, has its databases outside the folder, or has files that need --mount
     #[arg(long, conflicts_with = "watch")]
     check: bool,
+    /// With --check, also fail unless this store has a recent backup of each database
+    #[arg(long, value_name = "STORE", requires = "check", conflicts_with = "watch")]
+    pub backup: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -40,22 +44,27 @@ struct Report {
 
 /// `local` has the faults that the caller has found on this host.
 pub fn status(options: Status, local: &[Finding]) -> Result<i32> {
-    let Status { cluster, watch, check } = options;
+    let Status {
+        cluster, watch, check, ..
+    } = options;
     let addresses = connect::prepare(&cluster.addresses, &cluster.connect)?;
     let client = connect::client(&addresses, cluster.connect.timeout_ms(10))?;
+    let own = connect::own_address(&cluster.addresses);
     let _running = Running::client(&client);
     loop {
         let mut found = match look(&client, &addresses) {
             Err(failure) if watch.is_some() && failure.is_interrupt() => return Ok(0),
             found => found?,
         };
+        let removed = own.as_deref().and_then(|it| survival::removed(it, &found.survey));
+        found.verdict.faults.extend(removed.iter().map(|it| it.text.clone()));
         found.verdict.faults.extend(local.iter().map(|it| it.text.clone()));
-        found.verdict.healthy &= local.is_empty();
+        found.verdict.healthy = found.verdict.faults.is_empty();
         if watch.is_some() && io::stdout().is_terminal() && !cluster.json {
             // Moves the cursor to the upper left corner and clears the screen.
             report::text("\x1b[H\x1b[J")?;
         }
-        show(&found, cluster.json)?;
+        show(&found, removed, cluster.json)?;
         let Some(seconds) = watch else {
             return Ok(exit_code(&found, check));
         };
@@ -96,7 +105,7 @@ fn look(client: &Client, addresses: &str) -> Result<Report> {
     })
 }
 
-fn show(found: &Report, as_json: bool) -> Result<()> {
+fn show(found: &Report, removed: Option<Finding>, as_json: bool) -> Result<()> {
     if as_json {
         return report::json(&serde_json::to_value(found)?);
     }
@@ -106,6 +115,7 @@ fn show(found: &Report, as_json: bool) -> Result<()> {
         problem,
         cluster_id,
         program,
+        ..
     } = &found.survey;
     let names = [
         "address",
@@ -141,9 +151,12 @@ fn show(found: &Report, as_json: bool) -> Result<()> {
     if leader.is_none() && members.iter().any(|member| member.doubt().is_some()) {
         let advice = "start the members that it waits for. If they are lost for good, use dqlitepy recover";
         lines.push(format!("What to do: {advice}"));
+    } else {
+        lines.extend(survival::way_back(&found.survey));
     }
     lines.extend(verdict::advice(members));
     let mistakes = findings(members).into_iter().filter(|it| it.is_fault);
+    let mistakes = mistakes.chain(hazards(&found.survey)).chain(removed);
     lines.extend(mistakes.map(|it| format!("Fault: {it}")));
     lines.extend(backup_summary(members).map(|state| format!("Backup: {state}")));
     lines.extend(program.iter().map(|program| format!("Program: {}", program.describe())));

@@ -1,5 +1,6 @@
 //! Asks each member of a cluster for its state. The structs are the JSON of `dqlitepy status`.
 
+use std::collections::BTreeSet;
 use std::thread;
 use std::time::Instant;
 
@@ -14,6 +15,8 @@ use super::note::Note;
 
 /// A member that does not answer within this time counts as unreachable.
 pub(super) const PATIENCE_MS: u32 = 3000;
+/// Lists often keep the address of a host that is gone, which delays every survey by this time.
+const OUTSIDER_MS: u32 = 1000;
 const REPEAT_MS: u32 = 100;
 
 #[derive(Clone, Serialize)]
@@ -24,6 +27,9 @@ pub struct Survey {
     pub cluster_id: Option<String>,
     /// The leader comes first.
     pub members: Vec<Member>,
+    /// The other addresses in the user's and the members' lists.
+    #[serde(skip)]
+    pub(super) outsiders: Vec<Member>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub program: Option<Program>,
 }
@@ -78,6 +84,21 @@ pub struct Answer {
     storage: Option<Storage>,
     #[serde(default, skip_serializing, deserialize_with = "Note::parse")]
     pub note: Option<Note>,
+    #[serde(skip_serializing)]
+    setup: Option<Setup>,
+}
+
+#[derive(Clone, Deserialize)]
+pub(super) struct Setup {
+    pub(super) voters: usize,
+    pub(super) cluster: Vec<String>,
+    pub(super) valid_from: Option<u64>,
+    pub(super) valid_until: Option<u64>,
+    pub(super) problem: Option<String>,
+    checked_ms_ago: Option<u64>,
+    /// The node has looked for a problem since this survey began.
+    #[serde(skip)]
+    pub(super) is_current: bool,
 }
 
 #[derive(Clone, Default, Deserialize, Serialize)]
@@ -146,20 +167,22 @@ impl Survey {
         };
         members.sort_by_key(|member| !member.leader);
         // The leader is asked first, so that entries written meanwhile do not count as a lag of the others.
+        let (began, mut committed) = (Instant::now(), None);
         thread::scope(|scope| {
             for member in &mut members {
-                match member.leader {
-                    true => member.ask(addresses),
-                    false => drop(scope.spawn(|| member.ask(addresses))),
+                if member.leader {
+                    member.ask_until_current(addresses, began, None);
+                    committed = member.applied_index();
+                } else {
+                    scope.spawn(move || member.ask_until_current(addresses, began, committed));
                 }
             }
         });
         await_connections(&mut members, addresses);
-        let last_index = |member: &Member| member.answer.as_ref()?.last_index;
-        let newest = leader_of(&members).and_then(last_index);
+        let newest = leader_of(&members).and_then(Member::last_index);
         for member in &mut members {
             member.behind = newest
-                .zip(last_index(member))
+                .zip(member.last_index())
                 .map(|(newest, last)| newest.saturating_sub(last));
         }
         let cluster_id = leader_of(&members).and_then(Member::cluster_id).map(str::to_owned);
@@ -167,6 +190,7 @@ impl Survey {
             leader,
             problem,
             cluster_id,
+            outsiders: ask_outsiders(&members, addresses),
             members,
             program: None,
         })
@@ -233,7 +257,7 @@ fn await_connections(members: &mut [Member], addresses: &str) {
             thread::sleep(connect::milliseconds(REPEAT_MS));
             // The rest of the first answer stays, because a later log index of the leader would count as a lag of the others.
             let mut again = members[at].clone();
-            again.ask(addresses);
+            again.ask(addresses, PATIENCE_MS);
             if let (Some(first), Some(later)) = (&mut members[at].answer, again.answer) {
                 first.unreached_voter = later.unreached_voter;
             }
@@ -242,6 +266,20 @@ fn await_connections(members: &mut [Member], addresses: &str) {
             }
         }
     }
+}
+
+fn ask_outsiders(members: &[Member], addresses: &str) -> Vec<Member> {
+    let configured = members.iter().filter_map(Member::setup).flat_map(|it| &it.cluster);
+    let mut outsiders = given(addresses);
+    outsiders.extend(configured.flat_map(|address| given(address)));
+    let mut seen = BTreeSet::from_iter(members.iter().map(|it| it.address.clone()));
+    outsiders.retain(|it| seen.insert(it.address.clone()));
+    thread::scope(|scope| {
+        for outsider in &mut outsiders {
+            scope.spawn(|| outsider.ask(addresses, OUTSIDER_MS));
+        }
+    });
+    outsiders
 }
 
 fn given(addresses: &str) -> Vec<Member> {
@@ -266,18 +304,54 @@ impl Member {
         }
     }
 
+    /// Asks until the member has checked its files since the survey `began`, and has the log up to `committed`.
+    fn ask_until_current(&mut self, addresses: &str, began: Instant, committed: Option<u64>) {
+        let (deadline, mut pause_ms) = (Instant::now() + connect::milliseconds(PATIENCE_MS), 2);
+        loop {
+            let is_last = Instant::now() >= deadline;
+            self.ask(addresses, PATIENCE_MS);
+            if let Some(setup) = self.answer.as_mut().and_then(|it| it.setup.as_mut()) {
+                setup.is_current = setup
+                    .checked_ms_ago
+                    .is_some_and(|age| u128::from(age) <= began.elapsed().as_millis());
+            }
+            if is_last || (self.setup().is_none_or(|it| it.is_current) && !self.lacks(committed)) {
+                return;
+            }
+            thread::sleep(connect::milliseconds(pause_ms));
+            pause_ms = (2 * pause_ms).min(4 * REPEAT_MS);
+        }
+    }
+
     /// `addresses` is the user's list, which may have a forwarded port of this member.
-    fn ask(&mut self, addresses: &str) {
+    fn ask(&mut self, addresses: &str, timeout_ms: u32) {
         let began = Instant::now();
-        let status = connect::client(addresses, PATIENCE_MS).and_then(|client| Ok(client.status(&self.address)?));
+        let status = connect::client(addresses, timeout_ms).and_then(|client| Ok(client.status(&self.address)?));
         let response_ms = (began.elapsed().as_secs_f64() * 100_000.0).round() / 100.0;
         match status.and_then(|status| Ok(serde_json::from_value::<Answer>(status)?)) {
             Ok(answer) => {
                 (self.id, self.reachable) = (self.id.or(answer.id), true);
                 self.answer = Some(Answer { response_ms, ..answer });
             }
-            Err(failure) => self.error = Some(failure.message),
+            Err(failure) => (self.reachable, self.answer, self.error) = (false, None, Some(failure.message)),
         }
+    }
+
+    /// Returns true if its role includes a copy of the log, and that copy ends before `index`.
+    pub(super) fn lacks(&self, index: Option<u64>) -> bool {
+        !self.is_spare() && self.last_index().zip(index).is_some_and(|(last, index)| last < index)
+    }
+
+    pub(super) fn last_index(&self) -> Option<u64> {
+        self.answer.as_ref()?.last_index
+    }
+
+    pub(super) fn setup(&self) -> Option<&Setup> {
+        self.answer.as_ref()?.setup.as_ref()
+    }
+
+    pub(super) fn is_voter(&self) -> bool {
+        self.role == Some(dqlitepy::Role::Voter.name())
     }
 
     pub fn is_spare(&self) -> bool {
@@ -308,11 +382,10 @@ impl Member {
 
     /// Returns a voter that has answered this survey, but to which this voter has no working connection.
     pub fn unreached<'a>(&self, members: &'a [Self]) -> Option<&'a Self> {
-        let votes = |member: &Self| member.role == Some(dqlitepy::Role::Voter.name());
-        let id = self.answer.as_ref()?.unreached_voter.filter(|_| votes(self))?;
+        let id = self.answer.as_ref()?.unreached_voter.filter(|_| self.is_voter())?;
         let other = members
             .iter()
-            .find(|it| it.id == Some(id) && it.reachable && votes(it))?;
+            .find(|it| it.id == Some(id) && it.reachable && it.is_voter())?;
         // Another node at that address, or a member of another cluster, is a fault of its own.
         let is_same_cluster = other.cluster_id().is_none_or(|its| Some(its) == self.cluster_id());
         (is_same_cluster && other.answering_id().is_none_or(|its| its == id)).then_some(other)

@@ -9,8 +9,9 @@ use super::expiry::{EXPIRY_REMEDY, expiring};
 use super::findings::findings;
 use super::leases::Program;
 use super::survey::{Disk, Member, Survey, leader_of};
+use super::survival::hazards;
 
-/// A member of a busy cluster always lacks a few log entries.
+/// A member of a busy cluster always has a few log entries that it has not applied.
 const TOLERATED_LAG: u64 = 100;
 
 /// What is wrong with one member. Its text follows the member's address.
@@ -83,7 +84,7 @@ impl Fault {
     /// Returns what to do, with commands between backticks.
     pub fn remedy(&self) -> &'static str {
         match self {
-            Self::DiskFull => "Free space on it, or delete data (docs/operating/faults.md).",
+            Self::DiskFull => "Free space on it, or delete data and run VACUUM (docs/operating/faults.md).",
             Self::DiskFailing => "Read its log, and check its disk.",
             Self::PagesMissing => {
                 "Do not stop it: it writes the file again. If this lasts, back up the databases and read its log."
@@ -128,8 +129,10 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    pub fn of(Survey { members, program, .. }: &Survey) -> Self {
+    pub fn of(survey: &Survey) -> Self {
+        let Survey { members, program, .. } = survey;
         let mut faults = faults(members);
+        faults.extend(hazards(survey).into_iter().map(|it| it.text));
         faults.extend(program.as_ref().and_then(Program::fault));
         faults.extend(program.iter().flat_map(Program::blocked_hosts));
         faults.extend(program.iter().flat_map(|it| it.unsafe_files.clone()));
@@ -331,7 +334,8 @@ pub fn member_fault(member: &Member, members: &[Member]) -> Option<Fault> {
     match member.applied_index()? {
         _ if member.is_spare() => None,
         0 => Some(Fault::NoData),
-        _ if lag > TOLERATED_LAG => Some(Fault::Lags(lag)),
+        // A few entries can hold all of the data.
+        _ if lag > TOLERATED_LAG || member.lacks(leader?.applied_index()) => Some(Fault::Lags(lag)),
         _ => link_fault(member, members),
     }
 }
@@ -367,6 +371,13 @@ mod tests {
         let expected = ["d has not applied 499 log entries", "e belongs to another cluster, y"];
         assert_eq!(faults(&members), expected);
         assert_eq!(faults(&members[1..3]), ["there is no leader"]);
+    }
+
+    #[test]
+    fn a_member_needs_every_committed_entry() {
+        let answers =
+            [(9, 12), (7, 9), (7, 8)].map(|(applied, last)| json!({ "applied_index": applied, "last_index": last }));
+        assert_eq!(faults(&members(&answers)), ["c has not applied 2 log entries"]);
     }
 
     #[test]

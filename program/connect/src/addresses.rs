@@ -39,6 +39,16 @@ pub fn prepare(cluster: &str, options: &Connect) -> Result<String> {
     Ok(addresses)
 }
 
+/// Returns the address of the node whose data directory the CLUSTER argument names, directly or through a marker.
+pub fn own_address(cluster: &str) -> Option<String> {
+    let dir = match Marker::read(cluster) {
+        Some(marker) => marker.ok()?.file("dir")?,
+        None => cluster.to_owned(),
+    };
+    let info = dqlitepy_folder::data_directory(Path::new(&dir)).join("info.yaml");
+    dqlitepy::directory_addresses(info).ok()?.pop()
+}
+
 /// Calls `prepare`, and adds the timeouts. Without `--timeout`, a statement may take `default_seconds`.
 pub fn connection(cluster: &str, options: &Connect, default_seconds: u32) -> Result<Connection> {
     // The library remembers the members for as long as a client with these addresses exists. Commands such as `backup --follow`

@@ -15,7 +15,7 @@ pub mod tls_files;
 mod tls_secret;
 mod waiting;
 
-pub use addresses::{connection, prepare};
+pub use addresses::{connection, own_address, prepare};
 pub use arguments::{Cluster, Confirm, Connect};
 pub use authority::{CERTIFICATE, KEY};
 pub use certificate::set_tls;

@@ -21,13 +21,13 @@ use crate::error::{Error, Result};
 use crate::raft_log::manifest::MANIFEST;
 use crate::raft_log::names::{Kind, kind_of};
 
-const INFO: &str = "info.yaml";
+pub(crate) const INFO: &str = "info.yaml";
 const CLUSTER: &str = "cluster.yaml";
 const JOIN: &str = "join";
 const HANDED_OVER: &str = "handed-over";
 pub(super) const CLUSTER_ID: &str = "cluster-id";
 pub(super) const REPLACED: &str = "replaced";
-const LOCK: &str = "dqlite-lock";
+pub(crate) const LOCK: &str = "dqlite-lock";
 
 /// The files that have a checksummed copy, in the order in which they are restored from their copies. cluster.yaml comes first,
 /// because its member list is needed to decide whether a changed info.yaml is damaged or was replaced on purpose.

@@ -24,6 +24,7 @@ use crate::node::instance::address_check::AddressCheck;
 use crate::node::instance::background::Background;
 use crate::node::instance::newcomers::Newcomers;
 use crate::node::instance::outage::{self, News, Outage};
+use crate::node::instance::start_check::StartCheck;
 use crate::node::instance::traffic::Traffic;
 use crate::node::start::Plan;
 use crate::tls::Tls;
@@ -85,6 +86,7 @@ pub(crate) struct EngineCallbacks {
     /// The name and the checksum of each extension, for the profile.
     pub(super) extensions: OnceLock<Vec<(String, u64)>>,
     pub(super) note: OnceLock<Arc<Mutex<String>>>,
+    pub(super) start_check: OnceLock<Arc<StartCheck>>,
     unreached: Arc<Unreached>,
     /// Tracks whether this node's copy of the databases is recent enough to answer reads locally.
     reads: Arc<ReadIndex>,
@@ -125,6 +127,7 @@ impl EngineCallbacks {
             lost: OnceLock::new(),
             extensions: OnceLock::new(),
             note: OnceLock::new(),
+            start_check: OnceLock::new(),
             wakes: Mutex::new(Vec::new()),
             others: Mutex::new(Vec::new()),
             other_clusters: Mutex::default(),
@@ -347,7 +350,10 @@ impl EngineCallbacks {
         if due && self.is_dir_gone() {
             return self.lose(dir_gone(&self.dir));
         }
-        let news = self.outage.lock().see(status, Instant::now());
+        let (is_fault, news) = {
+            let (mut outage, now) = (self.outage.lock(), Instant::now());
+            (outage.is_fault(now), outage.see(status, now))
+        };
         match news {
             Some(News::NoLeader(_)) if self.is_removed() => {}
             Some(News::NoLeader(lasted)) => {
@@ -356,15 +362,19 @@ impl EngineCallbacks {
                     files::load_cluster(&self.dir),
                     self.tls.clone(),
                     lasted,
+                    is_fault,
                 );
             }
-            Some(News::LeaderAgain(lasted)) => log::warn(format_args!(
-                "node {} at {}: the cluster has a leader again, node {}, after {} s",
-                self.me.id,
-                self.me.address,
-                status.leader,
-                lasted.as_secs()
-            )),
+            Some(News::LeaderAgain(lasted)) => log::warn_if(
+                is_fault,
+                format_args!(
+                    "node {} at {}: the cluster has a leader again, node {}, after {} s",
+                    self.me.id,
+                    self.me.address,
+                    status.leader,
+                    lasted.as_secs()
+                ),
+            ),
             None => {}
         }
     }
@@ -380,6 +390,10 @@ impl EngineCallbacks {
                 || lock_file.is_some_and(|it| it.is_replaced_in(&dir))
         };
         self.look.within(LOOK_AT_DIR, is_gone).unwrap_or(false)
+    }
+
+    pub(crate) fn has_data(&self) -> bool {
+        self.has_data.load(Ordering::Relaxed)
     }
 
     pub(crate) fn lock_file(&self) -> Option<LockFile> {
@@ -480,7 +494,8 @@ impl engine::Owner for EngineCallbacks {
             }
             Err(failed) if failed.refused => Reach::Refused,
             Err(failed) => {
-                if self.tls.is_some() {
+                // A host that restarts or reads its data is silent too. `MemberChecks` reports it if that lasts.
+                if self.tls.is_some() && !matches!(failed.error.kind(), Kind::Timeout | Kind::Retry) {
                     self.unreached.tell(&self.me, &failed.error);
                 }
                 Reach::Failed
@@ -567,12 +582,13 @@ impl engine::Owner for EngineCallbacks {
         let profile = Profile {
             leader_priority: self.background.leader_priority(),
             is_new: self.is_new(),
-            is_empty: !self.has_data.load(Ordering::Relaxed) && self.others.lock().is_empty(),
+            is_empty: !self.has_data() && self.others.lock().is_empty(),
             certificate_expiry: tls.map(|tls| u64::try_from(tls.not_after()).unwrap_or_default()),
             accepts_plain: tls.is_none_or(Tls::accepts_plain),
             node_id: Some(self.me.id),
             serves_leases: true,
             orders_files: true,
+            has_setup: true,
             has_note: self.note.get().is_some_and(|it| !it.lock().is_empty()),
             secret_ids: tls.map(Tls::secret_ids).unwrap_or_default(),
             client_expiry: tls.and_then(Tls::first_client_expiry),
@@ -586,8 +602,9 @@ impl engine::Owner for EngineCallbacks {
 
     fn note(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        if let Some(note) = self.note.get() {
+        if let (Some(note), Some(check)) = (self.note.get(), self.start_check.get()) {
             Profile::encode_note(&note.lock(), &mut bytes);
+            check.report().encode(&mut bytes);
         }
         bytes
     }

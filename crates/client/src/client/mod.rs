@@ -24,7 +24,7 @@ pub use leader::survey::{Report, Survey};
 pub use membership::change::assign;
 pub use membership::client::Client;
 pub use membership::leader_watch::while_led;
-pub use membership::release::has_release_0_2_0;
+pub use membership::release::has_older_member;
 pub use membership::role_changes::{adjust_once, give_lead_away, handover, is_adjusted, stand_by};
 pub use membership::roles::{Targets, may_change};
 pub use membership::room::room;
@@ -32,4 +32,4 @@ pub use membership::sessions::{MemberSessions, Stop, own_followers, own_sessions
 pub use membership::status::{More, committed_index, is_in_doubt, own_databases};
 pub use replica::{Change, Changed};
 
-pub use crate::wire::{Role, SessionInfo, StoreReport};
+pub use crate::wire::{Role, SessionInfo, Setup, StoreReport};

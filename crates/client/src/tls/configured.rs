@@ -51,6 +51,8 @@ struct Sources {
     pool: Option<Pem>,
     /// The sets of trusted certificates for peers that are not cluster members, each with the rights that it grants.
     others: Vec<(Rights, Pem)>,
+    /// Those of `others` without which a start fails. For a running node, a missing file only trusts nobody.
+    required: Vec<Pem>,
 }
 
 impl Sources {
@@ -83,6 +85,8 @@ const OWN_STAMPS: usize = 3;
 struct Look {
     at: Instant,
     stamps: Vec<Option<Stamp>>,
+    /// Why the content of those files is not in use.
+    refusal: Option<Error>,
 }
 
 impl Tls {
@@ -93,6 +97,7 @@ impl Tls {
             certificate: Pem::new(&settings.certificate),
             key: Pem::new(settings.key.expose()),
             pool: settings.pool.as_deref().map(Pem::new),
+            required: clients.clone().map(|(_, pem)| pem).collect(),
             others: clients.collect(),
         };
         let stamps = sources.stamps();
@@ -111,18 +116,22 @@ impl Tls {
         let mut look = self.looked.lock();
         self.read_changed(&mut look);
         let (mut sources, mut stamps, current) = (self.sources.clone(), look.stamps.clone(), self.current());
+        let refusal = look.refusal.clone();
         drop(look);
         let mut others = current.others.clone();
         for pool in pools {
             let pem = Pem::new(&pool.pem);
             stamps.push(pem.stamp());
             others.push((pool.rights, source::pool(&pem, pool.is_optional)?));
+            sources.required.extend((!pool.is_optional).then(|| pem.clone()));
             sources.others.push((pool.rights, pem));
         }
         let loaded = Loaded::new(Arc::clone(&current.identity), others)?;
         warn_of_overlap(&loaded);
         let warned_at = self.warned_at.load(Ordering::Relaxed);
-        Ok(Self::with(sources, stamps, loaded, warned_at))
+        let tls = Self::with(sources, stamps, loaded, warned_at);
+        tls.looked.lock().refusal = refusal;
+        Ok(tls)
     }
 
     fn with(sources: Sources, stamps: Vec<Option<Stamp>>, loaded: Arc<Loaded>, warned_at: i64) -> Arc<Self> {
@@ -133,6 +142,7 @@ impl Tls {
             looked: Mutex::new(Look {
                 at: Instant::now(),
                 stamps,
+                refusal: None,
             }),
             warned_at: AtomicI64::new(warned_at),
             clients: Mutex::default(),
@@ -171,23 +181,46 @@ impl Tls {
         }
     }
 
+    /// Reloads changed files at once, and fails if a new process could not use them. May block on disk I/O.
+    pub fn check_files(&self) -> Result<()> {
+        let mut look = self.looked.lock();
+        self.read_changed(&mut look);
+        look.refusal.clone().map_or(Ok(()), Err)?;
+        let mut missing = self.sources.required.iter().filter(|pem| pem.stamp().is_none());
+        missing.try_for_each(|pem| source::pool(pem, false).map(drop))
+    }
+
     /// Reloads the certificate files that have changed.
     ///
     /// The node's own credentials and each set of trusted client certificates are reloaded independently. Removing a CA from one
-    /// file therefore takes effect even if another file is invalid. A set that failed to load is retried whenever any file
-    /// changes.
+    /// file therefore takes effect even if another file is invalid. What has failed is retried each time, because a cause
+    /// such as a wrong clock or a lack of descriptors passes without a change of the files.
     fn read_changed(&self, look: &mut Look) {
         look.at = Instant::now();
         let stamps = self.sources.stamps();
-        if stamps == look.stamps {
+        let (has_changed, has_failed) = (stamps != look.stamps, look.refusal.take().is_some());
+        if !has_changed && !has_failed {
             return;
         }
         let is_renewed = stamps[..OWN_STAMPS] != look.stamps[..OWN_STAMPS];
         look.stamps = stamps;
-        if is_renewed {
-            let identity = self.sources.identity();
-            let loaded = identity.and_then(|identity| Loaded::new(identity, self.current().others.clone()));
-            if self.replace(loaded) {
+        let mut replace = |loaded| {
+            let Err(error) = self.replace(loaded) else { return true };
+            if has_changed {
+                log::warn(format_args!(
+                    "TLS: the certificates that were read before stay in use, because the changed ones are not usable: {error}"
+                ));
+            }
+            look.refusal.get_or_insert(error);
+            false
+        };
+        if is_renewed || has_failed {
+            let (identity, current) = (self.sources.identity(), self.current());
+            let is_in_use = !is_renewed
+                && identity
+                    .as_ref()
+                    .is_ok_and(|it| it.has_certificates_of(&current.identity));
+            if !is_in_use && replace(identity.and_then(|identity| Loaded::new(identity, current.others.clone()))) {
                 log::info(format_args!(
                     "TLS: read the changed certificate {}, valid until {}",
                     self.sources.certificate,
@@ -207,7 +240,7 @@ impl Tls {
                 others[index].1 = read;
                 Loaded::new(Arc::clone(&current.identity), others)
             });
-            if self.replace(loaded) {
+            if replace(loaded) {
                 // Some of them may be locked out now. The others are noted again when they connect.
                 if current.others[index]
                     .1
@@ -225,31 +258,21 @@ impl Tls {
         }
     }
 
-    /// Switches to the newly `loaded` certificates and returns true. If loading failed, logs the reason and returns false. Does
-    /// the same if the switch would give the rights of cluster members to peers that currently have fewer rights.
-    fn replace(&self, loaded: Result<Arc<Loaded>>) -> bool {
-        let checked = loaded.and_then(|loaded| match loaded.pools.promotes(&self.current().pools) {
+    /// Switches to the newly `loaded` certificates. Fails if loading has failed, or if the switch would give the rights of
+    /// cluster members to peers that currently have fewer rights.
+    fn replace(&self, loaded: Result<Arc<Loaded>>) -> Result<()> {
+        let loaded = loaded.and_then(|loaded| match loaded.pools.promotes(&self.current().pools) {
             Some(rights) => Err(Error::invalid(format!(
                 "former {} would become members, because the members' pool trusts the root of their authority; remove \
                  that root from the members' pool",
                 rights.owners()
             ))),
             None => Ok(loaded),
-        });
-        match checked {
-            Ok(loaded) => {
-                warn_of_overlap(&loaded);
-                *self.current.write() = loaded;
-                self.generation.fetch_add(1, Ordering::Release);
-                true
-            }
-            Err(error) => {
-                log::warn(format_args!(
-                    "TLS: the certificates that were read before stay in use, because the changed ones are not usable: {error}"
-                ));
-                false
-            }
-        }
+        })?;
+        warn_of_overlap(&loaded);
+        *self.current.write() = loaded;
+        self.generation.fetch_add(1, Ordering::Release);
+        Ok(())
     }
 
     /// Describes where the certificate and the pools come from, so that processes can compare their settings.
@@ -333,6 +356,12 @@ impl Tls {
     /// Returns the expiry time of our own certificate, in seconds since 1970.
     pub fn not_after(&self) -> i64 {
         self.current().identity.facts.not_after.0
+    }
+
+    /// Returns the start and the end of the first certificate to expire in our chain, in seconds since 1970.
+    pub fn validity(&self) -> (u64, u64) {
+        let (start, end) = self.current().identity.validity;
+        [start, end].map(|it| u64::try_from(it.0).unwrap_or_default()).into()
     }
 
     /// Returns the ids of the secrets behind the certificates, beginning with the one in use.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dqlitepy_trust::certificate::{Facts, secret_id};
+use dqlitepy_trust::certificate::{Facts, Moment, secret_id};
 use dqlitepy_trust::{Accepted, Certificates, Expected, Pools, Rights, algorithm, mutual_configs, provider};
 use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
@@ -18,6 +18,8 @@ use crate::error::{Error, Result};
 pub(super) struct Identity {
     pub(super) pair: Arc<CertifiedKey>,
     pub(super) facts: Facts,
+    /// The start and the end of the first to expire among our certificate and its intermediate authorities.
+    pub(super) validity: (Moment, Moment),
     members: Certificates,
     /// The id of the secret that our certificate comes from, and of another one that is accepted.
     pub(super) secret_ids: Vec<String>,
@@ -56,12 +58,28 @@ impl Identity {
         let other = accepted.find(|id| own.as_ref().is_some_and(|own| own != id));
         Ok(Arc::new(Self {
             secret_ids: own.into_iter().chain(other).collect(),
+            validity: validity(&facts, &known),
             pair: Arc::new(pair),
             facts,
             members,
             flaw,
         }))
     }
+
+    pub(super) fn has_certificates_of(&self, other: &Self) -> bool {
+        self.pair.cert == other.pair.cert && self.members == other.members
+    }
+}
+
+fn validity(own: &Facts, known: &[Facts]) -> (Moment, Moment) {
+    // Nobody verifies the dates of a root.
+    let intermediates = || known.iter().filter(|it| it.subject != it.issuer);
+    let chain = std::iter::successors(Some(own), |signed| {
+        let issuers = intermediates().filter(|it| it.subject == signed.issuer);
+        issuers.max_by_key(|it| it.not_after)
+    });
+    let first = chain.take(known.len()).min_by_key(|it| it.not_after).unwrap_or(own);
+    (first.not_before, first.not_after)
 }
 
 /// The loaded certificates, and the rustls configurations that new connections use.

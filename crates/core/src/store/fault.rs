@@ -79,8 +79,8 @@ impl fmt::Display for Fault {
             Self::DiskFull => write!(
                 out,
                 "database or disk is full: the disk of the node's data directory has no room. Free some, drop a table, or delete \
-                 rows in small steps; the node then continues by itself. Under dqlitepy run, deleted files keep their \
-                 space until dqlitepy folder purge"
+                 rows in small steps; the node then continues by itself. VACUUM gives the space of deleted rows back. Under \
+                 dqlitepy run, deleted files keep their space until dqlitepy folder purge"
             ),
             Self::Write(error) => write!(out, "writing pages to the data directory failed: {error}"),
             Self::Sync(error) => write!(

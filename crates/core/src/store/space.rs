@@ -161,7 +161,7 @@ impl Store {
         if demand == Demand::Grows && self.watch.is_majority_full.load(Relaxed) {
             return Err(Fault::Refused(
                 "database or disk is full: too few voters have room on their disks; dqlitepy status names them. Free some, or \
-                 delete data. Under dqlitepy run, deleted files keep their space until dqlitepy folder purge"
+                 delete data and run VACUUM. Under dqlitepy run, deleted files keep their space until dqlitepy folder purge"
                     .into(),
             ));
         }

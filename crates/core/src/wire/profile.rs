@@ -5,6 +5,7 @@
 //! therefore costs no extra round trip and is safe with every node.
 
 use super::cursor::{Cursor, Malformed, begin, finish, put_text, put_u64};
+use super::setup::Setup;
 use super::table::Request;
 
 /// The magic value with which a client asks for the node's `Profile`. It is sent in the otherwise unused field of a LEADER
@@ -31,6 +32,7 @@ const EXTENSIONS: u64 = 1 << 24;
 const NOTE: u64 = 1 << 25;
 const NODE_ID: u64 = 1 << 26;
 const CHAINS: u64 = 1 << 27;
+const SETUP: u64 = 1 << 30;
 const PREFERRED: u64 = 256;
 const URGENT: u64 = 512;
 const ORDERED_FILES: u64 = 4096;
@@ -65,6 +67,8 @@ pub struct Profile {
     pub orders_files: bool,
     /// The node's program has set a note. It takes another request, because every connection asks for the profile.
     pub has_note: bool,
+    /// The node appends its `Setup` to the note, even to an empty one.
+    pub has_setup: bool,
     /// The identity of the node's cluster as text. Empty if the node does not know it.
     pub identity: String,
     pub leader_priority: LeaderPriority,
@@ -91,11 +95,13 @@ impl Profile {
     }
 
     /// Decodes the response to `encode_note_request`.
-    pub fn decode_note(body: &[u8]) -> Result<Option<String>, Malformed> {
-        let text = appendix(body)?.map(|mut from| from.text("note")).transpose()?;
-        Ok(text
-            .filter(|it| !it.is_empty())
-            .map(|it| String::from_utf8_lossy(it).into_owned()))
+    pub fn decode_note(body: &[u8]) -> Result<(Option<String>, Option<Setup>), Malformed> {
+        let Some(mut from) = appendix(body)? else {
+            return Ok((None, None));
+        };
+        let note = String::from_utf8_lossy(from.text("note")?).into_owned();
+        let setup = (!from.is_empty()).then(|| Setup::decode(&mut from)).transpose()?;
+        Ok((Some(note).filter(|it| !it.is_empty()), setup))
     }
 
     /// Appends a LEADER request that asks whether the node's cluster was recovered from the one with this short id.
@@ -152,6 +158,7 @@ impl Profile {
             (self.serves_leases, LEASES),
             (self.orders_files, ORDERED_FILES),
             (self.has_note, NOTE),
+            (self.has_setup, SETUP),
             (true, LOCK_BEHIND),
             (self.node_id.is_some(), NODE_ID),
         ];
@@ -239,6 +246,7 @@ impl Profile {
             serves_leases: flags & LEASES != 0,
             orders_files: flags & ORDERED_FILES != 0,
             has_note: flags & NOTE != 0,
+            has_setup: flags & SETUP != 0,
             leader_priority: match flags & (PREFERRED | URGENT) {
                 0 => LeaderPriority::Normal,
                 PREFERRED => LeaderPriority::Preferred,

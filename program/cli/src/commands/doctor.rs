@@ -1,5 +1,9 @@
 //! `dqlitepy doctor`: what is in a data directory, what is wrong with it, and what to do.
 
+use std::fs::{self, Metadata};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
 use dqlitepy::{Role, verify_directory};
 use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_base::report;
@@ -9,6 +13,8 @@ use super::directory_report::{Directory, Problem};
 
 /// Room that a node needs beside its next snapshot: three segments that are written ahead, and one that grows.
 const SEGMENTS: u64 = 32 << 20;
+
+const TLS_FILES: [&str; 5] = ["cluster.crt", "cluster.key", "clients.crt", "admins.crt", "readers.crt"];
 
 /// Examines the directories. The exit code is 1 if something is damaged in one of them.
 pub(crate) fn doctor(directories: &[String], as_json: bool) -> Result<i32> {
@@ -31,6 +37,7 @@ pub(crate) fn doctor(directories: &[String], as_json: bool) -> Result<i32> {
 /// Returns the library's report on the directory, with the free space of the disk.
 fn examine(directory: &str) -> Result<Directory> {
     let mut found = Directory::new(directory, &verify_directory(directory)?)?;
+    found.problems.extend(locked_out(Path::new(directory)));
     let disk = rustix::fs::statvfs(directory);
     let disk = disk.map_err(|error| Failure::new(format!("{directory}: the free space is not known: {error}")))?;
     let free = disk.f_bavail * disk.f_frsize;
@@ -38,7 +45,7 @@ fn examine(directory: &str) -> Result<Directory> {
     let needed = 2 * found.snapshots.iter().map(|it| it.bytes).max().unwrap_or(0) + SEGMENTS;
     if free < needed {
         // The node takes room for its log from this file.
-        let reserve = std::fs::metadata(format!("{directory}/reserve")).map_or(0, |file| file.len());
+        let reserve = fs::metadata(format!("{directory}/reserve")).map_or(0, |file| file.len());
         found.problems.push(Problem {
             severe: free + reserve < SEGMENTS,
             file: String::new(),
@@ -52,6 +59,41 @@ fn examine(directory: &str) -> Result<Directory> {
     Ok(found)
 }
 
+/// Finds what root has copied into the directory, and the node's user cannot read. The library's report misses that if root asks.
+fn locked_out(directory: &Path) -> Vec<Problem> {
+    // The node has created this file, whereas `cp -rp` also changes the owner of the directory.
+    let lock = fs::metadata(directory.join("dqlite-lock")).ok();
+    let Some(node) = lock.filter(|it| it.uid() != 0 && it.uid() != rustix::process::geteuid().as_raw()) else {
+        return Vec::new();
+    };
+    let (read, write) = (0o4, 0o2);
+    let needs = TLS_FILES.map(|name| (name, read)).into_iter().chain([("./", write)]);
+    let denied = needs.filter(|(name, right)| is_denied(&directory.join(name), *right, &node));
+    denied
+        .map(|(name, _)| Problem {
+            severe: true,
+            file: name.to_owned(),
+            what: format!(
+                "is closed to the node's user, {}, so its next start would fail",
+                node.uid()
+            ),
+            advice: format!("Run chown {} FILE, and check the file's mode", node.uid()),
+        })
+        .collect()
+}
+
+/// Returns true if the owner of `node` lacks `right`, a bit of a file's mode. That user may be in any group but root's.
+fn is_denied(path: &Path, right: u32, node: &Metadata) -> bool {
+    let Ok(file) = fs::metadata(path) else { return false };
+    let has_acl = || rustix::fs::getxattr(path, "system.posix_acl_access", &mut [0_u8; 0]).is_ok();
+    let granting = match file.uid() == node.uid() {
+        true => right << 6,
+        false if file.gid() != 0 || node.gid() == 0 || has_acl() => right << 3 | right,
+        false => right,
+    };
+    file.mode() & granting == 0
+}
+
 fn describe(found: &Directory) -> String {
     let name = match &found.node {
         Some(me) => format!("node {} at {}", me.id, me.address),
@@ -62,7 +104,8 @@ fn describe(found: &Directory) -> String {
     let mut line = |name: &str, content: String| lines.push(format!("  {name:<11}{content}"));
 
     line("storage", format!("{} mode", found.storage));
-    let caveat = if found.is_damaged() {
+    let is_data = |name: &str| !matches!(name, "" | "./") && !TLS_FILES.contains(&name);
+    let caveat = if found.problems.iter().any(|it| it.severe && is_data(&it.file)) {
         "; entries after a damaged part of the log are unusable"
     } else {
         ""

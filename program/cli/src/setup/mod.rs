@@ -162,7 +162,8 @@ pub(crate) fn invite(config: &Place) -> Result<i32> {
     environment::overrides(&variables).for_each(|(key, value)| settings.set(key, value));
     let secret = settings.get("tls-secret").ok_or_else(|| {
         Failure::new(format!(
-            "{} names no tls-secret. What to do: run this on a host of `init` or `join`",
+            "{} names no tls-secret. What to do: run this on a host of `init` or `join`. Other hosts need no invitation: start \
+             the new one with its certificates and the members' list (docs/operating/clusters.md)",
             config.path.display()
         ))
     })?;

@@ -132,7 +132,7 @@ impl StatusPage {
         let history = lock(&self.history);
         let figures = &history.figures;
         let leader = cluster.as_ref().and_then(|it| it.survey.leader.as_ref());
-        warnings.extend(cluster.iter().flat_map(|it| warnings::of_members(&it.survey.members)));
+        warnings.extend(cluster.iter().flat_map(|it| warnings::of_members(&it.survey)));
         warnings.extend(warnings::of_transactions(cluster.as_ref(), figures));
         warnings.extend(program.as_ref().and_then(warnings::of_program));
         warnings.extend(warnings::of_work(&history));

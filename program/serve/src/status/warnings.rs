@@ -6,7 +6,8 @@ use dqlitepy::NodeState;
 use dqlitepy_base::report::size;
 use dqlitepy_cluster::leases::{BLOCKED_REMEDY, Program};
 use dqlitepy_cluster::{
-    EXPIRY_REMEDY, MIXED_MODES_REMEDY, Member, expiring, findings, leader_of, member_fault, mixed_modes, only_copy,
+    EXPIRY_REMEDY, MIXED_MODES_REMEDY, Survey, expiring, findings, hazards, leader_of, member_fault, mixed_modes,
+    only_copy,
 };
 use serde::Serialize;
 
@@ -128,7 +129,8 @@ pub(super) fn of_program(program: &Program) -> Option<Warning> {
 }
 
 /// Returns the warnings about the members' answers.
-pub(super) fn of_members(members: &[Member]) -> Vec<Warning> {
+pub(super) fn of_members(survey: &Survey) -> Vec<Warning> {
+    let members = &survey.members;
     let mut found = Vec::new();
     if leader_of(members).is_none() {
         found.push(critical(
@@ -144,7 +146,7 @@ pub(super) fn of_members(members: &[Member]) -> Vec<Warning> {
                 .map(|it| warning(&format!("{address} {it}."), it.remedy()).with("MEMBER", address)),
         );
     }
-    found.extend(findings(members).into_iter().map(|it| Warning {
+    found.extend(findings(members).into_iter().chain(hazards(survey)).map(|it| Warning {
         level: if it.is_fault { Level::Critical } else { Level::Warning },
         text: sentence(&it.text),
         remedy: sentence(&it.remedy),
@@ -208,7 +210,7 @@ pub(super) fn of_work(history: &History) -> Vec<Warning> {
     if let Some(free) = figures.value("disk_free_bytes").filter(|free| *free < FREE_BYTES) {
         found.push(critical(
             &format!("The disk of this node has only {} free.", size(free as u64)),
-            "Free some space or enlarge the disk. A member with a full disk cannot store writes.",
+            "Free some space, enlarge the disk, or delete data and run VACUUM. A member with a full disk cannot store writes.",
         ));
     }
     if history.has_any(|point| point.memory_refusals) {

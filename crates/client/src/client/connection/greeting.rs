@@ -4,7 +4,9 @@ use std::time::Instant;
 
 use super::cluster_id::Identity;
 use super::{Broken, Conn, garbled};
-use crate::wire::{HEADER_LEN, Profile, Request, Response, When};
+use crate::wire::{HEADER_LEN, Profile, Request, Response, Setup, When};
+
+const NOT_LEADER: u64 = 10250;
 
 /// An answer that has arrived before its caller asks for it.
 pub(super) struct EarlyAnswer {
@@ -33,8 +35,12 @@ impl Conn {
         for request in requests {
             let (header, body) = self.receive(deadline)?;
             let is_first = request == Request::Leader;
-            // A follower refuses OPEN, and may lead by the time that the session asks.
-            if is_first || !header.is_failure() {
+            // A follower refuses OPEN, and may lead by the time that the session asks. After a listener's refusal, as of a full
+            // node, the connection is closed, and the session could not ask for the reason again.
+            let answer = Response::decode(header, &self.buffer[body.clone()]);
+            let is_final =
+                matches!(answer, Ok(Response::Failure { code: NOT_LEADER, message }) if message != b"not leader");
+            if is_first || is_final || !header.is_failure() {
                 let (kind, message) = (request.kind(), self.buffer[body.start - HEADER_LEN..body.end].to_vec());
                 self.early.push(EarlyAnswer { kind, message });
             }
@@ -99,7 +105,7 @@ impl Conn {
         self.answer(name, deadline)
     }
 
-    pub(crate) fn ask_for_note(&mut self, deadline: Instant) -> Result<Option<String>, Broken> {
+    pub(crate) fn ask_for_note(&mut self, deadline: Instant) -> Result<(Option<String>, Option<Setup>), Broken> {
         self.call_marked(Profile::encode_note_request, deadline)?;
         Profile::decode_note(self.last_body()).map_err(|fault| garbled("LEADER", &fault))
     }

@@ -10,7 +10,7 @@ use crate::client::membership::client::Client;
 use crate::client::membership::probe::{Metadata, describe};
 use crate::error::{Error, Kind, Result};
 use crate::net::Address;
-use crate::wire::{Profile, Request, Response, StoreReport};
+use crate::wire::{Profile, Request, Response, Setup, StoreReport};
 
 /// The FAILURE code with which a node rejects an unsupported request. [protocol 8]
 const UNKNOWN_REQUEST: u64 = 1005;
@@ -24,6 +24,8 @@ pub struct Status {
     pub store: Option<StoreReport>,
     pub profile: Option<Profile>,
     pub note: Option<String>,
+    /// None before 0.8.
+    pub setup: Option<Setup>,
     pub cluster_id: Option<ClusterId>,
     pub recovered_from: Vec<ClusterId>,
 }
@@ -66,18 +68,20 @@ impl Client {
         let metadata = describe(&mut conn, deadline)?;
         let node = introduce(&mut conn, deadline)?;
         let more = more(&mut conn, deadline)?;
+        let store = match more {
+            Some(_) => store(&mut conn, deadline)?,
+            None => None,
+        };
+        let (note, setup) = match node.profile.as_ref().is_some_and(|it| it.has_note || it.has_setup) {
+            true => conn.ask_for_note(deadline).map_err(Broken::into_error)?,
+            false => (None, None),
+        };
         Ok(Status {
             metadata,
-            store: if more.is_some() {
-                store(&mut conn, deadline)?
-            } else {
-                None
-            },
+            store,
             more,
-            note: match node.profile.as_ref().is_some_and(|it| it.has_note) {
-                true => conn.ask_for_note(deadline).map_err(Broken::into_error)?,
-                false => None,
-            },
+            note,
+            setup,
             cluster_id: node.cluster_id(),
             recovered_from: node.identity.as_ref().map(Identity::recovered_from).unwrap_or_default(),
             profile: node.profile,

@@ -1,0 +1,142 @@
+//! Decides whether the loss of a host, or a restart of all, would cost nothing. `verdict` finds the members that do not work
+//! now. Beyond that, it takes three things:
+//!
+//! 1. As many members vote as the operator intends.
+//! 2. Every host that runs the service belongs to this cluster.
+//! 3. Every member could start again, and the others would accept it.
+//!
+//! What a member does not report is no fault.
+
+use std::collections::BTreeSet;
+
+use super::expiry::{EXPIRY_REMEDY, ending};
+use super::findings::Finding;
+use super::survey::{Member, Survey, leader_of};
+
+const JOIN_AGAIN: &str = "stop it, move its data directory aside, and start it with only its certificates and the members' list \
+                          (docs/operating/clusters.md)";
+
+/// Returns the faults that only the next failure or restart would reveal.
+pub fn hazards(survey: &Survey) -> Vec<Finding> {
+    let mut found = Vec::new();
+    if let Some(leader) = leader_of(&survey.members) {
+        found.extend(missing_voters(&survey.members, leader));
+        found.extend(survey.outsiders.iter().filter_map(|it| outsider(it, survey)));
+    }
+    for member in &survey.members {
+        found.extend(failing_start(member));
+        found.extend(ending(member).map(|text| fault(format!("the certificate of {text}"), EXPIRY_REMEDY)));
+    }
+    found
+}
+
+fn fault(text: String, remedy: &str) -> Finding {
+    Finding {
+        is_fault: true,
+        text,
+        remedy: remedy.trim_end_matches('.').to_owned(),
+    }
+}
+
+fn missing_voters(members: &[Member], leader: &Member) -> Option<Finding> {
+    // A cluster that has grown by `add` has more hosts than its lists. From three on, the leader gives them their votes.
+    let grown = if members.len() > 2 { members.len() } else { 0 };
+    let intentions = members.iter().filter_map(|member| {
+        let setup = member.setup()?;
+        let hosts = BTreeSet::from_iter(&setup.cluster).len().max(grown);
+        Some((hosts.min(setup.voters), &member.address, &setup.cluster))
+    });
+    let (wanted, address, list) = intentions.max()?;
+    let voters = members.iter().filter(|it| it.is_voter()).count();
+    // A leader of go-dqlite, which tells no index, takes the vote of a second member away.
+    if voters >= wanted || (wanted == 2 && leader.applied_index().is_none()) {
+        return None;
+    }
+    let text = format!("the cluster has only {voters} of {wanted} intended voters");
+    if members.len() >= wanted {
+        let remedy = "wait while a member copies its data. If this lasts, give all members the same number of voters, and run \
+                      `dqlitepy assign CLUSTER MEMBER voter`";
+        return Some(fault(text, remedy));
+    }
+    let absent = list
+        .iter()
+        .filter(|listed| members.iter().all(|it| it.address != **listed));
+    let absent = Vec::from_iter(absent.map(String::as_str)).join(" and ");
+    Some(fault(
+        format!("{text}: it lacks {absent} from the list of {address}"),
+        "start or replace the missing hosts (docs/operating/clusters.md). To keep a smaller cluster, restart each member with a \
+         shorter list",
+    ))
+}
+
+/// A listed host that is gone does no harm once others have its vote.
+fn outsider(host: &Member, survey: &Survey) -> Option<Finding> {
+    let address = &host.address;
+    if let Some((its, _)) = host
+        .cluster_id()
+        .zip(survey.cluster_id.as_deref())
+        .filter(|(its, ours)| its != ours)
+    {
+        return Some(fault(
+            format!("{address} is listed, but belongs to another cluster, {its}"),
+            &format!("correct the list. Or back up both clusters, and for each host with the wrong data, {JOIN_AGAIN}"),
+        ));
+    }
+    // A member may have another name, or a forwarded port.
+    let is_stranger = host
+        .answering_id()
+        .is_some_and(|id| survey.members.iter().all(|it| it.id != Some(id)));
+    is_stranger.then(|| {
+        fault(
+            format!("{address} is listed and runs, but is no member"),
+            &format!("read its log if it is still joining. If it was removed, stop it for good, or else {JOIN_AGAIN}"),
+        )
+    })
+}
+
+/// `address` is that of the node whose directory the user has named.
+pub(super) fn removed(address: &str, survey: &Survey) -> Option<Finding> {
+    (survey.leader.is_some() && survey.members.iter().all(|it| it.address != address)).then(|| {
+        fault(
+            format!("this directory's node, {address}, is no member"),
+            &format!("if it was removed and is to join again, {JOIN_AGAIN}"),
+        )
+    })
+}
+
+fn failing_start(member: &Member) -> Option<Finding> {
+    let (address, setup) = (&member.address, member.setup()?);
+    match &setup.problem {
+        Some(problem) => Some(fault(
+            format!("{address} could not start again: {problem}"),
+            "keep it running, and correct that file. If root has copied it, run `chown USER FILE` with the service's user",
+        )),
+        None if setup.is_current => None,
+        None => Some(fault(
+            format!("{address} has not checked its files in time"),
+            "if this lasts, check its disk and its load",
+        )),
+    }
+}
+
+/// Says how a cluster without a leader gets one again, if a node with data has answered.
+pub(super) fn way_back(survey: &Survey) -> Option<String> {
+    let answering = survey.members.iter().chain(&survey.outsiders).filter(|it| it.reachable);
+    let (empty, kept): (Vec<_>, Vec<_>) = answering.partition(|it| it.last_index() == Some(0));
+    if survey.leader.is_some() || kept.is_empty() {
+        return None;
+    }
+    let names = |hosts: &[&Member]| Vec::from_iter(hosts.iter().map(|it| it.address.as_str())).join(" and ");
+    let cause = match empty.is_empty() {
+        true => String::new(),
+        false => format!(
+            "There is no data on {}, and an empty node can join only through a leader.\n",
+            names(&empty)
+        ),
+    };
+    Some(format!(
+        "{cause}What to do: start the members that are down. If the data of a majority is lost for good, stop all nodes, and use \
+         dqlitepy recover with the data of {} (docs/operating/clusters.md)",
+        names(&kept)
+    ))
+}
