@@ -24,8 +24,6 @@ use crate::statements::nested_writes::NestedWrites;
 use crate::statements::restriction::Restriction;
 use crate::statements::{resets, text};
 
-/// SQLite's optimization flag that enables the use of ANALYZE statistics.
-const USE_OF_STATISTICS: c_int = 0x800;
 /// The length in bytes up to which a statement is compiled a second time to find out which databases it writes.
 const LONGEST_EXAMINED: usize = 16 << 10;
 
@@ -41,6 +39,7 @@ unsafe extern "C" {
     );
     fn glue_sqlite_dirty_pages(conn: *mut ffi::sqlite3, most: u32) -> u32;
     fn glue_sqlite_keep_changes(stmt: Statement);
+    fn glue_sqlite_use_samples(conn: *mut ffi::sqlite3, uses: bool);
     fn glue_sqlite_recompile(stmt: Statement) -> bool;
 }
 
@@ -110,9 +109,9 @@ impl Sqlite {
             && self.error_message() == b"LIKE or GLOB pattern too complex"
     }
 
-    fn disable_optimizations(&self, bits: c_int) {
-        // SAFETY: this operation takes a connection and a mask.
-        unsafe { ffi::sqlite3_test_control(ffi::SQLITE_TESTCTRL_OPTIMIZATIONS, self.raw, bits) };
+    fn use_samples(&self, uses: bool) {
+        // SAFETY: the connection is open.
+        unsafe { glue_sqlite_use_samples(self.raw, uses) };
     }
 
     /// Returns true if EXPLAIN shows that the statement takes write locks, and none on the main database.
@@ -288,9 +287,9 @@ unsafe extern "C" fn glue_statements_compile(
         let mut code = state.prepare_with_regexp(&mut prepare);
         if code == ffi::SQLITE_ERROR && state.conn.pattern_was_long() {
             // With statistics SQLite evaluates a constant pattern while it compiles. Without them it does not need to.
-            state.conn.disable_optimizations(USE_OF_STATISTICS);
+            state.conn.use_samples(false);
             code = state.prepare_with_regexp(&mut prepare);
-            state.conn.disable_optimizations(0);
+            state.conn.use_samples(true);
         }
         // SAFETY: SQLite has written NULL or a statement there.
         let compiled = unsafe { (code == ffi::SQLITE_OK && !(*stmt).is_null()).then(|| text_of(*stmt).to_bytes()) };

@@ -46,7 +46,7 @@ pub extern "C" fn dqlitepy_last_sqlite_code() -> c_int {
     last_codes().1
 }
 
-/// Returns the versions of the embedded dqlite and SQLite, such as "dqlite 1.18.7, SQLite 3.54.1".
+/// Returns the versions of the embedded dqlite and SQLite, such as "dqlite 1.18.7, SQLite 3.55.0".
 ///
 /// @return a static string, which must not be freed
 /// @since 0.2.0

@@ -1,12 +1,17 @@
-"""Compares statements that are stopped where they arrive, rolled back alone and started again with plain SQLite."""
+"""Compares statements that are stopped where they arrive, rolled back alone and started again with plain SQLite.
 
+The model is apsw, which has the library's version of SQLite.
+"""
+
+import os
 import random
-import sqlite3
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing
 
+import apsw
 import libdqlitepy as db
 import pytest
+from support.harness import Cluster
 from support.seeds import chosen_seed
 from support.storage import faulty_disk, stored
 
@@ -33,6 +38,10 @@ STATEMENTS = {
     f"UPDATE t SET n = n + 1, filling = filling WHERE {SOME}": 4,
     f"{NUMBERS.format(':steps')} INSERT INTO log (n) SELECT i FROM s WHERE i % 500 = 1": 4,
     "UPDATE t SET n = n + 1 WHERE id BETWEEN :key AND :key + :steps / 30 RETURNING id, filling": 3,
+    # Four of these rows do not fit into one message.
+    f"UPDATE t SET n = n + 1 WHERE id BETWEEN :key AND :key + :steps / 600 RETURNING id, n{', filling' * 16}": 6,
+    # Some of these exceed the budget while they return their rows.
+    f"{NUMBERS.format(':key * 2')} INSERT INTO child (n) SELECT i % 410 FROM s RETURNING id, n, n, n, n, n, n, n": 1,
     f"UPDATE t SET n = n + 1 + (n LIKE iif(id = :key + 3, :pattern, '1%')) WHERE {SOME}": 2,
     f"UPDATE OR FAIL t SET id = id + 2, n = {LATE} WHERE {SOME}": 2,
     f"DELETE FROM t WHERE {SOME} AND {LATE} RETURNING n": 1,
@@ -61,9 +70,12 @@ STATEMENTS = {
 def outcome(connection, sql, values):
     try:
         cursor = connection.execute(sql, values)
-        return sorted(cursor if cursor.description else [], key=lambda row: row[0]), connection.in_transaction
-    except (sqlite3.Error, db.Error) as error:
-        return getattr(error, "sqlite_errorcode", None) or error, connection.in_transaction
+        rows = cursor if isinstance(cursor, apsw.Cursor) or cursor.description else []
+        return sorted(rows, key=lambda row: row[0]), connection.in_transaction
+    except apsw.Error as error:
+        return error.extendedresult, connection.in_transaction
+    except db.Error as error:
+        return error.sqlite_errorcode or error, connection.in_transaction
 
 
 class Pair:
@@ -74,7 +86,7 @@ class Pair:
         self.create()
 
     def create(self):
-        self.plain = sqlite3.connect(":memory:", isolation_level=None)
+        self.plain = apsw.Connection(":memory:")
         self.plain.execute("PRAGMA foreign_keys = ON")
         for sql in SCHEMA:
             self.run(sql)
@@ -105,7 +117,9 @@ class Pair:
 
 
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 12))])
-def test_writes_that_start_again_give_the_results_of_sqlite(tmp_path, address, seed):
+@pytest.mark.parametrize("mode", ["memory", "file"])
+def test_writes_that_start_again_give_the_results_of_sqlite(tmp_path, address, monkeypatch, mode, seed):
+    monkeypatch.setenv("DQLITEPY_STORAGE", mode)
     with db.Node(address, tmp_path) as node:
         pair = Pair(lambda: db.connect(node, "test.db", autocommit=True), random.Random(chosen_seed(seed)))
         with closing(pair):
@@ -116,30 +130,85 @@ def test_writes_that_start_again_give_the_results_of_sqlite(tmp_path, address, s
                 pair.check()
 
 
+@pytest.fixture
+def pair(tmp_path, address):
+    with db.Node(address, tmp_path) as node, closing(Pair(lambda: db.connect(node, "test.db", autocommit=True), None)) as pair:
+        yield pair
+
+
+@pytest.mark.parametrize("before", ["SELECT 1", "BEGIN", "BEGIN; DELETE FROM t WHERE id = 1; SAVEPOINT s"])
+def test_a_write_that_is_stopped_after_its_first_row_is_applied_once(pair, before):
+    for sql in before.split("; "):
+        pair.run(sql)
+    pair.run("UPDATE t SET n = n + 1 WHERE id < 50 RETURNING *")
+    # Each text differs, because a statement whose attempts fail gets fewer of them.
+    for columns in range(1, 40, 3):
+        pair.run(f"INSERT INTO child (n) SELECT -id FROM t WHERE id < 250 RETURNING id{', n' * columns}")
+        pair.run("SELECT count(*), last_insert_rowid(), changes(), total_changes() FROM child")
+        pair.run("DELETE FROM child")
+    pair.check()
+
+
 @pytest.mark.parametrize(
-    "rows",
-    ["VALUES (1), ('not a number')", """SELECT b.value FROM json_each('[[1], "bad"]') a, json_each(a.value) b""", "VALUES (1)"],
-    ids=["strict", "json", "full"],
+    "sql",
+    [
+        "INSERT INTO typed VALUES (2, '2'), ('not a number', '3')",
+        """INSERT INTO plain SELECT b.value FROM json_each('[[2], "bad"]') a, json_each(a.value) b""",
+        "REPLACE INTO indexed VALUES (1, 'not JSON')",
+    ],
+    ids=["strict", "json", "replace"],
 )
-def test_errors_for_which_sqlite_has_no_statement_journal(tmp_path, address, rows):
-    with db.Node(address, tmp_path) as node, closing(Pair(lambda: db.connect(node, "test.db", autocommit=True), None)) as pair:
-        pair.run("CREATE TABLE typed (n INT) STRICT")
-        pair.run("CREATE TABLE blobs (b)")
-        for connection in (pair.ours, pair.plain):
-            connection.execute("PRAGMA max_page_count = 1").fetchall()
-        pair.run("BEGIN")
-        pair.run(f"INSERT INTO typed {rows}")
-        pair.run("SELECT * FROM typed")
-        pair.run("INSERT INTO blobs VALUES (:blob)", blob=bytes(30_000))
-        pair.run("SELECT * FROM typed")
+def test_a_failed_write_changes_nothing_wherever_it_runs(pair, sql):
+    pair.ours.executescript(
+        """CREATE TABLE typed (n INT, doc TEXT) STRICT; CREATE TABLE plain (n); CREATE TABLE indexed (n, doc);
+        CREATE INDEX by_a ON indexed (doc ->> 'a'); CREATE UNIQUE INDEX by_key ON indexed (n);
+        BEGIN; INSERT INTO indexed VALUES (1, '{}')"""
+    )
+    # A long text gets no attempt.
+    for text in (sql, sql.replace(" ", " " * 70_000, 1)):
+        with pytest.raises(db.Error, match=r"cannot store TEXT|malformed JSON"):
+            pair.ours.execute(text)
+        left = "SELECT n FROM typed UNION ALL SELECT n FROM plain UNION ALL SELECT n FROM indexed"
+        assert outcome(pair.ours, left, {}) == ([(1,)], True)
 
 
-def test_a_write_beside_a_temporary_table_sees_the_previous_changes(tmp_path, address):
-    with db.Node(address, tmp_path) as node, closing(Pair(lambda: db.connect(node, "test.db", autocommit=True), None)) as pair:
-        pair.run("CREATE TEMP TABLE own (a)")
-        pair.run("UPDATE t SET n = 0 WHERE id < 4")
-        pair.run("INSERT INTO log (n) VALUES (changes())")
-        pair.check()
+def test_a_full_database_ends_the_transaction_of_a_statement_without_a_journal(pair):
+    pair.run("CREATE TABLE blobs (b)")
+    for connection in (pair.ours, pair.plain):
+        connection.execute("PRAGMA max_page_count = 1").fetchall()
+    pair.run("BEGIN")
+    pair.run("INSERT INTO blobs VALUES (1)")
+    pair.run("INSERT INTO blobs VALUES (:blob)", blob=bytes(30_000))
+    pair.run("SELECT * FROM blobs")
+
+
+def test_values_that_outgrow_an_attempt_cause_no_error(pair):
+    """Each of these functions checks the limit of lengths in its own way."""
+    pair.run("BEGIN")
+    for kind in ("json", "jsonb"):
+        for value in (
+            f"{kind}_array(:a, :a)",
+            f"{kind}_object('a', :a, 'b', :a)",
+            f"{kind}_set('[]', '$[0]', :a, '$[1]', :a)",
+            f"{kind}_extract(json_array(:a), '$[0]', '$[0]')",
+            f"{kind}_group_array(:a)",
+            f"{kind}_group_object(id, :a)",
+            f"{kind}_group_array(:a) OVER (ROWS 2 PRECEDING)",
+            f"{kind}(json_quote(replace(:a, 'x', char(10))))",
+            f"concat_ws('{kind}', :a, :a)",
+            f"group_concat(:a, '{kind}')",
+            f"printf('{kind}%s%s', :a, :a)",
+        ):
+            pair.run(f"SELECT length({value}) FROM t WHERE id < 5", a="x" * 9000)
+            pair.run(f"INSERT INTO log (filling) SELECT {value} FROM t WHERE id < 5", a="x" * 9000)
+    pair.check()
+
+
+def test_a_write_beside_a_temporary_table_sees_the_previous_changes(pair):
+    pair.run("CREATE TEMP TABLE own (a)")
+    pair.run("UPDATE t SET n = 0 WHERE id < 4")
+    pair.run("INSERT INTO log (n) VALUES (changes())")
+    pair.check()
 
 
 def add(pair, keys):
@@ -212,3 +281,27 @@ def test_with_faults_cold_pages_and_concurrent_writers(tmp_path, mode, seed):
             for pair in pairs:
                 pair.check()
             dice.shuffle(pairs)
+
+
+@pytest.mark.long
+@pytest.mark.release(since="0.7")
+@pytest.mark.skipif("CLUSTER_EARLIER_LIBRARY" not in os.environ, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
+@pytest.mark.parametrize("mode", ["memory", "file"])
+def test_under_changing_leaders_of_two_releases(tmp_path, monkeypatch, mode):
+    monkeypatch.setenv("DQLITEPY_STORAGE", mode)
+    dice = random.Random(chosen_seed(1))
+    with Cluster(tmp_path) as cluster, ThreadPoolExecutor(4) as threads:
+        cluster[1].library = cluster[3].library = os.environ["CLUSTER_EARLIER_LIBRARY"]
+        cluster.start().settle()
+        with closing(Pair(lambda: cluster.connect(timeout=60), dice)) as pair:
+            for leader in (1, 2, 3, 2, 1, 2):
+                keys = [dice.randrange(ROWS) for _ in range(120)]
+                writers = [threads.submit(add, pair, keys[first::4]) for first in range(4)]
+                cluster.make_leader(cluster[leader])
+                for writer in writers:
+                    writer.result()
+                pair.plain.executemany("UPDATE t SET n = n + 1 WHERE id = ?", zip(keys))
+                pair.run("INSERT INTO log (n) VALUES (0)")
+                for _ in range(150):
+                    pair.step()
+                pair.check()

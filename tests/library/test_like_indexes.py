@@ -48,17 +48,14 @@ def test_they_are_rebuilt_before_a_session_uses_them(stored):
             connection = db.connect(node=node, database="app.db", autocommit=True)
             check(lambda sql, connection=connection: connection.execute(sql).fetchall())
             connection.close()
-    assert (stored / "like-indexes").read_text().splitlines()[:-1] == ["app.db"]
+    assert "3.55/app.db" in (stored / "like-indexes").read_text().splitlines()
 
 
-def test_a_flipped_bit_in_the_list_spares_no_database_its_check(stored):
-    address, noted = support.free_address(), stored / "like-indexes"
-    with db.Node(address, stored, node_id=1) as node, closing(db.connect(node=node, database="cpp.db")) as connection:
-        connection.executescript("CREATE TABLE t(a); CREATE INDEX part ON t(a) WHERE a LIKE 'a%'")
-    with db.Node(address, stored, node_id=1) as node:
-        db.connect(node=node, database="cpp.db").close()
-    assert noted.read_text().startswith("cpp.db\n")
-    noted.write_text(noted.read_text().replace("cpp.db", "app.db"))
+def test_a_damaged_list_spares_no_database_its_check(stored, tmp_path):
+    address = support.free_address()
+    with db.Node(address, tmp_path / "new"):
+        intact = (tmp_path / "new/like-indexes").read_text()
+    (stored / "like-indexes").write_text("3.55/app.db\n" + intact)
     with db.Node(address, stored, node_id=1) as node, closing(db.connect(node=node, database="app.db")) as connection:
         check(lambda sql: connection.execute(sql).fetchall())
 

@@ -97,6 +97,30 @@ def test_what_each_restriction_refuses(connect):
             db.rollback()
 
 
+@pytest.mark.parametrize(
+    ("module", "inner", "column"), [("fts5", "data", "block"), ("fts4", "segdir", "root"), ("rtree", "node", "data")]
+)
+def test_inner_tables_change_only_through_their_virtual_table(connect, module, inner, column):
+    db, update = connect(OWN), f"UPDATE f_{inner} SET {column} = {column}"
+    db.executescript(
+        f"""CREATE VIRTUAL TABLE e USING {module}(a, b, c); ALTER TABLE e RENAME TO f; CREATE VIEW shown AS SELECT * FROM f;
+        CREATE TRIGGER copies AFTER INSERT ON t BEGIN INSERT INTO f VALUES (new.a, 1, 2); END;
+        BEGIN; {INSERT}; SAVEPOINT s; UPDATE f SET c = 3; COMMIT; VACUUM; ANALYZE; CREATE TABLE u(a)"""
+    )
+    for script in (
+        update,
+        f"DELETE FROM f_{inner}",
+        f"DROP TABLE f_{inner}",
+        f"ALTER TABLE f_{inner} RENAME TO other",
+        f"BEGIN; CREATE TRIGGER damages AFTER INSERT ON u BEGIN {update}; END; INSERT INTO u VALUES (1)",
+    ):
+        assert code(db.executescript, script) == ERROR, script
+        db.reset()
+    connect().execute(update)
+    assert db.execute("SELECT c, integrity_check FROM shown, pragma_integrity_check").fetchall() == [(3, "ok")]
+    db.execute("DROP TABLE f")
+
+
 @both
 def test_each_function_of_the_node_is_refused_unless_sessions_need_it(connect, restriction):
     db, allowed = connect(restriction), set()

@@ -44,7 +44,7 @@ impl Running {
             self.busy_timeout,
             deadline,
         )?;
-        self.like_indexes.check(name, deadline);
+        self.indexes.check(name, deadline);
         Ok(Arc::clone(
             self.databases
                 .lock()

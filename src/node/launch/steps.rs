@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use crate::client::is_stall;
+use crate::db::OutdatedIndexes;
 use crate::error::{Error, Result};
 use crate::log;
+use crate::metrics::Metrics;
 use crate::node::config::Config;
 use crate::node::directory::extension_settings;
 use crate::node::directory::files::{self, Entry};
@@ -51,6 +53,7 @@ fn start(config: &Config) -> Result<Arc<Instance>> {
     let config = &storage_settings::for_directory(complete(config)?)?;
     let mut warnings = Vec::from_iter(healing::restore_own_files(&config.dir)?);
     let known = files::load_info(&config.dir)?;
+    let is_new_directory = known.is_none();
     occupied::check(config, known.as_ref())?;
     warnings.extend(healing::before_start(config)?);
     let instance = match open(config, known)? {
@@ -73,6 +76,11 @@ fn start(config: &Config) -> Result<Arc<Instance>> {
         config.dir.display()
     ));
     instance.background().begin(&instance, maintenance::run, replica::run);
+    let wake = Arc::default();
+    if instance.register(&wake).is_ok() {
+        let connector = Arc::new(instance.connector(Metrics::new()));
+        OutdatedIndexes::new(connector, wake, instance.dir()).check_all(is_new_directory);
+    }
     Ok(instance)
 }
 
@@ -101,14 +109,20 @@ fn open(config: &Config, known: Option<Entry>) -> Result<Result<Arc<Instance>>> 
     plan::check_pinned(config, plan)?;
     let created = files::make_dir(&config.dir)?;
     let fresh = NewFiles::look(&config.dir, created)?;
+    // The host's other processes must not write to a node that is about to be refused.
+    let lists_others = config.cluster.iter().any(|it| it.to_string() != me.address);
+    let may_be_split = plan == Plan::Restart && lists_others && files::load_cluster(&config.dir).len() <= 1;
+    config.hold.set_unchecked(may_be_split);
     match Instance::open(config, me, known, plan, foreign, (listener, bound), join::follow) {
         Ok(instance) => {
             if plan == Plan::Restart
                 && let Ok(status) = instance.status()
-                && let Some(other) = split_cluster::find(&instance, &status).filter(|other| other.is_certain)
+                && let Some(other) =
+                    split_cluster::find(&instance, &status, &Arc::default()).filter(|other| other.is_certain)
             {
                 return Err(other.verdict);
             }
+            config.hold.set_unchecked(false);
             Ok(Ok(instance))
         }
         Err((error, prepared)) => {

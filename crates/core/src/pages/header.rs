@@ -22,6 +22,8 @@ pub enum Field {
     ApplicationId = 68,
     /// The "version-valid-for" number. SQLite trusts `Size` only if this field equals `ChangeCounter`.
     ValidFor = 92,
+    /// The version of the SQLite that has last written this page. Commits of a program's own SQLite leave it unchanged.
+    SqliteVersion = 96,
 }
 
 impl Field {

@@ -30,16 +30,19 @@ enum Half {
         at: usize,
         number: u32,
     },
-    /// A new frame needs its header next. A page that overwrites a frame may come without one.
+    /// The page of a new frame. It needs its header next.
+    NewPage {
+        at: usize,
+    },
+    /// A page that has overwritten a frame. It may come without a header.
     Page {
         at: usize,
-        is_new: bool,
     },
 }
 
 impl Half {
     fn needs_other(self) -> bool {
-        !matches!(self, Self::Page { is_new: false, .. })
+        !matches!(self, Self::Page { .. })
     }
 }
 
@@ -68,6 +71,8 @@ pub struct Connection {
     /// The number of frames in `wal` that belong to earlier commits.
     committed_frames: usize,
     half: Option<Half>,
+    /// The content of `Half::NewPage`. It waits here, because its hash depends on the page number in the header.
+    new_page: Page,
     read_ahead: ReadAhead,
     /// Database pages that a client has sent directly, for example to restore a backup. They are committed as they are, without
     /// SQLite writing them.
@@ -107,6 +112,7 @@ impl Connection {
             wal: Written::default(),
             committed_frames: 0,
             half: None,
+            new_page: [0; PAGE_SIZE],
             read_ahead: ReadAhead::default(),
             staged: Written::default(),
             seal: None,
@@ -274,7 +280,11 @@ impl Connection {
     /// Writes the header of the WAL frame at index `at`. The page number 0 leaves an existing frame as it is.
     pub fn write_frame_header(&mut self, at: usize, number: u32) -> Result<()> {
         match self.half.take() {
-            Some(Half::Page { at: written, .. }) if written == at && number != 0 => {
+            Some(Half::NewPage { at: written }) if written == at && number != 0 => {
+                let spills = self.spills(at - self.committed_frames + 1);
+                self.wal.set(&self.store.blocks, at, number, &self.new_page, spills)
+            }
+            Some(Half::Page { at: written }) if written == at && number != 0 => {
                 let mut page = [0; PAGE_SIZE];
                 self.read_frame(at, &mut page)?;
                 self.write_frame(at, number, &page)
@@ -293,13 +303,14 @@ impl Connection {
         match self.half.take() {
             Some(Half::Header { at: written, number }) if written == at => self.write_frame(at, number, page),
             Some(half) if half.needs_other() => Err(UNKNOWN_ORDER),
+            _ if at == self.wal.items.len() => {
+                self.new_page = *page;
+                self.half = Some(Half::NewPage { at });
+                Ok(())
+            }
             _ => {
-                let number = self.frame_number(at);
-                self.write_frame(at, number, page)?;
-                self.half = Some(Half::Page {
-                    at,
-                    is_new: number == 0,
-                });
+                self.write_frame(at, self.frame_number(at), page)?;
+                self.half = Some(Half::Page { at });
                 Ok(())
             }
         }

@@ -1,5 +1,4 @@
-//! Detects members that run one of the first builds of this library's version 0.2.0. Those builds evaluate SQL's LIKE differently
-//! (see `db::like_indexes`).
+//! Detects members that run an earlier release, whose SQLite may have other results (see `db::outdated_indexes`).
 
 use std::time::{Duration, Instant};
 
@@ -11,20 +10,21 @@ use crate::wire::{Request, Response};
 /// The timeout for connecting to a member and getting its response to a STATUS request.
 const ANSWER: Duration = Duration::from_secs(1);
 
-/// The prefix of the error message with which the first builds of 0.2.0 reject a STATUS request. Upstream dqlite also rejects it,
-/// but with different wording.
-const REFUSAL: &[u8] = b"unknown request";
+fn numbers(version: &str) -> impl Iterator<Item = u32> {
+    version.split('.').take(2).map(|number| number.parse().unwrap_or(0))
+}
 
-/// Returns true if any member runs one of the first builds of libdqlitepy 0.2.0, which evaluate SQL's LIKE differently. Fails if
-/// a member does not answer, because its version is then unknown.
-pub fn has_release_0_2_0(connector: &Connector, deadline: Instant) -> Result<bool> {
+/// Returns true if any member runs go-dqlite, or a release with a lower major or minor number than `version`. Fails if a member
+/// does not answer, because its version is then unknown.
+pub fn has_older_member(connector: &Connector, version: &str, deadline: Instant) -> Result<bool> {
     let (mut leader, _) = connector.leader(deadline)?;
     for member in members(&mut leader, deadline)? {
         let deadline = deadline.min(Instant::now() + ANSWER);
         let mut conn = connector.dial(&member.address, deadline)?;
         let answer = conn.call(&Request::Status, deadline);
         let answer = answer.map_err(|broken| broken.into_error().at(&member.address))?;
-        if matches!(answer, Response::Failure { message, .. } if message.starts_with(REFUSAL)) {
+        if !matches!(answer, Response::Status(it) if numbers(&String::from_utf8_lossy(it.version)).ge(numbers(version)))
+        {
             return Ok(true);
         }
     }
@@ -37,13 +37,18 @@ mod tests {
     use crate::client::fake::{Fake, Fault, connector, soon};
 
     #[test]
-    fn members_of_the_old_release_are_found_and_those_of_go_dqlite_are_not() {
+    fn versions_are_compared_as_numbers() {
+        assert!(numbers("0.10.0").gt(numbers("0.8.0")) && numbers("0.8.0").eq(numbers("0.8.1")));
+    }
+
+    #[test]
+    fn members_without_a_version_are_older() {
         let fake = Fake::new("VVV");
-        let asked = || has_release_0_2_0(&connector(&fake.addresses), soon());
-        assert!(!asked().unwrap());
-        fake.fault(3, Fault::Old);
+        let asked = || has_older_member(&connector(&fake.addresses), "0.8.0", soon());
         assert!(asked().unwrap());
-        fake.fault(3, Fault::Closes);
+        fake.fault(1, Fault::Old);
+        assert!(asked().unwrap());
+        fake.fault(1, Fault::Closes);
         assert!(asked().is_err(), "a member that is away may have any release");
     }
 }

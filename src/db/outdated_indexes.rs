@@ -1,0 +1,283 @@
+//! Rebuilds indexes whose entries an earlier release has computed differently.
+//!
+//! Releases before 0.8 had SQLite 3.54.1. Its successor has other results for some dates, numbers and JSON texts, in functions and
+//! in conversions. In the first builds of 0.2.0, LIKE and GLOB also matched blobs. An index that depends on such a result has wrong
+//! entries: queries miss rows, and writes report a damaged database.
+//!
+//! A node checks all databases once after its upgrade, and a database also when it is first opened, because it may come from a
+//! backup. The rebuild waits until all members are upgraded, because an old leader would find the rebuilt indexes damaged.
+
+use std::collections::{HashSet, VecDeque};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::client::{Broken, Connector, WakeSlot, has_older_member};
+use crate::db::handles::session::quoted;
+use crate::db::session::Session;
+use crate::db::sql::Statement;
+use crate::db::transport::PagedSession;
+use crate::engine::checksum::checksum;
+use crate::error::{Error, Kind, Result};
+use crate::pages::{Field, Page, Position};
+use crate::wire::{Request, Response};
+use crate::{log, sys};
+
+/// The file in the data directory that lists the checked databases. Each line holds `CHECKED_WITH` and a name, and the last one a
+/// checksum. Earlier releases ignore these lines, because no database has a slash in its name.
+const NOTE: &str = "like-indexes";
+const CHECKED_WITH: &str = "3.55/";
+/// Takes the place of a name, and stands for all databases that existed at the upgrade.
+const ALL: &str = "/";
+/// The SQLite of all earlier releases, as a database's header names it.
+const EARLIER_SQLITE: u32 = 3_054_001;
+
+/// The longest time that a caller waits for a check, and the interval between the attempts in the background.
+const SHORT: Duration = Duration::from_secs(5);
+/// The timeout for one database in the background.
+const LONG: Duration = Duration::from_secs(3600);
+
+/// The maximum number of opened databases that are remembered. Most of them may have been deleted, and a second check does no harm.
+const MOST_OPENED: usize = 1 << 14;
+
+/// Finds the indexes with a condition, an expression, a virtual column, or a default value that SQLite converts for the rows from
+/// before ADD COLUMN. False matches do no harm.
+const INDEXES: &str = "
+    SELECT i.tbl_name || char(0) || i.name FROM sqlite_schema AS i
+    WHERE i.type = 'index' AND (i.sql LIKE '%where%' OR EXISTS (
+        SELECT 1 FROM pragma_index_info(i.name) AS k LEFT JOIN pragma_table_xinfo(i.tbl_name) AS c USING (cid)
+        WHERE k.cid = -2 OR c.hidden = 2 OR c.dflt_value LIKE '%cast%' OR c.dflt_value GLOB '*[0-9][.eE]*'
+            OR c.dflt_value GLOB '*.[0-9]*'
+    )) ORDER BY i.tbl_name";
+
+/// Checks the indexes of one node's databases, and rebuilds the outdated ones.
+pub(crate) struct OutdatedIndexes {
+    connector: Arc<Connector>,
+    wake: Arc<WakeSlot>,
+    note: PathBuf,
+    /// The names of the databases opened since this node started.
+    opened: Mutex<HashSet<String>>,
+    /// The databases that are left to the background thread, which runs while there are any.
+    postponed: Mutex<VecDeque<String>>,
+}
+
+/// Adds the database to `opened`, and returns whether it was missing.
+fn is_new(opened: &mut HashSet<String>, database: &str) -> bool {
+    if opened.len() > MOST_OPENED {
+        opened.clear();
+    }
+    opened.insert(database.to_owned())
+}
+
+/// Returns true if the error comes from the schema or the rows, so that another attempt would fail too.
+fn is_permanent(error: &Error) -> bool {
+    // SQLITE_ERROR, SQLITE_CORRUPT, SQLITE_TOOBIG, SQLITE_CONSTRAINT and SQLITE_NOTADB.
+    matches!(error.sqlite_code() & 0xff, 1 | 11 | 18 | 19 | 26)
+}
+
+impl OutdatedIndexes {
+    pub(crate) fn new(connector: Arc<Connector>, wake: Arc<WakeSlot>, dir: &Path) -> Arc<Self> {
+        Arc::new(Self {
+            connector,
+            wake,
+            note: dir.join(NOTE),
+            opened: Mutex::default(),
+            postponed: Mutex::default(),
+        })
+    }
+
+    /// Checks all databases in the background if the directory comes from an earlier release. Remote clients depend on this.
+    pub(crate) fn check_all(self: &Arc<Self>, is_new_directory: bool) {
+        if is_new_directory {
+            self.note(ALL);
+        } else if !self.is_noted(ALL) {
+            self.postpone(ALL);
+        }
+    }
+
+    /// Runs `check` on another thread, for a caller that must not wait for a leader.
+    pub(crate) fn check_soon(self: &Arc<Self>, database: &str, deadline: Instant) {
+        if !self.opened.lock().contains(database) {
+            let (checks, database) = (Arc::clone(self), database.to_owned());
+            // Without a thread the next session checks them.
+            let _ = sys::spawn("dqlite-indexes", move || checks.check(&database, deadline));
+        }
+    }
+
+    /// Checks a newly opened database. The background thread takes over if that takes long or must wait for other members.
+    pub(crate) fn check(self: &Arc<Self>, database: &str, deadline: Instant) {
+        if !is_new(&mut self.opened.lock(), database) {
+            return;
+        }
+        match self.needs_check(database, deadline) {
+            Ok(true) if !self.attempt(database, deadline.min(Instant::now() + SHORT)) => self.postpone(database),
+            Ok(_) => {}
+            // The next call that opens the database tries again.
+            Err(_) => drop(self.opened.lock().remove(database)),
+        }
+    }
+
+    fn postpone(self: &Arc<Self>, database: &str) {
+        let (checks, mut postponed) = (Arc::clone(self), self.postponed.lock());
+        // Without a thread the next start checks it.
+        if !postponed.is_empty() || sys::spawn("dqlite-indexes", move || checks.run_postponed()).is_ok() {
+            postponed.push_back(database.to_owned());
+        }
+    }
+
+    fn run_postponed(&self) {
+        let mut next = self.postponed.lock().front().cloned();
+        while let Some(database) = next {
+            let is_done = self.attempt(&database, Instant::now() + LONG);
+            if !is_done && self.wake.pause(SHORT).is_err() {
+                return;
+            }
+            let mut postponed = self.postponed.lock();
+            postponed.pop_front();
+            postponed.extend((!is_done).then_some(database));
+            next = postponed.front().cloned();
+        }
+    }
+
+    /// Returns false if another attempt is needed.
+    fn attempt(&self, database: &str, deadline: Instant) -> bool {
+        let done = self.wake.call(|call| {
+            let connector = self.connector.for_call(call);
+            match database {
+                _ if self.is_noted(database) => Ok(true),
+                _ if has_older_member(&connector, env!("CARGO_PKG_VERSION"), deadline)? => Ok(false),
+                ALL => self.rebuild_all(&connector),
+                _ => self.rebuild(database, deadline).map(|()| true),
+            }
+        });
+        done.unwrap_or(false)
+    }
+
+    /// Returns false if a database needs another attempt.
+    fn rebuild_all(&self, connector: &Connector) -> Result<bool> {
+        let mut is_done = true;
+        for name in self.databases(connector, Instant::now() + SHORT)? {
+            let deadline = Instant::now() + LONG;
+            is_done &= match self.needs_check(&name, deadline) {
+                Ok(needs_check) => !needs_check || self.rebuild(&name, deadline).is_ok(),
+                Err(error) => is_permanent(&error),
+            };
+        }
+        if is_done {
+            self.note(ALL);
+        }
+        Ok(is_done)
+    }
+
+    /// Lists the databases. A new leader knows all of them only when it has applied its log.
+    fn databases(&self, connector: &Connector, deadline: Instant) -> Result<Vec<String>> {
+        let ((mut leader, _), mut end) = (connector.leader(deadline)?, None);
+        while Instant::now() < deadline
+            && let Response::Status(status) = leader.call(&Request::Status, deadline).map_err(Broken::into_error)?
+        {
+            if status.applied_index >= *end.get_or_insert(status.last_index) {
+                return Ok(status
+                    .databases
+                    .iter()
+                    .map(|it| String::from_utf8_lossy(it.0).into_owned())
+                    .collect());
+            }
+            self.wake.pause(Duration::from_millis(100))?;
+        }
+        Err(Error::new(Kind::Timeout, "the leader has not listed its databases"))
+    }
+
+    fn session(&self, database: &str) -> Result<Session> {
+        let connector = Arc::clone(&self.connector);
+        Ok(Session::new(connector, database.to_owned(), self.wake.child()?))
+    }
+
+    /// Returns true if an earlier release may have computed index entries of the database. Those of a program's own SQLite must
+    /// stay as they are, because that program would find rebuilt ones damaged.
+    fn needs_check(&self, database: &str, deadline: Instant) -> Result<bool> {
+        if self.session(database)?.texts(INDEXES, deadline)?.is_empty() || self.is_noted(database) {
+            return Ok(false);
+        }
+        let version = self.last_writer(database, deadline.min(Instant::now() + SHORT))?;
+        // During the upgrade, a new leader may have written to the database.
+        Ok(version == EARLIER_SQLITE || (version > EARLIER_SQLITE && !self.is_noted(ALL)))
+    }
+
+    /// Returns the version of SQLite in the database's header.
+    fn last_writer(&self, database: &str, deadline: Instant) -> Result<u32> {
+        let mut session = PagedSession::new(Arc::clone(&self.connector), database, &Arc::default())?;
+        let (mut position, mut version) = (Position::default(), 0);
+        session.version(position, &mut |_, update| position = update.position, deadline)?;
+        let mut take = |pages: &[Page]| version = pages.first().map_or(0, |page| Field::SqliteVersion.get(page));
+        session.fetch(position, 1, 1, &mut take, deadline)?;
+        Ok(version)
+    }
+
+    /// Rebuilds those of `INDEXES` whose table fails SQLite's integrity check. Permanent errors are only logged.
+    fn rebuild(&self, database: &str, deadline: Instant) -> Result<()> {
+        let mut session = self.session(database)?;
+        // Rows that break a CHECK, whose result may have changed too, are none of the indexes' faults.
+        session.exec(&Statement::of("PRAGMA ignore_check_constraints = ON"), deadline)?;
+        let found = session.texts(INDEXES, deadline)?;
+        let found: Vec<_> = found.iter().filter_map(|pair| pair.split_once('\0')).collect();
+        for indexes in found.chunk_by(|one, next| one.0 == next.0) {
+            let table = indexes[0].0;
+            match session.texts(&format!("PRAGMA integrity_check({})", quoted(table)), deadline) {
+                Ok(faults) if faults == ["ok"] => continue,
+                Err(error) if !is_permanent(&error) => return Err(error),
+                // For example, the table needs a function that only its program has.
+                Err(error) => {
+                    log::warn(format_args!(
+                        "the indexes of the table {table:?} in the database {database:?} cannot be checked: {error}"
+                    ));
+                    continue;
+                }
+                Ok(_) => {}
+            }
+            for (_, index) in indexes {
+                match session.exec(&Statement::of(&format!("REINDEX main.{}", quoted(index))), deadline) {
+                    Ok(_) => log::info(format_args!(
+                        "rebuilt the index {index:?} of the database {database:?}, because results of SQLite have changed"
+                    )),
+                    // For example, rows of a unique index have become equal.
+                    Err(error) if is_permanent(&error) => log::warn(format_args!(
+                        "the index {index:?} of the database {database:?} is out of date and cannot be rebuilt: {error}. \
+                         Drop it, correct the rows, and create it again"
+                    )),
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        self.note(database);
+        Ok(())
+    }
+
+    fn is_noted(&self, database: &str) -> bool {
+        self.noted()
+            .lines()
+            .any(|line| line.strip_prefix(CHECKED_WITH) == Some(database))
+    }
+
+    /// Returns the lines of `NOTE`, or none if its checksum is wrong, because a corrupted name could match an unchecked database.
+    fn noted(&self) -> String {
+        let text = fs::read_to_string(&self.note).unwrap_or_default();
+        let names = &text[..text.trim_end().rfind('\n').map_or(0, |at| at + 1)];
+        if with_checksum(names) == text { names } else { "" }.to_owned()
+    }
+
+    /// Records that the database was checked. A failed or overwritten record only causes another check after a restart.
+    fn note(&self, database: &str) {
+        let _ = fs::write(
+            &self.note,
+            with_checksum(&format!("{}{CHECKED_WITH}{database}\n", self.noted())),
+        );
+    }
+}
+
+/// Returns `names` followed by the line `crc/<hex>`.
+fn with_checksum(names: &str) -> String {
+    format!("{names}crc/{:08x}\n", checksum(names.as_bytes(), 0))
+}

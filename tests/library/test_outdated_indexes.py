@@ -1,0 +1,130 @@
+"""Indexes with entries that SQLite 3.54.1 has computed differently.
+
+data/indexes-0.7.0.tar.xz has a node's directory of that release and a backup, after SCRIPT has run in the database app.db.
+"""
+
+import os
+import sqlite3
+import tarfile
+from contextlib import closing
+from pathlib import Path
+
+import libdqlitepy as db
+import pytest
+from support.harness import Cluster
+from support.waiting import wait_until
+
+# The columns of a table, the value of its row, and the end of its index's definition.
+TABLES = {
+    "hours": ("a", "'2026-01-01'", "(a) WHERE date(a, '+24:00') > a"),
+    "surplus": ("a", "'2026-01-01'", "(a) WHERE date(a, '+24:00') = a"),
+    "rounded": ("a", "0.49999999999999994", "(round(a))"),
+    "parts": ("a", "x''", "(substr(a, 1))"),
+    "numbers": ("a", "'Inf'", "(a) WHERE a + 0 > 1"),
+    "documents": ("a", "'[0x10000000000000000]'", "(a -> 0)"),
+    "virtual": ("a, v AS (printf('%#06x', a)) UNIQUE", "1", "(a)"),
+    "two\nlines": ("a", "4", "(log(0.5, a))"),
+}
+SCRIPT = """
+    CREATE TABLE added (a); INSERT INTO added VALUES (1);
+    ALTER TABLE added ADD b TEXT DEFAULT 1.50; CREATE INDEX of_added ON added (b);
+    CREATE TABLE clash (a); INSERT INTO clash VALUES (0), (0.49999999999999994); CREATE UNIQUE INDEX of_clash ON clash (round(a));
+""" + "".join(
+    f'CREATE TABLE "{name}" ({columns}); INSERT INTO "{name}" VALUES ({value}); CREATE INDEX "of {name}" ON "{name}" {index};'
+    for name, (columns, value, index) in TABLES.items()
+)
+REPAIRABLE = ["added", *TABLES]
+
+
+@pytest.fixture
+def stored(tmp_path):
+    with tarfile.open(Path(__file__).parent / "data/indexes-0.7.0.tar.xz") as archive:
+        archive.extractall(tmp_path)
+    return tmp_path / "node"
+
+
+def damaged(connection):
+    return [name for name in REPAIRABLE if connection.execute(f'PRAGMA integrity_check("{name}")').fetchall() != [("ok",)]]
+
+
+def check_repaired(connection):
+    assert damaged(connection) == []
+    for name in REPAIRABLE:
+        assert connection.execute(f'DELETE FROM "{name}" WHERE rowid = 1').rowcount == 1
+
+
+def test_they_are_rebuilt_before_a_session_of_the_node_uses_them(stored, address):
+    with db.Node(address, stored, node_id=1) as node, closing(db.connect(node, "app.db", autocommit=True)) as connection:
+        check_repaired(connection)
+
+
+def test_they_are_rebuilt_for_remote_clients_and_a_failure_is_logged(stored, tmp_path):
+    with Cluster(tmp_path / "work", 1, listed=False) as cluster:
+        cluster[1].dir = stored
+        with closing(cluster.start().connect("app.db")) as connection:
+            wait_until(lambda: not damaged(connection), 60)
+            check_repaired(connection)
+        wait_until(lambda: '"of_clash" of the database "app.db" is out of date' in cluster[1].log(), 60, cluster[1].log)
+
+
+@pytest.mark.parametrize("version", [3_054_001, 3_040_001])
+def test_a_restored_database_is_rebuilt_unless_another_sqlite_has_written_it(stored, tmp_path, address, version):
+    file = stored.with_name("backup.db")
+    content = file.read_bytes()
+    file.write_bytes(content[:96] + version.to_bytes(4, "big") + content[100:])
+    with db.Node(address, tmp_path / "new") as node:
+        with closing(db.connect(addresses=[address], database="app.db", autocommit=True)) as remote:
+            remote.restore(file)
+            assert damaged(remote) == REPAIRABLE
+        with closing(db.connect(node, "app.db", autocommit=True)) as connection:
+            assert damaged(connection) == ([] if version == 3_054_001 else REPAIRABLE)
+
+
+def test_the_indexes_of_a_programs_own_sqlite_stay(tmp_path, address):
+    db.register_vfs()
+    uri, note = f"file:app.db?vfs=dqlitepy&cluster={address}", tmp_path / "like-indexes"
+    for script in (
+        "CREATE TABLE t (a); CREATE INDEX i ON t (lower(a)); INSERT INTO t VALUES ('Ä')",
+        "DELETE FROM t WHERE a = 'Ä'",
+    ):
+        with db.Node(address, tmp_path), closing(sqlite3.connect(uri, uri=True)) as program:
+            wait_until(note.exists, 60)
+            program.create_function("lower", 1, str.lower, deterministic=True)
+            assert program.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
+            program.executescript(script)
+        # The directory now looks like that of an earlier release.
+        note.unlink()
+
+
+@pytest.mark.long
+@pytest.mark.release(since="0.7", until="0.7")
+@pytest.mark.skipif("CLUSTER_EARLIER_LIBRARY" not in os.environ, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
+def test_a_rolling_upgrade_and_the_way_back(tmp_path):
+    def replace(nodes, library):
+        for node in nodes:
+            node.stop()
+            node.kill()
+            node.library = library
+            node.start()
+            cluster.settle()
+
+    with Cluster(tmp_path) as cluster:
+        present, earlier = cluster[1].library, os.environ["CLUSTER_EARLIER_LIBRARY"]
+        for node in cluster.nodes:
+            node.library = earlier
+        cluster.start().settle()
+        with closing(cluster.connect(timeout=60)) as connection:
+            connection.executescript(SCRIPT)
+            replace(cluster.nodes[:2], present)
+            cluster.make_leader(cluster[1])
+            cluster[1].open_db()
+            assert damaged(connection) == REPAIRABLE
+            connection.execute("CREATE TABLE changes_the_header (a)")
+            cluster.make_leader(cluster[3])
+            assert damaged(connection) == []
+            replace(cluster.nodes, present)
+            wait_until(lambda: not damaged(connection), 60)
+            replace(cluster.nodes, earlier)
+            assert damaged(connection)
+            connection.execute("REINDEX")
+            check_repaired(connection)
