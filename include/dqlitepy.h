@@ -889,6 +889,7 @@ int dqlitepy_session_close(dqlitepy_handle session);
  *
  * A leader hands over first, and another process that shares a node takes it over. This process's sessions on these nodes return
  * DQLITEPY_SHUTDOWN from then on, and still have to be closed. A later dqlitepy_open starts its node again.
+ * In a cluster of two, a host's last process also gives up the node's vote, so that the other host continues with the only copy.
  *
  * @note Blocks as dqlitepy_node_stop, for each node.
  * @return DQLITEPY_OK, also without such nodes, or as dqlitepy_node_stop
@@ -1175,8 +1176,8 @@ int dqlitepy_session_prepare(dqlitepy_handle session,
  * transaction's first read. The code is DQLITEPY_SQL + 5 (extended code 517). Begin the transaction again in that case.
  *
  * dqlitepy_session_set_read_mode can let the node of this process answer reads. A DQLITEPY_READ_ONLY transaction then reads one
- * snapshot of that node's own copy, without the leader. The node may end the transaction after 10 s with
- * DQLITEPY_TRANSACTION_LOST, because newer changes accumulate in memory while the transaction is open. Writes in the transaction
+ * snapshot of that node's own copy, without the leader. The node may end the transaction at its memory limit,
+ * because it keeps the pages that others replace while the transaction is open. Writes in the transaction
  * fail with DQLITEPY_SQL + 8. The SQL equivalent of DQLITEPY_READ_ONLY is BEGIN READ ONLY.
  *
  * @param session the session

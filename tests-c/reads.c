@@ -390,8 +390,8 @@ static void a_read_transaction_sees_one_state(void)
 	end_cluster();
 }
 
-/* Changes wait in memory for the end of a read. */
-static void a_long_read_does_not_hold_up_the_checkpoints(void)
+/* Other readers see the changes meanwhile. */
+static void a_long_read_keeps_its_snapshot(void)
 {
 	start();
 	dqlitepy_handle writer = session_on(leader), reader = session_on(follower), idle = session_on(follower);
@@ -406,7 +406,7 @@ static void a_long_read_does_not_hold_up_the_checkpoints(void)
 		CHECK_INT(number(idle, "SELECT length(a) FROM t"), 1000000);
 		usleep(200 * 1000);
 	}
-	CHECK_RC(try(reader, "SELECT a FROM t"), DQLITEPY_TRANSACTION_LOST);
+	CHECK_INT(number(reader, "SELECT a FROM t"), 1);
 	CHECK_OK(dqlitepy_session_rollback(reader));
 	CHECK_INT(number(reader, "SELECT length(a) FROM t"), 1000000);
 	end_cluster();
@@ -510,7 +510,7 @@ static const struct test tests[] = {
 	{ "a_change_is_reported_at_once", a_change_is_reported_at_once, 0 },
 	{ "a_queue_waits_for_changes", a_queue_waits_for_changes, 0 },
 	{ "a_read_transaction_sees_one_state", a_read_transaction_sees_one_state, 0 },
-	{ "a_long_read_does_not_hold_up_the_checkpoints", a_long_read_does_not_hold_up_the_checkpoints, 0 },
+	{ "a_long_read_keeps_its_snapshot", a_long_read_keeps_its_snapshot, 0 },
 	{ "a_database_is_deleted_under_its_readers", a_database_is_deleted_under_its_readers, 0 },
 	{ "reads_outlive_the_leader", reads_outlive_the_leader, 0 },
 	{ "a_read_that_never_ends_is_ended", a_read_that_never_ends_is_ended, 0 },

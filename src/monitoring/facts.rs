@@ -34,6 +34,10 @@ pub(crate) struct Times {
     pub(super) blocking: u64,
     /// The earliest time for the next warning that the session's write lock blocks other sessions.
     pub(super) quiet_until: u64,
+    /// The time of the first probe after which neither the session nor the member on its host has sent anything.
+    pub(super) probed: u64,
+    /// The number of such probes.
+    pub(super) probes: u32,
 }
 
 impl Times {
@@ -77,6 +81,8 @@ pub(crate) struct Facts {
     pub(super) waiting_since_ms: u64,
     /// The id of the member whose process has the session, if that member answers this leader's heartbeats. Otherwise 0.
     pub(super) host: u64,
+    /// For the holder of a write lock: the id of the member on its host, if that is connected and not known to run. Otherwise 0.
+    pub(super) suspected_host: u64,
     /// The session's own limit for an idle write lock, or 0.
     pub(super) idle_lock_ms: u32,
     /// The protocol type code of the client's latest request.
@@ -115,6 +121,11 @@ impl Facts {
             true if times.wait_began != 0 && times.wait_ended == 0 => State::Waiting,
             true => State::Running,
         }
+    }
+
+    /// Returns true if the session waits for a client whose host is not known to run.
+    pub(super) fn may_be_frozen(&self) -> bool {
+        self.suspected_host != 0 && matches!(self.state(), State::IdleInTransaction | State::Sending)
     }
 
     pub(super) fn since(&self, time: u64) -> Duration {

@@ -19,6 +19,10 @@ use crate::wire::{SESSION_ENDED, SessionInfo, State};
 const BLOCKING: Duration = Duration::from_secs(10);
 const LOG_AGAIN: Duration = Duration::from_secs(60);
 
+/// How long the host of a lock's holder may leave probes unanswered. They begin up to two checks after it has frozen, and the lock
+/// should be free before writers give up, which is after 5 s as a rule.
+const FROZEN: Duration = Duration::from_secs(2);
+
 /// The shortest and the longest interval between two checks of the sessions.
 const TICKS: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
 
@@ -64,6 +68,10 @@ pub(crate) enum Verdict {
     Forget,
     Watch,
     EndIdle,
+    /// Ask the member on the session's host for a sign of life, and keep checking.
+    ProbeHost,
+    /// Close the connection without a reason, so that the client may replay or repeat its transaction.
+    DisconnectFrozen,
 }
 
 pub(crate) struct Monitor {
@@ -177,7 +185,7 @@ impl Monitor {
     /// if the session's write lock has blocked other sessions for `BLOCKING`.
     ///
     /// `facts` describes the session, which must have a database open. `times` is the session's own record of timestamps. This
-    /// function updates `times.blocking` and `times.quiet_until` to schedule the warnings.
+    /// function updates `times.blocking` and `times.quiet_until` to schedule the warnings, and counts the probes.
     pub(crate) fn check(&self, facts: &Facts, times: &mut Times, texts: impl FnOnce() -> Texts) -> Verdict {
         let idle_limit = self.limits.idle_transaction;
         if facts.state() == State::IdleInTransaction && idle_limit.is_some_and(|limit| facts.in_state() >= limit) {
@@ -192,6 +200,22 @@ impl Monitor {
             times.blocking = facts.now;
         }
         let blocks = facts.holds_lock && times.blocking != 0;
+        let is_unanswered = times.probes > 0 && self.is_silent(facts, facts.suspected_host, facts.since(times.probed));
+        if !(is_unanswered && facts.may_be_frozen()) {
+            (times.probed, times.probes) = (facts.now, 0);
+        }
+        // Counts checks instead of time, because a pause of this node says nothing about the other one.
+        if blocks && Self::tick(self.limits) * times.probes >= FROZEN {
+            let session = self.describe(facts, texts());
+            log::warn(format_args!(
+                "{}: disconnects a writer of {:?}, because node {} on its host does not answer: {}",
+                self.node,
+                database(&session),
+                facts.suspected_host,
+                holder(&session)
+            ));
+            return Verdict::DisconnectFrozen;
+        }
         if blocks && facts.since(times.blocking) >= BLOCKING && facts.now >= times.quiet_until {
             (times.blocking, times.quiet_until) = (0, facts.now + nanos(LOG_AGAIN));
             let session = self.describe(facts, texts());
@@ -204,7 +228,12 @@ impl Monitor {
                 session.id
             ));
         }
-        match blocks || own_limit.is_some() || (facts.in_transaction && idle_limit.is_some()) {
+        if blocks && facts.may_be_frozen() {
+            times.probes += 1;
+            return Verdict::ProbeHost;
+        }
+        // The lock may be about to pass to a session that blocks the remaining waiters.
+        match blocks || facts.has_waiters || own_limit.is_some() || (facts.in_transaction && idle_limit.is_some()) {
             true => Verdict::Watch,
             false => Verdict::Forget,
         }
@@ -212,9 +241,13 @@ impl Monitor {
 
     /// All sessions of a silent member end together. Otherwise each waiting one would get the lock, and keep it for the limit.
     fn is_abandoned(&self, facts: &Facts, limit: Duration) -> bool {
-        let is_quiet = facts.since(nanos(Duration::from_millis(facts.active_ms))) >= limit;
         (facts.state() == State::IdleInTransaction && facts.in_state() >= limit)
-            || (is_quiet && facts.host != 0 && self.silence(facts.host) >= limit)
+            || self.is_silent(facts, facts.host, limit)
+    }
+
+    /// Returns true if neither the session nor the member `host` has sent anything for `time`.
+    fn is_silent(&self, facts: &Facts, host: u64, time: Duration) -> bool {
+        host != 0 && facts.since(nanos(Duration::from_millis(facts.active_ms))) >= time && self.silence(host) >= time
     }
 
     /// Returns a "database is locked" message that names the session in `facts` as the holder of the lock. The message omits that

@@ -19,6 +19,7 @@ node, scene = test_replay.node, test_replay.scene
 pytestmark = test_replay.pytestmark
 BUSY_SNAPSHOT = 517
 WRITE, UNRELATED = "INSERT INTO mark VALUES (1)", "INSERT INTO t VALUES (9, 9)"
+FORMS = [("BEGIN DEFERRED", "COMMIT"), ("SAVEPOINT s", "RELEASE s")]
 
 
 def outcomes():
@@ -47,7 +48,7 @@ WRITES = {
 
 
 @pytest.mark.parametrize("write", WRITES)
-@pytest.mark.parametrize(("begin", "end"), [("BEGIN DEFERRED", "COMMIT"), ("SAVEPOINT s", "RELEASE s")])
+@pytest.mark.parametrize(("begin", "end"), FORMS)
 def test_an_unrelated_commit_is_no_conflict(scene, write, begin, end):
     before = outcomes()
     outdate(scene, begin=begin)
@@ -90,6 +91,18 @@ def test_the_busy_timeout_limits_the_wait_for_the_lock(scene):
     scene.proxy.cut("dqlitepy_busy_timeout", lambda: scene.other.execute("BEGIN IMMEDIATE"))
     check_refused(scene)
     assert scene.db.execute("SELECT count(*) FROM t").fetchall() == [(2,)]
+
+
+def test_a_savepoint_stays_open_after_a_true_conflict_or_a_busy_lock(scene):
+    scene.db.execute("PRAGMA busy_timeout = 100")
+    for change, is_busy in ((test_replay.CHANGE, False), (UNRELATED, True)):
+        rows = outdate(scene, "SELECT a FROM t WHERE id = 2", change, "SAVEPOINT s")
+        if is_busy:
+            scene.proxy.cut("BEGIN IMMEDIATE", lambda: scene.other.execute("BEGIN IMMEDIATE"))
+        check_refused(scene)
+        assert scene.db.execute("SELECT a FROM t WHERE id = 2").fetchall() == rows
+        scene.db.execute("RELEASE s")
+        assert not scene.db.in_transaction
 
 
 def test_an_interrupt_is_not_reported_as_a_conflict(scene):
@@ -140,7 +153,8 @@ def test_concurrent_transfers_fail_only_for_shared_accounts(scene, shares_accoun
         with closing(libdqlitepy.connect(scene.node, scene.name, autocommit=True, replay=True)) as db:
             for _ in range(15):
                 move = dict(zip(dice.sample(keys, 2), (-1, 1), strict=True))
-                db.execute("BEGIN DEFERRED")
+                begin, end = dice.choice([*FORMS, ("SAVEPOINT s; SAVEPOINT t; ROLLBACK TO s", "COMMIT")])
+                db.executescript(begin)
                 seen = {key: db.execute("SELECT balance FROM account WHERE id = ?", [key]).fetchall()[0][0] for key in move}
                 all_have_read.wait()
                 try:
@@ -149,7 +163,7 @@ def test_concurrent_transfers_fail_only_for_shared_accounts(scene, shares_accoun
                 except libdqlitepy.OperationalError as error:
                     if error.sqlite_errorcode != BUSY_SNAPSHOT:
                         raise
-                db.execute("COMMIT")
+                db.execute(end)
 
     with ThreadPoolExecutor(writers) as pool:
         list(pool.map(work, range(writers)))

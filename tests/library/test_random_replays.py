@@ -11,6 +11,7 @@ import os
 import random
 import sqlite3
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 
 import libdqlitepy
@@ -88,7 +89,7 @@ class Pair:
 
     def __init__(self, name, db, other, model):
         self.name, self.db, self.other, self.model = name, db, other, model
-        self.calls, self.saw_version = [], False
+        self.calls, self.commits, self.saw_version = [], [], False
         # The number of the other writer's changes, and that number when each version was first read.
         self.changes, self.versions = 0, {}
         other.executescript(SCHEMA)
@@ -142,7 +143,7 @@ class Pair:
             # Waits for the rows of a closed cursor of asyncio. A loss meant for the other database would end this transaction.
             await self.run("execute", "SELECT 1", (), ALL)
 
-    async def meet_other_writer(self, dice, proxy):
+    async def meet_other_writer(self, dice, proxy, client, pool):
         """Returns the transaction's fate."""
         key = dice.randrange(60)
         write = dice.choice([f"REPLACE INTO t (k) VALUES ({key})", f"UPDATE t SET v = 'other' WHERE k % 9 = {key % 9}"])
@@ -154,7 +155,23 @@ class Pair:
         # The proxy's thread reads the version while the session is in a call.
         reads_version = key % 10 == 0
         self.saw_version |= reads_version
-        proxy.cut("'lost'", lambda: (reads_version and self.db._database_version(), self.other.execute(write)))
+        had_lock = any(call[1].startswith(("INSERT", "UPDATE", "DELETE", "BEGIN IMMEDIATE")) for call, _ in self.calls)
+
+        def commit_when_awaited():
+            wait_until(lambda: any(it.database == self.name and it.state == "waiting" for it in client.sessions().sessions))
+            self.other.execute("COMMIT")
+
+        def meanwhile():
+            if reads_version:
+                self.db._database_version()
+            if had_lock and not self.saw_version and key % 4:
+                # The replay has to wait for the lock before it repeats its first read.
+                self.other.executescript(f"BEGIN IMMEDIATE; {write}")
+                self.commits.append(pool.submit(commit_when_awaited))
+            else:
+                self.other.execute(write)
+
+        proxy.cut("'lost'", meanwhile)
         if is_same and not self.saw_version:
             await self.run("execute", "SELECT 'lost'", (), ALL)
             return "survived"
@@ -222,12 +239,14 @@ def test_lost_connections(tmp_path, seed):
         elif draw > 0.92 and pair.model.in_transaction:
             fates[await pair.meet_operator(dice, node.proxy, client)] += 1
         elif draw < (0.5 if pair.saw_version else 0.1) and pair.model.in_transaction:
-            fates[await pair.meet_other_writer(dice, node.proxy)] += 1
+            fates[await pair.meet_other_writer(dice, node.proxy, client, pool)] += 1
+            while pair.commits:
+                pair.commits.pop().result()
         elif draw < 0.5:
             # The second loss often hits the replay.
             node.proxy.countdowns = [dice.choice([0, 0, 1, 2, 3]), dice.randrange(30)]
 
-    with proxied_node(tmp_path) as node, libdqlitepy.Client([node.address]) as client:
+    with proxied_node(tmp_path) as node, libdqlitepy.Client([node.address]) as client, ThreadPoolExecutor(1) as pool:
         asyncio.run(play(seed, 500, [node.address], lambda name: libdqlitepy.connect(node, name, autocommit=True), disturb))
     print(fates)
     # The default seed must meet every fate.

@@ -14,7 +14,7 @@ use crate::boundary::{or_default, or_fail_node};
 use dqlitepy_core::consensus::{Beat, Doubt, Greeting, LogEnd, Question, Role, Rules, STORED_SIZE, Standing};
 use dqlitepy_core::consensus::{Candidacy, CatchUp, Freshness, LogState, Message, Read, Sighting, Step, VoteRequest};
 use dqlitepy_core::consensus::{
-    DrainStep, OpenWork, first_term, has_lost, is_lease_request, is_question, kept_log_bytes,
+    DrainStep, OpenWork, first_term, has_lost, is_lease_request, is_question, kept_log_bytes, probe_number,
 };
 use dqlitepy_core::wire::host_mark;
 
@@ -101,6 +101,11 @@ extern "C" fn glue_rules_is_lease_request(previous_index: u64) -> bool {
 #[unsafe(no_mangle)]
 extern "C" fn glue_rules_is_question(term: u64, current_term: u64) -> bool {
     or_fail_node(|| is_question(term, current_term))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn glue_rules_probe_number(current_term: u64) -> u64 {
+    or_fail_node(|| probe_number(current_term))
 }
 
 #[unsafe(no_mangle)]

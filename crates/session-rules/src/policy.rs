@@ -174,7 +174,7 @@ impl Tries {
             Failed::NotRun(error) | Failed::Ended(error) if is_hosted => error.kind() != Kind::Timeout,
             // A node closes the databases of all its connections when it stops leading.
             Failed::NotRun(_) => true,
-            // The node has ended the read: a snapshot has come, or the read has lasted too long.
+            // The node has ended the read: a snapshot has come, or memory is short.
             Failed::Ended(error) if error.kind() == Kind::Retry => false,
             // An operator has stopped it, so it must not run again on the leader.
             Failed::Refused(error) if error.sqlite_code() == INTERRUPT => return Step::Fail,

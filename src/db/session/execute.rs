@@ -381,6 +381,8 @@ impl Session {
         };
         if needs_advice {
             error.with(replay::ADVICE)
+        } else if has_lost_leader && self.place == Place::Copy {
+            error.with(local_reads::WHY_ENDED)
         } else {
             error
         }

@@ -19,6 +19,10 @@ use crate::wire::{Request, Response};
 
 const VARIABLE: &str = "DQLITEPY_READ_MODE";
 
+/// In the middle of rows, a node cannot send its reason.
+pub(super) const WHY_ENDED: &str = "this host's node ends a read if it stops, loses the leadership or loads a snapshot, or if the \
+    changes since the read began would exceed its memory limit";
+
 /// Selects whether reads are answered by the leader or by this node's replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadMode {

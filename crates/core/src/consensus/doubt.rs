@@ -50,6 +50,12 @@ pub fn is_question(term: u64, current_term: u64) -> bool {
     term % (1 << SUFFIX_BITS) == SUFFIX && term > current_term.saturating_add(DISTANCE)
 }
 
+/// Returns the number of a `Question` that only asks for a sign of life. It is below the numbers of a later doubt, which therefore
+/// cannot count a late answer.
+pub fn probe_number(current_term: u64) -> u64 {
+    current_term.saturating_add(DISTANCE * 3 / 2) >> SUFFIX_BITS << SUFFIX_BITS | SUFFIX
+}
+
 /// The minimum number of terms that a member skips after losing its stored term and vote (see `leap`). The member must skip every
 /// term in which it may have voted. The value therefore exceeds any realistic number of consecutive elections without a new log
 /// entry.

@@ -33,7 +33,7 @@ mod writing_host;
 use crate::variation::keeps;
 pub use catch_up::{CatchUp, Sighting, Stage, kept_log_bytes};
 pub use cluster::{Cluster, LogState, Standing};
-pub use doubt::{Doubt, LogEnd, Question, Role, first_term, has_lost, is_question, leap};
+pub use doubt::{Doubt, LogEnd, Question, Role, first_term, has_lost, is_question, leap, probe_number};
 pub use drain::{Drain, DrainStep, LONGEST_DRAIN_MS, OpenWork};
 pub use election::{Candidacy, Election, Step, VoteRequest};
 pub use grants::Grants;

@@ -104,6 +104,21 @@ impl Connection {
         Ok(begun)
     }
 
+    /// Begins a transaction with `savepoint`, and takes the write lock. After a refusal no transaction is open.
+    pub(in crate::db::session) fn savepoint_with_lock(&mut self, savepoint: &str, deadline: Instant) -> Attempt<()> {
+        self.command(savepoint, &[], deadline)?;
+        // SQLite takes the lock before it notices the open transaction, and keeps it. In the other order, RELEASE would not commit.
+        match self.command("BEGIN IMMEDIATE", &[], deadline) {
+            Err(Failed::Refused(error)) if error.message() == INSIDE => Ok(()),
+            Err(refusal) if !refusal.ends_connection() => {
+                let ended = self.command("ROLLBACK", &[], deadline);
+                ended.map_err(Failed::ending_connection).and(Err(refusal))
+            }
+            Err(failed) => Err(failed),
+            Ok(()) => Err(Failed::Ended(Error::internal("SAVEPOINT has begun no transaction"))),
+        }
+    }
+
     /// Sends an EXEC or EXEC_SQL request.
     pub(super) fn exec_request(
         &mut self,

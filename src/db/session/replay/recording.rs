@@ -12,6 +12,9 @@ use crate::db::sql::{Kind as Sql, Statement};
 use crate::error::Result;
 use crate::wire::Value;
 
+/// SQLite's code for a violated constraint. The transaction keeps the write lock after it.
+const CONSTRAINT: i32 = 19;
+
 /// Lets a call hash the rows that it receives.
 pub(in crate::db::session) fn before(session: &mut Session, call: &mut Call<'_>) {
     let (is_inside, open) = (session.is_inside(), &mut session.replay.open);
@@ -50,7 +53,11 @@ pub(in crate::db::session) fn after(
         column_info: session.settings.column_info,
     };
     let writes = session.select_wrote || matches!(statement.kind, Sql::Insert | Sql::Change | Sql::Other);
-    open.has_lock |= writes && done.is_ok() && !call.only_compiles();
+    let has_run = done
+        .as_ref()
+        .err()
+        .is_none_or(|it| it.sqlite_code() & 0xff == CONSTRAINT);
+    open.has_lock |= writes && has_run && !call.only_compiles();
     let (record, sql, seen) = (&mut open.record, statement.text, digest(call, done));
     let was_locked_out = done.as_ref().is_err_and(is_busy);
     match call {

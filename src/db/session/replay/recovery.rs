@@ -230,12 +230,15 @@ fn confirm(session: &Session, surveyor: &mut Session, origin: &Origin, deadline:
 }
 
 fn begin_again(twin: &mut Session, open: &Recording, wants_lock: bool, deadline: Instant) -> Result<Changes> {
-    let mut begin = Statement::of(open.record.texts().next().unwrap_or_default());
+    let text = open.record.texts().next().unwrap_or_default();
+    let mut lock = |twin: &mut Session| twin.leader.savepoint_with_lock(text, deadline);
     // A transaction that has read cannot wait for the lock.
-    if begin.kind == Sql::Begin && wants_lock {
-        begin = Statement::of("BEGIN IMMEDIATE");
-    }
-    twin.run(&begin, &mut Call::Exec(None), Instant::now(), deadline)
+    let (begin, mut call) = match Statement::of(text).kind {
+        Sql::Begin if wants_lock => ("BEGIN IMMEDIATE", Call::Exec(None)),
+        Sql::Savepoint(_) if wants_lock => (text, Call::Requests(&mut lock)),
+        _ => (text, Call::Exec(None)),
+    };
+    twin.run(&Statement::of(begin), &mut call, Instant::now(), deadline)
 }
 
 fn repeat_transaction(twin: &mut Session, open: &Recording, is_amid_rows: bool, deadline: Instant) -> Replayed {
