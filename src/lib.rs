@@ -17,6 +17,7 @@ mod node;
 mod open;
 mod queue;
 mod render;
+mod settings;
 mod statements;
 
 #[cfg(test)]

@@ -115,11 +115,41 @@ static void transactions_are_repeated_only_when_lost(void)
 	CHECK_OK(dqlitepy_shutdown());
 }
 
+static void only_paths_with_folders_conflict(void)
+{
+	const struct {
+		const char *path, *more;
+		int code;
+	} cases[] = {
+		{ "ada/app.db", "", DQLITEPY_OK },
+		{ "bob/app.db", "", DQLITEPY_INVALID },
+		{ "./app.db", "alias=off", DQLITEPY_INVALID },
+		{ "bob/app.db", "alias=on", DQLITEPY_OK },
+		{ "app.db", "replay_limit=5000", DQLITEPY_OK },
+	};
+	dqlitepy_handle db = open_node("node", "127.0.0.1:0", "voters=5");
+	CHECK_OK(dqlitepy_session_exec(db, "CREATE TABLE t AS SELECT 7 AS a", -1, NULL, NULL));
+	CHECK_OK(dqlitepy_session_close(db));
+	for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+		snprintf(uri, sizeof uri, "file:%s?dir=%s&address=127.0.0.1:0&voters=5&%s", cases[i].path, path_in_test_dir("node"),
+			 cases[i].more);
+		CHECK_RC(dqlitepy_open(uri, &db), cases[i].code);
+		if (cases[i].code != DQLITEPY_OK) {
+			CHECK_ERROR_HAS("alias=yes");
+			continue;
+		}
+		CHECK_INT(sum_above(db, 0), 7);
+		CHECK_OK(dqlitepy_session_close(db));
+	}
+	CHECK_OK(dqlitepy_shutdown());
+}
+
 int main(int argc, char **argv)
 {
 	static const struct test tests[] = {
 		{ "the_node_runs_until_the_shutdown", the_node_runs_until_the_shutdown, 0 },
 		{ "transactions_are_repeated_only_when_lost", transactions_are_repeated_only_when_lost, 0 },
+		{ "only_paths_with_folders_conflict", only_paths_with_folders_conflict, 0 },
 		{ NULL, NULL, 0 },
 	};
 	return check_main(argc, argv, tests);

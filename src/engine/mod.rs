@@ -88,7 +88,13 @@ impl Engine {
             _temporary_files: temporary_files::Fallback::new(options.dir),
             address: options.address.to_owned(),
             snapshot_failures: AtomicU64::new(0),
-            storage: Storage::new(options.address, options.dir, options.storage, options.memory_limit)?,
+            storage: Storage::new(
+                options.address,
+                options.dir,
+                options.storage,
+                options.memory_limit,
+                options.keeps_reserve,
+            )?,
             monitor: Arc::new(Monitor::new(options.id, options.address, options.sessions)),
         });
         let raw = sys::glue_options {

@@ -8,12 +8,11 @@ use parking_lot::{Condvar, Mutex};
 
 use super::directory;
 use super::handover::Handover;
-use super::role::Role;
-use super::settings::Cluster;
 use crate::client::Connector;
 use crate::error::{Error, Kind, Result};
 use crate::fork::PerProcess;
 use crate::node::{Goal, Keeper, Place, holder};
+use crate::settings::{Cluster, Role};
 
 static ALL: PerProcess<Mutex<Vec<Arc<Access>>>> = PerProcess::new();
 
@@ -45,15 +44,19 @@ impl Access {
         if let Some(known) = all.iter().find(|known| known.cluster == *cluster) {
             return Ok(Arc::clone(known));
         }
-        let dir = |cluster: &Cluster| cluster.node.as_ref().map(|node| node.dir.clone());
-        if let Some(ours) =
-            dir(cluster).filter(|ours| all.iter().any(|known| dir(&known.cluster).as_ref() == Some(ours)))
+        if let Some(dir) = cluster.dir()
+            && let Some(other) = all.iter().find(|known| known.cluster.dir() == Some(dir))
         {
             return Err(Error::invalid(format!(
-                "this process already uses the directory {} with another address, cluster, bind, bootstrap, storage, limit, \
-                 preferred_leader, sticky_leader or certificate",
-                ours.display()
+                "this process already uses the directory {} with another {}",
+                dir.display(),
+                cluster.differences(&other.cluster)
             )));
+        }
+        if cluster.chooses_port() {
+            return Err(Error::invalid(
+                "the host's other processes cannot dial port 0: give address a fixed port",
+            ));
         }
         let access = Arc::new(Self {
             cluster: cluster.clone(),
@@ -105,9 +108,9 @@ impl Access {
             error.kind(),
             Kind::NoLeader | Kind::Timeout | Kind::Unknown | Kind::TransactionLost
         );
-        let node = self.cluster.node.as_ref().filter(|_| is_unanswered);
+        let dir = self.cluster.dir().filter(|_| is_unanswered);
         let obstacle = || self.obstacle.get().map(|obstacle| obstacle.message().to_owned());
-        match node.and_then(|node| holder::describe(&node.dir).or_else(obstacle)) {
+        match dir.and_then(|dir| holder::describe(dir).or_else(obstacle)) {
             Some(cause) => error.with(cause),
             None => error,
         }

@@ -14,13 +14,13 @@ use super::guessed_locks::GuessedLocks;
 use super::handover::Handover;
 use super::openers::Openers;
 use super::rehearsal::Rehearsal;
-use super::settings::Settings;
 use crate::db::{PagedSession, Reads, SharedSession, Wait};
 use crate::error::{Error, Result};
 use crate::fork::PerProcess;
 use crate::limits::{self, Timeout};
 use crate::page_cache::Cache;
 use crate::pages::Fence;
+use crate::settings::Settings;
 
 /// The maximum number of databases that stay open after their last connection has closed. This keeps the cache warm for web
 /// frameworks that connect once per request.

@@ -9,13 +9,13 @@ use super::host::{Host, Intent, Place};
 use super::locking::Locking;
 use super::page_map::PageMap;
 use super::schema::Cookie;
-use super::settings::Settings;
 use super::snapshot::{BUSY_SNAPSHOT, Shared};
 use crate::client;
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::page_cache::State;
 use crate::pages::{self, Field, HEADER_SIZE, LARGEST_COMMIT, LOCK_PAGE, PAGE_SIZE, Page, PageSource};
+use crate::settings::Settings;
 
 const FULL: i32 = 13;
 const CANTOPEN: i32 = 14;

@@ -9,11 +9,11 @@ use parking_lot::Mutex;
 use super::access::Access;
 use super::file::{File, Level};
 use super::host::{Host, Intent, Place, Running};
-use super::settings::Settings;
 use crate::client::Connector;
 use crate::error::{Error, Result};
 use crate::log;
 use crate::pages::{self, Field, PAGE_SIZE};
+use crate::settings::Settings;
 
 /// How far a commit may extend a database without writing the pages. SQLite skips only those that it has freed again.
 const MOST_SKIPPED: u64 = 1 << 20;

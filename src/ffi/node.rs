@@ -130,6 +130,7 @@ fn tell_warning(handle: dqlitepy_handle, node: &Node) {
 /// those the highest `last_index`. Writes that only the lost members had are gone. Start the other members with empty data
 /// directories and with the list of the cluster's addresses. Never start any other member, remaining or lost, with its old data,
 /// because it would still belong to the former cluster. The recovered node may use a different address than before.
+/// The cluster gets a new id, so change each pinned `cluster_id` afterwards.
 ///
 /// @param handle a node that is not running. For later starts, use dqlitepy_node_start
 /// @note Blocks as dqlitepy_node_start.

@@ -44,6 +44,7 @@ pub unsafe extern "C" fn dqlitepy_open(uri: *const c_char, session_out: *mut dql
 ///
 /// A leader hands over first, and another process that shares a node takes it over. This process's sessions on these nodes return
 /// DQLITEPY_SHUTDOWN from then on, and still have to be closed. A later dqlitepy_open starts its node again.
+/// In a cluster of two, a host's last process also gives up the node's vote, so that the other host continues with the only copy.
 ///
 /// @note Blocks as dqlitepy_node_stop, for each node.
 /// @return DQLITEPY_OK, also without such nodes, or as dqlitepy_node_stop

@@ -2,15 +2,12 @@
 
 use std::ffi::{c_char, c_int, c_uint, c_ulonglong};
 
-use crate::client::ClusterId;
 use crate::engine::store::StorageMode;
 use crate::engine::{Snapshots, Trailing};
 use crate::error::{Error, Result};
 use crate::ffi::guard::guard_on;
 use crate::ffi::{args, dqlitepy_handle, object};
-use crate::limits;
 use crate::memory;
-use crate::net::Address;
 use crate::node::{Bootstrap, Config, Node};
 
 /// Log retention strategy: keeps a fixed number of Raft log entries after a snapshot has covered them. Since 0.2.0.
@@ -55,9 +52,7 @@ pub const DQLITEPY_STORAGE_FILE: c_int = 2;
 pub unsafe extern "C" fn dqlitepy_node_set_bind_address(handle: dqlitepy_handle, address: *const c_char) -> c_int {
     configure(handle, |config| {
         // SAFETY: the caller's promise.
-        let address = unsafe { args::text(address, "address") }?;
-        config.bind = Some(Address::parse_listen(address, "bind address")?);
-        Ok(())
+        config.set("bind", unsafe { args::text(address, "address") }?)
     })
 }
 
@@ -74,8 +69,7 @@ pub unsafe extern "C" fn dqlitepy_node_set_bind_address(handle: dqlitepy_handle,
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_auto_recovery(handle: dqlitepy_handle, enabled: c_int) -> c_int {
     configure(handle, |config| {
-        config.options.auto_recovery = enabled != 0;
-        Ok(())
+        config.set("auto_recovery", &(enabled != 0).to_string())
     })
 }
 
@@ -88,10 +82,7 @@ pub extern "C" fn dqlitepy_node_set_auto_recovery(handle: dqlitepy_handle, enabl
 /// @since 0.1.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_busy_timeout(handle: dqlitepy_handle, msecs: c_uint) -> c_int {
-    configure(handle, |config| {
-        config.options.busy_timeout_ms = msecs;
-        Ok(())
-    })
+    configure(handle, |config| config.set("busy_timeout_ms", &msecs.to_string()))
 }
 
 /// Sets whether snapshots are compressed with LZ4 (default: 1).
@@ -104,8 +95,7 @@ pub extern "C" fn dqlitepy_node_set_busy_timeout(handle: dqlitepy_handle, msecs:
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_snapshot_compression(handle: dqlitepy_handle, enabled: c_int) -> c_int {
     configure(handle, |config| {
-        config.options.snapshot_compression = enabled != 0;
-        Ok(())
+        config.set("snapshot_compression", &(enabled != 0).to_string())
     })
 }
 
@@ -122,15 +112,7 @@ pub extern "C" fn dqlitepy_node_set_snapshot_compression(handle: dqlitepy_handle
 /// @since 0.1.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_network_latency_ms(handle: dqlitepy_handle, ms: c_uint) -> c_int {
-    configure(handle, |config| {
-        if !limits::LATENCY_MS.contains(&ms) {
-            return Err(Error::invalid(format!(
-                "network latency {ms} ms is not between 1 and 3600000 ms"
-            )));
-        }
-        config.options.network_latency_ms = Some(ms);
-        Ok(())
-    })
+    configure(handle, |config| config.set("network_latency_ms", &ms.to_string()))
 }
 
 /// Sets the timeout of calls on the node. Starting and stopping have their own timeouts.
@@ -190,15 +172,7 @@ pub extern "C" fn dqlitepy_node_set_stop_timeout(handle: dqlitepy_handle, msecs:
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_voters(handle: dqlitepy_handle, voters: c_uint) -> c_int {
-    configure(handle, |config| {
-        if voters == 0 {
-            return Err(Error::invalid(
-                "0 voters could not agree on anything: 1 is the least, 3 recommended",
-            ));
-        }
-        config.options.targets.voters = voters as usize;
-        Ok(())
-    })
+    configure(handle, |config| config.set("voters", &voters.to_string()))
 }
 
 /// Sets the cluster's number of stand-bys: non-voting members that replicate the databases and can replace a failed voter.
@@ -211,10 +185,7 @@ pub extern "C" fn dqlitepy_node_set_voters(handle: dqlitepy_handle, voters: c_ui
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_standbys(handle: dqlitepy_handle, standbys: c_uint) -> c_int {
-    configure(handle, |config| {
-        config.options.targets.standbys = standbys as usize;
-        Ok(())
-    })
+    configure(handle, |config| config.set("standbys", &standbys.to_string()))
 }
 
 /// Sets the failure domain of the node. Nodes that can fail together, in one rack for example, have the same number. The leader
@@ -227,10 +198,7 @@ pub extern "C" fn dqlitepy_node_set_standbys(handle: dqlitepy_handle, standbys: 
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_failure_domain(handle: dqlitepy_handle, domain: c_ulonglong) -> c_int {
-    configure(handle, |config| {
-        config.options.failure_domain = domain;
-        Ok(())
-    })
+    configure(handle, |config| config.set("failure_domain", &domain.to_string()))
 }
 
 /// Sets the node's initial weight. When the leader assigns roles, it promotes the suitable node with the lowest weight and
@@ -243,10 +211,7 @@ pub extern "C" fn dqlitepy_node_set_failure_domain(handle: dqlitepy_handle, doma
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_weight(handle: dqlitepy_handle, weight: c_ulonglong) -> c_int {
-    configure(handle, |config| {
-        config.options.weight = weight;
-        Ok(())
-    })
+    configure(handle, |config| config.set("weight", &weight.to_string()))
 }
 
 /// Sets whether the node may create a cluster if its data directory is empty.
@@ -301,9 +266,7 @@ pub extern "C" fn dqlitepy_node_set_bootstrap(handle: dqlitepy_handle, mode: c_i
 pub unsafe extern "C" fn dqlitepy_node_set_cluster_id(handle: dqlitepy_handle, cluster_id: *const c_char) -> c_int {
     configure(handle, |config| {
         // SAFETY: the caller's promise.
-        let id = unsafe { args::text(cluster_id, "cluster_id") }?;
-        config.options.cluster_id = Some(ClusterId::parse(id)?);
-        Ok(())
+        config.set("cluster_id", unsafe { args::text(cluster_id, "cluster_id") }?)
     })
 }
 
@@ -361,15 +324,7 @@ pub extern "C" fn dqlitepy_node_set_snapshot_params(
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_block_size(handle: dqlitepy_handle, bytes: c_uint) -> c_int {
-    configure(handle, |config| {
-        if !bytes.is_power_of_two() || !limits::BLOCK_SIZE.contains(&bytes) {
-            return Err(Error::invalid(format!(
-                "block size {bytes} is not a power of 2 from 512 to 262144"
-            )));
-        }
-        config.options.block_size = Some(bytes);
-        Ok(())
-    })
+    configure(handle, |config| config.set("block_size", &bytes.to_string()))
 }
 
 /// Sets whether short statements run on the thread that calls them (default: 1).
@@ -386,8 +341,7 @@ pub extern "C" fn dqlitepy_node_set_block_size(handle: dqlitepy_handle, bytes: c
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_caller_threads(handle: dqlitepy_handle, enabled: c_int) -> c_int {
     configure(handle, |config| {
-        config.options.caller_threads = enabled != 0;
-        Ok(())
+        config.set("caller_threads", &(enabled != 0).to_string())
     })
 }
 
@@ -472,6 +426,33 @@ pub extern "C" fn dqlitepy_node_set_shared(handle: dqlitepy_handle, enabled: c_i
     configure(handle, |config| {
         config.is_shared = enabled != 0;
         Ok(())
+    })
+}
+
+/// Sets an option by its key in dqlitepy_open and in markers, such as "voters" or "scrub_seconds".
+///
+/// docs/reference/settings.md lists the settings of a node. This function refuses the arguments of dqlitepy_node_create_with_cluster
+/// and dqlitepy_node_set_tls, as well as `shared` and `extensions`. So it never loads native code.
+///
+/// @param handle a node that is not running
+/// @param key NUL-terminated UTF-8
+/// @param value NUL-terminated UTF-8, which the library copies
+/// @note Does not block.
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
+/// @since 0.8.0
+///
+/// # Safety
+/// `key` and `value` are NULL or NUL-terminated strings.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_node_set_option(
+    handle: dqlitepy_handle,
+    key: *const c_char,
+    value: *const c_char,
+) -> c_int {
+    configure(handle, |config| {
+        // SAFETY: the caller's promise.
+        let (key, value) = unsafe { (args::text(key, "key")?, args::text(value, "value")?) };
+        config.set(key, value)
     })
 }
 

@@ -7,7 +7,6 @@ use crate::client::{Client, MemberSessions, SessionInfo, Stop};
 use crate::ffi::guard::{guard_on, with};
 use crate::ffi::options::configure;
 use crate::ffi::{alloc, args, dqlitepy_handle, object};
-use crate::monitoring::Limits;
 use crate::render::Tree;
 
 /// Lists the client sessions on all cluster members, and shows which ones hold or wait for a write lock.
@@ -131,8 +130,7 @@ pub extern "C" fn dqlitepy_client_cancel_statement(handle: dqlitepy_handle, sess
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_idle_transaction_timeout(handle: dqlitepy_handle, msecs: c_uint) -> c_int {
     configure(handle, |config| {
-        config.options.sessions.idle_transaction = Limits::of_millis(msecs);
-        Ok(())
+        config.set("idle_transaction_timeout_ms", &msecs.to_string())
     })
 }
 
@@ -148,8 +146,5 @@ pub extern "C" fn dqlitepy_node_set_idle_transaction_timeout(handle: dqlitepy_ha
 /// @since 0.3.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_slow_statement_threshold(handle: dqlitepy_handle, msecs: c_uint) -> c_int {
-    configure(handle, |config| {
-        config.options.sessions.slow_statement = Limits::of_millis(msecs);
-        Ok(())
-    })
+    configure(handle, |config| config.set("slow_statement_ms", &msecs.to_string()))
 }

@@ -44,14 +44,48 @@ pub(crate) struct Config {
     pub(crate) is_complete: bool,
 }
 
-/// Returns the default of `Config::is_shared`.
-pub(crate) fn is_shared_by_environment() -> Result<bool> {
-    const VARIABLE: &str = "DQLITEPY_SHARED";
-    match std::env::var_os(VARIABLE).unwrap_or_default().to_string_lossy().trim() {
-        "yes" | "1" => Ok(true),
-        "no" | "0" | "" => Ok(false),
-        other => Err(Error::invalid(format!("{VARIABLE} is {other:?}; it must be yes or no"))),
+impl Config {
+    pub(crate) fn new(id: u64, address: &str, dir: &str, cluster: Vec<Address>) -> Result<Self> {
+        if id == 0 {
+            return Err(Error::invalid(
+                "id 0 is no node id; use dqlitepy_generate_node_id for one",
+            ));
+        }
+        if dir.is_empty() {
+            return Err(Error::invalid("data_dir is empty; name a directory"));
+        }
+        Ok(Self {
+            id,
+            address: Address::parse_node(address, "address")?,
+            dir: std::path::absolute(dir).map_err(|error| Error::invalid(format!("data_dir {dir:?}: {error}")))?,
+            cluster,
+            bind: None,
+            options: Options::default(),
+            tls: None,
+            accepts_plain: None,
+            goal: Goal::Serve,
+            hold: Arc::default(),
+            is_shared: switch_of_environment("DQLITEPY_SHARED")?.unwrap_or(false),
+            is_complete: false,
+        })
     }
+}
+
+/// Returns None if the variable is missing or empty.
+pub(crate) fn switch_of_environment(name: &str) -> Result<Option<bool>> {
+    match std::env::var_os(name).unwrap_or_default().to_string_lossy().trim() {
+        "" => Ok(None),
+        word => dqlitepy_common::setting::switch(word)
+            .map(Some)
+            .ok_or_else(|| Error::invalid(format!("{name} is {word:?}; it must be yes or no"))),
+    }
+}
+
+/// Trusted certificates that take the place of those in the environment and in the data directory. Each is a path or PEM text.
+#[derive(Clone, Default)]
+pub(crate) struct Pools {
+    pub(crate) administrators: Option<String>,
+    pub(crate) readers: Option<String>,
 }
 
 #[derive(Clone)]
@@ -61,6 +95,8 @@ pub(crate) struct Options {
     pub(crate) snapshot_compression: bool,
     pub(crate) network_latency_ms: Option<u32>,
     pub(crate) call_timeout: Timeout,
+    pub(crate) start_timeout: Timeout,
+    pub(crate) stop_timeout: Timeout,
     /// How many voters and stand-bys the cluster should have. A stand-by has a copy of the data but does not vote.
     pub(crate) targets: Targets,
     pub(crate) failure_domain: u64,
@@ -78,6 +114,11 @@ pub(crate) struct Options {
     pub(crate) prefers_files: bool,
     /// Whether the node needs a certificate, and by default refuses connections without TLS.
     pub(crate) requires_tls: bool,
+    /// Whether the user has chosen to serve other hosts without TLS, so that the start need not warn of it.
+    pub(crate) waives_tls: bool,
+    pub(crate) pools: Pools,
+    /// Whether a node in file mode sets space aside for a full disk.
+    pub(crate) keeps_reserve: bool,
     /// Whether the start of a shared node waits until it belongs to a cluster.
     pub(crate) awaits_members: bool,
     /// The interval between background checks of all database pages for damage. None selects the storage mode's default. Zero
@@ -102,6 +143,8 @@ impl Default for Options {
             snapshot_compression: true,
             network_latency_ms: None,
             call_timeout: Timeout::new(&limits::NODE_CALL),
+            start_timeout: Timeout::new(&limits::START),
+            stop_timeout: Timeout::new(&limits::STOP),
             targets: Targets::default(),
             failure_domain: 0,
             weight: 0,
@@ -112,6 +155,9 @@ impl Default for Options {
             storage: None,
             prefers_files: false,
             requires_tls: false,
+            waives_tls: false,
+            pools: Pools::default(),
+            keeps_reserve: true,
             awaits_members: true,
             scrub_interval: None,
             snapshots: None,

@@ -11,11 +11,12 @@ mod instance;
 mod launch;
 mod membership;
 mod replica;
+pub(crate) mod settings;
 mod start;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub(crate) use config::{Bootstrap, Config, Goal, is_shared_by_environment};
+pub(crate) use config::{Bootstrap, Config, Goal, switch_of_environment};
 pub(crate) use directory::claims::STARTS;
 pub(crate) use directory::files::{Entry, load_info};
 pub(crate) use directory::holder;

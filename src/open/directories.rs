@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use parking_lot::Mutex;
 
@@ -33,10 +33,10 @@ impl Directory {
 }
 
 pub(super) fn remember(dir: &Path) {
-    let found = Directory::at(dir).map(|it| (dir.to_owned(), it));
+    let found = Directory::at(dir).map(|it| [(dir.to_owned(), it.clone()), (resolve(dir), it)]);
     let _changing = CHANGING.get().lock();
     let mut used = USED.get().unwrap_or_default();
-    used.extend(found);
+    used.extend(found.into_iter().flatten());
     USED.set(Some(used));
 }
 
@@ -47,7 +47,9 @@ pub(super) fn forget_all() {
 
 /// Fails if the directory was lost after this process or its parent had started a node there.
 pub(super) fn check(dir: &Path) -> Result<()> {
-    let known = USED.get().and_then(|mut used| used.remove(dir));
+    let known = USED
+        .get()
+        .and_then(|mut used| used.remove(dir).or_else(|| used.remove(&resolve(dir))));
     let is_lost = known.is_some_and(|known| match Directory::at(dir) {
         Ok(now) => now.device_and_inode != known.device_and_inode || (known.has_node && !now.has_node),
         // A worker of another user cannot look inside, and becomes a client.
@@ -60,4 +62,15 @@ pub(super) fn check(dir: &Path) -> Result<()> {
         )));
     }
     Ok(())
+}
+
+/// Follows links and `..`, also in a path that does not exist.
+pub(super) fn resolve(path: &Path) -> PathBuf {
+    path.components().fold(PathBuf::new(), |mut resolved, part| {
+        match part {
+            Component::ParentDir => _ = resolved.pop(),
+            _ => resolved.push(part),
+        }
+        resolved.canonicalize().unwrap_or(resolved)
+    })
 }

@@ -1,11 +1,14 @@
 //! Opens a session from a URI or a marker, with the recommended defaults (docs/using/open.md).
 
+mod aliases;
 mod directories;
 mod nodes;
 mod opener;
 mod uri;
+mod warnings;
 
 use std::env;
+use std::path::Path;
 use std::sync::Arc;
 
 use dqlitepy_session_rules::replay::DEFAULT_LIMIT;
@@ -15,44 +18,89 @@ use uri::Uri;
 
 use crate::db::{SharedSession, replay_of_environment};
 use crate::error::{Error, Result};
-use crate::extension::{Cluster, Role, Settings, look_up};
 use crate::limits::{self, Timeout};
-use crate::node::is_shared_by_environment;
+use crate::node::settings::unknown;
+use crate::node::switch_of_environment;
+use crate::settings::{Cluster, Role, Settings, doubt_about_dir, look_up, needs_node, was_marker};
+
+/// The keys of a session. docs/reference/settings.md is made from their comments.
+const SESSION_KEYS: [&str; 2] = [
+    // only in `open`: the most bytes that replay records for a transaction. Default: 1048576
+    "replay_limit",
+    // only in `open`: whether transactions [outlive their leader](../using/replay.md). Default: `yes`
+    "replay",
+];
 
 /// Starts the node if the settings name one, and returns a session that connects at its first statement.
 pub(crate) fn open(text: &str) -> Result<SharedSession> {
     let mut uri = Uri::parse(text)?;
-    let (replay, shared) = (uri.take_flag("replay")?, uri.take_flag("shared")?);
-    let settings = settings_of(uri)?;
-    if shared.is_some() && settings.cluster.dir().is_none() {
-        return Err(Error::invalid(
-            "shared is a setting of a node, which needs both address and dir",
-        ));
-    }
-    let is_unset = |variable| env::var_os(variable).is_none_or(|value| value.is_empty());
-    let is_shared = shared.unwrap_or(is_unset("DQLITEPY_SHARED") || is_shared_by_environment()?);
-    let replay_limit = match (replay, replay_of_environment()?) {
-        (Some(false), _) => 0,
-        (_, 0) if replay.is_some() || is_unset("DQLITEPY_REPLAY") => DEFAULT_LIMIT,
-        (_, limit) => limit,
-    };
+    warnings::of_variables(&uri);
+    let replay_limit = replay_limit(&mut uri)?;
+    let (shared, alias) = (uri.take_switch("shared")?, uri.take_switch("alias")?);
+    let settings = settings_of(&mut uri)?;
+    let is_shared = is_shared(&settings.cluster, shared)?;
     let session = session_on(&settings.cluster, &settings.database, is_shared)?;
+    // Markers have a check of their own, and with the key `database` the path names nothing.
+    let is_named_by_path = !was_marker(&uri.path) && !uri.has("database");
+    if let Some(path) = uri.typed.filter(|_| is_named_by_path && alias != Some(true)) {
+        aliases::record(path, &settings)?;
+    }
     session.set_replay(replay_limit)?;
     session.set_read_mode(settings.read_mode, false)?;
     session.set_timeout(settings.timeout_ms)?;
     Ok(session)
 }
 
-fn settings_of(Uri { path, mut keys }: Uri) -> Result<Settings> {
+fn replay_limit(uri: &mut Uri) -> Result<u64> {
+    let limit = uri.take("replay_limit", |it| {
+        it.number_if(|bytes: &u64| *bytes > 0, "a number of bytes above 0")
+    })?;
+    let is_unset = env::var_os("DQLITEPY_REPLAY").is_none_or(|value| value.is_empty());
+    match (
+        uri.take_switch("replay")?,
+        limit.map_or_else(replay_of_environment, Ok)?,
+    ) {
+        (Some(false), _) if limit.is_some() => Err(Error::invalid("replay_limit needs replay=yes")),
+        (Some(false), _) => Ok(0),
+        (replay, 0) if replay.is_some() || is_unset => Ok(DEFAULT_LIMIT),
+        (_, limit) => Ok(limit),
+    }
+}
+
+fn is_shared(cluster: &Cluster, key: Option<bool>) -> Result<bool> {
+    if key.is_some() && cluster.dir().is_none() {
+        return Err(needs_node("shared"));
+    }
+    if !cluster.chooses_port() {
+        return Ok(key.or(switch_of_environment("DQLITEPY_SHARED")?).unwrap_or(true));
+    }
+    if key == Some(true) || cluster.addresses().count() > 1 || !cluster.is_on_loopback() {
+        return Err(Error::invalid(
+            "others cannot dial port 0, so it is only for a node on loopback, without cluster and shared: give address a fixed port",
+        ));
+    }
+    Ok(false)
+}
+
+fn settings_of(uri: &mut Uri) -> Result<Settings> {
+    // In a URI of the extension the key remains, and `Settings` refuses it.
+    let extensions = match uri.has("vfs") {
+        true => None,
+        false => uri.take("extensions", |it| Ok(it.text.to_owned()))?,
+    };
+    let Uri { path, keys, .. } = uri;
     // The extension's URIs work here too, but nothing would apply SQLite's other parameters, such as mode=ro.
     keys.retain(|(key, value)| key != "vfs" || value != "dqlitepy");
-    let mut known = Settings::keys();
-    known.retain(|key| *key != "fence");
-    known.extend(["replay", "shared"]);
-    for (key, _) in &keys {
-        Settings::check_key(key, &known)?;
+    // The Python package recognizes this list by its end.
+    let known = Settings::keys()
+        .filter(|key| *key != "fence")
+        .chain(["extensions"])
+        .chain(SESSION_KEYS)
+        .chain(["shared"]);
+    if let Some((key, _)) = keys.iter().find(|(key, _)| !known.clone().any(|it| it == key)) {
+        return Err(unknown(key, known));
     }
-    let mut settings = match look_up(&path, &keys, &WithoutSqlite(&path)) {
+    let mut settings = match look_up(path, keys, &WithoutSqlite(path)) {
         Some(settings) => settings?,
         None if keys.is_empty() => {
             return Err(Error::invalid(format!(
@@ -62,18 +110,10 @@ fn settings_of(Uri { path, mut keys }: Uri) -> Result<Settings> {
             )));
         }
         None => {
-            let settings = Settings::of_uri(&path, &keys)?;
-            // Only for a new node: a backup that is later saved at this path must not stop the program.
-            let is_new = settings
-                .cluster
-                .dir()
-                .is_some_and(|it| !it.join("dqlite-lock").exists());
-            if is_new && path.metadata().is_ok_and(|it| it.is_file() && it.len() > 0) {
-                return Err(Error::invalid(format!(
-                    "{} is a local file, whose data the new node would not have. What to do: replicate it with \
-                     `dqlitepy convert`, or move it away",
-                    path.display()
-                )));
+            let settings = Settings::of_uri(path, keys)?;
+            check_local_file(path, &settings)?;
+            if let Some(doubt) = settings.cluster.dir().and_then(|dir| doubt_about_dir(dir, keys)) {
+                warnings::once(&doubt);
             }
             settings
         }
@@ -86,16 +126,44 @@ fn settings_of(Uri { path, mut keys }: Uri) -> Result<Settings> {
             "fence is a setting of the extension: give the session a lease instead (docs/using/leases.md)",
         ));
     }
+    if extensions.is_some() && settings.cluster.dir().is_none() {
+        return Err(needs_node("extensions"));
+    }
+    settings.cluster.extensions = extensions;
     settings.cluster.check_bootstrap()?;
     settings.cluster.requires_tls |= !settings.waives_tls && !settings.cluster.is_on_loopback();
     Ok(settings)
 }
 
+/// Refuses only a new node. Later the file may be a backup, or the program may be about to load it.
+fn check_local_file(path: &Path, settings: &Settings) -> Result<()> {
+    if !path.metadata().is_ok_and(|it| it.is_file() && it.len() > 0) {
+        return Ok(());
+    }
+    let (path, database) = (path.display(), &settings.database);
+    if settings
+        .cluster
+        .dir()
+        .is_some_and(|it| !it.join("dqlite-lock").exists())
+    {
+        return Err(Error::invalid(format!(
+            "{path} is a local file, whose data the new node would not have. What to do: replicate it with `dqlitepy convert`, \
+             or move it away"
+        )));
+    }
+    warnings::once(&format!(
+        "{path} is a local file, which open does not read: the cluster's database {database} has its own content, and may be \
+         empty. What to do: replicate the file with `dqlitepy convert`, or move it away, after load_file if you need its data"
+    ));
+    Ok(())
+}
+
 fn session_on(cluster: &Cluster, database: &str, is_shared: bool) -> Result<SharedSession> {
+    // The node itself notices the loss only after a while.
+    cluster.dir().map(directories::check).transpose()?;
     if let Some(node) = nodes::find(cluster, is_shared) {
         return node.unconnected_session(database);
     }
-    cluster.dir().map(directories::check).transpose()?;
     match cluster.role()? {
         Role::Host(node, dir) => {
             let node = nodes::start(*node, cluster, is_shared)?;

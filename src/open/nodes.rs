@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::directories;
+use super::{aliases, directories};
 use crate::error::Result;
-use crate::extension::Cluster;
 use crate::fork::PerProcess;
 use crate::node::Node;
+use crate::settings::Cluster;
 use crate::{log, sys};
 
 static STARTED: PerProcess<Mutex<Vec<Started>>> = PerProcess::new();
@@ -37,11 +37,14 @@ pub(super) fn start(node: Node, cluster: &Cluster, is_shared: bool) -> Result<Ar
         config.is_shared = is_shared;
         config.options.prefers_files = true;
         config.options.awaits_members = false;
+        config.options.waives_tls = !cluster.requires_tls;
+        config.options.keeps_reserve = !cluster.chooses_port();
         Ok(())
     })?;
     node.start().inspect_err(|_| node.destroy())?;
     if !is_shared {
         sys::at_exit(stop_unshared);
+        warn_if_attached(cluster);
     }
     let node = Arc::new(node);
     STARTED.get().lock().push(Started {
@@ -52,12 +55,26 @@ pub(super) fn start(node: Node, cluster: &Cluster, is_shared: bool) -> Result<Ar
     Ok(node)
 }
 
+/// A second handle of an unshared node never takes it over, so its settings have no effect.
+fn warn_if_attached(cluster: &Cluster) {
+    let first = (STARTED.get().lock().iter())
+        .find(|it| it.cluster.dir() == cluster.dir())
+        .map(|it| it.cluster.differences(cluster));
+    if let (Some(keys), Some(dir)) = (first.filter(|it| !it.is_empty()), cluster.dir()) {
+        log::warn(format_args!(
+            "the node in {} runs already, and keeps its own {keys}",
+            dir.display()
+        ));
+    }
+}
+
 pub(crate) fn all_nodes() -> Vec<Arc<Node>> {
     STARTED.get().lock().iter().map(|it| Arc::clone(&it.node)).collect()
 }
 
 pub(crate) fn shut_down() -> Result<()> {
     directories::forget_all();
+    aliases::forget_addresses();
     stop(|_| true)
 }
 
@@ -67,6 +84,7 @@ fn stop(is_chosen: fn(&mut Started) -> bool) -> Result<()> {
     let mut outcome = Ok(());
     // The oldest handle usually runs the node, and a newer one would take it over.
     for Started { node, .. } in chosen.iter().rev() {
+        node.hand_over_to_partner();
         outcome = outcome.and(node.stop());
         node.destroy();
     }

@@ -7,9 +7,9 @@ use std::path::Path;
 
 use parking_lot::Mutex;
 
-use crate::extension::Opener;
 use crate::fork::PerProcess;
 use crate::log;
+use crate::settings::Opener;
 
 /// The files that were read, by device and inode. They stay open, because closing a database would drop SQLite's locks on it.
 static KEPT: PerProcess<Mutex<BTreeMap<(u64, u64), File>>> = PerProcess::new();

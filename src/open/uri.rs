@@ -3,10 +3,13 @@
 use std::path::PathBuf;
 
 use crate::error::{Error, Result};
+use crate::node::settings::Value;
 
 pub(super) struct Uri {
     /// Is absolute, with symbolic links resolved as SQLite does for the extension.
     pub(super) path: PathBuf,
+    /// Is absolute too, but keeps its symbolic links. None for a bare name, which has no folder.
+    pub(super) typed: Option<PathBuf>,
     pub(super) keys: Vec<(String, String)>,
 }
 
@@ -35,21 +38,31 @@ impl Uri {
     }
 
     fn new(path: &str, keys: Vec<(String, String)>) -> Result<Self> {
+        let has_folder = path.contains('/');
         let path =
             std::path::absolute(path).map_err(|error| Error::invalid(format!("the database's name: {error}")))?;
+        let typed = has_folder.then(|| path.clone());
         let in_folder = || Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
         let path = path.canonicalize().ok().or_else(in_folder).unwrap_or(path);
-        Ok(Self { path, keys })
+        Ok(Self { path, typed, keys })
     }
 
-    /// Removes a key whose value is `yes` or `no`.
-    pub(super) fn take_flag(&mut self, wanted: &str) -> Result<Option<bool>> {
+    pub(super) fn has(&self, wanted: &str) -> bool {
+        self.keys.iter().any(|(key, _)| key == wanted)
+    }
+
+    /// Removes a key, and parses its value.
+    pub(super) fn take<T>(&mut self, wanted: &str, parse: fn(Value) -> Result<T>) -> Result<Option<T>> {
         let taken: Vec<_> = self.keys.extract_if(.., |(key, _)| key == wanted).collect();
         match &taken[..] {
             [] => Ok(None),
-            [(_, value)] if value == "yes" || value == "no" => Ok(Some(value == "yes")),
-            _ => Err(Error::invalid(format!("{wanted} needs exactly one value, yes or no"))),
+            [(key, text)] if !text.is_empty() => parse(Value { key, text }).map(Some),
+            _ => Err(Error::invalid(format!("{wanted} needs exactly one value"))),
         }
+    }
+
+    pub(super) fn take_switch(&mut self, wanted: &str) -> Result<Option<bool>> {
+        self.take(wanted, |it| it.switch())
     }
 }
 

@@ -25,7 +25,9 @@ _OPTIONS = (
     "check_same_thread",
 )
 # The words of the library's switches.
-_SWITCH = dict.fromkeys(("yes", "true", "on", "1", "y", "t"), True) | dict.fromkeys(("no", "false", "off", "0", "n", "f"), False)
+_SWITCH = dict.fromkeys(("yes", "true", "on", "1", "y", "t"), True) | dict.fromkeys(
+    ("no", "false", "off", "0", "n", "f"), False
+)
 
 
 class Target:

@@ -59,6 +59,13 @@ pub enum Trailing {
 
 /// Options are set between [`Node::new`] and [`Node::launch`]. A running node refuses all but the timeouts of start and stop.
 impl Node {
+    /// Sets an option by its key in [`open`](crate::open), such as `scrub_seconds` (docs/reference/settings.md). Since 0.8.0.
+    pub fn set_option(&self, key: &str, value: &str) -> Result<()> {
+        let (key, value) = (c_string(key, "the key")?, c_string(value, "the value")?);
+        // SAFETY: the strings live through the call.
+        check(unsafe { ffi::dqlitepy_node_set_option(self.handle, key.as_ptr(), value.as_ptr()) })
+    }
+
     /// Sets when the node creates a cluster.
     pub fn set_bootstrap(&self, mode: Bootstrap) -> Result<()> {
         // SAFETY: the function takes any numbers.

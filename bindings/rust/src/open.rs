@@ -8,6 +8,8 @@ use crate::ffi;
 /// Opens a URI such as `file:app.db?dir=data&address=127.0.0.1:9001`, or the path of a marker (docs/using/open.md). Since 0.7.
 ///
 /// It starts this host's node, which runs until [`shutdown`] or the process's exit. Only statements wait for other hosts.
+///
+/// The key `extensions` loads native code, so never pass an untrusted URI.
 pub fn open(uri: &str) -> Result<Connection> {
     let uri = c_string(uri, "the URI")?;
     // SAFETY: the string lives through the call, and `output` passes a writable place.

@@ -33,7 +33,7 @@ impl Target {
         addresses.retain(|address| !address.is_empty());
         addresses.sort();
         let dir = content.dir(path).map(|dir| fs::canonicalize(&dir).unwrap_or(dir));
-        (content.get("alias") != Some("yes")).then(|| Self {
+        (content.get("alias").and_then(super::setting::switch) != Some(true)).then(|| Self {
             database: content.database(path).to_owned(),
             addresses,
             dir,

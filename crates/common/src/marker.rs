@@ -160,7 +160,7 @@ pub fn value_of(written: &str) -> Result<(&str, Option<&'static str>), &'static 
     let Some(quote) = value.chars().next().filter(|first| ['"', '\''].contains(first)) else {
         return match written.contains(" #") {
             true => Err(MIXED),
-            false => Ok((value, stray_syntax(value).or(placeholder(value)))),
+            false => Ok((value, doubt_about(value))),
         };
     };
     let inner = value[1..].strip_suffix(quote);
@@ -172,6 +172,11 @@ pub fn value_of(written: &str) -> Result<(&str, Option<&'static str>), &'static 
     };
     let inner = inner.filter(|inner| !ends_early(inner)).ok_or(MIXED)?;
     Ok((inner, placeholder(inner).filter(|_| quote == '"')))
+}
+
+/// Describes the part of an unquoted value that looks like a mistake.
+pub fn doubt_about(value: &str) -> Option<&'static str> {
+    stray_syntax(value).or(placeholder(value))
 }
 
 /// Returns a description of any text in `value` that looks like a mistake, such as a comment or a trailing comma.

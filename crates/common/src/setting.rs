@@ -5,6 +5,15 @@
 
 use std::env;
 
+/// Parses the value of any switch. clap's `BoolishValueParser` and the Python package take the same words.
+pub fn switch(word: &str) -> Option<bool> {
+    match &*word.trim().to_ascii_lowercase() {
+        "yes" | "true" | "on" | "1" | "y" | "t" => Some(true),
+        "no" | "false" | "off" | "0" | "n" | "f" => Some(false),
+        _ => None,
+    }
+}
+
 /// Returns a value without the white space and the quotes around it, and without a comment after it.
 pub fn unwrapped(written: &str) -> &str {
     let value = written.trim();

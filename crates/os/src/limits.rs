@@ -46,6 +46,10 @@ impl Timeout {
         }
     }
 
+    pub fn own_ms(&self) -> u32 {
+        self.own_ms.load(Ordering::Relaxed)
+    }
+
     /// Sets the handle's own timeout. 0 selects the process-wide value.
     pub fn set(&self, ms: u32) {
         self.own_ms.store(ms, Ordering::Relaxed);
@@ -114,6 +118,9 @@ pub const GIVE_LEAD: Duration = Duration::from_millis(500);
 /// skips the transfer if that voter lags by more than this. Waiting for the voter to catch up would block writes for longer than
 /// an election (about 0.1 s).
 pub const HEIR_LACKS: u64 = 1 << 20;
+
+/// How long another host may take to start or restart before its absence is logged as a warning.
+pub const RESTART: Duration = Duration::from_secs(60);
 
 /// The timeout for stopping a node.
 pub static STOP: Settable = Settable::new(30_000);

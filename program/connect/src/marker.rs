@@ -6,7 +6,6 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use aliases::Target;
-use dqlitepy::{Bootstrap, Node, Storage};
 use dqlitepy_base::failure::{Failure, Result, file_failed};
 use dqlitepy_common::{aliases, marker as format};
 use format::{CONVERTED_AT, LONGEST, PREFIX, VERSION, WRITTEN_AT};
@@ -37,35 +36,6 @@ impl Marker {
         })
     }
 
-    /// Returns the node of this host, not started, configured as the extension does it.
-    pub fn node(&self) -> Result<Option<Node>> {
-        let (Some(address), Some(dir)) = (self.get("address"), self.file("dir")) else {
-            return Ok(None);
-        };
-        let cluster = self.get("cluster").unwrap_or_default();
-        let node = Node::new(dqlitepy::generate_node_id(address)?, address, &dir, &[cluster])?;
-        node.set_shared(false)?;
-        if let Some(bind) = self.get("bind") {
-            node.set_bind_address(bind)?;
-        }
-        if let Some(megabytes) = self.get("memory_limit_mb").and_then(|it| it.parse::<u64>().ok()) {
-            node.set_memory_limit(megabytes.saturating_mul(1 << 20))?;
-        }
-        match self.get("storage") {
-            Some("memory") => node.set_storage(Storage::Memory)?,
-            Some("file") => node.set_storage(Storage::File)?,
-            Some(other) => return Err(Failure::new(format!("storage is {other:?}; it must be memory or file"))),
-            None => {}
-        }
-        node.set_bootstrap(match self.get("bootstrap") {
-            Some("auto") => Bootstrap::Auto,
-            Some("never") => Bootstrap::Never,
-            Some("force") => Bootstrap::Force,
-            _ => Bootstrap::Unanimous,
-        })?;
-        Ok(Some(node))
-    }
-
     /// Prepares connections as `crate::prepare` does. A certificate in `options` takes precedence over the marker's.
     pub fn prepare(&self, options: &Connect) -> Result<String> {
         let addresses: Vec<&str> = ["address", "cluster"].iter().filter_map(|key| self.get(key)).collect();
@@ -76,7 +46,8 @@ impl Marker {
             options.key = self.file("tls_key").map(Into::into);
         }
         choose_certificate(&options, self.file("dir").as_deref().map(Path::new), &addresses)?;
-        Ok(addresses)
+        let pin = self.get("cluster_id").map(|id| format!(",cluster_id={id}"));
+        Ok(addresses + &pin.unwrap_or_default())
     }
 
     pub fn get(&self, wanted: &str) -> Option<&str> {

@@ -4,7 +4,6 @@ use std::convert::Infallible;
 use std::net::UdpSocket;
 
 use clap::{Args, ValueEnum};
-use dqlitepy::{Bootstrap, Storage};
 use dqlitepy_common::secret::Secret;
 use dqlitepy_connect::SECRET_VARIABLE;
 
@@ -91,6 +90,33 @@ pub struct ServerOptions {
     pub backup: crate::backup::NodeOptions,
 }
 
+impl ServerOptions {
+    /// Returns the options that the library parses and applies, by their keys.
+    pub(super) fn settings(&self) -> impl Iterator<Item = (&'static str, String)> {
+        fn text(value: Option<impl ToString>) -> Option<String> {
+            value.map(|it| it.to_string())
+        }
+        fn word(mode: Option<impl ValueEnum>) -> Option<String> {
+            Some(mode?.to_possible_value()?.get_name().to_owned())
+        }
+        let all = [
+            ("bootstrap", word(Some(self.bootstrap))),
+            ("cluster_id", self.cluster_id.clone()),
+            ("bind", self.bind.clone()),
+            ("voters", text(self.voters)),
+            ("standbys", text(self.standbys)),
+            ("failure_domain", text(self.failure_domain)),
+            ("preferred_leader", text(Some(self.preferred_leader))),
+            ("sticky_leader", text(Some(self.sticky_leader))),
+            ("memory_limit_mb", text(self.memory_limit_mb)),
+            ("storage", word(self.storage)),
+            ("idle_transaction_timeout_ms", text(self.idle_transaction_timeout_ms)),
+            ("slow_statement_ms", text(self.slow_statement_ms)),
+        ];
+        all.into_iter().filter_map(|(key, value)| Some((key, value?)))
+    }
+}
+
 /// Completes ":PORT" to the address of every interface, which includes IPv6 if the kernel has it.
 pub fn listening_address(text: &str) -> Result<String, Infallible> {
     Ok(match text.strip_prefix(':').and_then(|port| port.parse::<u16>().ok()) {
@@ -112,30 +138,10 @@ pub enum BootstrapMode {
     Force,
 }
 
-impl From<BootstrapMode> for Bootstrap {
-    fn from(mode: BootstrapMode) -> Self {
-        match mode {
-            BootstrapMode::Auto => Self::Auto,
-            BootstrapMode::Unanimous => Self::Unanimous,
-            BootstrapMode::Never => Self::Never,
-            BootstrapMode::Force => Self::Force,
-        }
-    }
-}
-
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum StorageMode {
     /// All of them in memory
     Memory,
     /// In the data directory, with memory as a cache; go-dqlite and 0.2 cannot open such a directory
     File,
-}
-
-impl From<StorageMode> for Storage {
-    fn from(mode: StorageMode) -> Self {
-        match mode {
-            StorageMode::Memory => Self::Memory,
-            StorageMode::File => Self::File,
-        }
-    }
 }

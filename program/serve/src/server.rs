@@ -6,7 +6,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use dqlitepy::{LeaderPriority, Node, NodeState, generate_node_id};
+use dqlitepy::{Node, NodeState, generate_node_id};
 use dqlitepy_base::failure::{Cause, Failure, Result};
 use dqlitepy_base::terminal::notify;
 use dqlitepy_connect::{TlsSecrets, tls_files};
@@ -213,39 +213,10 @@ fn create(directory: &str, options: &ServerOptions, address: &str) -> Result<Nod
     // DQLITEPY_SHARED is meant for an application in the same environment.
     node.set_shared(false)?;
     node.set_start_timeout(START)?;
-    node.set_bootstrap(options.bootstrap.into())?;
-    if let Some(id) = &options.cluster_id {
-        node.set_cluster_id(id)?;
-    }
-    if let Some(bind) = &options.bind {
-        node.set_bind_address(bind)?;
-    }
-    if let Some(voters) = options.voters {
-        node.set_voters(voters)?;
-    }
-    if let Some(standbys) = options.standbys {
-        node.set_standbys(standbys)?;
-    }
-    node.set_sticky_leader(options.sticky_leader)?;
-    if options.preferred_leader {
-        node.set_leader_priority(LeaderPriority::Preferred)?;
-    }
-    if let Some(domain) = options.failure_domain {
-        node.set_failure_domain(domain)?;
-    }
-    if let Some(ms) = options.idle_transaction_timeout_ms {
-        node.set_idle_transaction_timeout(Duration::from_millis(ms.into()))?;
-    }
-    if let Some(ms) = options.slow_statement_ms {
-        node.set_slow_statement_threshold(Duration::from_millis(ms.into()))?;
-    }
-    if let Some(mode) = options.storage {
-        node.set_storage(mode.into())?;
+    for (key, value) in options.settings() {
+        node.set_option(key, &value)?;
     }
     super::extensions::add(&node, options)?;
-    if let Some(megabytes) = options.memory_limit_mb {
-        node.set_memory_limit(megabytes.saturating_mul(1 << 20))?;
-    }
     Ok(node)
 }
 

@@ -11,10 +11,11 @@ use super::names::Names;
 use super::session;
 use super::state::Inner;
 use crate::error::{Error, Result};
-use crate::extension::{Answer, File, Level, Pragmas, Settings, warning_about};
+use crate::extension::{Answer, File, Level, Pragmas};
 use crate::ffi::guard::caught;
 use crate::fork;
 use crate::pages::{HEADER_SIZE, PAGE_SIZE};
+use crate::settings::{Settings, warning_about};
 
 #[repr(C)]
 pub(super) struct Database {

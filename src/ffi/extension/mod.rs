@@ -18,8 +18,8 @@ use std::sync::atomic::{AtomicPtr, Ordering};
 use std::time::Duration;
 
 use crate::error::{Error, Result};
-use crate::extension::{Settings, look_up};
 use crate::ffi::guard::{caught, guard_value};
+use crate::settings::{Settings, look_up};
 use connection::Connection;
 use database::Database;
 use host::flag::{MAIN_DB, MAIN_JOURNAL, READONLY, SHARED_CACHE, SUPER_JOURNAL, WAL};

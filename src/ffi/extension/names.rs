@@ -14,8 +14,8 @@ use std::path::{Path, PathBuf};
 use parking_lot::Mutex;
 
 use super::host::text;
-use crate::extension::was_marker;
 use crate::fork::PerProcess;
+use crate::settings::was_marker;
 
 #[derive(Default)]
 struct Registry {

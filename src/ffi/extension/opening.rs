@@ -3,7 +3,7 @@
 use std::ffi::{c_char, c_int};
 
 use super::host::{Api, RawFile, RawVfs, code, flag};
-use crate::extension::Opener;
+use crate::settings::Opener;
 
 /// The arguments that SQLite passes to the VFS's xOpen method for a main database. They are valid only during that call.
 pub(super) struct Opening {

@@ -80,6 +80,7 @@ impl Live {
             failure_domain: 0,
             weight: 0,
             memory_limit: None,
+            keeps_reserve: true,
             sessions: crate::monitoring::Limits::default(),
             storage: None,
             fetches_pages: false,

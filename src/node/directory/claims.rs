@@ -14,6 +14,7 @@ use crate::engine::store::files::is_in_file_mode;
 use crate::error::{Error, Result};
 use crate::memory::Budget;
 use crate::node::config::Config;
+use crate::node::settings::{self, Claim, MEMORY_LIMIT, STORAGE, storage_text, text_of};
 use crate::sys;
 
 /// The node's process claims this offset plus the time of the node's start, in nanoseconds since boot.
@@ -25,21 +26,6 @@ const HANDLES: Range<i64> = FIRST + 2..FIRST + 3;
 const WIDTH: i64 = 1 << 52;
 /// A process with a memory limit also claims the start of this range plus that limit, because hashes have no order.
 const LIMITS: Range<i64> = FIRST + 255 * WIDTH..FIRST + 256 * WIDTH;
-
-/// The numbers of two settings in `settings`, counted from 1.
-const STORAGE: i64 = 5;
-const MEMORY_LIMIT: i64 = 6;
-
-/// The settings that a takeover must not change.
-const FIXED: [&str; 7] = [
-    "address",
-    "bind address",
-    "certificate or pool",
-    "tls_plain",
-    "list of extensions",
-    "reader_extensions",
-    "auto_recovery",
-];
 
 /// A descriptor of the data directory. It sees the claims of all other descriptors, but not its own.
 pub(crate) struct Claims(pub(crate) File);
@@ -56,8 +42,8 @@ impl Claims {
 
     /// Fails if the node or another handle differs in a setting that a takeover must not change.
     pub(crate) fn check(&self, config: &Config) -> Result<()> {
-        let mut differing = self.differences(config);
-        differing.retain(|name| FIXED.contains(name));
+        let fixed = self.differing(config).filter(|it| it.is_fixed);
+        let differing: Vec<_> = fixed.map(|it| it.name).collect();
         if differing.is_empty() {
             return Ok(());
         }
@@ -97,11 +83,14 @@ impl Claims {
 
     /// Returns the names of the settings in which the node or another handle differs.
     pub(crate) fn differences(&self, config: &Config) -> Vec<&'static str> {
+        self.differing(config).map(|it| it.name).collect()
+    }
+
+    fn differing(&self, config: &Config) -> impl Iterator<Item = Claim> {
         let is_claimed = |bytes| sys::locked_byte(&self.0, bytes).is_some();
         offsets(config)
-            .filter(|(_, all, own)| is_claimed(all.start..*own) || is_claimed(own + 1..all.end))
-            .map(|(name, ..)| name)
-            .collect()
+            .filter(move |(_, all, own)| is_claimed(all.start..*own) || is_claimed(own + 1..all.end))
+            .map(|(claim, ..)| claim)
     }
 
     pub(crate) fn sees_storage(&self, mode: StorageMode) -> bool {
@@ -141,6 +130,10 @@ impl Claims {
         sys::unlock_bytes(&self.0, FIRST..i64::MAX);
     }
 
+    pub(crate) fn withdraw_serving(&self) {
+        sys::unlock_bytes(&self.0, SERVING);
+    }
+
     pub(crate) fn is_serving(&self) -> bool {
         sys::locked_byte(&self.0, SERVING).is_some()
     }
@@ -165,10 +158,12 @@ fn refusal(config: &Config, difference: &str) -> Error {
     ))
 }
 
-/// Returns the name, the range and the claimed offset of each setting.
-fn offsets(config: &Config) -> impl Iterator<Item = (&'static str, Range<i64>, i64)> {
-    let numbered = (1..).zip(settings(config));
-    numbered.filter_map(|(number, (name, value))| Some((name, range(number), offset(number, &value?))))
+/// Returns each setting's range, and the claimed offset in it.
+fn offsets(config: &Config) -> impl Iterator<Item = (Claim, Range<i64>, i64)> {
+    settings::ALL.iter().filter_map(|setting| {
+        let (claim, value) = (setting.claim?, (setting.value)(config)?);
+        Some((claim, range(claim.number), offset(claim.number, &value)))
+    })
 }
 
 fn range(number: i64) -> Range<i64> {
@@ -178,66 +173,4 @@ fn range(number: i64) -> Range<i64> {
 /// The offset is never at an end of the setting's range.
 fn offset(number: i64, value: &str) -> i64 {
     range(number).start + 1 + (XxHash3_64::oneshot(value.as_bytes()) >> 13).cast_signed()
-}
-
-fn text_of(value: Option<impl ToString>) -> String {
-    value.map(|value| value.to_string()).unwrap_or_default()
-}
-
-fn storage_text(mode: StorageMode) -> String {
-    (mode == StorageMode::File).to_string()
-}
-
-/// Returns the settings that belong to the node. None agrees with every value. Add new ones at the end.
-fn settings(config: &Config) -> Vec<(&'static str, Option<String>)> {
-    fn text(value: Option<impl ToString>) -> Option<String> {
-        Some(text_of(value))
-    }
-    let (set, limits) = (&config.options, config.options.sessions);
-    let extensions = set
-        .extensions
-        .all
-        .iter()
-        .map(|it| format!("{} {}", it.name, it.checksum));
-    let accepts_plain = config.tls.is_some() && config.accepts_plain == Some(true);
-    vec![
-        ("address", text(Some(&config.address))),
-        (
-            "bind address",
-            text(config.bind.as_ref().filter(|bind| **bind != config.address)),
-        ),
-        (
-            "certificate or pool",
-            text(config.tls.as_ref().map(|tls| tls.origins())),
-        ),
-        ("tls_plain", text(Some(accepts_plain))),
-        ("storage", set.storage.map(storage_text)),
-        ("memory limit", text(set.memory_limit)),
-        ("list of extensions", Some(extensions.collect::<Vec<_>>().join("\n"))),
-        (
-            "reader_extensions",
-            text(Some(set.extensions.serve_readers == Some(true))),
-        ),
-        ("auto_recovery", text(Some(set.auto_recovery))),
-        ("busy timeout", text(Some(set.busy_timeout_ms))),
-        ("network latency", text(set.network_latency_ms)),
-        ("number of voters", text(Some(set.targets.voters))),
-        ("number of standbys", text(Some(set.targets.standbys))),
-        ("failure domain", text(Some(set.failure_domain))),
-        ("weight", text(Some(set.weight))),
-        ("leader priority", text(Some(set.leader_priority as u8))),
-        ("sticky_leader", text(Some(set.sticky_leader))),
-        ("snapshot compression", text(Some(set.snapshot_compression))),
-        ("snapshot schedule", text(set.snapshots)),
-        ("block size", text(set.block_size)),
-        ("scrub interval", text(set.scrub_interval.map(|it| it.as_millis()))),
-        (
-            "idle transaction timeout",
-            text(limits.idle_transaction.map(|it| it.as_millis())),
-        ),
-        (
-            "slow statement threshold",
-            text(limits.slow_statement.map(|it| it.as_millis())),
-        ),
-    ]
 }

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use super::storage_settings::variable;
 use crate::engine::extensions::{Extension, is_privileged};
-use crate::error::{Error, Result};
-use crate::node::config::Config;
+use crate::error::Result;
+use crate::node::config::{Config, switch_of_environment};
 
 const PATHS: &str = "DQLITEPY_NODE_EXTENSIONS";
 const READERS: &str = "DQLITEPY_READER_EXTENSIONS";
@@ -22,10 +22,6 @@ pub(crate) fn decide(mut config: Config) -> Result<Config> {
     {
         extensions.add(Extension::load(Path::new(path), None).map_err(|error| error.at(PATHS))?)?;
     }
-    match variable(READERS).as_deref() {
-        None | Some("0") => {}
-        Some("1") => extensions.serve_readers = extensions.serve_readers.or(Some(true)),
-        Some(other) => return Err(Error::invalid(format!("{READERS} is {other:?}; it must be 0 or 1"))),
-    }
+    extensions.serve_readers = extensions.serve_readers.or(switch_of_environment(READERS)?);
     Ok(config)
 }

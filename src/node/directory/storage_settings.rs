@@ -1,10 +1,9 @@
 //! Completes a node's storage settings from the environment, for programs that cannot set them.
 
 use std::env;
-use std::time::Duration;
 
 use crate::engine::store::StorageMode;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::node::config::Config;
 use crate::node::directory::files;
 
@@ -17,20 +16,15 @@ pub(super) fn variable(name: &str) -> Option<String> {
 }
 
 /// Returns `config` with two settings from environment variables: the storage mode (memory or file), and the interval between
-/// scans for damaged pages. A storage mode that is already set in `config` takes precedence.
+/// scans for damaged pages. A value that is already set in `config` takes precedence.
 pub(crate) fn decide(mut config: Config) -> Result<Config> {
     let options = &mut config.options;
     if let (None, Some(mode)) = (options.storage, variable(MODE)) {
         options.storage = Some(StorageMode::parse(&mode, MODE)?);
     }
     options.prefers_files &= options.storage.is_none();
-    if let Some(seconds) = variable(SCRUB) {
-        let invalid = |_| {
-            Error::invalid(format!(
-                "{SCRUB} is {seconds:?}; it must be a whole number of seconds, or 0 for never"
-            ))
-        };
-        options.scrub_interval = Some(Duration::from_secs(seconds.parse().map_err(invalid)?));
+    if let (None, Some(seconds)) = (options.scrub_interval, variable(SCRUB)) {
+        config.set("scrub_seconds", &seconds).map_err(|error| error.at(SCRUB))?;
     }
     Ok(config)
 }

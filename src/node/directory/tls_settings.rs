@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use crate::error::{Error, Result};
 use crate::log;
-use crate::node::config::Config;
+use crate::node::config::{Config, Pools, switch_of_environment};
 use crate::node::directory::files::{self, Entry};
 use crate::tls::{self, PoolSource, Rights, Settings, Tls};
 
@@ -80,22 +80,23 @@ pub(crate) fn decide(config: &Config) -> Result<Config> {
     let mut config = config.clone();
     let by_environment = config.accepts_plain.is_none();
     if by_environment {
-        config.accepts_plain = plain_of_environment()?.or(config.options.requires_tls.then_some(false));
+        config.accepts_plain =
+            switch_of_environment("DQLITEPY_TLS_PLAIN")?.or(config.options.requires_tls.then_some(false));
     }
-    let (dir, plain) = (&config.dir, config.accepts_plain);
+    let (dir, plain, named) = (&config.dir, config.accepts_plain, &config.options.pools);
     config.tls = if let Some(set) = &config.tls {
-        Some(set.for_node(pools(dir))?)
-    } else if let Some(tls) = of_directory(dir)? {
+        Some(set.for_node(pools(dir, named))?)
+    } else if let Some(tls) = of_directory(dir, named)? {
         tls.set_accepts_plain(plain.is_none() && is_undecided(dir)?);
         Some(tls)
     } else if let Some(shared) = tls::of_process()? {
         // The clients of this process reach the members that have no TLS yet, as the node does.
         shared.set_accepts_plain(plain == Some(true));
-        Some(shared.for_node(pools(dir))?)
+        Some(shared.for_node(pools(dir, named))?)
     } else if config.options.requires_tls {
         return Err(lacks_certificate(&config));
     } else {
-        check_not_demanded(by_environment && plain == Some(false), dir)?;
+        check_not_demanded(by_environment && plain == Some(false), dir, named)?;
         None
     };
     if let (Some(tls), Some(plain)) = (&config.tls, plain) {
@@ -134,9 +135,13 @@ pub(super) fn pool_files() -> impl Iterator<Item = &'static str> {
     POOLS.into_iter().map(|(_, _, file)| file).chain([CLIENTS])
 }
 
-fn pools(dir: &Path) -> Vec<PoolSource> {
+fn pools(dir: &Path, named: &Pools) -> Vec<PoolSource> {
     let source = |(rights, name, file)| {
-        let named = variable(name);
+        let set = match rights {
+            Rights::Administrator => &named.administrators,
+            _ => &named.readers,
+        };
+        let named = set.clone().or_else(|| variable(name));
         PoolSource {
             rights,
             is_optional: named.is_none(),
@@ -146,11 +151,14 @@ fn pools(dir: &Path) -> Vec<PoolSource> {
     POOLS.map(source).into()
 }
 
-/// Fails if an environment variable demands TLS. Call it for a node without a certificate, which would otherwise silently accept
+/// Fails if a setting demands TLS. Call it for a node without a certificate, which would otherwise silently accept
 /// every client.
-fn check_not_demanded(refuses_plain: bool, dir: &Path) -> Result<()> {
+fn check_not_demanded(refuses_plain: bool, dir: &Path, named: &Pools) -> Result<()> {
     let mut names = POOLS.iter().map(|(_, name, _)| *name);
-    let pool = names.find(|name| variable(name).is_some());
+    let pool = names
+        .find(|name| variable(name).is_some())
+        .or(named.administrators.as_ref().and(Some("tls_admin_ca")))
+        .or(named.readers.as_ref().and(Some("tls_reader_ca")));
     match pool.or(refuses_plain.then_some("DQLITEPY_TLS_PLAIN=0")) {
         Some(setting) => Err(Error::invalid(format!(
             "{setting} is set, but the node has no certificate and would accept everybody: put {CERTIFICATE} and {KEY} \
@@ -161,19 +169,8 @@ fn check_not_demanded(refuses_plain: bool, dir: &Path) -> Result<()> {
     }
 }
 
-fn plain_of_environment() -> Result<Option<bool>> {
-    match env::var("DQLITEPY_TLS_PLAIN").as_deref() {
-        Ok("1") => Ok(Some(true)),
-        Ok("0") => Ok(Some(false)),
-        Err(_) | Ok("") => Ok(None),
-        Ok(other) => Err(Error::invalid(format!(
-            "DQLITEPY_TLS_PLAIN={other:?} is neither 1 (connections without TLS are accepted, too) nor 0"
-        ))),
-    }
-}
-
 /// Loads the TLS settings from the certificate files in a data directory. Returns None if it has no certificate and no key.
-pub(super) fn of_directory(dir: &Path) -> Result<Option<Arc<Tls>>> {
+pub(crate) fn of_directory(dir: &Path, named: &Pools) -> Result<Option<Arc<Tls>>> {
     // A link whose target is missing counts: the node must not start without TLS because a mount has failed.
     if [CERTIFICATE, KEY]
         .iter()
@@ -186,7 +183,7 @@ pub(super) fn of_directory(dir: &Path) -> Result<Option<Arc<Tls>>> {
         key: text(dir, KEY).into(),
         ..Settings::default()
     })?;
-    let mut pools = pools(dir);
+    let mut pools = pools(dir, named);
     pools.push(PoolSource {
         rights: Rights::Client,
         pem: text(dir, CLIENTS),
@@ -247,11 +244,14 @@ pub(crate) fn note(config: &Config, me: &Entry) {
     }
     let bound = config.bind.as_ref().unwrap_or(&config.address);
     if config.tls.is_none() && !bound.is_local() {
-        log::warn(format_args!(
-            "node {} at {} does not use TLS: everyone who reaches {bound} can read and change every database and the members \
+        log::warn_if(
+            !config.options.waives_tls,
+            format_args!(
+                "node {} at {} does not use TLS: everyone who reaches {bound} can read and change every database and the members \
              (see --tls-secret in docs/operating/security.md)",
-            me.id, me.address
-        ));
+                me.id, me.address
+            ),
+        );
     }
 }
 

@@ -40,15 +40,7 @@ pub(crate) struct State {
 
 impl Node {
     pub(crate) fn set_note(&self, text: &str) -> Result<()> {
-        let most = crate::wire::Profile::LONGEST_NOTE;
-        if text.len() > most {
-            return Err(Error::invalid(format!(
-                "the note has {} bytes, and the limit is {most}",
-                text.len()
-            )));
-        }
-        text.clone_into(&mut self.config.lock().options.note.lock());
-        Ok(())
+        self.config.lock().set("note", text)
     }
 
     pub(crate) fn state(&self) -> State {

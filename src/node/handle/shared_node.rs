@@ -23,7 +23,7 @@ use crate::node::directory::files::{self, Entry};
 use crate::node::directory::{holder, node_id};
 use crate::node::handle::keeper::{Keeper, Place};
 use crate::node::handle::{Node, Phase};
-use crate::node::instance::Instance;
+use crate::node::instance::{Instance, end_of_drain};
 use crate::node::launch::complete;
 use crate::node::start::{Plan, plan};
 
@@ -38,7 +38,7 @@ pub(crate) struct SharedNode {
     pub(super) config: Config,
     pub(super) me: Entry,
     pub(super) keeper: Arc<Keeper>,
-    pub(super) claims: Claims,
+    pub(super) claims: Arc<Claims>,
     /// Is closed when the node is lost for good.
     pub(super) calls: Arc<WakeSlot>,
     stored: Mutex<Stored>,
@@ -75,7 +75,7 @@ impl SharedNode {
         let id = node_id::decide(&config, files::load_info(&config.dir).ok().flatten().as_ref())?;
         files::make_dir(&config.dir)?;
         let unusable = |error| Error::invalid(format!("data_dir {}: {error}", config.dir.display()));
-        let claims = Claims(File::open(&config.dir).map_err(unusable)?);
+        let claims = Arc::new(Claims(File::open(&config.dir).map_err(unusable)?));
         claims.check_room(&config)?;
         // Memory mode is the default there. As a setting, it would make a takeover undo another process's change to file mode.
         (config.options.storage).take_if(|mode| *mode == StorageMode::Memory && !is_in_file_mode(&config.dir));
@@ -90,6 +90,7 @@ impl SharedNode {
                 ended.close(error.clone());
             }
         })?;
+        keeper.handle.get_or_init(|| Arc::downgrade(&claims));
         let me = wait_until_serving(&config, &keeper, &claims, pause).inspect_err(|_| {
             // The first error says more.
             let _ = keeper.leave(Instant::now() + limits::STOP.get());
@@ -117,12 +118,18 @@ impl SharedNode {
 
     /// Creates a connector that stays valid when the node moves.
     pub(super) fn connector(self: &Arc<Self>, metrics: Arc<Metrics>) -> Connector {
+        // A start that does not wait may have returned before it could compare the ids.
+        let options = &self.config.options;
         Connector::counted(Some(Arc::<Self>::clone(self)), Vec::new(), metrics)
+            .pinned(options.cluster_id.filter(|_| !options.awaits_members))
             .secured(self.config.tls.clone())
             .with_host_node(Some(self.me.address.clone()))
     }
 
     pub(super) fn leave(&self, deadline: Instant) -> Result<()> {
+        if let Some(partner) = self.keeper.announce_departure() {
+            self.keeper.hand_over_if_last(&partner, end_of_drain(deadline));
+        }
         self.claims.withdraw();
         self.keeper.leave(deadline)
     }

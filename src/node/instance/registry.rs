@@ -19,6 +19,7 @@ use crate::net::Address;
 use crate::node::config::{Config, Goal};
 use crate::node::directory::{files, node_id};
 use crate::node::instance::Instance;
+use crate::node::start::{Plan, plan};
 
 /// The nodes that run in this process.
 static RUNNING: PerProcess<Mutex<Vec<Weak<Instance>>>> = PerProcess::new();
@@ -183,7 +184,14 @@ impl Instance {
         let (kind, advice) = match config.goal {
             Goal::Recover | Goal::ChangeAddress => (Kind::Misuse, config.goal.advice()),
             Goal::Serve if Address::parse_peer(&self.me.address, "address").is_ok_and(is_here) => {
-                return (node_id::decide(config, Some(&self.me)).err()).or_else(|| self.storage_refusal(config));
+                let has_other_pin = config.options.cluster_id != self.config().options.cluster_id;
+                return (node_id::decide(config, Some(&self.me)).err())
+                    .or_else(|| {
+                        plan::check_pinned(config, Plan::Restart)
+                            .err()
+                            .filter(|_| has_other_pin)
+                    })
+                    .or_else(|| self.storage_refusal(config));
             }
             Goal::Serve => (Kind::Invalid, ""),
         };

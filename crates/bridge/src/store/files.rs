@@ -33,6 +33,7 @@ pub struct PageFile {
     direct: RwLock<Option<File>>,
     /// Every change of the file holds the read lock, and `write_again` holds the write lock.
     changing: RwLock<()>,
+    keeps_reserve: bool,
 }
 
 /// The text in the file's first block, which holds no page. It keeps SQLite from mistaking the file for a database.
@@ -68,7 +69,12 @@ impl PageFile {
             file: RwLock::new(None),
             direct: RwLock::new(None),
             changing: RwLock::new(()),
+            keeps_reserve: true,
         }
+    }
+
+    pub(super) fn with_reserve(self, keeps_reserve: bool) -> Self {
+        Self { keeps_reserve, ..self }
     }
 
     /// Opens the page file of a directory for reading.
@@ -263,6 +269,10 @@ impl Disk for PageFile {
     }
 
     fn set_reserve(&self, blocks: usize) {
+        // The reserve of an earlier start counts as usable space, so it has to keep working.
+        if !self.keeps_reserve && !self.dir.join(reserve::RESERVE).exists() {
+            return;
+        }
         // The next measurement shows what has succeeded.
         if let Some(error) = reserve::resize(&self.dir, blocks).err().filter(is_unexpected) {
             failures::report(&self.dir, "resizing", reserve::RESERVE, &error);

@@ -72,12 +72,18 @@ pub struct Storage {
 impl Storage {
     /// Creates an empty store without changing any file. If `mode` is None, the mode is detected from the files in `dir`. `limit`
     /// is the node's memory limit in bytes.
-    pub fn new(address: &str, dir: &Path, mode: Option<StorageMode>, limit: Option<u64>) -> Result<Arc<Self>> {
+    pub fn new(
+        address: &str,
+        dir: &Path,
+        mode: Option<StorageMode>,
+        limit: Option<u64>,
+        keeps_reserve: bool,
+    ) -> Result<Arc<Self>> {
         const MOST_CACHED: u64 = 64 << 20;
         const MOST_UNSAVED: u64 = 32 << 20;
         let mut budget = Budget::new(address, limit);
         let is_in_files = mode.map_or_else(|| files::is_in_file_mode(dir), |mode| mode == StorageMode::File);
-        let file = is_in_files.then(|| Arc::new(PageFile::new(dir)));
+        let file = is_in_files.then(|| Arc::new(PageFile::new(dir).with_reserve(keeps_reserve)));
         let files = file.clone().map(|disk| {
             let limit = budget.figures().limit.unwrap_or(u64::MAX);
             let (cache, most_unsaved) = (MOST_CACHED.min(limit / 16), MOST_UNSAVED.min(limit / 10));

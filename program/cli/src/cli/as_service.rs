@@ -37,10 +37,7 @@ pub(super) fn read_variables(place: &Place, settings: &mut Settings) -> Result<V
         match meant(&name, Kind::of(&option), &value)? {
             value if value.is_empty() => {}
             value if option.get_action().takes_values() => settings.set(key_of(&option), value),
-            value => settings.set(
-                key_of(&option),
-                ["1", "y", "yes", "t", "true", "on"].contains(&&*value.to_lowercase()),
-            ),
+            value => settings.set(key_of(&option), dqlitepy_common::setting::switch(&value) == Some(true)),
         }
     }
     for (name, kind) in environment::WITHOUT_OPTION {

@@ -102,6 +102,9 @@ fn recover_or_move(options: &Recover) -> Result<i32> {
             report::text(&format!("{explanation}\n"))?;
         }
         report::text(&plan.next_steps())?;
+        report::text(
+            "The cluster has a new id. Remove a pinned cluster_id from nodes and clients, or change it to the one in `dqlitepy status`.\n",
+        )?;
     }
     Ok(0)
 }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
+use dqlitepy_common::setting::switch;
 use dqlitepy_session_rules::replay::{DEFAULT_LIMIT, Obstacle, Origin, Record};
 
 use crate::db::session::Keep;
@@ -82,8 +83,8 @@ enum Method {
 /// Returns the limit that DQLITEPY_REPLAY sets, or 0.
 pub(crate) fn replay_of_environment() -> Result<u64> {
     match env::var_os(VARIABLE).unwrap_or_default().to_string_lossy().trim() {
-        "" | "no" | "false" | "0" => Ok(0),
-        "yes" | "true" | "1" => Ok(DEFAULT_LIMIT),
+        word if word.is_empty() || switch(word) == Some(false) => Ok(0),
+        word if switch(word) == Some(true) => Ok(DEFAULT_LIMIT),
         other => other
             .parse()
             .ok()

@@ -100,11 +100,9 @@ impl<T: Send + Sync> CredentialProvider for Provider<T> {
 
 /// Whether the user allows asking the host's metadata service for keys.
 pub(super) fn may_ask_metadata_service() -> Result<bool> {
-    match variable(&["DQLITEPY_METADATA_SERVICE"]).as_deref() {
-        None | Some("0") => Ok(false),
-        Some("1") => Ok(true),
-        Some(_) => Err(Failure::new("DQLITEPY_METADATA_SERVICE must be 0 or 1")),
-    }
+    variable(&["DQLITEPY_METADATA_SERVICE"])
+        .map_or(Some(false), |word| dqlitepy_common::setting::switch(&word))
+        .ok_or_else(|| Failure::new("DQLITEPY_METADATA_SERVICE must be yes or no"))
 }
 
 /// The error for a store without keys. `settings` names the usual way to give them.

@@ -34,7 +34,7 @@ pub(crate) fn convert(options: &MarkerOptions) -> Result<i32> {
     let before = state(&path);
 
     let wait_ms = options.timeout_ms.unwrap_or(WAIT_MS);
-    let node = start_node(&marker, wait_ms)?;
+    let node = start_node(options, &marker, wait_ms)?;
     let joined = node.as_ref().map_or(Ok(()), |_| await_members(&marker, wait_ms));
     let restored = joined.and_then(|()| restore(&marker, wait_ms));
     if let Some((node, _lock)) = node {
@@ -101,7 +101,7 @@ fn state(path: &Path) -> [Option<(u64, u64, SystemTime)>; 3] {
 }
 
 /// Starts the marker's node unless it runs. Also returns the lock by which the extension elects the process that runs it.
-fn start_node(marker: &Marker, wait_ms: u32) -> Result<Option<(Node, File)>> {
+fn start_node(options: &MarkerOptions, marker: &Marker, wait_ms: u32) -> Result<Option<(Node, File)>> {
     let Some(dir) = marker.file("dir") else {
         return Ok(None);
     };
@@ -114,7 +114,7 @@ fn start_node(marker: &Marker, wait_ms: u32) -> Result<Option<(Node, File)>> {
     if let (Some(certificate), Some(key)) = (marker.file("tls_cert"), marker.file("tls_key")) {
         connect::set_tls(&certificate, &key, marker.file("tls_ca").as_deref())?;
     }
-    let Some(node) = marker.node()? else {
+    let Some(node) = options.node(marker)? else {
         return Ok(None);
     };
     node.set_start_timeout(connect::milliseconds(wait_ms))?;
@@ -126,11 +126,12 @@ fn start_node(marker: &Marker, wait_ms: u32) -> Result<Option<(Node, File)>> {
 /// then have neither the data nor a majority.
 fn await_members(marker: &Marker, wait_ms: u32) -> Result<()> {
     const USUAL_VOTERS: usize = 3;
+    let voters = marker.get("voters").and_then(|it| it.parse().ok());
     let listed = marker.get("cluster").unwrap_or_default().split(',');
     let wanted = listed
         .filter(|address| !address.trim().is_empty())
         .count()
-        .min(USUAL_VOTERS);
+        .min(voters.unwrap_or(USUAL_VOTERS));
     if wanted < USUAL_VOTERS {
         return Ok(());
     }

@@ -4,6 +4,7 @@ use std::env;
 use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args};
+use dqlitepy::{Bootstrap, Node};
 use dqlitepy_base::failure::{Failure, Result, file_failed};
 use dqlitepy_connect::{self as connect, Marker};
 
@@ -69,6 +70,14 @@ pub(crate) struct MarkerOptions {
     /// Another marker on this host names the same database on purpose
     #[arg(long)]
     alias: bool,
+    /// A further setting of the node, such as voters=5 (docs/reference/settings.md); can be repeated
+    #[arg(long, value_name = "KEY=VALUE", requires = "address", conflicts_with = "local_node", value_parser = pair)]
+    set: Vec<(String, String)>,
+}
+
+fn pair(text: &str) -> Result<(String, String)> {
+    let (key, value) = text.split_once('=').ok_or_else(|| Failure::new("write KEY=VALUE"))?;
+    Ok((key.to_owned(), value.to_owned()))
 }
 
 fn read_mode(text: &str) -> Result<String> {
@@ -92,6 +101,37 @@ impl MarkerOptions {
             ("dir", file(&self.dir)?),
             ("cluster", self.cluster.clone()),
             ("local_node", self.local_node.clone()),
+            ("read_mode", self.read_mode.clone()),
+            ("timeout_ms", self.timeout_ms.map(|ms| ms.to_string())),
+            ("tls_cert", file(&self.tls_cert)?),
+            ("tls_key", file(&self.tls_key)?),
+            ("tls_ca", file(&self.tls_ca)?),
+            ("alias", self.alias.then(|| "yes".to_owned())),
+        ];
+        let given = settings.into_iter().filter_map(|(key, value)| Some((key, value?)));
+        let mut settings: Vec<(String, String)> = Vec::new();
+        for (key, value) in given.chain(self.node_settings()) {
+            if settings.iter().any(|(earlier, _)| earlier == key) {
+                return Err(Failure::new(format!("{key} needs exactly one value")));
+            }
+            settings.push(checked(key, value)?);
+        }
+        let marker = Marker { path, settings };
+        connect::check_database_name(marker.database())?;
+        for addresses in [&self.address, &self.cluster].into_iter().flatten() {
+            connect::client(addresses, 1)?;
+        }
+        if let (Some(local), Some(cluster)) = (&self.local_node, &self.cluster)
+            && !cluster.split(',').any(|member| member.trim() == local)
+        {
+            return Err(Failure::new("--local-node must be one of the addresses in --cluster"));
+        }
+        self.node(&marker)?;
+        Ok(marker)
+    }
+
+    fn node_settings(&self) -> impl Iterator<Item = (&str, String)> {
+        let named = [
             ("preferred_leader", self.preferred_leader.then(|| "yes".to_owned())),
             ("sticky_leader", self.sticky_leader.then(|| "yes".to_owned())),
             ("bind", self.bind.clone()),
@@ -103,27 +143,25 @@ impl MarkerOptions {
                 self.idle_transaction_timeout_ms.map(|ms| ms.to_string()),
             ),
             ("slow_statement_ms", self.slow_statement_ms.map(|ms| ms.to_string())),
-            ("read_mode", self.read_mode.clone()),
-            ("timeout_ms", self.timeout_ms.map(|ms| ms.to_string())),
-            ("tls_cert", file(&self.tls_cert)?),
-            ("tls_key", file(&self.tls_key)?),
-            ("tls_ca", file(&self.tls_ca)?),
-            ("alias", self.alias.then(|| "yes".to_owned())),
         ];
-        let given = settings.into_iter().filter_map(|(key, value)| Some((key, value?)));
-        let settings = given.map(|(key, value)| checked(key, value)).collect::<Result<_>>()?;
-        let marker = Marker { path, settings };
-        connect::check_database_name(marker.database())?;
-        for addresses in [&self.address, &self.cluster].into_iter().flatten() {
-            connect::client(addresses, 1)?;
+        let named = named.into_iter().filter_map(|(key, value)| Some((key, value?)));
+        named.chain(self.set.iter().map(|(key, value)| (key.as_str(), value.clone())))
+    }
+
+    /// Returns the node of this host, not started, configured as the extension does it.
+    pub(super) fn node(&self, marker: &Marker) -> Result<Option<Node>> {
+        let (Some(address), Some(dir)) = (&self.address, marker.file("dir")) else {
+            return Ok(None);
+        };
+        let cluster = self.cluster.as_deref().unwrap_or_default();
+        let node = Node::new(dqlitepy::generate_node_id(address)?, address, &dir, &[cluster])?;
+        node.set_shared(false)?;
+        node.set_bootstrap(Bootstrap::Unanimous)?;
+        for (key, value) in self.node_settings() {
+            let pool = marker.file(key).filter(|_| key.ends_with("_ca"));
+            node.set_option(key, &pool.unwrap_or(value))?;
         }
-        if let (Some(local), Some(cluster)) = (&self.local_node, &self.cluster)
-            && !cluster.split(',').any(|member| member.trim() == local)
-        {
-            return Err(Failure::new("--local-node must be one of the addresses in --cluster"));
-        }
-        marker.node()?;
-        Ok(marker)
+        Ok(Some(node))
     }
 }
 

@@ -7,11 +7,11 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
+use dqlitepy_common::aliases::{Target, is_same_place};
+use dqlitepy_common::marker::{self, Content};
 use parking_lot::Mutex;
 
-use super::aliases::{Target, is_same_place};
-use super::marker::{self, Content};
-use super::settings::Settings;
+use super::keys::{Settings, has_node};
 use crate::error::{Error, Result};
 use crate::fork::{Inherited, PerProcess};
 use crate::node;
@@ -132,7 +132,6 @@ fn accept(path: &Path, content: Content, uri: &[(String, String)], opener: &dyn 
 /// an empty data directory by mistake, for example because the marker was moved. Returns a warning instead if the empty directory
 /// may be intended. `origin` is the marker's original path, if that differs from `path`.
 fn check_dir(path: &Path, origin: Option<&Path>, content: &Content) -> Result<Option<String>> {
-    let has_node = |dir: &Path| !matches!(dir.join("info.yaml").try_exists(), Ok(false));
     let Some(dir) = content.dir(path).filter(|dir| !has_node(dir)) else {
         return Ok(None);
     };

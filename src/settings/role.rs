@@ -9,13 +9,14 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::settings::{Cluster, NodeSettings};
+use super::keys::Cluster;
 use crate::client::Connector;
+use crate::engine::extensions::Extension;
 use crate::error::{Error, Result};
 use crate::net::{self, Address};
-use crate::node::{Bootstrap, Node};
+use crate::node::{Bootstrap, Config, Node};
 use crate::tls::{self, Tls};
-use crate::{engine, fork, sys};
+use crate::{fork, sys};
 
 /// How long a process that cannot run the node waits for its port.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -30,7 +31,21 @@ pub(crate) enum Role<'a> {
 impl Cluster {
     /// Returns the data directory of this host's node, if the settings name one.
     pub(crate) fn dir(&self) -> Option<&Path> {
-        self.node.as_ref().map(|node| node.dir.as_path())
+        self.config().map(|it| it.dir.as_path())
+    }
+
+    fn config(&self) -> Option<&Config> {
+        self.node.as_ref().map(|node| &*node.config)
+    }
+
+    /// Returns the addresses of this host's node and of the members.
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = &Address> {
+        self.config().map(|it| &it.address).into_iter().chain(&self.members)
+    }
+
+    /// Returns true if the kernel is to choose the node's port.
+    pub(crate) fn chooses_port(&self) -> bool {
+        self.config().is_some_and(|it| it.address.port() == 0)
     }
 
     /// Resolves no names, so `localhost` is the only one that counts.
@@ -39,29 +54,28 @@ impl Cluster {
             Ok(numeric) => numeric.ip().is_loopback(),
             Err(_) => address.to_ascii_lowercase().starts_with("localhost:"),
         };
-        let bind = self.node.as_ref().and_then(|node| node.bind.as_ref());
-        self.node.iter().all(|node| is_loopback(&node.address))
-            && self.members.iter().chain(bind).all(|it| is_loopback(&it.to_string()))
+        let bind = self.config().and_then(|it| it.bind.as_ref());
+        self.addresses().chain(bind).all(|it| is_loopback(&it.to_string()))
     }
 
     /// Fails if a new node could neither found a cluster nor join one. Its start would create the directory first.
     pub(crate) fn check_bootstrap(&self) -> Result<()> {
-        let is_stranded = |node: &NodeSettings| {
-            node.bootstrap == Bootstrap::Never
-                && self.members.iter().all(|it| it.to_string() == node.address)
-                && matches!(node.dir.try_exists(), Ok(false))
+        let is_new_and_alone = |node: &&Config| {
+            self.members.iter().all(|it| *it == node.address) && matches!(node.dir.try_exists(), Ok(false))
         };
-        if self.node.as_ref().is_some_and(is_stranded) {
-            return Err(Error::invalid(
-                "with bootstrap=never, a new node needs another member in cluster",
-            ));
-        }
-        Ok(())
+        let setting = match self.config().filter(is_new_and_alone) {
+            Some(node) if node.options.bootstrap == Bootstrap::Never => "bootstrap=never",
+            Some(_) if self.id.is_some() => "cluster_id",
+            _ => return Ok(()),
+        };
+        Err(Error::invalid(format!(
+            "dir does not exist, and with {setting}, a new node needs another member in cluster"
+        )))
     }
 
     pub(crate) fn role(&self) -> Result<Role<'_>> {
         let tls = self.tls.as_ref().map(Tls::new).transpose()?;
-        let Some(settings) = &self.node else {
+        let Some(settings) = self.config() else {
             return Ok(Role::Client(self.client(self.members.clone(), tls)?, None));
         };
         match make_node(settings, self, tls.clone()) {
@@ -72,12 +86,12 @@ impl Cluster {
     }
 
     /// Returns the connector for the time in which another process runs `node`.
-    pub(super) fn client_of(&self, node: &Node) -> Result<Arc<Connector>> {
+    pub(crate) fn client_of(&self, node: &Node) -> Result<Arc<Connector>> {
         Ok(Arc::new(node.outside_connector()?.with_host_node(self.host_node())))
     }
 
     fn host_node(&self) -> Option<String> {
-        let own = self.node.as_ref().map(|node| node.address.clone());
+        let own = self.config().map(|it| it.address.to_string());
         own.or_else(|| self.local_node.as_ref().map(ToString::to_string))
     }
 
@@ -90,15 +104,15 @@ impl Cluster {
                  TLS, set require_tls=no instead",
             ));
         }
-        let connector = Connector::new(None, addresses).secured(tls);
+        let connector = Connector::new(None, addresses).secured(tls).pinned(self.id);
         Ok(Arc::new(connector.with_host_node(self.host_node())))
     }
 
     /// Connects as a network client, because the node's data directory belongs to another user. `obstacle` is the error that
     /// prevents this process from using the directory.
-    fn as_guest(&self, settings: &NodeSettings, tls: Option<Arc<Tls>>, obstacle: Error) -> Result<Role<'_>> {
+    fn as_guest(&self, settings: &Config, tls: Option<Arc<Tls>>, obstacle: Error) -> Result<Role<'_>> {
         let obstacle = obstacle.with("a process of the directory's owner has to run the node, or `dqlitepy run`");
-        let address = Address::parse_peer(&settings.address, "address")?;
+        let address = Address::parse_peer(&settings.address.to_string(), "address")?;
         let others = self.members.iter().filter(|other| **other != address);
         let addresses: Vec<Address> = [&address].into_iter().chain(others).cloned().collect();
         // The parent of a worker may have begun to start the node just before it forked.
@@ -122,35 +136,27 @@ impl Cluster {
     }
 }
 
-fn belongs_to_other_user(settings: &NodeSettings) -> bool {
+fn belongs_to_other_user(settings: &Config) -> bool {
     match fs::metadata(&settings.dir) {
         Ok(found) => found.is_dir() && found.uid() != sys::user(),
         Err(error) => error.kind() == ErrorKind::PermissionDenied,
     }
 }
 
-fn make_node(settings: &NodeSettings, cluster: &Cluster, tls: Option<Arc<Tls>>) -> Result<Node> {
-    let dir = settings
-        .dir
-        .to_str()
-        .ok_or_else(|| Error::invalid("dir is not UTF-8"))?;
-    let node = Node::new(
-        engine::generate_id(&settings.address)?,
-        &settings.address,
-        dir,
-        cluster.members.clone(),
-    )?;
-    node.configure(|config| {
-        config.bind.clone_from(&settings.bind);
-        config.options.bootstrap = settings.bootstrap;
-        config.options.memory_limit = settings.memory_limit;
-        config.options.storage = settings.storage;
-        config.options.sessions = settings.sessions;
-        config.options.leader_priority = settings.leader_priority;
-        config.options.sticky_leader = settings.sticky_leader;
-        config.options.requires_tls = cluster.requires_tls;
-        config.tls = tls;
-        Ok(())
-    })?;
-    Ok(node)
+fn make_node(settings: &Config, cluster: &Cluster, tls: Option<Arc<Tls>>) -> Result<Node> {
+    let mut config = Config {
+        tls,
+        ..settings.clone()
+    };
+    config.options.requires_tls = cluster.requires_tls;
+    let is_symbol = |name: &str| name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_');
+    for entry in cluster.extensions.iter().flat_map(|list| list.split(':')) {
+        let named = entry.rsplit_once('=').filter(|(_, symbol)| is_symbol(symbol));
+        let (path, symbol) = named.unzip();
+        config
+            .options
+            .extensions
+            .add(Extension::load(Path::new(path.unwrap_or(entry)), symbol)?)?;
+    }
+    Node::checked(config)
 }

@@ -1,0 +1,10 @@
+//! Turns a URI or a marker into a database's name and a node or a client, for `open` and the extension. `node::settings` has the
+//! table of a node's settings.
+
+mod keys;
+mod lookup;
+mod role;
+
+pub(crate) use keys::{Cluster, Settings, doubt_about_dir, needs_node};
+pub(crate) use lookup::{Opener, look_up, warning_about, was_marker};
+pub(crate) use role::Role;
