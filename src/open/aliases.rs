@@ -1,4 +1,5 @@
-//! Refuses a second path for a database. Only a path's last part names the database, so `ada/app.db` and `bob/app.db` would share it.
+//! Refuses a second path for a database. Only a path's last part names the database, so `ada/app.db` and `bob/app.db` would
+//! share it.
 
 use std::path::PathBuf;
 use std::sync::Arc;

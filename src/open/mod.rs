@@ -76,7 +76,8 @@ fn is_shared(cluster: &Cluster, key: Option<bool>) -> Result<bool> {
     }
     if key == Some(true) || cluster.addresses().count() > 1 || !cluster.is_on_loopback() {
         return Err(Error::invalid(
-            "others cannot dial port 0, so it is only for a node on loopback, without cluster and shared: give address a fixed port",
+            "others cannot dial port 0, so it is only for a node on loopback, without cluster and shared: give address a \
+             fixed port",
         ));
     }
     Ok(false)

@@ -103,7 +103,8 @@ fn recover_or_move(options: &Recover) -> Result<i32> {
         }
         report::text(&plan.next_steps())?;
         report::text(
-            "The cluster has a new id. Remove a pinned cluster_id from nodes and clients, or change it to the one in `dqlitepy status`.\n",
+            "The cluster has a new id. Remove a pinned cluster_id from nodes and clients, or change it to the one in \
+             `dqlitepy status`.\n",
         )?;
     }
     Ok(0)
