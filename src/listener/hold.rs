@@ -1,5 +1,7 @@
-//! Blocks clients in other processes from opening databases while this process restores them from a backup. The block is called a
-//! *hold*.
+//! Blocks clients in other processes from opening databases while this process restores them from a backup, or while a lone
+//! node's start looks for another cluster. The block is called a *hold*.
+
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
@@ -7,7 +9,7 @@ use crate::wire::{Header, Refused, Request};
 
 /// The type codes of the OPEN and DUMP requests. No other request names a database, so blocking these two keeps clients from
 /// reaching one.
-const OPEN: u8 = 3;
+pub(super) const OPEN: u8 = 3;
 const DUMP: u8 = 15;
 /// The dqlite engine's error code for "not the leader". A client that receives it searches for the leader again and retries the
 /// request until the client's timeout expires.
@@ -18,9 +20,15 @@ pub(crate) struct Hold {
     /// None if clients are not blocked. Otherwise the name of the only database that they may open, or an empty string if all
     /// databases are blocked.
     exception: Mutex<Option<String>>,
+    is_unchecked: AtomicBool,
 }
 
 impl Hold {
+    /// Blocks all databases while it is unknown whether the node may serve, independently of a restore.
+    pub(crate) fn set_unchecked(&self, is_unchecked: bool) {
+        self.is_unchecked.store(is_unchecked, Ordering::Release);
+    }
+
     /// Blocks clients from opening any database except `exception`.
     pub(crate) fn begin(&self, exception: &str) {
         *self.exception.lock() = Some(exception.to_owned());
@@ -38,6 +46,12 @@ impl Hold {
     pub(super) fn check(&self, header: Header, body: &[u8]) -> Result<(), Refused> {
         if !matches!(header.kind, OPEN | DUMP) {
             return Ok(());
+        }
+        if self.is_unchecked.load(Ordering::Acquire) {
+            return Err(Refused {
+                code: NOT_LEADER,
+                message: "the node is starting, and asks the listed nodes for their clusters".to_owned(),
+            });
         }
         match (&*self.exception.lock(), Request::decode(header, body)?) {
             (Some(exception), Request::Open { name, .. } | Request::Dump { name }) if name != exception.as_bytes() => {

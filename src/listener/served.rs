@@ -9,6 +9,7 @@ use crate::wire::{self, Refused};
 
 use super::context::Context;
 use super::inbound::LaterRequests;
+use super::reserve::Occupancy;
 use super::{Closed, ListenerState};
 
 /// SQLite's code for running out of memory.
@@ -20,6 +21,8 @@ struct Served {
     rights: Rights,
     /// Whether the node was near its connection limit when this client arrived.
     is_crowded: bool,
+    occupancy: Occupancy,
+    lacked_room: bool,
     later: LaterRequests,
     last_words: Vec<u8>,
     shared: Arc<ListenerState>,
@@ -32,6 +35,8 @@ pub(super) fn check(id: u64, rights: Rights, cx: &Context) -> Check {
         limit: cx.limits.request,
         rights,
         is_crowded: cx.is_crowded(),
+        occupancy: cx.occupancy(),
+        lacked_room: false,
         later: LaterRequests::default(),
         last_words: Vec::new(),
         shared: Arc::clone(&cx.shared),
@@ -49,7 +54,12 @@ impl Served {
             Event::Header(bytes) => self.later.header(bytes, self.limit, self.rights),
             Event::Body(body) => self
                 .later
-                .check_hold(&self.shared.hold, body)
+                .check(|header| {
+                    self.shared.hold.check(header, body)?;
+                    self.occupancy
+                        .check(header, body)
+                        .inspect_err(|_| self.lacked_room = true)
+                })
                 .and_then(|()| self.later.body(body)),
             Event::Flooded => Err(Refused {
                 code: NO_MEMORY,
@@ -74,6 +84,7 @@ impl Drop for Served {
     fn drop(&mut self) {
         self.shared.left.lock().push(Closed {
             id: self.id,
+            lacked_room: self.lacked_room,
             last_words: std::mem::take(&mut self.last_words),
         });
         self.shared.wake.signal();
