@@ -3,7 +3,7 @@
 import select
 import socket
 import time
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 import libdqlitepy
 import pytest
@@ -11,6 +11,7 @@ from libdqlitepy import Client
 from support import free_address, host_and_port, start_node, wait_until
 from support.forwarder import Forwarder
 from support.harness import voters
+from support.program import run
 
 CREATE, INSERT, COUNT = "CREATE TABLE t(a)", "INSERT INTO t VALUES (1)", "SELECT count(*) FROM t"
 
@@ -60,6 +61,29 @@ def test_a_remembered_address_counts_only_in_the_same_cluster(tmp_path):
                     connection.execute(CREATE)
                 with connect(leader.address) as other:
                     assert other.execute("SELECT name FROM sqlite_schema").fetchall() == []
+
+
+@pytest.mark.parametrize(("count", "fault"), [(1, "kill"), (2, "kill"), (2, "pause")])
+def test_a_client_follows_a_recovery_to_a_member_that_it_does_not_list(tmp_path, count, fault):
+    with voters(tmp_path) as cluster:
+        *lost, survivor = cluster.nodes
+        listed = [node.address for node in lost[:count]]
+        with connect(*listed) as first, connect(*listed) as idle:
+            first.execute(CREATE)
+            idle.execute(INSERT)
+            cluster.settle()
+            survivor.kill()
+            for node in lost:
+                node.kill()
+            assert run("recover", "--yes", survivor.dir).returncode == 0
+            with closing(start_node(survivor.address, survivor.dir, node_id=survivor.id)), ExitStack() as ports:
+                # The port of a frozen host accepts connections, and never answers.
+                for address in listed if fault == "pause" else []:
+                    ports.enter_context(socket.create_server(host_and_port(address)))
+                assert first.execute(COUNT).fetchall() == [(1,)]
+                first.execute(INSERT)
+                with connect(*listed) as new:
+                    assert [it.execute(COUNT).fetchall() for it in (new, idle)] == [[(2,)]] * 2
 
 
 def test_a_session_reconnects_through_an_alias(tmp_path):

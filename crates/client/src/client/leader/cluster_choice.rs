@@ -124,13 +124,19 @@ impl ClusterChoice {
         }
         let decided = |reports: &[Report]| is_majority(votes(reports, leader.id));
         let surveyed = survey(dialer, &self.listed, vote_ends(deadline), decided)?;
-        check_not_outnumbered(leader.id, its_members, &surveyed)?;
+        // The survivor of a recovery need not be listed, and the listed hosts may never answer again.
+        let continues = |used| used == leader.id || its_members.iter().any(|it| leader.replaces(used, &it.address));
+        let used = known.or_else(|| Some(dialer.contacts.roster()?.cluster));
+        let is_successor = leader.is_recovered() && used.is_some_and(continues);
+        if !is_successor {
+            check_not_outnumbered(leader.id, its_members, &surveyed)?;
+        }
         let fresh = surveyed.reports;
         let mut refusals = self.refusals.lock();
         refusals.retain(|(at, old)| at.elapsed() < REMEMBER && fresh.iter().all(|new| new.address != old.address));
         let mut reports = fresh.clone();
         reports.extend(refusals.iter().map(|(_, old)| old.clone()));
-        let verdict = count_votes(leader, known, self.listed.len(), &reports);
+        let verdict = count_votes(leader, known.filter(|_| !is_successor), self.listed.len(), &reports);
         if verdict.is_err() {
             refusals.extend(fresh.into_iter().map(|report| (Instant::now(), report)));
         }

@@ -129,6 +129,15 @@ impl Contacts {
         };
     }
 
+    /// Forgets the answers from before the recovery of `cluster`. Lost hosts never correct them, and would hide its roster.
+    pub(super) fn forget_predecessors(&self, cluster: &Identity) {
+        let former = cluster.recovered_from();
+        self.shared
+            .occupants
+            .lock()
+            .retain(|_, it| !former.contains(&it.cluster));
+    }
+
     /// Returns false if the node at an unlisted `address` belongs neither to the remembered cluster nor to that of a listed node.
     pub(super) fn admits(&self, address: &str, node: &Identity) -> bool {
         let roster = self.roster();

@@ -133,6 +133,9 @@ impl Inquirer {
         self.choice
             .check_leader(&self.dialer, &members, address, node, deadline)?;
         self.check_ours(&members, address, node)?;
+        if let Some(identity) = &node.identity {
+            contacts.forget_predecessors(identity);
+        }
         let cluster = node.cluster_id().filter(|_| contacts.is_client);
         Ok(Found {
             conn,
