@@ -74,6 +74,11 @@ pub fn warn(message: fmt::Arguments<'_>) {
     write(Level::Warn, message);
 }
 
+/// Logs a state that may be a fault, or a part of a planned operation.
+pub fn warn_if(is_fault: bool, message: fmt::Arguments<'_>) {
+    write(if is_fault { Level::Warn } else { Level::Info }, message);
+}
+
 pub fn error(message: fmt::Arguments<'_>) {
     write(Level::Error, message);
 }

@@ -3,6 +3,7 @@
 //!
 //! An `flock` on the data directory decides. dqlite's own lock file cannot, because dqlite binds the node's port before locking it.
 
+mod departure;
 mod exit;
 
 use std::fs::{File, TryLockError};
@@ -24,6 +25,7 @@ use crate::node::directory::{files, lock_watch};
 use crate::node::handle::{Node, Phase, destroyed};
 use crate::node::instance::end_of_drain;
 use crate::node::launch::complete;
+use crate::node::membership::split_cluster::is_verdict;
 use crate::sys;
 
 /// The interval between attempts to start the node.
@@ -54,6 +56,8 @@ pub(crate) struct Keeper {
     dir: PathBuf,
     /// Its descriptor also takes the `flock`.
     pub(super) claims: Claims,
+    /// The claims of the shared handle for which this keeper works.
+    pub(super) handle: OnceLock<Weak<Claims>>,
     watched: Arc<File>,
     /// The lock file of the only data on which the node may start. It stays open, so that no new file gets its inode.
     pinned: OnceLock<(File, LockFile)>,
@@ -69,6 +73,8 @@ struct State {
     is_due: bool,
     /// The deadline for stopping the node, once the keeper has been told to leave.
     leaves_by: Option<Instant>,
+    /// Whether the other processes have been told not to count on this one.
+    is_departing: bool,
     has_left: bool,
 }
 
@@ -81,6 +87,7 @@ impl Keeper {
         let keeper = Arc::new(Self {
             node,
             claims: Claims(open()?),
+            handle: OnceLock::new(),
             watched: Arc::new(open()?),
             dir,
             pinned: OnceLock::new(),
@@ -175,7 +182,9 @@ impl Keeper {
                 }
                 None => self.set(Place::Unshared),
                 Some(Ok(())) => (goal, pause) = (Goal::Serve, PAUSE),
-                Some(Err(error)) if goal != Goal::Serve || self.is_leaving() => return Err(error),
+                Some(Err(error)) if goal != Goal::Serve || self.is_leaving() || is_verdict(&error) => {
+                    return Err(error);
+                }
                 // The other process is exiting, or has no keeper and has started at the same time.
                 Some(Err(error))
                     if error.message().contains("is in use by another") && (pause < PAUSE || self.is_in_use()) => {}
@@ -236,6 +245,9 @@ impl Keeper {
                 false => StorageMode::Memory,
             });
             self.claims.announce_serving(&config);
+            if self.state.lock().is_departing {
+                self.claims.withdraw_serving();
+            }
             self.set(Place::Here(Arc::clone(&running.connector)));
         }
         match self.node.at_end(Box::new(Event(Arc::downgrade(self)))) {
@@ -244,6 +256,9 @@ impl Keeper {
         }
         self.claims.withdraw();
         if let Err(error) = self.node.connector() {
+            if is_verdict(&error) {
+                return Err(error);
+            }
             log::error(format_args!(
                 "the shared node in {} has ended: {error}",
                 self.dir.display()

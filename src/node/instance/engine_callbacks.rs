@@ -604,7 +604,7 @@ impl engine::Owner for EngineCallbacks {
         let mut bytes = Vec::new();
         if let (Some(note), Some(check)) = (self.note.get(), self.start_check.get()) {
             Profile::encode_note(&note.lock(), &mut bytes);
-            check.report().encode(&mut bytes);
+            check.report(self.others()).encode(&mut bytes);
         }
         bytes
     }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use crate::client;
 use crate::client::Role;
 use crate::engine::Status;
+use crate::limits;
 use crate::log;
 use crate::net::Address;
 use crate::node::directory::files::Entry;
@@ -24,6 +25,7 @@ const ASK: Duration = Duration::from_millis(500);
 pub(super) struct Outage {
     since: Option<Instant>,
     told: Option<Instant>,
+    has_had_leader: bool,
 }
 
 /// A message to log now: the leader is missing, or there is a leader again.
@@ -34,6 +36,11 @@ pub(super) enum News {
 }
 
 impl Outage {
+    /// Returns false while a node that has just started may only be waiting for the other hosts. Call it before `see`.
+    pub(crate) fn is_fault(&self, now: Instant) -> bool {
+        self.has_had_leader || self.since.is_some_and(|since| now >= since + limits::RESTART)
+    }
+
     /// Records whether the node knows a leader, according to `status`. Returns a message if it is time to log that the leader is
     /// missing, or that there is a leader again. Called about once a second.
     pub(crate) fn see(&mut self, status: &Status, now: Instant) -> Option<News> {
@@ -42,6 +49,7 @@ impl Outage {
         // A spare is sent nothing that would tell it of the leader, and who is no member waits for one.
         let is_sent_log = status.role.is_some_and(|role| role != u64::from(Role::Spare));
         if status.leads || status.leader != 0 || !is_sent_log {
+            self.has_had_leader |= status.leads || status.leader != 0;
             self.since = None;
             return self.told.take().map(|_| News::LeaderAgain(lasted));
         }
@@ -54,7 +62,7 @@ impl Outage {
 }
 
 /// Spawns a thread that probes the other voters and logs the unreachable ones. `lasted` is the time without a leader.
-pub(super) fn tell_missing(me: Entry, members: Vec<Entry>, tls: Option<Arc<Tls>>, lasted: Duration) {
+pub(super) fn tell_missing(me: Entry, members: Vec<Entry>, tls: Option<Arc<Tls>>, lasted: Duration, is_fault: bool) {
     // Without a thread the next line is due soon.
     let _ = sys::spawn("dqlite-look", move || {
         let voters: Vec<_> = members.iter().filter(|it| it.role == u64::from(Role::Voter)).collect();
@@ -81,18 +89,35 @@ pub(super) fn tell_missing(me: Entry, members: Vec<Entry>, tls: Option<Arc<Tls>>
              one of them is in doubt and waits for a missing voter (dqlitepy status)"
                 .to_owned()
         };
-        log::warn(format_args!(
-            "node {} at {}: the cluster has had no leader for {} s: {advice}",
-            me.id,
-            me.address,
-            lasted.as_secs()
-        ));
+        log::warn_if(
+            is_fault,
+            format_args!(
+                "node {} at {}: the cluster has had no leader for {} s: {advice}",
+                me.id,
+                me.address,
+                lasted.as_secs()
+            ),
+        );
     });
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_start_may_wait_for_the_others_but_not_for_ever() {
+        let (start, mut outage) = (Instant::now(), Outage::default());
+        let status = |leader| Status {
+            leader,
+            role: Some(0),
+            ..Status::default()
+        };
+        outage.see(&status(0), start);
+        assert!(!outage.is_fault(start + AGAIN) && outage.is_fault(start + limits::RESTART));
+        outage.see(&status(1), start);
+        assert!(outage.is_fault(start));
+    }
 
     #[test]
     fn it_is_told_after_a_while_again_and_when_it_is_over() {

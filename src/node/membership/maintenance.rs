@@ -9,6 +9,7 @@ use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::log;
 use crate::metrics::Metrics;
+use crate::node::config::{Bootstrap, Config};
 use crate::node::directory::doubt;
 use crate::node::directory::files::{self, Entry, entry};
 use crate::node::instance::Instance;
@@ -20,8 +21,8 @@ use crate::node::membership::split_cluster::{self, SplitDetector};
 
 /// The interval between two checks of the member list while a change is expected.
 const PAUSE: Duration = Duration::from_secs(1);
-/// The interval between the background thread's checks while this node is the only member. A connection from another node wakes
-/// the thread early.
+/// The interval between the background thread's checks while this node is the only member and lists no others. A connection
+/// from another node wakes the thread early.
 const PAUSE_ALONE: Duration = Duration::from_secs(5);
 /// The interval between the background thread's checks in a stable cluster. A change of the leader or the members wakes the
 /// thread early.
@@ -68,11 +69,12 @@ pub(crate) fn run(background: &Background, instance: &Weak<Instance>) {
         } else {
             background.set_joined(background.call(|slot| join::attempt(&node, slot)));
         }
+        let lists_strangers = !known.split_detector.strangers(&node, &known.members).is_empty();
         // The node must be able to end while this thread waits.
         drop(node);
         let pause = match (background.joined(), known.members.len()) {
             (false, _) => JOIN_PAUSE,
-            (true, 1) => PAUSE_ALONE,
+            (true, 1) if !lists_strangers => PAUSE_ALONE,
             (true, _) if at_rest => PAUSE_AT_REST,
             (true, _) => PAUSE,
         };
@@ -92,6 +94,7 @@ struct Maintenance {
     /// The membership version (`Status::configuration`) at which `members` was read.
     configuration: Option<u64>,
     adjusted: Option<Instant>,
+    has_failed_to_adjust: bool,
     /// The even number of voters for which a warning was last logged, or 0. It keeps the warning from being repeated.
     told_of_voters: usize,
     /// The connector for fetching the member list from the leader. Used while this node is a spare (a non-voter that receives no
@@ -117,8 +120,12 @@ struct Maintenance {
 
 impl Maintenance {
     fn find_split(&mut self, node: &Arc<Instance>, status: &Status, slot: &Arc<WakeSlot>) -> Option<Error> {
-        match split_cluster::find(node, status) {
-            Some(other) if other.is_certain => return Some(other.verdict),
+        match split_cluster::find(node, status, slot) {
+            Some(other) if other.is_certain => {
+                // At once, because the engine would still acknowledge the writes of other processes.
+                node.close_listener();
+                return Some(other.verdict);
+            }
             Some(_) if !self.warned_of_split => {
                 self.warned_of_split = true;
                 let address = &node.me().address;
@@ -214,19 +221,24 @@ impl Maintenance {
     }
 
     /// Logs a warning once if the cluster has settled on an even number of voters.
-    fn warn_of_even_voters(&mut self, changed: bool) {
+    fn warn_of_even_voters(&mut self, config: &Config, changed: bool) {
         let voters = self.members.iter().filter(|member| member.role == Role::Voter).count();
         if voters % 2 == 1 {
             self.told_of_voters = 0;
         } else if !changed && voters != self.told_of_voters {
             self.told_of_voters = voters;
-            log::warn(format_args!(
-                "the cluster has {voters} voters and needs {} of them. {} would tolerate as many failures, and {} one \
+            // That bootstrap's list names all hosts, so the number is intended, or the others are still to come.
+            let is_planned = config.options.bootstrap == Bootstrap::Unanimous && voters <= config.cluster.len();
+            log::warn_if(
+                !is_planned,
+                format_args!(
+                    "the cluster has {voters} voters and needs {} of them. {} would tolerate as many failures, and {} one \
                  more. An odd number from 3 on is recommended: add a member, or see --voters (API: dqlitepy_node_set_voters)",
-                voters / 2 + 1,
-                voters - 1,
-                voters + 1
-            ));
+                    voters / 2 + 1,
+                    voters - 1,
+                    voters + 1
+                ),
+            );
         }
     }
 }
@@ -272,9 +284,19 @@ fn look_after(node: &Arc<Instance>, status: &Status, known: &mut Maintenance, sl
         let waits = changed && !client::is_adjusted(targets, known.members.len());
         known.adjusted = (!waits).then(Instant::now);
         if !waits && known.members.len() > 1 && known.roles_may_change(node) {
-            adjust_roles(node, targets, slot);
+            let failure = adjust_roles(node, targets, slot)
+                .err()
+                .filter(|it| it.kind() != Kind::Shutdown);
+            // One attempt fails whenever a member or this leader stops in the middle of it.
+            let is_repeated = std::mem::replace(&mut known.has_failed_to_adjust, failure.is_some()) && !changed;
+            if let Some(error) = failure {
+                log::warn_if(
+                    is_repeated,
+                    format_args!("the roles of the cluster could not be adjusted: {error}"),
+                );
+            }
         }
-        known.warn_of_even_voters(changed);
+        known.warn_of_even_voters(node.config(), changed);
     }
     known.ask_for_copy(node, slot)
 }
@@ -298,18 +320,9 @@ fn drops_voter_early(node: &Instance, status: &Status, known: &mut Maintenance, 
     status.applied_index < index
 }
 
-fn adjust_roles(node: &Arc<Instance>, targets: Targets, slot: &Arc<WakeSlot>) {
+fn adjust_roles(node: &Arc<Instance>, targets: Targets, slot: &Arc<WakeSlot>) -> Result<()> {
     let (me, connector) = (node.me(), node.connector(Metrics::new()).for_call(slot));
     let deadline = Instant::now() + limits::CLIENT_CALL.get();
-    loop {
-        match client::adjust_once(&connector, me.id, &me.address, targets, deadline) {
-            Ok(true) if Instant::now() < deadline => {}
-            Ok(_) => return,
-            Err(error) if error.kind() == Kind::Shutdown => return,
-            Err(error) => {
-                log::warn(format_args!("the roles of the cluster could not be adjusted: {error}"));
-                return;
-            }
-        }
-    }
+    while client::adjust_once(&connector, me.id, &me.address, targets, deadline)? && Instant::now() < deadline {}
+    Ok(())
 }

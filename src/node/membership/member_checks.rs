@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use crate::client::{ClusterId, Connector, Report, Role, Survey, WakeSlot, proven_successor};
 use crate::engine::Status;
 use crate::error::{Error, Result};
+use crate::limits;
 use crate::log;
 use crate::metrics::Metrics;
 use crate::net::is_tls_mismatch;
@@ -84,6 +85,8 @@ pub(crate) struct MemberChecks {
     term: u64,
     /// The number of consecutive status requests that each member has left unanswered, by address. Used only on the leader.
     missed: HashMap<String, u32>,
+    /// When each of those members fell silent, until a warning has been logged.
+    silent_since: HashMap<String, Instant>,
 }
 
 impl MemberChecks {
@@ -165,11 +168,24 @@ impl MemberChecks {
         for (address, why) in &survey.silent {
             let missed = before.get(address).map_or(1, |missed| missed.saturating_add(1));
             self.missed.insert(address.clone(), missed);
-            if missed == LOST_AFTER {
-                log::warn(format_args!(
-                    "node {} at {}: the member at {address} does not answer: {why}",
-                    me.id, me.address
-                ));
+            if missed == 1 {
+                self.silent_since.insert(address.clone(), Instant::now());
+            }
+            let is_overdue = self
+                .silent_since
+                .get(address)
+                .is_some_and(|it| it.elapsed() >= limits::RESTART);
+            if is_overdue {
+                self.silent_since.remove(address);
+            }
+            if missed == LOST_AFTER || is_overdue {
+                log::warn_if(
+                    is_overdue,
+                    format_args!(
+                        "node {} at {}: the member at {address} does not answer: {why}",
+                        me.id, me.address
+                    ),
+                );
             }
         }
         let was_lost = |report: &&Report| before.get(&report.address).is_some_and(|missed| *missed >= LOST_AFTER);

@@ -5,7 +5,8 @@
 //! stop and report why.
 //!
 //! While the founder is its cluster's only member, `find` reports a split if another cluster has several members or lists the
-//! founder. An unrelated single node does not count, because it may have been started by mistake or be about to be added.
+//! founder. An unrelated single node may be about to be added, so it counts only under the unanimous bootstrap, which adds none.
+//! Of such nodes, the first one in the list that has data continues, or else the first one.
 //!
 //! Once this node's cluster has several members, `SplitDetector` takes over. It concludes that this cluster is the newer one if
 //! both of these conditions hold:
@@ -20,11 +21,12 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::client::{Conn, Member, WakeSlot, members, members_of, who_leads};
+use crate::client::{Conn, Connector, Member, Report, Survey, WakeSlot, members, who_leads};
 use crate::engine::Status;
-use crate::error::{Error, Result};
+use crate::error::{Error, Kind, Result};
 use crate::log;
 use crate::metrics::Metrics;
+use crate::node::config::Bootstrap;
 use crate::node::instance::Instance;
 
 /// The timeout for asking a node in the configured cluster list which cluster it belongs to.
@@ -42,39 +44,75 @@ const FOR_THE_OTHERS: Duration = Duration::from_secs(2);
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
 const TIMEOUT_IN_LATENCIES: u64 = 15;
 
+const FOUNDED: &str = "this node founded a cluster of its own";
+
 /// A separate cluster that contains a node from this node's configured address list. `find` reports it while this node is the
 /// only member of its own cluster.
 pub(crate) struct OtherCluster {
     /// The error to report if this node stops serving because it has detected a separate cluster.
     pub(crate) verdict: Error,
-    /// True if this node has certainly created its own cluster by mistake, and must stop. False if the detected cluster is a
-    /// single node that does not list this node as a member. The mistake may then be that node's.
+    /// True if this node must stop. False if the mistake may be the other node's.
     pub(crate) is_certain: bool,
 }
 
-pub(crate) fn find(node: &Instance, status: &Status) -> Option<OtherCluster> {
-    let me = &node.me().address;
-    if !status.lone {
+pub(crate) fn find(node: &Instance, status: &Status, slot: &Arc<WakeSlot>) -> Option<OtherCluster> {
+    let (me, config) = (&node.me().address, node.config());
+    let listed: Vec<String> = config.cluster.iter().map(ToString::to_string).collect();
+    let others: Vec<String> = listed.iter().filter(|it| *it != me).cloned().collect();
+    if !status.lone || others.is_empty() {
         return None;
     }
-    let others = node.config().cluster.iter().filter(|listed| listed.to_string() != *me);
-    for other in others {
-        let theirs = members_of(other, node.tls(), LOOK);
-        // It may have joined this cluster since.
-        if theirs.is_empty() || !node.status().is_ok_and(|status| status.lone) {
-            continue;
-        }
-        let is_certain = theirs.len() > 1 || lists(&theirs, me);
-        let verdict = Error::misuse(format!(
-            "this node founded a cluster of its own ({me}) while {other} belongs to another one ({}); it serves no more, so \
-             that there are not two. To join that one, start it with an empty data directory; what was written here since \
-             it was founded is in {} only",
-            list(&theirs),
-            node.dir().display()
-        ));
-        return Some(OtherCluster { verdict, is_certain });
-    }
-    None
+    let connector = Connector::new(None, Vec::new()).secured(config.tls.clone());
+    let survey = connector
+        .for_call(slot)
+        .survey(&others, soon() + LOOK, |_| false)
+        .ok()?;
+    // They may have joined this cluster since.
+    let status = node.status().ok().filter(|status| status.lone)?;
+    // Entries that are not applied yet may be data.
+    let is_empty = status.blank || (status.applied_index >= status.last_index && !node.callbacks().has_data());
+    let place = |address: &String| listed.iter().position(|it| it == address).unwrap_or(usize::MAX);
+    let rank = |it: &Report| (it.node.is_empty(), place(&it.address));
+    let is_older = |it: &Report| it.members.len() > 1 || it.lists(me);
+    let clusters = survey.reports.iter().filter(|it| !it.members.is_empty());
+    let other = clusters.min_by_key(|it| (!is_older(it), rank(it)))?;
+    let yields = config.options.bootstrap == Bootstrap::Unanimous && rank(other) < (is_empty, place(me));
+    Some(OtherCluster {
+        verdict: verdict(node, is_empty, other, &survey),
+        is_certain: is_older(other) || yields,
+    })
+}
+
+fn verdict(node: &Instance, is_empty: bool, other: &Report, survey: &Survey) -> Error {
+    let (me, dir) = (&node.me().address, node.dir().display());
+    let content = |address: &String, is_empty| format!("{address} {}", if is_empty { "is empty" } else { "has data" });
+    let answered = survey
+        .reports
+        .iter()
+        .map(|it| content(&it.address, it.node.is_empty() || it.members.is_empty()));
+    let silent = survey
+        .silent
+        .iter()
+        .map(|(address, _)| format!("{address} does not answer"));
+    let hosts: Vec<String> = [content(me, is_empty)]
+        .into_iter()
+        .chain(answered)
+        .chain(silent)
+        .collect();
+    Error::misuse(format!(
+        "{FOUNDED} ({me}) while {} belongs to another one ({}); it serves no more, because clusters cannot be merged: {}. What to \
+         do: stop this host's program, rename {dir}, and start it with an empty data directory, into which you copy only the \
+         *.crt and *.key files, if any. It then joins the other cluster. `dqlitepy extract RENAMED FOLDER` saves what was written \
+         here as SQLite files. To keep this host's data instead, stop all hosts, and empty the others in that way",
+        other.address,
+        list(&other.members),
+        hosts.join(", ")
+    ))
+}
+
+/// Returns true for a verdict of `find`. No automatic restart may follow it, which would succeed whenever the other host is down.
+pub(crate) fn is_verdict(error: &Error) -> bool {
+    error.kind() == Kind::Misuse && error.message().starts_with(FOUNDED)
 }
 
 /// Detects that the nodes in the configured address list have formed two separate clusters. It periodically looks for a leader

@@ -33,18 +33,31 @@ extern "C" fn on_exit() {
 
 fn stop_nodes() {
     let keepers = KEEPERS.get().lock().take().unwrap_or_default();
+    let deadline = end_of_drain(Instant::now() + limits::STOP.get());
+    let mut keepers: Vec<_> = keepers.iter().filter_map(Weak::upgrade).collect();
+    // The extension's transactions continue after a takeover, so only handles need the wait.
+    keepers.retain(|it| it.claims.sees_handles());
+    // All of them first, because several may share a directory. The extension's keeper matters only if it runs the node.
+    let departs = |it: &Keeper| !it.is_leaving() && (it.handle.get().is_some() || it.has_node());
+    let partners: Vec<_> = keepers
+        .iter()
+        .map(|it| departs(it).then(|| it.announce_departure())?)
+        .collect();
     let (stopping, stopped) = mpsc::channel::<()>();
-    for keeper in keepers.iter().filter_map(Weak::upgrade) {
-        // The extension's transactions continue after a takeover, so only handles need the wait.
-        if keeper.node.instance().is_some() && keeper.claims.sees_handles() {
+    for (keeper, partner) in keepers.into_iter().zip(partners) {
+        if keeper.node.instance().is_some() || partner.is_some() {
             // The callback's interpreter or data may be gone.
             let _ = log::remove_within(Duration::ZERO);
             let stopping = stopping.clone();
             // Without a thread, the node ends as in a crash.
-            let _ = sys::spawn("dqlite-stop", move || drop((keeper.node.stop(), stopping)));
+            let _ = sys::spawn("dqlite-stop", move || {
+                if let Some(partner) = partner {
+                    keeper.hand_over_if_last(&partner, deadline);
+                }
+                drop((keeper.node.instance().map(|_| keeper.node.stop()), stopping));
+            });
         }
     }
     drop(stopping);
-    let now = Instant::now();
-    let _ = stopped.recv_timeout(end_of_drain(now + limits::STOP.get()) - now);
+    let _ = stopped.recv_timeout(deadline.saturating_duration_since(Instant::now()));
 }

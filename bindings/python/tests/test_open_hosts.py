@@ -1,0 +1,278 @@
+"""Several hosts that use `open`: lone nodes that get one list, a host that leaves, and what their starts log."""
+
+import itertools
+import os
+import shutil
+import sqlite3
+import subprocess
+import sys
+from contextlib import ExitStack, closing, suppress
+
+import pytest
+from support import free_address, wait_until
+from support.program import run
+from support.sharing import Interpreter, Raised, runner
+
+LOG_TO_FILE = """
+import logging
+logging.basicConfig(filename={!r}, level=logging.INFO)
+db.log_to(logging.getLogger())
+"""
+REFUSED = "founded a cluster of its own"
+
+
+def cases(quick, *values):
+    """Returns all combinations of the values. Those outside `quick` are marked as long."""
+    return [pytest.param(*it, marks=[] if it in quick else [pytest.mark.long]) for it in itertools.product(*values)]
+
+
+class Host:
+    def __init__(self, directory, stack):
+        self.dir, self.stack, self.address, self.workers = directory, stack, free_address(), []
+        self.log = directory.with_suffix(".log")
+
+    def start(self, cluster=(), **keys):
+        """Adds a worker, in which `c` is the connection."""
+        keys |= {"dir": str(self.dir), "address": self.address, "cluster": [it.address for it in cluster or [self]]}
+        worker = self.stack.enter_context(closing(Interpreter()))
+        self.workers.append(worker)
+        worker(LOG_TO_FILE.format(str(self.log)))
+        worker(f"c = db.open('app.db', autocommit=True, **{keys!r})")
+        return worker
+
+    def write(self, value):
+        self.workers[-1](f"c.execute('CREATE TABLE IF NOT EXISTS t (a)'); c.execute('INSERT INTO t VALUES ({value})')")
+
+    def rows(self):
+        return self.workers[-1]("[a for (a,) in c.execute('SELECT a FROM t ORDER BY a')]")
+
+    def voters(self):
+        done = run("status", self.dir)
+        return sum(" voter " in line and "127." in line for line in done.stdout.splitlines())
+
+    def wait_for_log(self, text, seconds=20):
+        wait_until(lambda: text in self.log.read_text(), seconds, self.log.read_text)
+
+    def warnings(self):
+        return [line for line in self.log.read_text().splitlines() if not line.startswith("INFO")]
+
+    def empty(self):
+        """Follows the advice of the refusal, and returns the renamed directory."""
+        renamed = self.dir.rename(self.dir.with_suffix(".old"))
+        self.dir.mkdir()
+        for path in [*renamed.glob("*.crt"), *renamed.glob("*.key")]:
+            shutil.copy(path, self.dir)
+        return renamed
+
+
+def leave(workers, how="pass"):
+    for worker in workers:
+        worker.send(f"{how}; sys.exit()")
+    assert [worker.process.wait(120) for worker in workers] == [0] * len(workers)
+
+
+def stop(*hosts, how="pass"):
+    leave([host.workers.pop() for host in hosts for _ in host.workers[:]], how)
+
+
+def form(hosts, **keys):
+    for host in hosts:
+        host.start(hosts, **keys)
+    wait_for_votes(hosts)
+
+
+def wait_for_votes(hosts):
+    def is_stored(host):
+        with suppress(FileNotFoundError):
+            return (host.dir / "cluster.yaml").read_text().count("Role: 0") == len(hosts)
+
+    wait_until(lambda: all(map(is_stored, hosts)) and hosts[0].voters() == len(hosts), 20)
+
+
+@pytest.fixture
+def make_hosts(tmp_path):
+    with ExitStack() as stack:
+
+        def make(count, tls=False):
+            hosts = [Host(tmp_path / f"host{number}", stack) for number in range(count)]
+            if tls:
+                names = [f"{it.dir.name},{it.address.split(':')[0]}" for it in hosts]
+                assert run("certs", tmp_path / "certs", *names).returncode == 0
+                for host in hosts:
+                    shutil.copytree(tmp_path / "certs" / host.dir.name, host.dir)
+            return hosts
+
+        yield make
+
+
+def run_alone(hosts, have_data, **keys):
+    for number, (host, has_data) in enumerate(zip(hosts, have_data, strict=True)):
+        host.start(**keys)("c.execute('SELECT * FROM sqlite_schema').fetchall()")
+        if has_data:
+            host.write(number)
+    stop(*hosts)
+
+
+def refusal(worker):
+    try:
+        worker("c.execute('SELECT * FROM sqlite_schema').fetchall()")
+    except Raised as error:
+        return str(error)
+    return None
+
+
+@pytest.mark.parametrize(("first", "second", "loser_runs"), cases([(False, True, True)], *[[False, True]] * 3))
+def test_one_of_two_lone_nodes_refuses_calls(make_hosts, first, second, loser_runs):
+    hosts, have_data = make_hosts(2), (first, second)
+    run_alone(hosts, have_data)
+    winner, loser = hosts[::-1] if have_data == (False, True) else hosts
+    if loser_runs:
+        workers = [loser.start(hosts), loser.start(hosts)]
+        winner.start(hosts)
+        errors = [wait_until(lambda it=it: refusal(it)) for it in workers]
+    else:
+        winner.start(hosts)
+        with pytest.raises(Raised) as caught:
+            loser.start(hosts)
+        workers, errors = [], [str(caught.value)]
+    for error, (host, has_data) in itertools.product(errors, zip(hosts, have_data, strict=True)):
+        assert REFUSED in error
+        assert f"{host.address} {'has data' if has_data else 'is empty'}" in error
+    winner.write(7)
+    stop(winner)
+    assert all(REFUSED in refusal(it) for it in workers)
+
+
+@pytest.mark.parametrize(("kept", "tls"), cases([(0, True)], [0, 2], [False, True]))
+def test_the_advice_makes_one_cluster_of_three_lone_nodes(make_hosts, tmp_path, kept, tls):
+    hosts = make_hosts(3, tls)
+    run_alone(hosts, [True] * 3)
+    hosts[0].start(hosts)
+    for host in hosts[1:]:
+        with pytest.raises(Raised, match=f"rename {host.dir}, .*crt and .*key files.*dqlitepy extract.*stop all hosts"):
+            host.start(hosts)
+    if kept:
+        stop(*hosts)
+    for number, host in enumerate(hosts):
+        if number != kept:
+            stop(host)
+            done = run("extract", host.empty(), tmp_path / f"saved{number}")
+            assert done.returncode == 0, done.stderr
+            with closing(sqlite3.connect(tmp_path / f"saved{number}" / "app.db")) as saved:
+                assert saved.execute("SELECT a FROM t").fetchall() == [(number,)]
+        if not host.workers:
+            host.start(hosts)
+    wait_for_votes(hosts)
+    hosts[1].write(7)
+    assert [host.rows() for host in hosts] == [[kept, 7]] * 3
+
+
+def test_lone_nodes_of_the_automatic_bootstrap_only_warn(make_hosts):
+    hosts = make_hosts(2)
+    run_alone(hosts, [True, True])
+    for host in hosts:
+        host.start(hosts, bootstrap="auto")
+    hosts[1].wait_for_log("is alone in its cluster")
+    assert [host.rows() for host in hosts] == [[0], [1]]
+
+
+@pytest.mark.long
+def test_a_recovered_survivor_yields_to_no_lone_node(make_hosts):
+    first, survivor = hosts = make_hosts(2)
+    form(hosts)
+    survivor.write(7)
+    stop(first)
+    stop(survivor)
+    assert run("recover", "--yes", survivor.dir).returncode == 0
+    first.empty()
+    first.start()
+    first.write(1)
+    survivor.start(hosts)
+    assert survivor.rows() == [7]
+
+
+@pytest.mark.parametrize(
+    ("workers", "how"),
+    cases([("together", "pass")], ["unshared", "one", "together", "runner first"], ["pass", "db.shutdown()"]),
+)
+def test_one_of_two_hosts_continues_when_the_other_leaves(make_hosts, workers, how):
+    hosts = make_hosts(2)
+    keys = {"shared": workers != "unshared", "bootstrap": "auto"}
+    form(hosts, **keys)
+    # The leader leaves, then a follower, and then the leader again, just after the other's return.
+    for value, (leaving, staying) in enumerate([hosts, hosts, hosts[::-1]]):
+        if workers in ("together", "runner first"):
+            leaving.start(hosts, **keys)
+            leaving.start(hosts, **keys)
+        if workers == "runner first":
+            leave([leaving.workers.pop(0)], how)
+        stop(leaving, how=how)
+        staying.write(value)
+        leaving.start(hosts, **keys)
+        if value != 1:
+            wait_for_votes(hosts)
+    assert [host.rows() for host in hosts] == [[0, 1, 2]] * 2
+
+
+def test_a_host_keeps_its_vote_while_a_worker_stays(make_hosts):
+    first, second = hosts = make_hosts(2)
+    form(hosts)
+    staying = second.start(hosts)
+    staying.pause()
+    assert runner(second.dir) != staying.pid
+    leave([second.workers.pop(0)])
+    assert not (second.dir / "handed-over").exists()
+    with pytest.raises(Raised):
+        first.start(hosts, timeout=0.5)("c.execute('CREATE TABLE t (a)')")
+
+
+@pytest.mark.parametrize(("count", "tls"), cases([(1, False), (3, True)], [1, 2, 3], [False, True]))
+def test_starts_and_restarts_log_no_warning(make_hosts, count, tls):
+    hosts = make_hosts(count, tls)
+    form(hosts)
+    for value, host in enumerate(hosts):
+        host.start(hosts)
+        host.write(value)
+        stop(host)
+        if count == 3:
+            assert hosts[value - 1].voters() == 3
+        host.start(hosts)
+        wait_for_votes(hosts)
+    if count == 2:
+        wait_until(lambda: any("has 2 voters" in it.log.read_text() for it in hosts))
+    stop(*hosts)
+    form(hosts)
+    assert hosts[0].rows() == list(range(count))
+    stop(*hosts, how="db.shutdown()")
+    assert [host.warnings() for host in hosts] == [[]] * count
+
+
+@pytest.mark.long
+def test_slow_hosts_cause_a_warning_only_after_a_minute(make_hosts):
+    first, second, third = hosts = make_hosts(3, tls=True)
+    run_alone([first], [True])
+    first.start(hosts)
+    second.start(hosts)
+    first.wait_for_log("has 2 voters")
+    third.start(hosts)
+    wait_for_votes(hosts)
+    stop(third)
+    first.wait_for_log(f"{third.address} does not answer")
+    stop(first, second)
+    first.start(hosts)
+    first.wait_for_log("has had no leader")
+    second.start(hosts)
+    first.wait_for_log("has a leader again")
+    assert [host.warnings() for host in hosts] == [[]] * 3
+    [warning] = wait_until(lambda: first.warnings() + second.warnings(), 30)
+    assert f"{third.address} does not answer" in warning
+
+
+@pytest.mark.needs("ip")
+def test_a_start_does_not_warn_of_waived_tls(tmp_path):
+    code = "import libdqlitepy as db" + LOG_TO_FILE.format(str(tmp_path / "log"))
+    code += f"db.open('a.db', dir={str(tmp_path / 'data')!r}, address='127.0.0.1:9001', bind='0.0.0.0:9001', require_tls=False)"
+    isolated = ["unshare", "-n", *(["-r"] if os.geteuid() else []), "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
+    subprocess.run([*isolated, sys.executable, "-c", code], check=True, timeout=120)
+    [line] = [it for it in (tmp_path / "log").read_text().splitlines() if "does not use TLS" in it]
+    assert line.startswith("INFO")
