@@ -3525,8 +3525,8 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
  * - `voters` and `cluster`: the configured number of voters and list of addresses.
  * - `valid_from` and `valid_until`: the life of the first certificate to expire in the node's chain, in seconds since 1970. Both
  *   are null without TLS.
- * - `problem`: null, or why the node's files would make its next start fail.
- * - `checked_ms_ago`: the age of that result, or null if there is none. Each call begins a check, so call again for its result.
+ * - `problem`: null, or why the node's files or another member's certificate would make its next start fail.
+ * - `checked_ms_ago`: the age of that result, or null if there is none. A call begins the next check, so repeat it for a newer one.
  *
  * @param handle the client
  * @param address NUL-terminated UTF-8 "host:port" of the node

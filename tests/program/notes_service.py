@@ -30,10 +30,10 @@ class Host:
         self.dir = work / f"host{host_and_port(self.address)[1]}"
         self.log, self.process = self.dir.with_suffix(".log"), None
 
-    def renew(self, files="*"):
-        ok("certs", self.work / "certs", f"{self.dir.name},{host_and_port(self.address)[0]}")
+    def renew(self, files="*", authority="certs"):
+        ok("certs", self.work / authority, f"{self.dir.name},{host_and_port(self.address)[0]}")
         self.dir.mkdir(exist_ok=True)
-        for file in (self.work / "certs" / self.dir.name).glob(files):
+        for file in (self.work / authority / self.dir.name).glob(files):
             shutil.copy2(file, self.dir)
 
     def start(self, listed):

@@ -42,8 +42,8 @@ def serve(server, *arguments, **variables):
     server.wait_for_log(" serves ")
 
 
-def certify(server, work):
-    host, _ = host_and_port(server.address)
+def certify(server, work, host=None):
+    host = host or host_and_port(server.address)[0]
     ok("certs", work / "certs", host, "--reader=reports")
     server.dir.mkdir(exist_ok=True)
     for file in (work / "certs" / host).iterdir():
@@ -126,6 +126,21 @@ def test_unusable_files_are_a_fault_at_once(node, tmp_path):
         serve(server, DQLITEPY_TLS_READER_CA=str(shutil.copy(server.dir / "readers.crt", pool)) if has_tls else "")
     pool.unlink()
     fails(server.address, "could not start again", pool.name)
+
+
+def test_the_members_must_accept_a_renewed_certificate(tmp_path):
+    with Cluster(tmp_path, 2, node=Server) as cluster:
+        for server in cluster.nodes:
+            certify(server, tmp_path)
+            serve(server)
+        passes_soon(cluster.list)
+        assert all("was refused" not in server.log() for server in cluster.nodes)
+        for server in cluster.nodes:
+            for mistake in ([tmp_path / "other authority"], [tmp_path, "other-name"]):
+                certify(server, *mistake)
+                fails(server.dir, f"connecting to {server.address}: TLS handshake")
+                certify(server, tmp_path)
+                ok("status", "--check", server.dir)
 
 
 @pytest.mark.needs("root")

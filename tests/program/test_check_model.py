@@ -40,8 +40,11 @@ def reinstall(service, rng):
 
 def renew(service, rng):
     hosts = rng.sample(service.hosts, rng.randint(1, len(service.hosts)))
+    mistake = rng.choice(["old key", "open key", "no key", "damaged pool", "own authority"])
     for host in hosts:
-        match rng.choice(["old key", "open key", "no key", "damaged pool"]):
+        match mistake:
+            case "own authority":
+                host.renew(authority=f"certs of {host.dir.name}")
             case "old key":
                 host.renew("cluster.crt")
             case "open key":

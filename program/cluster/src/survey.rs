@@ -166,18 +166,12 @@ impl Survey {
             Err(failure) => (given(addresses), None, Some(failure.message)),
         };
         members.sort_by_key(|member| !member.leader);
-        // The leader is asked first, so that entries written meanwhile do not count as a lag of the others.
-        let (began, mut committed) = (Instant::now(), None);
-        thread::scope(|scope| {
-            for member in &mut members {
-                if member.leader {
-                    member.ask_until_current(addresses, began, None);
-                    committed = member.applied_index();
-                } else {
-                    scope.spawn(move || member.ask_until_current(addresses, began, committed));
-                }
-            }
-        });
+        ask_all(&mut members, addresses);
+        // Only now have all members loaded their present certificates, which the others must accept.
+        let has_tls = |member: &Member| member.setup().is_some_and(|it| it.valid_until.is_some());
+        if members.len() > 1 && members.iter().any(has_tls) && members.iter().all(|it| it.reachable) {
+            ask_all(&mut members, addresses);
+        }
         await_connections(&mut members, addresses);
         let newest = leader_of(&members).and_then(Member::last_index);
         for member in &mut members {
@@ -268,6 +262,21 @@ fn await_connections(members: &mut [Member], addresses: &str) {
     }
 }
 
+fn ask_all(members: &mut [Member], addresses: &str) {
+    // The leader is asked first, so that entries written meanwhile do not count as a lag of the others.
+    let (began, mut committed) = (Instant::now(), None);
+    thread::scope(|scope| {
+        for member in members {
+            if member.leader {
+                member.ask_until_current(addresses, began, None);
+                committed = member.applied_index();
+            } else {
+                scope.spawn(move || member.ask_until_current(addresses, began, committed));
+            }
+        }
+    });
+}
+
 fn ask_outsiders(members: &[Member], addresses: &str) -> Vec<Member> {
     let configured = members.iter().filter_map(Member::setup).flat_map(|it| &it.cluster);
     let mut outsiders = given(addresses);
@@ -306,7 +315,7 @@ impl Member {
 
     /// Asks until the member has checked its files since the survey `began`, and has the log up to `committed`.
     fn ask_until_current(&mut self, addresses: &str, began: Instant, committed: Option<u64>) {
-        let (deadline, mut pause_ms) = (Instant::now() + connect::milliseconds(PATIENCE_MS), 2);
+        let (deadline, mut pause_ms) = (Instant::now() + connect::milliseconds(PATIENCE_MS), 10);
         loop {
             let is_last = Instant::now() >= deadline;
             self.ask(addresses, PATIENCE_MS);

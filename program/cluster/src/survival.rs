@@ -109,7 +109,8 @@ fn failing_start(member: &Member) -> Option<Finding> {
     match &setup.problem {
         Some(problem) => Some(fault(
             format!("{address} could not start again: {problem}"),
-            "keep it running, and correct that file. If root has copied it, run `chown USER FILE` with the service's user",
+            "keep all members running, and correct that file or certificate. If root has copied it, run `chown USER FILE` \
+             with the service's user",
         )),
         None if setup.is_current => None,
         None => Some(fault(

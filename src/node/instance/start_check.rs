@@ -1,4 +1,4 @@
-//! Reports a running node's setup, and checks whether its files would let it start again.
+//! Reports a running node's setup, and checks whether it could start again and connect to the other members.
 //!
 //! Only the node's own process has the service's rights. But the event loop must not wait for a disk, so each request gets the
 //! last result and its age, and begins the next check on another thread.
@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
@@ -14,12 +14,18 @@ use rustix::io::Errno;
 
 use crate::engine::store::files::PAGES;
 use crate::error::{Error, Result};
+use crate::net::{self, Address};
 use crate::node::config::{Config, Pools};
 use crate::node::directory::files::{INFO, LOCK};
 use crate::node::directory::tls_settings;
 use crate::sys;
 use crate::tls::Tls;
 use crate::wire::Setup;
+
+/// The shortest interval between two checks. It limits the cost of programs that ask for the status in a loop.
+const PAUSE: Duration = Duration::from_millis(50);
+/// `dqlitepy status` waits 3 s, for the end of one check and for the whole next one.
+const HANDSHAKE: Duration = Duration::from_millis(750);
 
 pub(super) struct StartCheck {
     voters: u64,
@@ -43,12 +49,12 @@ impl StartCheck {
         })
     }
 
-    /// Does not block.
-    pub(super) fn report(self: &Arc<Self>) -> Setup {
+    /// Does not block. `others` are the other members.
+    pub(super) fn report(self: &Arc<Self>, others: Vec<Address>) -> Setup {
         let (began, problem) = self.last.lock().clone();
-        if !self.is_running.swap(true, Ordering::AcqRel) {
+        if began.is_none_or(|it| it.elapsed() >= PAUSE) && !self.is_running.swap(true, Ordering::AcqRel) {
             let check = Arc::clone(self);
-            if sys::spawn("dqlite-look", move || check.run()).is_err() {
+            if sys::spawn("dqlite-look", move || check.run(others)).is_err() {
                 self.is_running.store(false, Ordering::Release);
             }
         }
@@ -61,9 +67,9 @@ impl StartCheck {
         }
     }
 
-    fn run(&self) {
+    fn run(&self, others: Vec<Address>) {
         let began = Instant::now();
-        let problem = self.check_access().and_then(|()| self.check_certificates()).err();
+        let problem = self.check_access().and_then(|()| self.check_certificates(others)).err();
         *self.last.lock() = (Some(began), problem.map(|it| it.message().to_owned()));
         self.is_running.store(false, Ordering::Release);
     }
@@ -80,11 +86,27 @@ impl StartCheck {
         Ok(())
     }
 
-    fn check_certificates(&self) -> Result<()> {
+    fn check_certificates(&self, others: Vec<Address>) -> Result<()> {
         match &self.tls {
-            Some(tls) => tls.check_files(),
+            Some(tls) => tls.check_files().and_then(|()| check_trust(tls, others)),
             // The next start uses a certificate that was put there since.
             None => tls_settings::of_directory(&self.dir, &Pools::default()).map(drop),
         }
     }
+}
+
+/// Raft connections outlive the certificates with which they began, so only a new handshake shows that a renewal has the wrong
+/// authority or name. A member that does not answer is no fault of this node.
+fn check_trust(tls: &Arc<Tls>, others: Vec<Address>) -> Result<()> {
+    let deadline = Instant::now() + HANDSHAKE;
+    let dial = |other: Address| {
+        let tls = Arc::clone(tls);
+        sys::spawn("dqlite-probe", move || {
+            let error = net::dial_secured(&other, Some(&tls), deadline).err()?.error;
+            net::is_tls_mismatch(&error).then(|| error.at(format!("connecting to {other}")))
+        })
+    };
+    let threads: Vec<_> = others.into_iter().flat_map(dial).collect();
+    let refusals: Vec<_> = threads.into_iter().filter_map(|it| it.join().ok()?).collect();
+    refusals.into_iter().next().map_or(Ok(()), Err)
 }
