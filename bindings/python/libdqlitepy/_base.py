@@ -14,9 +14,9 @@ from typing import Any, NoReturn, Protocol, TypeVar
 from libdqlitepy import _steps, errors
 from libdqlitepy._closer import Closer
 from libdqlitepy._columns import Conversion, column_of, conversion_for, converters
+from libdqlitepy._host import Host
 from libdqlitepy._inference import AnyLease, Grant, PoolName
 from libdqlitepy._inquiries import Orphans
-from libdqlitepy._host import Host
 from libdqlitepy._library import Handle, check, last_error, lib, text
 from libdqlitepy._porting import NO_LASTROWID, UNPROTECTED_READ, CommitWatch, ForeignKeysWatch, warn
 from libdqlitepy._repeat import Repeats

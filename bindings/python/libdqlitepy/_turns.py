@@ -243,7 +243,7 @@ class Turns:
             return bool(waiter.wake) if owner.is_left else scope is not owner
         if waiter.purpose == "begin":
             # Waiting for the caller's own changes would be in vain.
-            own = [waiter, *scope.outwards()[:-1]]
+            own: list[Scope | Waiter] = [waiter, *scope.outwards()[:-1]]
             is_own = any(self._runner(it) == self.last_writer for it in own)
             return in_transaction and not (self._cannot_wait_for(owner, waiter, is_own) if owner else is_own)
         if not owner or scope is self.outside or self._cannot_wait_for(owner, waiter):

@@ -32,7 +32,6 @@ _printing: set[int] = set()  # ids of processes, because a forked child begins w
 _ends_of_printing: set[str] = set()
 
 
-@_Callback
 def _print(_data: int | None, level: int, message: bytes) -> None:
     """Runs none of the program's code, which may use the database: no handler, no sys.stderr, and no patched os.write."""
     # Without a stderr at the start, its number belongs to some other file.
@@ -42,12 +41,15 @@ def _print(_data: int | None, level: int, message: bytes) -> None:
             posix.write(2, f"libdqlitepy: {_PRINTED_LEVELS[level]}: {line}\n".encode())
 
 
+_printer = _Callback(_print)
+
+
 def _print_warnings() -> None:
     """Writes the library's warnings and errors to stderr from now on, unless the program has called log_to or is ending."""
     if _ends_of_printing or os.getpid() in _printing or sys.is_finalizing():
         return
     _printing.add(os.getpid())
-    check(lib.dqlitepy_set_log_callback(_print, None))
+    check(lib.dqlitepy_set_log_callback(_printer, None))
     if _ends_of_printing:  # another thread has called log_to meanwhile
         check(lib.dqlitepy_set_log_callback(_callback, None))
 

@@ -31,6 +31,7 @@ class Request:
         self.number, self.fault, self.form = number, dice.choice(FAULTS), form or dice.choice(FORMS)
         self.delegates, self.nests = dice.random() < 0.3, dice.random() < 0.3 and self.form == "transaction"
         self.cancelled_after = dice.random() ** 3 / 20 if self.fault == "cancelled" else None
+        self.delay = dice.random() / 100  # without it, a client would always arrive between two transactions
 
     def statements(self):
         """Receives the rows of each."""
@@ -68,6 +69,7 @@ class Request:
                     raise PlannedError
 
     def run(self, db, helpers=None):
+        time.sleep(self.delay)
         if self.form == "run_transaction":
             return db.run_transaction(self.work)
         with self._block(db) as it:
@@ -95,6 +97,7 @@ class Request:
             return await self.work_async(it)
 
     async def run_async(self, db):
+        await asyncio.sleep(self.delay)
         await asyncio.wait_for(self._run_async(db), self.cancelled_after)
 
     def outcome(self, error=None):
@@ -116,7 +119,8 @@ def check(db, told, elections):
     """`told` has the outcome of each request. An election may cost the transaction that is open, and nothing else may."""
     allowed = {"stored": {2}, "read": {0}, "failed": {0}, "lost": {0}, "cancelled": {0, 2}}
     parts, outcomes = Counter(number for (number,) in db.execute("SELECT request FROM part")), Counter(told.values())
-    assert {number: (it, parts[number]) for number, it in told.items() if parts[number] not in allowed.get(it, ())} == {}
+    wrong = {number: (it, parts[number]) for number, it in told.items() if parts[number] not in allowed.get(it, ())}
+    assert not wrong, wrong
     assert db.execute("SELECT n FROM counter").fetchall() == [(len(parts),)]
     assert outcomes["lost"] <= elections, outcomes
     assert min(outcomes["stored"], outcomes["failed"]) > 0, outcomes
