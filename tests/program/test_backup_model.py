@@ -16,6 +16,8 @@ BUGS = {
     "no_choice": "a restore did not make the user choose",
     "deleted_between_backups": "is outdated",
     "deleted_during_restart": "is outdated",
+    "empty_owner": "whether a restore warns of missing data",
+    "heartbeat_alone": "a stale store passes the check",
 }
 CONTAINER_BUGS = {
     "short_job": "an orderly stop has lost writes",
@@ -25,7 +27,8 @@ CONTAINER_BUGS = {
     "setback_deleted": "the history before a setback is gone",
 }
 MOMENT_BUGS = {"cycle_ends_early": "a restore mixes moments"}
-BUGS |= CONTAINER_BUGS | MOMENT_BUGS
+PEER_BUGS = {"dead_peer": "no peer has taken over", "living_peer": "several peers store the same change"}
+BUGS |= CONTAINER_BUGS | MOMENT_BUGS | PEER_BUGS
 
 
 def test_each_marked_rule_has_a_case():
@@ -38,7 +41,9 @@ def test_each_marked_rule_has_a_case():
 @pytest.mark.parametrize("bug", BUGS)
 def test_the_model_finds_a_planted_bug(bug):
     environment = {**os.environ, "DQLITEPY_BACKUP_SEED": "1", "DQLITEPY_BACKUP_SEEDS": "60", "DQLITEPY_TEST_WITHOUT_RULE": bug}
-    model = "containers" if bug in CONTAINER_BUGS else "moments" if bug in MOMENT_BUGS else "model"
+    model = (
+        "containers" if bug in CONTAINER_BUGS else "moments" if bug in MOMENT_BUGS else "peers" if bug in PEER_BUGS else "model"
+    )
     # The same packages as in scripts/test, so that cargo compiles nothing again.
     script = 'source scripts/packages.sh && scripts/cargo test --quiet --release --locked "${program[@]}" --lib "$0"'
     command = ["bash", "-c", script, f"{model}::restores_bring_what_was_stored"]

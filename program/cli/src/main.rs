@@ -73,7 +73,11 @@ fn dispatch(invocation: invocation::Invocation) -> Result<i32> {
             let read = invocation
                 .is_configured
                 .then(|| Variables::read(&path).unwrap_or_default());
-            cluster::status(options, &read.unwrap_or_default().findings(&path))
+            let mut local = read.unwrap_or_default().findings(&path);
+            if let Some(store) = &options.backup {
+                local.extend(commands::backup::check_store(&options.cluster, store)?);
+            }
+            cluster::status(options, &local)
         }
         Some(Command::Sessions(options)) => cluster::sessions::list(&options),
         Some(Command::End(options)) => cluster::sessions::end(&options),

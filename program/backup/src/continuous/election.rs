@@ -20,9 +20,9 @@ use crate::ownership::claim::Standing;
 use crate::ownership::heartbeat::{EXPIRY, LEASE, RENEW_EVERY, read_json};
 use crate::writing::job::Job;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+pub(super) const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// After writing the lease, a member waits this long to see whether another member overwrites it.
-const SETTLE: Duration = Duration::from_millis(200);
+pub(super) const SETTLE: Duration = Duration::from_millis(200);
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
 /// This member, which runs the backup or is ready to.

@@ -1,10 +1,11 @@
-//! Follows a cluster: chooses the member that backs up, and schedules reads, full copies and checks.
+//! Follows a cluster: chooses the process that backs up, and schedules reads, full copies and checks.
 
 pub mod election;
 pub mod follow;
 pub mod follower;
 pub mod gate;
 pub mod overview;
+pub mod peers;
 pub mod pool;
 pub mod task;
 pub mod upkeep;

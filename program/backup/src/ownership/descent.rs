@@ -1,6 +1,6 @@
 //! The store's record of the clusters from which a cluster has got its data.
 //!
-//! Owning a store after another cluster does not prove that: the operator may have forgotten `--restore-from`. Without a
+//! Owning a store after another cluster does not prove that: the operator may have forgotten the restore. Without a
 //! record, the missing databases are not deletions, and the other cluster's last backups are the only copy of its data.
 
 use dqlitepy_base::failure::Result;
@@ -38,8 +38,12 @@ impl Descent {
         (descent.name() == name).then_some(descent)
     }
 
+    pub fn path(self) -> String {
+        format!("{FOLDER}/{}", self.name())
+    }
+
     pub fn record(self, store: &dyn Store) -> Result<()> {
-        store.write(&format!("{FOLDER}/{}", self.name()), &[])
+        store.write(&self.path(), &[])
     }
 }
 
@@ -61,13 +65,14 @@ pub fn ancestors(descents: &[Descent], cluster: ClusterId) -> Vec<ClusterId> {
     found
 }
 
-/// Tells the operator that `cluster` lacks the data of the store's previous owner, and how to get it.
+/// Tells the operator that `cluster` may lack the data of the store's previous owner, and how to get it.
 pub fn warning(store: &dyn Store, cluster: ClusterId, previous: ClusterId) -> String {
     let store = store.name();
     format!(
-        "the cluster {cluster} follows the cluster {previous} in {store}, but did not get its data by --restore-from or \
-         a recovery. A restore prefers the newer cluster's databases; the last backups of the older one stay. What to \
-         do, if its data is missing: `dqlitepy restore CLUSTER {store} --from-cluster {previous}`"
+        "the cluster {cluster} follows the cluster {previous} in {store}, which has no record that it got that one's data \
+         by a restore or a recovery. A restore prefers the newer cluster's databases; the last backups of the older one \
+         stay. What to do, only if the old data is missing, because this discards the newer cluster's writes: \
+         `dqlitepy restore CLUSTER {store} --from-cluster {previous}`"
     )
 }
 

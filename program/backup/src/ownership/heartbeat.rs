@@ -89,6 +89,18 @@ pub fn last_sign(store: &dyn Store, cluster: ClusterId) -> Option<(Time, String)
     read_sign(store, &heartbeat_path(cluster)).max(read_sign(store, &single_backup_path(cluster)))
 }
 
+/// Returns when a backup of the cluster last ran, and whether that was a continuous one.
+pub fn last_backup(store: &dyn Store, cluster: ClusterId) -> Result<Option<(Time, bool)>> {
+    let mut signs = Vec::new();
+    for (path, is_continuous) in [(heartbeat_path(cluster), true), (single_backup_path(cluster), false)] {
+        let renewed = read_json(store, &path)?.and_then(|sign| sign["renewed"].as_u64());
+        signs.extend(renewed.map(|time| (Time(time), is_continuous)));
+    }
+    // A time in the future must not hide the other one.
+    let now = Moment::now().wall;
+    Ok(signs.into_iter().min_by_key(|(time, _)| time.0.abs_diff(now.0)))
+}
+
 /// Returns the time of a cluster's last heartbeat; None if its backup has stopped in order.
 pub fn last_heartbeat(store: &dyn Store, cluster: ClusterId) -> Option<Time> {
     let heartbeat = read_json(store, &heartbeat_path(cluster)).ok()??;

@@ -28,7 +28,6 @@ use crate::cluster::source::CLAIM_DATABASE;
 use crate::format::codec::Identities;
 use crate::format::names::ClusterId;
 use crate::format::paths::{CATALOG, is_generated};
-use crate::ownership::descent::Descent;
 use crate::store::{self, Store};
 use crate::temporary::{self, TemporaryFile};
 use crate::writing::files_first::FILES;
@@ -342,9 +341,11 @@ fn restore(origin: &Origin, member: &Member<'_>, claim: &Session) -> Result<()> 
             log::warn!("{warning}");
         }
     }
-    let has_source = plan.cluster.known().is_some() || !plan.choices.is_empty();
-    if member.continuation.is_some() && has_source {
-        record_descent(origin, member, plan.cluster)?;
+    // No member backs up before the restore is complete.
+    let status = member.connection.client()?.status(&member.connection.addresses)?;
+    let cluster = status["cluster_id"].as_str().and_then(|id| ClusterId::parse(id).ok());
+    if let Some(warning) = cluster.and_then(|cluster| plan.record_descent(store, cluster)) {
+        log::warn!("{warning}");
     }
     Ok(())
 }
@@ -369,22 +370,4 @@ fn record_options(claim: &Session, options: &str, complete: &[String]) -> Result
             literal(options)
         ))?),
     }
-}
-
-/// Records in the store that this cluster has the data of `source`. No member backs up before the restore is complete.
-fn record_descent(origin: &Origin, member: &Member<'_>, source: ClusterId) -> Result<()> {
-    let status = member.connection.client()?.status(&member.connection.addresses)?;
-    let Some(cluster) = status["cluster_id"].as_str().and_then(|id| ClusterId::parse(id).ok()) else {
-        return Ok(());
-    };
-    let descent = Descent {
-        cluster,
-        source,
-        is_rewound: origin.time.is_some(),
-    };
-    // Without the record the backup only keeps more, so a store that refuses writes must not prevent the start.
-    if let Err(failure) = descent.record(&*origin.store) {
-        log::warn!("the store has no record of this restore: {failure}");
-    }
-    Ok(())
 }

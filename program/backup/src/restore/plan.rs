@@ -15,13 +15,14 @@ use crate::format::codec::Identities;
 use crate::format::names::{ClusterId, HistoryId, Step};
 use crate::format::paths::Paths;
 use crate::moment::Moment;
-use crate::ownership::descent;
+use crate::ownership::descent::{self, Descent};
 use crate::ownership::heartbeat::{RENEW_EVERY, last_heartbeat};
 use crate::ownership::owners::Owners;
 use crate::ownership::roster;
 use crate::progress::Progress;
 use crate::store::Store;
 use crate::temporary::TemporaryFile;
+use crate::variation::keeps;
 
 /// A running backup confirms an idle database in the store at least every 10 s, and needs a moment for that.
 const IDLE_LAG: Duration = Duration::from_secs(13);
@@ -56,7 +57,10 @@ pub struct Plan {
     pub omitted: Vec<Omission>,
     /// The cluster whose backups are read.
     pub cluster: ClusterId,
-    /// Is set if the user has not chosen that cluster, and it may lack the data of the store's previous owner.
+    /// The cluster whose data the plan brings: `cluster`, or its predecessor if it began empty and adds nothing.
+    source: ClusterId,
+    is_rewound: bool,
+    /// Is set if the user has not chosen a cluster, and the source may lack the data of the store's previous owner.
     pub warning: Option<String>,
     /// Further warnings: about writes that the cluster had lost, and paths whose database the store lacks.
     pub losses: Vec<String>,
@@ -89,6 +93,26 @@ impl Plan {
         self.omitted.iter().map(|it| it.reason.as_str()).collect()
     }
 
+    /// Records in the store that `cluster` has got all of its databases by this plan. Without the record a backup only
+    /// keeps more, so a failure, as with read-only keys, is returned as a warning.
+    pub fn record_descent(&self, store: &dyn Store, cluster: ClusterId) -> Option<String> {
+        let has_source = self.source.known().is_some() || !self.choices.is_empty();
+        let descent = Descent {
+            cluster: cluster
+                .known()
+                .filter(|cluster| has_source && *cluster != self.source)?,
+            source: self.source,
+            is_rewound: self.is_rewound,
+        };
+        let failure = descent.record(store).err()?;
+        Some(format!(
+            "the data is restored, but the store has no record of this restore. If this cluster is to back up to {}, create \
+             the empty file {} there, or later commands warn of missing data. The cause: {failure}",
+            store.name(),
+            descent.path()
+        ))
+    }
+
     /// Plans to restore the named databases, or all, to `time` or to their newest state. `cluster` chooses between
     /// clusters that have written to the same store. A store without backups gives an empty plan.
     pub fn new(store: &dyn Store, named: &[String], time: Option<Time>, cluster: Option<ClusterId>) -> Result<Self> {
@@ -119,9 +143,6 @@ impl Plan {
     ) -> Result<Self> {
         let owners = Owners::load(store)?;
         let succession = roster::choose(store, &owners, cluster)?;
-        let unrelated = owners
-            .unrelated_predecessor(succession.cluster)
-            .filter(|_| cluster.is_none());
         let mut plan = Self {
             choices: Vec::new(),
             omitted: Vec::new(),
@@ -131,7 +152,9 @@ impl Plan {
             is_one_moment: false,
             complete_until: None,
             cluster: succession.cluster,
-            warning: unrelated.map(|previous| descent::warning(store, succession.cluster, previous)),
+            source: succession.cluster,
+            is_rewound: time.is_some(),
+            warning: None,
         };
         let is_recent = |heartbeat| Moment::now().wall.since(heartbeat) <= RENEW_EVERY + PRECISION;
         let is_running = time.is_none() && last_heartbeat(store, plan.cluster).is_some_and(is_recent);
@@ -150,6 +173,19 @@ impl Plan {
         if let Some((is_aligned, warning)) = anchor.map(|anchor| anchor.align(&succession, &mut states)) {
             plan.is_one_moment = is_aligned;
             plan.losses.extend(warning);
+        }
+        let writers: Vec<ClusterId> = states
+            .iter()
+            .filter_map(|(_, found)| found.map(|it| it.history.id.cluster))
+            .collect();
+        while let Some(previous) = owners.unrelated_predecessor(plan.source) {
+            if writers.contains(&plan.source) || !keeps("empty_owner") {
+                plan.warning = cluster
+                    .is_none()
+                    .then(|| descent::warning(store, plan.source, previous));
+                break;
+            }
+            plan.source = previous;
         }
         for (catalog, found) in states {
             if time.is_none() {

@@ -23,7 +23,6 @@ use crate::format::names::{ClusterId, PAGE};
 use crate::format::notes::Notes;
 use crate::format::paths::CATALOG;
 use crate::ownership::claim::Standing;
-use crate::ownership::descent::Descent;
 use crate::ownership::owners::Owners;
 use crate::restore::folder;
 use crate::restore::plan::{Choice, Plan};
@@ -272,13 +271,7 @@ impl Model {
             self.set(id, &choice.target, Some(self.fetch(choice)));
             self.purged.retain(|name| *name != choice.target);
         }
-        Descent {
-            cluster: id,
-            source: plan.cluster,
-            is_rewound: false,
-        }
-        .record(&self.world)
-        .unwrap();
+        assert_eq!(plan.record_descent(&self.world, id), None);
         let paths = plan.paths.unwrap();
         let entries = paths.of_database.into_iter().map(|(name, path)| {
             let deletion = (paths.live.get(&path) != Some(&name)).then_some(0);

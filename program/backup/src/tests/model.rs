@@ -1,6 +1,8 @@
 //! Drives writers, backups, retention, restarts, wrong clocks, a second cluster and a faulty store at random, and compares
 //! restores with what really happened. DQLITEPY_BACKUP_SEED sets the first seed, and DQLITEPY_BACKUP_SEEDS their number.
 
+mod peers;
+
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Mutex};
@@ -12,6 +14,7 @@ use dqlitepy_random::Random;
 
 use super::simulation::{Address, Cluster, Database, Stored, World, for_each_seed, pools, work};
 use crate::archive::catalog;
+use crate::archive::freshness;
 use crate::archive::verify;
 use crate::clock::Time;
 use crate::continuous::follow::Supervisor;
@@ -20,7 +23,6 @@ use crate::format::codec::{Identities, Recipients};
 use crate::format::names::{ClusterId, PAGE};
 use crate::moment::SIMULATED;
 use crate::ownership::claim::Standing;
-use crate::ownership::descent::Descent;
 use crate::ownership::heartbeat::note_single_backup;
 use crate::restore::plan::{Choice, Plan};
 use crate::temporary::TemporaryFile;
@@ -213,6 +215,10 @@ impl Model {
         }
         self.stored_beside.clear();
         self.check_newest(self.changes.values().flatten().map(|change| change.0).max().unwrap());
+        assert!(
+            self.check_freshness() || self.staging == Staging::Shared,
+            "a fresh store fails the check"
+        );
     }
 
     fn stored_by_staging(&self) -> usize {
@@ -270,15 +276,69 @@ impl Model {
         } else {
             let restored = self.restore(None).unwrap();
             self.found(PRODUCTION, Cluster::default());
-            (NAMES.into_iter()).for_each(|name| self.set(PRODUCTION, name, restored.get(name).map(|it| it.0)));
-            let descent = Descent {
-                cluster: self.id(PRODUCTION),
-                source,
-                is_rewound: false,
-            };
-            descent.record(&self.world).unwrap();
+            let id = self.id(PRODUCTION);
+            // The service may be deployed before the restore. Its backup then takes the store, perhaps with a first table.
+            let (is_early, has_table) = [(false, false), (true, false), (true, true)][self.below(3) as usize];
+            if is_early {
+                NAMES
+                    .into_iter()
+                    .for_each(|name| self.write(PRODUCTION, name, has_table && name == "a"));
+                self.follow(PRODUCTION);
+                self.run(44);
+            }
+            assert_eq!(
+                self.plan(None).warning.is_some(),
+                has_table,
+                "whether a restore warns of missing data"
+            );
+            let plan = self.plan(has_table.then_some(source));
+            for name in NAMES {
+                let choice = plan.choices.iter().find(|choice| choice.database == name);
+                let value = choice.map(|choice| self.fetch(choice).unwrap());
+                assert_eq!(
+                    value,
+                    restored.get(name).map(|it| it.0),
+                    "the lost cluster's {name} is gone"
+                );
+                self.set(PRODUCTION, name, value);
+            }
+            assert_eq!(plan.record_descent(&self.world, id), None);
         }
         self.back_up_completely();
+        assert_eq!(self.plan(None).warning, None, "whether a restore warns of missing data");
+    }
+
+    fn plan(&self, cluster: Option<ClusterId>) -> Plan {
+        Plan::new(&self.world, &[], None, cluster).unwrap()
+    }
+
+    fn fetch(&self, choice: &Choice) -> Result<u64> {
+        let (file, mut value) = (TemporaryFile::new()?, [0; 8]);
+        choice.fetch(&self.world, &Identities::read(None)?, &file, &mut |_, _| true)?;
+        file.file().read_exact_at(&mut value, PAGE as u64).unwrap();
+        Ok(u64::from_le_bytes(value))
+    }
+
+    /// Returns whether the store passes the check. A restore must then bring a state of the last hour of each database.
+    fn check_freshness(&self) -> bool {
+        let survey = self.job(PRODUCTION).source.survey();
+        let Some(survey) = survey
+            .ok()
+            .filter(|it| matches!(freshness::judge(&self.world, it), Ok(None)))
+        else {
+            return false;
+        };
+        assert!(self.staging != Staging::Shared, "a stale store passes the check");
+        if let Some(restored) = self.restore(None) {
+            for name in survey.databases.unwrap().keys() {
+                let is_recent = |it: &(u64, _)| self.had(name, Some(it.0), survey.asked.steady - HOUR, i64::MAX);
+                assert!(
+                    restored.get(name).is_some_and(is_recent),
+                    "a stale store passes the check"
+                );
+            }
+        }
+        true
     }
 
     fn step(&mut self) {
@@ -346,6 +406,7 @@ impl Model {
             );
         }
         if self.below(4) == 0 {
+            self.check_freshness();
             let job = self.sites[PRODUCTION].follower.as_ref().map(|(_, job)| job);
             self.check_newest(
                 job.and_then(|job| job.metrics.confirmed())
@@ -365,12 +426,7 @@ impl Model {
         let error = self.world.state().clock_error;
         self.set_clock(0);
         let plan = |cluster| Plan::new(&self.world, &[], time.map(|time| Time(time as u64)), cluster);
-        let fetch = |choice: Choice| -> Result<_> {
-            let (file, mut value) = (TemporaryFile::new()?, [0; 8]);
-            choice.fetch(&self.world, &Identities::read(None)?, &file, &mut |_, _| true)?;
-            file.file().read_exact_at(&mut value, PAGE as u64).unwrap();
-            Ok((choice.database.clone(), (u64::from_le_bytes(value), choice)))
-        };
+        let fetch = |choice: Choice| -> Result<_> { Ok((choice.database.clone(), (self.fetch(&choice)?, choice))) };
         let chosen = (self.staging == Staging::Shared).then(|| {
             let refusal = plan(None)
                 .err()

@@ -48,7 +48,7 @@ pub struct Job {
     pub lone_start: OnceLock<(Moment, u64)>,
     /// The index of the last change when the member began to stop. Later ones come from other hosts.
     pub last_commit: OnceLock<u64>,
-    /// The stopping member has found its commits in the store, or has left them to the member that runs the backup.
+    /// The stopping process has found the last commits in the store, or has left them to the one that runs the backup.
     pub covered: OnceLock<()>,
     pub files: FilesFirst,
     claimant: Mutex<Claimant>,

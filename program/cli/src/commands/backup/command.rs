@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 use dqlitepy_backup::cluster::source::Remote;
-use dqlitepy_backup::continuous::follow;
+use dqlitepy_backup::continuous::peers;
 use dqlitepy_backup::continuous::task::{RetryLog, STOP_WITHIN, Stop, Task, spawn, watch_age};
 use dqlitepy_backup::format::codec::{Identities, Recipients};
 use dqlitepy_backup::format::paths::{CATALOG, is_generated};
@@ -45,7 +45,7 @@ pub(crate) struct Backup {
     /// Only this database, by its name or its path in the folder of `run`; may be repeated [default: all]
     #[arg(long = "database", value_name = "NAME")]
     databases: Vec<String>,
-    /// Keep running, and store the changes every second
+    /// Keep running, and store the changes every second. Of several processes with the same store, databases and recipients, one does it
     #[arg(long, conflicts_with = "json")]
     pub(super) follow: bool,
     /// With --follow, the time between full copies [default: 6h]
@@ -158,7 +158,8 @@ fn follow_until_signal(options: &Backup, job: Job) -> Result<i32> {
         }
     })?;
     let _watch = watch_age(Arc::clone(&metrics))?;
-    let task = Task::start(move |stop| follow::run(&job, &stop))?;
+    let (shared, recipients) = (Arc::clone(&job), options.recipients.clone());
+    let task = Task::start(move |stop| peers::run(&shared, &recipients, &stop))?;
     while !stop.wait(Duration::from_secs(1)) {
         if task.is_finished() {
             return Err(Failure::new("the backup's thread has failed"));
@@ -166,7 +167,7 @@ fn follow_until_signal(options: &Backup, job: Job) -> Result<i32> {
     }
     let stopped = Moment::now();
     if !task.finish(|| stopped.elapsed() > STOP_WITHIN)
-        || metrics.confirmed().is_none_or(|confirmed| confirmed.is_before(stopped))
+        || (job.covered.get().is_none() && metrics.confirmed().is_none_or(|confirmed| confirmed.is_before(stopped)))
     {
         return Err(Failure::new("the last changes could not be stored"));
     }

@@ -1,5 +1,6 @@
 //! The commands `backup`, `restore`, `databases` and `delete`. program/backup does the work.
 
+mod check;
 mod command;
 mod databases;
 mod folder;
@@ -10,6 +11,8 @@ mod restore;
 use clap::Subcommand;
 use dqlitepy_base::failure::Result;
 use dqlitepy_connect::Cluster;
+
+pub(crate) use check::check_store;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {

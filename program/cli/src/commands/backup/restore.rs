@@ -5,6 +5,7 @@ use std::fs;
 use clap::Args;
 use dqlitepy_backup::archive::catalog::databases as stored_databases;
 use dqlitepy_backup::clock::Time;
+use dqlitepy_backup::cluster::source::{Remote, Source};
 use dqlitepy_backup::format::codec::Identities;
 use dqlitepy_backup::format::names::ClusterId;
 use dqlitepy_backup::restore::files::{Missing, complete};
@@ -356,6 +357,11 @@ impl Run<'_> {
                 });
                 copies.push(copy);
             }
+            let recorded = self.record_descent(connection);
+            let failed = |failure| Some(format!("the store may have no record of this restore: {failure}"));
+            if let Some(warning) = recorded.unwrap_or_else(failed) {
+                eprintln!("Warning: {}.", for_terminal(&warning));
+            }
             Ok(copies)
         };
         if self.concerns_program(connection, &destinations) || !later.is_empty() {
@@ -363,6 +369,20 @@ impl Run<'_> {
         } else {
             replace()
         }
+    }
+
+    /// Tells the store where the cluster's data has come from, if all databases were restored. Returns a warning.
+    fn record_descent(&self, connection: &Connection) -> Result<Option<String>> {
+        let (named, store) = (&self.options.databases, &*self.store);
+        let is_whole = named.is_empty() || stored_databases(store)?.iter().all(|name| named.contains(name));
+        if !is_whole || self.options.new_name.is_some() {
+            return Ok(None);
+        }
+        // The name of an existing database lets the survey recognize go-dqlite, which has no catalog.
+        let first = self.plan.choices.first().filter(|_| self.catalog.is_none());
+        let existing = first.map(|choice| choice.target.clone());
+        let survey = Remote::new(connection.clone().into(), existing.as_slice()).survey()?;
+        Ok(self.plan.record_descent(store, survey.cluster))
     }
 
     /// Returns false if the restore only adds a copy, or replaces databases outside the folder of `run`.

@@ -1,0 +1,161 @@
+"""Several processes of `backup --follow` elect one, and `status --check --backup` watches their store."""
+
+from __future__ import annotations
+
+import json
+import re
+import signal
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+from stores import RECIPIENT, Folder, Follower, Store, fails, listed, ok, query_backup, sql, wait_for_version, write_and_wait
+from support import wait_until
+from support.harness import Cluster
+from support.program import run, servers
+from wrong_clock import HOUR, MINUTE, WrongClock
+
+pytestmark = pytest.mark.usefixtures("isolated")
+
+WAITS, COPIES = "this one waits to take over", "stored a full copy"
+
+
+def wait_for_log(follower: Follower, text: str) -> None:
+    wait_until(lambda: text in follower.log.read_text(), 60, follower.log.read_text)
+
+
+def start_peers(stack: ExitStack, node: Cluster, store: Store, count: int, *options: str) -> list[Follower]:
+    """The first one is active."""
+    peers = []
+    for number in range(count):
+        peer = Follower(node, store, *options, f"--metrics-file={number}.prom", log=f"{number}.log")
+        peers.append(stack.enter_context(peer))
+        wait_for_log(peer, WAITS if number else COPIES)
+    return peers
+
+
+@pytest.mark.parametrize("end", ["stop", "kill", pytest.param("freeze", marks=pytest.mark.long)])
+def test_one_process_stores_the_changes_and_another_takes_over(node: Cluster, folder: Folder, end: str) -> None:
+    sql(node, "CREATE TABLE t(a)")
+    with ExitStack() as stack:
+        first, second = start_peers(stack, node, folder, 2)
+        write_and_wait(node, folder, 1)
+        assert len(listed(folder)["histories"]) == 1
+        {"stop": first.stop, "kill": first.kill, "freeze": lambda: first.process.send_signal(signal.SIGSTOP)}[end]()
+        write_and_wait(node, folder, 2)
+        first.process.send_signal(signal.SIGCONT) if end == "freeze" else first.start()
+        wait_for_log(first, WAITS)
+        sql(node, "PRAGMA user_version = 3")
+        for peer in first, second:
+            peer.process.terminate()
+        assert [peer.process.wait(30) for peer in (first, second)] == [0, 0]
+    assert query_backup(folder, "PRAGMA user_version") == [3]
+
+
+def test_a_waiting_process_stores_the_last_changes_of_a_dead_one(node: Cluster, folder: Folder) -> None:
+    sql(node, "CREATE TABLE t(a)")
+    with ExitStack() as stack:
+        first, second = start_peers(stack, node, folder, 2)
+        first.process.send_signal(signal.SIGSTOP)
+        sql(node, "PRAGMA user_version = 1")
+        second.process.terminate()
+        first.kill()
+        assert second.process.wait(30) == 0
+    assert query_backup(folder, "PRAGMA user_version") == [1]
+
+
+@pytest.mark.long
+def test_waiting_processes_report_the_progress_and_stop_without_a_copy(node: Cluster, store: Store) -> None:
+    def confirmed(number: int) -> float:
+        return float(re.findall(r"^dqlitepy_backup_last_success\w+ (.*)", Path(f"{number}.prom").read_text(), re.M)[0])
+
+    sql(node, "CREATE TABLE t(a)")
+    # The first upload to a new SeaweedFS can take longer than a lease lasts.
+    ok("backup", node.list, store.name)
+    with ExitStack() as stack:
+        peers = start_peers(stack, node, store, 3)
+        stored = write_and_wait(node, store, 1)
+        wait_until(lambda: min(map(confirmed, range(3))) > stored, 60, "the metrics of all")
+        for peer in reversed(peers):
+            peer.stop()
+    assert len(listed(store)["histories"]) == 2
+
+
+def test_other_stores_databases_and_recipients_have_their_own_process(node: Cluster, folder: Folder, tmp_path: Path) -> None:
+    for name in "app.db", "b.db":
+        sql(node, "CREATE TABLE t(a)", name)
+    cases = [
+        (folder, [], COPIES),
+        (Folder(tmp_path / "other"), [], COPIES),
+        (folder, ["--recipient", RECIPIENT], COPIES),
+        (folder, ["--database=app.db", "--database=b.db"], COPIES),
+        (folder, ["--database=b.db", "--database=app.db"], WAITS),
+    ]
+    with ExitStack() as stack:
+        for number, (store, options, expected) in enumerate(cases):
+            wait_for_log(stack.enter_context(Follower(node, store, *options, log=f"{number}.log")), expected)
+
+
+def test_a_readers_rights_suffice(node: Cluster, folder: Folder) -> None:
+    sql(node, "CREATE TABLE t(a)")
+    ok("secret", "secret")
+    ok("certs", "certs", "--tls-secret=secret", "--reader=backup")
+    assert node[1].stop() == 0
+    node[1].serve(None, "--tls-secret=secret")
+    reader = ("--cert=certs/backup/cluster.crt", "--key=certs/backup/cluster.key")
+    with ExitStack() as stack:
+        first, _ = start_peers(stack, node, folder, 2, *reader)
+        first.stop()
+        ok(node[1].dir, "app.db", "PRAGMA user_version = 1")
+        wait_for_version(folder, 1)
+        ok("status", "--check", "--backup", folder.name, *reader, node.list)
+
+
+def test_an_unusable_lease_does_not_prevent_the_backup(node: Cluster, folder: Folder) -> None:
+    (folder.root / "notes").mkdir()
+    folder.write("notes/peers", b"")
+    with Follower(node, folder) as follower:
+        write_and_wait(node, folder, 1, "CREATE TABLE t(a)")
+        follower.stop()
+
+
+def test_the_check_fails_if_no_backup_runs(node: Cluster, folder: Folder, tmp_path: Path) -> None:
+    check, clock = ("status", "--check", "--backup", folder.name, node.list), WrongClock(tmp_path)
+    sql(node, "CREATE TABLE t(a)")
+    assert "has no backup of this cluster. What to do: start" in fails(*check)
+    assert "--check" in fails("status", "--backup", folder.name, node.list, code=2)
+    with Follower(node, folder, "--recipient", RECIPIENT) as follower:
+        wait_for_log(follower, COPIES)
+        ok(*check)
+    with clock.applied(2 * MINUTE):
+        assert "got its last backup" in fails(*check)
+        assert json.loads(run(*check, "--json").stdout)["healthy"] is False
+        ok("backup", node.list, folder.name)
+        clock.shift(50 * MINUTE)
+        ok(*check)
+        clock.shift(2 * HOUR)
+        assert "got its last backup 2 hours ago" in fails(*check)
+        clock.shift(-2 * HOUR)
+        assert "a clock is wrong" in fails(*check)
+    with folder.outage():
+        assert "is not available" in fails(*check)
+    Path("other").mkdir()
+    with servers(tmp_path / "other", 1) as other:
+        assert "belongs to another cluster" in fails(*check[:-1], other.list)
+
+
+@pytest.mark.parametrize("fault", ["lacks this cluster's", "got its last state of", "has a damaged backup of"])
+def test_the_check_looks_at_each_database(node: Cluster, folder: Folder, tmp_path: Path, fault: str) -> None:
+    check = ("status", "--check", "--backup", folder.name, node.list)
+    for name in "app.db", "b.db":
+        sql(node, "CREATE TABLE t(a)", name)
+    with WrongClock(tmp_path).applied(-2 * HOUR):
+        ok("backup", node.list, folder.name)
+    ok("backup", node.list, folder.name, "--database=app.db")
+    ok(*check)
+    name = "c.db" if "lacks" in fault else "b.db"
+    if "damaged" in fault:
+        next(folder.root.glob("v2/b.db/*/*.lz4")).write_bytes(b"")
+    else:
+        sql(node, "CREATE TABLE u(a)", name)
+    assert f"{fault} {name}" in fails(*check)
