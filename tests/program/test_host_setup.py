@@ -50,6 +50,15 @@ def test_invitations_without_variables_keep_the_form_of_release_0_5():
     assert not os.path.exists("b.env") and "variables" not in Path("b.invitation").read_text()
 
 
+def test_a_misspelt_variable_of_the_service_gets_a_warning():
+    private("a.toml", 'databases = "app"\nprogram = ["true"]')
+    private("a.env", "DQLITEPY_BAKUP=hunter2\nDQLITEPY_VOTERS=3\nDQLITEPY_REPLAY=1\nDQLITEPY_BACKUP_AWS_REGION=x\nAPP_KEY=k\n")
+    done = run("run", "--config=a.toml")
+    [warning] = [line for line in done.stderr.splitlines() if "is unknown" in line]
+    assert all(part in warning for part in ("DQLITEPY_BAKUP", "a.env", "nearest one is DQLITEPY_BACKUP."))
+    assert done.returncode == 0 and "hunter2" not in done.stderr
+
+
 def test_commands_get_the_variables_of_the_service(monkeypatch):
     private("a.toml", 'databases = "app"\nprogram = ["printenv", "APP_DATA", "APP_MODE", "APP_KEY"]')
     private("a.env", f"APP_DATA=file\nAPP_MODE=file\nAPP_KEY=k\nDQLITEPY_BACKUP={Path.cwd()}/store\n")

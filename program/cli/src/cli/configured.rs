@@ -4,7 +4,7 @@ use std::env;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use clap::Arg;
+use clap::{Arg, Command};
 use dqlitepy_backup::store::has_other_keys;
 use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_base::terminal::warn;
@@ -12,7 +12,7 @@ use dqlitepy_connect::Marker;
 
 use super::settings::Given;
 use super::values::{self, Kind, Origin};
-use super::{as_service, attached};
+use super::{as_service, attached, environment};
 use crate::config::{Place, Settings, is_same_path, key_of, refuse_sql};
 use crate::setup::service_user;
 use crate::variables::{Variables, is_of_store};
@@ -30,7 +30,12 @@ pub(super) fn take_option(arguments: &mut Vec<OsString>) -> Option<PathBuf> {
 }
 
 /// Returns whether the file was used.
-pub(super) fn complete(place: &Place, given: &Given<'_>, arguments: &mut Vec<OsString>) -> Result<bool> {
+pub(super) fn complete(
+    root: &Command,
+    place: &Place,
+    given: &Given<'_>,
+    arguments: &mut Vec<OsString>,
+) -> Result<bool> {
     let name = given.command.get_name();
     // These read or write the file themselves.
     if ["init", "join", "invite", "uninit", "secret"].contains(&name) || given.has("help") || given.has("version") {
@@ -75,11 +80,21 @@ pub(super) fn complete(place: &Place, given: &Given<'_>, arguments: &mut Vec<OsS
         true => Variables::default(),
         false => read_variables(place, &mut settings, given, missing.contains(&"backup"))?,
     };
-    variables.warn_of_ignored(&place.path.with_extension("env"));
+    let file = place.path.with_extension("env");
+    variables.warn_of_ignored(&file);
+    let assigned = variables.values.iter().map(|(name, value)| (name.into(), value.into()));
+    environment::warn_of_unknown(root, assigned, Some(&file));
     if name == "run" {
         refuse_sql(&settings, |_| false).map_err(|it| Failure::new(format!("{}: {it}", place.path.display())))?;
     }
-    let is_named = |store: String| given.operands.iter().any(|it| is_same_path(it, &store));
+    let checked_store = as_service::value_of(arguments, "backup").filter(|_| name == "status");
+    let is_named = |store: String| {
+        given
+            .operands
+            .iter()
+            .chain(&checked_store)
+            .any(|it| is_same_path(it, &store))
+    };
     let uses_store = missing.contains(&"backup") || settings.get("backup").is_some_and(is_named);
     let mut added = Vec::new();
     for key in missing {

@@ -4,7 +4,8 @@
 
 use std::collections::BTreeSet;
 use std::env;
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
+use std::path::Path;
 
 use clap::Command;
 use dqlitepy_base::terminal::warn;
@@ -73,11 +74,16 @@ pub(super) fn remove_keys() {
 }
 
 /// Warns of each variable that looks like one of ours and is none, because a typo would silently turn off a backup or TLS.
-pub(super) fn warn_of_unknown(command: &Command) {
+pub(super) fn warn_of_unknown(
+    command: &Command,
+    variables: impl Iterator<Item = (OsString, OsString)>,
+    file: Option<&Path>,
+) {
     let mut known: BTreeSet<String> = WITHOUT_OPTION.iter().map(|(name, _)| (*name).to_owned()).collect();
     known.extend(dqlitepy_backup::store::own_variables());
     add_variables(command, &mut known);
-    for (name, value) in env::vars_os() {
+    let place = file.map(|file| format!(" in {}", file.display())).unwrap_or_default();
+    for (name, value) in variables {
         let name = name.to_string_lossy();
         let capitals = name.to_ascii_uppercase();
         let has_similar_prefix = capitals
@@ -104,7 +110,7 @@ pub(super) fn warn_of_unknown(command: &Command) {
             let shorter = known.iter().rfind(|known| distance > 2 && capitals.contains(*known));
             let (name, nearest) = (name.escape_debug(), shorter.unwrap_or(nearest));
             warn(&format!(
-                "Warning: the variable \"{name}\" is unknown and has no effect. The nearest one is {nearest}."
+                "Warning: the variable \"{name}\"{place} is unknown and has no effect. The nearest one is {nearest}."
             ));
         }
     }

@@ -60,11 +60,13 @@ pub(crate) fn parse() -> Invocation {
     } else if name == "host-trial" {
         None
     } else {
-        environment::warn_of_unknown(&command);
+        environment::warn_of_unknown(&command, env::vars_os(), None);
         Some(settings::normalize(&command, &mut arguments).unwrap_or_else(|refusal| refuse(&refusal, &name)))
     };
     let (config, is_service) = (Place::new(named), name == "run" || name == "serve");
-    let completed = given.map_or(Ok(false), |given| configured::complete(&config, &given, &mut arguments));
+    let completed = given.map_or(Ok(false), |given| {
+        configured::complete(&command, &config, &given, &mut arguments)
+    });
     let is_configured = completed.unwrap_or_else(|failure| {
         report_error(&failure.message);
         process::exit(if is_service { NEEDS_OPERATOR } else { 1 })
