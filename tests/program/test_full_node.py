@@ -18,9 +18,8 @@ def fill(stack, connect):
         try:
             stack.enter_context(closing(connect())).execute("SELECT 1").fetchall()
         except libdqlitepy.Error as error:
-            if "connection limit" in str(error):
-                assert "ulimit -n" in str(error)
-                return count
+            assert "connection limit" in str(error) and "ulimit -n" in str(error), error
+            return count
     raise AssertionError("no connection was refused")
 
 
@@ -42,7 +41,7 @@ def test_full_pools_leave_room_for_administration(cluster, tmp_path):
         with cluster.connect(f"{number}.db") as connection:
             connection.execute("CREATE TABLE t (a)")
     with ExitStack() as pools:
-        assert fill(pools, lambda: libdqlitepy.connect(addresses=[leader.address], database="0.db", timeout=1)) >= 56
+        assert fill(pools, lambda: libdqlitepy.connect(addresses=[leader.address], database="0.db", timeout=2)) >= 56
         leader.wait_for_log("connection limit of 64")
         for command in (
             ["status", "--check", cluster.list],

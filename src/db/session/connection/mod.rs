@@ -123,26 +123,29 @@ impl Connection {
                 },
             process,
         });
+        let mut refusal: Option<String> = None;
         loop {
-            wake.check()?;
+            // A caller that cancels at a deadline of its own needs to know why it has waited, as for a full node.
+            let explain = |error: Error| refusal.iter().fold(error, Error::with);
+            wake.check().map_err(explain)?;
             let (mut conn, address) = match seeks_leader {
-                true => connector.leader_to_open(&opening, wake, deadline)?,
+                true => connector.leader_to_open(&opening, wake, deadline).map_err(explain)?,
                 false => connector.here(deadline)?,
             };
-            wake.watch(Box::new(conn.waker()))?;
+            wake.watch(Box::new(conn.waker())).map_err(explain)?;
             if seeks_leader {
                 conn.ends_with_lead_of(&address, &Arc::new(connector.for_call(wake)));
             }
             let opened = conn.open(&opening.request(), deadline).map_err(Broken::into_error);
             // Why the connection was ended says more than that it was.
-            wake.check()?;
+            wake.check().map_err(explain)?;
             // The leader may have failed just after it was found.
             let is_lost = opened.as_ref().is_err_and(|error| error.kind() == Kind::Retry);
             if is_lost && seeks_leader && repeats < limits::REPEATS {
                 repeats += 1;
                 continue;
             }
-            match opened? {
+            match opened.map_err(explain)? {
                 // Leaders before 0.6 keep no receipts if OPEN has further flags.
                 Response::Db { writer: None, .. } if waited_ms != 0 || (seeks_leader && *idle_lock_ms != 0) => {
                     drop(conn);
@@ -164,9 +167,11 @@ impl Connection {
                     return Ok(());
                 }
                 Response::Failure {
-                    code: code::NOT_LEADER, ..
+                    code: code::NOT_LEADER,
+                    message,
                 } if seeks_leader && Instant::now() + pause * 2 < deadline => {
-                    wake.pause(pause)?;
+                    let said = refusal.insert(format!("{address}: {}", String::from_utf8_lossy(message)));
+                    wake.pause(pause).map_err(|error| error.with(said))?;
                     pause = LONGEST_PAUSE.min(pause * 2);
                 }
                 Response::Failure { code, message } => {
