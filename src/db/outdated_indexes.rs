@@ -9,6 +9,8 @@
 
 use std::collections::{HashSet, VecDeque};
 use std::fs;
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,6 +24,7 @@ use crate::db::sql::Statement;
 use crate::db::transport::PagedSession;
 use crate::engine::checksum::checksum;
 use crate::error::{Error, Kind, Result};
+use crate::fork::PerProcess;
 use crate::pages::{Field, Page, Position};
 use crate::wire::{Request, Response};
 use crate::{log, sys};
@@ -270,10 +273,17 @@ impl OutdatedIndexes {
 
     /// Records that the database was checked. A failed or overwritten record only causes another check after a restart.
     fn note(&self, database: &str) {
-        let _ = fs::write(
-            &self.note,
-            with_checksum(&format!("{}{CHECKED_WITH}{database}\n", self.noted())),
-        );
+        static WRITING: PerProcess<Mutex<()>> = PerProcess::new();
+        let _alone = WRITING.get().lock();
+        let text = with_checksum(&format!("{}{CHECKED_WITH}{database}\n", self.noted()));
+        let mut options = fs::File::options();
+        options.write(true).create(true).truncate(false);
+        // Truncated last, so that readers do not find it empty.
+        if let Ok(mut file) = options.mode(0o600).custom_flags(libc::O_NOFOLLOW).open(&self.note) {
+            let _ = file
+                .write_all(text.as_bytes())
+                .and_then(|()| file.set_len(text.len() as u64));
+        }
     }
 }
 
