@@ -101,7 +101,7 @@ PARTS = {
     ),
     "older": Part("the cases that need a release before the previous one", signs=("until=",), workers=3),
     "fuzzers": Part("each fuzz target for a minute"),
-    "sanitizers": Part("a short run of the address and the thread sanitizer"),
+    "sanitizers": Part("the address and the thread sanitizer, and SQLite's assertions", reads="tests/library/test_attempts.py"),
     "platforms": Part("the oldest Rust and glibc, and the oldest and newest Python", reads="bindings/|tests/library/"),
     "newcomer": Part("the README's commands in a new minimal Debian", reads=r".*\.py$|docs/|README.md", clones=True),
 }

@@ -44,11 +44,14 @@ mod tests {
     #[test]
     fn members_without_a_version_are_older() {
         let fake = Fake::new("VVV");
-        let asked = || has_older_member(&connector(&fake.addresses), "0.8.0", soon());
-        assert!(asked().unwrap());
+        let asked = |deadline| has_older_member(&connector(&fake.addresses), "0.8.0", deadline);
+        assert!(asked(soon()).unwrap());
         fake.fault(1, Fault::Old);
-        assert!(asked().unwrap());
+        assert!(asked(soon()).unwrap());
         fake.fault(1, Fault::Closes);
-        assert!(asked().is_err(), "a member that is away may have any release");
+        assert!(
+            asked(Instant::now() + ANSWER).is_err(),
+            "a member that is away may have any release"
+        );
     }
 }
