@@ -226,3 +226,11 @@ def test_the_command_refuses_bad_arguments_without_showing_a_token(member, tmp_p
         done = run("token", *options)
         assert done.returncode in (1, 2) and done.stdout == "" and words in done.stderr, done
         assert_hidden([token], done.stderr)
+
+
+def test_a_writer_cannot_change_the_inner_tables_of_fts(member):
+    client = member.client("inner.db")
+    client.sql("CREATE VIRTUAL TABLE f USING fts5(a)")
+    client.sql("INSERT INTO f VALUES ('word')")
+    assert "may not be modified" in client.error("UPDATE f_data SET block = block")["message"]
+    assert client.sql("SELECT a FROM f('word')") == [("word",)]
