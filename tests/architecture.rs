@@ -163,6 +163,21 @@ const PROGRAM_LAYERS: &[(&str, &[&str])] = &[
         "program/cli/src",
         &["config", "variables", "setup", "commands", "cli", "main"],
     ),
+    (
+        "program/run/files/src",
+        &[
+            "file",
+            "stored",
+            "ordering",
+            "local",
+            "fate",
+            "publish",
+            "follow",
+            "first_start",
+            "service",
+            "lib",
+        ],
+    ),
 ];
 
 /// The modules of crates/os, and the two that it uses itself.

@@ -5,17 +5,19 @@ use std::path::{Path, PathBuf};
 use dqlitepy::params;
 use dqlitepy_base::failure::{Failure, Result};
 
-use crate::entry::Known;
-use crate::mirror::accepts;
-use crate::replica::Replica;
-use crate::round::Round;
-use crate::store;
-use crate::tree::{holes, parents};
-use crate::watcher::{Look, Paths};
-use crate::writer::Writer;
+use crate::file::entry::Known;
+use crate::file::tree::{holes, parents};
+use crate::follow::mirror::accepts;
+use crate::local::replica::Replica;
+use crate::local::watcher::{Look, Paths};
+use crate::publish::round::Round;
+use crate::publish::writer::Writer;
+use crate::stored::store;
 
 const MOST_NAMED: usize = 10;
 const MOST_ZEROS: u64 = 16 << 20;
+/// Separates a host from its `--import-from` in a row of `hosts`.
+const CHOOSES: &str = " chooses ";
 
 pub struct FirstStart<'a> {
     pub address: &'a str,
@@ -40,18 +42,17 @@ impl FirstStart<'_> {
             .prepare("SELECT address FROM hosts")?
             .query_map(&[], |row| row.get(0))?
             .collect();
-        let reported = reported?;
-        let mut missing: Vec<&str> = match self.import_from {
-            Some(host) => vec![host],
-            None => self
-                .listed
-                .iter()
-                .filter(|host| !reported.contains(host))
-                .map(String::as_str)
-                .collect(),
-        };
+        let (choices, reported): (Vec<_>, Vec<_>) = reported?.into_iter().partition(|row| row.contains(CHOOSES));
+        let mut missing: Vec<_> = self
+            .listed
+            .iter()
+            .filter(|it| !reported.contains(it))
+            .map(String::as_str)
+            .collect();
         missing.sort_unstable();
         missing.dedup();
+        let chosen = self.chosen_host(replica, missing.first().copied().unwrap_or_default(), &choices)?;
+        let missing = chosen.map_or(missing, |host| vec![host]);
         if let Some(other) = missing.first().filter(|host| **host != self.address) {
             return Ok(Some((*other).to_owned()));
         }
@@ -59,7 +60,7 @@ impl FirstStart<'_> {
         // The hosts before this one must keep those of their files that it overrides.
         writer.write(&|session| session.execute("UPDATE state SET origin = random()", &[]).map(drop))?;
         load(replica, &writer)?;
-        let paths = self.choose(replica, &reported)?;
+        let paths = self.choose(replica, &reported, chosen.is_some())?;
         // Format 1 would store the zeros of holes. Otherwise it stays, because a host of 0.4 may still join.
         let found = paths.keys().filter_map(|path| replica.root.find(path).ok()?);
         let zeros = found.fold(0, |sum, (_, found)| holes(&found).saturating_add(sum));
@@ -83,9 +84,27 @@ impl FirstStart<'_> {
         Ok(missing.get(1).map(|host| (*host).to_owned()))
     }
 
+    /// Returns the only host whose files count, if any. The hosts without `--import-from` wait for `next`, so that one has to tell
+    /// them of its choice. None of them is adding files then.
+    fn chosen_host<'a>(&'a self, replica: &Replica, next: &str, choices: &'a [String]) -> Result<Option<&'a str>> {
+        let (prefix, session) = (format!("{next}{CHOOSES}"), &replica.session);
+        let told = choices.iter().find_map(|row| row.strip_prefix(&prefix));
+        if next != self.address {
+            return Ok(self.import_from.or(told));
+        }
+        let other = self.import_from.filter(|host| *host != self.address);
+        if told != other {
+            session.execute("DELETE FROM hosts WHERE instr(address, ?) = 1", params![prefix])?;
+            if let Some(host) = other {
+                session.execute("INSERT OR IGNORE INTO hosts VALUES (? || ?)", params![prefix, host])?;
+            }
+        }
+        Ok(self.import_from)
+    }
+
     /// Returns the paths that this host adds.
-    fn choose(&self, replica: &mut Replica, reported: &[String]) -> Result<Paths> {
-        let prevails = self.import_from.is_some() || reported.iter().all(|host| host == self.address);
+    fn choose(&self, replica: &mut Replica, reported: &[String], is_chosen: bool) -> Result<Paths> {
+        let prevails = is_chosen || reported.iter().all(|host| host == self.address);
         let mut all = Paths::from([(PathBuf::new(), Look::Tree)]);
         if let Some((path, error)) = replica.expand(&mut all).pop() {
             return Err(unreadable(&path, &error));

@@ -11,25 +11,24 @@ use dqlitepy::{InterruptHandle, Node};
 use dqlitepy_base::failure::{Cause, Failure, Result};
 use dqlitepy_folder::{Barrier, Databases, Event, Host, Patterns, Rule, Waiting, lock};
 
-use crate::active::Active;
-use crate::aside::Aside;
-use crate::busy::{ORDERED, WATCHED};
+use crate::file::kinds::{accompanies_database, is_placeholder, is_sqlite};
+use crate::file::node_files;
+use crate::file::selection::{Selection, is_wanted};
+use crate::file::tree::Directory;
 use crate::first_start::FirstStart;
-use crate::gate::{Gate, INACTIVE};
-use crate::kinds::{accompanies_database, is_placeholder, is_sqlite};
-use crate::mirror::{follow, update};
-use crate::node_files;
-use crate::order::Edited;
-use crate::recorder::Recorder;
-use crate::replica::Replica;
-use crate::rescue::rescue;
-use crate::retention::TermWithoutBackups;
-use crate::selection::{Selection, is_wanted};
-use crate::store::{self, open_session};
-use crate::tidy::Tidy;
-use crate::tree::Directory;
-use crate::turns::{Flow, Turns};
-use crate::writer::Writer;
+use crate::follow::aside::Aside;
+use crate::follow::mirror::{Copies, follow, rescue, update};
+use crate::local::replica::Replica;
+use crate::ordering::busy::{ORDERED, WATCHED};
+use crate::ordering::gate::{Gate, INACTIVE};
+use crate::ordering::order::Edited;
+use crate::ordering::recorder::Recorder;
+use crate::ordering::turns::{Flow, Turns};
+use crate::publish::active::Active;
+use crate::publish::retention::TermWithoutBackups;
+use crate::publish::tidy::Tidy;
+use crate::publish::writer::Writer;
+use crate::stored::store::{self, open_session};
 
 /// How long a halted thread may wait for the cluster before its call is interrupted.
 const GRACE: Duration = Duration::from_millis(200);
@@ -45,6 +44,8 @@ pub struct Files {
     ask_leader: TermWithoutBackups,
     gate: Arc<Gate>,
     replica: Arc<Mutex<Replica>>,
+    /// The progress of `rescue`, until it has succeeded once.
+    pending_rescue: Mutex<Option<Copies>>,
     worker: Mutex<Option<(JoinHandle<()>, Vec<InterruptHandle>)>>,
 }
 
@@ -103,6 +104,7 @@ impl Files {
             ask_leader,
             gate: Arc::clone(&replica.gate),
             replica: Arc::new(Mutex::new(replica)),
+            pending_rescue: Mutex::new(Some(Copies::new())),
             worker: Mutex::default(),
         };
         files.wait().map(|()| files)
@@ -144,11 +146,14 @@ impl Files {
         complete_rename(replica, &mut writer)?;
         forget_node_files(replica, &mut writer)?;
         update(replica)?;
-        rescue(replica)?;
+        let mut pending = lock(&self.pending_rescue);
+        if let Some(copies) = &mut *pending {
+            rescue(replica, writer.state.writer, copies)?;
+        }
+        *pending = None;
         let (role, cluster) = (if replica.is_ordered() { ORDERED } else { WATCHED }, replica.cluster());
         let begun = lock(&self.gate.order.busy).begin(role, cluster, replica.index.inodes());
         begun.map_err(|error| replica.failed(Path::new(""), &error))?;
-        replica.unsynced = None;
         if replica.is_ordered() {
             self.gate.order.set_flow(Flow::Storing);
         }

@@ -13,8 +13,8 @@ use dqlitepy_base::failure::Result;
 use dqlitepy_folder::{Event, Rule};
 use tempfile::TempDir;
 
-use crate::replica::Replica;
-use crate::store::open_session;
+use crate::local::replica::Replica;
+use crate::stored::store::open_session;
 use crate::{Edit, Files, FirstStart, Selection};
 
 struct Unsupervised;

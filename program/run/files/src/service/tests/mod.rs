@@ -9,7 +9,7 @@ use std::os::unix::net::UnixListener;
 use dqlitepy::MetricsFormat;
 use dqlitepy_random::{Random, chosen_seed};
 
-use crate::store::open_session;
+use crate::stored::store::open_session;
 use crate::{Edit, FirstStart, INDEX_FILE, revive};
 use hosts::{Cluster, commit};
 

@@ -1,0 +1,351 @@
+//! This host's copy of the files, and what it knows about them.
+
+use std::collections::BTreeSet;
+use std::fs::{File, Metadata};
+use std::io::{self, BufRead, BufReader};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use dqlitepy::{Connection as Session, Node};
+use dqlitepy_base::failure::{Cause, Failure, Result};
+use dqlitepy_folder::protocol::{is_hot_journal, stamp};
+use dqlitepy_folder::{Databases, Host, Rule, lock};
+
+use crate::file::entry::{Entry, Known, SECOND, now};
+use crate::file::hash::{Blocks, Hasher, as_sum, blocks, term};
+use crate::file::kinds::{accompanies_database, is_placeholder, is_sqlite};
+use crate::file::selection::{Selection, is_wanted};
+use crate::file::tree::{Directory, Place};
+use crate::file::volumes::{mount_points, mounted_on_top};
+use crate::local::checkpoint::Checkpoints;
+use crate::local::index::Index;
+use crate::local::watcher::{Look, Paths, Watcher, mark};
+use crate::ordering::busy::{Busy, WATCHED};
+use crate::ordering::gate::Gate;
+use crate::stored::store::{self, DATABASE, FORMAT, State};
+
+/// Why the work on one path has failed.
+pub(crate) enum Fault {
+    /// The work on other paths can continue.
+    Local(io::Error),
+    Cluster(Failure),
+}
+
+pub(crate) type Attempt<T> = std::result::Result<T, Fault>;
+
+impl From<io::Error> for Fault {
+    fn from(error: io::Error) -> Self {
+        Self::Local(error)
+    }
+}
+
+impl From<Failure> for Fault {
+    fn from(error: Failure) -> Self {
+        Self::Cluster(error)
+    }
+}
+
+pub(crate) struct Replica {
+    pub(crate) host: Arc<dyn Host>,
+    pub(crate) node: Arc<Node>,
+    pub(crate) session: Session,
+    pub(crate) gate: Arc<Gate>,
+    /// None if the folder is not served.
+    pub(crate) databases: Option<Databases>,
+    pub(crate) selection: Selection,
+    pub(crate) root: Directory,
+    /// Leads to the folder, and beneath a mount over it.
+    pub(crate) root_path: PathBuf,
+    pub(crate) index: Index,
+    pub(crate) watcher: Watcher,
+    /// The files with SQLite's header that the last round has found ordinary. The index learns that only at its end.
+    pub(crate) rejected: BTreeSet<PathBuf>,
+    /// All stored entries were compared with the index since the start, at which the options may have changed.
+    pub(crate) is_complete: bool,
+    /// The database had format 2 when its changes were last applied.
+    pub(crate) is_mutable: bool,
+    pub(crate) is_mounted: bool,
+    /// A volume that lies on top of the mount, so that this host sees none of its files.
+    pub(crate) unseen_volume: Option<PathBuf>,
+    /// When this process began to change the folder, in nanoseconds since 1970.
+    pub(crate) started: i64,
+    pub(crate) checkpoints: Checkpoints,
+}
+
+impl Replica {
+    pub(crate) fn new(
+        host: Arc<dyn Host>,
+        node: &Arc<Node>,
+        session: Session,
+        rule: &Rule,
+        selection: Selection,
+    ) -> Result<Self> {
+        let failed =
+            |error: io::Error| Failure::new(format!("{} cannot be watched: {error}", selection.root.display()));
+        let root = File::open(&rule.root).map_err(failed)?;
+        let gate = Arc::new(Gate::new(Arc::clone(&host)).map_err(failed)?);
+        let mut index = Index::load(&rule.directory, stamp(&root.metadata().map_err(failed)?));
+        let busy = Busy::load(&rule.directory);
+        if index.has_booted {
+            index.distrust(|inode| busy.may_have(inode) || busy.has(WATCHED));
+        }
+        *lock(&gate.order.busy) = busy;
+        Ok(Self {
+            host,
+            node: Arc::clone(node),
+            session,
+            databases: None,
+            index,
+            watcher: Watcher::new(&gate),
+            rejected: BTreeSet::new(),
+            root: Directory(root),
+            root_path: rule.root.clone(),
+            gate,
+            selection: selection.reaching(rule),
+            is_complete: false,
+            is_mutable: false,
+            // The clock of file times may lag by a tick.
+            started: now() - SECOND / 100,
+            is_mounted: rule.root != rule.shown,
+            unseen_volume: None,
+            checkpoints: Checkpoints::default(),
+        })
+    }
+
+    pub(crate) fn state(&self) -> Result<State> {
+        match store::format(&self.session)? {
+            Some(1..=FORMAT) => Ok(store::state(&self.session)?),
+            Some(_) => Err(Failure::new(
+                "a later release has stored the files. What to do: upgrade this host",
+            )),
+            None => Err(Failure::new(format!(
+                "{DATABASE} was deleted. What to do: restart `dqlitepy run` on all hosts"
+            ))),
+        }
+    }
+
+    pub(crate) fn advance_checkpoints(&mut self) {
+        self.checkpoints
+            .advance(&self.root, &mut self.index, &self.gate.order.busy);
+    }
+
+    /// Returns a hash of the cluster's id, which a recovery changes, or 0 if the id is not known.
+    pub(crate) fn cluster(&self) -> u64 {
+        let id = self.node.status().ok().and_then(|status| status.cluster_id);
+        term(0, id.unwrap_or_default().as_bytes()).0 as u64
+    }
+
+    pub(crate) fn count_volumes(&self) -> u8 {
+        mount_points(&self.selection.root).len().try_into().unwrap_or(u8::MAX)
+    }
+
+    pub(crate) fn is_ordered(&self) -> bool {
+        self.is_mounted && self.is_mutable
+    }
+
+    /// Lets the session's next reads see one state, so that the rows of a busy file match its entry.
+    pub(crate) fn renew_snapshot(&self) -> dqlitepy::Result<()> {
+        self.end_snapshot();
+        self.session.execute("BEGIN READ ONLY", &[]).map(drop)
+    }
+
+    pub(crate) fn end_snapshot(&self) {
+        if self.session.in_transaction() {
+            // It fails only if the transaction has ended with its connection.
+            let _ = self.session.execute("ROLLBACK", &[]);
+        }
+    }
+
+    /// Returns true if the folder itself was moved or deleted.
+    pub(crate) fn has_lost_root(&self) -> bool {
+        let [named, open] =
+            [self.root_path.metadata(), self.root.0.metadata()].map(|it| it.ok().map(|it| (it.dev(), it.ino())));
+        named != open
+    }
+
+    /// Continues with a new folder at that path.
+    pub(crate) fn renew_root(&mut self) -> Result<()> {
+        let opened = std::fs::create_dir_all(&self.root_path).and_then(|()| File::open(&self.root_path));
+        self.root = Directory(opened.map_err(|error| self.failed(Path::new(""), &error))?);
+        self.index.writer = 0;
+        self.watcher.unwatch(Path::new(""));
+        mark(&mut self.watcher.changed, PathBuf::new(), Look::Tree);
+        Ok(())
+    }
+
+    /// Fails if the work has to end.
+    pub(crate) fn proceed(&self) -> Result<()> {
+        match self.gate.is_halted.load(Ordering::SeqCst) || self.host.is_stopping() {
+            true => Err(Failure::interrupted()),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns a full path for a message. The program's users may have chosen the name.
+    pub(crate) fn display(&self, path: &Path) -> String {
+        self.selection
+            .root
+            .join(path)
+            .to_string_lossy()
+            .replace(char::is_control, "?")
+    }
+
+    /// Returns an error that may pass, like that of a full disk.
+    pub(crate) fn failed(&self, path: &Path, error: &io::Error) -> Failure {
+        Failure {
+            cause: Cause::Internal,
+            message: format!("{} cannot be brought up to date: {error}", self.display(path)),
+        }
+    }
+
+    pub(crate) fn drain(&mut self) -> Vec<PathBuf> {
+        let names_of = |inode| self.index.names_of(inode).map(|path| path.to_path_buf()).collect();
+        let vacated = self.watcher.drain(&self.selection, &names_of);
+        if std::mem::take(&mut *self.gate.volumes.has_changed()) {
+            self.watch_volumes();
+        }
+        vacated
+    }
+
+    /// Examines what is at the present and the former mount points. The files that a volume hides or takes along stay stored.
+    fn watch_volumes(&mut self) {
+        if self.is_mounted {
+            let mut volumes = mounted_on_top(&self.selection.root).into_iter();
+            self.unseen_volume = volumes.find(|path| path.as_os_str().is_empty() || !self.selection.excludes(path));
+        }
+        let is_file = |path: &Path| matches!(self.root.find(path), Ok(Some((_, found))) if found.is_file());
+        let points = mount_points(&self.selection.root).into_iter();
+        let points = points
+            .filter(|path| !self.selection.excludes(path))
+            .map(|path| (is_file(&path), path));
+        let former = std::mem::replace(&mut self.watcher.mount_points, points.collect());
+        let all = former.iter().chain(&self.watcher.mount_points);
+        let mut paths: Paths = all.map(|(_, path)| (path.clone(), Look::Tree)).collect();
+        for (path, _) in self.expand(&mut paths) {
+            mark(&mut self.watcher.changed, path, Look::Tree);
+        }
+        for path in paths
+            .into_keys()
+            .filter(|path| !matches!(self.root.find(path), Ok(None)))
+        {
+            mark(&mut self.watcher.changed, path, Look::Times);
+        }
+    }
+
+    /// A stored path stays replicated if the patterns of `--files` change, so that no host gets an outdated copy.
+    pub(crate) fn covers(&self, path: &Path) -> bool {
+        self.index.get(path).is_some() || is_wanted(&self.selection.files, &self.root, path)
+    }
+
+    /// Adds what is or was below each tree, and watches its directories. Returns the directories for which that fails.
+    pub(crate) fn expand(&mut self, paths: &mut Paths) -> Vec<(PathBuf, io::Error)> {
+        let mut directories: BTreeSet<_> = paths
+            .iter()
+            .filter(|it| *it.1 == Look::Tree)
+            .map(|it| it.0.clone())
+            .collect();
+        for path in directories.iter().flat_map(|directory| self.index.below(directory)) {
+            mark(paths, path.to_path_buf(), Look::Times);
+        }
+        let mut faults = Vec::new();
+        while let Some(path) = directories.pop_first() {
+            let names = self.root.open(&path).and_then(|directory| match directory {
+                Some(directory) => self.watcher.watch(&path, &directory).and_then(|()| directory.list()),
+                None => Ok(Vec::new()),
+            });
+            match names {
+                Ok(names) => {
+                    let inner = names
+                        .into_iter()
+                        .map(|(name, is_directory)| (path.join(name), is_directory));
+                    for (path, is_directory) in inner.filter(|(path, _)| !self.selection.excludes(path)) {
+                        directories.extend(is_directory.then(|| path.clone()));
+                        mark(paths, path, Look::Times);
+                    }
+                }
+                Err(error) if error.kind() == io::ErrorKind::PermissionDenied && !self.covers(&path) => {}
+                Err(error) => faults.push((path, error)),
+            }
+        }
+        paths.remove(Path::new(""));
+        faults
+    }
+
+    /// Returns what is at a path, if that is of a kind that is replicated as a file.
+    pub(crate) fn find(&self, path: &Path) -> io::Result<Option<(Place, Metadata)>> {
+        Ok(self
+            .root
+            .find(path)?
+            .filter(|(place, found)| self.is_ordinary(path, place, found)))
+    }
+
+    pub(crate) fn is_ordinary(&self, path: &Path, place: &Place, found: &Metadata) -> bool {
+        let is_known = || self.index.get(path).is_some_and(|known| known.is_unchanged(found));
+        found.is_dir()
+            || (found.is_symlink() && !self.selection.leads_to_private(path))
+            || (found.is_file()
+                && !self.selection.belongs_to_node(path)
+                && (is_known() || !self.belongs_to_database(path, place, found)))
+    }
+
+    pub(crate) fn belongs_to_database(&self, path: &Path, place: &Place, found: &Metadata) -> bool {
+        let databases = self.databases.as_ref();
+        let is_stored = |known: Known| self.holds(path, place, found, &known.entry).unwrap_or(false);
+        // An export has no list of the databases.
+        let is_database = || databases.map_or_else(|| !self.index.get(path).is_some_and(is_stored), |it| it.has(path));
+        // A stored file must follow its entry, unless the local one holds a part of a plain database.
+        let is_mirrored = || {
+            let is_beside_placeholder = || accompanies_database(&self.root, databases, path, &|_, _| true);
+            self.index.get(path).is_some() && (is_beside_placeholder() || !is_hot_journal(&place.path))
+        };
+        is_placeholder(databases, path, place, found)
+            || (is_sqlite(place, found) && is_database())
+            || (found.is_file() && self.is_companion(path) && !is_mirrored())
+    }
+
+    /// Returns true for a file that is left out because of the database beside it. A stored `.original` is the program's own.
+    pub(crate) fn is_companion(&self, path: &Path) -> bool {
+        let databases = self.databases.as_ref();
+        let is_rejected = |owner: &Path, found: &Metadata| {
+            let is_stored = self
+                .index
+                .get(owner)
+                .is_some_and(|it| it.entry.content.size == found.len() as i64);
+            (is_stored || self.rejected.contains(owner)) && !databases.is_some_and(|it| it.has(owner))
+        };
+        let is_own = path.extension().is_some_and(|it| it == "original") && self.index.get(path).is_some();
+        !is_own && accompanies_database(&self.root, databases, path, &is_rejected)
+    }
+
+    /// Returns whether the local file has the kind and the content of `entry`.
+    pub(crate) fn holds(&self, path: &Path, place: &Place, found: &Metadata, entry: &Entry) -> io::Result<bool> {
+        if !entry.has_kind_of(found) || found.is_dir() || entry.content.size != found.len() as i64 {
+            return Ok(found.is_dir() && entry.is_directory());
+        }
+        let (hash, sum) = (entry.content.hash, as_sum(&entry.content.hash));
+        if let Some(known) = self.index.get(path).filter(|known| known.is_unchanged(found))
+            && as_sum(&known.entry.content.hash).is_some() == sum.is_some()
+        {
+            return Ok(known.entry.content.hash == hash);
+        }
+        // This way skips holes.
+        if sum.is_some()
+            && found.is_file()
+            && let Ok(file) = place.open(false)
+        {
+            return Ok(Some(file.sum(blocks(0..entry.content.size), |_| true)?) == sum);
+        }
+        let Ok(Some((source, _))) = place.read(found) else {
+            return Ok(false);
+        };
+        let (mut source, mut hash) = (BufReader::with_capacity(64 << 10, source), Hasher::like(&hash));
+        while let bytes @ [_, ..] = source.fill_buf()? {
+            hash.update(bytes);
+            let length = bytes.len();
+            source.consume(length);
+        }
+        Ok(hash.result() == entry.content.hash)
+    }
+}

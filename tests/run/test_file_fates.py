@@ -1,0 +1,70 @@
+"""Whose file wins under `run --files`: at the first start, and after the folder was changed while `run` was down."""
+
+import random
+
+import pytest
+from support import wait_until
+from support.seeds import chosen_seed
+
+from .file_hosts import active, script, set_aside, start, stored_paths
+
+
+@pytest.mark.parametrize("chooser", [0, pytest.param(1, marks=pytest.mark.long)])
+def test_import_from_on_another_host_than_the_chosen_one(hosts, chooser):
+    both = sorted(hosts(2).nodes, key=lambda host: host.address)
+    other, chosen = both[chooser], both[1 - chooser]
+    for host in both:
+        (host.folder / "key").write_text(host.address)
+    start(other, "--import-from", chosen.address)
+    start(chosen)
+    active(*both)
+    assert [(host.ready().folder / "key").read_text() for host in both] == [chosen.address] * 2
+    assert set_aside(other) == {"key": other.address.encode()}
+
+
+@pytest.mark.long
+def test_a_host_that_starts_again_without_import_from_withdraws_its_choice(hosts):
+    first, second, absent = sorted(hosts(3).nodes, key=lambda host: host.address)
+    for host in (first, second, absent):
+        (host.folder / host.address).write_text("own")
+        host.start("--one-instance")
+    for host in (first, second, absent):
+        host.ready()
+    for host, options in ((first, ["--import-from", absent.address]), (second, [])):
+        host.stop()
+        start(host, *options).wait_for_log(f"for {absent.address} to start with --files")
+    first.stop()
+    start(first)
+    wait_until(lambda: second.address in stored_paths(second), 30, "two hosts have added their files")
+    absent.stop()
+    assert stored_paths(start(absent).ready()) == [first.address, second.address, absent.address]
+
+
+@pytest.mark.parametrize("end", ["kill", pytest.param("stop", marks=pytest.mark.long)])
+def test_random_changes_while_run_is_down_lose_no_content(host, end):
+    chance = random.Random(chosen_seed(1))
+    actions = ["keep", "delete", "shorten", "rename", "append"] * 3
+    chance.shuffle(actions)
+    before = {f"f{number}": chance.randbytes(chance.choice([20, 9000, 70_000])) for number in range(len(actions))}
+    for name, content in before.items():
+        (host.folder / name).write_bytes(content)
+    script(active(start(host, lease="6s").ready()), "commit()")
+    getattr(host, end)()
+
+    def files():
+        return {path.name: path.read_bytes() for path in host.folder.glob("f*")}
+
+    for (name, content), action in zip(before.items(), actions, strict=True):
+        path = host.folder / name
+        if action == "delete":
+            path.unlink()
+        elif action == "rename":
+            path.rename(f"{path}-moved")
+        elif action != "keep":
+            path.write_bytes(content[:10] if action == "shorten" else content + b"more")
+    # After a kill, the changes may be the program's. After a stop, missing files return.
+    expected = files() if end == "kill" else before | files()
+    rescued = ("shorten", "delete" if end == "kill" else "append")
+    script(active(start(host, lease="6s").ready()), "commit()")
+    assert files() == expected and stored_paths(host) == sorted(expected)
+    assert set_aside(host) == {name: before[name] for name, action in zip(before, actions, strict=True) if action in rescued}
