@@ -5,7 +5,8 @@ import os
 import random
 import shutil
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
 
 import pytest
 from support import PROGRAM, wait_until
@@ -13,7 +14,7 @@ from support.seeds import chosen_seed
 from support.storage import faulty_disk
 
 from . import test_mount
-from .file_hosts import ANNOUNCED, active, switch
+from .file_hosts import ANNOUNCED, active, open_beneath, switch
 from .hosts import IDLE, execute, is_placeholder, plain_database, plain_rows
 from .mounts import LOCKED, PERM, mount_all
 from .test_mount import COUNT, CREATE, EXCLUSIVE, INSERT, in_cluster, shell
@@ -470,6 +471,64 @@ def test_an_open_during_another_hosts_removal_gets_no_placeholder(hosts, tmp_pat
         assert b"placeholder" not in copy.read_bytes(), change
         assert execute("sqlite3", copy, "SELECT a FROM t").stdout == f"{number}\n", change
         begun.unlink()
+
+
+@contextmanager
+def looked_up(path):
+    """Separates the lookup from the open, as a race does."""
+    found = os.open(path, os.O_PATH)
+    try:
+        yield Path(f"/proc/self/fd/{found}")
+    finally:
+        os.close(found)
+
+
+def test_a_hard_link_of_a_placeholder_does_not_hide_the_database(host):
+    path, link = host.folder / "app.db", host.folder / "link"
+    host.once("--mount", program=("sqlite3", path, "CREATE TABLE t(a)"))
+    os.link(path, link)
+    host.start("--mount").ready()
+    with looked_up(path) as found:
+        link.stat()
+        assert b"CREATE TABLE t(a)" in found.read_bytes()
+
+
+def remove_elsewhere(hosts, tmp_path, fault):
+    """Returns a host with held.db, and a function that lets it begin to follow the removal of that database."""
+    begun, cluster = tmp_path / "begun", hosts(2)
+    here, there = cluster.nodes
+    variables = {"BEGUN": str(begun), "FAULT": fault, **faulty_disk(tmp_path, FAULTY_REMOVAL)}
+    for host in here.start("--mount", **variables), there.start("--mount"):
+        host.ready()
+    cluster.settle()
+    execute("sqlite3", here.folder / "held.db", "CREATE TABLE t(a)")
+
+    def remove():
+        (there.folder / "held.db").unlink()
+        wait_until(begun.exists, 30, "the other host removes its placeholder")
+
+    return here, remove
+
+
+@pytest.mark.long
+def test_a_placeholder_with_a_link_outside_is_not_served_during_its_removal(hosts, tmp_path):
+    host, remove = remove_elsewhere(hosts, tmp_path, "slow")
+    with open_beneath(host, "held.db") as placeholder:
+        os.link(placeholder.name, tmp_path / "link")
+    with looked_up(host.folder / "held.db") as found:
+        remove()
+        assert b"CREATE TABLE t(a)" in found.read_bytes()
+
+
+@pytest.mark.long
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="docs/reference/known-faults.md")
+def test_an_open_during_a_removal_finds_no_file(hosts, tmp_path):
+    # A removal that fails keeps the moment open in which the placeholder has no database.
+    host, remove = remove_elsewhere(hosts, tmp_path, "failing")
+    remove()
+    with pytest.raises(OSError) as raised:
+        (host.folder / "held.db").read_bytes()
+    assert raised.value.errno == errno.ENOENT
 
 
 @pytest.mark.long

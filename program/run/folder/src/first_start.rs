@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread;
@@ -106,6 +107,11 @@ pub(crate) fn prepare(folder: &Folder, options: &Options) -> Result<()> {
         let path = folder.rule.path(relative);
         // A repair reports what fails here.
         let _ = plain::remove_parts(&path, false);
+        // The mount knows an inode by its last lookup, so it would take the database for the ordinary file at another name.
+        let is_mounted = folder.rule.root != folder.rule.shown;
+        if is_mounted && path.metadata().is_ok_and(|it| it.nlink() > 1) {
+            let _ = placeholder::draft(&folder.rule.root, relative, &catalog.id, None).map(|it| it.persist(&path));
+        }
         let _ = live
             .get(relative)
             .map(|name| folder.change().remember(relative, name, &path));

@@ -149,7 +149,12 @@ impl Tree {
             is_known = path
                 .as_ref()
                 .map_or(Ok(false), |path| folder.knows_after_change(path))?;
-            if !is_known && file.metadata()?.nlink() == 0 {
+            // A hard link outside the mount may keep a placeholder that has lost its path.
+            let is_at = |path: &String| {
+                let present = self.walk(path.as_ref()).and_then(|it| it.metadata());
+                present.is_ok_and(|it| self.origin(&it) == self.origin(&found))
+            };
+            if !is_known && (file.metadata()?.nlink() == 0 || !path.as_ref().is_none_or(is_at)) {
                 return fail(libc::ESTALE);
             }
         }
