@@ -21,6 +21,7 @@ from operator import methodcaller
 from time import monotonic
 from typing import Any, Protocol, TypeVar, cast
 
+from libdqlitepy import _steps
 from libdqlitepy._base import BaseConnection, Options
 from libdqlitepy._calls import choose_calls
 from libdqlitepy._inference import AnyLease, needed_fence, refuse_late_work, set_lease, switch_fence, ties
@@ -112,6 +113,7 @@ class BlockingConnection(BaseConnection):
         self._lock = threading.RLock()  # every kind has _is_owned, for threading.Condition
         self._turns = Turns(blocks_thread=True)
         self._guard = Handle()
+        self._may_be_inside = False  # a transaction; it is exact when a query starts
         self._readers: dict[int, Reader] = {}  # by the id() of their rows
         self._new_rows: dict[_Cursor, Handle] = {}  # of running queries, most of which end before they need a Reader
         self._batch: Batch | None = None  # of an executemany that is reading its iterator
@@ -123,18 +125,19 @@ class BlockingConnection(BaseConnection):
 
     def _locked(self, call: Callable[..., T], *arguments: object, level: Level | None = None, purpose: Purpose = "call") -> T:
         """Makes a call in its turn, while other threads wait. `level` is that of the `tx` on which it was made."""
-        lock, turns = self._lock, self._turns
+        lock, turns, since = self._lock, self._turns, 0.0
         if lock._is_owned():
             _revoke(self._guard)
             self._calls.catch_up(self._session)
-            return call(*arguments) if purpose == "fetch" else self._in_turn(call, arguments, level, purpose, True)
+            return call(*arguments) if purpose == "fetch" else self._in_turn(call, arguments, level, purpose, None)
         try:
             try:
                 if not lock.acquire(False):
+                    since = monotonic()
                     self._wait_for_lock()
                 turns.running = None
                 if (turns.owner or turns.waiters or level or purpose == "begin" or entered.get()) and purpose != "fetch":
-                    return self._in_turn(call, arguments, level, purpose, False)
+                    return self._in_turn(call, arguments, level, purpose, since or monotonic())
                 return call(*arguments)
             finally:
                 if lock._is_owned():
@@ -144,16 +147,17 @@ class BlockingConnection(BaseConnection):
                 lock.release()
 
     def _in_turn(
-        self, call: Callable[..., T], arguments: tuple[object, ...], level: Level | None, purpose: Purpose, is_nested: bool
+        self, call: Callable[..., T], arguments: tuple[object, ...], level: Level | None, purpose: Purpose, since: float | None
     ) -> T:
+        """`since` is the time of the call, or None inside another call, where it cannot wait."""
         turns = self._turns
         outer = turns.running
         if outer and not level and isinstance(outer, Level) and not outer.is_left:
             level = outer
         scope = turns.scope(level)
         if not turns.is_free(scope, purpose, self._session):
-            waiter = Waiter(scope, level, purpose, self._timeout)
-            if is_nested:
+            waiter = Waiter(scope, level, purpose, self._timeout, since or monotonic())
+            if since is None:
                 turns.pause_for(waiter, in_transaction=self.in_transaction)
             else:
                 self._wait_for_turn(waiter)
@@ -183,7 +187,7 @@ class BlockingConnection(BaseConnection):
                     break
                 self._lock.release()
                 bell.acquire(timeout=seconds)
-                self._wait_for_lock()
+                self._wait_for_lock(monotonic() - waiter.since if isinstance(turns.owner, Level) else 0)
             will_run = not waiter.is_needless
         finally:
             turns.dismiss(waiter, will_run=will_run)
@@ -255,12 +259,12 @@ class BlockingConnection(BaseConnection):
         self._calls = choose_calls()  # a worker of gevent patches its modules after the fork
         return super()._reopen()
 
-    def _wait_for_lock(self) -> None:
+    def _wait_for_lock(self, waited: float = 0) -> None:
         if self._is_inherited:
             # Its owner is a thread of the parent. The library will refuse the call.
             return
         # The owner may be waiting for this thread, for example for the lock of a log handler.
-        if not self._lock.acquire(timeout=self._timeout):
+        if not self._lock.acquire(timeout=max(self._timeout - waited, 0)):
             raise from_code(
                 TIMEOUT,
                 0,
@@ -277,6 +281,9 @@ class BlockingConnection(BaseConnection):
             self._turns.last_writer = threading.get_ident()
         if self._readers or self._new_rows:
             self._buffer_rows()
+        if self._turns.owner or self._turns.is_reading:
+            self._turns.note_rows_ended(self._session, will_read=only_reads)
+        self._may_be_inside = not only_reads or (self._may_be_inside and _steps.in_transaction(self._session) == 1)
         if self._orphans is not None and self._lacks_foreign_keys():
             sql = self._switch_foreign_keys(off=False)
             if not sql or self._try_sql(Handle(self._open()), sql):
@@ -285,6 +292,10 @@ class BlockingConnection(BaseConnection):
             while (grant := needed_fence(self, only_reads=only_reads)) is not self._fence:
                 switch_fence(self, grant)
         return guard
+
+    def _note_unread_rows(self, guard: Handle) -> None:
+        if not self._turns.owner:
+            self._turns.is_reading = guard  # it becomes false if a nested call comes first, which may commit
 
     def _is_reading(self) -> bool:
         return any(reader.rows.value for reader in self._readers.copy().values())
@@ -325,6 +336,9 @@ class BlockingConnection(BaseConnection):
             self._send_early()
         while True:
             guard = self._guard = Handle(self._open())
+            if self._turns.is_reading:
+                self._buffer_rows()
+                self._turns.note_rows_ended(self._session)
             if not self.in_transaction:
                 return
             if self._readers or self._new_rows:
@@ -371,15 +385,15 @@ class BlockingConnection(BaseConnection):
             if has_run(guard, lib.dqlitepy_session_prepare(guard, encoded, len(encoded), byref(handle), byref(tail))):
                 return prepared(sql, handle.value, tail.value, len(encoded))
 
-    def _run_statement(self, statement: Statement, function: Callable[..., int], *outputs: object) -> None:
-        """Runs a bound statement, in a transaction if it needs one."""
+    def _run_statement(self, statement: Statement, function: Callable[..., int], *outputs: object) -> Handle:
+        """Runs a bound statement, in a transaction if it needs one. Returns its guard."""
         while True:
             guard = self._ready(statement.handle, statement.kind.reads)
             mode = self._mode_for(statement)
             if mode != statement.begin and not statement.set_begin(mode) and mode:
                 self._ensure_transaction(mode)
             elif not (code := function(guard, *outputs)) or has_run(guard, code):
-                return
+                return guard
 
     def _send(self, batch: Batch) -> None:
         if batch.failure:

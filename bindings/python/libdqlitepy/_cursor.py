@@ -153,6 +153,8 @@ class BlockingCursor(BaseCursor):
             has_run(guard, code)  # raises, unless a nested call came first
         if code != DONE:
             self._keep_rows()
+            if connection._may_be_inside:
+                connection._note_unread_rows(guard)
         del connection._new_rows[self]
         known, description = statement.columns
         self.description = description if names == known else statement.describe(names)
@@ -165,7 +167,8 @@ class BlockingCursor(BaseCursor):
     def _query(self, statement: Statement) -> None:
         connection = self.connection
         self._keep_rows()
-        connection._run_statement(statement, _steps.query if statement.kind.reads else connection._calls.query, self._rows)
+        function = _steps.query if statement.kind.reads else connection._calls.query
+        guard = connection._run_statement(statement, function, self._rows)
         self._describe(statement)
         if not self.description:
             self._close_rows()
@@ -175,6 +178,8 @@ class BlockingCursor(BaseCursor):
                 raise self._failure
             self._note_changes(statement, None, len(self._fetched))
         else:
+            if statement.kind.reads and connection._may_be_inside:
+                connection._note_unread_rows(guard)
             self._fetch()
             self._has_row()
 
@@ -204,7 +209,8 @@ class BlockingCursor(BaseCursor):
         except Error as error:
             self._failure = error
             self._release_rows()
-        self.connection._turns.patient_until += monotonic() - began
+        if (turns := self.connection._turns).owner and not turns.running:
+            turns.note_time(turns.scope(), began)
 
     def _buffer_all(self) -> None:
         while self._has_more():

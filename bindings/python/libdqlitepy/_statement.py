@@ -74,7 +74,7 @@ def ending_of(script: str) -> str | None:
     if not _MAY_END.search(script):
         return None
     bare = _TOKEN.sub(lambda it: " " if it[0][0] in "-/" else " x " if it[0][0] in "'\"`[" else it[0], script)
-    found = _ENDING.search(_TRIGGER.sub("x", bare.upper()))
+    found = _ENDING.search(_TRIGGER.sub("x", bare.upper().replace("\ufeff", " ")))  # SQLite skips a byte order mark
     return found[1] if found else None
 
 

@@ -14,11 +14,12 @@ from __future__ import annotations
 
 import sys
 import threading
+import weakref
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from itertools import chain
 from time import monotonic
-from types import MappingProxyType
+from types import FrameType, MappingProxyType
 from typing import Literal
 
 from libdqlitepy import _steps, errors
@@ -30,6 +31,7 @@ PATIENCE_S = 3.0
 # The second time keeps a long queue from using up the processor.
 _LOOK_AGAIN_S, _LOOK_LATER_PER_WAITER_S = 0.2, 0.005
 _SQLITE_READONLY = 8
+_GENERATOR_FLAGS = 0x20 | 0x200  # CO_GENERATOR and CO_ASYNC_GENERATOR of `inspect`, which is slow to import
 
 # "begin" needs a connection without a transaction. "fetch" only continues earlier work, so it takes no turn.
 Purpose = Literal["call", "begin", "commit", "rollback", "fetch"]
@@ -39,11 +41,15 @@ _TAKEN_OVER = (
     "That block may be stored in part. Use `with db.transaction() as tx:`, or commit before slow work"
 )
 _BLOCK_LOST = (
-    "another thread or task has rolled this block's changes back: leave the block or call rollback(), and begin again. "
-    "`with db.transaction() as tx:` prevents this"
+    "a failed query, or another thread or task, has rolled this block's changes back: leave the block or call rollback(), "
+    "and begin again. `with db.transaction() as tx:` keeps others out"
 )
 _LEVEL_LOST = "the transaction has ended before its block, by rollback(), close() or a statement: leave the block"
-_LATE = "the `with` block to which this call belongs has ended; nothing was changed. Wait for such work inside the block"
+_QUERY_FAILED = "an earlier query has failed in its later rows, and has rolled the transaction back: begin again"
+_LATE = (
+    "the `with` block to which this call belongs has ended; nothing was changed. Wait for such work inside the block, "
+    "and start independent tasks outside it"
+)
 _ENDS_ITSELF = "transaction() commits at the end of its block, and rolls back after an exception: do not end it inside"
 _ALREADY_OPEN = "transaction() begins a transaction of its own: commit or roll back the open one first"
 _NEEDS_THREAD = (
@@ -56,12 +62,17 @@ _TIMED_OUT = (
 )
 
 
-def _task() -> int:
-    """Identifies the running task without keeping it alive. Returns 0 outside tasks."""
+def _task() -> object:
+    """Identifies the running task, if any, without keeping it alive. A later task would get the same id()."""
     asyncio = sys.modules.get("asyncio")
     # Another thread may be in the middle of importing it.
     task = asyncio and hasattr(asyncio, "current_task") and asyncio._get_running_loop() and asyncio.current_task()
-    return id(task) if task else 0
+    return weakref.ref(task) if task else None
+
+
+def _generator(frame: FrameType | None) -> int:
+    """Identifies the frame of a generator, which anybody may finish or collect, even inside another block. Otherwise 0."""
+    return id(frame) if frame and frame.f_code.co_flags & _GENERATOR_FLAGS else 0
 
 
 class Scope:
@@ -81,9 +92,18 @@ class Scope:
         return self.thread == threading.get_ident() and self.task == _task()
 
     def live(self) -> Scope:
-        """Returns the scope in which a task continues that has outlived this one."""
+        """Returns the innermost scope that has not been left."""
         scope = self
         while scope.is_left and scope.parent:
+            scope = scope.parent
+        return scope
+
+    def continued(self) -> Scope:
+        """As `live`, but the tasks of a failed level stay in it, so that they cannot store its second half."""
+        scope = self
+        while scope.is_left and scope.parent:
+            if isinstance(scope, Level) and scope.has_failed and not scope.read_only and not scope.is_of_caller():
+                break
             scope = scope.parent
         return scope
 
@@ -104,17 +124,17 @@ class Level(Scope):
     is_nested = False
     savepoint = ""  # a nested level needs none if it only reads
 
-    def __init__(self, parent: Scope, *, read_only: bool, exits: int = 0) -> None:
+    def __init__(self, parent: Scope, *, read_only: bool, generator: int = 0, exits: int = 0) -> None:
         super().__init__(parent)
-        self.read_only, self.exits = read_only, exits
+        self.read_only, self.generator, self.exits = read_only, generator, exits
 
 
 class Waiter:
     """A call that may have to wait. `named` is the level of the `tx` on which it was made."""
 
-    def __init__(self, scope: Scope, named: Level | None, purpose: Purpose, timeout: float) -> None:
+    def __init__(self, scope: Scope, named: Level | None, purpose: Purpose, timeout: float, since: float) -> None:
         self.scope, self.named, self.purpose, self.timeout = scope, named, purpose, timeout
-        self.task, self.thread, self.since = _task(), threading.get_ident(), monotonic()
+        self.task, self.thread, self.since = _task(), threading.get_ident(), since
         self.wake: Callable[[], object] | None = None
         """Ends its pause. A call inside another call has none, because it cannot wait."""
         self.queues: list[list[Waiter]] = []
@@ -135,9 +155,12 @@ class Turns:
         self.running: Scope | None = None
         """The scope of the call that has the lock. The drivers skip this module while no scope is involved."""
         self.waiters = self.outside.waiters
-        self.last_writer = 0
+        self.last_writer: object = 0
         """The thread, or in asyncio the task, of the latest call that could begin a transaction."""
-        self.patient_until = 0.0
+        self.is_reading: object = False
+        """Whether the latest statement is a query inside a transaction. Without an owner, only unfinished ones count."""
+        self._patient_until = self._active_at = 0.0
+        self._of_generators: dict[int, list[Scope]] = {}  # their open `with db:` statements
         self._writers: set[Scope] = set()  # of the open transaction
         self._waiters_outside: list[Waiter] = []
         self._woken: Waiter | None = None
@@ -147,30 +170,43 @@ class Turns:
     # -- entering and leaving, which need no lock
 
     def scope(self, named: Level | None = None) -> Scope:
-        """Returns the caller's scope. The tasks of a failed level stay in it, so that they cannot store its second half."""
+        """Returns the caller's scope."""
         scope = entered.get().get(self, self.outside)
-        if scope.is_left and not (isinstance(scope, Level) and scope.has_failed and not scope.is_of_caller()):
-            scope = scope.live()
+        if scope.is_left:
+            scope = scope.continued()
         return scope if named is None or named is scope or named in scope.outwards() else named
 
-    def enter_block(self) -> Level | None:
-        """Begins `with db:`. Inside a transaction() it returns a level instead, which the driver has to begin."""
-        scope = self.scope().live()
+    def enter_block(self, frame: FrameType | None) -> Level | None:
+        """Begins a frame's `with db:`. Inside a transaction() it returns a level instead, which the driver has to begin."""
+        scope = self.scope()
         if isinstance(scope, Level):
-            return Level(scope, read_only=scope.read_only, exits=1)
-        if scope is self.outside or not scope.is_of_caller():
+            return Level(scope, read_only=scope.read_only, generator=_generator(frame), exits=1)
+        if not scope.exits or not scope.is_of_caller():
             scope = Block(scope)
             entered.set({**entered.get(), self: scope})
         scope.exits += 1
+        if generator := _generator(frame):
+            self._of_generators.setdefault(generator, []).append(scope)
         return None
 
-    def ending_block(self) -> Scope | None:
-        """Returns the scope that ends with this `with db:`; None if it is nested, or began in another context."""
-        scope = self.scope()
+    def ending_block(self, frame: FrameType | None) -> Scope | None:
+        """Returns the scope that ends with a frame's `with db:`, and makes it the caller's. None if it is nested or unknown."""
+        scope = present = self.scope()
+        if self._of_generators and (scopes := self._of_generators.get(generator := _generator(frame))):
+            scope = scopes.pop()
+            if not scopes:
+                del self._of_generators[generator]
         if not scope.exits:
             return None
         scope.exits -= 1
-        return None if scope.exits else scope
+        if scope.exits:
+            if scope is present and scope.is_of_caller():
+                return None
+            scope = Block(scope)  # the block continues elsewhere, and has to learn of a rollback
+        if scope is not present and not (isinstance(scope, Level) and scope in present.outwards()):
+            scope.previous = present
+            entered.set({**entered.get(), self: scope})
+        return scope
 
     def leave(self, scope: Scope, *, has_failed: bool, is_abandoned: bool) -> None:
         scope.is_left, scope.has_failed, scope.is_abandoned = True, has_failed, is_abandoned
@@ -201,7 +237,7 @@ class Turns:
 
     def pause_for(self, waiter: Waiter, *, in_transaction: bool) -> float:
         """Returns the seconds after which the caller has to ask again, or 0 if it may run now, as `waiter.scope`."""
-        if self.owner and not in_transaction:  # an exception has skipped `finish`
+        if self.owner and not in_transaction:  # a query has failed, or an exception has skipped `finish`
             self._end(is_lost=False)
         scope, now = waiter.scope.live(), monotonic()
         if waiter.named and waiter.named.is_left:
@@ -210,6 +246,9 @@ class Turns:
             if waiter.purpose != "rollback":
                 raise _loss_of(scope)
             scope.is_lost, waiter.is_needless = isinstance(scope, Level), scope not in self._writers
+            return 0
+        if waiter.purpose == "rollback" and self.owner and self._has_nothing_to_end(scope, waiter, in_transaction):
+            waiter.is_needless = True  # a takeover would only destroy the owner's work
             return 0
         # Without a leader, each transaction of a queue would otherwise add its own timeout to the wait of the next.
         is_late = waiter.purpose == "begin" and now >= waiter.since + waiter.timeout
@@ -232,7 +271,7 @@ class Turns:
         self._enqueue(waiter, scope, in_transaction)
         return min(deadline - now, _LOOK_AGAIN_S + _LOOK_LATER_PER_WAITER_S * len(self.waiters))
 
-    def _runner(self, caller: Scope | Waiter) -> int:
+    def _runner(self, caller: Scope | Waiter) -> object:
         """Identifies what stands still while this caller waits."""
         return caller.thread if self._blocks_thread else caller.task
 
@@ -248,7 +287,8 @@ class Turns:
             return in_transaction and not (self._cannot_wait_for(owner, waiter, is_own) if owner else is_own)
         if not owner or scope is self.outside or self._cannot_wait_for(owner, waiter):
             return False
-        return monotonic() < self.patient_until
+        # The calls of others extend the patience, because the owner may be behind them. Endless reads must not do so for ever.
+        return monotonic() < min(self._patient_until, self._active_at + max(waiter.timeout, PATIENCE_S))
 
     def _cannot_wait_for(self, owner: Scope, waiter: Waiter, may_enclose: bool = True) -> bool:
         return self._runner(owner) == self._runner(waiter) or (may_enclose and owner in waiter.scope.outwards())
@@ -264,11 +304,11 @@ class Turns:
         has_queued_calls = waiter.purpose == "commit" and any(it is not waiter for it in scope.waiters)
         if not isinstance(scope, Block) or has_queued_calls:
             return False
-        return self._writers.isdisjoint((scope, self.outside)) if self.owner else not in_transaction
+        return self._writers.isdisjoint(scope.outwards()) if self.owner else not in_transaction
 
     def _admit(self, waiter: Waiter, scope: Scope) -> None:
         if not waiter.scope.has_failed:
-            waiter.scope = scope
+            waiter.scope = waiter.scope.continued()
         owner = self.owner
         if isinstance(owner, Block) and isinstance(scope, Block) and owner is not scope and waiter.purpose != "begin":
             self.claim(scope)
@@ -311,7 +351,27 @@ class Turns:
 
     def claim(self, block: Scope) -> None:
         self._writers.add(block)
-        self.owner, self.patient_until = block, monotonic() + PATIENCE_S
+        self._active_at = monotonic()
+        self.owner, self._patient_until = block, self._active_at + PATIENCE_S
+
+    def note_time(self, scope: Scope | None, began: float) -> None:
+        """Follows work of a scope inside the driver, which ends now."""
+        now = monotonic()
+        self._patient_until = min(self._patient_until + now - began, now + PATIENCE_S)
+        if scope is self.owner or not self.is_reading:
+            self._active_at = now
+
+    def note_rows_ended(self, session: int, *, will_read: bool = False) -> None:
+        """Precedes each statement and commit. A query that lacks memory or disk rolls back, even if nobody reads its error."""
+        # A nested call may commit between any two of these steps, so each condition is checked again.
+        if self.is_reading and _steps.in_transaction(session) == 0 and self.is_reading:
+            had_owner = self.owner
+            self._end(is_lost=True)
+            if not had_owner or (self.running and self.running.is_lost):
+                raise errors.OperationalError(_QUERY_FAILED)
+        self.is_reading = will_read and bool(self.owner) and _steps.in_transaction(session) == 1
+        if not self.owner:
+            self.is_reading = False
 
     def note_statement(self, statement: Statement, session: int) -> None:
         kind = statement.kind
@@ -354,6 +414,7 @@ class Turns:
             raise errors.ProgrammingError(_ENDS_ITSELF)
 
     def note_rollback(self) -> None:
+        self.is_reading = False
         if self.owner:
             for writer in self._writers.copy():
                 writer.is_lost |= writer not in (self.running, self.outside)
@@ -361,15 +422,16 @@ class Turns:
     def finish(self, session: int, began: float, has_failed: bool) -> None:
         """Follows the end of the running call, which began at the time `began`."""
         if in_transaction := _steps.in_transaction(session) == 1:
-            now = monotonic()
-            self.patient_until = min(self.patient_until + now - began, now + PATIENCE_S)
+            self.note_time(self.running, began)
         elif self.owner:
             self._end(is_lost=has_failed)
         if self.waiters:
             self._wake_next(in_transaction)
 
     def _end(self, *, is_lost: bool) -> None:
-        if is_lost:
+        if self.is_reading and isinstance(self.running, Block) and self.running in self._writers:
+            self.running.is_lost = True
+        if is_lost or self.is_reading:
             self.note_rollback()
         elif isinstance(self.running, Block):
             self._progress_at = monotonic()
@@ -382,8 +444,8 @@ class Turns:
     def plan(self, level: Level, *, in_transaction: bool, in_run_transaction: bool) -> None:
         """Decides whether a level whose turn has come is a transaction or a savepoint."""
         parent = level.parent or self.outside
-        if isinstance(parent, Level) and parent.has_failed:
-            raise _loss_of(parent)
+        if not level.read_only:
+            refuse_failed_level(parent)
         parent = level.parent = self.running if isinstance(self.running, Level) and not self.running.is_left else parent.live()
         # A savepoint in any other transaction would report success for changes that nobody may ever commit.
         if in_transaction and not (parent is self.owner and (isinstance(parent, Level) or in_run_transaction)):
@@ -401,6 +463,8 @@ class Turns:
         level.previous = self.scope()
         entered.set({**entered.get(), self: level})
         self.owner = level
+        if level.generator:
+            self._of_generators.setdefault(level.generator, []).append(level)
 
     def close(self, level: Level) -> None:
         """Leaves a level that is about to be committed."""
@@ -436,6 +500,11 @@ class Turns:
             found = owner if owner.is_abandoned else found
             owner = owner.parent if isinstance(owner, Level) and owner.is_nested else None
         return found
+
+
+def refuse_failed_level(scope: Scope) -> None:
+    if isinstance(level := scope.continued(), Level) and level.has_failed:
+        raise _loss_of(level)
 
 
 def _loss_of(scope: Scope) -> errors.Error:

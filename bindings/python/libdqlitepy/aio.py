@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sys
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
@@ -56,7 +57,7 @@ from libdqlitepy._row import Row
 from libdqlitepy._state import ConnectionState, state_of
 from libdqlitepy._statement import Parameters, Statement, prepared, sql_bytes
 from libdqlitepy._target import connect_arguments
-from libdqlitepy._turns import Level, Purpose, Scope, Turns, Waiter, entered
+from libdqlitepy._turns import Level, Purpose, Scope, Turns, Waiter, entered, refuse_failed_level
 from libdqlitepy._values import Values, register_adapter
 from libdqlitepy.errors import (
     DatabaseError,
@@ -271,11 +272,11 @@ class Connection(BaseConnection, _Shortcuts):
         """Makes a call while other tasks wait. If it is cancelled, a transaction that it has begun is rolled back."""
         lock, turns = self._loop_lock(), self._turns
         scope = turns.scope(level) if level or entered.get() else turns.outside
-        waiter = Waiter(scope, level, purpose, self._timeout) if purpose == "begin" else None  # its time runs from here
+        since = monotonic()
         await lock.acquire()
         takes_turn = turns.owner or turns.waiters or scope is not turns.outside or purpose == "begin"
-        if waiter or (takes_turn and not turns.is_free(scope, purpose, self._session)):
-            waiter = waiter or Waiter(scope, level, purpose, self._timeout)
+        if purpose == "begin" or (takes_turn and not turns.is_free(scope, purpose, self._session)):
+            waiter = Waiter(scope, level, purpose, self._timeout, since)
             if not await self._wait_for_turn(waiter, lock):
                 return cast("T", None)
             scope = waiter.scope
@@ -283,7 +284,7 @@ class Connection(BaseConnection, _Shortcuts):
         try:
             turns.running = scope if takes_turn else None
             if not (was_inside := _steps.in_transaction(self._session) == 1):
-                turns.last_writer = id(asyncio.current_task())
+                turns.last_writer = weakref.ref(asyncio.current_task() or self)
             result = await call(*arguments)
             has_failed = False
             return result
@@ -391,6 +392,8 @@ class Connection(BaseConnection, _Shortcuts):
         self._turns.check_commit()
         self._has_unprotected_read = False
         self._end_watch()  # the program does not rely on an implicit commit
+        if self._turns.is_reading:
+            await self._buffer_rows()
         if self.in_transaction:
             if self._orphans is not None:
                 await self._ask(refuse_new_orphans(self._orphans))
@@ -402,8 +405,8 @@ class Connection(BaseConnection, _Shortcuts):
 
     async def rollback(self) -> None:
         """Rolls the transaction back, if one is open. A cancellation takes effect only afterwards."""
-        self._has_unprotected_read = False
-        if self._loop_lock().locked() or self.in_transaction or self._turns.scope().is_lost:
+        self._has_unprotected_read, turns = False, self._turns
+        if self._loop_lock().locked() or self.in_transaction or turns.is_reading or turns.scope().is_lost:
             await shielded(self, lambda: self._in_turn(self._rollback_own, purpose="rollback"))
 
     async def _rollback_own(self) -> None:
@@ -411,8 +414,8 @@ class Connection(BaseConnection, _Shortcuts):
             await self._rollback()
 
     async def _rollback(self) -> None:
+        self._turns.note_rollback()
         if self.in_transaction:
-            self._turns.note_rollback()
             if repeats := self._repeats:
                 with suppress(Error):
                     await self._run("")  # waits for the requests that close rows
@@ -442,9 +445,9 @@ class Connection(BaseConnection, _Shortcuts):
     async def _resume(self, saved: str) -> None:
         if not may_roll_back(self):
             refuse_late_work(self)
+        self._turns.note_rollback()
         await self._run("")  # waits for the requests that close rows
         if self.in_transaction:
-            self._turns.note_rollback()
             await on_thread(self, self._resume_session, saved)
         else:
             self._resume_session(saved)
@@ -456,7 +459,7 @@ class Connection(BaseConnection, _Shortcuts):
 
     @asynccontextmanager
     async def _transaction(self, outer: Level | None, read_only: bool) -> AsyncIterator[Transaction]:
-        level = Level(self._turns.scope(outer).live(), read_only=read_only)
+        level = Level(self._turns.scope(outer), read_only=read_only)
         await self._in_turn(self._begin_level, level, level=outer, purpose="begin")
         try:
             yield Transaction(self, level)
@@ -544,6 +547,7 @@ class Connection(BaseConnection, _Shortcuts):
 
     async def _begin_attempt(self, repeats: Repeats) -> None:
         refuse_open_transaction(self.in_transaction)
+        refuse_failed_level(self._turns.scope())
         self._repeats = repeats
         await self._begin_or_undo("IMMEDIATE")
 
@@ -620,13 +624,13 @@ class Connection(BaseConnection, _Shortcuts):
 
     async def __aenter__(self) -> Connection:
         """Begins a block, which takes turns with those of other tasks. Inside transaction() it is a savepoint."""
-        if level := self._turns.enter_block():
+        if level := self._turns.enter_block(sys._getframe().f_back):
             await self._in_turn(self._begin_level, level, purpose="begin")
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         """Commits; rolls back after an exception, also one of the commit. The connection stays open."""
-        scope = self._turns.ending_block()
+        scope = self._turns.ending_block(sys._getframe().f_back)
         if kind is not None:
             await self._fail_block(scope)
             return
@@ -668,6 +672,10 @@ class Connection(BaseConnection, _Shortcuts):
     async def _buffer_rows(self) -> None:
         if cursor := self._reading and self._reading():
             await cursor._spool_all()
+        if self._turns.is_reading:
+            if self._reading:  # waits for the request that closes dropped rows
+                await self._queue.request(lib.dqlitepy_queue_session_exec, self._open(), b"", 0, None, 0)
+            self._turns.note_rows_ended(self._session)
         self._reading = None
 
     async def _prepare(self, sql: str) -> Statement | None:
@@ -687,6 +695,8 @@ class Connection(BaseConnection, _Shortcuts):
             await self._follow_grants(only_reads=statement.kind.reads)
         if self._may_be_temporary(statement):
             statement.target = await self._ask(target_of(statement))
+        if self._turns.owner:
+            self._turns.note_rows_ended(self._session, will_read=statement.kind.reads)
         if (mode := self._mode_for(statement)) != statement.begin and not statement.set_begin(mode):
             await self._run(f"BEGIN {mode}")
 
@@ -781,6 +791,8 @@ class Cursor(BaseCursor):
             self._note_changes(statement, None, len(self._fetched))
         else:
             await self._fill()
+            if self._rows.value and statement.kind.reads and self.connection.in_transaction:
+                self.connection._turns.is_reading = True
 
     async def executemany(self, sql: str, sets: Iterable[Parameters]) -> Cursor:
         """Runs a statement for all sets of parameters in one call to the cluster: for all of them, or for none."""
@@ -865,8 +877,11 @@ class Cursor(BaseCursor):
                 self._is_loading, began = True, monotonic()
                 await self.connection._queue.request(lib.dqlitepy_queue_rows_more, self._rows, runs_on=for_other)
                 self._is_loading = False
-                self.connection._turns.patient_until += monotonic() - began
+                if (turns := self.connection._turns).owner and not turns.running:
+                    turns.note_time(turns.scope(), began)
             elif code == errors.DONE:
+                if self._rows.value:
+                    self.connection._reading = None
                 check(_steps.close_rows(self._detach_rows()))
         except Error as error:
             self._failure = error

@@ -6,6 +6,7 @@ import datetime
 import itertools
 import math
 import os
+import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
@@ -345,7 +346,7 @@ class Connection(BlockingConnection):
     @contextmanager
     def _transaction(self, outer: Level | None, read_only: bool) -> Iterator[Transaction]:
         """As a generator, it also rolls back if a KeyboardInterrupt has kept __exit__ from running."""
-        level = Level(self._turns.scope(outer).live(), read_only=read_only)
+        level = Level(self._turns.scope(outer), read_only=read_only)
         try:
             try:
                 self._locked(self._begin_level, level, level=outer, purpose="begin")
@@ -527,7 +528,7 @@ class Connection(BlockingConnection):
 
     def __enter__(self) -> Connection:
         """Begins a block, which takes turns with those of other threads. Inside transaction() it is a savepoint."""
-        if level := self._turns.enter_block():
+        if level := self._turns.enter_block(sys._getframe().f_back):
             try:
                 self._locked(self._begin_level, level, purpose="begin")
             except BaseException:
@@ -537,7 +538,7 @@ class Connection(BlockingConnection):
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         """Commits; rolls back after an exception, also one of the commit. The connection stays open, as in sqlite3."""
-        scope, has_failed, is_abandoned = self._turns.ending_block(), True, True
+        scope, has_failed, is_abandoned = self._turns.ending_block(sys._getframe().f_back), True, True
         if isinstance(scope, Level):
             try:
                 if kind is None:

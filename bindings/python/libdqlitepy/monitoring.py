@@ -7,6 +7,7 @@ import ctypes
 import os
 import posix
 import re
+import struct
 import sys
 from contextlib import suppress
 from ctypes import byref, c_char_p, c_int, c_void_p
@@ -28,17 +29,26 @@ _REMOVAL_WAIT_MS = 2000
 
 _PRINTED_LEVELS = {3: "warning", 4: "error"}
 _CONTROL_CHARACTER = re.compile(r"[\x00-\x1f\x7f-\x9f]")
+_POLLOUT, _PIPE_BUF, _STDERR_WAIT_MS = 4, 4096, 500
+_poll = ctypes.CDLL(None).poll
 _printing: set[int] = set()  # ids of processes, because a forked child begins without a callback
 _ends_of_printing: set[str] = set()
 
 
 def _print(_data: int | None, level: int, message: bytes) -> None:
     """Runs none of the program's code, which may use the database: no handler, no sys.stderr, and no patched os.write."""
-    # Without a stderr at the start, its number belongs to some other file.
     if level in _PRINTED_LEVELS and sys.__stderr__ and not sys.__stderr__.closed:
         line = _CONTROL_CHARACTER.sub(lambda it: repr(it[0])[1:-1], message.decode("utf-8", "replace"))
+        rest = f"libdqlitepy: {_PRINTED_LEVELS[level]}: {line}\n".encode()
         with suppress(OSError):
-            posix.write(2, f"libdqlitepy: {_PRINTED_LEVELS[level]}: {line}\n".encode())
+            while rest and _stderr_is_ready():
+                rest = rest[posix.write(2, rest[:_PIPE_BUF]) :]
+
+
+def _stderr_is_ready() -> bool:
+    """The number of a closed stderr goes to another file, which is not inheritable. A full pipe would block the exit."""
+    request = ctypes.create_string_buffer(struct.pack("ihh", 2, _POLLOUT, 0))  # gevent replaces select.poll
+    return posix.get_inheritable(2) and _poll(request, ctypes.c_ulong(1), _STDERR_WAIT_MS) == 1
 
 
 _printer = _Callback(_print)

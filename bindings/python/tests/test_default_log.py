@@ -38,6 +38,28 @@ def test_where_a_warning_goes(address, tmp_path, case):
     assert "\x1b" not in err
 
 
+def test_a_file_with_the_number_of_a_closed_stderr_stays_intact(address, tmp_path):
+    program = "start(); own = open(sys.argv[4], 'w'); os.dup2(own.fileno(), 2, inheritable=False); cause_warning()"
+    code, _, _ = run_python(PRELUDE + program, address, tmp_path / "data", free_address(), tmp_path / "own")
+    assert (code, (tmp_path / "own").read_text()) == (0, "")
+
+
+def test_a_full_stderr_does_not_block_the_exit(address, tmp_path):
+    fill = "import fcntl; os.dup2(os.pipe()[1], 2); os.write(2, bytes(fcntl.fcntl(2, fcntl.F_GETPIPE_SZ)))"
+    program = f"{fill}; start(); cause_warning(); import signal; signal.alarm(30)"
+    assert run_python(PRELUDE + program, address, tmp_path / "data", free_address())[0] == 0
+
+
+KNOWN_FAULT = pytest.mark.xfail(strict=True, raises=AssertionError, reason="docs/reference/known-faults.md")
+
+
+@pytest.mark.parametrize("first", [pytest.param("pass", marks=KNOWN_FAULT), "db.log_to(None)"])
+def test_open_keeps_a_callback_of_the_c_api(address, tmp_path, first):
+    own = "own = db.monitoring._Callback(print); db._library.lib.dqlitepy_set_log_callback(own, None)"
+    program = f"{first}; {own}; start(); cause_warning()"
+    assert "RECURSIVE" in run_python(PRELUDE + program, address, tmp_path / "data", free_address())[1]
+
+
 @pytest.mark.parametrize("imports", ["", "import libdqlitepy"], ids=["late import", "early import"])
 def test_an_exit_function_opens(address, tmp_path, imports):
     program = """

@@ -4,15 +4,17 @@ import asyncio
 import gc
 import itertools
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
-from contextvars import Context
+from contextlib import closing, nullcontext, suppress
+from contextvars import Context, copy_context
 
 import pytest
 from sqlalchemy import column, create_engine, select, table
 from sqlalchemy.ext.asyncio import create_async_engine
-from support import free_address, wait_until
+from support import free_address, run_python, wait_until
 from test_random_interruptions import at_bytecode, press_ctrl_c
+from test_web_servers import needs_uvicorn
 
 import libdqlitepy as db
 from libdqlitepy import _turns, aio
@@ -121,6 +123,61 @@ def test_an_owner_that_encloses_blocks_or_needs_their_thread_is_not_awaited(conn
     assert stored(other) == [1, 2, 2, 3, 3, 4, 4]
 
 
+def test_busy_readers_do_not_prevent_a_takeover(other, run, monkeypatch):
+    async def work(shared):
+        async with shared:
+            await shared.execute(INSERT, [1])
+            waiting = Context().run(asyncio.create_task, write_async(shared, 2))
+            await Context().run(asyncio.create_task, read(shared, waiting))
+            await waiting
+
+    class SlowValue:
+        """Time passes only inside the driver."""
+
+    async def read(shared, waiting):
+        while not waiting.done():
+            await shared.execute_fetchall("SELECT ?", [SlowValue()])
+
+    ticks = []
+    db.register_adapter(SlowValue, ticks.append)
+    for module in (_turns, aio):
+        monkeypatch.setattr(module, "monotonic", lambda: len(ticks))
+    monkeypatch.setattr(_turns, "PATIENCE_S", 3)
+    with pytest.warns(RuntimeWarning, match="taken over"):
+        run(work)
+    assert stored(other) == [1, 2]
+
+
+@pytest.mark.parametrize("form", ["block", "transaction"])
+def test_a_generator_that_is_collected_in_another_block_ends_only_its_own(connection, other, pool, form):
+    def rows():
+        with connection:
+            yield
+
+    generator = rows()
+    pool.submit(next, generator).result()
+    with connection if form == "block" else connection.transaction():
+        connection.execute(INSERT, [1])
+        del generator
+        connection.execute(INSERT, [2])
+    assert stored(other) == [1, 2]
+
+
+def test_a_block_learns_of_the_rollback_of_an_async_generator(other, run):
+    async def rows(shared):
+        async with shared:
+            yield
+
+    async def work(shared):
+        async for _ in rows(shared):
+            break  # asyncio closes it later, in another task
+        await write_async(shared, *range(9))
+
+    with pytest.raises(db.OperationalError, match="rolled this block"):
+        run(work)
+    assert stored(other) == []
+
+
 # -- transactions
 
 
@@ -196,6 +253,8 @@ def test_a_transaction_cannot_be_committed_in_part(connection, other):
         for end in (connection.commit, lambda: tx.execute("commit"), lambda: tx.executescript("SELECT 1; /**/ end")):
             with pytest.raises(db.ProgrammingError, match="do not end it"):
                 end()
+        with pytest.raises(db.ProgrammingError, match="do not end it"):
+            tx.executescript("\ufeffCOMMIT")
         raise ZeroDivisionError
 
     def continue_after_rollback():
@@ -247,6 +306,107 @@ def test_tasks_of_a_transaction(other, run):
     assert sorted(stored(other)) == [1, 1, 2, 3]
 
 
+@pytest.mark.parametrize("form", ["block", "transaction", "run_transaction", "bare"])
+@pytest.mark.parametrize("in_savepoint", [False, True])
+def test_a_late_task_cannot_store_the_rest_of_a_failed_transaction(other, run, form, in_savepoint):
+    async def late(shared, has_ended):
+        await has_ended.wait()
+        async with shared.transaction(read_only=True) as tx:
+            assert await tx.execute_fetchall("SELECT a FROM t") == []
+        if form == "run_transaction":
+            await shared.run_transaction(lambda it: it.execute(INSERT, [9]))
+        elif form == "bare":
+            await shared.executescript("INSERT INTO t VALUES (9)")
+        else:
+            await write_async(shared if form == "block" else shared.transaction(), 9)
+
+    async def work(shared):
+        has_ended = asyncio.Event()
+        with suppress(db.IntegrityError):
+            async with shared.transaction() as tx:
+                async with shared if in_savepoint else nullcontext():
+                    task = asyncio.create_task(late(shared, has_ended))
+                await tx.execute(INSERT, [None])
+        has_ended.set()
+        with pytest.raises(db.ProgrammingError, match="has ended"):
+            await task
+        await write_async(shared.transaction(), 1)
+
+    run(work)
+    assert stored(other) == [1]
+
+
+FAILING_QUERIES = """
+import asyncio, contextlib, inspect, itertools, resource, sys
+import libdqlitepy as db
+from libdqlitepy import aio
+
+# SQLite rolls the transaction back when the last row lacks memory.
+QUERY = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT ?1) "
+QUERY += "SELECT a, i, CASE i WHEN ?1 THEN length(randomblob(990000000 + i)) END FROM t CROSS JOIN n"
+
+async def done(result):
+    return await result if inspect.isawaitable(result) else result
+
+async def attempt(it, form, rows, use, goes_on):
+    async with contextlib.AsyncExitStack() as stack:
+        enter = stack.enter_async_context if isinstance(it, aio.Connection) else stack.enter_context
+        if form != "bare":
+            await done(enter(it if form == "block" else it.transaction()))
+        await done(it.execute("INSERT INTO t VALUES (1)"))
+        with contextlib.suppress(() if form == "bare" else db.Error):
+            cursor = await done(it.execute(QUERY, [rows]))
+            await done(getattr(cursor, use)())
+        if goes_on:
+            await done(it.execute("INSERT INTO t VALUES (2)"))
+        if form == "bare":
+            await done(it.commit())
+
+async def main(node):
+    blocking, failures = db.connect(node), 0
+    blocking.executescript("CREATE TABLE t (a)")
+    drivers = [blocking, db.connect(node, detect_types=db.PARSE_COLNAMES), await aio.connect(node)]
+    limit = int(open("/proc/self/statm").read().split()[0]) * resource.getpagesize() + 800_000_000
+    resource.setrlimit(resource.RLIMIT_AS, (limit, limit))
+    forms, uses = ["block", "transaction", "bare"], ["fetchone", "fetchall", "close"]
+    for case in itertools.product(drivers, forms, [2, 300, 10_000], uses, [0, 1]):
+        try:
+            await attempt(*case)
+            expected = 1 + case[-1]
+        except db.DatabaseError:
+            expected, failures = 0, failures + 1
+            if case[1] == "bare":
+                await done(case[0].rollback())
+        with blocking:
+            if blocking.execute("DELETE FROM t").rowcount != expected:
+                print(case)
+    assert failures >= 108, failures  # closing may end the query in time
+
+with db.Node(*sys.argv[1:]) as node:
+    asyncio.run(main(node))
+"""
+
+
+def test_a_query_that_rolls_back_fails_its_transaction(address, tmp_path):
+    assert run_python(FAILING_QUERIES, address, tmp_path) == (0, "", "")
+
+
+def test_the_wait_for_a_running_statement_counts_towards_the_timeout(run, monkeypatch):
+    async def work(shared):
+        async with shared.transaction() as tx:
+            running = asyncio.create_task(tx.execute(INSERT, [1]))
+            waiting = Context().run(asyncio.create_task, shared.execute("SELECT 1"))
+            await asyncio.sleep(0)
+            for module in (_turns, aio):
+                monkeypatch.setattr(module, "monotonic", lambda: time.monotonic() + 60)
+            await running
+            await tx.execute("SELECT 1")
+        with pytest.raises(db.RetryError):
+            await waiting
+
+    run(work)
+
+
 def test_without_a_leader_the_timeouts_of_a_queue_do_not_add_up():
     async def main():
         async with aio.open("app.db", cluster=free_address(), timeout=0.2) as shared:
@@ -284,6 +444,63 @@ def test_ctrl_c_leaves_all_or_nothing_and_a_free_connection(connection, other, p
         other.execute("DELETE FROM t")
         if len(counted) < number:
             break
+
+
+# -- known faults
+
+
+def known_fault(raises):
+    return pytest.mark.xfail(strict=True, raises=raises, reason="docs/reference/known-faults.md")
+
+
+@pytest.mark.parametrize(
+    "case",
+    [
+        pytest.param("part of a block", marks=known_fault(AssertionError)),
+        pytest.param("independent", marks=known_fault(db.ProgrammingError)),
+        "empty context",
+    ],
+)
+def test_a_task_outlives_a_failure(other, run, case):
+    async def late(shared, has_ended):
+        await has_ended.wait()
+        await write_async(shared, 1)
+
+    async def work(shared):
+        has_ended, context = asyncio.Event(), Context if case == "empty context" else copy_context
+        with suppress(ZeroDivisionError):
+            async with shared if case == "part of a block" else shared.transaction():
+                task = context().run(asyncio.create_task, late(shared, has_ended))
+                raise ZeroDivisionError
+        has_ended.set()
+        await task
+
+    run(work)
+    assert stored(other) == ([] if case == "part of a block" else [1])
+
+
+@needs_uvicorn
+@pytest.mark.parametrize("place", ["handler", pytest.param("dependency", marks=known_fault(db.RetryError))])
+def test_more_requests_than_fastapi_has_threads(connection, other, place):
+    import fastapi  # noqa: PLC0415 (not every environment has it)
+
+    def transaction():
+        with connection.transaction() as tx:
+            yield tx
+
+    async def main():
+        request = {"type": "http", "method": "GET", "path": f"/{place}", "query_string": b"", "headers": []}
+        calls = (app(dict(request), None, asyncio.Queue().put) for _ in range(60))
+        for error in filter(None, await asyncio.gather(*calls, return_exceptions=True)):
+            raise error
+
+    app, dependency = fastapi.FastAPI(), fastapi.Depends(transaction, scope="function")
+    app.get("/handler")(lambda: write(connection.transaction(), 1))
+    app.get("/dependency")(lambda tx=dependency: tx.execute(INSERT, [1]).rowcount)
+    if place == "dependency":
+        connection._timeout = 1
+    asyncio.run(main())
+    assert stored(other) == [1] * 60
 
 
 # -- SQLAlchemy

@@ -12,7 +12,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
-from support import ROOT, wait_until
+from support import ROOT, free_address, wait_until
 from support.seeds import chosen_seed
 from test_web_servers import UVICORN, WebServer, needs_uvicorn
 from turns_model import SCHEMA, Request, check
@@ -61,10 +61,14 @@ def in_threads(cluster, ask):
         list(clients.map(client, range(CLIENTS)))
 
 
-@pytest.fixture(params=[True, pytest.param(False, marks=pytest.mark.long)], ids=["replay", "no_replay"])
-def options(request, three, monkeypatch):
+@pytest.fixture(params=["replay", *(pytest.param(it, marks=pytest.mark.long) for it in ("no_replay", "embedded"))])
+def options(request, three, monkeypatch, tmp_path):
     monkeypatch.setattr(_turns, "PATIENCE_S", 600)  # a busy machine must cause no takeover
-    return {"database": "app.db", "addresses": three.addresses, "replay": request.param}
+    if request.param == "embedded":
+        with db.Node(free_address(), tmp_path / "own", cluster=three.addresses) as own:
+            yield {"database": "app.db", "node": own, "read_mode": "linearizable", "replay": True}
+    else:
+        yield {"database": "app.db", "addresses": three.addresses, "replay": request.param == "replay"}
 
 
 def test_threads(three, options):

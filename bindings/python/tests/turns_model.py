@@ -5,6 +5,7 @@ import random
 import time
 from collections import Counter
 from contextlib import suppress
+from contextvars import Context
 
 import libdqlitepy
 
@@ -32,6 +33,8 @@ class Request:
         self.delegates, self.nests = dice.random() < 0.3, dice.random() < 0.3 and self.form == "transaction"
         self.cancelled_after = dice.random() ** 3 / 20 if self.fault == "cancelled" else None
         self.delay = dice.random() / 100  # without it, a client would always arrive between two transactions
+        self.has_straggler, self.drops_generator = dice.random() < 0.5, dice.random() < 0.2
+        self.straggler = None
 
     def statements(self):
         """Receives the rows of each."""
@@ -72,8 +75,12 @@ class Request:
         time.sleep(self.delay)
         if self.form == "run_transaction":
             return db.run_transaction(self.work)
+        generator = _unfinished(db)
+        if helpers and self.drops_generator:
+            Context().run(next, generator)
         with self._block(db) as it:
-            return self.work(it, helpers)
+            self.work(it, helpers)
+            return generator.close()  # as the collector does with that of another thread
 
     async def work_async(self, it):
         async def undone():
@@ -94,11 +101,27 @@ class Request:
         if self.form == "run_transaction":
             return await db.run_transaction(self.work_async)
         async with self._block(db) as it:
-            return await self.work_async(it)
+            try:
+                return await self.work_async(it)
+            except BaseException:
+                if self.has_straggler and self.form == "transaction":
+                    self.straggler = asyncio.ensure_future(self._straggle(db))
+                raise
+
+    async def _straggle(self, db):
+        """Continues after the failure, as the other tasks of a `gather` do."""
+        await asyncio.sleep(self.delay)
+        with suppress(libdqlitepy.ProgrammingError):
+            async with db if self.delegates else db.transaction() as it:
+                await it.execute(INSERT, [self.number])
 
     async def run_async(self, db):
         await asyncio.sleep(self.delay)
-        await asyncio.wait_for(self._run_async(db), self.cancelled_after)
+        try:
+            await asyncio.wait_for(self._run_async(db), self.cancelled_after)
+        finally:
+            if self.straggler:
+                await self.straggler
 
     def outcome(self, error=None):
         if error is None:
@@ -108,6 +131,11 @@ class Request:
         if isinstance(error, asyncio.TimeoutError) and self.fault == "cancelled":
             return "cancelled"
         return "lost" if isinstance(error, libdqlitepy.TransactionLostError) else repr(error)
+
+
+def _unfinished(db):
+    with db:
+        yield
 
 
 def _next(statements, rows):
