@@ -1,6 +1,7 @@
 """`.read` and `.import` load the exports of databases with foreign keys, and keep those keys for everything else."""
 
 import csv
+import itertools
 import random
 import re
 import select
@@ -253,13 +254,14 @@ def test_a_large_tree_is_imported(db):
     assert quiet(*db, table, ".import --csv t.csv t", "SELECT count(*), count(up) FROM t") == "17000|16000\n"
 
 
-def test_a_dump_replaces_its_tables_unless_others_refer_to_them(db):
+def test_a_dump_replaces_its_tables_and_loses_no_children(db):
     script = f"DROP TABLE IF EXISTS c; {CHILD} DROP TABLE IF EXISTS p; {PARENT}"
-    for _ in range(2):
-        done = read(db, script, "SELECT * FROM c")
+    for ending in ("", "", "VACUUM;"):
+        done = read(db, script + ending, "SELECT * FROM c")
         assert (done.stdout, done.stderr) == ("1\n", "")
-    quiet(*db, "CREATE TABLE other(p REFERENCES p); INSERT INTO other VALUES(1)")
-    assert "FOREIGN KEY constraint failed" in read(db, script).stderr
+    assert quiet(*db, stdin=script + "SELECT * FROM c;") == "1\n"
+    quiet(*db, "CREATE TABLE other(p REFERENCES p ON DELETE CASCADE); INSERT INTO other VALUES(1)")
+    assert read(db, script, "SELECT * FROM c, other").stdout == "1|1\n"
 
 
 WIDE_TREE = f"CREATE TABLE t(id INTEGER PRIMARY KEY, up INT REFERENCES t, {', '.join(f'c{n}' for n in range(28))})"
@@ -282,7 +284,23 @@ def test_a_wide_table_loads_in_any_order(db, setting):
 
 
 def test_an_orphan_in_a_wide_tree_is_still_refused(db):
-    write_tree([*[0] * 1100, 9999, 0], "x")
+    write_tree([1, 1101, *[1101] * 8, *[10] * 1090, 9999, 10], "x")
     done = run(*db, WIDE_TREE, ".import --csv t.csv t")
     assert done.returncode == 1 and "t.csv:1101: INSERT failed" in done.stderr
     assert quiet(*db, "SELECT count(*) FROM t", "PRAGMA foreign_key_check") == "1101\n"
+
+
+def test_an_export_that_tells_null_from_empty_text_keeps_both(db):
+    """A reference with a NULL needs no parent, whatever its other columns hold."""
+    rows = [row for row in itertools.product(["NULL", "''", "'x'"], repeat=3) if "NULL" in row]
+    Path("t.csv").write_text("".join(",".join(row).replace("NULL", "").replace("'", '"') + "\n" for row in rows))
+    schema = "CREATE TABLE p(a, b, c, PRIMARY KEY(a, b, c)); CREATE TABLE t(a, b, c, FOREIGN KEY(a, b, c) REFERENCES p)"
+    stored = run(*db, schema, ".import --csv t.csv t", "SELECT quote(a), quote(b), quote(c) FROM t").stdout
+    assert stored.split() == ["|".join(row) for row in rows]
+
+
+@pytest.mark.xfail(strict=True, reason="docs/reference/known-faults.md")
+def test_a_refused_row_spares_rows_that_refer_to_each_other(db):
+    write_tree([1, 0, 9999], "x")
+    run(*db, WIDE_TREE, ".import --csv t.csv t")
+    assert quiet(*db, "SELECT count(*) FROM t") == "2\n"

@@ -15,6 +15,8 @@ pub(crate) struct Loading {
     /// The tables whose foreign keys are not checked meanwhile.
     unchecked: Vec<String>,
     owns_transaction: bool,
+    /// The tables that the script has created so far, also if it was not recognized as a dump.
+    created: Dump,
 }
 
 impl Loading {
@@ -36,6 +38,11 @@ impl Loading {
             self.owns_transaction = true;
         }
         Ok(())
+    }
+
+    /// Returns true if the statement must not cascade, because it would delete the rows that the script has just loaded.
+    pub(crate) fn must_keep_rows(&mut self, sql: &[u8]) -> bool {
+        self.unchecked.is_empty() && self.created.drops_old_parent(sql)
     }
 
     /// Commits the dump's transaction, and reports the rows without a parent.

@@ -1,5 +1,6 @@
 //! Runs SQL and dot commands from files, pipes and arguments, and reports the place of an error and what was kept.
 
+use dqlitepy::ForeignKeys;
 use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_base::terminal::{Running, is_interrupted, warn};
 
@@ -138,7 +139,10 @@ impl<'a> Script<'a> {
 
     fn take(&mut self, statement: Statement) -> Result<Flow> {
         let line = statement.line;
-        let flow = self.run_or_batch(statement)?;
+        let flow = match self.loading.must_keep_rows(&statement.text) {
+            true => self.run_keeping_rows(statement)?,
+            false => self.run_or_batch(statement)?,
+        };
         if self.loading.remaining == 1 {
             self.flush()?;
             let finished = self.loading.finish(self.shell, self.name.unwrap_or_default());
@@ -147,6 +151,14 @@ impl<'a> Script<'a> {
         }
         self.loading.remaining = self.loading.remaining.saturating_sub(1);
         Ok(flow)
+    }
+
+    fn run_keeping_rows(&mut self, statement: Statement) -> Result<Flow> {
+        self.flush()?;
+        self.shell.session.set_foreign_keys(ForeignKeys::KeepRows)?;
+        let flow = self.run_or_batch(statement);
+        self.shell.session.set_foreign_keys(ForeignKeys::Default)?;
+        flow
     }
 
     fn run_or_batch(&mut self, statement: Statement) -> Result<Flow> {

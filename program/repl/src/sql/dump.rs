@@ -71,6 +71,14 @@ impl Dump {
         self.defers_keys && !self.has_begun && self.bytes <= LARGEST_HELD
     }
 
+    /// Follows any script. Returns true if the statement drops an older table, to which the script's new rows may refer.
+    pub(crate) fn drops_old_parent(&mut self, sql: &[u8]) -> bool {
+        let head: Vec<String> = Tokens::new(sql).take(3).map(lower_case).collect();
+        let is_drop = head == ["drop", "table", "if"];
+        let is_relevant = is_drop || head.first().is_some_and(|it| it == "create");
+        is_relevant && self.accept(sql) && is_drop && !self.children.is_empty()
+    }
+
     fn is_generated(&self) -> bool {
         self.is_transaction || self.defers_keys
     }

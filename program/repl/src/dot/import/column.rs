@@ -8,7 +8,7 @@ use dqlitepy_connect::text_rows;
 
 use crate::dot::schema::text;
 
-/// The meaning of an empty field. Quotes do not matter, because some exporters put them around NULL too.
+/// The meaning of an empty field that may stand for NULL.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Empty {
     #[default]

@@ -1,6 +1,6 @@
 //! Inserts the records of a file in batches, and reports the rows that the table refuses.
 
-use dqlitepy::Connection as Session;
+use dqlitepy::{Connection as Session, Statement};
 use dqlitepy_base::failure::Result;
 use dqlitepy_base::output::quoted_identifier;
 use dqlitepy_base::terminal::{Bar, Unit, warn};
@@ -17,6 +17,8 @@ const BATCH: usize = 1 << 20;
 const MOST_WAITING: usize = 64 << 20;
 /// The usual number of parameters of one INSERT. One statement per row would take several times as long.
 const PARAMETERS: usize = 1000;
+/// SQLite's extended code for a violated foreign key.
+const NO_PARENT: i32 = 787;
 /// SQLite's limit.
 const MOST_PARAMETERS: usize = 32_766;
 
@@ -42,6 +44,8 @@ struct Row {
     /// The positions of the values that become NULL if the table refuses the row.
     optional: Vec<usize>,
 }
+
+type Refused<'r> = Vec<(&'r Row, dqlitepy::Error)>;
 
 impl<'a> Inserter<'a> {
     pub(super) fn new(session: &'a Session, path: &'a str, table: &'a str, layout: &'a Layout) -> Result<Self> {
@@ -106,10 +110,13 @@ impl<'a> Inserter<'a> {
         // Empty fields count too, because they take memory.
         let bytes = record.fields.iter().map(String::len).sum::<usize>() + self.targets.len() + 16;
         let mut fields = record.fields.into_iter();
-        let fields = self.columns.iter().map(|column| (column, fields.next()));
+        let fields = self.columns.iter().map(|column| (column, fields.next())).enumerate();
+        // Some exporters put quotes around NULL too, but not one that leaves another empty field without them.
+        let quotes_null = record.bare_empty.first().is_none_or(|at| *at >= expected);
+        let may_be_null = |at| quotes_null || record.bare_empty.contains(&at);
         let (mut values, mut optional) = (Vec::with_capacity(self.targets.len()), Vec::new());
-        for ((_, value), target) in fields.filter(|(column, _)| column.is_some()).zip(&self.targets) {
-            if target.empty != Empty::Text && value.as_deref() == Some("") {
+        for ((at, (_, value)), target) in fields.filter(|(_, (column, _))| column.is_some()).zip(&self.targets) {
+            if target.empty != Empty::Text && value.as_deref() == Some("") && may_be_null(at) {
                 optional.push(values.len());
             }
             values.push(value);
@@ -143,8 +150,30 @@ impl<'a> Inserter<'a> {
     /// stops before rows whose parents may still follow.
     fn write(&mut self, rows: &mut [Row], end: u64, may_wait: bool) -> Result<usize> {
         self.set_nulls(rows);
+        let mut refused = Vec::new();
+        let done = self.insert_parts(rows, end, may_wait, &mut refused);
+        let done = done.and_then(|count| self.retry_children(&mut refused).map(|()| count));
+        refused.sort_by_key(|(row, _)| row.line);
+        for (row, failure) in refused {
+            self.refused += 1;
+            warn(&format!("{}:{}: INSERT failed: {failure}", self.path, row.line));
+        }
+        done
+    }
+
+    fn is_tree(&self) -> bool {
+        self.targets.iter().any(|it| !it.own_keys.is_empty())
+    }
+
+    fn insert_parts<'r>(
+        &mut self,
+        rows: &'r [Row],
+        end: u64,
+        may_wait: bool,
+        refused: &mut Refused<'r>,
+    ) -> Result<usize> {
         // SQLite checks references at the end of a statement, so a row may precede a parent of the same statement.
-        let is_tree = self.targets.iter().any(|it| !it.own_keys.is_empty());
+        let is_tree = self.is_tree();
         let parameters = if is_tree { MOST_PARAMETERS } else { PARAMETERS };
         let several = (parameters / self.targets.len()).max(1);
         let together = if is_tree {
@@ -170,7 +199,7 @@ impl<'a> Inserter<'a> {
                     return Ok(n * together);
                 }
             }
-            self.insert_each(part, part_end)?;
+            self.insert_each(part, part_end, refused)?;
         }
         Ok(rows.len())
     }
@@ -192,30 +221,51 @@ impl<'a> Inserter<'a> {
     }
 
     /// Inserts the rows one by one, to find those that the table refuses.
-    fn insert_each(&mut self, rows: &[Row], end: u64) -> Result<()> {
+    fn insert_each<'r>(&mut self, rows: &'r [Row], end: u64, refused: &mut Refused<'r>) -> Result<()> {
         let mut statement = self.session.prepare(&self.sql_for(1))?;
         for (n, row) in rows.iter().enumerate() {
-            let mut values = row.values.clone();
-            statement.bind_all(&values)?;
-            let mut outcome = statement.raw_execute();
-            if !row.optional.is_empty() && outcome.as_ref().is_err_and(is_refusal) {
-                for at in &row.optional {
-                    values[*at] = None;
-                }
-                statement.bind_all(&values)?;
-                outcome = statement.raw_execute();
-            }
-            match outcome {
-                Ok(_) => self.note_kept(row.line, &values),
-                Err(failure) if is_refusal(&failure) => {
-                    self.refused += 1;
-                    warn(&format!("{}:{}: INSERT failed: {failure}", self.path, row.line));
-                }
-                Err(failure) => return Err(failure.into()),
-            }
+            refused.extend(self.insert_one(&mut statement, row)?.map(|failure| (row, failure)));
             self.last_line = rows.get(n + 1).map_or(end, |next| next.line - 1);
         }
         Ok(())
+    }
+
+    /// Inserts the refused rows whose parents have arrived since, so that one bad row costs no others.
+    fn retry_children(&mut self, refused: &mut Refused<'_>) -> Result<()> {
+        let mut before = usize::MAX;
+        while self.is_tree() && (1..before).contains(&refused.len()) {
+            before = refused.len();
+            let mut statement = self.session.prepare(&self.sql_for(1))?;
+            for at in (0..before).rev() {
+                let (row, failure) = &refused[at];
+                if failure.sqlite_code() == Some(NO_PARENT) && self.insert_one(&mut statement, row)?.is_none() {
+                    refused.remove(at);
+                }
+            }
+            // Each pass completes the chains of references that run in its direction.
+            refused.reverse();
+        }
+        Ok(())
+    }
+
+    /// Returns the reason if the table refuses the row.
+    fn insert_one(&mut self, statement: &mut Statement<'_>, row: &Row) -> Result<Option<dqlitepy::Error>> {
+        let mut values = row.values.clone();
+        statement.bind_all(&values)?;
+        let mut outcome = statement.raw_execute();
+        if !row.optional.is_empty() && outcome.as_ref().is_err_and(is_refusal) {
+            for at in &row.optional {
+                values[*at] = None;
+            }
+            statement.bind_all(&values)?;
+            outcome = statement.raw_execute();
+        }
+        match outcome {
+            Err(failure) if is_refusal(&failure) => return Ok(Some(failure)),
+            other => other?,
+        };
+        self.note_kept(row.line, &values);
+        Ok(None)
     }
 
     fn note_all_kept(&mut self, rows: &[Row], end: u64) {

@@ -23,6 +23,8 @@ pub(super) struct Dialect {
 pub(super) struct Record {
     /// At most `MOST_COLUMNS`, so that a line needs little more memory than its text.
     pub(super) fields: Vec<String>,
+    /// The positions of the empty fields without quotes.
+    pub(super) bare_empty: Vec<usize>,
     /// The record has further fields that are not padding. That is no error while separators are only tried.
     pub(super) is_too_wide: bool,
     /// The record's first and last line.
@@ -122,7 +124,7 @@ impl<'a> Records<'a> {
                 text.bytes().take_while(|byte| *byte == b' ').count()
             }
         };
-        let (mut count, mut is_too_wide) = (0, false);
+        let (mut count, mut is_too_wide, mut bare_empty) = (0, false, Vec::new());
         loop {
             let mut field = String::new();
             if padded {
@@ -139,6 +141,7 @@ impl<'a> Records<'a> {
                 let rest = without_end(&line[at..]);
                 self.append(&mut field, rest.split(separator).next().unwrap_or(rest))?;
                 at += field.len();
+                bare_empty.extend((field.is_empty() && count < MOST_COLUMNS).then_some(count));
             }
             count += 1;
             if count <= MOST_COLUMNS {
@@ -149,6 +152,7 @@ impl<'a> Records<'a> {
             if !line[at..].starts_with(separator) {
                 return Ok(Record {
                     fields,
+                    bare_empty,
                     is_too_wide,
                     line: first,
                     end: self.lines.number,
