@@ -7,7 +7,7 @@ use super::hold::{NOT_LEADER, OPEN};
 use crate::net::IS_FULL;
 use crate::wire::{Header, Process, Refused, Request};
 
-/// The name of the command-line program's processes, whose backups and checks need sessions.
+/// The name of the command-line program's processes, whose backups and checks need sessions. A version may follow it.
 const PROGRAM: &str = "dqlitepy";
 
 /// Returns the number of reserved connections of a node with the limit `most`.
@@ -40,7 +40,7 @@ impl Occupancy {
             _ => None,
         };
         // The program has pools too, for HTTP. The last quarter stays free for `status`, `sessions`, `end` and the members.
-        if process.is_some_and(|it| it.name == PROGRAM) && self.served < self.most + size(self.most) * 3 / 4 {
+        if process.is_some_and(|it| it.name.starts_with(PROGRAM)) && self.served < self.most + size(self.most) * 3 / 4 {
             return Ok(());
         }
         let mut refused = refusal(self.most);

@@ -118,7 +118,7 @@ pub(crate) static ALL: &[Setting] = &[
     // whether a start moves damaged files aside. Default: `yes`
     switch("auto_recovery", |it, on| it.options.auto_recovery = on)
         .value(|it| text(it.options.auto_recovery)).fixed(9, "auto_recovery"),
-    // how long a write waits for another transaction. Default: 5000
+    // the leader's [wait for the write lock](limits.md#time-limits); in `open` it also limits retries. Default: 5000
     parsed("busy_timeout_ms", |it, to| to.number().map(|ms| it.options.busy_timeout_ms = ms))
         .value(|it| text(it.options.busy_timeout_ms)).reloadable(10, "busy timeout"),
     // the one-way latency that determines raft's timers; the same for each member. Default: none
@@ -166,7 +166,7 @@ pub(crate) static ALL: &[Setting] = &[
     // the longest wait for the node's start. Default: 30000
     parsed("start_timeout_ms", |it, to| to.number().map(|ms| it.options.start_timeout.set(ms)))
         .value(|it| text(it.options.start_timeout.own_ms())),
-    // the longest wait for its stop. Default: 30000
+    // the longest wait for its stop, except at a shared node's exit. Default: 30000
     parsed("stop_timeout_ms", |it, to| to.number().map(|ms| it.options.stop_timeout.set(ms)))
         .value(|it| text(it.options.stop_timeout.own_ms())),
     // a text in the node's status. Default: none

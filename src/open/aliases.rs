@@ -1,7 +1,7 @@
 //! Refuses a second path for a database. Only a path's last part names the database, so `ada/app.db` and `bob/app.db` would
 //! share it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use dqlitepy_common::aliases::is_same_place;
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use super::directories::resolve;
 use crate::error::{Error, Result};
 use crate::fork::{Inherited, PerProcess};
-use crate::settings::Settings;
+use crate::settings::{Settings, has_node};
 
 static OPENED: Inherited<Vec<Arc<Opened>>> = Inherited::new();
 static CHANGING: PerProcess<Mutex<()>> = PerProcess::new();
@@ -59,6 +59,18 @@ pub(super) fn record(path: PathBuf, settings: &Settings) -> Result<()> {
     all.push(new);
     OPENED.set(Some(all));
     Ok(())
+}
+
+/// Forgets the paths from before a shutdown if their directory has lost its databases since, as between two tests.
+pub(super) fn forget_if_emptied(dir: &Path) {
+    if has_node(dir) {
+        return;
+    }
+    let dir = Some(resolve(dir));
+    let _changing = CHANGING.get().lock();
+    let mut all = OPENED.get().unwrap_or_default();
+    all.retain(|it| it.dir != dir || !it.addresses.is_empty());
+    OPENED.set(Some(all));
 }
 
 /// After a shutdown, a directory still has its databases, but an address may come to serve others.

@@ -10,6 +10,7 @@ mod warnings;
 use std::env;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use dqlitepy_session_rules::replay::DEFAULT_LIMIT;
 pub(crate) use nodes::{all_nodes, shut_down};
@@ -48,6 +49,10 @@ pub(crate) fn open(text: &str) -> Result<SharedSession> {
     session.set_replay(replay_limit)?;
     session.set_read_mode(settings.read_mode, false)?;
     session.set_timeout(settings.timeout_ms)?;
+    // Otherwise the session's retries would hide a short timeout of the node.
+    if let Some(ms) = settings.busy_timeout_ms {
+        session.set_busy_timeout(Duration::from_millis(ms.into()))?;
+    }
     Ok(session)
 }
 
@@ -167,6 +172,7 @@ fn session_on(cluster: &Cluster, database: &str, is_shared: bool) -> Result<Shar
     }
     match cluster.role()? {
         Role::Host(node, dir) => {
+            aliases::forget_if_emptied(dir);
             let node = nodes::start(*node, cluster, is_shared)?;
             directories::remember(dir);
             node.unconnected_session(database)

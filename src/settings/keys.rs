@@ -96,6 +96,8 @@ pub(crate) struct Settings {
     pub(crate) read_mode: ReadMode,
     /// The timeout for calls to the cluster, in milliseconds. 0 selects the process-wide default.
     pub(crate) timeout_ms: u32,
+    /// The node's setting, if a key gives it.
+    pub(crate) busy_timeout_ms: Option<u32>,
     /// A warning if the database's name looks like a mistake. If this is set and the database is empty, reading the database
     /// fails with the warning as the error message.
     pub(crate) doubt: Option<String>,
@@ -128,6 +130,7 @@ impl Settings {
             },
             read_mode: ReadMode::of_environment().unwrap_or(Ok(ReadMode::Linearizable))?,
             timeout_ms: 0,
+            busy_timeout_ms: None,
             doubt: None,
             fences: checked_fences(fences)?,
             waives_tls: false,
@@ -208,6 +211,9 @@ impl Settings {
             value("timeout_ms").map(|it| it.number_if(|ms: &u32| *ms > 0, "a number of milliseconds above 0"));
         Ok(Self {
             database: database.to_owned(),
+            busy_timeout_ms: get("busy_timeout_ms")
+                .and(cluster.node.as_ref())
+                .map(|it| it.config.options.busy_timeout_ms),
             cluster,
             read_mode: read_mode
                 .or_else(ReadMode::of_environment)
@@ -268,7 +274,7 @@ fn refuse_native_code(pairs: &[(String, String)]) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn has_node(dir: &Path) -> bool {
+pub(crate) fn has_node(dir: &Path) -> bool {
     !matches!(dir.join("info.yaml").try_exists(), Ok(false))
 }
 

@@ -1,5 +1,6 @@
 """Administration of a node whose connections are all taken by idle pools."""
 
+import subprocess
 from contextlib import ExitStack, closing
 
 import libdqlitepy
@@ -51,6 +52,8 @@ def test_full_pools_leave_room_for_administration(cluster, tmp_path):
             done = run(*command)
             assert done.returncode == 0, done.stderr
         assert all(f"{number}.db" in done.stdout for number in range(DATABASES))
+        (renamed := tmp_path / "dqlitepy-0.8").symlink_to(PROGRAM)
+        subprocess.run([renamed, "backup", "--timeout=10", cluster.list, tmp_path / "second"], check=True, timeout=120)
 
 
 def test_the_programs_own_sessions_leave_room_too(cluster):

@@ -2,6 +2,7 @@
 
 import itertools
 import os
+import random
 import shutil
 import sqlite3
 import subprocess
@@ -11,6 +12,7 @@ from contextlib import ExitStack, closing, suppress
 import pytest
 from support import free_address, wait_until
 from support.program import run
+from support.seeds import chosen_seed
 from support.sharing import Interpreter, Raised, runner
 
 LOG_TO_FILE = """
@@ -153,6 +155,9 @@ def test_the_advice_makes_one_cluster_of_three_lone_nodes(make_hosts, tmp_path, 
             host.start(hosts)
     if kept:
         stop(*hosts)
+        record = hosts[kept].dir / "replaced"
+        assert str(record) in run("doctor", hosts[kept].dir).stdout
+        record.unlink()
     for number, host in enumerate(hosts):
         if number != kept:
             stop(host)
@@ -165,6 +170,50 @@ def test_the_advice_makes_one_cluster_of_three_lone_nodes(make_hosts, tmp_path, 
     wait_for_votes(hosts)
     hosts[1].write(7)
     assert [host.rows() for host in hosts] == [[kept, 7]] * 3
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 8))])
+def test_a_refusal_lasts_through_random_restarts(make_hosts, seed):
+    dice, hosts = random.Random(chosen_seed(seed)), make_hosts(3)
+    rows = {host: dice.choice([[], [number]]) for number, host in enumerate(hosts)}
+    run_alone(hosts, rows.values())
+    refused, serving = set(), None
+    for value in range(10, 20):
+        if serving and dice.random() < 0.4:
+            stop(serving) if dice.random() < 0.5 else serving.workers.pop().kill()
+            serving = None
+        host, shared = dice.choice([it for it in hosts if it is not serving]), dice.random() < 0.7
+        if serving and host not in refused:
+            refused.add(max(host, serving, key=lambda it: (not rows[it], hosts.index(it))))
+        if host in refused:
+            with pytest.raises(Raised, match=REFUSED):
+                host.start(hosts, shared=shared)
+            stop(host)
+        else:
+            host.start(hosts, shared=shared)
+            if serving:
+                assert REFUSED in wait_until(lambda it=serving: refusal(it.workers[0]))
+                serving.workers.pop().kill()
+            serving = host
+        if serving and (rows[serving] or dice.random() < 0.3):
+            serving.write(value)
+            rows[serving].append(value)
+            assert serving.rows() == rows[serving]
+
+
+@pytest.mark.parametrize(("order", "loser_runs"), cases([(1, False)], [1, -1], [False, True]))
+def test_lone_nodes_agree_although_each_lists_itself_first_or_last(make_hosts, order, loser_runs):
+    winner, loser = hosts = sorted(make_hosts(2), key=lambda it: it.address)
+    run_alone(hosts, [True, True])
+    if loser_runs:
+        worker = loser.start(hosts[::-order])
+        winner.start(hosts[::order])
+        assert REFUSED in wait_until(lambda: refusal(worker))
+    else:
+        winner.start(hosts[::order])
+        with pytest.raises(Raised, match=REFUSED):
+            loser.start(hosts[::-order])
+    assert winner.rows() == [0]
 
 
 def test_lone_nodes_of_the_automatic_bootstrap_only_warn(make_hosts):
@@ -212,6 +261,20 @@ def test_one_of_two_hosts_continues_when_the_other_leaves(make_hosts, workers, h
         if value != 1:
             wait_for_votes(hosts)
     assert [host.rows() for host in hosts] == [[0, 1, 2]] * 2
+
+
+@pytest.mark.long
+@pytest.mark.xfail(strict=False, raises=Raised, reason="docs/reference/known-faults.md")
+def test_a_member_that_has_just_started_takes_the_lead(make_hosts):
+    hosts = make_hosts(3)
+    form(hosts)
+    for _ in range(3):
+        leader = hosts[0].workers[0]("c.host.probe()")
+        host = next(it for it in hosts if it.address != leader)
+        stop(host)
+        worker = host.start(hosts)
+        worker("client = c.host.client()")
+        worker(f"client.transfer(next(it.id for it in client.cluster() if it.address == {host.address!r}))")
 
 
 def test_a_host_keeps_its_vote_while_a_worker_stays(make_hosts):

@@ -188,6 +188,15 @@ def test_an_unshared_node_names_the_settings_that_come_too_late(process):
     assert logged(worker, "runs already")[0].endswith("keeps its own voters")
 
 
+def test_retries_do_not_hide_a_short_busy_timeout(process):
+    worker = process(busy_timeout_ms=50)
+    worker("holder = db.open('app.db', autocommit=True, **keys); holder.execute('BEGIN IMMEDIATE')")
+    # The default retries would outlast this transaction.
+    worker("threading.Timer(8, holder.execute, ['ROLLBACK']).start()")
+    refused(worker, f"run({CREATE})", "locked")
+    assert worker("run('PRAGMA busy_timeout', busy_timeout=2)") == [[2000]]
+
+
 def test_only_open_loads_native_code(process, keys):
     worker, code = process(), sqlite_vec.loadable_path()
     uri = f"file:app.db?vfs=dqlitepy&dir=data&address={keys['address']}&extensions={code}"
@@ -270,6 +279,8 @@ def test_two_folders_do_not_share_a_database(process, keys):
     os.symlink("bob", "current")
     assert worker(f"run({READ}, 'current/app.db')") == [[7]]
     refused(worker, f"db.shutdown(); run({READ}, 'eve/app.db')", "alias=yes")
+    worker(f"import shutil; db.shutdown(); shutil.rmtree('data'); run({CREATE}, 'eve/app.db')")
+    refused(worker, f"run({READ}, 'ada/app.db')", "same database as .*eve/app.db")
 
 
 def test_bare_names_never_conflict(process):

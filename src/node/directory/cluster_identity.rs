@@ -85,8 +85,8 @@ pub(crate) const REPLACED_ADVICE: &str = "to join the recovered cluster, start t
     one for writes that the recovered cluster lacks. If the recovery was a mistake, stop the recovered cluster and delete the file \
     \"replaced\" in the data directory";
 
-/// Records in the file `REPLACED` that the cluster `id` is obsolete, because a recovery has created a new cluster from it.
-/// `reason` is the explanation to store.
+/// Records in the file `REPLACED` that the cluster `id` is obsolete, because a recovery has created a new cluster from it, or
+/// because its lone node has yielded to another. `reason` is the explanation to store, and may end with its own advice.
 ///
 /// The record is kept on disk because the new cluster may be unreachable when this node restarts. Without the record, the old
 /// members could resume the obsolete cluster and accept writes that the new cluster never receives.
@@ -94,10 +94,12 @@ pub(crate) fn note_replacement(dir: &Path, id: ClusterId, reason: &str) -> Resul
     files::replace(dir, REPLACED, &format!("{id}\n{reason}\n"))
 }
 
-/// Checks whether a recovery has replaced this directory's cluster with a new one. If so, returns the explanation from the file
+/// Checks whether another cluster has replaced that of this directory. If so, returns the explanation and the advice from the file
 /// `REPLACED`. That file is ignored as stale if it names a different cluster id.
-pub(crate) fn replacement(dir: &Path) -> Option<String> {
+pub(crate) fn replacement(dir: &Path) -> Option<(String, String)> {
     let text = files::read_checked(dir, REPLACED).ok()??;
     let (id, reason) = text.split_once('\n')?;
-    (ClusterId::parse(id).ok()? == ClusterIdentity::load(dir).id()?).then(|| reason.trim_end().to_owned())
+    let (reason, advice) = reason.split_once(". What to do: ").unwrap_or((reason, REPLACED_ADVICE));
+    (ClusterId::parse(id).ok()? == ClusterIdentity::load(dir).id()?)
+        .then(|| (reason.trim_end().to_owned(), advice.trim_end().to_owned()))
 }

@@ -26,7 +26,7 @@ const CLUSTER: &str = "cluster.yaml";
 const JOIN: &str = "join";
 const HANDED_OVER: &str = "handed-over";
 pub(super) const CLUSTER_ID: &str = "cluster-id";
-pub(super) const REPLACED: &str = "replaced";
+pub(crate) const REPLACED: &str = "replaced";
 pub(crate) const LOCK: &str = "dqlite-lock";
 
 /// The files that have a checksummed copy, in the order in which they are restored from their copies. cluster.yaml comes first,

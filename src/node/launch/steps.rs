@@ -79,7 +79,8 @@ fn start(config: &Config) -> Result<Arc<Instance>> {
     let wake = Arc::default();
     if instance.register(&wake).is_ok() {
         let connector = Arc::new(instance.connector(Metrics::new()));
-        OutdatedIndexes::new(connector, wake, instance.dir()).check_all(is_new_directory);
+        let has_peers = config.cluster.iter().any(|it| it.to_string() != instance.me().address);
+        OutdatedIndexes::new(connector, wake, instance.dir()).check_all(is_new_directory, has_peers);
     }
     Ok(instance)
 }
@@ -120,7 +121,7 @@ fn open(config: &Config, known: Option<Entry>) -> Result<Result<Arc<Instance>>> 
                 && let Some(other) =
                     split_cluster::find(&instance, &status, &Arc::default()).filter(|other| other.is_certain)
             {
-                return Err(other.verdict);
+                return Err(other.yield_to(&instance));
             }
             config.hold.set_unchecked(false);
             Ok(Ok(instance))

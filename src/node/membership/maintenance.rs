@@ -124,7 +124,7 @@ impl Maintenance {
             Some(other) if other.is_certain => {
                 // At once, because the engine would still acknowledge the writes of other processes.
                 node.close_listener();
-                return Some(other.verdict);
+                return Some(other.yield_to(node));
             }
             Some(_) if !self.warned_of_split => {
                 self.warned_of_split = true;

@@ -52,11 +52,8 @@ pub(crate) fn before_start(config: &Config, known: Option<&Entry>) -> Result<Vec
     if config.goal == Goal::Recover {
         return Ok(Vec::new());
     }
-    if let Some(reason) = cluster_identity::replacement(&config.dir) {
-        return Err(Error::misuse(format!(
-            "{reason}; {}",
-            cluster_identity::REPLACED_ADVICE
-        )));
+    if let Some((reason, advice)) = cluster_identity::replacement(&config.dir) {
+        return Err(Error::misuse(format!("{reason}; {advice}")));
     }
     let members = files::load_cluster(&config.dir).into_iter().map(|it| it.address);
     let others: Vec<String> = members.filter(|address| *address != me.address).collect();

@@ -6,7 +6,7 @@
 //!
 //! While the founder is its cluster's only member, `find` reports a split if another cluster has several members or lists the
 //! founder. An unrelated single node may be about to be added, so it counts only under the unanimous bootstrap, which adds none.
-//! Of such nodes, the first one in the list that has data continues, or else the first one.
+//! Of such nodes, the first one in the list that has data continues, or else the first one. The others store their refusal.
 //!
 //! Once this node's cluster has several members, `SplitDetector` takes over. It concludes that this cluster is the newer one if
 //! both of these conditions hold:
@@ -21,12 +21,15 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::client::{Conn, Connector, Member, Report, Survey, WakeSlot, members, who_leads};
+use crate::client::{Client, Conn, Connector, Member, Report, Survey, WakeSlot, members, who_leads};
 use crate::engine::Status;
 use crate::error::{Error, Kind, Result};
 use crate::log;
 use crate::metrics::Metrics;
+use crate::net::Address;
 use crate::node::config::Bootstrap;
+use crate::node::directory::cluster_identity;
+use crate::node::directory::files::REPLACED;
 use crate::node::instance::Instance;
 
 /// The timeout for asking a node in the configured cluster list which cluster it belongs to.
@@ -50,9 +53,31 @@ const FOUNDED: &str = "this node founded a cluster of its own";
 /// only member of its own cluster.
 pub(crate) struct OtherCluster {
     /// The error to report if this node stops serving because it has detected a separate cluster.
-    pub(crate) verdict: Error,
+    verdict: Error,
     /// True if this node must stop. False if the mistake may be the other node's.
     pub(crate) is_certain: bool,
+}
+
+impl OtherCluster {
+    /// Returns the error with which the node stops, and under the unanimous bootstrap stores it. Otherwise a restart would serve
+    /// while the other host is down, and one write could make an empty node win against the real data.
+    pub(crate) fn yield_to(self, node: &Instance) -> Error {
+        let identity = node.callbacks().identity().get();
+        let Some(identity) = identity.filter(|_| node.config().options.bootstrap == Bootstrap::Unanimous) else {
+            return self.verdict;
+        };
+        let lasting = format!(
+            "{}. Then, or if the list was wrong, delete {}",
+            self.verdict.message(),
+            node.dir().join(REPLACED).display()
+        );
+        match cluster_identity::note_replacement(node.dir(), identity.id, &lasting) {
+            Ok(()) => Error::misuse(lasting),
+            Err(error) => self
+                .verdict
+                .with(format!("a restart will forget this refusal: {error}")),
+        }
+    }
 }
 
 pub(crate) fn find(node: &Instance, status: &Status, slot: &Arc<WakeSlot>) -> Option<OtherCluster> {
@@ -67,20 +92,47 @@ pub(crate) fn find(node: &Instance, status: &Status, slot: &Arc<WakeSlot>) -> Op
         .for_call(slot)
         .survey(&others, soon() + LOOK, |_| false)
         .ok()?;
+    let client = Client::with(connector).for_call(slot);
+    client.set_timeout(LOOK.as_millis() as u32);
+    let is_older = |it: &Report| it.members.len() > 1 || it.lists(me);
+    let is_unanimous = config.options.bootstrap == Bootstrap::Unanimous;
+    let clusters = survey.reports.iter().filter(|it| !it.members.is_empty());
+    let (other, comes_first) = clusters
+        .map(|it| {
+            (
+                it,
+                is_unanimous && !is_older(it) && precedes(&it.address, me, &listed, &client),
+            )
+        })
+        .min_by_key(|(it, first)| (!is_older(it), it.node.is_empty(), !first, place(&listed, &it.address)))?;
     // They may have joined this cluster since.
     let status = node.status().ok().filter(|status| status.lone)?;
     // Entries that are not applied yet may be data.
     let is_empty = status.blank || (status.applied_index >= status.last_index && !node.callbacks().has_data());
-    let place = |address: &String| listed.iter().position(|it| it == address).unwrap_or(usize::MAX);
-    let rank = |it: &Report| (it.node.is_empty(), place(&it.address));
-    let is_older = |it: &Report| it.members.len() > 1 || it.lists(me);
-    let clusters = survey.reports.iter().filter(|it| !it.members.is_empty());
-    let other = clusters.min_by_key(|it| (!is_older(it), rank(it)))?;
-    let yields = config.options.bootstrap == Bootstrap::Unanimous && rank(other) < (is_empty, place(me));
+    let yields = if is_empty == other.node.is_empty() {
+        comes_first
+    } else {
+        is_unanimous && is_empty
+    };
     Some(OtherCluster {
         verdict: verdict(node, is_empty, other, &survey),
         is_certain: is_older(other) || yields,
     })
+}
+
+fn place(list: &[String], address: &str) -> usize {
+    list.iter().position(|it| it == address).unwrap_or(usize::MAX)
+}
+
+/// Returns true if `other` comes before `me`. If their lists disagree, as when each host lists itself first, the addresses decide.
+fn precedes(other: &str, me: &str, listed: &[String], client: &Client) -> bool {
+    let is_first_in = |list: &[String]| place(list, other) < place(list, me);
+    let status = Address::parse_peer(other, "address").and_then(|it| client.status(&it));
+    let theirs = status.ok().and_then(|it| it.setup).unwrap_or_default().cluster;
+    if theirs.iter().any(|it| it == me) && is_first_in(&theirs) != is_first_in(listed) {
+        return other < me;
+    }
+    is_first_in(listed)
 }
 
 fn verdict(node: &Instance, is_empty: bool, other: &Report, survey: &Survey) -> Error {

@@ -210,8 +210,8 @@ fn read(dir: &Path, running: bool, reading: Reading) -> Result<Option<Directory>
     problems::find(dir, &mut directory, findings);
     directory
         .problems
-        .extend(cluster_identity::replacement(dir).map(|reason| Problem {
-            advice: cluster_identity::REPLACED_ADVICE.to_owned(),
+        .extend(cluster_identity::replacement(dir).map(|(reason, advice)| Problem {
+            advice,
             ..Problem::damage(files::REPLACED, &reason)
         }));
     let own_id = directory.node.as_ref().map_or(0, |me| me.id);
