@@ -133,6 +133,7 @@ const PARTS: &[(&str, &[&str])] = &[
             "lease",
             "handles",
             "repeat",
+            "reindex",
             "backup",
             "shared_state",
             "transport",

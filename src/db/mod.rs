@@ -11,6 +11,7 @@ mod handles;
 mod lease;
 mod name;
 mod outdated_indexes;
+mod reindex;
 mod repeat;
 mod session;
 mod shared_state;

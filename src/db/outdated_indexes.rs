@@ -1,4 +1,4 @@
-//! Rebuilds indexes whose entries an earlier release has computed differently.
+//! Decides when to rebuild indexes whose entries an earlier release has computed differently.
 //!
 //! Releases before 0.8 had SQLite 3.54.1. Its successor has other results for some dates, numbers and JSON texts, in functions and
 //! in conversions. In the first builds of 0.2.0, LIKE and GLOB also matched blobs. An index that depends on such a result has wrong
@@ -18,16 +18,15 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::client::{Broken, Connector, WakeSlot, has_older_member};
-use crate::db::handles::session::quoted;
+use crate::db::reindex::{self, EARLIER_SQLITE, INDEXES, is_permanent};
 use crate::db::session::Session;
-use crate::db::sql::Statement;
 use crate::db::transport::PagedSession;
 use crate::engine::checksum::checksum;
 use crate::error::{Error, Kind, Result};
 use crate::fork::PerProcess;
 use crate::pages::{Field, Page, Position};
+use crate::sys;
 use crate::wire::{Request, Response};
-use crate::{log, sys};
 
 /// The file in the data directory that lists the checked databases. Each line holds `CHECKED_WITH` and a name, and the last one a
 /// checksum. Earlier releases ignore these lines, because no database has a slash in its name.
@@ -35,8 +34,8 @@ const NOTE: &str = "like-indexes";
 const CHECKED_WITH: &str = "3.55/";
 /// Takes the place of a name, and stands for all databases that existed at the upgrade.
 const ALL: &str = "/";
-/// The SQLite of all earlier releases, as a database's header names it.
-const EARLIER_SQLITE: u32 = 3_054_001;
+/// Takes the place of a name in the queue, and stands for the question whether a new node has joined older members.
+const JOINED: &str = "//";
 
 /// The longest time that a caller waits for a check, and the interval between the attempts in the background.
 const SHORT: Duration = Duration::from_secs(5);
@@ -45,16 +44,6 @@ const LONG: Duration = Duration::from_secs(3600);
 
 /// The maximum number of opened databases that are remembered. Most of them may have been deleted, and a second check does no harm.
 const MOST_OPENED: usize = 1 << 14;
-
-/// Finds the indexes with a condition, an expression, a virtual column, or a default value that SQLite converts for the rows from
-/// before ADD COLUMN. False matches do no harm.
-const INDEXES: &str = "
-    SELECT i.tbl_name || char(0) || i.name FROM sqlite_schema AS i
-    WHERE i.type = 'index' AND (i.sql LIKE '%where%' OR EXISTS (
-        SELECT 1 FROM pragma_index_info(i.name) AS k LEFT JOIN pragma_table_xinfo(i.tbl_name) AS c USING (cid)
-        WHERE k.cid = -2 OR c.hidden = 2 OR c.dflt_value LIKE '%cast%' OR c.dflt_value GLOB '*[0-9][.eE]*'
-            OR c.dflt_value GLOB '*.[0-9]*'
-    )) ORDER BY i.tbl_name";
 
 /// Checks the indexes of one node's databases, and rebuilds the outdated ones.
 pub(crate) struct OutdatedIndexes {
@@ -75,12 +64,6 @@ fn is_new(opened: &mut HashSet<String>, database: &str) -> bool {
     opened.insert(database.to_owned())
 }
 
-/// Returns true if the error comes from the schema or the rows, so that another attempt would fail too.
-fn is_permanent(error: &Error) -> bool {
-    // SQLITE_ERROR, SQLITE_CORRUPT, SQLITE_TOOBIG, SQLITE_CONSTRAINT and SQLITE_NOTADB.
-    matches!(error.sqlite_code() & 0xff, 1 | 11 | 18 | 19 | 26)
-}
-
 impl OutdatedIndexes {
     pub(crate) fn new(connector: Arc<Connector>, wake: Arc<WakeSlot>, dir: &Path) -> Arc<Self> {
         Arc::new(Self {
@@ -92,10 +75,13 @@ impl OutdatedIndexes {
         })
     }
 
-    /// Checks all databases in the background if the directory comes from an earlier release. Remote clients depend on this.
-    pub(crate) fn check_all(self: &Arc<Self>, is_new_directory: bool) {
+    /// Checks all databases in the background if the directory or the cluster comes from an earlier release. Remote clients need this.
+    pub(crate) fn check_all(self: &Arc<Self>, is_new_directory: bool, has_peers: bool) {
         if is_new_directory {
             self.note(ALL);
+            if has_peers {
+                self.postpone(JOINED);
+            }
         } else if !self.is_noted(ALL) {
             self.postpone(ALL);
         }
@@ -131,7 +117,7 @@ impl OutdatedIndexes {
         }
     }
 
-    fn run_postponed(&self) {
+    fn run_postponed(self: &Arc<Self>) {
         let mut next = self.postponed.lock().front().cloned();
         while let Some(database) = next {
             let is_done = self.attempt(&database, Instant::now() + LONG);
@@ -146,12 +132,20 @@ impl OutdatedIndexes {
     }
 
     /// Returns false if another attempt is needed.
-    fn attempt(&self, database: &str, deadline: Instant) -> bool {
+    fn attempt(self: &Arc<Self>, database: &str, deadline: Instant) -> bool {
         let done = self.wake.call(|call| {
             let connector = self.connector.for_call(call);
+            let is_mixed = || has_older_member(&connector, env!("CARGO_PKG_VERSION"), deadline);
             match database {
+                JOINED if is_mixed()? => {
+                    // The older members may be removed instead of upgraded.
+                    let _ = fs::remove_file(&self.note);
+                    self.postpone(ALL);
+                    Ok(true)
+                }
+                JOINED => Ok(true),
                 _ if self.is_noted(database) => Ok(true),
-                _ if has_older_member(&connector, env!("CARGO_PKG_VERSION"), deadline)? => Ok(false),
+                _ if is_mixed()? => Ok(false),
                 ALL => self.rebuild_all(&connector),
                 _ => self.rebuild(database, deadline).map(|()| true),
             }
@@ -219,41 +213,8 @@ impl OutdatedIndexes {
         Ok(version)
     }
 
-    /// Rebuilds those of `INDEXES` whose table fails SQLite's integrity check. Permanent errors are only logged.
     fn rebuild(&self, database: &str, deadline: Instant) -> Result<()> {
-        let mut session = self.session(database)?;
-        // Rows that break a CHECK, whose result may have changed too, are none of the indexes' faults.
-        session.exec(&Statement::of("PRAGMA ignore_check_constraints = ON"), deadline)?;
-        let found = session.texts(INDEXES, deadline)?;
-        let found: Vec<_> = found.iter().filter_map(|pair| pair.split_once('\0')).collect();
-        for indexes in found.chunk_by(|one, next| one.0 == next.0) {
-            let table = indexes[0].0;
-            match session.texts(&format!("PRAGMA integrity_check({})", quoted(table)), deadline) {
-                Ok(faults) if faults == ["ok"] => continue,
-                Err(error) if !is_permanent(&error) => return Err(error),
-                // For example, the table needs a function that only its program has.
-                Err(error) => {
-                    log::warn(format_args!(
-                        "the indexes of the table {table:?} in the database {database:?} cannot be checked: {error}"
-                    ));
-                    continue;
-                }
-                Ok(_) => {}
-            }
-            for (_, index) in indexes {
-                match session.exec(&Statement::of(&format!("REINDEX main.{}", quoted(index))), deadline) {
-                    Ok(_) => log::info(format_args!(
-                        "rebuilt the index {index:?} of the database {database:?}, because results of SQLite have changed"
-                    )),
-                    // For example, rows of a unique index have become equal.
-                    Err(error) if is_permanent(&error) => log::warn(format_args!(
-                        "the index {index:?} of the database {database:?} is out of date and cannot be rebuilt: {error}. \
-                         Drop it, correct the rows, and create it again"
-                    )),
-                    Err(error) => return Err(error),
-                }
-            }
-        }
+        reindex::repair(&mut self.session(database)?, deadline)?;
         self.note(database);
         Ok(())
     }

@@ -23,17 +23,28 @@ TABLES = {
     "numbers": ("a", "'Inf'", "(a) WHERE a + 0 > 1"),
     "documents": ("a", "'[0x10000000000000000]'", "(a -> 0)"),
     "virtual": ("a, v AS (printf('%#06x', a)) UNIQUE", "1", "(a)"),
+    "stored": ("a DECIMAL(9, 2), 's, (' TEXT AS (max(round(a), -1) /* ) */) STORED", "0.49999999999999994", '("s, (")'),
+    "it's chained": ("a, s AS (date(a, '+24:00')) STORED, v AS (s || '')", "'2026-01-01'", "(v)"),
     "two\nlines": ("a", "4", "(log(0.5, a))"),
 }
 SCRIPT = """
     CREATE TABLE added (a); INSERT INTO added VALUES (1);
     ALTER TABLE added ADD b TEXT DEFAULT 1.50; CREATE INDEX of_added ON added (b);
     CREATE TABLE clash (a); INSERT INTO clash VALUES (0), (0.49999999999999994); CREATE UNIQUE INDEX of_clash ON clash (round(a));
+    CREATE TABLE replacing (a, s AS (round(a)) STORED UNIQUE ON CONFLICT REPLACE); INSERT INTO replacing SELECT a FROM clash;
+    CREATE TABLE parent (a, s AS (round(a)) STORED UNIQUE); INSERT INTO parent VALUES (0.49999999999999994);
+    CREATE TABLE child (s REFERENCES parent (s) ON UPDATE SET NULL); INSERT INTO child SELECT s FROM parent;
+    CREATE TABLE watched (a, b, s AS (round(a)) STORED UNIQUE); INSERT INTO watched VALUES (0.49999999999999994, 0);
+    CREATE TRIGGER watches AFTER UPDATE ON watched BEGIN DELETE FROM child; END;
 """ + "".join(
     f'CREATE TABLE "{name}" ({columns}); INSERT INTO "{name}" VALUES ({value}); CREATE INDEX "of {name}" ON "{name}" {index};'
+    f'ALTER TABLE "{name}" ADD other;'
     for name, (columns, value, index) in TABLES.items()
 )
 REPAIRABLE = ["added", *TABLES]
+needs_earlier = pytest.mark.skipif(
+    "CLUSTER_EARLIER_LIBRARY" not in os.environ, reason="CLUSTER_EARLIER_LIBRARY names no earlier release"
+)
 
 
 @pytest.fixture
@@ -43,14 +54,26 @@ def stored(tmp_path):
     return tmp_path / "node"
 
 
+def is_intact(connection, name):
+    return connection.execute(f'PRAGMA integrity_check("{name}")').fetchall() == [("ok",)]
+
+
 def damaged(connection):
-    return [name for name in REPAIRABLE if connection.execute(f'PRAGMA integrity_check("{name}")').fetchall() != [("ok",)]]
+    """Returns the tables that are damaged, or would be after an UPDATE."""
+    connection.execute("BEGIN IMMEDIATE")
+    for name in TABLES:
+        if is_intact(connection, name):
+            connection.execute(f'UPDATE "{name}" SET other = 1')
+    found = [name for name in REPAIRABLE if not is_intact(connection, name)]
+    connection.execute("ROLLBACK")
+    return found
 
 
 def check_repaired(connection):
     assert damaged(connection) == []
     for name in REPAIRABLE:
         assert connection.execute(f'DELETE FROM "{name}" WHERE rowid = 1').rowcount == 1
+    assert connection.execute("SELECT s, (SELECT count(*) FROM replacing) FROM child").fetchall() == [(1, 2)]
 
 
 def test_they_are_rebuilt_before_a_session_of_the_node_uses_them(stored, address):
@@ -75,30 +98,43 @@ def test_a_restored_database_is_rebuilt_unless_another_sqlite_has_written_it(sto
     with db.Node(address, tmp_path / "new") as node:
         with closing(db.connect(addresses=[address], database="app.db", autocommit=True)) as remote:
             remote.restore(file)
-            assert damaged(remote) == REPAIRABLE
+            assert damaged(remote) == ([] if version == 3_054_001 else REPAIRABLE)
         with closing(db.connect(node, "app.db", autocommit=True)) as connection:
             assert damaged(connection) == ([] if version == 3_054_001 else REPAIRABLE)
 
 
-def test_the_indexes_of_a_programs_own_sqlite_stay(tmp_path, address):
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="docs/reference/known-faults.md")
+def test_a_stored_column_beside_a_trigger_is_updated(stored, address):
+    with db.Node(address, stored, node_id=1) as node, closing(db.connect(node, "app.db", autocommit=True)) as connection:
+        connection.execute("UPDATE watched SET b = 1")
+        assert is_intact(connection, "watched")
+
+
+@pytest.mark.parametrize(
+    "has_session", [False, pytest.param(True, marks=pytest.mark.xfail(strict=True, reason="docs/reference/known-faults.md"))]
+)
+def test_the_indexes_of_a_programs_own_sqlite_stay(tmp_path, address, has_session):
     db.register_vfs()
     uri, note = f"file:app.db?vfs=dqlitepy&cluster={address}", tmp_path / "like-indexes"
     for script in (
         "CREATE TABLE t (a); CREATE INDEX i ON t (lower(a)); INSERT INTO t VALUES ('Ä')",
         "DELETE FROM t WHERE a = 'Ä'",
     ):
-        with db.Node(address, tmp_path), closing(sqlite3.connect(uri, uri=True)) as program:
+        with db.Node(address, tmp_path) as node, closing(sqlite3.connect(uri, uri=True)) as program:
             wait_until(note.exists, 60)
             program.create_function("lower", 1, str.lower, deterministic=True)
             assert program.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
             program.executescript(script)
+            if has_session:
+                with closing(db.connect(node, "app.db", autocommit=True)) as session:
+                    session.execute("PRAGMA user_version = 1")
         # The directory now looks like that of an earlier release.
         note.unlink()
 
 
 @pytest.mark.long
 @pytest.mark.release(since="0.7", until="0.7")
-@pytest.mark.skipif("CLUSTER_EARLIER_LIBRARY" not in os.environ, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
+@needs_earlier
 def test_a_rolling_upgrade_and_the_way_back(tmp_path):
     def replace(nodes, library):
         for node in nodes:
@@ -126,5 +162,24 @@ def test_a_rolling_upgrade_and_the_way_back(tmp_path):
             wait_until(lambda: not damaged(connection), 60)
             replace(cluster.nodes, earlier)
             assert damaged(connection)
-            connection.execute("REINDEX")
+            connection.executescript("""REINDEX; UPDATE stored SET a = a; UPDATE "it's chained" SET a = a""")
+            check_repaired(connection)
+
+
+@pytest.mark.long
+@pytest.mark.release(since="0.7", until="0.7")
+@needs_earlier
+def test_an_upgrade_by_replacing_the_members(tmp_path):
+    with Cluster(tmp_path, 1, listed=False) as cluster:
+        old = cluster[1]
+        old.library = os.environ["CLUSTER_EARLIER_LIBRARY"]
+        with closing(cluster.start().connect()) as connection:
+            connection.executescript(SCRIPT)
+        new = [cluster.add_node(list=old.address).start() for _ in range(2)]
+        cluster.settle()
+        cluster.make_leader(new[0])
+        cluster.watch("remove", id=old.id).ok()
+        old.kill()
+        with closing(cluster.connect(timeout=60)) as connection:
+            wait_until(lambda: not damaged(connection), 30)
             check_repaired(connection)

@@ -20,6 +20,7 @@ use std::time::Instant;
 
 use crate::client::{Broken, Conn};
 use crate::db::handles::session::SharedSession;
+use crate::db::reindex;
 use crate::db::session::failure::{code, failure};
 use crate::db::session::{Changes, Session};
 use crate::db::sql::statements;
@@ -90,7 +91,9 @@ impl SharedSession {
                 if error.kind() == Kind::Unknown {
                     task.own.note_undecided(task.taken);
                 }
-            })
+            })?;
+            reindex::after_restore(&mut task.own.sibling(), restore.source, task.deadline());
+            Ok(())
         })
     }
 

@@ -1,0 +1,171 @@
+//! Repairs one database whose index entries an earlier release has computed differently. `outdated_indexes` says why.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+use std::time::Instant;
+
+use dqlitepy_common::sql::{Class, Tokens, content};
+
+use crate::client::has_older_member;
+use crate::db::handles::session::quoted;
+use crate::db::session::Session;
+use crate::db::sql::Statement;
+use crate::error::{Error, Result};
+use crate::log;
+use crate::pages::{Field, PAGE_SIZE};
+
+/// The SQLite of all earlier releases, as a database's header names it.
+pub(super) const EARLIER_SQLITE: u32 = 3_054_001;
+
+/// Finds the indexes with a condition, an expression, a generated column, or a default value that SQLite converts for the rows from
+/// before ADD COLUMN. False matches do no harm.
+pub(super) const INDEXES: &str = "
+    SELECT i.tbl_name || char(0) || i.name FROM sqlite_schema AS i
+    WHERE i.type = 'index' AND (i.sql LIKE '%where%' OR EXISTS (
+        SELECT 1 FROM pragma_index_info(i.name) AS k LEFT JOIN pragma_table_xinfo(i.tbl_name) AS c USING (cid)
+        WHERE k.cid = -2 OR c.hidden >= 2 OR c.dflt_value LIKE '%cast%' OR c.dflt_value GLOB '*[0-9][.eE]*'
+            OR c.dflt_value GLOB '*.[0-9]*'
+    )) ORDER BY i.tbl_name";
+
+/// Returns true if the error comes from the schema or the rows, so that another attempt would fail too.
+pub(super) fn is_permanent(error: &Error) -> bool {
+    // SQLITE_ERROR, SQLITE_CORRUPT, SQLITE_TOOBIG, SQLITE_CONSTRAINT and SQLITE_NOTADB.
+    matches!(error.sqlite_code() & 0xff, 1 | 11 | 18 | 19 | 26)
+}
+
+/// Repairs a database that was restored from `source`, if an earlier release wrote that. A failure leaves the restore valid.
+pub(super) fn after_restore(session: &mut Session, source: &Path, deadline: Instant) {
+    let mut page = [0; PAGE_SIZE];
+    let header = File::open(source).and_then(|mut file| file.read_exact(&mut page));
+    if header.is_err() || Field::SqliteVersion.get(&page) != EARLIER_SQLITE {
+        return;
+    }
+    let repaired = session.texts(INDEXES, deadline).and_then(|found| {
+        // An older member checks all databases at its upgrade.
+        if found.is_empty() || has_older_member(session.connector(), env!("CARGO_PKG_VERSION"), deadline)? {
+            return Ok(());
+        }
+        repair(session, deadline)
+    });
+    if let Err(error) = repaired {
+        log::warn(format_args!(
+            "the database {:?} was restored, but its indexes may be out of date: {error}. Run REINDEX",
+            session.database()
+        ));
+    }
+}
+
+/// Repairs the tables that have one of `INDEXES`. Permanent errors are only logged.
+pub(super) fn repair(session: &mut Session, deadline: Instant) -> Result<()> {
+    // Rows that break a CHECK, whose result may have changed too, are none of the indexes' faults.
+    session.exec(&Statement::of("PRAGMA ignore_check_constraints = ON"), deadline)?;
+    let found = session.texts(INDEXES, deadline)?;
+    let found: Vec<_> = found.iter().filter_map(|pair| pair.split_once('\0')).collect();
+    for indexes in found.chunk_by(|one, next| one.0 == next.0) {
+        let table = indexes[0].0;
+        match repair_table(session, table, indexes.iter().map(|it| it.1), deadline) {
+            // For example, the table needs a function that only its program has.
+            Err(error) if is_permanent(&error) => log::warn(format_args!(
+                "the indexes of the table {table:?} in the database {:?} cannot be checked or updated: {error}",
+                session.database()
+            )),
+            other => other?,
+        }
+    }
+    Ok(())
+}
+
+fn repair_table<'a>(
+    session: &mut Session,
+    table: &str,
+    mut indexes: impl Iterator<Item = &'a str>,
+    deadline: Instant,
+) -> Result<()> {
+    if session.texts(&format!("PRAGMA integrity_check({})", quoted(table)), deadline)? != ["ok"] {
+        indexes.try_for_each(|index| rebuild(session, index, deadline))?;
+    }
+    update_stored_columns(session, table, deadline)
+}
+
+fn rebuild(session: &mut Session, index: &str, deadline: Instant) -> Result<()> {
+    let rebuilt = session.exec(&Statement::of(&format!("REINDEX main.{}", quoted(index))), deadline);
+    let database = session.database();
+    match rebuilt {
+        Ok(_) => log::info(format_args!(
+            "rebuilt the index {index:?} of the database {database:?}, because results of SQLite have changed"
+        )),
+        // For example, rows of a unique index have become equal.
+        Err(error) if is_permanent(&error) => log::warn(format_args!(
+            "the index {index:?} of the database {database:?} is out of date and cannot be rebuilt: {error}. \
+             Drop it, correct the rows, and create it again"
+        )),
+        Err(error) => return Err(error),
+    }
+    Ok(())
+}
+
+/// Any UPDATE computes a row's stored generated columns again, but changes their indexes only if it names their inputs. So this
+/// updates all inputs of the rows with outdated results, unless that could change other data.
+fn update_stored_columns(session: &mut Session, table: &str, deadline: Instant) -> Result<()> {
+    let (name, text) = (quoted(table), format!("'{}'", table.replace('\'', "''")));
+    let mut ask = |sql: String| session.texts(&sql, deadline);
+    let definition = ask(format!(
+        "SELECT sql FROM sqlite_schema WHERE type = 'table' AND name = {text}"
+    ))?;
+    let is_outdated = outdated_conditions(&definition.concat()).join(" OR ");
+    if is_outdated.is_empty()
+        || ask(format!("SELECT 1 FROM {name} NOT INDEXED WHERE {is_outdated} LIMIT 1"))?.is_empty()
+    {
+        return Ok(());
+    }
+    let inputs = ask(format!(
+        "SELECT printf('\"%w\" = \"%w\"', name, name) FROM pragma_table_info({text})"
+    ))?;
+    // The table's own ON CONFLICT could delete rows.
+    let update = format!(
+        "UPDATE OR ABORT {name} NOT INDEXED SET {} WHERE {is_outdated}",
+        inputs.join(", ")
+    );
+    let dependents = ask(format!(
+        "SELECT name FROM sqlite_schema WHERE type = 'trigger' AND tbl_name = {text} COLLATE NOCASE AND sql LIKE '%update%'
+         UNION SELECT t.name FROM sqlite_schema AS t, pragma_foreign_key_list(t.name) AS k, pragma_table_xinfo({text}) AS c
+         WHERE k.[table] = {text} COLLATE NOCASE AND k.[to] = c.name COLLATE NOCASE AND c.hidden"
+    ))?;
+    let columns = format!(
+        "the generated columns of the table {table:?} in the database {:?}",
+        session.database()
+    );
+    if dependents.is_empty() {
+        session.exec(&Statement::of(&update), deadline)?;
+        log::info(format_args!(
+            "updated {columns}, because results of SQLite have changed"
+        ));
+    } else {
+        log::warn(format_args!(
+            "{columns} are out of date. Check the effect on {dependents:?}, and run {update}"
+        ));
+    }
+    Ok(())
+}
+
+/// Returns a condition for each stored generated column of a CREATE TABLE, which holds if its value differs from its expression.
+fn outdated_conditions(definition: &str) -> Vec<String> {
+    let tokens: Vec<_> = Tokens::new(definition).collect();
+    let (mut conditions, mut depth, mut column, mut start) = (Vec::new(), 0, "", 0);
+    for (token, next) in tokens.iter().zip(tokens.iter().skip(1)) {
+        depth += i32::from(token.class == Class::Open) - i32::from(token.class == Class::Close);
+        match (depth, token.text) {
+            (1, "(" | ",") => column = next.text,
+            (2, "(") => start = token.start,
+            (1, ")") if next.is("stored") => {
+                let name: Vec<u8> = content(column.as_bytes()).collect();
+                let name = quoted(&String::from_utf8_lossy(&name));
+                // With the plus, only the column's affinity applies, as when the value was stored.
+                conditions.push(format!("{name} IS NOT +{}", &definition[start..token.end()]));
+            }
+            _ => {}
+        }
+    }
+    conditions
+}
