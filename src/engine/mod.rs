@@ -27,6 +27,8 @@ mod statements;
 mod status;
 mod sys;
 mod temporary_files;
+#[cfg(test)]
+mod undo_tests;
 pub(crate) mod visit;
 #[cfg(sanitized)]
 mod wrong;
