@@ -12,7 +12,8 @@ const PROGRAM: &str = "dqlitepy";
 
 /// Returns the number of reserved connections of a node with the limit `most`.
 pub(super) fn size(most: usize) -> usize {
-    (most / 8).min(32)
+    // Each of a backup's eight threads keeps one session while it waits for another. Tiny limits lack the descriptors for that.
+    (most / 8).clamp(if most < 64 { 0 } else { 16 }, 32)
 }
 
 pub(super) fn refusal(most: usize) -> Refused {

@@ -10,7 +10,7 @@ from support.harness import Cluster
 from support.program import Server, all_vote, run
 from support.sharing import Interpreter
 
-DATABASES = 12
+DATABASES = 16
 
 
 def fill(stack, connect):

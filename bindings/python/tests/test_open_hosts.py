@@ -119,7 +119,8 @@ def refusal(worker):
     try:
         worker("c.execute('SELECT * FROM sqlite_schema').fetchall()")
     except Raised as error:
-        return str(error)
+        # A statement that runs at the moment of the refusal is interrupted.
+        return None if str(error).endswith("1009: interrupted") else str(error)
     return None
 
 
@@ -266,15 +267,16 @@ def test_one_of_two_hosts_continues_when_the_other_leaves(make_hosts, workers, h
 @pytest.mark.long
 @pytest.mark.xfail(strict=False, raises=Raised, reason="docs/reference/known-faults.md")
 def test_a_member_that_has_just_started_takes_the_lead(make_hosts):
-    hosts = make_hosts(3)
+    first, second = hosts = make_hosts(2)
     form(hosts)
-    for _ in range(3):
-        leader = hosts[0].workers[0]("c.host.probe()")
-        host = next(it for it in hosts if it.address != leader)
-        stop(host)
-        worker = host.start(hosts)
+    for _ in range(4):
+        stop(second)
+        second.start(hosts)
+        worker = first.workers[0]
         worker("client = c.host.client()")
-        worker(f"client.transfer(next(it.id for it in client.cluster() if it.address == {host.address!r}))")
+        worker(f"other = lambda: next(it for it in client.cluster() if it.address == {second.address!r})")
+        wait_until(lambda it=worker: it("other().role == db.VOTER"))
+        worker("client.transfer(other().id)")
 
 
 def test_a_host_keeps_its_vote_while_a_worker_stays(make_hosts):

@@ -271,7 +271,8 @@ def test_two_folders_do_not_share_a_database(process, keys):
         f"sqlalchemy.create_engine('libdqlitepy:///bob/app.db?dir={keys['dir']}&address={keys['address']}')",
     ):
         refused(worker, second, "same database as .*current/app.db.*alias=yes")
-    refused(worker.fork(), f"run({READ}, 'bob/app.db')", "alias=yes")
+    refused(child := worker.fork(), f"run({READ}, 'bob/app.db')", "alias=yes")
+    child.kill()
     for same in ("'ada/app.db'", "'bob/../ada/app.db'", "'bob/app.db', alias=True", "'file:bob/b.db?database=app.db'"):
         assert worker(f"run({READ}, {same})") == [[7]]
     worker(f"run({CREATE}, 'bob/other.db'); run({CREATE}, 'bob/app.db', dir='own', address='127.0.0.1:0')")

@@ -122,9 +122,10 @@ impl Maintenance {
     fn find_split(&mut self, node: &Arc<Instance>, status: &Status, slot: &Arc<WakeSlot>) -> Option<Error> {
         match split_cluster::find(node, status, slot) {
             Some(other) if other.is_certain => {
+                let verdict = other.yield_to(node);
                 // At once, because the engine would still acknowledge the writes of other processes.
                 node.close_listener();
-                return Some(other.yield_to(node));
+                return Some(verdict);
             }
             Some(_) if !self.warned_of_split => {
                 self.warned_of_split = true;
