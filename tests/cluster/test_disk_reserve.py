@@ -28,7 +28,7 @@ def is_accepted(write):
     try:
         write()
     except libdqlitepy.Error as error:
-        assert "disk is full" in str(error)
+        assert "disk is full" in str(error) and "VACUUM" in str(error)
         return False
     return True
 
@@ -102,7 +102,7 @@ def test_a_leader_with_room_leaves_its_followers_room_for_deletions(tmp_path):
             fill_with_other_file(node)
             assert "is full" in node.worker.call("probe").error
         done = program.run("status", "--check", cluster.list)
-        assert done.returncode == 1 and "has a full disk" in done.stderr, done.stderr
+        assert done.returncode == 1 and "has a full disk" in done.stderr and "VACUUM" in done.stderr, done.stderr
         for node in cluster.followers():
             (node.dir / "ballast").unlink()
         empty(cluster, rows, DELETION)

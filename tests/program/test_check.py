@@ -12,7 +12,7 @@ import pytest
 from notes_service import ok
 from support import PROGRAM, free_address, host_and_port, wait_until
 from support.harness import Cluster
-from support.program import Server, run, servers
+from support.program import Server, run, servers, status
 
 DAY, USER = 86400, 65533
 AUTHORITY = """[ca]
@@ -69,13 +69,31 @@ def test_the_listed_hosts_must_vote(tmp_path):
         fails(third.dir, f"this directory's node, {third.address}, is no member")
 
 
-def test_a_member_without_its_vote_is_a_fault(tmp_path):
-    """That is also the state of a reinstalled host while it copies the data."""
-    with servers(tmp_path, 2) as cluster:
-        ok("assign", "--yes", cluster.list, cluster[2].address, "stand-by")
-        fails(cluster.list, "only 1 of 2 intended voters", "dqlitepy assign")
-        ok("assign", "--yes", cluster.list, cluster[2].address, "voter")
-        passes_soon(cluster.list)
+@pytest.mark.parametrize("voters", ["2", "3"])
+def test_a_pair_needs_the_second_vote_only_if_it_asks_for_two(tmp_path, voters):
+    with Cluster(tmp_path, 2, node=Server) as cluster:
+        first, second = cluster.nodes
+        serve(first)
+        # It joins as those of go-dqlite and 0.2 did, and no later start gives it a vote.
+        serve(second, None, "--voters", "1")
+        wait_until(lambda: "stand-by" in ok("status", cluster.list), 20, "the second copy")
+        second.stop()
+        second.serve(None, "--voters", voters)
+        wait_until(lambda: all(it["reachable"] for it in status(cluster)["members"]), 20, second.log)
+        if voters == "2":
+            fails(cluster.list, "only 1 of 2 intended voters", "dqlitepy assign")
+        else:
+            passes_soon(cluster.list)
+            [warning] = status(cluster)["warnings"]
+            assert "dqlitepy assign" in warning
+        ok("assign", "--yes", cluster.list, second.address, "voter")
+        assert "dqlitepy assign" not in run("status", cluster.list).stderr
+
+
+def test_invite_sends_the_librarys_users_to_their_recipe(tmp_path):
+    (tmp_path / "empty.conf").touch()
+    done = run("invite", "--config", tmp_path / "empty.conf")
+    assert done.returncode == 1 and "need no invitation" in done.stderr and "operating/clusters.md" in done.stderr, done.stderr
 
 
 def test_listed_hosts_must_not_run_separate_clusters(tmp_path):

@@ -155,8 +155,8 @@ fn show(found: &Report, removed: Option<Finding>, as_json: bool) -> Result<()> {
         lines.extend(survival::way_back(&found.survey));
     }
     lines.extend(verdict::advice(members));
-    let mistakes = findings(members).into_iter().filter(|it| it.is_fault);
-    let mistakes = mistakes.chain(hazards(&found.survey)).chain(removed);
+    let mistakes = findings(members).into_iter().chain(hazards(&found.survey));
+    let mistakes = mistakes.filter(|it| it.is_fault).chain(removed);
     lines.extend(mistakes.map(|it| format!("Fault: {it}")));
     lines.extend(backup_summary(members).map(|state| format!("Backup: {state}")));
     lines.extend(program.iter().map(|program| format!("Program: {}", program.describe())));

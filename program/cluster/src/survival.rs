@@ -16,7 +16,7 @@ use super::survey::{Member, Survey, leader_of};
 const JOIN_AGAIN: &str = "stop it, move its data directory aside, and start it with only its certificates and the members' list \
                           (docs/operating/clusters.md)";
 
-/// Returns the faults that only the next failure or restart would reveal.
+/// Returns the faults and risks that only the next failure or restart would reveal.
 pub fn hazards(survey: &Survey) -> Vec<Finding> {
     let mut found = Vec::new();
     if let Some(leader) = leader_of(&survey.members) {
@@ -53,6 +53,15 @@ fn missing_voters(members: &[Member], leader: &Member) -> Option<Finding> {
         return None;
     }
     let text = format!("the cluster has only {voters} of {wanted} intended voters");
+    // In a pair the operator chooses the voters, unless `voters` is 2. One from go-dqlite or 0.2 has a stand-by.
+    let has_copy_by_choice = |it: &Member| !it.is_spare() && it.setup().is_none_or(|setup| setup.voters > 2);
+    if wanted == 2 && members.len() == 2 && members.iter().all(has_copy_by_choice) {
+        return Some(Finding {
+            is_fault: false,
+            text: "only one of the two members votes, so the other may lack the last writes".to_owned(),
+            remedy: "run `dqlitepy assign CLUSTER MEMBER voter`, or give both --voters 1".to_owned(),
+        });
+    }
     if members.len() >= wanted {
         let remedy = "wait while a member copies its data. If this lasts, give all members the same number of voters, and run \
                       `dqlitepy assign CLUSTER MEMBER voter`";

@@ -132,14 +132,14 @@ impl Verdict {
     pub fn of(survey: &Survey) -> Self {
         let Survey { members, program, .. } = survey;
         let mut faults = faults(members);
-        faults.extend(hazards(survey).into_iter().map(|it| it.text));
         faults.extend(program.as_ref().and_then(Program::fault));
         faults.extend(program.iter().flat_map(Program::blocked_hosts));
         faults.extend(program.iter().flat_map(|it| it.unsafe_files.clone()));
         if program.as_ref().is_some_and(|it| it.one_instance) {
             faults.extend(members.iter().filter_map(ignored_lease));
         }
-        let (mistakes, risks): (Vec<_>, Vec<_>) = findings(members).into_iter().partition(|it| it.is_fault);
+        let found = hazards(survey).into_iter().chain(findings(members));
+        let (mistakes, risks): (Vec<_>, Vec<_>) = found.partition(|it| it.is_fault);
         faults.extend(mistakes.into_iter().map(|it| it.text));
         let one_copy = only_copy(members).map(|address| {
             format!(
