@@ -17,6 +17,7 @@ BUGS = {
     "deleted_between_backups": "is outdated",
     "deleted_during_restart": "is outdated",
     "empty_owner": "whether a restore warns of missing data",
+    "outdated_restore": "whether a restore warns of missing data",
     "heartbeat_alone": "a stale store passes the check",
 }
 CONTAINER_BUGS = {
@@ -27,7 +28,11 @@ CONTAINER_BUGS = {
     "setback_deleted": "the history before a setback is gone",
 }
 MOMENT_BUGS = {"cycle_ends_early": "a restore mixes moments"}
-PEER_BUGS = {"dead_peer": "no peer has taken over", "living_peer": "several peers store the same change"}
+PEER_BUGS = {
+    "dead_peer": "no peer has taken over",
+    "stuck_peer": "no peer has taken over",
+    "living_peer": "several peers store the same change",
+}
 BUGS |= CONTAINER_BUGS | MOMENT_BUGS | PEER_BUGS
 
 

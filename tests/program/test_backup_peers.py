@@ -9,10 +9,24 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from stores import RECIPIENT, Folder, Follower, Store, fails, listed, ok, query_backup, sql, wait_for_version, write_and_wait
-from support import wait_until
+from mock_store import Answer, MockStore, Request, error
+from stores import (
+    KEYS,
+    RECIPIENT,
+    Folder,
+    Follower,
+    Store,
+    fails,
+    listed,
+    ok,
+    query_backup,
+    sql,
+    wait_for_version,
+    write_and_wait,
+)
+from support import BUSY, wait_until
 from support.harness import Cluster
-from support.program import run, servers
+from support.program import Server, run, servers
 from wrong_clock import HOUR, MINUTE, WrongClock
 
 pytestmark = pytest.mark.usefixtures("isolated")
@@ -22,6 +36,11 @@ WAITS, COPIES = "this one waits to take over", "stored a full copy"
 
 def wait_for_log(follower: Follower, text: str) -> None:
     wait_until(lambda: text in follower.log.read_text(), 60, follower.log.read_text)
+
+
+def refuse_faulty_steps(request: Request) -> Answer | None:
+    """The key "faulty" can renew a lease, but cannot store data."""
+    return error(403, "AccessDenied") if request.path.endswith(".lz4") and "faulty" in request.headers["Authorization"] else None
 
 
 def start_peers(stack: ExitStack, node: Cluster, store: Store, count: int, *options: str) -> list[Follower]:
@@ -52,14 +71,40 @@ def test_one_process_stores_the_changes_and_another_takes_over(node: Cluster, fo
     assert query_backup(folder, "PRAGMA user_version") == [3]
 
 
-def test_a_waiting_process_stores_the_last_changes_of_a_dead_one(node: Cluster, folder: Folder) -> None:
+@pytest.mark.long
+@pytest.mark.parametrize("stops", [False, True])
+def test_a_holder_that_cannot_copy_is_replaced(
+    node: Cluster, folder: Folder, monkeypatch: pytest.MonkeyPatch, stops: bool
+) -> None:
+    sql(node, "CREATE TABLE t(a)")
+    folder.name = "s3://backups/db"
+    with MockStore() as mock, ExitStack() as stack:
+        for key, expected in ("faulty", COPIES), ("sound", WAITS):
+            for name, value in {**KEYS, "AWS_ENDPOINT_URL": mock.url, "AWS_ACCESS_KEY_ID": key}.items():
+                monkeypatch.setenv(name, value)
+            peer = stack.enter_context(Follower(node, folder, log=f"{key}.log"))
+            wait_for_log(peer, expected)
+        mock.override = refuse_faulty_steps
+        sql(node, "PRAGMA user_version = 1")
+        wait_until(lambda: "failed" in Path("faulty.log").read_text(), 30, "the refusal")
+        if stops:
+            peer.stop()
+        else:
+            wait_until(lambda: WAITS in Path("faulty.log").read_text(), 60, peer.log.read_text)
+        assert query_backup(folder, "PRAGMA user_version") == [1]
+
+
+@pytest.mark.parametrize("is_local", [True, pytest.param(False, marks=pytest.mark.long)])
+def test_a_waiting_process_stores_the_last_changes_of_a_dead_one(node: Cluster, folder: Folder, is_local: bool) -> None:
     sql(node, "CREATE TABLE t(a)")
     with ExitStack() as stack:
         first, second = start_peers(stack, node, folder, 2)
         first.process.send_signal(signal.SIGSTOP)
         sql(node, "PRAGMA user_version = 1")
         second.process.terminate()
-        first.kill()
+        # A frozen process looks like one whose host is gone.
+        if is_local:
+            first.kill()
         assert second.process.wait(30) == 0
     assert query_backup(folder, "PRAGMA user_version") == [1]
 
@@ -76,6 +121,7 @@ def test_waiting_processes_report_the_progress_and_stop_without_a_copy(node: Clu
         peers = start_peers(stack, node, store, 3)
         stored = write_and_wait(node, store, 1)
         wait_until(lambda: min(map(confirmed, range(3))) > stored, 60, "the metrics of all")
+        ok("status", "--check", "--backup", store.name, node.list)
         for peer in reversed(peers):
             peer.stop()
     assert len(listed(store)["histories"]) == 2
@@ -159,3 +205,16 @@ def test_the_check_looks_at_each_database(node: Cluster, folder: Folder, tmp_pat
     else:
         sql(node, "CREATE TABLE u(a)", name)
     assert f"{fault} {name}" in fails(*check)
+
+
+@pytest.mark.long
+@pytest.mark.xfail(strict=True, reason="A member that cannot copy keeps the backup (docs/reference/known-faults.md)")
+def test_a_member_that_cannot_copy_is_replaced(tmp_path: Path) -> None:
+    with MockStore() as mock, Cluster(tmp_path, 2, node=Server) as cluster:
+        mock.override = refuse_faulty_steps
+        for server, key, expected in (cluster[1], "faulty", "runs the backup"), (cluster[2], "sound", " serves "):
+            variables = {**KEYS, "AWS_ENDPOINT_URL": mock.url, "AWS_ACCESS_KEY_ID": key}
+            server.serve(None, "--backup=s3://backups/db", program=None, **variables)
+            server.wait_for_log(expected)
+        sql(cluster, "CREATE TABLE t(a)")
+        wait_until(lambda: COPIES in cluster[2].log(), 45 / BUSY, "the other member's copy")

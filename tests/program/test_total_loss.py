@@ -109,9 +109,28 @@ def test_only_a_whole_restore_into_another_cluster_is_recorded(node: Cluster, fo
         assert records(folder) == {f"{name}.rewound", f"{name}.descends"}
 
 
+@pytest.mark.parametrize(("is_rewound", "options"), [(False, []), (True, ["--take-over"])])
+def test_a_drill_does_not_vouch_for_later_writes(node: Cluster, folder: Folder, is_rewound: bool, options: list[str]) -> None:
+    back_up(node, folder.name)
+    old = f"--from-cluster={status(node)['cluster_id']}"
+    with servers(new_folder("new"), 1) as new:
+        ok("restore", new.list, folder.name, "--yes", *(["--time", rfc3339(time.time())] if is_rewound else []))
+        for name in "app.db", "late.db":
+            sql(node, f"{TABLE}; INSERT INTO note VALUES ('late')", name)
+        ok("backup", node.list, folder.name)
+        messages = run("backup", new.list, folder.name, *options).stderr
+        first = max(folder.root.glob("v2/app.db/*"))
+        wait_until(lambda: ok("backup", new.list, folder.name, "--keep=1s") and not first.exists(), 30, "the retention")
+    assert query_backup(folder, NOTES, "--database=app.db", old) == ["old,late"]
+    assert query_backup(folder, NOTES, "--database=late.db") == ["late"]
+    assert "--from-cluster" in messages
+
+
 def test_restore_from_is_recorded_without_a_backup_of_the_node(node: Cluster, folder: Folder) -> None:
     back_up(node, folder.name)
     with servers(new_folder("new"), 1, "--restore-from", folder.name) as new:
+        # Another copy of the same data does not outdate the record.
+        ok("backup", node.list, folder.name)
         # A copy for tests does not count as the successor.
         assert json.loads(ok("backup", "--list", "--json", folder.name))["owner"] == status(node)["cluster_id"]
         done = run("backup", new.list, folder.name)

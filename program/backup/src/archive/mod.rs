@@ -1,6 +1,7 @@
 //! Reads what a store holds: histories, their states and their files.
 
 pub mod catalog;
+pub mod digest;
 pub mod freshness;
 pub mod history;
 pub mod rebuild;

@@ -27,6 +27,9 @@ use crate::ownership::heartbeat::{EXPIRY, RENEW_EVERY, read_json};
 use crate::variation::keeps;
 use crate::writing::job::Job;
 
+/// The lease's life for a process that stops. It needs the rest of `STOP_WITHIN` to store the last changes itself.
+const EXPIRY_AT_STOP: Duration = RENEW_EVERY.saturating_add(LOOK_EVERY);
+
 /// Runs the backup whenever no peer does, until `stop`. Sets `job.covered` if a peer stores the last changes.
 pub fn run(job: &Arc<Job>, recipients: &[String], stop: &Stop) {
     let mut peer = Peer::new(job, recipients, this_host());
@@ -82,6 +85,11 @@ pub(crate) struct Peer {
     read: Option<Moment>,
     /// When this process last began to write it.
     renewed: Option<Moment>,
+    /// The count of failures at the last decision.
+    failures: u64,
+    /// The first and the last decision that found new failures, since this process's backup has fallen behind.
+    failing: Option<(Moment, Moment)>,
+    is_stopping: bool,
     /// This process must not run the backup.
     pub(crate) is_waiting: bool,
 }
@@ -99,6 +107,9 @@ impl Peer {
             changed: Moment::now(),
             read: None,
             renewed: None,
+            failures: 0,
+            failing: None,
+            is_stopping: false,
             is_waiting: true,
         }
     }
@@ -117,6 +128,7 @@ impl Peer {
             self.is_waiting &= had_role;
             return Err(failure);
         }
+        self.note_failures();
         let mut result = Ok(());
         if !self.has_living_peer() {
             self.renewed = Some(Moment::now());
@@ -126,7 +138,9 @@ impl Peer {
                 result = result.and_then(|()| self.read_lease());
             }
         }
-        let (is_waiting, store) = (self.has_living_peer(), self.job.target.store.name());
+        // A stuck process continues until a peer succeeds. If all fail, each change of the holder would begin new full copies.
+        let is_waiting = self.has_living_peer() && !self.is_stuck();
+        let store = self.job.target.store.name();
         match (had_role && self.is_waiting, is_waiting) {
             (false, true) => log::info!("another process runs this backup to {store}; this one waits to take over"),
             (true, false) => log::info!("this process takes over the backup to {store}"),
@@ -136,9 +150,27 @@ impl Peer {
         result
     }
 
+    fn note_failures(&mut self) {
+        let (now, failures) = (Moment::now(), self.job.metrics.failures());
+        if self.is_waiting || self.job.metrics.age() < EXPIRY {
+            self.failing = None;
+        } else if failures != self.failures {
+            self.failing.get_or_insert((now, now)).1 = now;
+        }
+        self.failures = failures;
+    }
+
+    /// Whether its backup keeps failing although the cluster and the store answer. A long copy or an outage does not count.
+    fn is_stuck(&self) -> bool {
+        self.failing
+            .is_some_and(|(first, last)| last.since(first) >= 2 * RENEW_EVERY)
+            && keeps("stuck_peer")
+    }
+
     /// Waits until a peer has stored the present state or is going to, and returns true. Returns false once this process has
     /// got the lease instead.
     pub(crate) fn await_last_changes(&mut self, pause: &dyn Fn()) -> Result<bool> {
+        self.is_stopping = true;
         let databases = self.survey()?.databases;
         let last_change = databases.and_then(|all| all.values().map(|it| it.version.unwrap_or(u64::MAX)).max());
         self.read_lease()?;
@@ -162,7 +194,7 @@ impl Peer {
 
     /// Lets a peer take over at once. After a failure it waits for the expiry.
     pub(crate) fn release(&self) {
-        if !self.is_waiting {
+        if !self.is_waiting && !self.has_living_peer() {
             let _ = self.write_lease(true);
         }
     }
@@ -191,8 +223,13 @@ impl Peer {
             let other = Pid::from_raw(pid.max(0)).filter(|pid| *pid != rustix::process::getpid());
             other.is_some_and(|pid| test_kill_process(pid) != Err(Errno::SRCH))
         };
+        let (expiry, fault) = match self.is_stopping {
+            true => (EXPIRY_AT_STOP, "failed"),
+            false => (EXPIRY, "stuck"),
+        };
         self.lease["stopped"] != true
-            && (self.changed.elapsed() < EXPIRY || !keeps("dead_peer"))
+            && self.lease[fault] != true
+            && (self.changed.elapsed() < expiry || !keeps("dead_peer"))
             && (self.lease["host"] != self.host || is_other_process())
             && keeps("living_peer")
     }
@@ -206,6 +243,8 @@ impl Peer {
             "age": metrics.confirmed().map(|at| now.since(at).as_millis() as u64),
             "index": metrics.index(),
             "conflict": metrics.has_conflict(),
+            "failed": metrics.has_failed(),
+            "stuck": self.is_stuck(),
             "stopped": has_stopped,
         });
         self.job.target.store.write(&self.path(), lease.to_string().as_bytes())

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::descent;
 use super::heartbeat::{EXPIRY, LEASE, RENEW_EVERY, heartbeat_path, read_json};
-use super::owners::{CHANGED, Event, Owners, Succession};
+use super::owners::{CHANGED, Digest, Event, Owners, Succession};
 use crate::cluster::source::Source;
 use crate::format::names::ClusterId;
 use crate::moment::Moment;
@@ -118,7 +118,13 @@ struct Watch {
 impl Claimant {
     /// Finds out what `cluster` may do, and claims the store for it if that is allowed. A cluster without an id cannot be
     /// told from the owner, and writes in the owner's name.
-    pub fn look(&mut self, store: &dyn Store, source: &dyn Source, cluster: ClusterId) -> Result<Verdict> {
+    pub fn look(
+        &mut self,
+        store: &dyn Store,
+        source: &dyn Source,
+        cluster: ClusterId,
+        digest: Digest,
+    ) -> Result<Verdict> {
         let (now, changed) = (Moment::now(), read_json(store, CHANGED)?);
         if let Some(cache) = &mut self.cache
             && (cache.verdict.cluster, &cache.changed) == (cluster, &changed)
@@ -132,7 +138,7 @@ impl Claimant {
                 ..cache.verdict.clone()
             });
         }
-        let verdict = self.judge(store, source, cluster)?;
+        let verdict = self.judge(store, source, cluster, digest)?;
         self.cache = Some(Cache {
             verdict: verdict.clone(),
             changed,
@@ -156,7 +162,7 @@ impl Claimant {
         Ok((seen, is_final || asked.since(*since) >= EXPIRY))
     }
 
-    fn judge(&mut self, store: &dyn Store, source: &dyn Source, cluster: ClusterId) -> Result<Verdict> {
+    fn judge(&mut self, store: &dyn Store, source: &dyn Source, cluster: ClusterId, digest: Digest) -> Result<Verdict> {
         let mut owners = Owners::load(store)?;
         let writer = cluster.known().unwrap_or(owners.current());
         if owners.has_displaced(writer) && !owners.is_rival(writer) {
@@ -172,7 +178,7 @@ impl Claimant {
         } else if owners.is_rival(writer) {
             Standing::Refused
         } else {
-            self.try_to_claim(store, source, &mut owners, cluster)?
+            self.try_to_claim(store, source, &mut owners, cluster, digest)?
         };
         let unrelated = owners
             .unrelated_predecessor(writer)
@@ -192,6 +198,7 @@ impl Claimant {
         source: &dyn Source,
         owners: &mut Owners,
         cluster: ClusterId,
+        digest: Digest,
     ) -> Result<Standing> {
         let (asked, clusters) = (Moment::now(), (cluster, owners.current()));
         let mut has_ended = false;
@@ -219,6 +226,7 @@ impl Claimant {
                 return Ok(Standing::Waiting);
             }
         }
+        owners.forget_outdated_restores(store, cluster, digest)?;
         owners.record_recovery(store, cluster, &source.recovered_from()?)?;
         owners.record(store, cluster, Event::Claimed)?;
         Ok(if owners.is_shared() {

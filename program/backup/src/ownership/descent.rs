@@ -3,7 +3,9 @@
 //! Owning a store after another cluster does not prove that: the operator may have forgotten the restore. Without a
 //! record, the missing databases are not deletions, and the other cluster's last backups are the only copy of its data.
 
-use dqlitepy_base::failure::Result;
+use std::io::{self, Read};
+
+use dqlitepy_base::failure::{Failure, Result};
 
 use crate::format::names::{ClusterId, Format, database_folder};
 use crate::store::Store;
@@ -42,8 +44,19 @@ impl Descent {
         format!("{FOLDER}/{}", self.name())
     }
 
-    pub fn record(self, store: &dyn Store) -> Result<()> {
-        store.write(&self.path(), &[])
+    /// `digest` describes the source's backups at the time of a restore. A record with an empty one is never outdated.
+    pub fn record(self, store: &dyn Store, digest: &str) -> Result<()> {
+        store.write(&self.path(), digest.as_bytes())
+    }
+
+    /// Returns None if the record is gone.
+    pub(super) fn digest(self, store: &dyn Store) -> Result<Option<String>> {
+        let path = self.path();
+        let read = store
+            .read(&path)?
+            .map(|file| io::read_to_string(file.take(64)))
+            .transpose();
+        read.map_err(|error| Failure::new(format!("cannot read {path} in {}: {error}", store.name())))
     }
 }
 
@@ -69,8 +82,8 @@ pub fn ancestors(descents: &[Descent], cluster: ClusterId) -> Vec<ClusterId> {
 pub fn warning(store: &dyn Store, cluster: ClusterId, previous: ClusterId) -> String {
     let store = store.name();
     format!(
-        "the cluster {cluster} follows the cluster {previous} in {store}, which has no record that it got that one's data \
-         by a restore or a recovery. A restore prefers the newer cluster's databases; the last backups of the older one \
+        "the cluster {cluster} follows the cluster {previous} in {store}, which has no record that it got that one's last \
+         data by a restore or a recovery. A restore prefers the newer cluster's databases; the last backups of the older one \
          stay. What to do, only if the old data is missing, because this discards the newer cluster's writes: \
          `dqlitepy restore CLUSTER {store} --from-cluster {previous}`"
     )

@@ -11,6 +11,10 @@ use super::descent::FOLDER;
 use super::descent::{self, Descent};
 use crate::format::names::ClusterId;
 use crate::store::Store;
+use crate::variation::keeps;
+
+/// Hashes the newest backups of a lineage. Reading them is the job of the layer above.
+pub type Digest = fn(&dyn Store, &Succession) -> Result<String>;
 
 /// Holds the name of the latest record, so that a running backup need not list the folder to notice it.
 pub(super) const CHANGED: &str = "notes/owners.json";
@@ -129,6 +133,23 @@ impl Owners {
         Ok(())
     }
 
+    /// Before a cluster's first claim, deletes its records of restores after which the source has stored more, as after a
+    /// drill. They would let its backup delete the only copy of those writes.
+    pub fn forget_outdated_restores(&mut self, store: &dyn Store, cluster: ClusterId, digest: Digest) -> Result<()> {
+        if self.last_claim(cluster).is_some() || !keeps("outdated_restore") {
+            return Ok(());
+        }
+        for descent in self.descents.clone().into_iter().filter(|it| it.cluster == cluster) {
+            match descent.digest(store)?.as_deref().map(str::trim) {
+                Some(then) if then.is_empty() || then == digest(store, &self.lineage(descent.source))? => continue,
+                Some(_) => store.delete(&descent.path())?,
+                None => {}
+            }
+            self.descents.retain(|it| *it != descent);
+        }
+        Ok(())
+    }
+
     /// Records that `cluster` was recovered from those of `sources` that have owned the store.
     pub fn record_recovery(&mut self, store: &dyn Store, cluster: ClusterId, sources: &[ClusterId]) -> Result<()> {
         for source in self.all().into_iter().filter(|owner| sources.contains(owner)) {
@@ -137,7 +158,7 @@ impl Owners {
                 source,
                 is_rewound: false,
             };
-            descent.record(store)?;
+            descent.record(store, "")?;
             self.descents.push(descent);
         }
         Ok(())

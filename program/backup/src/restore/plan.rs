@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::one_index::Anchor;
 use crate::archive::catalog::{Catalog, Found, PRECISION, databases};
+use crate::archive::digest;
 use crate::archive::history::{History, State};
 use crate::archive::rebuild::Chain;
 use crate::archive::scope::Scope;
@@ -59,7 +60,8 @@ pub struct Plan {
     pub cluster: ClusterId,
     /// The cluster whose data the plan brings: `cluster`, or its predecessor if it began empty and adds nothing.
     source: ClusterId,
-    is_rewound: bool,
+    /// The digest of the newest states that the plan has seen; None for a restore to a time.
+    digest: Option<String>,
     /// Is set if the user has not chosen a cluster, and the source may lack the data of the store's previous owner.
     pub warning: Option<String>,
     /// Further warnings: about writes that the cluster had lost, and paths whose database the store lacks.
@@ -102,9 +104,11 @@ impl Plan {
                 .known()
                 .filter(|cluster| has_source && *cluster != self.source)?,
             source: self.source,
-            is_rewound: self.is_rewound,
+            is_rewound: self.digest.is_none(),
         };
-        let failure = descent.record(store).err()?;
+        let present = || digest::of_store(store, &Owners::load(store)?.lineage(self.source));
+        let digest = self.digest.clone().map_or_else(present, Ok);
+        let failure = digest.and_then(|digest| descent.record(store, &digest)).err()?;
         Some(format!(
             "the data is restored, but the store has no record of this restore. If this cluster is to back up to {}, create \
              the empty file {} there, or later commands warn of missing data. The cause: {failure}",
@@ -153,7 +157,7 @@ impl Plan {
             complete_until: None,
             cluster: succession.cluster,
             source: succession.cluster,
-            is_rewound: time.is_some(),
+            digest: None,
             warning: None,
         };
         let is_recent = |heartbeat| Moment::now().wall.since(heartbeat) <= RENEW_EVERY + PRECISION;
@@ -166,6 +170,7 @@ impl Plan {
             *catalog = Catalog::load(store, &catalog.database, &succession, Scope::All)?;
         }
         Catalog::require(store, named, &catalogs)?;
+        plan.digest = time.is_none().then(|| digest::of_catalogs(&catalogs));
         let mut states: Vec<_> = catalogs
             .iter()
             .map(|it| (it, time.map_or_else(|| it.newest(), |time| it.find(time))))

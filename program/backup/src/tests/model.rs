@@ -274,11 +274,20 @@ impl Model {
             recovered.recovered_from.push(source);
             self.found(PRODUCTION, recovered);
         } else {
+            // The new cluster may come from a drill, after which the old one has continued.
+            let drill = (self.below(4) == 0).then(|| self.plan(None));
+            if drill.is_some() {
+                self.write(PRODUCTION, "b", true);
+                self.back_up_completely();
+            }
             let restored = self.restore(None).unwrap();
             self.found(PRODUCTION, Cluster::default());
             let id = self.id(PRODUCTION);
             // The service may be deployed before the restore. Its backup then takes the store, perhaps with a first table.
-            let (is_early, has_table) = [(false, false), (true, false), (true, true)][self.below(3) as usize];
+            let (is_early, has_table) = match drill {
+                Some(plan) => (true, plan.record_descent(&self.world, id).is_none()),
+                None => [(false, false), (true, false), (true, true)][self.below(3) as usize],
+            };
             if is_early {
                 NAMES
                     .into_iter()

@@ -68,6 +68,8 @@ pub(super) struct State {
     pub(super) files: BTreeMap<String, Vec<u8>>,
     /// Of 100 requests to the store, so many fail.
     pub(super) fault_percent: u64,
+    /// The users who can write a lease, but no step.
+    pub(super) refused_users: Vec<usize>,
     pub(super) stored: Vec<Stored>,
     /// The deleted files, each with the site that has deleted it.
     pub(super) deleted: Vec<(usize, String)>,
@@ -215,6 +217,9 @@ impl Upload for NewFile<'_> {
         let is_slow = state.attempt("delay", path).is_err();
         state.pass(if is_slow { 1500 } else { 2 });
         state.attempt("upload", path)?;
+        if path.ends_with(".lz4") && state.refused_users.contains(&self.0.user) {
+            return Err(Failure::new(format!("a simulated refusal: {path}")));
+        }
         state.files.insert(path.to_owned(), self.1);
         let answer = state.attempt("answer", path);
         if path.ends_with(".lz4") && !path.contains(CATALOG) {

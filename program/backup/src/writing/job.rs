@@ -7,6 +7,7 @@ use dqlitepy_base::failure::Result;
 
 use super::files_first::FilesFirst;
 use super::metrics::Metrics;
+use crate::archive::digest;
 use crate::cluster::source::Source;
 use crate::format::codec::{Encoder, Recipients};
 use crate::format::names::ClusterId;
@@ -80,7 +81,9 @@ impl Job {
 
     /// Finds out whether the cluster may write to the store, and claims the store if that is allowed.
     pub fn claim_store(&self, cluster: ClusterId) -> Result<Verdict> {
-        let verdict = self.claimant().look(&*self.target.store, &*self.source, cluster)?;
+        let verdict = self
+            .claimant()
+            .look(&*self.target.store, &*self.source, cluster, digest::of_store)?;
         self.metrics.set_conflict(verdict.is_conflict());
         Ok(verdict)
     }

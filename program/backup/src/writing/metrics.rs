@@ -77,6 +77,10 @@ impl Metrics {
         self.has_failed.store(true, Ordering::Relaxed);
     }
 
+    pub fn failures(&self) -> u64 {
+        self.failures.load(Ordering::Relaxed)
+    }
+
     pub fn has_failed(&self) -> bool {
         self.has_failed.load(Ordering::Relaxed)
     }
@@ -100,7 +104,7 @@ impl Metrics {
                 "failures_total",
                 "counter",
                 "Failed attempts to read from the cluster or to use the store.",
-                self.failures.load(Ordering::Relaxed) as f64,
+                self.failures() as f64,
             ),
             (
                 "store_conflict",

@@ -13,7 +13,7 @@ use super::job::Job;
 use super::retention;
 use super::snapshot::Snapshot;
 use super::writer::{Begun, Origin, Writer};
-use crate::archive::catalog;
+use crate::archive::{catalog, digest};
 use crate::cluster::databases::cannot_list;
 use crate::cluster::source::Survey;
 use crate::format::names::Step;
@@ -49,6 +49,7 @@ pub fn take_over(job: &Job) -> Result<()> {
     let store = &*job.target.store;
     let mut owners = Owners::load(store)?;
     let is_new = !owners.all().contains(&cluster);
+    owners.forget_outdated_restores(store, cluster, digest::of_store)?;
     owners.record_recovery(store, cluster, &job.source.recovered_from()?)?;
     owners.record(store, cluster, Event::Forced)?;
     if let Some(previous) = owners.unrelated_predecessor(cluster).filter(|_| is_new) {

@@ -20,12 +20,15 @@ struct Process {
 }
 
 impl Process {
-    fn start(model: &mut Model) -> Self {
+    fn start(model: &mut Model, host: usize) -> Self {
         let (mut job, route) = (model.job(PRODUCTION), Arc::new(Mutex::new(model.id(PRODUCTION))));
         job.source = Box::new(Address {
             world: model.world.clone(),
             cluster: Arc::clone(&route),
         });
+        let mut store = model.world.clone();
+        store.user = host;
+        job.target.store = Box::new(store);
         let job = Arc::new(job);
         let peer = Peer::new(&job, &[], model.random.unique());
         Self {
@@ -114,20 +117,46 @@ fn check_election(model: &mut Model, hosts: &mut Hosts) {
     }
 }
 
+/// Only `able` can store changes. It must get its turn, and without it the others must not take turns for ever.
+fn check_refusals(model: &mut Model, hosts: &mut Hosts, able: usize) {
+    model.heal();
+    model.world.state().refused_users = (0..hosts.len()).filter(|host| *host != able).collect();
+    model.write(PRODUCTION, "a", true);
+    let written = model.world.state().now;
+    run(model, hosts, 90);
+    if let Some(process) = hosts[able].as_ref().filter(|it| it.is_connected()) {
+        let confirmed = process.job.metrics.confirmed();
+        assert!(
+            confirmed.is_some_and(|it| it.steady >= written),
+            "no peer has taken over"
+        );
+    } else {
+        assert!(
+            hosts
+                .iter()
+                .flatten()
+                .all(|it| !(it.is_connected() && it.peer.is_waiting)),
+            "no peer has taken over"
+        );
+    }
+    model.world.state().refused_users.clear();
+}
+
 #[test]
 fn restores_bring_what_was_stored_by_peers() {
     for_each_seed(|seed| {
         let (mut model, mut hosts) = (Model::new(seed), Hosts::default());
         for _ in 0..80 {
             let host = model.below(3) as usize;
-            match (model.below(20), &hosts[host]) {
-                (0..10, None) => hosts[host] = Some(Process::start(&mut model)),
+            match (model.below(21), &hosts[host]) {
+                (0..10, None) => hosts[host] = Some(Process::start(&mut model, host)),
                 (0..2, Some(_)) => hosts[host] = None,
                 (2..4, Some(process)) => *process.route.lock().unwrap() = ClusterId::UNKNOWN,
                 (4..10, Some(process)) => *process.route.lock().unwrap() = model.id(PRODUCTION),
                 (10..12, _) => model.world.state().fault_percent = [10, 40, 100][host],
                 (12, _) => stop_all(&mut model, &mut hosts),
                 (13..16, _) => check_election(&mut model, &mut hosts),
+                (20, _) => check_refusals(&mut model, &mut hosts, host),
                 (choice, _) => model.write(PRODUCTION, NAMES[host], host == 0 || choice > 16),
             }
             let seconds = model.below(8);

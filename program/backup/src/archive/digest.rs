@@ -1,0 +1,31 @@
+//! Hashes the newest states of a cluster's backups, which tells later whether that cluster has stored more.
+
+use dqlitepy_base::failure::Result;
+use twox_hash::XxHash3_64;
+
+use super::catalog::{Catalog, databases};
+use super::scope::Scope;
+use crate::ownership::owners::Succession;
+use crate::store::Store;
+
+pub fn of_catalogs(catalogs: &[Catalog]) -> String {
+    let line = |catalog: &Catalog| {
+        let found = catalog.newest().filter(|it| !it.state().is_deletion())?;
+        // Another full copy of an idle database has a new time and checksum. But go-dqlite tells no index.
+        let position = match found.state().index {
+            0 => found.state().time.0,
+            index => index,
+        };
+        Some(format!(
+            "{} {} {position}\n",
+            catalog.database, found.history.id.cluster
+        ))
+    };
+    let mut lines: Vec<String> = catalogs.iter().filter_map(line).collect();
+    lines.sort();
+    format!("{:016x}", XxHash3_64::oneshot(lines.concat().as_bytes()))
+}
+
+pub fn of_store(store: &dyn Store, lineage: &Succession) -> Result<String> {
+    Catalog::load_each(store, &databases(store)?, lineage, Scope::Newest).map(|all| of_catalogs(&all))
+}
