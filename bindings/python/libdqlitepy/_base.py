@@ -26,7 +26,7 @@ from libdqlitepy._row import Description, Row, description_of
 from libdqlitepy._spool import ROWS_LOST, Spool
 from libdqlitepy._state import has_states, require_states, saved_busy_timeout, state_of
 from libdqlitepy._statement import TEMPORARY, Cache, Statement
-from libdqlitepy._target import Target
+from libdqlitepy._target import Target, parse_switch
 from libdqlitepy._turns import Level, Turns
 from libdqlitepy._values import PARSE_COLNAMES, PARSE_DECLTYPES, Values, parse_time
 from libdqlitepy.node import Node, addresses_csv, pin
@@ -133,6 +133,8 @@ def check_wait(since: int, timeout: float | None) -> None:
 
 
 def _is_autocommit(value: object) -> bool:
+    if value and isinstance(value, str):
+        return parse_switch("autocommit", value)
     return bool(value) and value != LEGACY_TRANSACTION_CONTROL
 
 

@@ -21,7 +21,6 @@ from operator import methodcaller
 from time import monotonic
 from typing import Any, Protocol, TypeVar, cast
 
-from libdqlitepy import _steps
 from libdqlitepy._base import BaseConnection, Options
 from libdqlitepy._calls import choose_calls
 from libdqlitepy._inference import AnyLease, needed_fence, refuse_late_work, set_lease, switch_fence, ties
@@ -113,7 +112,6 @@ class BlockingConnection(BaseConnection):
         self._lock = threading.RLock()  # every kind has _is_owned, for threading.Condition
         self._turns = Turns(blocks_thread=True)
         self._guard = Handle()
-        self._may_be_inside = False  # a transaction; it is exact when a query starts
         self._readers: dict[int, Reader] = {}  # by the id() of their rows
         self._new_rows: dict[_Cursor, Handle] = {}  # of running queries, most of which end before they need a Reader
         self._batch: Batch | None = None  # of an executemany that is reading its iterator
@@ -281,9 +279,6 @@ class BlockingConnection(BaseConnection):
             self._turns.last_writer = threading.get_ident()
         if self._readers or self._new_rows:
             self._buffer_rows()
-        if self._turns.owner or self._turns.is_reading:
-            self._turns.note_rows_ended(self._session, will_read=only_reads)
-        self._may_be_inside = not only_reads or (self._may_be_inside and _steps.in_transaction(self._session) == 1)
         if self._orphans is not None and self._lacks_foreign_keys():
             sql = self._switch_foreign_keys(off=False)
             if not sql or self._try_sql(Handle(self._open()), sql):
@@ -292,10 +287,6 @@ class BlockingConnection(BaseConnection):
             while (grant := needed_fence(self, only_reads=only_reads)) is not self._fence:
                 switch_fence(self, grant)
         return guard
-
-    def _note_unread_rows(self, guard: Handle) -> None:
-        if not self._turns.owner:
-            self._turns.is_reading = guard  # it becomes false if a nested call comes first, which may commit
 
     def _is_reading(self) -> bool:
         return any(reader.rows.value for reader in self._readers.copy().values())
@@ -336,9 +327,6 @@ class BlockingConnection(BaseConnection):
             self._send_early()
         while True:
             guard = self._guard = Handle(self._open())
-            if self._turns.is_reading:
-                self._buffer_rows()
-                self._turns.note_rows_ended(self._session)
             if not self.in_transaction:
                 return
             if self._readers or self._new_rows:
@@ -385,15 +373,15 @@ class BlockingConnection(BaseConnection):
             if has_run(guard, lib.dqlitepy_session_prepare(guard, encoded, len(encoded), byref(handle), byref(tail))):
                 return prepared(sql, handle.value, tail.value, len(encoded))
 
-    def _run_statement(self, statement: Statement, function: Callable[..., int], *outputs: object) -> Handle:
-        """Runs a bound statement, in a transaction if it needs one. Returns its guard."""
+    def _run_statement(self, statement: Statement, function: Callable[..., int], *outputs: object) -> None:
+        """Runs a bound statement, in a transaction if it needs one."""
         while True:
             guard = self._ready(statement.handle, statement.kind.reads)
             mode = self._mode_for(statement)
             if mode != statement.begin and not statement.set_begin(mode) and mode:
                 self._ensure_transaction(mode)
             elif not (code := function(guard, *outputs)) or has_run(guard, code):
-                return guard
+                return
 
     def _send(self, batch: Batch) -> None:
         if batch.failure:

@@ -153,8 +153,6 @@ class BlockingCursor(BaseCursor):
             has_run(guard, code)  # raises, unless a nested call came first
         if code != DONE:
             self._keep_rows()
-            if connection._may_be_inside:
-                connection._note_unread_rows(guard)
         del connection._new_rows[self]
         known, description = statement.columns
         self.description = description if names == known else statement.describe(names)
@@ -167,8 +165,7 @@ class BlockingCursor(BaseCursor):
     def _query(self, statement: Statement) -> None:
         connection = self.connection
         self._keep_rows()
-        function = _steps.query if statement.kind.reads else connection._calls.query
-        guard = connection._run_statement(statement, function, self._rows)
+        connection._run_statement(statement, _steps.query if statement.kind.reads else connection._calls.query, self._rows)
         self._describe(statement)
         if not self.description:
             self._close_rows()
@@ -178,8 +175,6 @@ class BlockingCursor(BaseCursor):
                 raise self._failure
             self._note_changes(statement, None, len(self._fetched))
         else:
-            if statement.kind.reads and connection._may_be_inside:
-                connection._note_unread_rows(guard)
             self._fetch()
             self._has_row()
 

@@ -30,6 +30,12 @@ _SWITCH = dict.fromkeys(("yes", "true", "on", "1", "y", "t"), True) | dict.fromk
 )
 
 
+def parse_switch(key: str, word: str) -> bool:
+    if (value := _SWITCH.get(word.strip().lower())) is None:
+        raise errors.ProgrammingError(f"{key} must be yes or no, not {word!r}")
+    return value
+
+
 class Target:
     """Takes the place of the node in connect(). Its path is absolute, because a pool or a child may connect after a chdir."""
 
@@ -57,8 +63,9 @@ class Target:
         if options.get("timeout") is not None and self.timeout_ms is not None:
             raise errors.ProgrammingError("give either timeout or timeout_ms")
         arguments = {"node": self, "database": self.database, **options}
-        if isinstance(word := options.get("replay"), str):
-            arguments["replay"] = _SWITCH.get(word.strip().lower(), word)
+        for key in ("autocommit", "replay", "check_same_thread"):
+            if isinstance(word := options.get(key), str) and word:
+                arguments[key] = parse_switch(key, word)
         if options.get("replay_limit") is not None:
             arguments.setdefault("replay", True)
         return arguments

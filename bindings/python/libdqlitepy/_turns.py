@@ -41,11 +41,10 @@ _TAKEN_OVER = (
     "That block may be stored in part. Use `with db.transaction() as tx:`, or commit before slow work"
 )
 _BLOCK_LOST = (
-    "a failed query, or another thread or task, has rolled this block's changes back: leave the block or call rollback(), "
-    "and begin again. `with db.transaction() as tx:` keeps others out"
+    "another thread or task has rolled this block's changes back: leave the block or call rollback(), and begin again. "
+    "`with db.transaction() as tx:` prevents this"
 )
-_LEVEL_LOST = "the transaction has ended before its block, by rollback(), close() or a statement: leave the block"
-_QUERY_FAILED = "an earlier query has failed in its later rows, and has rolled the transaction back: begin again"
+_LEVEL_LOST = "the transaction has ended before its block, by rollback(), close(), a generator or a statement: leave the block"
 _LATE = (
     "the `with` block to which this call belongs has ended; nothing was changed. Wait for such work inside the block, "
     "and start independent tasks outside it"
@@ -75,10 +74,15 @@ def _generator(frame: FrameType | None) -> int:
     return id(frame) if frame and frame.f_code.co_flags & _GENERATOR_FLAGS else 0
 
 
+def _is_closing_generator() -> bool:
+    """Nobody sees this exception. The generator's caller continues, and has run inside the generator's blocks so far."""
+    return sys.exc_info()[0] is GeneratorExit
+
+
 class Scope:
     """Code that shares a transaction. Each connection has one object of this class itself, for the code outside blocks."""
 
-    is_left = has_failed = False
+    is_left = has_failed = has_changes = False
     is_lost = False  # whether its transaction has ended without it
     is_abandoned = False  # whether the next caller has to undo what it still owns
     exits = 0  # how many `with db:` statements have yet to leave it
@@ -157,8 +161,7 @@ class Turns:
         self.waiters = self.outside.waiters
         self.last_writer: object = 0
         """The thread, or in asyncio the task, of the latest call that could begin a transaction."""
-        self.is_reading: object = False
-        """Whether the latest statement is a query inside a transaction. Without an owner, only unfinished ones count."""
+        self._is_changing = False  # whether the running call writes
         self._patient_until = self._active_at = 0.0
         self._of_generators: dict[int, list[Scope]] = {}  # their open `with db:` statements
         self._writers: set[Scope] = set()  # of the open transaction
@@ -213,7 +216,7 @@ class Turns:
         scopes = dict(entered.get())
         present = scopes.pop(self, self.outside)
         # A KeyboardInterrupt may have skipped the exit of an inner `with db:`.
-        if present is scope or (isinstance(scope, Level) and scope in present.outwards()):
+        if present is scope or (isinstance(scope, Level) and scope in present.outwards() and not _is_closing_generator()):
             if scope.previous and scope.previous is not self.outside:
                 scopes[self] = scope.previous
             entered.set(scopes)
@@ -222,6 +225,8 @@ class Turns:
 
     def abandon(self, level: Level) -> bool:
         """Leaves a level after an exception. Returns whether it still has to be undone."""
+        if level.is_nested and level.has_changes and level.parent and _is_closing_generator():
+            level.parent.is_lost = True
         self.leave(level, has_failed=True, is_abandoned=True)
         return level in (self.owner or self.outside).outwards()
 
@@ -237,7 +242,7 @@ class Turns:
 
     def pause_for(self, waiter: Waiter, *, in_transaction: bool) -> float:
         """Returns the seconds after which the caller has to ask again, or 0 if it may run now, as `waiter.scope`."""
-        if self.owner and not in_transaction:  # a query has failed, or an exception has skipped `finish`
+        if self.owner and not in_transaction:  # an exception has skipped `finish`
             self._end(is_lost=False)
         scope, now = waiter.scope.live(), monotonic()
         if waiter.named and waiter.named.is_left:
@@ -358,20 +363,8 @@ class Turns:
         """Follows work of a scope inside the driver, which ends now."""
         now = monotonic()
         self._patient_until = min(self._patient_until + now - began, now + PATIENCE_S)
-        if scope is self.owner or not self.is_reading:
-            self._active_at = now
-
-    def note_rows_ended(self, session: int, *, will_read: bool = False) -> None:
-        """Precedes each statement and commit. A query that lacks memory or disk rolls back, even if nobody reads its error."""
-        # A nested call may commit between any two of these steps, so each condition is checked again.
-        if self.is_reading and _steps.in_transaction(session) == 0 and self.is_reading:
-            had_owner = self.owner
-            self._end(is_lost=True)
-            if not had_owner or (self.running and self.running.is_lost):
-                raise errors.OperationalError(_QUERY_FAILED)
-        self.is_reading = will_read and bool(self.owner) and _steps.in_transaction(session) == 1
-        if not self.owner:
-            self.is_reading = False
+        if scope is self.owner or self._is_changing:
+            self._active_at, self._is_changing = now, False
 
     def note_statement(self, statement: Statement, session: int) -> None:
         kind = statement.kind
@@ -397,9 +390,13 @@ class Turns:
             return
         if scope.has_failed or scope.is_lost:
             raise _loss_of(scope)
+        self._is_changing = True
         if isinstance(scope, Level):
             if scope.read_only:
                 raise _read_only_error()
+            if not scope.has_changes:
+                for it in scope.outwards():
+                    it.has_changes = True
         elif scope is not self.owner:
             if not self.owner:
                 self._writers = {self.outside} if _steps.in_transaction(session) == 1 else set()
@@ -414,7 +411,6 @@ class Turns:
             raise errors.ProgrammingError(_ENDS_ITSELF)
 
     def note_rollback(self) -> None:
-        self.is_reading = False
         if self.owner:
             for writer in self._writers.copy():
                 writer.is_lost |= writer not in (self.running, self.outside)
@@ -429,9 +425,7 @@ class Turns:
             self._wake_next(in_transaction)
 
     def _end(self, *, is_lost: bool) -> None:
-        if self.is_reading and isinstance(self.running, Block) and self.running in self._writers:
-            self.running.is_lost = True
-        if is_lost or self.is_reading:
+        if is_lost:
             self.note_rollback()
         elif isinstance(self.running, Block):
             self._progress_at = monotonic()

@@ -392,8 +392,6 @@ class Connection(BaseConnection, _Shortcuts):
         self._turns.check_commit()
         self._has_unprotected_read = False
         self._end_watch()  # the program does not rely on an implicit commit
-        if self._turns.is_reading:
-            await self._buffer_rows()
         if self.in_transaction:
             if self._orphans is not None:
                 await self._ask(refuse_new_orphans(self._orphans))
@@ -405,8 +403,8 @@ class Connection(BaseConnection, _Shortcuts):
 
     async def rollback(self) -> None:
         """Rolls the transaction back, if one is open. A cancellation takes effect only afterwards."""
-        self._has_unprotected_read, turns = False, self._turns
-        if self._loop_lock().locked() or self.in_transaction or turns.is_reading or turns.scope().is_lost:
+        self._has_unprotected_read = False
+        if self._loop_lock().locked() or self.in_transaction or self._turns.scope().is_lost:
             await shielded(self, lambda: self._in_turn(self._rollback_own, purpose="rollback"))
 
     async def _rollback_own(self) -> None:
@@ -414,8 +412,8 @@ class Connection(BaseConnection, _Shortcuts):
             await self._rollback()
 
     async def _rollback(self) -> None:
-        self._turns.note_rollback()
         if self.in_transaction:
+            self._turns.note_rollback()
             if repeats := self._repeats:
                 with suppress(Error):
                     await self._run("")  # waits for the requests that close rows
@@ -445,9 +443,9 @@ class Connection(BaseConnection, _Shortcuts):
     async def _resume(self, saved: str) -> None:
         if not may_roll_back(self):
             refuse_late_work(self)
-        self._turns.note_rollback()
         await self._run("")  # waits for the requests that close rows
         if self.in_transaction:
+            self._turns.note_rollback()
             await on_thread(self, self._resume_session, saved)
         else:
             self._resume_session(saved)
@@ -672,10 +670,6 @@ class Connection(BaseConnection, _Shortcuts):
     async def _buffer_rows(self) -> None:
         if cursor := self._reading and self._reading():
             await cursor._spool_all()
-        if self._turns.is_reading:
-            if self._reading:  # waits for the request that closes dropped rows
-                await self._queue.request(lib.dqlitepy_queue_session_exec, self._open(), b"", 0, None, 0)
-            self._turns.note_rows_ended(self._session)
         self._reading = None
 
     async def _prepare(self, sql: str) -> Statement | None:
@@ -695,8 +689,6 @@ class Connection(BaseConnection, _Shortcuts):
             await self._follow_grants(only_reads=statement.kind.reads)
         if self._may_be_temporary(statement):
             statement.target = await self._ask(target_of(statement))
-        if self._turns.owner:
-            self._turns.note_rows_ended(self._session, will_read=statement.kind.reads)
         if (mode := self._mode_for(statement)) != statement.begin and not statement.set_begin(mode):
             await self._run(f"BEGIN {mode}")
 
@@ -791,8 +783,6 @@ class Cursor(BaseCursor):
             self._note_changes(statement, None, len(self._fetched))
         else:
             await self._fill()
-            if self._rows.value and statement.kind.reads and self.connection.in_transaction:
-                self.connection._turns.is_reading = True
 
     async def executemany(self, sql: str, sets: Iterable[Parameters]) -> Cursor:
         """Runs a statement for all sets of parameters in one call to the cluster: for all of them, or for none."""
@@ -880,8 +870,6 @@ class Cursor(BaseCursor):
                 if (turns := self.connection._turns).owner and not turns.running:
                     turns.note_time(turns.scope(), began)
             elif code == errors.DONE:
-                if self._rows.value:
-                    self.connection._reading = None
                 check(_steps.close_rows(self._detach_rows()))
         except Error as error:
             self._failure = error

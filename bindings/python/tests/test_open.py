@@ -216,6 +216,17 @@ def test_replay_takes_the_words_of_the_other_keys(word, limit):
         assert connection._options.replay == limit
 
 
+@pytest.mark.parametrize(("word", "is_on"), [("yes", True), ("no", False), ("False", False), ("0", False), ("", False)])
+def test_autocommit_takes_the_words_of_the_other_keys(word, is_on):
+    with closing(db.open("app.db", cluster=free_address(), autocommit=word)) as connection:
+        assert connection.autocommit is is_on
+        connection.autocommit = word
+        assert connection.autocommit is is_on
+    db.open("app.db", cluster=free_address(), check_same_thread="no").close()
+    with pytest.raises(db.ProgrammingError, match="autocommit must be yes or no"):
+        db.open("app.db", cluster=free_address(), autocommit="never")
+
+
 def test_timeout_ms_limits_the_wait_for_another_thread():
     with closing(db.open("app.db", cluster=free_address(), timeout_ms=50)) as connection:
         with ThreadPoolExecutor() as pool, connection._lock:

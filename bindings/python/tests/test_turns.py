@@ -6,7 +6,7 @@ import itertools
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, nullcontext, suppress
+from contextlib import ExitStack, closing, nullcontext, suppress
 from contextvars import Context, copy_context
 
 import pytest
@@ -161,6 +161,40 @@ def test_a_generator_that_is_collected_in_another_block_ends_only_its_own(connec
         del generator
         connection.execute(INSERT, [2])
     assert stored(other) == [1, 2]
+
+
+def suspended_in(block):
+    with block:
+        yield
+
+
+@pytest.mark.parametrize("form", ["block", "transaction"])
+def test_a_block_fails_with_the_transaction_of_a_closed_generator(connection, other, form):
+    def work():
+        with connection if form == "block" else connection.transaction():
+            connection.execute(INSERT, [1])
+            generator.close()
+            connection.execute(INSERT, [2])
+
+    connection.autocommit = True
+    next(generator := suspended_in(connection.transaction()))
+    with pytest.raises(db.OperationalError, match="has ended"):
+        work()
+    write(connection.transaction(), 3)
+    assert stored(other) == [3]
+
+
+@pytest.mark.parametrize("form", ["block", "transaction"])
+@pytest.mark.parametrize("body", ["read", "statement", "block"])
+def test_a_break_from_a_generator_does_not_halve_a_transaction(connection, other, form, body):
+    with nullcontext() if body == "read" else pytest.raises(db.OperationalError, match="generator"), connection.transaction():
+        connection.execute(INSERT, [1])
+        for _ in suspended_in(connection if form == "block" else connection.transaction()):
+            with connection if body == "block" else nullcontext():
+                connection.execute("SELECT ?" if body == "read" else INSERT, [2])
+            break
+    write(connection.transaction(), 3)
+    assert stored(other) == ([1, 3] if body == "read" else [3])
 
 
 def test_a_block_learns_of_the_rollback_of_an_async_generator(other, run):
@@ -477,6 +511,28 @@ def test_a_task_outlives_a_failure(other, run, case):
 
     run(work)
     assert stored(other) == ([] if case == "part of a block" else [1])
+
+
+@known_fault(AssertionError)
+def test_a_loop_writes_inside_the_transaction_of_its_generator(connection, other):
+    for _ in suspended_in(connection.transaction()):
+        write(connection.transaction(), 1)
+        break
+    assert stored(other) == [1]
+
+
+@known_fault(AssertionError)
+def test_a_generator_with_an_exit_stack_is_collected_in_another_block(connection, other, pool):
+    def rows():
+        with ExitStack() as stack:
+            yield stack.enter_context(connection)
+
+    pool.submit(next, generator := rows()).result()
+    with connection:
+        connection.execute(INSERT, [1])
+        del generator
+        connection.execute(INSERT, [2])
+    assert stored(other) == [1, 2]
 
 
 @needs_uvicorn

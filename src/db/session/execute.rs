@@ -112,7 +112,18 @@ impl Session {
                 }
                 Step::AskTransaction => match self.connection().ask_transaction(deadline) {
                     Ok(true) => answer = Some(Err(failed)),
-                    Ok(false) => return Err(self.fail(&statement, failed, at.scope)),
+                    Ok(false) => {
+                        let error = self.fail(&statement, failed, at.scope);
+                        // A query that lacks memory or disk rolls back. Its error may lie behind rows that nobody reads, and
+                        // the later statements must not commit alone.
+                        if call.continues() || statement.kind == Sql::Read {
+                            self.connection().transaction = Transaction::Lost {
+                                reason: format!("a query has failed: {}", error.message()),
+                                cause: Cause::Stopped,
+                            };
+                        }
+                        return Err(error);
+                    }
                     Err(unanswered) => (answer, refusal) = (Some(Err(unanswered)), Some(failed.into_error())),
                 },
                 Step::RepeatLocally => local_reads::note_failure(self, &failed),
