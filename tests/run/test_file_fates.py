@@ -22,14 +22,47 @@ def test_import_from_on_another_host_than_the_chosen_one(hosts, chooser):
     assert set_aside(other) == {"key": other.address.encode()}
 
 
-@pytest.mark.long
-def test_a_host_that_starts_again_without_import_from_withdraws_its_choice(hosts):
-    first, second, absent = sorted(hosts(3).nodes, key=lambda host: host.address)
-    for host in (first, second, absent):
+def running_without_files(hosts):
+    """Returns three hosts in the order of their turns. Each has a file that is named after it."""
+    cluster = hosts(3)
+    for host in cluster.nodes:
         (host.folder / host.address).write_text("own")
         host.start("--one-instance")
-    for host in (first, second, absent):
-        host.ready()
+    ready = [host.ready() for host in cluster.nodes]
+    cluster.settle()
+    return sorted(ready, key=lambda host: host.address)
+
+
+def test_the_choice_of_a_stopped_host_does_not_count(hosts):
+    first, second, third = running_without_files(hosts)
+    first.stop()
+    start(first, "--import-from", third.address).wait_for_log(f"for {third.address} to start with --files")
+    third.stop()
+    first.kill()
+    start(third)
+    waits = f"for {first.address} to start with --files"
+    wait_until(lambda: waits in third.log() or stored_paths(second), 30, third.log)
+    assert stored_paths(second) == []
+    start(first)
+    second.stop()
+    assert stored_paths(start(second).ready()) == [first.address, second.address, third.address]
+
+
+@pytest.mark.long
+def test_hosts_that_choose_each_other_are_refused(hosts):
+    first, second, _ = running_without_files(hosts)
+    first.stop()
+    start(first, "--import-from", second.address).wait_for_log(f"for {second.address} to start with --files")
+    second.stop()
+    start(second, "--import-from", first.address)
+    wait_until(lambda: not second.alive, 30, second.log)
+    assert f"--import-from is {first.address} on this host and {second.address} on {first.address}" in second.log()
+    assert stored_paths(start(second).ready()) == [second.address]
+
+
+@pytest.mark.long
+def test_a_host_that_starts_again_without_import_from_withdraws_its_choice(hosts):
+    first, second, absent = running_without_files(hosts)
     for host, options in ((first, ["--import-from", absent.address]), (second, [])):
         host.stop()
         start(host, *options).wait_for_log(f"for {absent.address} to start with --files")
@@ -38,6 +71,18 @@ def test_a_host_that_starts_again_without_import_from_withdraws_its_choice(hosts
     wait_until(lambda: second.address in stored_paths(second), 30, "two hosts have added their files")
     absent.stop()
     assert stored_paths(start(absent).ready()) == [first.address, second.address, absent.address]
+
+
+@pytest.mark.long
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="docs/reference/known-faults.md")
+def test_a_choice_passes_a_host_without_files(hosts):
+    first, second, third = running_without_files(hosts)
+    second.stop()
+    start(second, "--import-from", third.address).wait_for_log(f"for {third.address} to start with --files")
+    third.stop()
+    start(third)
+    wait_until(lambda: f"for {first.address} to start" in third.log() or stored_paths(first), 30, third.log)
+    assert stored_paths(first) == [third.address]
 
 
 @pytest.mark.parametrize("end", ["kill", pytest.param("stop", marks=pytest.mark.long)])

@@ -87,19 +87,21 @@ impl FirstStart<'_> {
     /// Returns the only host whose files count, if any. The hosts without `--import-from` wait for `next`, so that one has to tell
     /// them of its choice. None of them is adding files then.
     fn chosen_host<'a>(&'a self, replica: &Replica, next: &str, choices: &'a [String]) -> Result<Option<&'a str>> {
-        let (prefix, session) = (format!("{next}{CHOOSES}"), &replica.session);
+        let prefix = format!("{next}{CHOOSES}");
         let told = choices.iter().find_map(|row| row.strip_prefix(&prefix));
-        if next != self.address {
-            return Ok(self.import_from.or(told));
-        }
-        let other = self.import_from.filter(|host| *host != self.address);
-        if told != other {
-            session.execute("DELETE FROM hosts WHERE instr(address, ?) = 1", params![prefix])?;
-            if let Some(host) = other {
-                session.execute("INSERT OR IGNORE INTO hosts VALUES (? || ?)", params![prefix, host])?;
+        match (self.import_from.filter(|host| *host != self.address), told) {
+            (Some(own), None) if next == self.address => {
+                let sql = "INSERT OR IGNORE INTO hosts VALUES (? || ?)";
+                replica.session.execute(sql, params![prefix, own])?;
             }
+            (Some(own), Some(told)) if own != told => {
+                return Err(Failure::new(format!(
+                    "--import-from is {own} on this host and {told} on {next}. What to do: choose one"
+                )));
+            }
+            _ => {}
         }
-        Ok(self.import_from)
+        Ok(self.import_from.or(told))
     }
 
     /// Returns the paths that this host adds.
@@ -139,6 +141,15 @@ impl FirstStart<'_> {
             differing[..differing.len().min(MOST_NAMED)].join(", ")
         )))
     }
+}
+
+/// Must precede `advance`, because a host that has stopped may come back with other options. One that runs repeats its choice.
+pub(crate) fn forget_choices(replica: &Replica) -> Result<()> {
+    let session = &replica.session;
+    if store::format(session)?.is_some() && !replica.state()?.is_settled {
+        session.execute("DELETE FROM hosts WHERE instr(address, ?)", params![CHOOSES])?;
+    }
+    Ok(())
 }
 
 /// Fills the index with what the other hosts have stored, and changes no file.

@@ -15,7 +15,7 @@ use crate::file::kinds::{accompanies_database, is_placeholder, is_sqlite};
 use crate::file::node_files;
 use crate::file::selection::{Selection, is_wanted};
 use crate::file::tree::Directory;
-use crate::first_start::FirstStart;
+use crate::first_start::{FirstStart, forget_choices};
 use crate::follow::aside::Aside;
 use crate::follow::mirror::{Copies, follow, rescue, update};
 use crate::local::replica::Replica;
@@ -76,6 +76,7 @@ impl Files {
         let host = Arc::clone(&replica.host);
         let mut waiting = Waiting::new(&*host);
         adopt_options(&mut replica);
+        waiting.until_done(|| forget_choices(&replica))?;
         while let Some(other) =
             waiting.until_done(|| first_start.advance(&mut replica, &|| matches!(older_member(), Ok(None))))?
         {

@@ -16,7 +16,7 @@ use crate::follow::observe;
 use crate::follow::placing::Placing;
 use crate::local::checkpoint::sync_path;
 use crate::local::replica::{Attempt, Fault, Replica};
-use crate::local::watcher::{Look, Paths, mark};
+use crate::local::watcher::{Look, Paths, mark, merge};
 use crate::ordering::order::shape;
 use crate::stored::store::{self, Change, State};
 
@@ -32,9 +32,7 @@ pub(crate) fn follow(replica: &mut Replica) {
             let followed = catch_up(replica).and_then(|state| {
                 // In between, local changes are left alone: the folder may be moving a directory with its databases.
                 if writer != Some(state.writer) {
-                    std::mem::take(&mut suspects)
-                        .into_iter()
-                        .for_each(|(path, look)| mark(&mut replica.watcher.changed, path, look));
+                    merge(&mut replica.watcher.changed, std::mem::take(&mut suspects));
                     reconcile(replica, state.writer)?;
                 }
                 Ok(state.writer)
@@ -54,9 +52,7 @@ pub(crate) fn follow(replica: &mut Replica) {
                 Err(_) => {}
             }
         }
-        sift(replica)
-            .into_iter()
-            .for_each(|(path, look)| mark(&mut suspects, path, look));
+        merge(&mut suspects, sift(replica));
         // The notes of changes that are neither stored nor undone have to stay.
         if failures == 0 && (replica.index.is_finished || !replica.index.is_intact) {
             replica.advance_checkpoints();
@@ -66,9 +62,7 @@ pub(crate) fn follow(replica: &mut Replica) {
             gate.sleep(10 * RETRY, true);
         }
     }
-    suspects
-        .into_iter()
-        .for_each(|(path, look)| mark(&mut replica.watcher.changed, path, look));
+    merge(&mut replica.watcher.changed, suspects);
 }
 
 /// Takes the paths with events, and returns those that differ from the index. Most events come from this host's own writes.

@@ -211,10 +211,7 @@ impl Index {
     }
 
     fn rewrite(&mut self) -> io::Result<BufWriter<File>> {
-        let (file, draft) = tempfile::Builder::new()
-            .prefix(TEMPORARY_PREFIX)
-            .tempfile_in(&self.directory)?
-            .into_parts();
+        let (file, draft) = tempfile::NamedTempFile::with_prefix_in(TEMPORARY_PREFIX, &self.directory)?.into_parts();
         let mut log = BufWriter::new(file);
         let mut circumstances = self.circumstances.clone();
         // A process that ends before the repair leaves it to the next one.

@@ -36,6 +36,10 @@ pub(crate) fn mark(paths: &mut Paths, path: PathBuf, look: Look) {
     *marked = look.max(*marked);
 }
 
+pub(crate) fn merge(paths: &mut Paths, others: Paths) {
+    others.into_iter().for_each(|(path, look)| mark(paths, path, look));
+}
+
 pub(crate) struct Watcher {
     gate: Arc<Gate>,
     directories: BTreeMap<i32, PathBuf>,

@@ -15,7 +15,7 @@ use crate::file::entry::Known;
 use crate::file::kinds::is_sqlite;
 use crate::file::tree::parent;
 use crate::local::replica::{Fault, Replica};
-use crate::local::watcher::{Look, Paths, mark};
+use crate::local::watcher::{Look, Paths, mark, merge};
 use crate::ordering::order::Pause;
 use crate::ordering::turns::{Flow, Turns};
 use crate::publish::cut::Cut;
@@ -220,10 +220,7 @@ impl<'a> Active<'a> {
                 .largest
                 .map(|it| it.1)
                 .or_else(|| report.taken.keys().next().cloned());
-            report
-                .taken
-                .into_iter()
-                .for_each(|(path, look)| mark(&mut self.replica.watcher.changed, path, look));
+            merge(&mut self.replica.watcher.changed, report.taken);
             let spent = began
                 .elapsed()
                 .saturating_sub(self.writer.waited.saturating_sub(waited));
