@@ -109,7 +109,9 @@ pub(crate) fn prepare(folder: &Folder, options: &Options) -> Result<()> {
         let _ = plain::remove_parts(&path, false);
         // The mount knows an inode by its last lookup, so it would take the database for the ordinary file at another name.
         let is_mounted = folder.rule.root != folder.rule.shown;
-        if is_mounted && path.metadata().is_ok_and(|it| it.nlink() > 1) {
+        // The survey was before the wait for the other hosts.
+        let is_placeholder = || matches!(placeholder::examine(&path, relative, &catalog.id), Ok(Found::Outdated));
+        if is_mounted && path.metadata().is_ok_and(|it| it.nlink() > 1) && is_placeholder() {
             let _ = placeholder::draft(&folder.rule.root, relative, &catalog.id, None).map(|it| it.persist(&path));
         }
         let _ = live
