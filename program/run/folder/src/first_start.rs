@@ -110,7 +110,7 @@ pub(crate) fn prepare(folder: &Folder, options: &Options) -> Result<()> {
         // The mount knows an inode by its last lookup, so it would take the database for the ordinary file at another name.
         let is_mounted = folder.rule.root != folder.rule.shown;
         // The survey was before the wait for the other hosts.
-        let is_placeholder = || matches!(placeholder::examine(&path, relative, &catalog.id), Ok(Found::Outdated));
+        let is_placeholder = || matches!(placeholder::examine(&path, relative, &catalog.id), Ok(File::Outdated));
         if is_mounted && path.metadata().is_ok_and(|it| it.nlink() > 1) && is_placeholder() {
             let _ = placeholder::draft(&folder.rule.root, relative, &catalog.id, None).map(|it| it.persist(&path));
         }
