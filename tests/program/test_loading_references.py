@@ -304,3 +304,33 @@ def test_a_refused_row_spares_rows_that_refer_to_each_other(db):
     write_tree([1, 0, 9999], "x")
     run(*db, WIDE_TREE, ".import --csv t.csv t")
     assert quiet(*db, "SELECT count(*) FROM t") == "2\n"
+
+
+@pytest.mark.parametrize("rows", ["1,1\n1,1\n2,1\n", "3,\n1,1\n1,1\n2,1\n"], ids=["together", "singly"])
+def test_an_import_ends_with_the_transaction_that_a_row_rolls_back(db, rows):
+    Path("t.csv").write_text(rows)
+    table = "CREATE TABLE t(id INT UNIQUE ON CONFLICT ROLLBACK, n INT NOT NULL CHECK (n = 1))"
+    done = run(*db, table, "BEGIN", ".import --csv t.csv t")
+    assert quiet(*db, "SELECT count(*) FROM t") == "0\n"
+    assert done.returncode == 1 and "rolled back, so nothing was imported" in done.stderr
+
+
+def test_a_new_orphan_does_not_pass_for_an_old_one(db):
+    table = "CREATE TABLE t(id INT PRIMARY KEY, up INT REFERENCES t) WITHOUT ROWID"
+    quiet(*db, table, "PRAGMA foreign_keys = OFF", "INSERT INTO t VALUES(1, 7)")
+    Path("t.csv").write_text("7,7\n2,8\n")
+    assert "t.csv:2: INSERT failed" in run(*db, ".import --csv t.csv t").stderr
+    assert quiet(*db, "SELECT id FROM t", "PRAGMA foreign_key_check") == "1\n7\n"
+
+
+@pytest.mark.parametrize(
+    "first",
+    [
+        "PRAGMA foreign_keys = ON;",
+        pytest.param("", marks=pytest.mark.xfail(strict=True, reason="docs/reference/known-faults.md")),
+    ],
+)
+def test_a_script_that_drops_an_unrelated_parent_leaves_no_orphans(db, first):
+    quiet(*db, PARENT + CHILD)
+    assert read(db, first + "CREATE TABLE x(id PRIMARY KEY, up REFERENCES x); DROP TABLE IF EXISTS p;").returncode == 0
+    assert quiet(*db, "PRAGMA foreign_key_check") == ""

@@ -217,6 +217,16 @@ def test_lone_nodes_agree_although_each_lists_itself_first_or_last(make_hosts, o
     assert winner.rows() == [0]
 
 
+def test_the_winners_warning_agrees_with_the_refusal(make_hosts):
+    winner, other = hosts = make_hosts(2)
+    run_alone(hosts, [True, True])
+    other.start()
+    winner.start(hosts)
+    winner.wait_for_log("is alone in its cluster")
+    warning = "".join(winner.warnings())
+    assert "cannot be merged" in warning and other.address in warning and "dqlitepy add" not in warning
+
+
 def test_lone_nodes_of_the_automatic_bootstrap_only_warn(make_hosts):
     hosts = make_hosts(2)
     run_alone(hosts, [True, True])

@@ -357,3 +357,9 @@ def test_the_fixture_of_the_guide():
     environment = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""}
     result = subprocess.run(pytest_run, env=environment, capture_output=True, text=True, timeout=120, check=False)
     assert ("2 passed" in result.stdout, result.stderr) == (True, ""), result.stdout
+
+
+def test_a_second_directory_on_one_port_is_named(process):
+    worker = process()
+    worker(f"os.mkdir('ada'); os.mkdir('bob'); run({CREATE}, 'ada/app.db', dir='data')")
+    refused(worker, f"run({READ}, 'bob/app.db', dir='data')", "needs its own port.*/bob/data.*/ada/data")

@@ -127,13 +127,17 @@ impl Maintenance {
                 node.close_listener();
                 return Some(verdict);
             }
-            Some(_) if !self.warned_of_split => {
+            Some(other) if !self.warned_of_split => {
                 self.warned_of_split = true;
-                let address = &node.me().address;
+                let (address, theirs) = (&node.me().address, &other.address);
+                let advice = match other.can_be_added {
+                    true => format!("add it with `dqlitepy add {address} {theirs}` (API: dqlitepy_client_add), or"),
+                    false => "clusters cannot be merged, so".to_owned(),
+                };
                 log::warn(format_args!(
-                    "node {} at {address} is alone in its cluster, and a listed node in one of its own: add that one to this \
-                     cluster with `dqlitepy add {address} OTHER` (API: dqlitepy_client_add), or start one of them with an \
-                     empty data directory",
+                    "node {} at {address} is alone in its cluster, and the listed node {theirs} in one of its own: {advice} stop \
+                     the node whose data you do not need, rename its data directory, and start it with an empty one that has \
+                     only its *.crt and *.key files, if any",
                     node.me().id
                 ));
             }

@@ -56,6 +56,9 @@ pub(crate) struct OtherCluster {
     verdict: Error,
     /// True if this node must stop. False if the mistake may be the other node's.
     pub(crate) is_certain: bool,
+    pub(crate) address: String,
+    /// True if the other node may be waiting to be added to this cluster.
+    pub(crate) can_be_added: bool,
 }
 
 impl OtherCluster {
@@ -117,6 +120,8 @@ pub(crate) fn find(node: &Instance, status: &Status, slot: &Arc<WakeSlot>) -> Op
     Some(OtherCluster {
         verdict: verdict(node, is_empty, other, &survey),
         is_certain: is_older(other) || yields,
+        address: other.address.clone(),
+        can_be_added: !is_unanimous && other.node.is_empty(),
     })
 }
 

@@ -60,7 +60,8 @@ pub(crate) fn listen(config: &Config, known: Option<&Entry>) -> Result<(ListenSo
         Some(bind) => bind.clone(),
         None => address.clone(),
     };
-    let (listener, bound) = net::listen(&bind).map_err(|error| await_name(config, &bind, name_sharing(error)))?;
+    let (listener, bound) =
+        net::listen(&bind).map_err(|error| await_name(config, &bind, name_sharing(error, &config.dir)))?;
     if address.port() == 0 {
         address = address.with_port(bound.port());
     }
@@ -68,9 +69,13 @@ pub(crate) fn listen(config: &Config, known: Option<&Entry>) -> Result<(ListenSo
 }
 
 /// Workers that start together meet at the port, before any of them has locked the directory.
-fn name_sharing(error: Error) -> Error {
+fn name_sharing(error: Error, dir: &Path) -> Error {
     match error.message().contains("is in use by another socket") {
-        true => error.with(files::SHARING),
+        true => error.with(format!(
+            "each data directory needs its own port, and this node uses {}. Within one directory, {}",
+            dir.display(),
+            files::SHARING
+        )),
         false => error,
     }
 }

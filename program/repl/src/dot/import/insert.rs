@@ -8,7 +8,7 @@ use dqlitepy_base::terminal::{Bar, Unit, warn};
 use super::column::{self, Column, Empty};
 use super::header::Layout;
 use super::is_refusal;
-use super::late_check::{self, is_accepted};
+use super::late_check;
 use super::records::{Record, Records};
 
 /// Bytes of rows that go in one transaction: all of them or none.
@@ -28,6 +28,8 @@ pub(super) struct Inserter<'a> {
     table: &'a str,
     columns: &'a [Option<String>],
     insert: String,
+    /// The import began in the user's transaction.
+    is_inside: bool,
     /// The columns that receive a value.
     pub(super) targets: Vec<Column>,
     /// Rows that are in the table, rows that it refused, and the last line that was dealt with.
@@ -57,6 +59,7 @@ impl<'a> Inserter<'a> {
             table,
             columns: &layout.columns,
             insert: format!("INSERT INTO {}({}) VALUES", quoted_identifier(table), names.join(",")),
+            is_inside: session.in_transaction(),
             targets,
             kept: 0,
             refused: 0,
@@ -161,6 +164,11 @@ impl<'a> Inserter<'a> {
         done
     }
 
+    /// After ON CONFLICT ROLLBACK has ended the user's transaction, further rows would commit alone.
+    fn may_continue_after(&self, error: &dqlitepy::Error) -> bool {
+        is_refusal(error) && (!self.is_inside || self.session.in_transaction())
+    }
+
     fn is_tree(&self) -> bool {
         self.targets.iter().any(|it| !it.own_keys.is_empty())
     }
@@ -185,7 +193,9 @@ impl<'a> Inserter<'a> {
         for (n, part) in rows.chunks(together).enumerate() {
             let rest = &rows[n * together..];
             let part_end = rest.get(part.len()).map_or(end, |next| next.line - 1);
-            if is_accepted(self.send(part, several))? {
+            let sent = self.send(part, several);
+            if !sent.as_ref().is_err_and(|it| self.may_continue_after(it)) {
+                sent?;
                 self.note_all_kept(part, part_end);
                 continue;
             }
@@ -253,7 +263,7 @@ impl<'a> Inserter<'a> {
         let mut values = row.values.clone();
         statement.bind_all(&values)?;
         let mut outcome = statement.raw_execute();
-        if !row.optional.is_empty() && outcome.as_ref().is_err_and(is_refusal) {
+        if !row.optional.is_empty() && outcome.as_ref().is_err_and(|it| self.may_continue_after(it)) {
             for at in &row.optional {
                 values[*at] = None;
             }
@@ -261,7 +271,7 @@ impl<'a> Inserter<'a> {
             outcome = statement.raw_execute();
         }
         match outcome {
-            Err(failure) if is_refusal(&failure) => return Ok(Some(failure)),
+            Err(failure) if self.may_continue_after(&failure) => return Ok(Some(failure)),
             other => other?,
         };
         self.note_kept(row.line, &values);

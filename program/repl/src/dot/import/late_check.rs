@@ -54,7 +54,9 @@ fn without_keys(session: &Session, table: &str, insert: impl FnOnce() -> dqlitep
         return Ok(false);
     }
     let orphans = text_rows(session, &check)?;
-    Ok(orphans.is_empty() || orphans == orphans_before)
+    // Without rowids, a new orphan looks like an old one whose parent has just arrived.
+    let has_rowids = orphans.iter().flatten().all(|it| it != "NULL");
+    Ok(orphans.is_empty() || (has_rowids && orphans == orphans_before))
 }
 
 /// Returns true if an INSERT may change other rows, whose foreign keys must then work.
@@ -71,7 +73,7 @@ fn may_start_actions(session: &Session, table: &str) -> Result<bool> {
 }
 
 /// Returns false if the table refused a row, and fails for any other error.
-pub(super) fn is_accepted(outcome: dqlitepy::Result<()>) -> Result<bool> {
+fn is_accepted(outcome: dqlitepy::Result<()>) -> Result<bool> {
     match outcome {
         Err(error) if super::is_refusal(&error) => Ok(false),
         other => Ok(other.map(|()| true)?),

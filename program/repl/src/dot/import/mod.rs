@@ -64,6 +64,10 @@ pub(super) fn import(shell: &mut Shell, words: &[String]) -> Result<()> {
         Ok(()) => Err(Failure::new(format!(
             "{path}: {refused} rows were refused, for the reasons above; the other {kept} were imported{fate}"
         ))),
+        Err(failure) if is_inside && !session.in_transaction() => Err(Failure {
+            message: format!("{path}: {failure}; the transaction was rolled back, so nothing was imported"),
+            ..failure
+        }),
         Err(failure) if is_inside => Err(Failure {
             message: format!("{path}: {failure}; {kept} rows were imported{fate}, up to line {last_line}"),
             ..failure
