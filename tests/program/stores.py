@@ -255,8 +255,9 @@ def wait_for_version(store: Store, version: int, *options: object) -> None:
 class Follower:
     """`dqlitepy backup --follow`, until the end of a `with` block."""
 
-    def __init__(self, cluster: Cluster, store: Store, *options: str, log: str = "follow.log") -> None:
-        self.command = [str(PROGRAM), "backup", cluster.list, store.name, "--follow", *options]
+    def __init__(self, cluster: Cluster | Path, store: Store, *options: str, log: str = "follow.log") -> None:
+        source = str(cluster) if isinstance(cluster, Path) else cluster.list
+        self.command = [str(PROGRAM), "backup", source, store.name, "--follow", *options]
         self.log = Path(log).resolve()
         self.process = self.start()
 

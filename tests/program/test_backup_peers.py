@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
 import signal
 from contextlib import ExitStack
 from pathlib import Path
@@ -24,7 +25,7 @@ from stores import (
     wait_for_version,
     write_and_wait,
 )
-from support import BUSY, wait_until
+from support import BUSY, host_and_port, wait_until
 from support.harness import Cluster
 from support.program import Server, run, servers
 from wrong_clock import HOUR, MINUTE, WrongClock
@@ -125,6 +126,22 @@ def test_waiting_processes_report_the_progress_and_stop_without_a_copy(node: Clu
         for peer in reversed(peers):
             peer.stop()
     assert len(listed(store)["histories"]) == 2
+
+
+@pytest.mark.parametrize("has_certificates", [False, True])
+def test_a_process_waits_for_the_first_start_of_its_node(folder: Folder, tmp_path: Path, has_certificates: bool) -> None:
+    with Cluster(tmp_path, 1, node=Server) as cluster:
+        server, host = cluster[1], host_and_port(cluster[1].address)[0]
+        if has_certificates:
+            ok("certs", "certs", host)
+            shutil.copytree(Path("certs", host), server.dir, dirs_exist_ok=True)
+        assert "Waiting" in fails("backup", server.dir, folder.name, "--follow", "--timeout=1")
+        with Follower(server.dir, folder) as follower:
+            wait_for_log(follower, "Waiting")
+            server.serve()
+            server.wait_for_log(" serves ")
+            ok("--create", server.dir, "app.db", "CREATE TABLE t(a)")
+            wait_for_log(follower, COPIES)
 
 
 def test_other_stores_databases_and_recipients_have_their_own_process(node: Cluster, folder: Folder, tmp_path: Path) -> None:

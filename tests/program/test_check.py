@@ -90,6 +90,15 @@ def test_a_pair_needs_the_second_vote_only_if_it_asks_for_two(tmp_path, voters):
         assert "dqlitepy assign" not in run("status", cluster.list).stderr
 
 
+@pytest.mark.parametrize("count", [2, 3])
+def test_the_remedy_for_an_absent_member_is_to_start_it(tmp_path, count):
+    with servers(tmp_path, count) as cluster:
+        passes_soon(cluster.list)
+        cluster[count].stop() if count == 2 else cluster[count].kill()
+        fails(cluster.list, "is unreachable", "What to do: Start it")
+        assert "dqlitepy assign" not in run("status", cluster.list).stderr
+
+
 def test_invite_sends_the_librarys_users_to_their_recipe(tmp_path):
     (tmp_path / "empty.conf").touch()
     done = run("invite", "--config", tmp_path / "empty.conf")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
 import sys
 import time
 from collections.abc import Iterator
@@ -12,7 +13,7 @@ from pathlib import Path
 
 import pytest
 from mock_store import MockStore, error
-from stores import KEYS, Folder, Follower, ok, query_backup, rfc3339, sql, write_and_wait
+from stores import KEYS, Folder, Follower, fails, ok, query_backup, rfc3339, sql, write_and_wait
 from support import LIBRARY, PROGRAM, ROOT, wait_until
 from support.harness import Cluster
 from support.program import Server, all_vote, run, servers, status
@@ -107,6 +108,7 @@ def test_only_a_whole_restore_into_another_cluster_is_recorded(node: Cluster, fo
         assert records(folder) == {f"{name}.rewound"}
         ok(*restore, one, "--database=users.db")
         assert records(folder) == {f"{name}.rewound", f"{name}.descends"}
+        assert "since its restore" in fails("status", "--check", "--backup", folder.name, new.list)
 
 
 @pytest.mark.parametrize(("is_rewound", "options"), [(False, []), (True, ["--take-over"])])
@@ -122,6 +124,37 @@ def test_a_drill_does_not_vouch_for_later_writes(node: Cluster, folder: Folder, 
         first = max(folder.root.glob("v2/app.db/*"))
         wait_until(lambda: ok("backup", new.list, folder.name, "--keep=1s") and not first.exists(), 30, "the retention")
     assert query_backup(folder, NOTES, "--database=app.db", old) == ["old,late"]
+    assert query_backup(folder, NOTES, "--database=late.db") == ["late"]
+    assert "--from-cluster" in messages
+
+
+OUTGROWN = pytest.mark.xfail(
+    strict=True, reason="A cluster recovered from an old copy can expire newer backups (docs/reference/known-faults.md)"
+)
+
+
+@pytest.mark.parametrize("own_writes", [0, pytest.param(40, marks=OUTGROWN)])
+def test_a_recovered_copy_does_not_vouch_for_later_writes(node: Cluster, folder: Folder, own_writes: int) -> None:
+    back_up(node, folder.name)
+    old, write = f"--from-cluster={status(node)['cluster_id']}", "UPDATE note SET text = random();"
+    assert node[1].stop() == 0
+    shutil.copytree(node[1].dir, "copy")
+    node[1].serve()
+    sql(node, write * 10 + "UPDATE note SET text = 'late'")
+    sql(node, f"{TABLE}; INSERT INTO note VALUES ('late')", "late.db")
+    ok("backup", node.list, folder.name)
+    assert node[1].stop() == 0
+    shutil.rmtree(node[1].dir)
+    shutil.move("copy", node[1].dir)
+    ok("recover", node[1].dir, "--yes")
+    node[1].serve()
+    sql(node, write * own_writes + NOTES)
+    messages = run("backup", node.list, folder.name).stderr
+    first = max(folder.root.glob("v2/app.db/*"))
+    sql(node, write * 40)
+    ok("backup", node.list, folder.name, "--take-over")
+    wait_until(lambda: ok("backup", node.list, folder.name, "--keep=1s") and not first.exists(), 30, "the retention")
+    assert query_backup(folder, NOTES, "--database=app.db", old) == ["late"]
     assert query_backup(folder, NOTES, "--database=late.db") == ["late"]
     assert "--from-cluster" in messages
 

@@ -53,6 +53,12 @@ fn missing_voters(members: &[Member], leader: &Member) -> Option<Finding> {
         return None;
     }
     let text = format!("the cluster has only {voters} of {wanted} intended voters");
+    if members.len() >= wanted && members.iter().any(|it| !it.reachable) {
+        return Some(fault(
+            text,
+            "start or replace the unreachable members (docs/operating/clusters.md)",
+        ));
+    }
     // In a pair the operator chooses the voters, unless `voters` is 2. One from go-dqlite or 0.2 has a stand-by.
     let has_copy_by_choice = |it: &Member| !it.is_spare() && it.setup().is_none_or(|setup| setup.voters > 2);
     if wanted == 2 && members.len() == 2 && members.iter().all(has_copy_by_choice) {

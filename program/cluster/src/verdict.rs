@@ -187,11 +187,13 @@ fn faults(members: &[Member]) -> Vec<String> {
         .collect()
 }
 
-/// Returns a line for each member with a fault of its disk, its data or its connections, and then what to do.
+/// Returns a line for each member with a fault, and then what to do.
 pub(super) fn advice(members: &[Member]) -> Vec<String> {
     let (mut lines, mut remedies) = (Vec::new(), BTreeSet::new());
     for member in members {
-        if let Some(fault) = data_fault(member, members).or_else(|| link_fault(member, members)) {
+        let fault = data_fault(member, members).or_else(|| link_fault(member, members));
+        // A cluster without a leader gets one piece of advice for all of its absent members.
+        if let Some(fault) = fault.or_else(|| leader_of(members).and_then(|_| member_fault(member, members))) {
             lines.push(format!("{} {fault}", member.address));
             remedies.insert(fault.remedy());
         }

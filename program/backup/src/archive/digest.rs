@@ -5,7 +5,7 @@ use twox_hash::XxHash3_64;
 
 use super::catalog::{Catalog, databases};
 use super::scope::Scope;
-use crate::ownership::owners::Succession;
+use crate::ownership::owners::{Newest, Succession};
 use crate::store::Store;
 
 pub fn of_catalogs(catalogs: &[Catalog]) -> String {
@@ -26,6 +26,12 @@ pub fn of_catalogs(catalogs: &[Catalog]) -> String {
     format!("{:016x}", XxHash3_64::oneshot(lines.concat().as_bytes()))
 }
 
-pub fn of_store(store: &dyn Store, lineage: &Succession) -> Result<String> {
-    Catalog::load_each(store, &databases(store)?, lineage, Scope::Newest).map(|all| of_catalogs(&all))
+pub fn of_store(store: &dyn Store, lineage: &Succession) -> Result<Newest> {
+    let all = Catalog::load_each(store, &databases(store)?, lineage, Scope::Newest)?;
+    let states = all.iter().filter_map(Catalog::newest);
+    let own = states.filter(|it| it.history.id.cluster == lineage.cluster);
+    Ok(Newest {
+        hash: of_catalogs(&all),
+        index: own.map(|it| it.state().index).max(),
+    })
 }

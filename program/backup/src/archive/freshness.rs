@@ -24,6 +24,8 @@ const SINGLE_LIMIT: Duration = Duration::from_secs(3600);
 pub enum Staleness {
     /// A restore would read another cluster's backups, or would have to choose.
     Foreign(String),
+    /// The cluster was restored from the store, and its backup has not taken that over yet.
+    Unclaimed(String),
     /// No backup runs.
     Silent(String),
     /// A backup has run lately, so it may be storing the database at this moment.
@@ -40,6 +42,10 @@ pub fn judge(store: &dyn Store, survey: &Survey) -> Result<Option<Staleness>> {
     }
     let cluster = survey.cluster.known().unwrap_or(owner);
     if owner.known().is_some_and(|owner| owner != cluster) {
+        if owners.awaits(cluster) {
+            let text = format!("has no backup of this cluster since its restore from {owner}");
+            return Ok(Some(Staleness::Unclaimed(text)));
+        }
         return Ok(Some(Staleness::Foreign(format!("belongs to another cluster, {owner}"))));
     }
     let Some((last, is_continuous)) = last_backup(store, cluster)? else {

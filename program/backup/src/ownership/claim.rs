@@ -227,7 +227,7 @@ impl Claimant {
             }
         }
         owners.forget_outdated_restores(store, cluster, digest)?;
-        owners.record_recovery(store, cluster, &source.recovered_from()?)?;
+        owners.record_recovery(store, source, cluster, digest)?;
         owners.record(store, cluster, Event::Claimed)?;
         Ok(if owners.is_shared() {
             Standing::Shared

@@ -9,12 +9,20 @@ use dqlitepy_base::failure::Result;
 
 use super::descent::FOLDER;
 use super::descent::{self, Descent};
+use crate::cluster::source::Source;
 use crate::format::names::ClusterId;
 use crate::store::Store;
 use crate::variation::keeps;
 
-/// Hashes the newest backups of a lineage. Reading them is the job of the layer above.
-pub type Digest = fn(&dyn Store, &Succession) -> Result<String>;
+/// The newest backups of a lineage.
+pub struct Newest {
+    pub hash: String,
+    /// The last entry of the raft log that the lineage's newest cluster has stored.
+    pub index: Option<u64>,
+}
+
+/// Describes the newest backups of a lineage. Reading them is the job of the layer above.
+pub type Digest = fn(&dyn Store, &Succession) -> Result<Newest>;
 
 /// Holds the name of the latest record, so that a running backup need not list the folder to notice it.
 pub(super) const CHANGED: &str = "notes/owners.json";
@@ -141,7 +149,7 @@ impl Owners {
         }
         for descent in self.descents.clone().into_iter().filter(|it| it.cluster == cluster) {
             match descent.digest(store)?.as_deref().map(str::trim) {
-                Some(then) if then.is_empty() || then == digest(store, &self.lineage(descent.source))? => continue,
+                Some(then) if then.is_empty() || then == digest(store, &self.lineage(descent.source))?.hash => continue,
                 Some(_) => store.delete(&descent.path())?,
                 None => {}
             }
@@ -150,9 +158,20 @@ impl Owners {
         Ok(())
     }
 
-    /// Records that `cluster` was recovered from those of `sources` that have owned the store.
-    pub fn record_recovery(&mut self, store: &dyn Store, cluster: ClusterId, sources: &[ClusterId]) -> Result<()> {
-        for source in self.all().into_iter().filter(|owner| sources.contains(owner)) {
+    /// Before a cluster's first claim, records the last owner from which it was recovered. A recovery continues the raft log,
+    /// so an owner that has stored a later entry has writes that the cluster lacks, and gets no record.
+    pub fn record_recovery(
+        &mut self,
+        store: &dyn Store,
+        live: &dyn Source,
+        cluster: ClusterId,
+        digest: Digest,
+    ) -> Result<()> {
+        let sources = live.recovered_from()?;
+        if let Some(source) = self.all().into_iter().find(|owner| sources.contains(owner))
+            && self.last_claim(cluster).is_none()
+            && digest(store, &self.lineage(source))?.index <= live.survey()?.index
+        {
             let descent = Descent {
                 cluster,
                 source,
@@ -182,6 +201,12 @@ impl Owners {
         }
         living.retain(|cluster| writers.contains(cluster) && !replaced.contains(cluster));
         living
+    }
+
+    /// Whether the cluster was restored from the current owner, and has not tried to claim the store yet.
+    pub fn awaits(&self, cluster: ClusterId) -> bool {
+        self.records.iter().all(|it| it.cluster != cluster)
+            && (self.descents.iter()).any(|it| (it.cluster, it.source) == (cluster, self.current()))
     }
 
     /// Whether another owner began with the data of this cluster.

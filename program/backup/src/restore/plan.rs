@@ -106,7 +106,7 @@ impl Plan {
             source: self.source,
             is_rewound: self.digest.is_none(),
         };
-        let present = || digest::of_store(store, &Owners::load(store)?.lineage(self.source));
+        let present = || digest::of_store(store, &Owners::load(store)?.lineage(self.source)).map(|it| it.hash);
         let digest = self.digest.clone().map_or_else(present, Ok);
         let failure = digest.and_then(|digest| descent.record(store, &digest)).err()?;
         Some(format!(

@@ -50,7 +50,7 @@ pub fn take_over(job: &Job) -> Result<()> {
     let mut owners = Owners::load(store)?;
     let is_new = !owners.all().contains(&cluster);
     owners.forget_outdated_restores(store, cluster, digest::of_store)?;
-    owners.record_recovery(store, cluster, &job.source.recovered_from()?)?;
+    owners.record_recovery(store, &*job.source, cluster, digest::of_store)?;
     owners.record(store, cluster, Event::Forced)?;
     if let Some(previous) = owners.unrelated_predecessor(cluster).filter(|_| is_new) {
         warn(&format!("Warning: {}.", descent::warning(store, cluster, previous)));

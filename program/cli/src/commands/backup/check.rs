@@ -34,6 +34,10 @@ pub(crate) fn check_store(cluster: &Cluster, store: &str) -> Result<Option<Findi
             text,
             "see `dqlitepy backup --list`, and the log of this cluster's backup",
         ),
+        Ok(Some(Staleness::Unclaimed(text))) => (
+            text,
+            "if that cluster is gone for good, start `dqlitepy backup --follow`, and give it 15 s to take the store over",
+        ),
         Ok(Some(Staleness::Silent(text))) => (text, "start `dqlitepy backup --follow`, or read its log"),
         Ok(Some(Staleness::Behind(text))) => (
             text,

@@ -1,6 +1,8 @@
 //! `dqlitepy backup`: its options, and the process that follows a cluster until a signal ends it.
 
+use std::path::Path;
 use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
@@ -88,7 +90,11 @@ pub(super) fn backup(options: &Backup) -> Result<i32> {
         }
         return inspect::verify(&*store, &options.databases, &identities, options.json);
     };
-    let connection = connect::connection(&options.first, &options.connect, if options.follow { 30 } else { 600 })?;
+    let seconds = if options.follow { 30 } else { 600 };
+    if options.follow {
+        await_first_start(&options.first, options.connect.timeout_ms(seconds));
+    }
+    let connection = connect::connection(&options.first, &options.connect, seconds)?;
     let target = Target {
         recipients: Recipients::parse(&options.recipients)?,
         store: store::open(store, true)?,
@@ -120,6 +126,24 @@ pub(super) fn backup(options: &Backup) -> Result<i32> {
         follow_until_signal(options, job)
     } else {
         back_up_once(options, &job, &connection)
+    }
+}
+
+/// Gives a service that starts together with its backup the time to fill its data directory. The path may also be wrong.
+fn await_first_start(cluster: &str, timeout_ms: u32) {
+    let path = Path::new(cluster);
+    let is_unused = || {
+        let is_missing = cluster.contains('/') && !cluster.contains("://") && matches!(path.try_exists(), Ok(false));
+        is_missing
+            || (path.read_dir().is_ok()
+                && dqlitepy::directory_addresses(dqlitepy_folder::data_directory(path)).is_err())
+    };
+    let (began, limit) = (Moment::now(), Duration::from_millis(timeout_ms.into()));
+    if is_unused() {
+        terminal::warn(&format!("Waiting up to {limit:?} for a node to start in {cluster}."));
+    }
+    while is_unused() && began.elapsed() < limit {
+        thread::sleep(Duration::from_millis(200));
     }
 }
 
