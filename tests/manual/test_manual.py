@@ -13,14 +13,14 @@ MESSAGES_OF_OTHERS = {"disk I/O error", "file is not a database", "invalid value
 BUDGETS = {
     "Start": 2650,
     "Concepts": 1700,
-    "Library": 7100,
-    "Unchanged programs": 6100,
-    "Tools": 2900,
-    "Running a cluster": 4400,
-    "Protecting the data": 3500,
-    "Monitoring": 1400,
-    "Reference": 6850,
-    "Contributors": 29640,
+    "Library": 7500,
+    "Unchanged programs": 6150,
+    "Tools": 2600,
+    "Running a cluster": 4750,
+    "Protecting the data": 3850,
+    "Monitoring": 1500,
+    "Reference": 7700,
+    "Contributors": 29950,
 }
 
 
