@@ -323,13 +323,7 @@ def test_a_new_orphan_does_not_pass_for_an_old_one(db):
     assert quiet(*db, "SELECT id FROM t", "PRAGMA foreign_key_check") == "1\n7\n"
 
 
-@pytest.mark.parametrize(
-    "first",
-    [
-        "PRAGMA foreign_keys = ON;",
-        pytest.param("", marks=pytest.mark.xfail(strict=True, reason="docs/reference/known-faults.md")),
-    ],
-)
+@pytest.mark.parametrize("first", ["PRAGMA foreign_keys = ON;", ""])
 def test_a_script_that_drops_an_unrelated_parent_leaves_no_orphans(db, first):
     quiet(*db, PARENT + CHILD)
     assert read(db, first + "CREATE TABLE x(id PRIMARY KEY, up REFERENCES x); DROP TABLE IF EXISTS p;").returncode == 0

@@ -23,6 +23,8 @@ pub(crate) struct Dump {
     /// The tables that it drops before it creates them.
     pub(crate) dropped: BTreeSet<String>,
     pub(crate) fills_other_tables: bool,
+    /// The tables to which its own refer. Only `drops_old_parent` collects them.
+    parents: BTreeSet<String>,
     bytes: usize,
     /// It begins with `BEGIN TRANSACTION`, as Python's does.
     is_transaction: bool,
@@ -73,10 +75,17 @@ impl Dump {
 
     /// Follows any script. Returns true if the statement drops an older table, to which the script's new rows may refer.
     pub(crate) fn drops_old_parent(&mut self, sql: &[u8]) -> bool {
-        let head: Vec<String> = Tokens::new(sql).take(3).map(lower_case).collect();
-        let is_drop = head == ["drop", "table", "if"];
-        let is_relevant = is_drop || head.first().is_some_and(|it| it == "create");
-        is_relevant && self.accept(sql) && is_drop && !self.children.is_empty()
+        let head: Vec<String> = Tokens::new(sql).take(5).map(lower_case).collect();
+        match head.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+            ["drop", "table", "if", "exists", table] => self.parents.contains(table) && !self.tables.contains(table),
+            ["create", "table", ..] if self.accept(sql) => {
+                let pairs = Tokens::new(sql).zip(Tokens::new(sql).skip(1));
+                let references = pairs.filter(|(word, _)| word.is("references"));
+                self.parents.extend(references.map(|(_, parent)| lower_case(parent)));
+                false
+            }
+            _ => false,
+        }
     }
 
     fn is_generated(&self) -> bool {
