@@ -22,6 +22,9 @@ use crate::error::{Error, Kind, Result};
 use crate::fork;
 use crate::metrics::Count;
 
+/// SQLITE_NOMEM, SQLITE_IOERR and SQLITE_FULL.
+const NO_MEMORY_OR_DISK: [i32; 3] = [7, 10, 13];
+
 /// SQLite's own tables, such as sqlite_sequence, outlast the caller's.
 const TEMPORARY_OBJECTS: &str = "SELECT count(*) FROM temp.sqlite_master WHERE substr(name, 1, 7) <> 'sqlite_'";
 
@@ -116,7 +119,8 @@ impl Session {
                         let error = self.fail(&statement, failed, at.scope);
                         // A query that lacks memory or disk rolls back. Its error may lie behind rows that nobody reads, and
                         // the later statements must not commit alone.
-                        if call.continues() || statement.kind == Sql::Read {
+                        let lacks_room = NO_MEMORY_OR_DISK.contains(&(error.sqlite_code() & 0xff));
+                        if call.continues() || (statement.kind == Sql::Read && lacks_room) {
                             self.connection().transaction = Transaction::Lost {
                                 reason: format!("a query has failed: {}", error.message()),
                                 cause: Cause::Stopped,
