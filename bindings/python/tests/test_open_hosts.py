@@ -224,7 +224,9 @@ def test_the_winners_warning_agrees_with_the_refusal(make_hosts):
     winner.start(hosts)
     winner.wait_for_log("is alone in its cluster")
     warning = "".join(winner.warnings())
-    assert "cannot be merged" in warning and other.address in warning and "dqlitepy add" not in warning
+    assert "cannot be merged" in warning
+    assert other.address in warning
+    assert "dqlitepy add" not in warning
 
 
 def test_lone_nodes_of_the_automatic_bootstrap_only_warn(make_hosts):
