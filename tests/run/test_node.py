@@ -142,7 +142,7 @@ def test_idle_connections_of_the_program_make_room(host):
 def test_a_full_node_says_so(host):
     start_with_64_connections(host)
     with ExitStack() as clients:
-        for _ in range(64 + 8):  # with the reserve for administration
+        for _ in range(64 + 16):  # with the reserve for administration
             clients.enter_context(wire.Wire(host.address)).request(wire.LEADER, wire.word(0))
         # The timeout may expire before the node has answered.
         words = [PROGRAM, host.address, "dqlitepy-run", "SELECT 1", "--timeout", "1"]
