@@ -41,6 +41,10 @@ ALWAYS_IN_CI = (
     "tests/run/test_file_model.py::test_files_agree_with_a_plain_folder",
     "tests/run/test_mount_model.py::test_three_mounts_behave_like_one_file",
     "tests/run/test_ordered_model.py::test_each_stored_state_has_existed",
+    # The guards of `open`, and the check on which operators rely.
+    "bindings/python/tests/test_host.py",
+    "bindings/python/tests/test_open_hosts.py",
+    "tests/program/test_check.py",
     # A race that no model meets reliably.
     "tests/run/test_mount_edges.py::test_an_open_during_another_hosts_removal",
     # The counts of wake-ups and log entries.
