@@ -23,7 +23,7 @@ def test_the_second_member_holds_a_copy_that_can_be_recovered(tmp_path):
         cluster.settle()
         found = status(cluster)
         assert [member["role"] for member in found["members"]] == ["voter", "stand-by"]
-        assert found["warnings"] == []
+        assert [it.partition(",")[0] for it in found["warnings"]] == ["only one of the two members votes"]
         for server in (first, second):
             server.kill()
         done = run("recover", "--yes", second.dir)
