@@ -39,7 +39,6 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import threading
 import time
 import types
 from collections import Counter
@@ -227,7 +226,6 @@ class Storm:
         self.siblings = []  # the second process of each shared node
         self.paused = []  # (node, from, to)
         self.epoch = time.monotonic()
-        self.wait = threading.Event().wait
         self.has_sales = any(kind in SALES and writers for kind, (writers, _) in load.items())
         self.has_extension = any(kind.startswith(SQLITE) and writers for kind, (writers, _) in load.items())
 
@@ -321,7 +319,7 @@ class Storm:
         for fault in faults:
             if time.monotonic() > end:
                 return
-            self.wait(fault.after)
+            time.sleep(fault.after)
             self.count_replays()
             rng = random.Random(fault.dice)
             victims = self.choose(fault.name, rng)
@@ -387,7 +385,7 @@ class Storm:
             node.worker.process.kill()
         for node in victims:
             node.kill()
-        self.wait(fault.lasts)
+        time.sleep(fault.lasts)
         self.restart(victims)
 
     def restart(self, nodes):
@@ -405,7 +403,7 @@ class Storm:
         for node in victims:
             node.worker.pause()
         self.meet_fault(rng)
-        self.wait(fault.lasts)
+        time.sleep(fault.lasts)
         for node in victims:
             node.worker.resume()
             self.paused.append((node, began, time.monotonic()))
@@ -414,13 +412,13 @@ class Storm:
         """Connections end, and new ones are fine; those of whom the leader knows nothing yet when it goes on, too."""
         if fault.name == "reset":
             self.net.reset(*[node.number for node in victims])
-            self.wait(fault.lasts)
+            time.sleep(fault.lasts)
             return
         began, victims = time.monotonic(), self.with_siblings(victims)
         for node in victims:
             node.worker.pause()
         self.net.reset(*[node.number for node in self.cluster.nodes if node not in victims])
-        self.wait(fault.lasts)
+        time.sleep(fault.lasts)
         for node in victims:
             node.worker.resume()
             self.paused.append((node, began, time.monotonic()))
@@ -429,7 +427,7 @@ class Storm:
         """The others see resets and refusals, as if the leader's process had ended, while it goes on serving its own clients."""
         others = [node.number for node in self.cluster.nodes if node not in victims]
         self.net.reject(victims[0].number, others)
-        self.wait(fault.lasts)
+        time.sleep(fault.lasts)
         self.net.admit(victims[0].number, others)
 
     def replace_workers(self, workers, seconds, rng):
@@ -438,10 +436,10 @@ class Storm:
             one.worker.ok("stop_writers")
         for one in workers:
             self.meet_fault(rng)
-            self.wait(rng.uniform(0, 0.05))
+            time.sleep(rng.uniform(0, 0.05))
             one.stop()
             one.worker.quit()
-        self.wait(seconds)
+        time.sleep(seconds)
         self.restart(workers)
 
     def do_recycle(self, fault, victims, rng):
@@ -454,19 +452,19 @@ class Storm:
         for node in filter(is_ours, victims):
             node.worker.ok("stop")
         if fault.name == "stop and start" and all(map(is_ours, victims)):
-            self.wait(fault.lasts)
+            time.sleep(fault.lasts)
             for node in victims:
                 node.worker.ok("start")
             return
         for node in victims:
             node.worker.quit()
-        self.wait(fault.lasts)
+        time.sleep(fault.lasts)
         self.restart(victims)
 
     def do_unplug(self, fault, victims, rng):
         for node in victims:
             self.net.unplug(node.number)
-        self.wait(fault.lasts)
+        time.sleep(fault.lasts)
         for node in victims:
             self.net.plug(node.number)
 
@@ -474,7 +472,7 @@ class Storm:
         self.events[-1].hosts = {node.number for node in victims}
         self.net.partition([number for number in range(1, self.net.size + 1) if self.cluster_number(number) not in victims],
                            [node.number for node in victims])
-        self.wait(fault.lasts)
+        time.sleep(fault.lasts)
         self.net.heal()
 
     def cluster_number(self, number):
@@ -494,7 +492,7 @@ class Storm:
             pairs = [(target, source) for source, target in pairs]
         for pair in pairs:
             self.net.cut(*pair)
-        self.wait(fault.lasts)
+        time.sleep(fault.lasts)
         for pair in pairs:
             self.net.mend(*pair)
 
@@ -511,19 +509,19 @@ class Storm:
         """The leader loses the members, but not the clients on a host without a node."""
         with self.broken_links(victims[0], [node for node in self.cluster.nodes if node not in victims]):
             self.hurry(["remote"], self.neighbours)
-            self.wait(fault.lasts)
+            time.sleep(fault.lasts)
 
     def do_break(self, fault, victims, rng):
         """Two followers do not reach each other, which no call may notice."""
         with self.broken_links(victims[0], victims[1:]):
-            self.wait(fault.lasts)
+            time.sleep(fault.lasts)
 
     def write_alone(self, node, seconds):
         """Only this host commits, for long enough to attract the leadership. Then all writers start again."""
         for stop in [one.worker.send("stop_writers") for one in self.processes()]:
             stop.ok(BACK)
         self.database_of[self.cluster.write(node, "sqlite_rows", rate=3)] = DATABASES[0]
-        self.wait(seconds)
+        time.sleep(seconds)
         node.worker.ok("stop_writers")
         for one in self.processes():
             self.start_writers(one)
@@ -534,7 +532,7 @@ class Storm:
             with self.broken_links(victims[0], victims[1:]):
                 self.write_alone(victims[0], fault.lasts)
                 self.hurry(["rows", "sqlite_rows"], victims)
-                self.wait(1.5 * CALL)
+                time.sleep(1.5 * CALL)
 
     def do_distant(self, fault, victims, rng):
         """A job on a distant host may take the leadership, but must not keep it."""
@@ -543,7 +541,7 @@ class Storm:
             self.write_alone(victims[0], fault.lasts)
             until = time.monotonic() + RETURN
             while (leads := self.cluster.leader() is victims[0]) and time.monotonic() < until:
-                self.wait(1)
+                time.sleep(1)
             self.wrong += [f"the distant {victims[0]} still leads {RETURN} s after its job"] * leads
             self.delay(victims[0])
 
@@ -558,14 +556,14 @@ class Storm:
             for node in (rng.choice(others), *victims):
                 self.meet_fault(rng)
                 self.cluster.watch("transfer", id=node.id)
-                self.wait(rng.uniform(0.0, 0.3))
+                time.sleep(rng.uniform(0.0, 0.3))
         self.expect_writes(victims)
 
     def do_interrupt(self, fault, victims, rng):
         until = time.monotonic() + fault.lasts
         while time.monotonic() < until:
             rng.choice(victims).worker.ok("interrupt")
-            self.wait(rng.uniform(0.0, 0.2))
+            time.sleep(rng.uniform(0.0, 0.2))
 
     def expect_writes(self, nodes):
         """Each has to write within a while, and by itself: the node's own handle is not one of the writers'."""
@@ -593,7 +591,7 @@ class Storm:
                 if {one.op for one in done} >= wanted and {self.database_of[one.writer] for one in done} == used:
                     return True
                 self.hurry([kind], self.processes())
-                return self.wait(0.3)
+                return time.sleep(0.3)
 
             wait_until(has_succeeded, BACK / min(self.pace, 1), f"a success of each operation of {kind}")
 

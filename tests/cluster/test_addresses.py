@@ -1,14 +1,14 @@
 """Hosts whose addresses change, as after a new DHCP lease or in new containers."""
 
 import shutil
-import threading
+import time
 
 import pytest
 from support import harness, wait_until
 from support.harness import INVALID, MISUSE, NOLEADER, OK
 from support.network import PORT
 
-from .test_join import START, VOTER, expect_members, expect_one_cluster, expect_voters
+from .member_lists import START, VOTER, expect_members, expect_one_cluster, expect_voters
 
 
 def renumber(node, host):
@@ -147,7 +147,7 @@ def test_killed_while_it_changes_its_address(cluster, delay):
     end(moved)
     renumber(moved, 51)
     moved.spawn().send("change_address")
-    threading.Event().wait(delay)
+    time.sleep(delay)  # chooses the moment of the kill
     end(moved, "kill")
     moved.spawn().ok("change_address")
     expect_voters(three, 3)

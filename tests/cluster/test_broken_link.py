@@ -1,6 +1,6 @@
 """`status --check` reports two followers that cannot reach each other, because they could not elect a leader."""
 
-import threading
+import time
 
 from support import wait_until
 from support.program import addresses
@@ -21,6 +21,6 @@ def test_the_check_fails_while_two_followers_cannot_reach_each_other(site):
     wait_until(lambda: check().returncode == 0, 60, check)
     site.net.cut(one.number, other.number)
     # Each check costs a process, and the kernel needs seconds to miss an answer.
-    wait_until(lambda: threading.Event().wait(1) or reports_the_link(), 40, check)
+    wait_until(lambda: time.sleep(1) or reports_the_link(), 40, check)
     site.net.mend(one.number, other.number)
     wait_until(lambda: check().returncode == 0, 60, check)

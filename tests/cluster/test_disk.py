@@ -7,6 +7,7 @@ from support import checkers
 import pytest
 from support import wait_until
 from support.harness import OK, UNKNOWN
+from .disk_faults import fill
 
 SIZE = "96m"  # raft keeps three segments of 8 MiB prepared
 
@@ -30,17 +31,6 @@ def three(cluster):
         made.close()
         for node in made.nodes:
             subprocess.run(["umount", "--lazy", str(node.dir)], capture_output=True, check=False)
-
-
-def fill(node):
-    """Not a byte is left."""
-    with open(node.dir / "ballast", "wb", buffering=0) as ballast:
-        for size in (1 << 20, 4096, 1):
-            try:
-                while True:
-                    ballast.write(b"x" * size)
-            except OSError:
-                pass
 
 
 def acknowledged(cluster, since=0.0):

@@ -6,9 +6,10 @@ from contextlib import ExitStack, closing, contextmanager
 import libdqlitepy
 import pytest
 from support import program, wait_until
-from support.storage import fill, stored
+from support.log_formats import PACKED, is_packed
+from support.storage import content, fill, stored
 
-from .test_disk import fill as fill_with_other_file
+from .disk_faults import fill as fill_with_other_file
 
 
 @contextmanager
@@ -67,7 +68,7 @@ DELETION = ["BEGIN IMMEDIATE", "PRAGMA delete_database", "COMMIT"]
     ("members", "is_shared", "statements"),
     [(1, False, ["DROP TABLE t"]), (1, True, DELETION), (3, False, ["DROP TABLE t", "VACUUM"])],
 )
-def test_a_full_disk_can_be_emptied(tmp_path, members, is_shared, statements):
+def test_a_full_disk_can_be_emptied(tmp_path, members, is_shared, statements, log_format):
     with on_disks(tmp_path, [100] * members) as cluster:
         rows = fill_up(cluster)
         assert rows > 30 * 256
@@ -81,7 +82,7 @@ def test_a_full_disk_can_be_emptied(tmp_path, members, is_shared, statements):
             wait_until(lambda: disks(cluster) == ["ok"] * members, 30)
 
 
-def test_a_node_starts_on_a_disk_that_was_filled_after_its_stop(tmp_path):
+def test_a_node_starts_on_a_disk_that_was_filled_after_its_stop(tmp_path, log_format):
     with on_disks(tmp_path, [100]) as one:
         rows = fill_up(one)
         one[1].stop()
@@ -108,7 +109,7 @@ def test_a_leader_with_room_leaves_its_followers_room_for_deletions(tmp_path):
         empty(cluster, rows, DELETION)
 
 
-def test_a_few_small_writes_pass_on_a_full_disk(tmp_path):
+def test_a_few_small_writes_pass_on_a_full_disk(tmp_path, log_format):
     """dqlitepy run needs them for its catalog, to start and to delete a file."""
     with on_disks(tmp_path, [100]) as one:
         with closing(one.connect()) as connection:
@@ -125,6 +126,26 @@ def test_a_few_small_writes_pass_on_a_full_disk(tmp_path):
             )
             connection.execute("DELETE FROM small WHERE a = 20")
             connection.execute("DROP TABLE t")
+
+
+def test_a_full_disk_does_not_keep_a_packed_node_from_starting_after_a_failed_way_back(tmp_path, monkeypatch):
+    monkeypatch.setenv(PACKED, "yes")
+    with on_disks(tmp_path, [100]) as one:
+        with closing(one.connect()) as connection:
+            fill(connection, 25)
+        node = one[1]
+        node.stop()
+        node.kill()
+        fill_with_other_file(node)
+        node.variables[PACKED] = "no"
+        reply = node.begin().wait()
+        print(reply)
+        assert is_packed(node.dir) == ("No space" in (reply.error or "")), reply
+        node.restart(**{PACKED: ""})
+        assert content(one) == (25 * 256, 0)
+        (node.dir / "ballast").unlink()
+        node.restart(**{PACKED: "no"})
+        assert content(one) == (25 * 256, 0) and not is_packed(node.dir)
 
 
 def test_doctor_counts_the_reserve_as_room(tmp_path):

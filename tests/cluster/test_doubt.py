@@ -3,7 +3,6 @@
 import json
 import os
 import shutil
-import signal
 import socket
 import struct
 from pathlib import Path
@@ -12,8 +11,9 @@ import pytest
 from support import wait_until, wire
 from support.program import addresses, run, servers
 
+from .disk_faults import WAIT, flip_bit, insert, kill, sql, state, wait_until_it_waits_for
+
 ROWS = 60
-WAIT = 60
 APPEND_ENTRIES, REQUEST_VOTE_RESULT = 1, 4
 
 
@@ -29,24 +29,6 @@ def three(tmp_path):
         yield cluster
 
 
-def sql(members, text):
-    done = run("--create", "--timeout", WAIT, addresses(members), "app.db", text, timeout=2 * WAIT)
-    assert done.returncode == 0, done.stderr
-    return done.stdout.strip()
-
-
-def insert(members, numbers):
-    sql(members, "".join(f"INSERT INTO t VALUES ('row-{number}-');" for number in numbers))
-
-
-def kill(*members):
-    """Nobody is elected in between, because all are paused first."""
-    for member in members:
-        member.worker.process.send_signal(signal.SIGSTOP)
-    for member in members:
-        member.stop(signal.SIGKILL)
-
-
 def write_without(cluster, absent):
     """Leaves the other two members stopped, with 50 rows that only they have."""
     others = [node for node in cluster.nodes if node is not absent]
@@ -54,28 +36,6 @@ def write_without(cluster, absent):
     cluster.settle(roles=False)
     insert(others, range(10, ROWS))
     kill(*others)
-
-
-def flip_bit(member, row):
-    """Damages the entry that inserted this row. Later entries repeat it in their copy of the page."""
-    text = f"row-{row}-".encode()
-    segment = next(path for path in sorted(member.dir.glob("open-*")) if text in path.read_bytes())
-    content = bytearray(segment.read_bytes())
-    content[content.index(text)] ^= 1
-    segment.write_bytes(content)
-
-
-def state(cluster, member):
-    reply = cluster.watch("status", address=member.address)
-    return reply.value if reply.code == 0 else {}
-
-
-def wait_until_it_waits_for(cluster, member, awaited):
-    def waits():
-        doubt = state(cluster, member).get("doubt")
-        return doubt if doubt and (doubt["waits_for"], doubt["members"]) == ("answers", [awaited.address]) else None
-
-    return wait_until(waits, WAIT, lambda: f"{state(cluster, member)}: {member.log()}")
 
 
 def assert_no_leader(members):

@@ -18,6 +18,7 @@ from support import before_timer, wait_until
 from support.harness import OK, SLOW_TIMERS
 from support.network import PORT, run
 from support.seeds import chosen_seed
+from .member_lists import one_has_not_heard_of_its_promotion
 
 ROUNDS = int(os.environ.get("CLUSTER_ROUNDS", "5"))
 SHORT_ROUNDS = int(os.environ.get("CLUSTER_ROUNDS", "2"))  # of the tests that are not long
@@ -314,21 +315,6 @@ def test_a_leader_whose_connections_are_reset_stays(cluster):
     resets(cluster, lambda leader, *_: [leader])
 
 
-def one_has_not_heard_of_its_promotion(made):
-    """The leader has made it a voter and cannot tell it: the leader, the other voter, and that one."""
-    for node in made.nodes:
-        node.options["voters"] = 2
-    made.start()[1].open_db().exec("CREATE TABLE t(a)")
-    # Behind the cut the third one cannot catch up, so it is promoted only if it stands by with the whole log.
-    made.make_leader(made[1])
-    leader = made[1]
-    third = next(node for node in made.nodes if made.members()[node.id][1] != 0)
-    other = next(node for node in made.nodes if node not in (leader, third))
-    made.net.cut(leader.number, third.number)
-    made.watch("assign", id=third.id, role=0).ok()
-    return leader, other, third
-
-
 @pytest.mark.long
 def test_a_member_that_has_not_heard_of_its_promotion_votes(cluster):
     """If the leader goes the other two are a majority, and find a leader."""
@@ -444,7 +430,7 @@ def amid_large_transactions(cluster, fault, back):
         # Always another letter: SQLite does not write what is the same already.
         letter = "abcdefghijklmnopqrstuvwxyz"[number % 26]
         large = survivor.open_db().worker.send("exec", sql=f"UPDATE large SET a = printf('%.*c', 1000000, '{letter}')")
-        threading.Event().wait(rng.uniform(0.0, 2.0))
+        time.sleep(rng.uniform(0.0, 2.0))  # chooses the moment of the fault
         write_after(three, writers, leader, fault)
         large.wait()
         back(leader)

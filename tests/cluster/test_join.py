@@ -13,24 +13,9 @@ from support import NODE_TIMEOUT, before_timer, wait_until
 from support.harness import INVALID, MISUSE, NOLEADER, NOTFOUND, OK, RETRY, SHUTDOWN, SQL, STOPPED, TIMEOUT, UNKNOWN
 from support.network import PORT
 from support.seeds import chosen_seed
+from .member_lists import SPARE, START, VOTER, expect_members, expect_one_cluster, expect_voters
 
-VOTER, SPARE = 0, 2
 BOOTSTRAP_ID = 0x2DC171858C3155BE
-START = 30.0  # what a start may take, as the header says
-
-
-def expect_members(cluster, nodes, addresses=None, seconds=20.0):
-    """Exactly these nodes, each once, under its own id and address."""
-    expected = {node.id: node.address for node in nodes}
-    members = {}
-
-    def agreed():
-        members.clear()
-        members.update(cluster.members(addresses))
-        return {id: address for id, (address, _) in members.items()} == expected
-
-    wait_until(agreed, seconds, lambda: f"members {members}, expected {expected}")
-    return members
 
 
 def expect_a_write(node, seconds=20.0, unknown=False):
@@ -43,39 +28,6 @@ def expect_a_write(node, seconds=20.0, unknown=False):
         return replies[-1].code == OK
 
     wait_until(done, seconds, lambda: replies[-1])
-
-
-def expect_voters(cluster, count, seconds=20.0):
-    """So many, sooner or later."""
-    members = {}
-
-    def voting():
-        members.update(cluster.members())
-        return sum(role == VOTER for _, role in members.values()) == count
-
-    wait_until(voting, seconds, lambda: f"members {members}, expected {count} voters")
-
-
-def expect_one_cluster(cluster, nodes=None, roles=True):
-    """One leader, the members as named, and a write through each node is seen through each other. Then it settles."""
-    nodes = nodes or cluster.nodes
-    leaders = {}
-
-    def agreed():
-        leaders.clear()
-        expect_members(cluster, nodes)
-        replies = [cluster.watch("leader", node.address) for node in nodes]
-        leaders.update({node.id: reply.value or reply.error for node, reply in zip(nodes, replies)})
-        return len(set(leaders.values())) == 1 and all(reply.code == OK for reply in replies)
-
-    wait_until(agreed, 20, lambda: f"who leads, by node: {leaders}")
-    nodes[0].open_db().exec("CREATE TABLE IF NOT EXISTS seen(a)")
-    before = nodes[0].query("SELECT count(*) AS n FROM seen")[0]["n"]
-    for node in nodes:
-        node.open_db().exec(f"INSERT INTO seen VALUES({node.number})")
-    for node in nodes:
-        assert node.query("SELECT count(*) AS n FROM seen")[0]["n"] == before + len(nodes), node
-    cluster.settle(without=[node for node in cluster.nodes if node not in nodes], roles=roles)
 
 
 # ---- starting ----
@@ -440,7 +392,7 @@ def test_a_wiped_node_killed_while_it_joins_anew(cluster, delay):
     three[2].kill()
     three[2].wipe()
     three[2].begin()
-    threading.Event().wait(delay)
+    time.sleep(delay)  # chooses the moment of the kill
     three[2].kill()
     three[2].start(START)
     expect_one_cluster(three)
@@ -467,7 +419,7 @@ def test_a_wiped_node_does_not_vote_away_what_it_acknowledged(cluster, delay):
         first.kill()
     third.begin()
     if delay is not None:
-        threading.Event().wait(delay)
+        time.sleep(delay)  # chooses the moment of the kill
         first.kill()
     three.net.limit(3, None)
     three.net.plug(2)
@@ -1005,7 +957,7 @@ def test_a_crash_while_a_blank_node_is_added(cluster, delay):
     worker.ok("start", name="n2")
     worker.ok("client", addresses=addresses[0])
     worker.send("add", id=2, address=addresses[1])
-    threading.Event().wait(delay)
+    time.sleep(delay)  # chooses the moment of the kill
     worker.kill()
     worker = one[1].spawn()
     for number, address in enumerate(addresses, 1):

@@ -9,12 +9,12 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from support import before_timer, wait_until
+from support import before_timer, wait_until, wire
 from support.harness import OK
 
 from . import heartbeats
-from .test_failover import one_has_not_heard_of_its_promotion
-from .test_paused import BACK, EARLIER, QUERY, Reader, needs_earlier, wire
+from .member_lists import one_has_not_heard_of_its_promotion
+from .stale_reads import BACK, EARLIER, QUERY, Reader, needs_earlier
 
 # A follower that has had no beat gives its leader up after a third of its own election timeout, so that cannot last minutes.
 ELECTION_TIMEOUT = 18
@@ -135,7 +135,7 @@ def test_reads_without_a_lease_write_nothing(three):
     before = last_index(three[1])
     for _ in range(5):
         assert three[1].query("SELECT a FROM t") == [{"a": "old"}]
-        threading.Event().wait(0.15)  # longer than the lease
+        time.sleep(0.15)  # longer than the lease
     assert last_index(three[1]) == before
 
 

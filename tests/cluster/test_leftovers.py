@@ -1,6 +1,6 @@
 """What a leader wrote to its own log alone, before it was cut off, is nowhere once another one has led."""
 
-import threading
+import time
 
 import pytest
 from support import wait_until
@@ -48,7 +48,7 @@ def test_a_leader_that_was_cut_off_gives_up_what_it_alone_has(cluster):
     wait_until(lambda: first.worker.call("open_db").code == 0, BACK, "another leader")
     wait_for_write(first, "next")
     # The new leader's messages to it are given up when some heartbeats wait, and it no longer knows what that one has.
-    threading.Event().wait(4)
+    time.sleep(4)
     leader.start(BACK)
     wait_for_write(first, "after")
 

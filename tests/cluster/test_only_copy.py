@@ -8,7 +8,7 @@ import pytest
 from support import wait_until
 from support.program import addresses, run, servers
 
-from .test_doubt import WAIT, flip_bit, insert, kill, sql, wait_until_it_waits_for
+from .disk_faults import WAIT, flip_bit, insert, kill, sql, wait_until_it_waits_for
 
 VOTER, STANDBY = 0, 1
 

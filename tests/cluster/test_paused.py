@@ -1,6 +1,5 @@
 """A leader that others have replaced must not answer with what was true before."""
 
-import os
 import struct
 import threading
 import time
@@ -14,19 +13,9 @@ from support.network import PORT, run
 from support import wire
 
 from . import heartbeats
+from .stale_reads import BACK, EARLIER, QUERY, Reader, needs_earlier
 
-BACK = 30.0
 READERS = 10
-QUERY = wire.message(wire.QUERY_SQL, wire.word(0) + wire.text("SELECT a FROM t"))
-
-
-class Reader(wire.Wire):
-    """A client on another host."""
-
-    def __init__(self, net, source, target):
-        self.socket = net.dial(source, target)
-        self.send(wire.VERSION)
-        self.open()
 
 
 def begin(three):
@@ -86,7 +75,7 @@ def test_nor_if_its_followers_took_it_for_lost_before(cluster):
     three, leader, followers = begin(cluster(3))
     three.net.reset(*[node.number for node in followers], to=leader.number)
     # Longer than they wait for a leader that they have lost; nothing shows when that is over.
-    threading.Event().wait(2.0)
+    time.sleep(2.0)
     pause_reset_and_read(three, leader, followers, "later")
 
 
@@ -129,12 +118,6 @@ def test_a_leader_that_nobody_can_answer_is_replaced(cluster):
     insert = "INSERT INTO t VALUES('new')"
     with before_timer(18):
         wait_until(lambda: followers[0].worker.call("exec", sql=insert).code == OK, BACK, "another leader")
-
-
-EARLIER = os.environ.get("CLUSTER_EARLIER_LIBRARY")
-needs_earlier = pytest.mark.skipif(
-    not EARLIER, reason="CLUSTER_EARLIER_LIBRARY names no libdqlitepy.so of an earlier release"
-)
 
 
 def cut_off_and_read(three, leader):

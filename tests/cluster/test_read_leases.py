@@ -1,7 +1,6 @@
 """Followers answer linearizable reads under leases. The simulator checks the rules; these tests check the real connections."""
 
 import subprocess
-import threading
 import time
 from pathlib import Path
 
@@ -10,7 +9,7 @@ from support import wait_until, wire
 from support.harness import SLOW_TIMERS
 
 from .own_copy import connect, fresh_index, question, with_table
-from .test_paused import EARLIER, needs_earlier
+from .stale_reads import EARLIER, needs_earlier
 
 NOTICE = "note 10"
 WRITE = "UPDATE t SET a = a + 1"
@@ -116,7 +115,7 @@ def test_a_lease_is_renewed_after_a_read_until_the_cluster_is_idle(distant, read
 
     def packets_in_two_seconds():
         with three.net.counting(reader) as counts:
-            threading.Event().wait(2)
+            time.sleep(2)  # the period of the count
         return counts["packets"]
 
     wait_until(lambda: packets_in_two_seconds() == 0, 15, "silence")

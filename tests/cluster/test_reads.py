@@ -79,7 +79,7 @@ def test_a_paused_member_reads_nothing_older_than_allowed(cluster):
             follower.worker.pause()
             # These are the first that it does afterwards, with what the leader sent meanwhile still unread.
             reads = [follower.worker.send("query", sql=READ) for _ in range(5)]
-            threading.Event().wait(pause)
+            time.sleep(pause)  # the length of the freeze
             follower.worker.resume()
             for read in reads:
                 read.wait()

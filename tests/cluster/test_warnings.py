@@ -2,7 +2,7 @@
 
 from support import wait_until
 
-from .test_join import START
+from .member_lists import START
 
 WARNING = "does not use TLS"
 

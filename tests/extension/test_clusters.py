@@ -12,38 +12,19 @@ from pathlib import Path
 import libdqlitepy
 import pytest
 import support
-from library.test_receipts import Proxy
 from support import godqlite, wire
+from support.proxy import Proxy
 
+from . import embedded_nodes
+from .embedded_nodes import TABLE, leader_of
 from .hosts import Host, connect, marker, one
 
-TABLE = "CREATE TABLE t(id INTEGER PRIMARY KEY, a)"
+hosts = embedded_nodes.hosts
 
 
 @pytest.fixture
 def outside(three, tmp_path):
     return marker(tmp_path / "app.db", cluster=three.list)
-
-
-@pytest.fixture
-def hosts(tmp_path):
-    """Three programs, each with a node, by address."""
-    addresses = [support.free_address() for _ in range(3)]
-    with ExitStack() as stack:
-        markers = [
-            marker(tmp_path / f"{at}.db", database="app", address=address, dir=f"data{at}", cluster=",".join(addresses))
-            for at, address in enumerate(addresses)
-        ]
-        hosts = {address: stack.enter_context(Host(path)) for address, path in zip(addresses, markers, strict=True)}
-        hosts[addresses[2]].sql(TABLE)
-        with libdqlitepy.Client(addresses) as client:
-            support.wait_until(lambda: [member.role for member in client.cluster()] == [0] * 3, 30)
-        yield hosts
-
-
-def leader_of(hosts):
-    with libdqlitepy.Client(list(hosts)) as client:
-        return client.leader()
 
 
 def term_of(hosts):

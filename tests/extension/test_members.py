@@ -14,8 +14,8 @@ import support
 from support import godqlite
 from support.network import Namespaces
 
+from .embedded_nodes import TABLE, hosts, leader_of  # noqa: F401 (a fixture)
 from .hosts import Host, marker
-from .test_clusters import TABLE, hosts, leader_of  # noqa: F401 (a fixture)
 
 
 class HostInNamespace(Host):

@@ -1,6 +1,7 @@
 """Programs keep writing while the leader changes: at an operator's request, at a stop, and towards the only host that writes."""
 
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
 
@@ -77,7 +78,8 @@ def test_transfers_under_load_fail_no_transaction(steady, way, transfers):
 @pytest.mark.long
 @pytest.mark.alone
 def test_a_transfer_lets_a_queue_of_over_a_second_end(steady):
-    with writers(lambda: steady.connect(timeout=60), 12, "BEGIN", lambda db: threading.Event().wait(0.08)) as await_commits:
+    # Each of the twelve writers holds the lock for 80 ms.
+    with writers(lambda: steady.connect(timeout=60), 12, "BEGIN", lambda db: time.sleep(0.08)) as await_commits:
         steady.watch("transfer", id=steady.followers()[0].id).ok()
         await_commits()
 
@@ -143,7 +145,8 @@ def test_planned_changes_fail_no_transaction_over_several_databases(steady, way)
 
 
 def wait_until_it_leads(node, seconds):
-    wait_until(lambda: threading.Event().wait(0.5) or node.cluster.find_leader() is node, seconds, f"{node} leads")
+    # Each look asks all nodes, so the pause keeps it from loading them.
+    wait_until(lambda: time.sleep(0.5) or node.cluster.find_leader() is node, seconds, f"{node} leads")
 
 
 @contextmanager
@@ -170,7 +173,7 @@ def test_it_returns_after_the_job_of_that_host(tmp_path):
         former, host = three.settle(), three.followers()[0]
         with writers(through_extension(three, local_node=host.address), 2):
             wait_until_it_leads(host, 60)
-            threading.Event().wait(2 * WAIT)
+            time.sleep(2 * WAIT)  # a wrong return would come within this time
             assert RETURNS not in host.log()
         with writers(lambda: three.connect("other", timeout=60), 2):
             wait_until_it_leads(former, 5 * WAIT)
@@ -184,7 +187,7 @@ def test_it_does_not_undo_a_transfer(tmp_path):
         former, chosen = three.settle(), three.followers()[0]
         with writers(through_extension(three, local_node=former.address), 2):
             three.watch("transfer", id=chosen.id).ok()
-            threading.Event().wait(2 * WAIT)
+            time.sleep(2 * WAIT)  # a wrong offer would come within this time
             assert OFFERS not in chosen.log()
 
 
@@ -208,7 +211,7 @@ def test_it_waits_for_the_end_of_a_session_with_objects_of_its_own(tmp_path, scr
         harmless.executescript("CREATE TABLE t(a); VACUUM; CREATE TEMP VIEW dqlitepy_calls AS SELECT 1")
         session.executescript(script)
         with writers(through_extension(leader.cluster, local_node=follower.address), 2):
-            threading.Event().wait(2 * WAIT)
+            time.sleep(2 * WAIT)  # a wrong transfer would come within this time
             session.execute("INSERT INTO own VALUES (1)")
             session.close()
             wait_until_it_leads(follower, 60)
@@ -272,7 +275,7 @@ def test_an_option_keeps_the_leader(tmp_path, option):
         client.transfer(nodes[0].id)
         path = marker(tmp_path / "app.db", cluster=",".join(addresses), local_node=addresses[1])
         with writers(lambda: connect(path, timeout=60), 2):
-            threading.Event().wait(2 * WAIT)
+            time.sleep(2 * WAIT)  # a wrong transfer would come within this time
             assert client.leader() == addresses[0]
 
 

@@ -298,3 +298,9 @@ class Putter(threading.Thread):
         present = dict(self.place.sql("SELECT key, value FROM model"))
         lost = [number for number in self.done if present.get(f"put{number}") != f"value{number}"]
         assert len(self.done) > 10 and not lost, (len(self.done), lost[:10])
+
+
+def start(place, order, **roles):
+    nodes = [place.start(kind) for kind in order.split()]
+    place.wait_for_roles(**(roles or {"voters": 3}))
+    return nodes

@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from support import wait_until
 
-from .test_mixed import start
+from .mixed import start
 
 pytestmark = pytest.mark.long
 

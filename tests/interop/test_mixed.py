@@ -14,6 +14,7 @@ from support import wait_until
 from support.harness import SQL
 from support.network import Loopback
 from .mixed import SPARE, STANDBY, VOTER
+from .mixed import start
 
 BUSY = 5
 LINEARIZABLE, LOCAL_ONLY, STALE = 1, 256, 107
@@ -22,12 +23,6 @@ ORDERS = ["theirs ours ours", "ours theirs theirs"]
 ORDERS += [pytest.param(order, marks=pytest.mark.long) for order in ("theirs ours theirs", "ours theirs ours", "theirs theirs ours")]
 # A round of go-dqlite's looking after roles, and a bit.
 ROUND = 33.0
-
-
-def start(place, order, **roles):
-    nodes = [place.start(kind) for kind in order.split()]
-    place.wait_for_roles(**(roles or {"voters": 3}))
-    return nodes
 
 
 # ---- joining and leading ----
@@ -123,7 +118,7 @@ def test_local_reads_while_the_lead_goes_round(place, order):
         node.worker.ok("write", writer=name, kind=kind, file=str(place.path / name), **settings)
     for leader in nodes * 3:
         place.lead(leader.address)
-        threading.Event().wait(1.5)
+        time.sleep(1.5)  # the writers work under each leader for this long
     for node in ours:
         node.worker.ok("stop_writers")
     found = {kind: [one for file in files for one in checkers.load(file)] for kind, files in records.items()}

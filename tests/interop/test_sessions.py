@@ -9,7 +9,7 @@ from support import wait_until
 from support.harness import Cluster
 from support.program import Server, all_vote, run
 
-from .test_mixed import start
+from .mixed import start
 
 EARLIER = os.environ.get("DQLITEPY_EARLIER_PROGRAM")
 

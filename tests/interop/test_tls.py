@@ -9,6 +9,7 @@ from support.program import run
 from support.tools import need
 
 from . import newer_godqlite, test_mixed
+from .mixed import start
 from .test_mixed import test_each_leads_in_turn, test_the_shell_on_a_mixed_cluster  # noqa: F401
 
 
@@ -59,7 +60,7 @@ def test_no_second_cluster_begins_beside_members_with_other_tls_settings(request
 
     configure("theirs")
     place = request.getfixturevalue("place")
-    first, *_ = test_mixed.start(place, "theirs theirs theirs")
+    first, *_ = start(place, "theirs theirs theirs")
     first.kill()
     configure("ours")
     if encrypting == "ours":

@@ -8,8 +8,7 @@ import support
 from libdqlitepy import _steps, errors
 from libdqlitepy._library import Handle, check, lib
 from support.harness import SLOW_TIMERS
-
-from .test_receipts import Proxy
+from support.proxy import Proxy
 
 
 def open_pooled(node, name, **options):

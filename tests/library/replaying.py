@@ -1,13 +1,14 @@
 """Breaks the connections of sessions with replay at chosen moments."""
 
 import contextlib
+import socket
 
 import libdqlitepy
+import pytest
 import support
 from support import wire
 from support.metrics import metric_values
-
-from .test_receipts import Proxy
+from support.proxy import Proxy
 
 
 class Cutter(Proxy):
@@ -41,10 +42,19 @@ class Cutter(Proxy):
         self.lose("request", marker, release)
 
 
+def as_distant(address):
+    """Returns the IPv6 form of a loopback address. The library takes it for another host's, and so joins requests."""
+    try:
+        socket.socket(socket.AF_INET6).close()
+    except OSError:
+        pytest.skip("the kernel has no IPv6")
+    return "[::ffff:{}]:{}".format(*support.host_and_port(address))
+
+
 @contextlib.contextmanager
-def proxied_node(folder, **options):
+def proxied_node(folder, is_distant=False, **options):
     address, bind = support.free_address(), support.free_address()
-    with libdqlitepy.Node(address, folder, bind_address=bind, **options) as node:
+    with libdqlitepy.Node(as_distant(address) if is_distant else address, folder, bind_address=bind, **options) as node:
         node.proxy = Cutter(address, bind)
         with contextlib.closing(node.proxy):
             yield node

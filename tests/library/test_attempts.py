@@ -15,7 +15,7 @@ from support.harness import Cluster
 from support.seeds import chosen_seed
 from support.storage import faulty_disk, stored
 
-from .test_file_mode import checkpoint, forget_pages
+from .page_files import checkpoint, forget_pages
 
 ROWS = 400
 NUMBERS = "WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < {})"

@@ -3,7 +3,6 @@
 import os
 import signal
 import sqlite3
-import subprocess
 import textwrap
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -13,19 +12,11 @@ import pytest
 from support import PROGRAM, free_address, program, python, run_python, start_node, wait_until
 from support.harness import Cluster
 
-MIB = 1 << 20
+from . import snapshots
 
-# The node calls the first function after each 8 MB of a snapshot, and the second one for each log segment.
-SLOW_SNAPSHOTS = """
-    #include <stdlib.h>
-    #include <sys/syscall.h>
-    #include <unistd.h>
-    int sync_file_range(void) { return usleep(100000); }
-    int fallocate(int fd, int mode, off_t at, off_t size) {
-        usleep(getenv("SLOW_LOG") ? 400000 : 0);
-        return syscall(SYS_fallocate, fd, mode, at, size);
-    }
-"""
+slow_snapshots = snapshots.slow_snapshots
+
+MIB = 1 << 20
 
 # Runs a member with the id and the list in its arguments, and prints its log.
 MEMBER = """
@@ -83,14 +74,6 @@ def cgroup():
         for folder in (group.inner, group.outer):
             if folder.exists():
                 folder.rmdir()
-
-
-@pytest.fixture
-def slow_snapshots(tmp_path_factory):
-    """The variables for a process whose disk writes snapshots slowly."""
-    library = tmp_path_factory.mktemp("slow") / "slow.so"
-    subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", library], input=SLOW_SNAPSHOTS, text=True, check=True)
-    return {"LD_PRELOAD": str(library)}
 
 
 @contextmanager

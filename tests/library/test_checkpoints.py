@@ -2,7 +2,7 @@
 
 import support
 from support import wire
-from .test_lease import changes, make_so, open_at_leader, three  # noqa: F401
+from .leaders import changes, make_so, open_at_leader, three  # noqa: F401
 
 # More than the thousand pages at which SQLite copies the log to the database, unless it is told not to; and more than two
 # sockets hold, so that it cannot reach a node that is paused.

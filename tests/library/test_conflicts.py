@@ -12,11 +12,11 @@ import pytest
 from libdqlitepy._library import lib
 from support.seeds import chosen_seed
 
-from . import test_replay
+from . import scenes
 from .replaying import metric
 
-node, scene = test_replay.node, test_replay.scene
-pytestmark = test_replay.pytestmark
+node, scene = scenes.node, scenes.scene
+pytestmark = scenes.pytestmark
 BUSY_SNAPSHOT = 517
 WRITE, UNRELATED = "INSERT INTO mark VALUES (1)", "INSERT INTO t VALUES (9, 9)"
 FORMS = [("BEGIN DEFERRED", "COMMIT"), ("SAVEPOINT s", "RELEASE s")]
@@ -62,9 +62,9 @@ def test_an_unrelated_commit_is_no_conflict(scene, write, begin, end):
 @pytest.mark.parametrize(
     ("read", "change"),
     [
-        ("SELECT sum(a) FROM t", test_replay.CHANGE),
+        ("SELECT sum(a) FROM t", scenes.CHANGE),
         ("SELECT a FROM t WHERE id > 5", UNRELATED),
-        (test_replay.LONG, test_replay.CHANGE),
+        (scenes.LONG, scenes.CHANGE),
         ("PRAGMA data_version", UNRELATED),
     ],
     ids=["write skew", "phantom", "later message", "version"],
@@ -95,7 +95,7 @@ def test_the_busy_timeout_limits_the_wait_for_the_lock(scene):
 
 def test_a_savepoint_stays_open_after_a_true_conflict_or_a_busy_lock(scene):
     scene.db.execute("PRAGMA busy_timeout = 100")
-    for change, is_busy in ((test_replay.CHANGE, False), (UNRELATED, True)):
+    for change, is_busy in ((scenes.CHANGE, False), (UNRELATED, True)):
         rows = outdate(scene, "SELECT a FROM t WHERE id = 2", change, "SAVEPOINT s")
         if is_busy:
             scene.proxy.cut("BEGIN IMMEDIATE", lambda: scene.other.execute("BEGIN IMMEDIATE"))

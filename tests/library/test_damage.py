@@ -18,7 +18,9 @@ from support import godqlite
 from support.damage import flipped, in_order, inspect, is_recorded, unrecord_last_write
 from support.seeds import chosen_seed
 
-from .test_growth import db, node_with, taken
+import libdqlitepy as db
+
+from .snapshots import node_with, taken
 
 # Each gets a directory and reports before what it does, so that the one that ended the process is known.
 CASES = """

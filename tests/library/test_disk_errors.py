@@ -18,8 +18,7 @@ from support.harness import OK
 from support.seeds import chosen_seed
 from support.storage import faulty_disk, stored
 
-from .test_repair import OFTEN, ROW, check, falsify, fill_and_save
-from .test_sick_members import disk
+from .page_files import OFTEN, ROW, check, disk, falsify, fill_and_save
 
 FIRST, COUNT = map(int, os.environ.get("DQLITEPY_TEST_DISK_SEEDS", f"{chosen_seed(1)} 1").split())
 ALWAYS = 1 << 30
@@ -39,7 +38,7 @@ RUNNING = [
     *(f"{call} manifest" for call in ("open", "write", "sync")),
     *("remove 0*", "remove snapshot-*", "sync .", "list ."),
 ]
-BY_MODE = {"memory": ["write_back tmp-*"], "file": ["write pages", "sync pages"]}
+BY_MODE = {"memory": ["write_back tmp-*"], "file": ["write pages", "sync pages"], "packed": []}
 STARTING = ["write metadata?", "sync metadata?"]
 READING = [f"{call} {files}" for call in ("read", "stat") for files in ("*", "0*", "snapshot-*", "m*")]
 FOREIGN = [

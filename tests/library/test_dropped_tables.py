@@ -12,10 +12,10 @@ import pytest
 import support
 from support import godqlite
 from support.harness import Cluster
+from support.proxy import Proxy
 from support.seeds import chosen_seed
 
-from .test_foreign_keys import FAMILY, REBUILD, rows
-from .test_receipts import Proxy
+from .foreign_keys import FAMILY, REBUILD, rows
 
 DEFAULT, KEEP_ROWS, OFF = range(3)
 CHILDREN = "SELECT count(*) FROM c UNION ALL SELECT p FROM n"

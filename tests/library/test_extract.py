@@ -10,7 +10,7 @@ import pytest
 from support import program
 from support.storage import change, faulty_disk, fill, stored
 
-from .test_repair import OFTEN, PAGE, ROW, flip_in_file, save
+from .page_files import OFTEN, PAGE, ROW, flip_in_file, save
 
 
 def extract(node, target):

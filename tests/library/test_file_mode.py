@@ -18,6 +18,8 @@ from support.memory import memory_bytes
 from support.seeds import chosen_seed
 from support.storage import change, content, faulty_disk, fill, stored
 
+from .page_files import checkpoint, forget_pages
+
 MB = 1 << 20
 
 
@@ -214,25 +216,6 @@ def test_a_failed_sync_fails_the_node_and_loses_nothing(tmp_path):
         one[1].fault("sync-fails").unlink()
         one[1].restart()
         assert content(one)[0] in (written * 256, (written + 1) * 256)
-
-
-def checkpoint(node):
-    """Writes to another database until a checkpoint has made the node's present log unnecessary."""
-    last = node.cluster.status(node)["applied_index"]
-
-    def has_checkpoint():
-        with closing(node.cluster.connect("other.db")) as other:
-            other.execute(f"PRAGMA user_version = {random.getrandbits(30)}")
-        return node.snapshots() and int(node.snapshots()[-1].name.split("-")[2]) > last
-
-    wait_until(has_checkpoint, 60)
-
-
-def forget_pages(node):
-    """Restarts a node so that its cache is empty."""
-    checkpoint(node)
-    node.restart()
-    node.cluster.make_leader(node)
 
 
 def test_a_read_that_hangs_delays_neither_heartbeats_nor_other_databases(tmp_path):

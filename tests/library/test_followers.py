@@ -6,7 +6,7 @@ import pytest
 import support
 from support import wire
 from dqlitepy import Client, Node
-from .test_members import cluster, ours  # noqa: F401  (fixtures)
+from .members import cluster, ours  # noqa: F401  (fixtures)
 
 WRITES = 2000
 WRITER = """

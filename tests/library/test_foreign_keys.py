@@ -7,6 +7,8 @@ import libdqlitepy as db
 import pytest
 import support
 
+from .foreign_keys import FAMILY, REBUILD, rows
+
 WARN = 3
 Callback = ctypes.CFUNCTYPE(None, ctypes.c_void_p, ctypes.c_int, ctypes.c_char_p)
 
@@ -34,10 +36,6 @@ def connection(server, request):
     )
     yield connection
     connection.close()
-
-
-def rows(connection, sql):
-    return connection.execute(sql).fetchall()
 
 
 @pytest.mark.parametrize("around", [
@@ -107,14 +105,6 @@ def warnings():
     db._library.lib.dqlitepy_set_log_callback(callback, None)
     yield told
     db._library.lib.dqlitepy_set_log_callback(None, None)
-
-
-REBUILD = "CREATE TABLE new(id INTEGER PRIMARY KEY); INSERT INTO new SELECT id FROM p; DROP TABLE p; ALTER TABLE new RENAME TO p"
-FAMILY = """
-CREATE TABLE p(id INTEGER PRIMARY KEY); INSERT INTO p VALUES (1), (2), (3);
-CREATE TABLE c(p REFERENCES p(id) ON DELETE CASCADE); INSERT INTO c VALUES (1), (1), (2);
-CREATE TABLE n(p REFERENCES p(id) ON DELETE SET NULL); INSERT INTO n VALUES (3);
-"""
 
 
 def run_at_once(connection, sql):

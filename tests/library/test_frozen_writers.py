@@ -14,7 +14,7 @@ from support.seeds import chosen_seed
 from support.sharing import Raised, runner
 
 from .open_hosts import Hosts, frozen
-from .test_random_replays import ALL, FLOOD, SCHEMA, SEEDS, TABLES, expect, random_call
+from .random_calls import ALL, FLOOD, SCHEMA, SEEDS, TABLES, expect, random_call
 
 LOCK = "c = connect('a.db'); c.executescript('BEGIN; INSERT INTO t VALUES (1)')"
 

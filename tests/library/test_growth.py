@@ -12,16 +12,12 @@ from support.harness import voters as running_voters
 
 import libdqlitepy as db
 
-from .test_cgroup import slow_snapshots  # noqa: F401  (fixture)
+from .snapshots import slow_snapshots  # noqa: F401  (fixture)
+from .snapshots import node_with, small_until, taken
 
 pytestmark = pytest.mark.long
 
 MEGABYTE = 1_000_000
-
-
-def taken(folder):
-    """The indexes of the snapshots that are whole; the engine keeps the last two."""
-    return sorted(int(path.name.split("-")[2]) for path in folder.glob("snapshot-*.meta") if path.with_suffix("").exists())
 
 
 def log_megabytes(folder):
@@ -34,11 +30,6 @@ def log_megabytes(folder):
 
 def bytes_read():
     return int(Path("/proc/self/io").read_text().split("rchar: ")[1].split()[0])
-
-
-def node_with(address, folder, threshold, trailing, compression=True):
-    """A node that takes a snapshot after so many entries, and keeps so many behind it."""
-    return support.start_node(address, folder, snapshots=(threshold, trailing), snapshot_compression=compression)
 
 
 def overwrite(connection, times):
@@ -88,11 +79,6 @@ def fill(connection, megabytes):
     connection.execute("CREATE TABLE t (a BLOB)")
     for _ in range(megabytes):
         connection.execute("INSERT INTO t VALUES (randomblob(?))", (MEGABYTE,))
-
-
-def small_until(connection, ready, what):
-    """How many entries lie between two snapshots depends on how long the first takes."""
-    support.wait_until(lambda: connection.execute("INSERT INTO t VALUES (1)") and ready(), 30, what)
 
 
 RESTART = """

@@ -8,9 +8,8 @@ import pytest
 from dqlitepy import _ffi, get_version
 
 from support import LIBRARY, ROOT
+from .header import BEGIN, END, HEADER
 
-HEADER = ROOT / "include/dqlitepy.h"
-BEGIN, END = "/* dqlitepy:cdef:begin */", "/* dqlitepy:cdef:end */"
 
 
 @pytest.fixture(scope="module")

@@ -1,28 +1,21 @@
 """A leader that was paused must not answer with what was true before, while the others went on without it."""
 
-import contextlib
-import threading
+import time
 
 import pytest
 
 import support
 from support import wire
-from support.harness import OK, SLOW_TIMERS, voters
+from support.harness import SLOW_TIMERS
+from .leaders import LEADERSHIP_LOST, NOT_LEADER, changes, leader_and_other, make_so, open_at_leader
+from . import leaders
+
+three = leaders.three
 
 READS, ROUNDS, EACH, BEFORE_QUICK = 40, 5, 8, 5
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"
-NOT_LEADER, LEADERSHIP_LOST = 10250, 10506
 # For tests that need one leader throughout.
 steady_leader = pytest.mark.parametrize("three", [SLOW_TIMERS["network_latency_ms"]], indirect=True, ids=["slow timers"])
-
-
-@pytest.fixture
-def three(tmp_path, request):
-    with voters(tmp_path, 3, network_latency_ms=getattr(request, "param", 20)) as cluster:
-        for node in cluster.nodes:
-            node.open_db()
-        make_so(cluster[1], "CREATE TABLE IF NOT EXISTS t (a); DELETE FROM t; INSERT INTO t VALUES ('')")
-        yield cluster
 
 
 def test_a_paused_leader_does_not_read_what_is_old(three):
@@ -99,7 +92,7 @@ def test_a_leader_that_was_not_asked_for_long_still_says_why_it_fails(three):
             with pytest.raises(wire.Failure, match="malformed JSON"):
                 connection.query("SELECT json(j) FROM documents0")
             assert connection.execute("UPDATE documents0 SET j = '[]' WHERE j = '{}'")[1] == 0
-            assert not threading.Event().wait(2)  # more than what is covered
+            time.sleep(2)  # more than what is covered
 
 
 def test_a_write_that_is_not_replicated_returns_no_rows(three):
@@ -135,40 +128,6 @@ def test_a_statement_that_the_loss_of_the_lead_stops(three, kind):
 def request(what, number):
     kind, sql = STATEMENTS[what]
     return wire.message(kind, wire.word(0) + wire.text(sql.format(number)))
-
-
-def changes(node, sql):
-    """How many rows it changed; None if it failed."""
-    reply = node.worker.call("exec", sql=sql)
-    return reply.value[1] if reply.code == OK else None
-
-
-def make_so(node, sql):
-    """As soon as somebody leads; to do it twice is the same as once."""
-    support.wait_until(lambda: changes(node, sql) == 1)
-
-
-def leader_and_other(three):
-    leader = three.leader()
-    return leader, next(node for node in three.nodes if node is not leader)
-
-
-def open_at_leader(three, count=1):
-    """The leader, another node, and connections to the leader. Only a leader opens a database, and with short timers the lead
-    may move on before all are open."""
-
-    def opened():
-        leader, other = leader_and_other(three)
-        with contextlib.ExitStack() as stack:
-            try:
-                connections = [stack.enter_context(wire.Wire(leader.address)).open() for _ in range(count)]
-            except wire.Failure as failure:
-                assert failure.code == NOT_LEADER, failure
-                return None
-            stack.pop_all()
-        return leader, other, connections
-
-    return support.wait_until(opened, 20, "connections to a leader")
 
 
 def pause_and_read(three, old, new):

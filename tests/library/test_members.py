@@ -1,42 +1,19 @@
 """What a client does with the members of a real cluster: roles, the lead, weights, and the leader's removal."""
 
-import cffi
 import pytest
-from dqlitepy import Client, Node
+from dqlitepy import Client
 
 import support
-from support import LIBRARY
-from .test_header import BEGIN, END, HEADER
+from . import members
+
+cluster, ours = members.cluster, members.ours
 
 OK, INVALID, NOTFOUND, MISUSE, RETRY = 0, 2, 3, 4, 102
 VOTER, STANDBY, SPARE = 0, 1, 2
 
 
-@pytest.fixture(scope="module")
-def ours():
-    ffi = cffi.FFI()
-    ffi.cdef(HEADER.read_text().split(BEGIN)[1].split(END)[0])
-    return ffi, ffi.dlopen(str(LIBRARY))
-
-
 # With these timers a leader is replaced only after four seconds of silence, so the lead stays where a test puts it.
 steady = pytest.mark.parametrize("cluster", [{"network_latency_ms": 1000}], indirect=True, ids=["steady"])
-
-
-@pytest.fixture
-def cluster(tmp_path, request):
-    """Three nodes in this process, started one after another, and a client. An indirect parameter gives their options."""
-    addresses = [support.free_address() for _ in range(3)]
-    nodes = [
-        Node(address, tmp_path / str(number), node_id=number, cluster=addresses, **getattr(request, "param", {}))
-        for number, address in enumerate(addresses, 1)
-    ]
-    for node in nodes:
-        node.start()
-    with Client(addresses) as client:
-        yield nodes, client
-    for node in nodes:
-        support.end(node)
 
 
 def roles(client):

@@ -5,7 +5,7 @@ import resource
 import pytest
 
 import support
-from . import test_snapshots
+from . import snapshots
 from support import wire
 from support.memory import memory_bytes
 from support.wire import Wire
@@ -126,8 +126,8 @@ def test_a_schema_that_was_taken_back(tmp_path, address):
 OFTEN = """
 import sys
 import support
-from library import test_growth
-node = test_growth.node_with(sys.argv[1], sys.argv[2], 8, 8)
+from library import snapshots
+node = snapshots.node_with(sys.argv[1], sys.argv[2], 8, 8)
 print("ready", flush=True)
 for _ in sys.stdin:
     failures = support.wait_until(lambda: node.metrics().get("dqlitepy_node_snapshot_failures_total"))
@@ -143,7 +143,7 @@ def test_a_snapshot_without_memory(tmp_path, address, monkeypatch):
         monkeypatch.setenv(f"MALLOC_{name}", str(value))
     process = support.python(OFTEN, address, tmp_path / "node")
     assert process.stdout.readline() == "ready\n", process.stderr.read()
-    taken = test_snapshots.taken
+    taken = snapshots.taken
     with Wire(address) as writer, Wire(address) as reader:
         for client in (writer, reader):
             client.open()

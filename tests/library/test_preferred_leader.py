@@ -2,7 +2,7 @@
 
 import subprocess
 import sys
-import threading
+import time
 
 import pytest
 from support import free_address, program, wait_until
@@ -17,7 +17,8 @@ def prioritize(node, priority):
 
 
 def wait_until_it_leads(node, seconds=20):
-    wait_until(lambda: threading.Event().wait(0.2) or node.cluster.find_leader() is node, seconds, f"{node} leads")
+    # Each look asks all nodes, so the pause keeps it from loading them.
+    wait_until(lambda: time.sleep(0.2) or node.cluster.find_leader() is node, seconds, f"{node} leads")
 
 
 def test_an_urgent_node_takes_the_leadership_again_and_again(tmp_path):
@@ -45,7 +46,7 @@ def test_a_preferred_node_waits_until_the_leaders_priority_is_lower(tmp_path, pr
         three.start().make_leader(leader)
         prioritize(leader, priority).ok()
         prioritize(preferred, PREFERRED).ok()
-        threading.Event().wait(15)
+        time.sleep(15)  # a wrong transfer would come within that minute
         assert TAKES not in preferred.log()
         prioritize(leader, NORMAL).ok()
         wait_until_it_leads(preferred)

@@ -21,63 +21,11 @@ from support import wait_until
 from support.harness import voters
 from support.seeds import chosen_seed
 
+from .random_calls import ALL, FLOOD, SCHEMA, SEEDS, TABLES, expect, numbers, random_call
 from .replaying import metric, proxied_node
 
 pytestmark = pytest.mark.filterwarnings("ignore:a transaction was rolled back")
-SEEDS = int(os.environ.get("REPLAY_SEEDS", "8"))
-SCHEMA = "CREATE TABLE t(id INTEGER PRIMARY KEY, k UNIQUE, v); CREATE TABLE log(id INTEGER PRIMARY KEY)"
-TABLES = ("SELECT * FROM t ORDER BY id", "SELECT * FROM log")
-ALL = 10_000
 VERSIONS = ("PRAGMA data_version", 'pragma main."DATA_VERSION"; -- why', "SELECT * FROM pragma_data_version()", None, None)
-# The first row fills a message. The others exceed a socket's buffers, so the leader keeps sending.
-FLOOD = "SELECT zeroblob(column1) AS flood FROM (VALUES (1e5), (12e6), (12e6), (12e6), (12e6))"
-
-
-def random_call(dice):
-    """Returns the cursor's method, the text, the values, and the number of rows to read."""
-    key, value = dice.randrange(60), dice.choice([None, dice.randrange(9), dice.random(), "é" * dice.randrange(20), b"\0x"])
-    conflict = dice.choice(["ABORT"] * 4 + ["IGNORE", "REPLACE", "FAIL"] * 2 + ["ROLLBACK"])
-    sets = [(dice.randrange(200), value) for _ in range(dice.choice([2, 20]))]
-    script = [f"INSERT INTO log VALUES ({dice.randrange(200)})" for _ in range(3)]
-    savepoint = dice.choice(["SAVEPOINT", "SAVEPOINT", "RELEASE", "ROLLBACK TO"]) + dice.choice([" a", " b"])
-    return dice.choice(
-        [
-            ("execute", f"INSERT OR {conflict} INTO t (k, v) VALUES (?, ?), (?, 0)", (key, value, key + 7), 0),
-            ("execute", "UPDATE t SET v = ? WHERE k BETWEEN ? AND ?", (value, key, key + 5), 0),
-            ("execute", "DELETE FROM t WHERE k % 7 = ? RETURNING id, v", (key % 7,), dice.choice([1, ALL])),
-            ("execute", "SELECT * FROM t WHERE k < ? ORDER BY id", (key,), ALL),
-            ("execute", "SELECT id, v, zeroblob(30000) FROM t ORDER BY id LIMIT 9", (), dice.choice([1, 4, ALL])),
-            ("execute", "SELECT absent FROM t", (), ALL),
-            ("execute", savepoint, (), 0),
-            ("execute", savepoint, (), 0),
-            ("executemany", f"INSERT OR {dice.choice(['ABORT', 'IGNORE'])} INTO t (k, v) VALUES (?, ?)", sets, 0),
-            ("executescript", ";".join(script), None, 0),
-        ]
-    )
-
-
-def numbers(cursor, method, sql):
-    has_rowid = method == "execute" and sql.startswith("INSERT") and cursor.rowcount > 0
-    has_count = method != "executescript" and sql.startswith(("INSERT", "UPDATE"))
-    return has_count and cursor.rowcount, has_rowid and cursor.lastrowid
-
-
-def expect(model, method, sql, values, wanted):
-    try:
-        if method == "executemany":
-            model.execute("SAVEPOINT batch")
-            cursor = model.executemany(sql, values)
-        else:
-            for statement in sql.split(";"):
-                cursor = model.execute(statement, values or ())
-        return cursor.fetchall() if wanted else numbers(cursor, method, sql)
-    except sqlite3.Error as error:
-        if method == "executemany":
-            model.execute("ROLLBACK TO batch")
-        return str(error)
-    finally:
-        if method == "executemany":
-            model.execute("RELEASE batch")
 
 
 async def done(result):
@@ -230,6 +178,15 @@ async def play(seed, steps, addresses, connect_other, disturb):
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, SEEDS))])
 def test_lost_connections(tmp_path, seed):
+    lose_connections(proxied_node(tmp_path), seed)
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, SEEDS))])
+def test_lost_connections_to_another_host(tmp_path, seed):
+    lose_connections(proxied_node(tmp_path, is_distant=True), seed)
+
+
+def lose_connections(new_node, seed):
     fates, before = Counter(), metric("replays")
 
     async def disturb(_, dice, pair):
@@ -246,7 +203,7 @@ def test_lost_connections(tmp_path, seed):
             # The second loss often hits the replay.
             node.proxy.countdowns = [dice.choice([0, 0, 1, 2, 3]), dice.randrange(30)]
 
-    with proxied_node(tmp_path) as node, libdqlitepy.Client([node.address]) as client, ThreadPoolExecutor(1) as pool:
+    with new_node as node, libdqlitepy.Client([node.address]) as client, ThreadPoolExecutor(1) as pool:
         asyncio.run(play(seed, 500, [node.address], lambda name: libdqlitepy.connect(node, name, autocommit=True), disturb))
     print(fates)
     # The default seed must meet every fate.

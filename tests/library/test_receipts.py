@@ -16,77 +16,14 @@ import libdqlitepy
 import pytest
 import support
 from support import godqlite, wire
-from support.forwarder import Forwarder, copy_both_ways, requests
 from support.harness import voters
 from support.metrics import metric_value, metric_values
+from support.proxy import Proxy
 
 aio = importlib.import_module("libdqlitepy.aio")
 names = (f"receipts{number}.db" for number in itertools.count())
-PULSE, OUTCOME = 203, 209
 UNKNOWN, LEADERSHIP_LOST = 101, 10506
 KILLS = int(os.environ.get("RECEIPT_KILLS", "6"))
-
-
-class Proxy(Forwarder):
-    """Stands at a node's address, and breaks the connection at a request that contains a marker."""
-
-    def __init__(self, address, target):
-        self.fault, self.held = None, []
-        # Answers to requests with this marker are always lost. The next connection that asks always hears "not yet".
-        self.always, self.is_deposed = None, False
-        # For each type of request, the code with which the next one fails.
-        self.failures = {}
-        # A word that the node must not understand, as if it were older.
-        self.unknown = None
-        super().__init__(address, target)
-
-    def lose(self, what, marker, meanwhile=lambda: None):
-        """what: the next such "request", which is kept in `held`, or its "answer". The marker may have been prepared before."""
-        self.fault = (what, marker.encode(), meanwhile)
-
-    def serve(self, client):
-        server, prepared, marked, is_deposed = self.connect(client), {}, None, False
-        try:
-            for kind, header, body in requests(client):
-                if self.unknown:
-                    body = body.replace(self.unknown, b"x" * len(self.unknown))
-                if kind in (wire.CONNECT, PULSE):
-                    server.send(header + body)
-                    return copy_both_ways(client, server.socket)
-                if code := self.failures.pop(kind, None):
-                    client.sendall(wire.message(wire.FAILURE, wire.word(code) + wire.text("refused by the proxy")))
-                    continue
-                if kind == OUTCOME and (is_deposed or self.is_deposed):
-                    is_deposed, self.is_deposed = True, False
-                    client.sendall(wire.message(OUTCOME, bytes(16)))
-                    continue
-                text = prepared.get(body[4:8], b"") if kind in (wire.EXEC, wire.QUERY) else body
-                if self.fault and kind != wire.PREPARE and self.fault[1] in text:
-                    (marked, _, meanwhile), self.fault = self.fault, None
-                elif self.always and kind != wire.PREPARE and self.always in text:
-                    marked, meanwhile = "answer", lambda: None
-                if marked == "request":
-                    self.held.append((server, header + body))
-                    return meanwhile()
-                server.send(header + body)
-                for answer_kind, schema, answer in self.answers(server):
-                    if kind == wire.PREPARE and answer_kind != wire.FAILURE:
-                        prepared[answer[4:8]] = body
-                    if not marked:
-                        client.sendall(wire.message(answer_kind, answer, schema))
-                if marked:
-                    return meanwhile()
-        finally:
-            if marked != "request":
-                server.close()
-
-    @staticmethod
-    def answers(server):
-        while True:
-            kind, _, body = answer = server.response()
-            yield answer
-            if kind != wire.ROWS or body[-8:] != wire.MORE:
-                return
 
 
 @pytest.fixture(scope="module")

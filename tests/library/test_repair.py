@@ -1,6 +1,5 @@
 """Damaged pages are never served, and a member gets right ones from the others."""
 
-import itertools
 import re
 import sqlite3
 import struct
@@ -13,10 +12,9 @@ import pytest
 from support import program, wait_until
 from support.storage import change, content, faulty_disk, fill, stored
 
-PAGE = 4096
-ROW = b"row 700 of 0;"
+from .page_files import OFTEN, PAGE, ROW, check, falsify, fill_and_save, flip_in_file, save
+
 SCRUB = {"DQLITEPY_SCRUB_SECONDS": "1"}
-OFTEN = [8, 8, 0]
 
 
 def flip_in_memory(node):
@@ -35,17 +33,6 @@ def flip_in_memory(node):
     return flipped
 
 
-def flip_in_file(path, is_wanted, bits=1, offset=1000):
-    """Changes the bits of a byte in each block for which `is_wanted` is true. Returns their number."""
-    data = path.read_bytes()
-    blocks = [at for at in range(0, len(data), PAGE) if is_wanted(data[at : at + PAGE])]
-    with path.open("r+b") as file:
-        for at in blocks:
-            file.seek(at + offset)
-            file.write(bytes([data[at + offset] ^ bits]))
-    return len(blocks)
-
-
 def is_full_node(block):
     return block.startswith(struct.pack("<Q", 64))
 
@@ -55,33 +42,8 @@ def is_root(block):
     return block.startswith(struct.pack("<Q", 33))
 
 
-def fill_and_save(cluster):
-    """Afterwards every member's snapshots have all rows."""
-    with closing(cluster.connect()) as connection:
-        fill(connection, 8)
-        last = cluster.status(cluster.settle())["applied_index"]
-        for number in range(24):
-            connection.execute(f"PRAGMA user_version = {number + 1}")
-        cluster.settle()
-        numbers = itertools.count(25)
-
-        def is_saved():
-            if all(any(int(path.name.split("-")[2]) >= last for path in node.snapshots()) for node in cluster.nodes):
-                return True
-            # An entry begins no snapshot while the one before is being written.
-            connection.execute(f"PRAGMA user_version = {next(numbers)}")
-            return False
-
-        wait_until(is_saved, 30)
-    cluster.settle()
-
-
 def figure(node, name):
     return wait_until(lambda: node.worker.ok("metrics").get(f"dqlitepy_{name}"), 30)["samples"][0]["value"]
-
-
-def check(cluster):
-    return program.run("status", "--check", cluster.list)
 
 
 def test_a_bit_that_flips_in_a_followers_memory_is_never_served(tmp_path):
@@ -187,18 +149,6 @@ def test_a_lone_node_keeps_its_damaged_page_file_in_memory_mode(tmp_path):
         assert flip_in_file(one[1].dir / "pages", lambda block: ROW in block)
         one[1].restart(DQLITEPY_STORAGE="file")
         assert content(one) == (2048, 0)
-
-
-def falsify(node):
-    """Changes a row in the snapshots of a member, which then lack checksums like those of 0.2."""
-    node.kill()
-    for path in node.snapshots():
-        path.write_bytes(path.read_bytes().replace(ROW, ROW.upper()))
-        meta = path.with_suffix(".meta")
-        # The node may have been killed while it removed an old snapshot.
-        if meta.exists():
-            meta.write_bytes(meta.read_bytes()[:-40])
-    node.start()
 
 
 def test_a_member_that_differs_from_the_majority_replaces_its_pages(tmp_path):
@@ -363,19 +313,6 @@ def test_a_node_that_restarts_more_often_than_it_scrubs_still_scrubs(tmp_path):
             return is_found
 
         wait_until(finds_it_in_a_short_life, 20)
-
-
-def save(one):
-    """Writes to another database until the log no longer has what was written before."""
-    last, numbers = one.status(one[1])["applied_index"], itertools.count()
-    with closing(one.connect("other.db")) as other:
-        other.execute("CREATE TABLE IF NOT EXISTS o(a)")
-
-        def is_saved():
-            other.execute("INSERT INTO o VALUES (?)", (next(numbers),))
-            return sum(int(path.name.split("-")[2]) > last + 24 for path in one[1].snapshots()) >= 2
-
-        wait_until(is_saved, 60)
 
 
 def test_a_lone_node_writes_below_a_ruined_list_of_free_pages(tmp_path):

@@ -1,7 +1,6 @@
 """With replay, a transaction survives its leader if all its results stay the same (docs/using/replay.md)."""
 
 import ctypes
-import itertools
 import json
 import time
 from contextlib import ExitStack, closing
@@ -15,71 +14,15 @@ from libdqlitepy import TransactionLostError
 from libdqlitepy._library import lib, text_from
 from support import wire
 from support.harness import voters
+from support.proxy import OUTCOME
 
+from . import scenes
 from .replaying import metric, proxied_node
-from .test_receipts import OUTCOME
+from .scenes import CHANGE, LONG, NUMBERS, SCHEMA, Scene, open_rows
 
-pytestmark = pytest.mark.filterwarnings("ignore:a transaction was rolled back")
-names = (f"replay{number}.db" for number in itertools.count())
-SCHEMA = "CREATE TABLE t(id INTEGER PRIMARY KEY, a UNIQUE); INSERT INTO t VALUES (1, 1), (2, 2); CREATE TABLE mark(m)"
-NUMBERS = "WITH RECURSIVE s(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE n < 10) "
-# Five messages, of which only the second depends on the table.
-LONG = NUMBERS + "SELECT n, zeroblob(40000), iif(n = 3, (SELECT max(a) FROM t), 0) FROM s"
+node, scene = scenes.node, scenes.scene
 
-
-@pytest.fixture(scope="module")
-def node(tmp_path_factory):
-    with proxied_node(tmp_path_factory.mktemp("node")) as node:
-        yield node
-
-
-class Scene:
-    """`db` has replay and goes through the proxy; `other` does neither."""
-
-    def __init__(self, node, stack):
-        self.node, self.proxy, self.stack, self.name = node, node.proxy, stack, next(names)
-        self.other = stack.enter_context(closing(libdqlitepy.connect(node, self.name, autocommit=True)))
-        self.other.executescript(SCHEMA)
-        self.connect(replay=True)
-
-    def connect(self, **options):
-        self.db = libdqlitepy.connect(addresses=[self.node.address], database=self.name, autocommit=True, **options)
-        self.stack.callback(self.db.close)
-
-    def begin(self):
-        self.db.execute("BEGIN")
-        self.db.execute("INSERT INTO mark VALUES (1)")
-        return self.db
-
-    def commit(self, meanwhile=lambda: None):
-        before = metric("replays")
-        self.proxy.cut("COMMIT", meanwhile)
-        self.db.execute("COMMIT")
-        assert self.rows("SELECT m FROM mark") == [(1,)] and metric("replays") > before
-
-    def fail(self, reason, meanwhile=lambda: None):
-        with pytest.raises(TransactionLostError, match=reason):
-            self.commit(meanwhile)
-        self.check_lost()
-
-    def check_lost(self):
-        with pytest.raises(TransactionLostError):
-            self.db.execute("INSERT INTO mark VALUES (2)")
-        self.other.executescript("BEGIN IMMEDIATE; COMMIT")
-        self.db.rollback()
-        assert self.rows("SELECT m FROM mark") == []
-
-    def rows(self, sql):
-        return self.other.execute(sql).fetchall()
-
-
-@pytest.fixture
-def scene(node):
-    with ExitStack() as stack:
-        yield Scene(node, stack)
-    unused = node.proxy.fault or node.proxy.countdowns
-    node.proxy.fault, node.proxy.always, node.proxy.unknown, node.proxy.countdowns = None, None, None, []
-    assert not unused, "the fault did not happen"
+pytestmark = scenes.pytestmark
 
 
 def counters():
@@ -93,7 +36,6 @@ def attempt(call, *arguments):
         return error
 
 
-CHANGE = "UPDATE t SET a = 7 WHERE id = 2"
 RESULTS = {
     "value": ("SELECT a FROM t", CHANGE),
     "type": ("SELECT a FROM t WHERE id = 2", "UPDATE t SET a = 2.0 WHERE id = 2"),
@@ -158,12 +100,6 @@ def test_a_read_outside_a_transaction_continues_too(scene, countdowns):
     expected = scene.db.execute(LONG).fetchall()
     scene.proxy.countdowns = list(countdowns)
     assert scene.db.execute(LONG).fetchall() == expected and not scene.db.in_transaction
-
-
-def open_rows(session, sql):
-    rows = ctypes.c_uint64()
-    assert lib.dqlitepy_session_query(ctypes.c_uint64(session), sql.encode(), ctypes.c_int64(-1), ctypes.byref(rows)) == 0
-    return rows
 
 
 def test_closing_a_lost_read_does_not_repeat_it(scene):

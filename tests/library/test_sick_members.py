@@ -7,11 +7,7 @@ import pytest
 from support import wait_until
 from support.storage import change, content, faulty_disk, fill, stored
 
-from .test_repair import OFTEN, check, save
-
-
-def disk(node):
-    return node.cluster.status(node)["storage"]["disk"]
+from .page_files import OFTEN, check, disk, save
 
 
 def test_a_leader_that_cannot_write_its_pages_hands_over(tmp_path):

@@ -8,14 +8,10 @@ import support
 from support.memory import memory_bytes
 
 import libdqlitepy as db
-from . import test_growth
+from . import snapshots
+from .snapshots import taken
 
 MEGABYTE = 1_000_000
-
-
-def taken(folder):
-    """The indexes of the snapshots that are whole; the engine keeps the last two."""
-    return sorted(int(path.name.split("-")[2]) for path in folder.glob("snapshot-*.meta") if path.with_suffix("").exists())
 
 
 def memory():
@@ -92,13 +88,13 @@ PAGE = 4096
 @pytest.mark.parametrize("missing", [None, 100])
 def test_a_snapshot_of_before_1_17(tmp_path, address, missing, monkeypatch):
     folder = tmp_path / "node"
-    node = test_growth.node_with(address, folder, 8, 8, compression=False)
+    node = snapshots.node_with(address, folder, 8, 8, compression=False)
     connection = db.connect(node=node, database="test.db", autocommit=True)
     connection.execute("CREATE TABLE t (a BLOB)")
     connection.execute("INSERT INTO t VALUES (zeroblob(1000000))")
     for _ in range(20):
         connection.execute("INSERT INTO t VALUES (1)")
-    test_growth.small_until(connection, lambda: len(taken(folder)) == 2, lambda: taken(folder))
+    snapshots.small_until(connection, lambda: len(taken(folder)) == 2, lambda: taken(folder))
     connection.close()
     node.close()
     for meta in folder.glob("snapshot-*.meta"):

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import support
 from dqlitepy import DqliteError
-from .test_members import cluster  # noqa: F401
+from .members import cluster  # noqa: F401
 
 import libdqlitepy as db
 

@@ -1,6 +1,6 @@
 """When another one leads after the leader: at once where its connections end, by the timers where it only falls silent."""
 
-import threading
+import time
 
 from support import wait_until
 from support.harness import SLOW_TIMERS, Cluster
@@ -28,7 +28,7 @@ def test_long_timers(steady):
     leader = steady.settle()
     term = steady.status(leader)["term"]
     leader.worker.pause()
-    threading.Event().wait(2.5)
+    time.sleep(2.5)  # the default timers would elect another leader within this time
     for node in steady.nodes:
         if node is not leader:
             status = steady.status(node)

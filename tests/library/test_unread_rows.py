@@ -10,9 +10,9 @@ from libdqlitepy._library import lib
 from libdqlitepy.errors import ROW
 from support.seeds import chosen_seed
 
-from . import test_replay
+from . import scenes
 
-node, scene = test_replay.node, test_replay.scene
+node, scene = scenes.node, scenes.scene
 SQL_ERROR = 1001
 TOTAL = "SELECT coalesce(sum(m), 0) FROM mark"
 
@@ -29,11 +29,11 @@ def check_rows(rows, total, fails):
 def test_statements_between_unread_rows(scene):
     dice, session, unread = random.Random(chosen_seed(1)), scene.db._open(), []
     with closing(sqlite3.connect(":memory:", isolation_level=None)) as model:
-        model.executescript(test_replay.SCHEMA)
+        model.executescript(scenes.SCHEMA)
         for number in range(60):
             fails, total = dice.random() < 0.4, model.execute(TOTAL).fetchone()[0]
             read = f"SELECT n + ({TOTAL}), zeroblob(40000), json(iif(n = 9 AND {fails}, '[', 1)) FROM s"
-            unread.append((test_replay.open_rows(session, test_replay.NUMBERS + read), total, fails))
+            unread.append((scenes.open_rows(session, scenes.NUMBERS + read), total, fails))
             controls = ["COMMIT", "ROLLBACK", "ROLLBACK TO s"] if model.in_transaction else ["SAVEPOINT s"]
             sql = dice.choice([dice.choice(controls), f"INSERT INTO mark VALUES ({number})"])
             runs = not fails or sql.startswith("ROLLBACK")
@@ -57,7 +57,7 @@ def test_too_many_unread_rows_stop_no_rollback(scene, way):
     @ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_uint64)
     def leave_rows(_, session):
         lib.dqlitepy_session_exec(session, b"SAVEPOINT s; INSERT INTO mark VALUES (1)", -1, None, None)
-        opened.append(test_replay.open_rows(session, test_replay.NUMBERS + "SELECT zeroblob(1000000) FROM s, s AS b"))
+        opened.append(scenes.open_rows(session, scenes.NUMBERS + "SELECT zeroblob(1000000) FROM s, s AS b"))
         return -1 if way == "failed callback" else 0
 
     if way.startswith("ROLLBACK"):

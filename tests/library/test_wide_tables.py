@@ -13,7 +13,7 @@ from support.sql_threads import POOL, by_pool
 from support.storage import faulty_disk, fill, stored
 from support.waiting import wait_until
 
-from .test_file_mode import checkpoint
+from .page_files import checkpoint
 
 COLUMNS = [f'"field_{number}"' for number in range(32)]
 SCHEMA = f"""

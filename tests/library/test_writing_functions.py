@@ -16,10 +16,10 @@ import sqlite_vec
 import support
 from support import program
 from support.paths import ROOT
+from support.proxy import Proxy
 from support.seeds import chosen_seed
 
-from .test_foreign_keys import rows
-from .test_receipts import Proxy
+from .foreign_keys import rows
 
 SPATIALITE = Path(f"/usr/lib/{sysconfig.get_config_var('MULTIARCH')}/mod_spatialite.so")
 INSERT = "'INSERT INTO t VALUES (1)'"

@@ -15,9 +15,9 @@ from support.harness import Process
 from support.seeds import chosen_seed
 
 from .file_hosts import active, script, start, switch
+from .file_pairs import wait_for_plans
 from .hosts import execute
 from .room import poll
-from .test_room import wait_for_plans
 
 SEED, ROUNDS = map(int, os.environ.get("DQLITEPY_TEST_BACKUPS", f"{chosen_seed(1)} 1").split())
 EVENTS = ["restart", "switch", "transfer"]

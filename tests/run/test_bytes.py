@@ -11,7 +11,7 @@ import pytest
 from support.slow_links import why_no_slow_links
 
 from .distant import Program, leader_first, three_hosts
-from .test_upgrade import EARLIER
+from .releases import EARLIER
 
 FETCH, COMMIT = "request 211", "request 213"
 PAGE, ROWS = 4096, 80

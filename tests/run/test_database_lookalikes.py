@@ -6,8 +6,8 @@ import shutil
 import pytest
 
 from .file_hosts import active, script, start, stored_paths, switch
+from .file_pairs import both_ways, kill, start_pair
 from .hosts import plain_database, plain_rows
-from .test_ordered_files import both_ways, kill, start_pair
 
 
 def survivors(host):

@@ -11,7 +11,7 @@ from support import PROGRAM, wait_until
 
 from .hosts import execute, need, plain_database, plain_rows
 from .model import Program
-from .test_names import Python
+from .python_program import Python
 
 
 def name_of(host, path):

@@ -14,8 +14,8 @@ from support.program import all_vote, run
 from support.seeds import chosen_seed
 
 from .hosts import plain_database, plain_rows
-from .test_one_instance import ENDLESS, SHORT, active, add, events, frozen, get, is_gone, parent, start, switch, three
-from .test_stops import kill_together, warden
+from .instances import ENDLESS, SHORT, active, add, events, frozen, get, is_gone, parent, start, switch, three
+from .stopping import kill_together, warden
 
 
 def upload(host, name, value):

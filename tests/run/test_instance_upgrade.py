@@ -6,7 +6,7 @@ import pytest
 from support import wait_until
 from support.program import all_vote, run
 
-from .test_one_instance import EARLIER, SHORT, active, add, start, three
+from .instances import EARLIER, SHORT, active, add, start, three
 
 
 @pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of 0.4")

@@ -9,60 +9,22 @@ import signal
 import subprocess
 import sys
 from collections import Counter
-from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
 from support import PROGRAM, wait_until
-from support.harness import Cluster
 from support.seeds import chosen_seed
 
-from .hosts import Host, execute, is_placeholder, plain_database, plain_rows, unmount_below
-from .mounts import CANTOPEN, DRIVERS, IOERR_LOCK, IOERR_WRITE, LOCKED, PERM, Connections, mount_all, with_equal_checksums
+from . import single_mount
+from .hosts import execute, is_placeholder, plain_database, plain_rows, unmount_below
+from .mounts import CANTOPEN, IOERR_LOCK, IOERR_WRITE, LOCKED, PERM, mount_all, with_equal_checksums
+from .single_mount import COUNT, CREATE, EXCLUSIVE, INSERT, LOOK, as_root, in_cluster, shell
 
-pytestmark = pytest.mark.needs("fuse", "sqlite3")
-as_root = pytest.mark.needs("root")
+mounted, path, program, spawn = single_mount.mounted, single_mount.path, single_mount.program, single_mount.spawn
 
-CREATE, INSERT, COUNT = ("CREATE TABLE t(a)", "INSERT INTO t VALUES (1)", "SELECT count(*) FROM t")
+pytestmark = single_mount.pytestmark
+
 FILL = "WITH r(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM r LIMIT 400) INSERT INTO t SELECT zeroblob(3000) FROM r"
-EXCLUSIVE, LOOK = ("PRAGMA locking_mode = EXCLUSIVE", "SELECT 1 FROM sqlite_schema WHERE 0")
-
-
-@pytest.fixture(scope="module")
-def mounted(tmp_path_factory):
-    work = tmp_path_factory.mktemp("mounted")
-    with Cluster(work, 1, node=Host) as cluster:
-        yield cluster[1].start("--mount", "--except", "*.local").ready()
-        print(cluster[1].log())
-    unmount_below(work)
-
-
-@pytest.fixture(scope="module", params=DRIVERS)
-def program(request):
-    pytest.importorskip(request.param, reason="needs Python 3.11, for APSW")
-    with closing(Connections(request.param)) as connections:
-        yield connections
-
-
-@pytest.fixture
-def path(mounted):
-    return mounted.folder / f"{os.urandom(4).hex()}.db"
-
-
-@pytest.fixture
-def spawn():
-    with ExitStack() as stack:
-        yield lambda: stack.enter_context(closing(Connections()))
-
-
-def in_cluster(host, path, statement):
-    """Asks a session, which knows nothing of the mount."""
-    (name,) = (it["database"] for it in host.listed() if it["path"] == path.name and not it["deleted"])
-    return execute(PROGRAM, host.address, name, statement).stdout.strip()
-
-
-def shell(host, script, **options):
-    return execute("sh", "-ec", script, cwd=host.folder, **options)
 
 
 @pytest.mark.parametrize(

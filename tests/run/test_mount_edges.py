@@ -13,14 +13,14 @@ from support import PROGRAM, wait_until
 from support.seeds import chosen_seed
 from support.storage import faulty_disk
 
-from . import test_mount
+from . import single_mount
 from .file_hosts import ANNOUNCED, active, open_beneath, switch
 from .hosts import IDLE, execute, is_placeholder, plain_database, plain_rows
 from .mounts import LOCKED, PERM, mount_all
-from .test_mount import COUNT, CREATE, EXCLUSIVE, INSERT, in_cluster, shell
+from .single_mount import COUNT, CREATE, EXCLUSIVE, INSERT, in_cluster, shell
 
-pytestmark = test_mount.pytestmark
-mounted, path, program, spawn = test_mount.mounted, test_mount.path, test_mount.program, test_mount.spawn
+pytestmark = single_mount.pytestmark
+mounted, path, program, spawn = single_mount.mounted, single_mount.path, single_mount.program, single_mount.spawn
 IOERR_FSTAT = 1802
 
 
@@ -28,7 +28,7 @@ def python(script, *arguments, **options):
     return execute(sys.executable, "-c", f"import os, sqlite3, sys\nif 1:{script}", *arguments, **options).stdout
 
 
-@pytest.fixture(params=["visible", pytest.param("hidden", marks=test_mount.as_root)])
+@pytest.fixture(params=["visible", pytest.param("hidden", marks=single_mount.as_root)])
 def measured(request):
     """The path of a database. Without the right to trace a process, `run` cannot tell its `stat` from its `open`."""
     if request.param == "visible":

@@ -13,10 +13,10 @@ import pytest
 from support import PROGRAM
 from support.network import Namespaces
 
+from .compared_steps import SEED, Steps, compare_until
 from .hosts import execute, plain_database
 from .model import Model, Program
 from .mounts import mount_all
-from .test_against_files import SEED, Steps, compare_until
 
 SECONDS = float(os.environ.get("RUN_SECONDS", 0))
 

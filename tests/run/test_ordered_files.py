@@ -12,22 +12,11 @@ from support import PROGRAM, ROOT, wait_until
 from support.seeds import chosen_seed
 
 from .file_hosts import ANNOUNCED, active, after_boot, script, set_aside, start, stored, stored_paths, switch, tree, wait_for_tree
-from .hosts import execute, need, unmount_below
+from .file_pairs import both_ways, kill, start_pair
+from .hosts import execute, need
 from .soak import transfer
 
-both_ways = pytest.mark.parametrize("way", [(), ("--mount",)], ids=["watched", "mounted"])
 MOUNTED = ("--one-instance", "--mount", "--lease", "6s", "--files", "*")
-
-
-def kill(host):
-    host.kill()
-    unmount_below(host.folder)
-
-
-def start_pair(hosts, *options):
-    cluster = hosts(2)
-    first = active(*[host.ready() for host in [start(host, *options) for host in cluster.nodes]])
-    return first, cluster[3 - first.number]
 
 
 @pytest.mark.long

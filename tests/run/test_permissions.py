@@ -11,7 +11,7 @@ from support import PROGRAM, wait_until
 from support.harness import Cluster
 
 from .hosts import IDLE, Host, execute, unmount_below
-from .test_upgrade import EARLIER
+from .releases import EARLIER
 
 pytestmark = [pytest.mark.needs("fuse", "sqlite3"), pytest.mark.needs("root")]
 CREATE = "'CREATE TABLE t AS SELECT 1 a'"

@@ -20,6 +20,7 @@ from support.network import Namespaces
 from support.tools import need
 
 from .hosts import execute
+from .stopping import is_gone
 
 REPORT_SIGNALS = """
 import signal, sqlite3, sys
@@ -31,13 +32,6 @@ while (number := signal.sigwait(wanted)) != signal.SIGTERM:
 sqlite3.connect(sys.argv[1]).executescript("CREATE TABLE t(a); INSERT INTO t VALUES ('last words')")
 sys.exit(5)
 """
-
-
-def is_gone(pid):
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rsplit(") ", 1)[1].startswith("Z")
-    except (FileNotFoundError, ProcessLookupError):
-        return True
 
 
 def test_exit_codes(host, tmp_path):

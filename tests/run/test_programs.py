@@ -1,13 +1,11 @@
 """Unmodified programs from their packages run on three hosts, whose leader is killed under load."""
 
 import itertools
-import json
 import re
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
-from http.client import HTTPConnection, HTTPException
+from http.client import HTTPException
 from urllib.parse import urlencode
 
 import pytest
@@ -15,21 +13,9 @@ from support import wait_until
 from support.network import Namespaces
 
 from .hosts import PROGRAMS, execute, need
+from .web_requests import PORT, request
 
-PORT = 8080
 DEBIAN = PROGRAMS / "debian/usr"
-
-
-def request(host, path, body=None, **headers):
-    """Returns the status, the text and the headers of the answer."""
-    with closing(HTTPConnection("localhost", PORT)) as connection:
-        connection.sock = host.cluster.net.dial(host.number, "127.0.0.1", PORT)
-        connection.sock.settimeout(120)
-        if isinstance(body, dict):
-            body, headers = json.dumps(body), {"Content-Type": "application/json"}
-        connection.request("GET" if body is None else "POST", path, body, headers)
-        answer = connection.getresponse()
-        return answer.status, answer.read().decode(), answer.headers
 
 
 class Isso:

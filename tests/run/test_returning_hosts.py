@@ -25,8 +25,8 @@ from .file_hosts import (
     tree,
     wait_for_tree,
 )
+from .file_pairs import both_ways, kill, start_pair
 from .hosts import execute
-from .test_ordered_files import both_ways, kill, start_pair
 
 EARLIER = os.environ.get("DQLITEPY_EARLIER_PROGRAM")
 LEASE = "6s"

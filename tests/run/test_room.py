@@ -10,9 +10,9 @@ from support import PROGRAM, wait_until
 from support.seeds import chosen_seed
 
 from .file_hosts import ANNOUNCED, active, is_active, script, start, stored, stored_paths, switch, tree, wait_for_tree
+from .file_pairs import both_ways, start_pair, wait_for_plans, wait_for_row
 from .hosts import execute
 from .room import MIB, expire, full_backup, page_file, poll, small_disk, wait_for_room
-from .test_ordered_files import both_ways, start_pair
 
 EARLIER = os.environ.get("DQLITEPY_EARLIER_PROGRAM")
 # Like a store that compacts: it writes a new file, and then deletes an old one.
@@ -52,10 +52,6 @@ def has_part_of(backup, data):
     return any(data[at : at + 32] in backup for at in range(0, len(data), len(data) // 50))
 
 
-def wait_for_row(host, sql):
-    poll(lambda: stored(host, sql), 60, sql)
-
-
 def test_deleted_and_cut_off_content_is_in_no_later_backup(hosts, tmp_path):
     first, other = start_pair(hosts)
     deleted, cut, kept = (store_file(first, name, MIB) for name in ("deleted", "cut", "kept"))
@@ -93,13 +89,6 @@ def test_a_folder_of_an_earlier_release_loses_its_deleted_content(host, tmp_path
     backup = full_backup(host, tmp_path / "store")
     assert len(backup) < live + MIB // 2 and has_part_of(backup, kept) and not has_part_of(backup, deleted)
     assert stored(host, "PRAGMA auto_vacuum; PRAGMA integrity_check") == ["2" if live == MIB else "0", "ok"]
-
-
-def wait_for_plans(host, count):
-    """The host collects an unused content only after a plan of what to free. Plans are 5 s apart."""
-    for _ in range(count):
-        stored(host, "INSERT INTO unused VALUES (7)")
-        wait_for_row(host, "SELECT 1 WHERE 7 NOT IN unused")
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from support import PROGRAM, wait_until
 
 from .file_hosts import active
 from .hosts import execute
-from .test_stops import SAVER
+from .stopping import SAVER
 
 DEAF = "trap '' TERM; echo the instance runs; exec sleep 600"
 SYNCING = """

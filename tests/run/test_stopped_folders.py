@@ -6,7 +6,7 @@ import shutil
 import pytest
 
 from .file_hosts import active, script, set_aside, start, stored_paths, tree
-from .test_ordered_files import both_ways, kill
+from .file_pairs import both_ways, kill
 
 pytestmark = pytest.mark.long
 NAMES = ["missing", "partial", "older", "moved", "longer"]

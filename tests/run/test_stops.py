@@ -15,26 +15,11 @@ from support.program import all_vote
 
 from .file_hosts import active, set_aside
 from .hosts import IDLE, execute
+from .instances import frozen, parent
 from .mounts import Connections
-from .test_mount import as_root
-from .test_one_instance import frozen, parent
-from .test_process import is_gone
+from .single_mount import as_root
+from .stopping import SAVER, is_gone, kill_together, warden
 
-# It saves only at its end, when the test allows it.
-SAVER = """
-import os, signal, sqlite3, sys, time
-signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
-os.chdir(sys.argv[1])
-print("the instance runs", flush=True)
-signal.sigwait([signal.SIGTERM])
-print("told to stop", flush=True)
-signal.alarm(200)
-while not os.path.exists("../go"):
-    time.sleep(0.02)
-print("saved", file=open("dump", "w"))
-if sys.argv[2] == "rows":
-    sqlite3.connect("app.db").executescript("CREATE TABLE t AS SELECT 'row' a")
-"""
 BUSY_AND_SICK = """
 import http.server, itertools, os, sqlite3, sys, threading
 os.chdir(sys.argv[1])
@@ -133,12 +118,6 @@ def test_a_program_that_keeps_storing_is_restarted_when_it_fails_its_check(host)
     assert "has failed its check" in host.log()
 
 
-def kill_together(*pids):
-    with frozen(*pids):
-        for pid in pids:
-            os.kill(pid, signal.SIGKILL)
-
-
 def tripwires(pid):
     flags = execute("sh", "-c", f"cat /proc/{pid}/fdinfo/*", check=False).stdout
     return sum(int(it, 8) & os.O_ASYNC != 0 for it in re.findall(r"flags:\s+(\d+)", flags)) // 2
@@ -163,12 +142,6 @@ def test_no_process_survives_when_run_and_its_reaper_are_killed(host, case):
         wait_until(lambda: all(map(is_gone, pids)), 5, "the end of all processes")
     finally:
         os.close(master), os.close(terminal)
-
-
-def warden(host):
-    tasks = Path(f"/proc/{host.worker.process.pid}/task")
-    children = execute("sh", "-c", f"cat {tasks}/*/children", check=False).stdout.split()
-    return next(int(it) for it in children if b"\0warden\0" in Path(f"/proc/{it}/cmdline").read_bytes())
 
 
 def is_mounted(host):

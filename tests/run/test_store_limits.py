@@ -11,9 +11,9 @@ from support import PROGRAM, wait_until
 from support.network import Namespaces
 
 from .file_hosts import active, set_aside, start
+from .file_pairs import kill
 from .hosts import PROGRAMS, execute, need
 from .room import MIB, small_disk, wait_for_room
-from .test_ordered_files import kill
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("fuse")]
 

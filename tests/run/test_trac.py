@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 from support.network import Namespaces
 
 from .hosts import PROGRAMS, execute, need
-from .test_programs import PORT, request
+from .web_requests import PORT, request
 
 TRAC = PROGRAMS / "trac"
 ADMIN = (sys.executable, TRAC / "bin/trac-admin")

@@ -13,8 +13,8 @@ from support.slow_links import SlowLinks, why_no_slow_links
 from .file_hosts import ANNOUNCED, active, stored, switch
 from .hosts import IDLE, execute, plain_database, plain_rows, unmount_below
 from .recipes import wait_slowly
+from .releases import EARLIER
 
-EARLIER = os.environ.get("DQLITEPY_EARLIER_PROGRAM")
 pytestmark = pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of an earlier release")
 
 

@@ -10,7 +10,7 @@ from support import LIBRARY, PROGRAM, ROOT
 from .hosts import need, plain_rows
 from .operators import FOLDER, VARIABLES, Site
 from .real_hosts import BASE, eventually
-from .test_upgrade import EARLIER
+from .releases import EARLIER
 
 pytestmark = [
     pytest.mark.long,

@@ -1,6 +1,7 @@
 """Nodes for the tests: one for all tests of a file, and a database of its own for each test."""
 
 import itertools
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -60,3 +61,14 @@ def connection(node, database):
     connection = libdqlitepy.connect(node, database)
     yield connection
     connection.close()
+
+
+@pytest.fixture
+def certificate(tmp_path):
+    """One that all members share."""
+    command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=cluster"
+    files = [tmp_path / "cluster.crt", tmp_path / "cluster.key"]
+    made = ["-addext", "subjectAltName=DNS:cluster", "-out", files[0], "-keyout", files[1]]
+    subprocess.run([*command.split(), *made], check=True, capture_output=True)
+    files[1].chmod(0o600)
+    return libdqlitepy.Tls(*files)

@@ -8,7 +8,6 @@ import urllib.request
 
 import pytest
 from support import free_address, run_python
-from test_tls import certificate  # noqa: F401 (a fixture)
 
 # Each test forks in an interpreter of its own, so that no child runs pytest's code.
 PARENT = """
@@ -149,7 +148,7 @@ in_child(child)
 
 
 @pytest.mark.parametrize("place", ["node", "directory", "process"])
-def test_a_child_keeps_the_certificate(rows_after, certificate, place):  # noqa: F811
+def test_a_child_keeps_the_certificate(rows_after, certificate, place):
     code = """
 import shutil, socket
 place, files = sys.argv[3], sys.argv[5:]

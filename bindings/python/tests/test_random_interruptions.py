@@ -6,19 +6,17 @@ For another run, set DQLITEPY_TEST_SEEDS=200.
 """
 
 import asyncio
-import dis
 import itertools
 import os
 import random
 import sqlite3
-import sys
 import time
 import types
-from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, suppress
 
 import pytest
+from interruptions import at_bytecode, press_ctrl_c
 from support.seeds import chosen_seed
 
 import libdqlitepy as db
@@ -118,37 +116,6 @@ def on_sqlite3(state, autocommit, calls):
         visible, inside = select(connection, None), connection.in_transaction
         connection.rollback()
         return results, (select(connection, None), visible, inside)
-
-
-@contextmanager
-def at_bytecode(number, action):
-    """Runs `action` before a bytecode of the driver, as a signal handler. Yields the bytecodes that were counted."""
-    visits, counted = Counter(), []
-
-    def trace(frame, event, _):
-        if not frame.f_globals.get("__name__", "").startswith(("libdqlitepy", "weakref")):
-            return None
-        frame.f_trace_opcodes, frame.f_trace_lines = True, False
-        if event == "opcode":
-            place = (frame.f_code.co_name, frame.f_code.co_firstlineno, frame.f_lasti)
-            visits[place] += 1
-            # Loops must not outweigh the rest. An exception at these two would damage the interpreter's own stack.
-            if visits[place] <= 3 and dis.opname[frame.f_code.co_code[frame.f_lasti]] not in ("PUSH_EXC_INFO", "POP_EXCEPT"):
-                counted.append(place)
-                if len(counted) == number:
-                    action()
-        return trace
-
-    sys._getframe().f_trace_opcodes = True  # Python 3.12 looks for this in settrace
-    sys.settrace(trace)
-    try:
-        yield counted
-    finally:
-        sys.settrace(None)
-
-
-def press_ctrl_c():
-    raise KeyboardInterrupt
 
 
 @pytest.fixture

@@ -43,17 +43,6 @@ with db.Node("192.0.2.1:9001", sys.argv[1]) as node:
 """
 
 
-@pytest.fixture
-def certificate(tmp_path):
-    """One that all members share."""
-    command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=cluster"
-    files = [tmp_path / "cluster.crt", tmp_path / "cluster.key"]
-    made = ["-addext", "subjectAltName=DNS:cluster", "-out", files[0], "-keyout", files[1]]
-    subprocess.run([*command.split(), *made], check=True, capture_output=True)
-    files[1].chmod(0o600)
-    return db.Tls(*files)
-
-
 @pytest.mark.smoke
 def test_a_node_speaks_tls(certificate, tmp_path):
     address = free_address()

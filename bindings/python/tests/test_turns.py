@@ -10,11 +10,11 @@ from contextlib import ExitStack, closing, nullcontext, suppress
 from contextvars import Context, copy_context
 
 import pytest
+from interruptions import at_bytecode, press_ctrl_c
 from sqlalchemy import column, create_engine, select, table
 from sqlalchemy.ext.asyncio import create_async_engine
 from support import free_address, run_python, wait_until
-from test_random_interruptions import at_bytecode, press_ctrl_c
-from test_web_servers import needs_uvicorn
+from web_servers import needs_uvicorn
 
 import libdqlitepy as db
 from libdqlitepy import _turns, aio

@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 from support import ROOT, free_address, wait_until
 from support.seeds import chosen_seed
-from test_web_servers import UVICORN, WebServer, needs_uvicorn
 from turns_model import SCHEMA, Request, check
+from web_servers import UVICORN, WebServer, needs_uvicorn
 
 import libdqlitepy as db
 from libdqlitepy import _turns, aio

@@ -1,0 +1,22 @@
+"""The reader and the earlier library of the cases that look for stale reads."""
+
+import os
+
+import pytest
+from support import wire
+
+BACK = 30.0
+QUERY = wire.message(wire.QUERY_SQL, wire.word(0) + wire.text("SELECT a FROM t"))
+
+
+class Reader(wire.Wire):
+    """A client on another host."""
+
+    def __init__(self, net, source, target):
+        self.socket = net.dial(source, target)
+        self.send(wire.VERSION)
+        self.open()
+
+
+EARLIER = os.environ.get("CLUSTER_EARLIER_LIBRARY")
+needs_earlier = pytest.mark.skipif(not EARLIER, reason="CLUSTER_EARLIER_LIBRARY names no libdqlitepy.so of an earlier release")
