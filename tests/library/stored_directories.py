@@ -4,6 +4,7 @@ The archive gets a directory for each storage mode. In each, a node with the id 
 STATEMENTS, and was killed. So a part of the data is in snapshots or the page file, and the rest is only in the log.
 A release with leases has also granted LEASES, with the numbers 1 to 3. scripts/build-released builds the libraries.
 The mode `shared` is a shared node in memory mode. With it come a `secret`, and tokens from the program beside the library.
+The mode `open` is a node of `dqlitepy_open`, with its default id and settings.
 The tokens expire after ten years, the longest possible time. Then write the archive again.
 """
 
@@ -16,6 +17,7 @@ import sys
 import tarfile
 import tempfile
 
+ADDRESS = "127.0.0.77:9001"
 ROWS, CHANGED = 600, 27
 LEASES = {"released": 600_000, "held": 600_000, "short": 500}  # lengths in ms
 STATEMENTS = {
@@ -42,25 +44,41 @@ def grant_leases(call, node):
 
 
 def fill(path, directory, mode):
-    os.environ["DQLITEPY_STORAGE"] = "memory" if mode == "shared" else mode
-    library, node = ctypes.CDLL(path), ctypes.c_uint64()
+    library = ctypes.CDLL(path)
     library.dqlitepy_last_error.restype = ctypes.c_char_p
 
     def call(name, *arguments):
         assert getattr(library, f"dqlitepy_{name}")(*arguments) == 0, library.dqlitepy_last_error()
 
-    call("node_create", ctypes.c_uint64(1), b"127.0.0.77:9001", directory.encode(), ctypes.byref(node))
+    if mode == "open":
+        fill_through_open(call, directory)
+    else:
+        fill_through_node(call, directory, mode, hasattr(library, "dqlitepy_lease_open"))
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+def fill_through_open(call, directory):
+    session = ctypes.c_uint64()
+    for database, statements in STATEMENTS.items():
+        call("open", f"file:{database}?dir={directory}&address={ADDRESS}".encode(), ctypes.byref(session))
+        for statement in statements:
+            call("session_exec", session, statement.encode(), ctypes.c_int64(-1), None, None)
+
+
+def fill_through_node(call, directory, mode, has_leases):
+    os.environ["DQLITEPY_STORAGE"] = "memory" if mode == "shared" else mode
+    node = ctypes.c_uint64()
+    call("node_create", ctypes.c_uint64(1), ADDRESS.encode(), directory.encode(), ctypes.byref(node))
     call("node_set_snapshot_params", node, 8, 8, 0)
     if mode == "shared":
         call("node_set_shared", node, 1)
     call("node_start", node)
-    if hasattr(library, "dqlitepy_lease_open"):
+    if has_leases:
         grant_leases(call, node)
     for database, statements in STATEMENTS.items():
         call("node_open_db", node, database.encode())
         for statement in statements:
             call("node_exec", node, statement.encode(), None, None)
-    os.kill(os.getpid(), signal.SIGKILL)
 
 
 def add_tokens(archive, program):

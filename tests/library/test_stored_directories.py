@@ -1,5 +1,7 @@
 """The data directories of each release open completely and in both modes. stored_directories.py writes them."""
 
+import subprocess
+import sys
 import tarfile
 from contextlib import closing
 from pathlib import Path
@@ -16,7 +18,8 @@ DATA = Path(__file__).with_name("data")
 MODES = ("memory", "file")
 # Several releases share a version, so their commits name them. Those of 0.2 have storage format 1, and no file mode.
 STORED = [(release, "memory") for release in ("17726af", "14b2c6d", "04c4cbb")]
-STORED += [(release, mode) for release in ("0.3.0", "c8d048e5", "8ca97bfe", "815d2fb8", "f8473849", "e734c0ee") for mode in MODES]
+WITH_FILE_MODE = ("0.3.0", "c8d048e5", "8ca97bfe", "815d2fb8", "f8473849", "e734c0ee", "385fb9b0")
+STORED += [(release, mode) for release in WITH_FILE_MODE for mode in MODES]
 
 
 def unpack(release, folder):
@@ -49,6 +52,20 @@ def test_a_directory_has_all_its_data_and_takes_more(tmp_path, address, release,
             with connect(node, "small.db") as small:
                 small.executescript("CREATE TABLE IF NOT EXISTS starts(a); INSERT INTO starts VALUES (1)")
                 assert small.execute("SELECT count(*) FROM starts").fetchall() == [(starts,)]
+
+
+def test_a_directory_of_open_has_all_its_data_and_takes_more(tmp_path, address):
+    unpack("385fb9b0", tmp_path)
+    program = """if True:
+        import sys, libdqlitepy
+        with libdqlitepy.open("small.db", dir=sys.argv[1], address=sys.argv[2]) as small:
+            small.execute("CREATE TABLE copy AS SELECT * FROM t")
+    """
+    subprocess.run([sys.executable, "-c", program, tmp_path / "open", address], check=True, timeout=120)
+    assert (tmp_path / "open/pages").exists()
+    with closing(start_node(address, tmp_path / "open", node_id=None)) as node, connect(node, "small.db") as small:
+        check(node)
+        assert small.execute("SELECT count(*) FROM copy").fetchall() == [(3,)]
 
 
 @pytest.mark.parametrize("mode", MODES)
