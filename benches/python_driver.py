@@ -157,10 +157,12 @@ def all_subjects(with_postgresql: bool) -> Iterator[dict[str, Subject]]:
             return subject
 
         address = free_address()
-        node = stack.enter_context(ours.Node(address, f"{folder}/node"))
+        keys = f"dir={folder}/node&address={address}"
+        stack.callback(ours.shutdown)
         for name, database in ((NATIVE, "native"), (CTYPES, "ctypes")):
             with steps_of(name):
-                add(name, ours.connect(node, database), aio.connect(node, database), f"libdqlitepy:///{database}", node=node)
+                uri = f"file:{database}?{keys}"
+                add(name, ours.open(uri), aio.open(uri), f"libdqlitepy:///{database}?{keys}")
         theirs = stack.enter_context(dqlitepy.Node(address, f"{folder}/node"))  # a second handle of the same node
         subjects[NATIVE].unmodified = importlib.import_module("dqlitepy.dbapi").connect(theirs, "native")
 

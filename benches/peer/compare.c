@@ -32,7 +32,7 @@ struct worker {
 };
 
 static struct worker workers[MOST];
-static dqlitepy_handle node;
+static char uri[4096];
 static int etcd_port;
 static const char *addresses, *http_request, *http_expected;
 static struct sockaddr_in server;
@@ -60,7 +60,7 @@ static double now(void)
 
 static void open_session(dqlitepy_handle *session)
 {
-	CHECK(!(addresses ? dqlitepy_session_open_addresses(addresses, "bench.db", session) : dqlitepy_session_open(node, "bench.db", session)));
+	CHECK(!(addresses ? dqlitepy_session_open_addresses(addresses, "bench.db", session) : dqlitepy_open(uri, session)));
 }
 
 static void sql_open(struct worker *w)
@@ -287,7 +287,9 @@ int main(int argc, char **argv)
 		int id = atoi(argv[2]), port = atoi(argv[3]);
 		sprintf(address, "127.0.0.1:%d", port + id);
 		sprintf(members, "127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d", port + 1, port + 2, port + 3);
-		CHECK(!dqlitepy_node_create_with_cluster(id, address, argv[4], members, &node) && !dqlitepy_node_start(node));
+		CHECK(!strpbrk(argv[4], "%&?#"));
+		int length = snprintf(uri, sizeof uri, "file:bench.db?dir=%s&address=%s&cluster=%s", argv[4], address, members);
+		CHECK(length > 0 && (size_t)length < sizeof uri);
 		open_session(&session);
 	}
 	puts("up");
