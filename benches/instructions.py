@@ -3,7 +3,7 @@ that other load on the machine cannot disturb. --write makes the file anew, afte
 
 `client` are those inside the exported function, on the caller's thread; `all` are those of the whole process, so of the
 engine too. An INSERT has only `all`: on a busy machine the engine's thread does half of what the caller's thread does on a
-quiet one. CI looks at a few with more --slack, for other processors and C libraries count a little differently.
+quiet one. CI allows more --slack, for other processors and C libraries count a little differently.
 """
 import argparse
 import json
