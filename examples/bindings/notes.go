@@ -1,105 +1,120 @@
-// A member of a cluster in Go:   go run notes.go DIR ADDRESS ADDRESS,ADDRESS,ADDRESS
-// It stores each line of its input as a note. The line "list" prints all notes.
+// A member of a cluster in Go:   go build notes.go && ./notes 'file:notes.db?dir=data&address=127.0.0.1:9001'
+// It stores the words of each input line in one transaction. The line "list" prints all of them.
 package main
 
-/*
-#cgo CFLAGS: -I${SRCDIR}/../../include
-#cgo LDFLAGS: -ldl
-#include <dlfcn.h>
-#include <stdlib.h>
-#include <dqlitepy.h>
-
-// cgo cannot call a function pointer. A program that links with -ldqlitepy needs none of these wrappers.
-#define CALL(name, ...) ((__typeof__(&dqlitepy_##name))dlsym(library, "dqlitepy_" #name))(__VA_ARGS__)
-#define TEXT(text) _GoStringPtr(text), _GoStringLen(text)
-typedef dqlitepy_handle handle;
-static void *library;
-
-static char *load(void) { return (library = dlopen(getenv("DQLITEPY_LIBRARY") ?: "libdqlitepy.so.0", RTLD_NOW)) ? NULL : dlerror(); }
-static char *last_error(handle any) { return any ? CALL(handle_last_error, any) : CALL(last_error); }
-static void release(char *text) { CALL(free, text); }
-static int create(char *dir, char *address, char *cluster, handle *out) {
-	return CALL(node_create_with_cluster, CALL(generate_node_id, address), address, dir, cluster, out);
-}
-static int start(handle node) { return CALL(node_start, node); }
-static void destroy(handle node) { CALL(node_destroy, node); }
-static int open_notes(handle node, handle *out) { return CALL(session_open, node, "notes.db", out); }
-static int exec(handle session, _GoString_ sql) { return CALL(session_exec, session, TEXT(sql), NULL, NULL); }
-static int query(handle session, _GoString_ sql, handle *out) { return CALL(session_query, session, TEXT(sql), out); }
-static int prepare(handle session, _GoString_ sql, handle *out) { return CALL(session_prepare, session, TEXT(sql), out, NULL); }
-static int close_session(handle session) { return CALL(session_close, session); }
-static int bind_text(handle statement, int at, _GoString_ text) { return CALL(statement_bind_text, statement, at, TEXT(text)); }
-static int run(handle statement) { return CALL(statement_exec, statement, NULL, NULL); }
-static int finalize(handle statement) { return CALL(statement_finalize, statement); }
-static int step(handle rows) { return CALL(rows_step, rows); }
-static int column(handle rows, int at, const char **text, uint64_t *size) { return CALL(rows_column_text, rows, at, text, size); }
-static int close_rows(handle rows) { return CALL(rows_close, rows); }
-*/
+// #cgo LDFLAGS: -ldqlitepy
+// #include <stdlib.h>
+// #include <dqlitepy.h>
 import "C"
 
 import (
 	"bufio"
+	"context"
 	"fmt"
 	"log"
 	"math"
 	"os"
+	"os/signal"
 	"runtime"
+	"strings"
+	"sync"
+	"syscall"
+	"unsafe"
 )
 
-// check asks the handle for the message, because a goroutine can move to another thread between two calls.
-func check(handle C.handle, code C.int) C.int {
-	if code != C.DQLITEPY_OK && code != C.DQLITEPY_ROW && code != C.DQLITEPY_DONE {
-		text := C.last_error(handle)
-		message := C.GoString(text)
-		C.release(text)
-		log.Fatalf("code %d: %s", code, message)
-	}
-	return code
-}
-
-// create has no handle to ask yet, so it stays on one thread. It runs once, and does not free its three C strings.
-func create(dir, address, cluster string) (node C.handle) {
+// check keeps the goroutine on one thread during the calls, because an error's message belongs to that thread.
+func check(calls func() C.int) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	if message := C.load(); message != nil {
-		log.Fatal(C.GoString(message))
+	if code := calls(); code != C.DQLITEPY_OK && code != C.DQLITEPY_DONE {
+		message := C.dqlitepy_last_error()
+		defer C.dqlitepy_free(unsafe.Pointer(message))
+		return fmt.Errorf("code %d: %s", code, C.GoString(message))
 	}
-	check(0, C.create(C.CString(dir), C.CString(address), C.CString(cluster), &node))
-	return node
+	return nil
 }
 
-func list(session C.handle) {
-	var rows C.handle
-	check(session, C.query(session, "SELECT text FROM note ORDER BY rowid", &rows))
-	defer C.close_rows(rows)
-	for check(rows, C.step(rows)) == C.DQLITEPY_ROW {
-		var text *C.char
-		var size C.uint64_t
-		check(rows, C.column(rows, 0, &text, &size))
-		fmt.Println(C.GoStringN(text, C.int(size)))
+// run runs one statement with texts for its parameters, and returns the texts in its first column.
+func run(db C.dqlitepy_handle, sql string, texts ...string) (result []string, err error) {
+	statement, values := C.CString(sql), make([]C.dqlitepy_value, len(texts)+1) // one more, so that values[0] exists
+	defer C.free(unsafe.Pointer(statement))
+	for i, text := range texts { // cgo forbids pointers to Go's memory inside an argument
+		values[i] = C.dqlitepy_value{_type: C.DQLITEPY_TEXT, data: C.CBytes([]byte(text)), size: C.uint64_t(len(text))}
+		defer C.free(values[i].data)
 	}
+	rows, size := C.dqlitepy_handle(0), C.uint64_t(0)
+	var text *C.char // borrowed, and without a NUL
+	err = check(func() C.int {
+		code := C.dqlitepy_session_query_values(db, statement, -1, &values[0], C.uint64_t(len(texts)), &rows)
+		for code == C.DQLITEPY_OK {
+			if code = C.dqlitepy_rows_step(rows); code == C.DQLITEPY_ROW {
+				code = C.dqlitepy_rows_column_text(rows, 0, &text, &size)
+				result = append(result, C.GoStringN(text, C.int(size)))
+			}
+		}
+		return code
+	})
+	C.dqlitepy_rows_close(rows)
+	return result, err
+}
+
+// store commits all words or none. After DQLITEPY_UNKNOWN they may be committed, so look before you repeat it.
+func store(db C.dqlitepy_handle, words []string) error {
+	if _, err := run(db, "BEGIN IMMEDIATE"); err != nil {
+		return err
+	}
+	defer C.dqlitepy_session_rollback(db) // changes nothing after a commit
+	for _, word := range words {
+		if _, err := run(db, "INSERT INTO note VALUES (?)", word); err != nil {
+			return err
+		}
+	}
+	_, err := run(db, "COMMIT")
+	return err
+}
+
+// A session has one transaction, so goroutines that share it take turns.
+var sessionLock sync.Mutex
+
+func answer(db C.dqlitepy_handle, line string) ([]string, error) {
+	sessionLock.Lock()
+	defer sessionLock.Unlock()
+	// Not at the start, when other hosts may still be down.
+	if _, err := run(db, "CREATE TABLE IF NOT EXISTS note (text TEXT NOT NULL)"); err != nil {
+		return nil, err
+	}
+	if line == "list" {
+		return run(db, "SELECT text FROM note ORDER BY rowid")
+	}
+	return []string{"ok"}, store(db, strings.Fields(line))
 }
 
 func main() {
-	node := create(os.Args[1], os.Args[2], os.Args[3])
-	defer C.destroy(node)
-	check(node, C.start(node))
-	var session, insert C.handle
-	check(node, C.open_notes(node, &session))
-	defer C.close_session(session)
-	check(session, C.exec(session, "CREATE TABLE IF NOT EXISTS note (text)"))
-	check(session, C.prepare(session, "INSERT INTO note VALUES (?)", &insert))
-	defer C.finalize(insert)
-	fmt.Println("ok")
-	input := bufio.NewScanner(os.Stdin)
-	input.Buffer(nil, math.MaxInt)
-	for input.Scan() {
-		if line := input.Text(); line == "list" {
-			list(session)
-		} else {
-			check(insert, C.bind_text(insert, 1, line))
-			check(insert, C.run(insert))
+	if len(os.Args) != 2 {
+		log.Fatal("usage: notes URI")
+	}
+	running, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
+	uri, db := C.CString(os.Args[1]), C.dqlitepy_handle(0)
+	defer C.free(unsafe.Pointer(uri))
+	if err := check(func() C.int { return C.dqlitepy_open(uri, &db) }); err != nil {
+		log.Fatal(err)
+	}
+	go func() {
+		defer stop()
+		input := bufio.NewScanner(os.Stdin)
+		for input.Buffer(nil, math.MaxInt); input.Scan(); {
+			if texts, err := answer(db, input.Text()); err != nil {
+				fmt.Println("failed:", err) // it must not end the process, because the cluster needs its node
+			} else {
+				fmt.Println(strings.Join(texts, " "))
+			}
 		}
-		fmt.Println("ok")
+	}()
+	<-running.Done()
+	sessionLock.Lock()
+	C.dqlitepy_session_close(db)
+	// A leader hands over first. Go runs none of C's exit handlers, so only this call does that.
+	if err := check(func() C.int { return C.dqlitepy_shutdown() }); err != nil {
+		log.Fatal(err)
 	}
 }

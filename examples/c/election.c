@@ -2,7 +2,7 @@
  * Elects one of several processes, which then does the next steps of a job. Start it on each host:
  *
  *   cc election.c $(pkg-config --cflags --libs dqlitepy) -o election
- *   ./election CLUSTER NAME
+ *   ./election 'file:job.db?cluster=127.0.0.1:9001' NAME
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -17,7 +17,7 @@ static void must(int code)
 		char *message = dqlitepy_last_error();
 		(void)fprintf(stderr, "%s: %s\n", dqlitepy_code_name(code), message);
 		dqlitepy_free(message);
-		_Exit(1);
+		exit(1);
 	}
 }
 
@@ -44,10 +44,10 @@ int main(int argc, char **argv)
 	dqlitepy_handle session = 0, lease = 0;
 	uint64_t number = 0;
 	if (argc != 3) {
-		(void)fputs("usage: election CLUSTER NAME\n", stderr);
+		(void)fputs("usage: election URI NAME\n", stderr);
 		return 2;
 	}
-	must(dqlitepy_session_open_addresses(argv[1], "job.db", &session));
+	must(dqlitepy_open(argv[1], &session));
 	must(dqlitepy_lease_open(session, "job", argv[2], LENGTH_MS, &lease));
 	while (number == 0) {
 		must(dqlitepy_lease_acquire(lease, WAIT_MS, &number));
@@ -60,5 +60,6 @@ int main(int argc, char **argv)
 	must(dqlitepy_lease_release(lease));
 	must(dqlitepy_lease_close(lease));
 	must(dqlitepy_session_close(session));
+	must(dqlitepy_shutdown());
 	return 0;
 }

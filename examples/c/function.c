@@ -3,6 +3,9 @@
  *
  *   cc function.c $(pkg-config --cflags --libs dqlitepy) -o function
  *   ./function DIRECTORY [ADDRESS]
+ *
+ * A linked function has to be added before the start, so this node is created by hand. It lacks the defaults of dqlitepy_open, such
+ * as the demand for TLS. Other programs should begin with hello.c.
  */
 #include <sqlite3ext.h>
 #include <stdio.h>

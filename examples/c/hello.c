@@ -1,65 +1,59 @@
 /*
- * hello.c - one node, one database, a few rows.
+ * Stores two rows in one transaction, and reads them. The URI's key `cluster` adds other hosts.
  *
  *   cc hello.c $(pkg-config --cflags --libs dqlitepy) -o hello
- *   ./hello DIRECTORY [ADDRESS]
+ *   ./hello 'file:hello.db?dir=hello-data&address=127.0.0.1:9001'
  */
+#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 
 #include "dqlitepy.h"
 
-/* Every function returns 0 or a code; the message says what, where, why and what to do. */
-static void report(int code)
+/* The message belongs to the thread whose call has failed. exit stops the node as dqlitepy_shutdown does. */
+static int must(int code)
 {
+	if (code == DQLITEPY_OK || code == DQLITEPY_ROW || code == DQLITEPY_DONE) return code;
 	char *message = dqlitepy_last_error();
-	fprintf(stderr, "hello: code %d: %s\n", code, message);
+	(void)fprintf(stderr, "%s: %s\n", dqlitepy_code_name(code), message ? message : "");
 	dqlitepy_free(message);
+	exit(1);
 }
 
-static void must(int code)
+/* Returns its first failure, which rolls the transaction back. It may run again after a failover. */
+static int store(void *texts, dqlitepy_handle db)
 {
-	if (code != DQLITEPY_OK) {
-		report(code);
-		exit(1);
+	int code = dqlitepy_session_exec(db, "CREATE TABLE IF NOT EXISTS greeting (id INTEGER PRIMARY KEY, text TEXT)", -1, NULL, NULL);
+	for (const char **text = texts; code == DQLITEPY_OK && *text != NULL; text++) {
+		dqlitepy_value value = { .type = DQLITEPY_TEXT, .data = *text, .size = strlen(*text) };
+		code = dqlitepy_session_exec_values(db, "INSERT INTO greeting (text) VALUES (?)", -1, &value, 1, NULL, NULL);
 	}
+	return code;
 }
 
 int main(int argc, char **argv)
 {
-	const char *directory = argc > 1 ? argv[1] : "hello-data";
-	const char *address = argc > 2 ? argv[2] : "127.0.0.1:9001";
-	dqlitepy_handle node;
-	int64_t last_insert_id, rows_affected;
-	char *json;
-	int code;
+	const char *texts[] = { "hello", "world", NULL };
+	dqlitepy_handle db, rows; /* A session has one transaction, so each thread opens its own. */
+	must(dqlitepy_open(argc > 1 ? argv[1] : "file:hello.db?dir=hello-data&address=127.0.0.1:9001", &db));
 
-	/* The directory is made at the first start. A node keeps its id and its address for life. */
-	must(dqlitepy_node_create(1, address, directory, &node));
-	must(dqlitepy_node_start(node));
-	must(dqlitepy_node_open_db(node, "hello.db"));
+	/* After DQLITEPY_UNKNOWN it may be committed, so look before you repeat it. */
+	must(dqlitepy_session_run_transaction(db, store, texts));
 
-	must(dqlitepy_node_exec(node, "CREATE TABLE IF NOT EXISTS greeting (id INTEGER PRIMARY KEY, text TEXT)", NULL, NULL));
-	must(dqlitepy_node_exec(node, "INSERT INTO greeting (text) VALUES ('hello'), ('world')", &last_insert_id, &rows_affected));
-	printf("inserted %lld rows, the last one has id %lld\n", (long long)rows_affected, (long long)last_insert_id);
+	int code = dqlitepy_session_exec(db, "INSERT INTO greeting (id) VALUES (1)", -1, NULL, NULL);
+	if (code == DQLITEPY_SQL + 19) puts("id 1 exists already"); /* 19: SQLITE_CONSTRAINT */
+	else must(code);
 
-	/* Several calls on one handle make a transaction. */
-	must(dqlitepy_node_exec(node, "BEGIN", NULL, NULL));
-	must(dqlitepy_node_exec(node, "DELETE FROM greeting", NULL, NULL));
-	must(dqlitepy_node_exec(node, "ROLLBACK", NULL, NULL));
+	must(dqlitepy_session_query(db, "SELECT id, text FROM greeting ORDER BY id DESC LIMIT 2", -1, &rows));
+	while (must(dqlitepy_rows_step(rows)) == DQLITEPY_ROW) {
+		dqlitepy_value row[2]; /* Its text is borrowed until the next step, and has no NUL. */
+		must(dqlitepy_rows_row(rows, row, 2));
+		printf("%" PRId64 ": %.*s\n", row[0].integer, (int)row[1].size, (const char *)row[1].data);
+	}
+	must(dqlitepy_rows_close(rows));
 
-	/* Errors of SQLite have its code plus DQLITEPY_SQL: 1019 is a constraint. */
-	code = dqlitepy_node_exec(node, "INSERT INTO greeting (id) VALUES (1)", NULL, NULL);
-	if (code == DQLITEPY_SQL + 19)
-		puts("id 1 exists already");
-	else
-		report(code);
-
-	must(dqlitepy_node_query(node, "SELECT id, text FROM greeting ORDER BY id DESC LIMIT 2", &json));
-	printf("%s\n", json);
-	dqlitepy_free(json);
-
-	must(dqlitepy_node_stop(node));
-	dqlitepy_node_destroy(node);
-	return 0;
+	/* A leader hands over first. A server does this after SIGTERM too, but never inside the signal handler. */
+	must(dqlitepy_session_close(db));
+	return must(dqlitepy_shutdown());
 }

@@ -1,5 +1,5 @@
 cmake_minimum_required(VERSION 3.16)
 project(hello CXX)
-find_package(dqlitepy 0.2 REQUIRED)
+find_package(dqlitepy 0.7 REQUIRED)
 add_executable(hello hello.cpp)
 target_link_libraries(hello dqlitepy::dqlitepy)

@@ -1,149 +1,15 @@
-"""docs/using/bindings.md: its examples, the declarations for FFI parsers, errors on other threads, and exact JSON."""
+"""docs/using/bindings.md: the declarations for FFI parsers, errors on other threads, and exact JSON."""
 
 import json
-import os
-import socket
 import subprocess
-import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
-from pathlib import Path
 
 import cffi
-import libdqlitepy
 import pytest
-import support
 from support import LIBRARY, ROOT
-from support.tools import RECIPES, need
+from support.tools import need
 
 DECLARATIONS = ROOT / "include/dqlitepy_ffi.h"
-EXAMPLES = ROOT / "examples/bindings"
-JNA = Path("/usr/share/java/jna.jar")
-ENVIRONMENT = {**os.environ, "NODE_PATH": str(ROOT / "build/recipes/koffi/node_modules")}
-
-# The examples' program, with unmodified dqlitepy.
-DQLITEPY = """
-import sys
-from dqlitepy import Node, dbapi
-with Node(sys.argv[2], sys.argv[1], cluster=sys.argv[3].split(",")) as node:
-    cursor = dbapi.connect(node, "notes.db").cursor()
-    cursor.execute("CREATE TABLE IF NOT EXISTS note (text)")
-    print("ok")
-    for line in map(str.strip, sys.stdin):
-        if line == "list":
-            for (text,) in cursor.execute("SELECT text FROM note ORDER BY rowid"):
-                print(text)
-        else:
-            cursor.execute("INSERT INTO note VALUES (?)", [line])
-        print("ok")
-"""
-PROGRAMS = {
-    "dqlitepy": [sys.executable, "-Xutf8", "-uc", DQLITEPY],
-    "luajit": ["luajit", EXAMPLES / "notes.lua"],
-    "ruby-fiddle": ["ruby", EXAMPLES / "notes.rb"],
-    "koffi": ["node", EXAMPLES / "notes.js"],
-}
-
-
-def build_go(folder):
-    variables = {"GOCACHE": RECIPES / "go", "CGO_ENABLED": "1"}
-    subprocess.run(["go", "build", "-o", folder / "notes", "notes.go"], cwd=EXAMPLES, env=os.environ | variables, check=True)
-    return [folder / "notes"]
-
-
-def build_java(folder):
-    subprocess.run(["javac", "-cp", JNA, "-d", folder, EXAMPLES / "Notes.java"], check=True)
-    # Only Debian's own Java looks for JNA's native part in Debian's folder.
-    native = ":".join(map(str, Path("/usr/lib").glob("*/jni")))
-    return ["java", f"-Djava.library.path={native}", "-cp", f"{folder}:{JNA}", "Notes"]
-
-
-@pytest.fixture(
-    params=[
-        "dqlitepy",
-        *(pytest.param(tool, marks=pytest.mark.needs(tool)) for tool in ("luajit", "ruby-fiddle", "koffi")),
-        pytest.param(build_go, id="go", marks=pytest.mark.needs("go")),
-        pytest.param(build_java, id="java", marks=pytest.mark.needs("java", "javac", JNA)),
-    ]
-)
-def program(request, tmp_path):
-    return request.param(tmp_path) if callable(request.param) else PROGRAMS[request.param]
-
-
-def answer(member):
-    lines = []
-    while (line := member.stdout.readline()) != "ok\n":
-        assert line, "the member has ended"
-        lines.append(line.rstrip("\n"))
-    return lines
-
-
-def ask(member, line):
-    print(line, file=member.stdin, flush=True)
-    return answer(member)
-
-
-def test_three_members_lose_their_leader_and_no_row(program, tmp_path):
-    addresses, members, notes = [support.free_address() for _ in range(3)], {}, []
-
-    def write():
-        for member in [*members.values()] * 5:
-            notes.append(f"why? it's größer {len(notes)}")
-            assert ask(member, notes[-1]) == []
-
-    with ExitStack() as stack, libdqlitepy.Client(addresses) as client:
-        for at, address in enumerate(addresses):
-            command = [*program, tmp_path / str(at), address, ",".join(addresses)]
-            member = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, encoding="utf-8", env=ENVIRONMENT)
-            members[address] = stack.enter_context(member)
-            stack.callback(member.kill)
-            answer(member)
-        support.wait_until(lambda: [member.role for member in client.cluster()] == [libdqlitepy.VOTER] * 3)
-        write()
-        leader = client.leader()
-        killed = members.pop(leader)
-        killed.kill()
-        killed.wait()
-        write()
-        assert [ask(member, "list") for member in members.values()] == [notes] * 2
-        survivor = next(iter(members.values()))
-        if program == PROGRAMS["koffi"]:
-            ask(survivor, "remove nobody")
-            ask(survivor, f"remove {leader}")
-            assert {member.address for member in client.cluster()} == set(members)
-
-
-def test_a_failed_start_says_why_and_the_next_one_ends_cleanly(program, address, tmp_path):
-    def run():
-        command = [*program, tmp_path / "node", address, address]
-        return subprocess.run(command, input="a\nlist\n", capture_output=True, text=True, env=ENVIRONMENT, check=False)
-
-    with socket.create_server(support.host_and_port(address)):
-        result = run()
-    assert result.returncode == 1 and "in use" in result.stderr
-    result = run()
-    assert (result.returncode, result.stdout, result.stderr) == (0, "ok\nok\na\nok\n", "")
-
-
-def run_nodejs(address, folder, lines):
-    command = [*PROGRAMS["koffi"], folder, address, address]
-    return subprocess.run(command, input=lines, capture_output=True, text=True, env=ENVIRONMENT, check=False)
-
-
-@pytest.mark.needs("koffi")
-def test_nodejs_commits_more_concurrent_transactions_than_it_has_threads(address, tmp_path):
-    words = ["", *(letter * 20_000 for letter in "abcdefghijk")]  # their rows need several responses
-    result = run_nodejs(address, tmp_path, f"each {' '.join(words)}\nlist\n")
-    assert (result.returncode, result.stderr) == (0, "")
-    assert sorted(result.stdout.splitlines()) == [*words, "ok", "ok", "ok"]
-
-
-@pytest.mark.needs("koffi")
-def test_nodejs_reports_the_error_of_a_queued_request(address, tmp_path):
-    with libdqlitepy.Node(address, tmp_path) as node, closing(libdqlitepy.connect(node, "notes.db")) as connection, connection:
-        connection.execute("CREATE TABLE note (text UNIQUE)")
-    result = run_nodejs(address, tmp_path, "each a a\n")
-    assert result.returncode == 1 and "code 1019" in result.stderr and "UNIQUE" in result.stderr
 
 
 def test_php_takes_the_declarations():

@@ -7,6 +7,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import pytest
 from support import LIBRARY, ROOT
 from support.tools import need
 
@@ -17,13 +18,15 @@ def run(*command, **options):
     return subprocess.run(command, capture_output=True, text=True, timeout=240, **options)
 
 
-def compile_example(name, tmp_path):
+def compile_example(name, tmp_path, language="c"):
     (tmp_path / "libdqlitepy.so").symlink_to(LIBRARY)
     soname = run("readelf", "-d", LIBRARY).stdout.split("Library soname: [")[1].split("]")[0]
     if not (tmp_path / soname).exists():
         (tmp_path / soname).symlink_to(LIBRARY)
-    strict = ["-std=c99", "-Wall", "-Wextra", "-Wpedantic", "-Werror", f"-I{ROOT}/include", f"-L{tmp_path}"]
-    built = run("cc", *strict, ROOT / f"examples/c/{name}.c", "-o", tmp_path / name, "-ldqlitepy", f"-Wl,-rpath,{tmp_path}")
+    compiler = {"c": ["cc", "-std=c99"], "cpp": ["c++", "-std=c++11"]}[language]
+    source = ROOT / f"examples/{language}/{name}.{language}"
+    strict = ["-Wall", "-Wextra", "-Wpedantic", "-Werror", f"-I{ROOT}/include", f"-L{tmp_path}"]
+    built = run(*compiler, *strict, source, "-o", tmp_path / name, "-ldqlitepy", f"-Wl,-rpath,{tmp_path}")
     assert (built.returncode, built.stderr) == (0, "")
     return tmp_path / name
 
@@ -37,24 +40,29 @@ def test_function_c(tmp_path, address):
 def test_election_c(tmp_path, address):
     program = compile_example("election", tmp_path)
     with libdqlitepy.Node(address, tmp_path / "data") as node, ThreadPoolExecutor(3) as pool:
-        results = list(pool.map(lambda name: run(program, address, name), "abc"))
+        results = list(pool.map(lambda name: run(program, f"file:job.db?cluster={address}", name), "abc"))
         steps = libdqlitepy.connect(node, "job.db").execute("SELECT number FROM step ORDER BY id").fetchall()
     assert [(it.returncode, it.stdout, it.stderr) for it in results] == [(0, f"{name} is elected\n", "") for name in "abc"]
     assert steps == [(1,)] * 20 + [(2,)] * 20 + [(3,)] * 20
 
 
-def test_hello_c(tmp_path, address):
-    compile_example("hello", tmp_path)
+@pytest.mark.parametrize("language", ["c", "cpp"])
+def test_hello(tmp_path, address, language):
+    program, uri = compile_example("hello", tmp_path, language), f"file:hello.db?dir={tmp_path}/data&address="
     for ids in ((1, 2), (3, 4)):
-        result = run(tmp_path / "hello", tmp_path / "data", address)
+        result = run(program, uri + address)
         assert (result.returncode, result.stderr) == (0, "")
-        assert result.stdout == (
-            f"inserted 2 rows, the last one has id {ids[1]}\n"
-            "id 1 exists already\n"
-            f'[{{"id":{ids[1]},"text":"world"}},{{"id":{ids[0]},"text":"hello"}}]\n'
-        )
-    result = run(tmp_path / "hello", tmp_path / "data", "nonsense")
+        assert result.stdout == f"id 1 exists already\n{ids[1]}: world\n{ids[0]}: hello\n"
+    result = run(program, uri + "nonsense")
     assert result.returncode == 1 and "address" in result.stderr
+
+    # If the second row fails, the first one is rolled back.
+    with libdqlitepy.Node(address, tmp_path / "other") as node:
+        db = libdqlitepy.connect(node, "hello.db", autocommit=True)
+        db.execute("CREATE TABLE greeting (id INTEGER PRIMARY KEY, text CHECK (text != 'world'))")
+        result = run(program, f"file:hello.db?cluster={address}")
+        assert result.returncode == 1 and re.match("SQLITE_CONSTRAINT: .*CHECK", result.stderr)
+        assert db.execute("SELECT * FROM greeting").fetchall() == []
 
 
 def run_python(name, *arguments):
