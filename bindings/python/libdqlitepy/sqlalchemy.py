@@ -19,7 +19,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import event, exc, types
-from sqlalchemy.dialects.sqlite.base import SQLiteCompiler, SQLiteDialect, SQLiteExecutionContext
+from sqlalchemy.dialects.sqlite.base import SQLiteDialect, SQLiteExecutionContext
 from sqlalchemy.engine import AdaptedConnection
 from sqlalchemy.pool import AsyncAdaptedQueuePool, Pool, QueuePool
 from sqlalchemy.util import asbool, await_only
@@ -30,6 +30,7 @@ from libdqlitepy._base import explain_unsupported
 from libdqlitepy._engine_lease import AsyncEngineLease, EngineLease, async_lease, lease
 from libdqlitepy._held_engine import AsyncHeldEngineLease, HeldEngineLease, async_hold_lease, hold_lease
 from libdqlitepy._inference import PoolName, check_out
+from libdqlitepy._joined_inserts import JoiningCompiler
 from libdqlitepy._statement import Kind, outer_tokens
 from libdqlitepy._target import Target
 from libdqlitepy._undecided import UndecidedWrite
@@ -95,7 +96,7 @@ class JSON(types.JSON):
 JSONB = JSON
 
 
-class _Compiler(SQLiteCompiler):
+class _Compiler(JoiningCompiler):
     wants_write_lock = False
 
     def for_update_clause(self, select: Any, **_: Any) -> str:
