@@ -4,7 +4,7 @@ import re
 
 from support import ROOT
 
-# The first repeats another module's cases with TLS. The others have such an import only in the text of a sample or a child process.
+# The first repeats another module's cases with TLS. The others have such an import only in a sample or a child process.
 MAY_NAME_CASES = {"interop/test_tls.py", "build/test_release_check.py", "library/test_damage.py", "library/test_memory.py"}
 
 
