@@ -1,5 +1,6 @@
 //! Unites the files of all hosts before the first program starts, because any of them may become active first.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use dqlitepy::params;
@@ -37,28 +38,18 @@ impl FirstStart<'_> {
         if replica.state()?.is_settled {
             return Ok(None);
         }
-        let reported: dqlitepy::Result<Vec<String>> = replica
-            .session
-            .prepare("SELECT address FROM hosts")?
-            .query_map(&[], |row| row.get(0))?
-            .collect();
-        let (choices, reported): (Vec<_>, Vec<_>) = reported?.into_iter().partition(|row| row.contains(CHOOSES));
-        let mut missing: Vec<_> = self
-            .listed
-            .iter()
-            .filter(|it| !reported.contains(it))
-            .map(String::as_str)
-            .collect();
-        missing.sort_unstable();
-        missing.dedup();
+        let reported: Vec<String> = store::rows(&replica.session, "SELECT address FROM hosts", &[], |row| row.get(0))?;
+        let (choices, reported): (Vec<_>, Vec<_>) = reported.into_iter().partition(|row| row.contains(CHOOSES));
+        let listed: BTreeSet<_> = self.listed.iter().filter(|it| !reported.contains(it)).collect();
+        let missing: Vec<_> = listed.into_iter().map(String::as_str).collect();
         let chosen = self.chosen_host(replica, missing.first().copied().unwrap_or_default(), &choices)?;
         let missing = chosen.map_or(missing, |host| vec![host]);
         if let Some(other) = missing.first().filter(|host| **host != self.address) {
             return Ok(Some((*other).to_owned()));
         }
-        let (mut writer, _) = Writer::claim(&replica.node, &replica.gate, &replica.host, "")?;
+        let (mut writer, _) = Writer::claim(&replica.node, &replica.gate, "")?;
         // The hosts before this one must keep those of their files that it overrides.
-        writer.write(&|session| session.execute("UPDATE state SET origin = random()", &[]).map(drop))?;
+        writer.execute("UPDATE state SET origin = random()", &[])?;
         load(replica, &writer)?;
         let paths = self.choose(replica, &reported, chosen.is_some())?;
         // Format 1 would store the zeros of holes. Otherwise it stays, because a host of 0.4 may still join.
@@ -108,7 +99,7 @@ impl FirstStart<'_> {
     fn choose(&self, replica: &mut Replica, reported: &[String], is_chosen: bool) -> Result<Paths> {
         let prevails = is_chosen || reported.iter().all(|host| host == self.address);
         let mut all = Paths::from([(PathBuf::new(), Look::Tree)]);
-        if let Some((path, error)) = replica.expand(&mut all).pop() {
+        if let Some((path, error)) = replica.expand(&mut all).pop_last() {
             return Err(unreadable(&path, &error));
         }
         let (mut chosen, mut differing) = (Paths::new(), Vec::new());
@@ -154,11 +145,7 @@ pub(crate) fn forget_choices(replica: &Replica) -> Result<()> {
 
 /// Fills the index with what the other hosts have stored, and changes no file.
 fn load(replica: &mut Replica, writer: &Writer) -> Result<()> {
-    replica
-        .index
-        .below(Path::new(""))
-        .iter()
-        .for_each(|path| replica.index.set(path, None));
+    replica.index.forget(|_| true);
     replica.index.position = writer.state.position;
     let mut last = 0;
     loop {

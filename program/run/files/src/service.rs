@@ -73,7 +73,7 @@ impl Files {
         older_member: OlderMember,
         ask_leader: TermWithoutBackups,
     ) -> Result<Self> {
-        let host = Arc::clone(&replica.host);
+        let host = Arc::clone(&replica.gate.host);
         let mut waiting = Waiting::new(&*host);
         adopt_options(&mut replica);
         waiting.until_done(|| forget_choices(&replica))?;
@@ -135,7 +135,7 @@ impl Files {
 
     fn take_over(&self, replica: &mut Replica, fence: &str) -> Result<Writer> {
         replica.state()?;
-        let (mut writer, before) = Writer::claim(&replica.node, &self.gate, &replica.host, fence)?;
+        let (mut writer, before) = Writer::claim(&replica.node, &self.gate, fence)?;
         // This host stays the last active one, also if one of the next steps fails.
         if replica.index.writer == before.writer {
             replica.index.writer = writer.state.writer;
@@ -316,9 +316,9 @@ fn complete_rename(replica: &mut Replica, writer: &mut Writer) -> Result<()> {
 
 /// Takes the copies of data directories out of the stored files. The hosts keep theirs.
 fn forget_node_files(replica: &mut Replica, writer: &mut Writer) -> Result<()> {
-    let paths = node_files::stored(&writer.session)?;
+    let paths = node_files::stored(|parts| store::paths_containing(&writer.session, parts))?;
     if let Some(first) = paths.first() {
-        writer.write(&|session| node_files::forget(session, &paths))?;
+        writer.write(&|session| paths.iter().try_for_each(|path| store::forget(session, path)))?;
         paths.iter().for_each(|path| replica.index.set(path, None));
         log::warn!(
             "{} belongs to a copy of a data directory, and is no longer replicated. Readers of the cluster and of its backups \
@@ -336,13 +336,7 @@ fn adopt_options(replica: &mut Replica) {
     if index.files.is_empty() {
         index.set_patterns(&selection.files.texts);
     }
-    for path in index
-        .below(Path::new(""))
-        .iter()
-        .filter(|path| selection.excludes(path))
-    {
-        index.set(path, None);
-    }
+    index.forget(|path| selection.excludes(path));
 }
 
 /// Tells the gate of each change of the database.
@@ -397,17 +391,9 @@ pub fn local_files(selection: &Selection, databases: &Databases, most: usize) ->
     };
     let (mut directories, mut files) = (std::collections::VecDeque::from([PathBuf::new()]), Vec::new());
     while let Some(path) = directories.pop_front().filter(|_| files.len() < most) {
-        let mut names = root
-            .open(&path)
-            .ok()
-            .flatten()
-            .and_then(|directory| directory.list().ok())
-            .unwrap_or_default();
-        names.sort();
-        for (path, is_directory) in names
-            .into_iter()
-            .map(|(name, is_directory)| (path.join(name), is_directory))
-        {
+        let mut children = root.children(&path).unwrap_or_default();
+        children.sort();
+        for (path, is_directory) in children {
             if files.len() == most || selection.excludes(&path) {
                 continue;
             } else if is_directory {

@@ -40,6 +40,12 @@ impl Entry {
         }
     }
 
+    /// Returns all but the hash, in the order of the index's records and of `COLUMNS`.
+    pub(crate) fn numbers(&self) -> [i64; 7] {
+        let ([mode, user, group], content) = ([self.mode, self.user, self.group].map(i64::from), self.content);
+        [mode, user, group, self.modified, content.id, content.size, self.link]
+    }
+
     pub(crate) fn kind(&self) -> u32 {
         self.mode & libc::S_IFMT
     }

@@ -6,8 +6,8 @@ use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use dqlitepy_folder::Databases;
 use dqlitepy_folder::protocol::{PLACEHOLDER_SIZE, SQLITE_HEADER, begins_like_side_file};
+use dqlitepy_folder::{Databases, with_suffix};
 
 use crate::file::tree::{Directory, Place};
 
@@ -70,11 +70,8 @@ pub(crate) fn accompanies_database(
 
 /// Returns the existing files whose replication depends on whether this path is a database.
 pub(crate) fn companions(root: &Directory, path: &Path) -> Vec<PathBuf> {
-    let names = SIDE_FILES.into_iter().chain([".original"]).map(|suffix| {
-        let mut name = path.as_os_str().to_owned();
-        name.push(suffix);
-        PathBuf::from(name)
-    });
+    let suffixes = SIDE_FILES.into_iter().chain([".original"]);
+    let names = suffixes.map(|suffix| with_suffix(path, suffix));
     names.filter(|name| matches!(root.find(name), Ok(Some(_)))).collect()
 }
 

@@ -4,14 +4,13 @@
 //! names, and not its whole directory.
 
 use std::collections::BTreeSet;
-use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::Read;
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use dqlitepy::{Connection as Session, Result, params};
+use dqlitepy::Result;
 use dqlitepy_folder::protocol::DEFAULT_DIRECTORY;
 
 use crate::file::tree::parent;
@@ -75,17 +74,8 @@ fn begins_own_key(path: &Path, own: &Path) -> Option<bool> {
     Some(key.starts_with(&content))
 }
 
-/// Returns the paths of such files that an earlier release has stored.
-pub(crate) fn stored(session: &Session) -> Result<BTreeSet<PathBuf>> {
-    let containing = |parts: [&[u8]; 3]| -> Result<BTreeSet<PathBuf>> {
-        let sql = "SELECT path FROM entries WHERE instr(path, ?) OR instr(path, ?) OR instr(path, ?)";
-        let mut query = session.prepare(sql)?;
-        let [first, second, third] = parts;
-        let paths = query.query_map(params![first, second, third], |row| {
-            Ok(OsString::from_vec(row.get(0)?).into())
-        })?;
-        paths.collect()
-    };
+/// Returns the paths of such files that an earlier release has stored. `containing` lists those with one of the given parts.
+pub(crate) fn stored(containing: impl Fn([&[u8]; 3]) -> Result<Vec<PathBuf>>) -> Result<BTreeSet<PathBuf>> {
     let mut found = BTreeSet::new();
     for path in containing([LOCK, RECOVERY, DEFAULT_DIRECTORY].map(str::as_bytes))? {
         if is_in_named_copy(&path) {
@@ -100,12 +90,4 @@ pub(crate) fn stored(session: &Session) -> Result<BTreeSet<PathBuf>> {
         }
     }
     Ok(found)
-}
-
-/// Removes entries without a record of their deletion, which would make a host of 0.4 delete the original.
-pub(crate) fn forget(session: &Session, paths: &BTreeSet<PathBuf>) -> Result<()> {
-    let sql = "DELETE FROM entries WHERE path = ?";
-    paths
-        .iter()
-        .try_for_each(|path| session.execute(sql, params![path.as_os_str().as_bytes()]).map(drop))
 }

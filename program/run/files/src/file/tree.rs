@@ -1,11 +1,11 @@
 //! Reaches the paths of the folder through descriptors, and never through a symbolic link.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsStr;
 use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, Cursor, Read, Seek};
 use std::ops::Range;
 use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStringExt;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
 
@@ -68,38 +68,41 @@ impl Directory {
             .map(|file| Some(Self(file)))
     }
 
-    pub(crate) fn place(self, name: &OsStr) -> Place {
+    pub(crate) fn place(self, child: &Path) -> Place {
         Place {
-            path: self.path().join(name),
+            path: self.path().join(child.file_name().unwrap_or_default()),
             directory: self,
         }
     }
 
     /// Returns what is at a path below this directory.
     pub(crate) fn find(&self, path: &Path) -> io::Result<Option<(Place, Metadata)>> {
-        let (Some(directory), Some(name)) = (self.open(parent(path))?, path.file_name()) else {
+        let Some(directory) = self.open(parent(path))?.filter(|_| path.file_name().is_some()) else {
             return Ok(None);
         };
-        let place = directory.place(name);
+        let place = directory.place(path);
         Ok(place.status()?.map(|found| (place, found)))
     }
 
-    /// Returns each name, and whether it is a directory.
-    pub(crate) fn list(&self) -> io::Result<Vec<(OsString, bool)>> {
+    /// Returns the paths in a directory below this one, each with whether it is a directory. A missing one has none.
+    pub(crate) fn children(&self, path: &Path) -> io::Result<Vec<(PathBuf, bool)>> {
+        self.open(path)?.map_or(Ok(Vec::new()), |it| it.list(path))
+    }
+
+    /// Like `children`, for this directory, whose path in the folder is `own`.
+    pub(crate) fn list(&self, own: &Path) -> io::Result<Vec<(PathBuf, bool)>> {
         let describe = |entry: DirEntry| {
-            let name = OsString::from_vec(entry.file_name().to_bytes().to_vec());
+            let name = OsStr::from_bytes(entry.file_name().to_bytes());
             let is_directory = match entry.file_type() {
-                FileType::Unknown => self.path().join(&name).symlink_metadata().is_ok_and(|it| it.is_dir()),
+                FileType::Unknown => self.path().join(name).symlink_metadata().is_ok_and(|it| it.is_dir()),
                 kind => kind == FileType::Directory,
             };
-            (name != "." && name != "..").then_some((name, is_directory))
+            (name != "." && name != "..").then(|| (own.join(name), is_directory))
         };
-        let list = |file: File| {
-            Dir::new(file)?
-                .filter_map(|entry| entry.map(describe).transpose())
-                .collect::<rustix::io::Result<Vec<_>>>()
-        };
-        let names = untouched::open(&self.path(), libc::O_DIRECTORY).and_then(|file| Ok(list(file)?));
+        let names = untouched::open(&self.path(), libc::O_DIRECTORY).and_then(|file| {
+            let entries = Dir::new(file)?.map(|entry| Ok(describe(entry?)));
+            entries.filter_map(Result::transpose).collect()
+        });
         Ok(present(names)?.unwrap_or_default())
     }
 }
@@ -118,24 +121,19 @@ impl Place {
     /// Opens the content of `found`, or of a file that has replaced it. Returns None if another kind of thing has.
     pub(crate) fn read(&self, found: &Metadata) -> io::Result<Option<(Box<dyn Source>, Metadata)>> {
         if found.is_symlink() {
-            return match present(fs::read_link(&self.path)) {
-                Ok(Some(target)) => Ok(Some((
-                    Box::new(Cursor::new(target.into_os_string().into_vec())),
+            let target = tolerate(&[libc::EINVAL], present(fs::read_link(&self.path)))?.flatten();
+            return Ok(target.map(|it| {
+                (
+                    Box::new(Cursor::new(it.into_os_string().into_vec())) as _,
                     found.clone(),
-                ))),
-                Err(error) if error.raw_os_error() != Some(libc::EINVAL) => Err(error),
-                _ => Ok(None),
-            };
+                )
+            }));
         }
         let Some(file) = present(self.open(false))? else {
             return Ok(None);
         };
         let opened = file.metadata()?;
-        Ok(if opened.is_file() {
-            Some((Box::new(file), opened))
-        } else {
-            None
-        })
+        Ok(opened.is_file().then(|| (Box::new(file) as _, opened)))
     }
 
     pub(crate) fn open(&self, writes: bool) -> io::Result<File> {
@@ -181,13 +179,7 @@ pub(crate) fn set_attributes(path: &Path, entry: &Entry) -> io::Result<()> {
         Ok(())
     };
     // Another user may have installed an equal file on each host.
-    set().or_else(|error: io::Error| {
-        if error.raw_os_error() == Some(libc::EPERM) {
-            Ok(())
-        } else {
-            Err(error)
-        }
-    })
+    tolerate(&[libc::EPERM], set()).map(drop)
 }
 
 pub(crate) fn path_of(file: &File) -> PathBuf {
@@ -205,8 +197,13 @@ pub(crate) fn parents(path: &Path) -> impl Iterator<Item = &Path> {
 }
 
 fn present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    tolerate(&[libc::ENOENT, libc::ENOTDIR, libc::ELOOP], result)
+}
+
+/// Turns these errors into None.
+pub(crate) fn tolerate<T>(errors: &[i32], result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
-        Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENOTDIR | libc::ELOOP)) => Ok(None),
+        Err(error) if error.raw_os_error().is_some_and(|it| errors.contains(&it)) => Ok(None),
         result => result.map(Some),
     }
 }

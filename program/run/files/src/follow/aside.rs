@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 
 use crate::file::tree::{Directory, Place, parent};
 use crate::file::volumes::mount_points;
-use crate::local::checkpoint::sync_path;
 
 pub const ASIDE: &str = ".dqlitepy-aside";
 
@@ -66,10 +65,5 @@ pub(crate) fn prepare(root: &Directory, time: &str, path: &Path) -> io::Result<(
         }
         directory = next;
     }
-    Ok((directory.place(path.file_name().unwrap_or_default()), target))
-}
-
-/// Makes a file that was set aside durable, with the directories that lead to it.
-pub(crate) fn sync(root: &Directory, target: &Path) -> io::Result<()> {
-    target.ancestors().try_for_each(|path| sync_path(root, path).map(drop))
+    Ok((directory.place(path), target))
 }

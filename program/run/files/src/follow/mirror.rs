@@ -16,7 +16,7 @@ use crate::follow::observe;
 use crate::follow::placing::Placing;
 use crate::local::checkpoint::sync_path;
 use crate::local::replica::{Attempt, Fault, Replica};
-use crate::local::watcher::{Look, Paths, mark, merge};
+use crate::local::watcher::{Look, Paths, mark, mark_all, merge};
 use crate::ordering::order::shape;
 use crate::stored::store::{self, Change, State};
 
@@ -69,9 +69,7 @@ pub(crate) fn follow(replica: &mut Replica) {
 fn sift(replica: &mut Replica) -> Paths {
     replica.drain();
     let mut paths = std::mem::take(&mut replica.watcher.changed);
-    std::mem::take(&mut replica.watcher.open)
-        .into_iter()
-        .for_each(|path| mark(&mut paths, path, Look::Times));
+    mark_all(&mut paths, std::mem::take(&mut replica.watcher.open), Look::Times);
     let faults = replica.expand(&mut paths);
     paths.retain(|path, look| {
         *look = Look::Times;
@@ -82,7 +80,7 @@ fn sift(replica: &mut Replica) -> Paths {
                 _ => true,
             }
     });
-    paths.extend(faults.into_iter().map(|(path, _)| (path, Look::Tree)));
+    mark_all(&mut paths, faults.keys(), Look::Tree);
     paths
 }
 

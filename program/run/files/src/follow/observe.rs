@@ -25,8 +25,8 @@ pub(super) fn standing(replica: &Replica, writer: i64) -> Standing {
     // A folder without any of its files was rather emptied by an operator, who expects them back. A missing volume is no
     // deletion either.
     let is_present = || {
-        let names = replica.root.list().unwrap_or_default();
-        replica.count_volumes() >= index.volumes && names.iter().any(|(name, _)| is_file(name.as_ref()))
+        let names = replica.root.list(Path::new("")).unwrap_or_default();
+        replica.count_volumes() >= index.volumes && names.iter().any(|(name, _)| is_file(name))
     };
     let has_all_synced_writes = || {
         let busy = lock(&replica.gate.order.busy);

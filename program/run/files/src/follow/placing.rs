@@ -8,7 +8,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use dqlitepy_folder::protocol::{TEMPORARY_PREFIX, is_hot_journal};
 use tempfile::TempPath;
@@ -22,6 +22,7 @@ use crate::file::volumes::mount_points;
 use crate::follow::aside::{self, ASIDE};
 use crate::follow::download::{self, fetch};
 use crate::follow::observe::{self, Local};
+use crate::local::checkpoint::flush;
 use crate::local::replica::{Attempt, Replica};
 use crate::local::watcher::{Look, mark};
 
@@ -60,9 +61,7 @@ impl<'a> Placing<'a> {
 
     /// Makes a path equal to an entry. `beginning` is empty, or the first chunk.
     pub(super) fn place(&mut self, path: &Path, entry: Entry, beginning: &[u8]) -> Attempt<()> {
-        let place = self
-            .directory(parent(path))?
-            .place(path.file_name().unwrap_or_default());
+        let place = self.directory(parent(path))?.place(path);
         let (found, sibling) = (place.status()?, self.sibling(path, &entry));
         let likeness = match &found {
             Some(found) if self.replica.holds(path, &place, found, &entry)? => Likeness::Equal,
@@ -111,7 +110,7 @@ impl<'a> Placing<'a> {
                     && (fate != Fate::Delete || found.is_dir())
                     && let Some(kept) = self.evict(path, &place, &found, fate)?
                 {
-                    aside::sync(&self.replica.root, &kept)?;
+                    flush(&self.replica.root, &[kept.into()], Duration::MAX)?;
                 }
                 draft.persist(&place.path).map_err(io::Error::from)?;
             }
@@ -170,9 +169,8 @@ impl<'a> Placing<'a> {
             } else {
                 if let Some(directory) = self.replica.root.open(path)? {
                     self.touch(path, &directory)?;
-                    for (name, _) in directory.list()? {
-                        let inner = Directory(directory.0.try_clone()?).place(&name);
-                        self.set_aside(&path.join(&name), &inner)?;
+                    for (inner, _) in directory.list(path)? {
+                        self.set_aside(&inner, &Directory(directory.0.try_clone()?).place(&inner))?;
                     }
                 }
                 self.evict(path, &place, &found, fate)?;
@@ -185,16 +183,13 @@ impl<'a> Placing<'a> {
     /// Returns true if a directory holds a stored file, a database, a volume or a file of a node.
     fn must_stay(&self, path: &Path) -> io::Result<bool> {
         let replica @ Replica { selection, root, .. } = &*self.replica;
-        let names = root.open(path)?.map_or(Ok(Vec::new()), |it| it.list())?;
+        let names = root.children(path)?;
         if names.is_empty() {
             return Ok(false);
         }
-        for (name, is_directory) in names {
-            let inner = path.join(&name);
-            let is_database = || {
-                root.find(&inner)
-                    .map(|it| it.is_some_and(|(place, found)| replica.belongs_to_database(&inner, &place, &found)))
-            };
+        for (inner, is_directory) in names {
+            let name = inner.file_name().unwrap_or_default();
+            let is_database = |(place, found)| replica.belongs_to_database(&inner, &place, &found);
             // The folder may be writing a placeholder.
             if name.as_bytes().starts_with(TEMPORARY_PREFIX.as_bytes())
                 || selection.belongs_to_node(&inner)
@@ -203,7 +198,7 @@ impl<'a> Placing<'a> {
                     && if is_directory {
                         self.must_stay(&inner)?
                     } else {
-                        is_database()?
+                        root.find(&inner)?.is_some_and(is_database)
                     })
             {
                 return Ok(true);
@@ -272,9 +267,7 @@ impl<'a> Placing<'a> {
     fn directory(&mut self, path: &Path) -> Attempt<Directory> {
         let mut opened = self.replica.root.open(path)?;
         if opened.is_none() {
-            let place = self
-                .directory(parent(path))?
-                .place(path.file_name().unwrap_or_default());
+            let place = self.directory(parent(path))?.place(path);
             if let Some(found) = place.status()?.filter(|found| !found.is_dir()) {
                 let (fate, _) = self.fate(VACATE, path, Some((&place, &found)))?;
                 self.evict(path, &place, &found, fate)?;

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use dqlitepy_folder::lock;
 
-use crate::file::tree::Directory;
+use crate::file::tree::{Directory, tolerate};
 use crate::local::index::Index;
 use crate::ordering::busy::Busy;
 
@@ -98,7 +98,8 @@ fn complete(index: &mut Index, busy: &Mutex<Busy>, synced: Synced, is_final: boo
     index.sync()
 }
 
-fn flush(root: &Directory, paths: &[Arc<Path>], limit: Duration) -> io::Result<Synced> {
+/// Syncs these paths, and the directories that lead to them.
+pub(crate) fn flush(root: &Directory, paths: &[Arc<Path>], limit: Duration) -> io::Result<Synced> {
     let began = Instant::now();
     let paths: BTreeSet<_> = paths.iter().flat_map(|path| path.ancestors()).collect();
     let sync = |path: &Path| match began.elapsed() < limit {
@@ -117,13 +118,10 @@ pub(crate) fn sync_path(root: &Directory, path: &Path) -> io::Result<Option<u64>
         Some(Ok(other)) => return Ok(other.map(|(_, found)| found.ino())),
         Some(Err(error)) => Err(error),
     };
-    let file = match opened {
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => return Ok(None),
-        opened => opened?,
+    let Some(file) = tolerate(&[libc::ENOENT, libc::EACCES, libc::EPERM], opened)? else {
+        return Ok(None);
     };
-    match file.sync_all() {
-        // Some file systems have nothing to sync.
-        Err(error) if !matches!(error.raw_os_error(), Some(libc::EINVAL | libc::EROFS)) => Err(error),
-        _ => Ok(Some(file.metadata()?.ino())),
-    }
+    // Some file systems have nothing to sync.
+    tolerate(&[libc::EINVAL, libc::EROFS], file.sync_all())?;
+    Ok(Some(file.metadata()?.ino()))
 }

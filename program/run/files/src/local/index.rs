@@ -16,6 +16,7 @@ use dqlitepy_folder::protocol::{TEMPORARY_PREFIX, is_same_file};
 
 use crate::file::entry::{Content, Entry, Known};
 use crate::file::tree::parent;
+use crate::ordering::busy::decode;
 use crate::stored::store::Position;
 
 pub const INDEX_FILE: &str = "run.files";
@@ -178,6 +179,12 @@ impl Index {
         self.log.take_if(|log| write_entry(log, path, known.as_ref()).is_err());
     }
 
+    pub(crate) fn forget(&mut self, is_unwanted: impl Fn(&Path) -> bool) {
+        for path in self.below(Path::new("")).iter().filter(|path| is_unwanted(path)) {
+            self.set(path, None);
+        }
+    }
+
     /// Writes the position. After a failure the next call writes everything.
     pub(crate) fn save(&mut self) {
         self.records += 1;
@@ -246,14 +253,7 @@ impl Index {
         let mut body = vec![0; 8 * usize::from(count) + u32::from_le_bytes([low, middle, high, 0]) as usize + 1];
         file.read_exact(&mut body).ok()?;
         let (numbers, bytes) = body.strip_suffix(b"\n")?.split_at(8 * usize::from(count));
-        let numbers: Vec<i64> = numbers
-            .as_chunks::<8>()
-            .0
-            .iter()
-            .copied()
-            .map(i64::from_le_bytes)
-            .collect();
-        match (kind, &numbers[..]) {
+        match (kind, &decode(numbers, i64::from_le_bytes)[..]) {
             (SETTINGS, &[files]) => {
                 let mut texts = str::from_utf8(bytes).ok()?.split('\0').map(str::to_owned);
                 self.circumstances = [texts.next()?, texts.next()?];
@@ -308,19 +308,8 @@ fn write_entry(log: &mut impl Write, path: &Path, known: Option<&Known>) -> io::
     let Some(&Known { entry, inode, changed }) = known else {
         return write(log, REMOVAL, &[], path);
     };
-    let ([mode, user, group], content) = ([entry.mode, entry.user, entry.group].map(i64::from), entry.content);
-    let numbers = [
-        mode,
-        user,
-        group,
-        entry.modified,
-        content.id,
-        content.size,
-        entry.link,
-        inode as i64,
-        changed,
-    ];
-    write(log, ENTRY, &numbers, &[&content.hash[..], path].concat())
+    let numbers = [&entry.numbers()[..], &[inode as i64, changed]].concat();
+    write(log, ENTRY, &numbers, &[&entry.content.hash[..], path].concat())
 }
 
 fn write(log: &mut impl Write, kind: u8, numbers: &[i64], bytes: &[u8]) -> io::Result<()> {

@@ -1,12 +1,11 @@
 //! This host's copy of the files, and what it knows about them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, Metadata};
 use std::io::{self, BufRead, BufReader};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use dqlitepy::{Connection as Session, Node};
 use dqlitepy_base::failure::{Cause, Failure, Result};
@@ -21,7 +20,7 @@ use crate::file::tree::{Directory, Place};
 use crate::file::volumes::{mount_points, mounted_on_top};
 use crate::local::checkpoint::Checkpoints;
 use crate::local::index::Index;
-use crate::local::watcher::{Look, Paths, Watcher, mark};
+use crate::local::watcher::{Look, Paths, Watcher, mark, mark_all};
 use crate::ordering::busy::{Busy, WATCHED};
 use crate::ordering::gate::Gate;
 use crate::stored::store::{self, DATABASE, FORMAT, State};
@@ -48,7 +47,6 @@ impl From<Failure> for Fault {
 }
 
 pub(crate) struct Replica {
-    pub(crate) host: Arc<dyn Host>,
     pub(crate) node: Arc<Node>,
     pub(crate) session: Session,
     pub(crate) gate: Arc<Gate>,
@@ -85,20 +83,21 @@ impl Replica {
         let failed =
             |error: io::Error| Failure::new(format!("{} cannot be watched: {error}", selection.root.display()));
         let root = File::open(&rule.root).map_err(failed)?;
-        let gate = Arc::new(Gate::new(Arc::clone(&host)).map_err(failed)?);
+        let gate = Arc::new(Gate::new(host).map_err(failed)?);
         let mut index = Index::load(&rule.directory, stamp(&root.metadata().map_err(failed)?));
         let busy = Busy::load(&rule.directory);
         if index.has_booted {
             index.distrust(|inode| busy.may_have(inode) || busy.has(WATCHED));
         }
         *lock(&gate.order.busy) = busy;
+        let mut watcher = Watcher::default();
+        watcher.restart(&gate);
         Ok(Self {
-            host,
             node: Arc::clone(node),
             session,
             databases: None,
             index,
-            watcher: Watcher::new(&gate),
+            watcher,
             rejected: BTreeSet::new(),
             root: Directory(root),
             root_path: rule.root.clone(),
@@ -170,14 +169,13 @@ impl Replica {
         let opened = std::fs::create_dir_all(&self.root_path).and_then(|()| File::open(&self.root_path));
         self.root = Directory(opened.map_err(|error| self.failed(Path::new(""), &error))?);
         self.index.writer = 0;
-        self.watcher.unwatch(Path::new(""));
-        mark(&mut self.watcher.changed, PathBuf::new(), Look::Tree);
+        self.watcher.restart(&self.gate);
         Ok(())
     }
 
     /// Fails if the work has to end.
     pub(crate) fn proceed(&self) -> Result<()> {
-        match self.gate.is_halted.load(Ordering::SeqCst) || self.host.is_stopping() {
+        match self.gate.must_end() {
             true => Err(Failure::interrupted()),
             false => Ok(()),
         }
@@ -194,15 +192,12 @@ impl Replica {
 
     /// Returns an error that may pass, like that of a full disk.
     pub(crate) fn failed(&self, path: &Path, error: &io::Error) -> Failure {
-        Failure {
-            cause: Cause::Internal,
-            message: format!("{} cannot be brought up to date: {error}", self.display(path)),
-        }
+        let message = format!("{} cannot be brought up to date: {error}", self.display(path));
+        Failure::with_cause(Cause::Internal, message)
     }
 
     pub(crate) fn drain(&mut self) -> Vec<PathBuf> {
-        let names_of = |inode| self.index.names_of(inode).map(|path| path.to_path_buf()).collect();
-        let vacated = self.watcher.drain(&self.selection, &names_of);
+        let vacated = self.watcher.drain(&self.gate, &self.selection, &self.index);
         if std::mem::take(&mut *self.gate.volumes.has_changed()) {
             self.watch_volumes();
         }
@@ -223,15 +218,10 @@ impl Replica {
         let former = std::mem::replace(&mut self.watcher.mount_points, points.collect());
         let all = former.iter().chain(&self.watcher.mount_points);
         let mut paths: Paths = all.map(|(_, path)| (path.clone(), Look::Tree)).collect();
-        for (path, _) in self.expand(&mut paths) {
-            mark(&mut self.watcher.changed, path, Look::Tree);
-        }
-        for path in paths
-            .into_keys()
-            .filter(|path| !matches!(self.root.find(path), Ok(None)))
-        {
-            mark(&mut self.watcher.changed, path, Look::Times);
-        }
+        let faults = self.expand(&mut paths);
+        mark_all(&mut self.watcher.changed, faults.keys(), Look::Tree);
+        paths.retain(|path, _| !matches!(self.root.find(path), Ok(None)));
+        mark_all(&mut self.watcher.changed, paths.keys(), Look::Times);
     }
 
     /// A stored path stays replicated if the patterns of `--files` change, so that no host gets an outdated copy.
@@ -240,33 +230,32 @@ impl Replica {
     }
 
     /// Adds what is or was below each tree, and watches its directories. Returns the directories for which that fails.
-    pub(crate) fn expand(&mut self, paths: &mut Paths) -> Vec<(PathBuf, io::Error)> {
+    pub(crate) fn expand(&mut self, paths: &mut Paths) -> BTreeMap<PathBuf, String> {
         let mut directories: BTreeSet<_> = paths
             .iter()
             .filter(|it| *it.1 == Look::Tree)
             .map(|it| it.0.clone())
             .collect();
-        for path in directories.iter().flat_map(|directory| self.index.below(directory)) {
-            mark(paths, path.to_path_buf(), Look::Times);
-        }
-        let mut faults = Vec::new();
+        mark_all(
+            paths,
+            directories.iter().flat_map(|it| self.index.below(it)),
+            Look::Times,
+        );
+        let mut faults = BTreeMap::new();
         while let Some(path) = directories.pop_first() {
             let names = self.root.open(&path).and_then(|directory| match directory {
-                Some(directory) => self.watcher.watch(&path, &directory).and_then(|()| directory.list()),
+                Some(it) => self.watcher.watch(&self.gate, &path, &it).and_then(|()| it.list(&path)),
                 None => Ok(Vec::new()),
             });
             match names {
                 Ok(names) => {
-                    let inner = names
-                        .into_iter()
-                        .map(|(name, is_directory)| (path.join(name), is_directory));
-                    for (path, is_directory) in inner.filter(|(path, _)| !self.selection.excludes(path)) {
+                    for (path, is_directory) in names.into_iter().filter(|(path, _)| !self.selection.excludes(path)) {
                         directories.extend(is_directory.then(|| path.clone()));
                         mark(paths, path, Look::Times);
                     }
                 }
                 Err(error) if error.kind() == io::ErrorKind::PermissionDenied && !self.covers(&path) => {}
-                Err(error) => faults.push((path, error)),
+                Err(error) => drop(faults.insert(path, error.to_string())),
             }
         }
         paths.remove(Path::new(""));

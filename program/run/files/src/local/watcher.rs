@@ -6,7 +6,6 @@ use std::io;
 use std::mem::MaybeUninit;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rustix::fs::inotify::{self, ReadFlags, WatchFlags};
@@ -14,6 +13,7 @@ use rustix::fs::inotify::{self, ReadFlags, WatchFlags};
 use crate::file::node_files::LOCK;
 use crate::file::selection::Selection;
 use crate::file::tree::{Directory, parent};
+use crate::local::index::Index;
 use crate::ordering::gate::Gate;
 
 /// So long after its creation, commits also wait for a file that is still open. Some programs close an upload after the commit.
@@ -36,12 +36,16 @@ pub(crate) fn mark(paths: &mut Paths, path: PathBuf, look: Look) {
     *marked = look.max(*marked);
 }
 
+pub(crate) fn mark_all(paths: &mut Paths, others: impl IntoIterator<Item: AsRef<Path>>, look: Look) {
+    others.into_iter().for_each(|it| mark(paths, it.as_ref().into(), look));
+}
+
 pub(crate) fn merge(paths: &mut Paths, others: Paths) {
     others.into_iter().for_each(|(path, look)| mark(paths, path, look));
 }
 
+#[derive(Default)]
 pub(crate) struct Watcher {
-    gate: Arc<Gate>,
     directories: BTreeMap<i32, PathBuf>,
     young: BTreeMap<PathBuf, Instant>,
     /// The paths that the next commit waits for.
@@ -58,24 +62,16 @@ pub(crate) struct Watcher {
 }
 
 impl Watcher {
-    pub(crate) fn new(gate: &Arc<Gate>) -> Self {
-        Self {
-            gate: Arc::clone(gate),
-            directories: BTreeMap::new(),
-            young: BTreeMap::new(),
-            changed: Paths::from([(PathBuf::new(), Look::Tree)]),
-            open: BTreeSet::new(),
-            written: BTreeMap::new(),
-            mount_points: Vec::new(),
-            unwatched: BTreeSet::new(),
-            has_warned: false,
-        }
+    /// Forgets all watches, and takes the whole folder for changed.
+    pub(crate) fn restart(&mut self, gate: &Gate) {
+        self.unwatch(gate, Path::new(""));
+        mark(&mut self.changed, PathBuf::new(), Look::Tree);
     }
 
-    pub(crate) fn watch(&mut self, path: &Path, directory: &Directory) -> io::Result<()> {
+    pub(crate) fn watch(&mut self, gate: &Gate, path: &Path, directory: &Directory) -> io::Result<()> {
         let names = WatchFlags::CREATE | WatchFlags::DELETE | WatchFlags::MOVE;
         let contents = WatchFlags::MODIFY | WatchFlags::CLOSE_WRITE | WatchFlags::ATTRIB;
-        match inotify::add_watch(&self.gate.inotify, directory.path(), names | contents) {
+        match inotify::add_watch(&gate.inotify, directory.path(), names | contents) {
             Ok(watch) => drop(self.directories.insert(watch, path.to_owned())),
             Err(rustix::io::Errno::NOSPC) => {
                 if !std::mem::replace(&mut self.has_warned, true) {
@@ -98,19 +94,16 @@ impl Watcher {
 
     /// Takes the paths without events for changed. Their examination tries to watch them again.
     pub(crate) fn rescan(&mut self) {
-        for path in std::mem::take(&mut self.unwatched) {
-            mark(&mut self.changed, path, Look::Tree);
-        }
+        mark_all(&mut self.changed, std::mem::take(&mut self.unwatched), Look::Tree);
         for (_, path) in self.mount_points.iter().filter(|(is_file, _)| *is_file) {
             mark(&mut self.changed, path.clone(), Look::Times);
         }
     }
 
-    /// Reads at least the events that are queued now. Returns the names that were renamed or deleted. `names_of` returns the
-    /// paths of an inode.
-    pub(crate) fn drain(&mut self, selection: &Selection, names_of: &dyn Fn(u64) -> Vec<PathBuf>) -> Vec<PathBuf> {
+    /// Reads at least the events that are queued now. Returns the names that were renamed or deleted.
+    pub(crate) fn drain(&mut self, gate: &Gate, selection: &Selection, index: &Index) -> Vec<PathBuf> {
         const SMALLEST_EVENT: u64 = 16;
-        let (gate, mut vacated) = (Arc::clone(&self.gate), Vec::new());
+        let mut vacated = Vec::new();
         gate.raise();
         let mut left = rustix::io::ioctl_fionread(&gate.inotify).unwrap_or(u64::MAX) / SMALLEST_EVENT;
         let mut buffer = [MaybeUninit::uninit(); 8192];
@@ -139,44 +132,39 @@ impl Watcher {
                     .to_str()
                     .ok()
                     .and_then(|name| name.strip_prefix('#')?.parse::<u64>().ok());
-                inode
-                    .into_iter()
-                    .flat_map(names_of)
-                    .for_each(|path| self.note(path, flags));
+                for name in inode.into_iter().flat_map(|inode| index.names_of(inode)) {
+                    self.note(gate, name.to_path_buf(), flags);
+                }
                 if !selection.excludes(&path) {
-                    vacated.extend(
-                        flags
-                            .intersects(ReadFlags::MOVED_FROM | ReadFlags::DELETE)
-                            .then(|| path.clone()),
-                    );
-                    self.note(path, flags);
+                    if flags.intersects(ReadFlags::MOVED_FROM | ReadFlags::DELETE) {
+                        vacated.push(path.clone());
+                    }
+                    self.note(gate, path, flags);
                 }
             }
         }
         // The events of a file keep the name under which it was opened, also if only a new link is left.
-        for path in self.young.keys().filter(|_| has_closed) {
-            mark(&mut self.changed, path.clone(), Look::Times);
-        }
+        mark_all(&mut self.changed, self.young.keys().filter(|_| has_closed), Look::Times);
         // Only now, because the events may have waited through a long round.
         self.young.retain(|_, created| created.elapsed() < YOUTH);
         vacated
     }
 
     /// Ends the watches of a directory and of those below it.
-    pub(crate) fn unwatch(&mut self, path: &Path) {
+    fn unwatch(&mut self, gate: &Gate, path: &Path) {
         self.directories.retain(|watch, directory| {
             let is_below = directory.starts_with(path);
             if is_below {
-                let _ = inotify::remove_watch(&self.gate.inotify, *watch);
+                let _ = inotify::remove_watch(&gate.inotify, *watch);
             }
             !is_below
         });
     }
 
-    fn note(&mut self, path: PathBuf, flags: ReadFlags) {
+    fn note(&mut self, gate: &Gate, path: PathBuf, flags: ReadFlags) {
         if flags.contains(ReadFlags::ISDIR | ReadFlags::MOVED_FROM) {
             // If the directory is still in the folder, it is watched anew under its new name.
-            self.unwatch(&path);
+            self.unwatch(gate, &path);
         }
         if path.ends_with(LOCK) && flags.intersects(ReadFlags::CREATE | ReadFlags::MOVED_TO) {
             // The files that were copied before it are a node's.

@@ -5,7 +5,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, File, Metadata};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use dqlitepy_folder::protocol::TEMPORARY_PREFIX;
 
 use crate::file::entry::changed;
+use crate::file::tree::tolerate;
 
 const FILE: &str = "run.busy";
 /// The program has run with the mount's order.
@@ -66,13 +67,7 @@ impl Busy {
     pub(crate) fn load(directory: &Path) -> Self {
         let path = directory.join(FILE);
         let bytes = fs::read(&path).unwrap_or_default();
-        let numbers: Vec<_> = bytes
-            .as_chunks::<8>()
-            .0
-            .iter()
-            .copied()
-            .map(u64::from_le_bytes)
-            .collect();
+        let numbers = decode(&bytes, u64::from_le_bytes);
         let pairs = numbers.as_chunks::<2>().0;
         let ([cluster, may_discard], notes) = pairs.split_first().unwrap_or((&[0, 0], &[[EVERYTHING, 0]]));
         let keys = notes.iter().zip(1..).map(|(&[key, changed], number)| {
@@ -246,12 +241,15 @@ impl Busy {
 
     /// The program must work on a full disk too, so the notes stay in memory until the next flush.
     fn give_up(&mut self) -> io::Result<()> {
-        match fs::remove_file(self.directory.join(FILE)) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-            _ => self.file = None,
-        }
+        tolerate(&[libc::ENOENT], fs::remove_file(self.directory.join(FILE)))?;
+        self.file = None;
         File::open(&self.directory)?.sync_all()
     }
+}
+
+/// Splits bytes into numbers, and ignores an incomplete last one.
+pub(crate) fn decode<T>(bytes: &[u8], number: fn([u8; 8]) -> T) -> Vec<T> {
+    bytes.as_chunks().0.iter().copied().map(number).collect()
 }
 
 fn encode(pair: [u64; 2]) -> Vec<u8> {

@@ -5,9 +5,9 @@
 
 use std::io::{self, PipeReader, PipeWriter, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dqlitepy_folder::{Barrier, Host, Waits, lock};
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
@@ -15,13 +15,18 @@ use rustix::fs::inotify::{self, CreateFlags};
 
 use crate::file::volumes::Volumes;
 use crate::ordering::order::Order;
-use crate::ordering::outage::{NO_LEADER, Outage};
 
 /// The error of a wait at a gate that is not open.
 pub(crate) const INACTIVE: &str = "this host no longer stores the program's files";
+const NO_LEADER: &str = "files cannot be stored: the cluster has no leader";
+/// How long commits, syncs and writers wait for a cluster without a leader.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(25);
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(crate) struct Gate {
-    pub(crate) outage: Outage,
+    pub(crate) host: Arc<dyn Host>,
+    /// The last sign of a leader.
+    last_led: Mutex<Instant>,
     pub(crate) order: Order,
     pub(crate) inotify: OwnedFd,
     pub(crate) volumes: Volumes,
@@ -32,7 +37,7 @@ pub(crate) struct Gate {
     alarm: OwnedFd,
     state: Mutex<State>,
     answered: Condvar,
-    pub(crate) waits: Waits,
+    waits: Waits,
     /// The thread that stores or mirrors the files has to end.
     pub(crate) is_halted: AtomicBool,
     /// The database may have changed.
@@ -60,7 +65,8 @@ impl Gate {
     pub(crate) fn new(host: Arc<dyn Host>) -> io::Result<Self> {
         let inotify = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
         let gate = Self {
-            outage: Outage::new(host),
+            host,
+            last_led: Mutex::new(Instant::now()),
             order: Order::default(),
             volumes: Volumes::new(&inotify)?,
             unsafe_files: AtomicUsize::new(0),
@@ -152,10 +158,34 @@ impl Gate {
         let _ = rustix::io::read(&self.alarm, &mut [0_u8; 8]);
     }
 
-    /// Waits until the mount may change the folder. Returns false if the cluster has not answered for too long.
-    pub(crate) fn await_turn(&self, adds: bool) -> bool {
-        let begin = |timeout| self.order.begin(adds, timeout);
-        self.waits.during(|| self.outage.limit(begin)) == Some(true)
+    /// Returns true if the thread that stores or mirrors the files has to end.
+    pub(crate) fn must_end(&self) -> bool {
+        self.is_halted.load(Ordering::SeqCst) || self.host.is_stopping()
+    }
+
+    /// Call it after each commit, because probes can time out while an upload fills a slow link.
+    pub(crate) fn note_leader(&self) {
+        *lock(&self.last_led) = Instant::now();
+    }
+
+    /// Repeats `wait`, which gets a timeout, until it has a result. Returns None if it has lacked a leader for too long.
+    /// The thread that stores the files cannot set this limit alone: each of its reads may block for a whole timeout.
+    pub(crate) fn while_led<T>(&self, wait: impl Fn(Duration) -> Option<T>) -> Option<T> {
+        let began = Instant::now();
+        let silence = || began.max(*lock(&self.last_led)).elapsed();
+        self.waits.during(|| {
+            loop {
+                if let Some(result) = wait(PROBE_INTERVAL) {
+                    return Some(result);
+                }
+                if silence() >= PROBE_INTERVAL && self.host.leader().is_ok() {
+                    self.note_leader();
+                } else if silence() >= PATIENCE {
+                    log::warn!("{NO_LEADER}");
+                    return wait(Duration::ZERO);
+                }
+            }
+        })
     }
 
     /// Takes a ticket, and waits for its answer.
@@ -165,8 +195,7 @@ impl Gate {
         let ticket = state.asked;
         drop(state);
         self.wake();
-        let answer = |timeout| self.await_answer(ticket, timeout);
-        let answer = self.waits.during(|| self.outage.limit(answer));
+        let answer = self.while_led(|timeout| self.await_answer(ticket, timeout));
         answer.unwrap_or_else(|| Err(NO_LEADER.to_owned()))
     }
 

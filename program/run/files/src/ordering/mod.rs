@@ -3,6 +3,5 @@
 pub(crate) mod busy;
 pub(crate) mod gate;
 pub(crate) mod order;
-pub(crate) mod outage;
 pub(crate) mod recorder;
 pub(crate) mod turns;

@@ -99,12 +99,12 @@ impl Recorder {
         if adds && self.is_on() {
             lock(&self.gate.order.busy).sync()?;
         }
-        match self.gate.await_turn(adds) {
-            true => Ok(Turn {
+        match self.gate.while_led(|timeout| self.gate.order.begin(adds, timeout)) {
+            Some(true) => Ok(Turn {
                 gate: &self.gate,
                 bytes: if adds { NAME } else { 0 },
             }),
-            false => Err(io::Error::from_raw_os_error(libc::EIO)),
+            _ => Err(io::Error::from_raw_os_error(libc::EIO)),
         }
     }
 

@@ -15,7 +15,7 @@ use crate::file::entry::Known;
 use crate::file::kinds::is_sqlite;
 use crate::file::tree::parent;
 use crate::local::replica::{Fault, Replica};
-use crate::local::watcher::{Look, Paths, mark, merge};
+use crate::local::watcher::{Look, Paths, mark, mark_all, merge};
 use crate::ordering::order::Pause;
 use crate::ordering::turns::{Flow, Turns};
 use crate::publish::cut::Cut;
@@ -100,7 +100,7 @@ impl<'a> Active<'a> {
                     || gate.order.has_edits()
                     || gate.order.update(|turns| turns.is_due());
                 let has_work = self.refusal.is_none() && has_changes;
-                if !(tidy.has_work || has_work || gate.ticket().1) && self.replica.proceed().is_ok() {
+                if !(tidy.has_work || has_work || gate.is_awaited()) && self.replica.proceed().is_ok() {
                     gate.sleep(TICK.saturating_sub(ticked.elapsed()), true);
                 }
             }
@@ -109,7 +109,7 @@ impl<'a> Active<'a> {
         gate.unsafe_files.store(0, Ordering::SeqCst);
         self.hurry();
         self.retry_unreadable();
-        self.replica.host.report(Event::MustStop);
+        gate.host.report(Event::MustStop);
     }
 
     fn serve_commits(&mut self, is_tick: bool) {
@@ -166,18 +166,14 @@ impl<'a> Active<'a> {
     /// Treats all open files as closed.
     fn hurry(&mut self) {
         let watcher = &mut self.replica.watcher;
-        let open = std::mem::take(&mut watcher.open)
-            .into_iter()
-            .chain(self.large.drain(..));
-        for path in open.chain(self.background.as_ref().map(|it| it.0.clone())) {
-            mark(&mut watcher.changed, path, Look::Content);
-        }
+        watcher.open.extend(self.large.drain(..));
+        watcher.open.extend(self.background.as_ref().map(|it| it.0.clone()));
+        mark_all(&mut watcher.changed, std::mem::take(&mut watcher.open), Look::Content);
     }
 
     fn retry_unreadable(&mut self) {
-        for path in std::mem::take(&mut self.unreadable).into_keys() {
-            mark(&mut self.replica.watcher.changed, path, Look::Tree);
-        }
+        mark_all(&mut self.replica.watcher.changed, self.unreadable.keys(), Look::Tree);
+        self.unreadable.clear();
     }
 
     /// With ordered files, this makes a cut: a round of all changes, during which the folder rests.
@@ -263,17 +259,8 @@ impl<'a> Active<'a> {
             None => log::info!("all files are stored again"),
         }
         self.logged = problem.cloned();
-        if self.recorded != self.logged
-            && (is_new || is_tick)
-            && self
-                .writer
-                .write(&|session| {
-                    session
-                        .execute("UPDATE state SET problem = ?", params![problem])
-                        .map(drop)
-                })
-                .is_ok()
-        {
+        let sql = "UPDATE state SET problem = ?";
+        if self.recorded != self.logged && (is_new || is_tick) && self.writer.execute(sql, params![problem]).is_ok() {
             self.recorded = problem.cloned();
         }
     }
@@ -351,7 +338,7 @@ impl<'a> Active<'a> {
                 .and_then(|(place, found)| place.read(&found).ok()?);
             match (self.replica.index.get(&path), opened) {
                 // A file that has replaced the known one belongs into one round with that one's new name.
-                (Some(known), Some((source, found))) if Known::before_reading(&found).inode == known.inode => {
+                (Some(known), Some((source, found))) if found.ino() == known.inode => {
                     let base = Base::new(self.replica, known.entry.content, &found);
                     self.background = Some((path, Upload::new(source, &found, Some(base), &self.writer)));
                 }

@@ -11,7 +11,7 @@ use crate::file::entry::Content;
 use crate::file::hash::as_sum;
 use crate::file::tree::Place;
 use crate::local::index::Index;
-use crate::local::watcher::{Look, Paths, mark};
+use crate::local::watcher::{Look, Paths, mark_all};
 use crate::ordering::order::{FileId, Order, Trail, file_id, shape};
 use crate::publish::writer::Writer;
 
@@ -39,9 +39,8 @@ impl Cut {
         let mut edited = lock(&order.edited);
         edited.cuts += 1;
         self.trails = std::mem::take(&mut edited.trails);
-        for path in self.trails.keys().flat_map(|(_, inode)| index.names_of(*inode)) {
-            mark(changed, path.to_path_buf(), Look::Content);
-        }
+        let names = self.trails.keys().flat_map(|(_, inode)| index.names_of(*inode));
+        mark_all(changed, names, Look::Content);
     }
 
     pub(crate) fn end(&mut self, index: &Index, is_stored: bool) {

@@ -18,6 +18,7 @@ use crate::local::watcher::{Look, mark};
 use crate::publish::holders::{Holder, holders, mapped_files};
 use crate::publish::suspects::Suspects;
 use crate::publish::writer::Writer;
+use crate::stored::store::{rows, value};
 
 pub const UNSAFE_REMEDY: &str = "Use --mount on all hosts, or leave such files out with --except.";
 /// An open file is unsafe if it has changed so many more times without growing than it has grown.
@@ -109,12 +110,7 @@ impl Hazards {
             }
         }
         // The search precedes the round, so that any close is either before the round's read or noticed later.
-        let found = if wanted.is_empty() {
-            Vec::new()
-        } else {
-            holders(&wanted)
-        };
-        for ((path, mut file), holders) in doubtful.into_iter().zip(found) {
+        for ((path, mut file), holders) in doubtful.into_iter().zip(holders(&wanted)) {
             mark(&mut replica.watcher.changed, path.clone(), Look::Content);
             if !holders.is_empty() {
                 (file.holders, file.is_pending, file.has_grown) = (holders, false, false);
@@ -188,9 +184,9 @@ fn record(session: &Session, sentences: &BTreeMap<PathBuf, String>) -> Result<()
 /// Returns a sentence for each file that the active host cannot copy safely, from a session on `DATABASE`.
 pub fn unsafe_files(session: &Session) -> Result<Vec<String>> {
     let exists = "SELECT count(*) > 0 FROM sqlite_schema WHERE name = 'hazards'";
-    if !session.query_row(exists, &[], |row| row.get::<_, bool>(0))? {
+    if !value::<bool>(session, exists, &[])? {
         return Ok(Vec::new());
     }
-    let mut query = session.prepare("SELECT text FROM hazards JOIN state USING (writer)")?;
-    query.query_map(&[], |row| row.get(0))?.collect()
+    let sql = "SELECT text FROM hazards JOIN state USING (writer)";
+    rows(session, sql, &[], |row| row.get(0))
 }

@@ -36,6 +36,9 @@ fn processes() -> impl Iterator<Item = PathBuf> {
 /// Returns the holders of each file, given its full path and its inode. It follows no link, which could block on another
 /// process's file system.
 pub(crate) fn holders(files: &[(PathBuf, u64)]) -> Vec<Vec<Holder>> {
+    if files.is_empty() {
+        return Vec::new();
+    }
     let mut found: Vec<_> = files.iter().map(|_| Vec::new()).collect();
     for process in processes() {
         for descriptor in entries(&process.join("fd")) {

@@ -14,7 +14,7 @@ use crate::file::kinds::{companions, is_sqlite};
 use crate::file::patch::CHUNK;
 use crate::file::tree::{Place, parent, parents};
 use crate::local::replica::{Attempt, Fault, Replica};
-use crate::local::watcher::{Look, Paths, mark};
+use crate::local::watcher::{Look, Paths, mark, mark_all};
 use crate::ordering::order::{Pause, file_id, shape};
 use crate::publish::cut::Cut;
 use crate::publish::suspects::Suspects;
@@ -115,12 +115,8 @@ impl<'a> Round<'a> {
                 staged_below.extend(later.take_while(|it| it.starts_with(path)).cloned());
             }
         }
-        staged_below
-            .into_iter()
-            .for_each(|path| mark(&mut paths, path, Look::Times));
-        for (path, error) in self.replica.expand(&mut paths) {
-            self.report.failed.insert(path, error.to_string());
-        }
+        mark_all(&mut paths, staged_below, Look::Times);
+        self.report.failed.extend(self.replica.expand(&mut paths));
         paths
             .into_iter()
             .try_for_each(|(path, look)| self.attempt(path, look))?;
@@ -232,11 +228,7 @@ impl<'a> Round<'a> {
     fn import(&mut self, path: &Path, look: Look, found: &Metadata, is_synced: bool) -> Result<bool> {
         let stored = self.twin(found).map(|twin| twin.entry).filter(|it| it.content.size > 0);
         // It was rejected before it got another name or mode. Each attempt searches all processes for its writers.
-        if !is_synced
-            && stored.is_some_and(|it| {
-                it.content.size == found.len() as i64 && it.modified == Entry::of(found, it.content).modified
-            })
-        {
+        if !is_synced && stored.is_some_and(|it| (it.content.size, it.modified) == shape(found)) {
             return Ok(true);
         }
         let Replica {
@@ -345,18 +337,9 @@ impl<'a> Round<'a> {
                 _ => {}
             }
         }
-        for (path, _) in self
-            .staged
-            .iter()
-            .filter(|(_, known)| !known.is_some_and(|it| it.entry.is_directory()))
-        {
-            if self
-                .replica
-                .index
-                .below(path)
-                .iter()
-                .any(|inner| self.known(inner).is_some())
-            {
+        for (path, known) in &self.staged {
+            let has_entries = || self.replica.index.below(path).iter().any(|it| self.known(it).is_some());
+            if !known.is_some_and(|it| it.entry.is_directory()) && has_entries() {
                 cut.push(path.clone());
             }
         }

@@ -71,15 +71,12 @@ impl Upload {
             found.len() as i64
         };
         let is_mutable = writer.state.is_mutable;
-        let phase = base.map_or(Phase::Sending, |base| match writer.patches.get(&base.content.id) {
+        let phase = base.map_or(Phase::Sending, |mut base| match writer.patches.get(&base.content.id) {
             // The round has read the file before, and this patch replaces that one.
-            Some(pending) => Self::comparing(
-                Base {
-                    content: pending.base,
-                    ..base
-                },
-                size,
-            ),
+            Some(pending) => {
+                base.content = pending.base;
+                Self::comparing(base, size)
+            }
             None if (1..=size).contains(&base.content.size) => {
                 let is_older = is_mutable && as_sum(&base.content.hash).is_none();
                 Phase::Hashing(base, is_older.then(|| Hasher::new(false)))
@@ -187,10 +184,10 @@ impl Upload {
             self.id = writer.new_content();
         }
         if !hole.is_empty() {
-            writer.add_row(self.id, hole.start, Vec::new(), hole.end - hole.start)?;
+            writer.add_chunk(self.id, hole.clone(), Vec::new())?;
         }
         if !data.is_empty() {
-            writer.add_chunk(self.id, hole.end, data)?;
+            writer.add_chunk(self.id, hole.end..self.done, data)?;
         }
         Ok(self.done < self.size)
     }

@@ -12,17 +12,16 @@ use std::time::{Duration, Instant};
 
 use dqlitepy::{Connection as Session, ErrorKind, InterruptHandle, Node, OptionalExtension, Value, params};
 use dqlitepy_base::failure::{Cause, Failure, Result};
-use dqlitepy_folder::{Host, fence};
+use dqlitepy_folder::fence;
 
 use crate::file::entry::{Entry, now};
 use crate::file::hash::is_zero;
 use crate::file::patch::{CHUNK, Patch};
-use crate::ordering::gate::Gate;
-use crate::ordering::outage::PATIENCE;
+use crate::ordering::gate::{Gate, PATIENCE};
 use crate::stored::batch::{self, Call, Procedures};
 use crate::stored::chunks;
 use crate::stored::room::{self, COLLECTED, Unfinished};
-use crate::stored::store::{self, COLUMNS, DISCARD_UNPUBLISHED, Position, State, open_session};
+use crate::stored::store::{self, COLUMNS, DISCARD_UNPUBLISHED, Position, State, open_session, value};
 
 /// The patches of a round are in memory, and in one transaction.
 const MOST_PATCHED: usize = 8 << 20;
@@ -50,7 +49,6 @@ pub(crate) struct Writer {
     pub(crate) session: Session,
     procedures: Procedures,
     gate: Arc<Gate>,
-    host: Arc<dyn Host>,
     pub(crate) fence: String,
     /// The state after the last transaction.
     pub(crate) state: State,
@@ -64,12 +62,12 @@ pub(crate) struct Writer {
     pub(crate) is_full: bool,
     /// The total time of those waits.
     pub(crate) waited: Duration,
-    chunks: Vec<Vec<Value>>,
+    chunks: Vec<Call>,
     /// By their contents. Readers would see them at once, so they wait for the transaction that publishes.
     pub(crate) patches: BTreeMap<i64, Patch>,
     /// The rows that were added since `keep_pace` last freed as many.
     debt: usize,
-    entries: Vec<Vec<Value>>,
+    entries: Vec<Call>,
     bytes: usize,
     batch: usize,
     /// A round has ended without publishing its entries.
@@ -79,7 +77,7 @@ pub(crate) struct Writer {
 impl Writer {
     /// Shuts earlier writers out, and returns the state that they have left. Without a fence it serves the first start, and
     /// fails once that is over.
-    pub(crate) fn claim(node: &Node, gate: &Arc<Gate>, host: &Arc<dyn Host>, fence: &str) -> Result<(Self, State)> {
+    pub(crate) fn claim(node: &Node, gate: &Arc<Gate>, fence: &str) -> Result<(Self, State)> {
         let (mut session, procedures) = (open_session(node)?, Procedures::new(open_session(node)?));
         let pages = room::pages(&session)?;
         if !pages.can_shrink && pages.used + pages.free <= room::STEP {
@@ -106,7 +104,6 @@ impl Writer {
             session,
             procedures,
             gate: Arc::clone(gate),
-            host: Arc::clone(host),
             fence: fence.to_owned(),
             state,
             stamp: state.stamp,
@@ -164,11 +161,7 @@ impl Writer {
         let zeros = chunks::zeros(self.state.is_mutable);
         let sql =
             &format!("SELECT start + length(data) + {zeros} FROM chunks WHERE content = ? ORDER BY start DESC LIMIT 1");
-        Ok(self
-            .session
-            .query_row(sql, params![content], |row| row.get::<_, i64>(0))
-            .optional()?
-            == Some(size))
+        Ok(value(&self.session, sql, params![content]).optional()? == Some(size))
     }
 
     /// Returns up to a megabyte of a content, without its pending patch.
@@ -186,14 +179,12 @@ impl Writer {
     pub(crate) fn end_of_zeros(&mut self, content: i64, part: Range<i64>) -> Result<i64> {
         self.flush_content(content)?;
         let sql = "SELECT start + zeros FROM chunks WHERE content = ? AND start <= ? ORDER BY start DESC LIMIT 1";
-        let end = self
-            .session
-            .query_row(sql, params![content, part.start], |row| row.get::<_, i64>(0));
+        let end = value(&self.session, sql, params![content, part.start]);
         Ok(end.optional()?.unwrap_or(0).clamp(part.start, part.end))
     }
 
     fn flush_content(&mut self, content: i64) -> Result<()> {
-        let is_pending = self.chunks.iter().any(|row| row[0] == Value::Integer(content));
+        let is_pending = self.chunks.iter().any(|(_, row)| row[0] == Value::Integer(content));
         if is_pending { self.flush(false) } else { Ok(()) }
     }
 
@@ -202,21 +193,18 @@ impl Writer {
         self.state.position.head + 1
     }
 
-    /// Adds a row beyond the published size of a content.
-    pub(crate) fn add_chunk(&mut self, content: i64, start: i64, mut data: Vec<u8>) -> Result<()> {
+    /// Adds a row beyond the published size of a content. In format 2, empty `data` stands for zeros.
+    pub(crate) fn add_chunk(&mut self, content: i64, Range { start, end }: Range<i64>, data: Vec<u8>) -> Result<()> {
         let is_hole = self.state.is_mutable && is_zero(&data);
-        let zeros = if is_hole { std::mem::take(&mut data).len() } else { 0 };
-        self.add_row(content, start, data, zeros as i64)
-    }
-
-    /// Adds such a row with either data or, in format 2, a number of zeros.
-    pub(crate) fn add_row(&mut self, content: i64, start: i64, data: Vec<u8>, zeros: i64) -> Result<()> {
+        let (data, zeros) = if is_hole { (Vec::new(), end - start) } else { (data, 0) };
         self.make_room(data.len())?;
         let mut row = vec![Value::Integer(content), Value::Integer(start), Value::Blob(data)];
         if self.state.is_mutable {
             row.extend([zeros, self.version()].map(Value::Integer));
+            self.chunks.push((chunks::INSERT, row));
+        } else {
+            self.chunks.push(("INSERT INTO chunks VALUES (?1, ?2, ?3)", row));
         }
-        self.chunks.push(row);
         self.debt += 1;
         Ok(())
     }
@@ -233,7 +221,10 @@ impl Writer {
 
     pub(crate) fn add_entry(&mut self, path: &Path, entry: &Entry, is_deleted: bool) -> Result<()> {
         self.make_room(2 * path.as_os_str().len())?;
-        self.entries.push(entry_row(path, entry, is_deleted));
+        let mut row = params![path.as_os_str().as_bytes()].to_vec();
+        row.extend(entry.numbers().map(Value::Integer));
+        row.extend_from_slice(params![entry.content.hash, now(), is_deleted]);
+        self.entries.push((INSERT_ENTRY.as_str(), row));
         Ok(())
     }
 
@@ -273,14 +264,8 @@ impl Writer {
 
     fn flush(&mut self, publishes: bool) -> Result<()> {
         self.sent += std::mem::take(&mut self.bytes) as u64;
-        let add = if self.state.is_mutable {
-            chunks::INSERT
-        } else {
-            "INSERT INTO chunks VALUES (?1, ?2, ?3)"
-        };
         let head = self.state.position.head + self.entries.len() as i64;
-        let mut calls: Vec<Call> = self.chunks.drain(..).map(|row| (add, row)).collect();
-        calls.extend(self.entries.drain(..).map(|row| (INSERT_ENTRY.as_str(), row)));
+        let mut calls: Vec<Call> = self.chunks.drain(..).chain(self.entries.drain(..)).collect();
         if publishes {
             calls.extend(chunks::patching(
                 std::mem::take(&mut self.patches).into_values(),
@@ -384,9 +369,7 @@ impl Writer {
             "SELECT coalesce(max(head), 0) FROM rounds WHERE time <= ?",
             self.state.pruned,
         );
-        let head: i64 = self
-            .session
-            .query_row(sql, params![now() - keep.as_nanos() as i64], |row| row.get(0))?;
+        let head: i64 = value(&self.session, sql, params![now() - keep.as_nanos() as i64])?;
         if head <= pruned {
             return Ok(());
         }
@@ -432,6 +415,11 @@ impl Writer {
         self.retry(|writer| writer.commit(body))
     }
 
+    /// Like `write`, for a single statement.
+    pub(crate) fn execute(&mut self, sql: &str, values: &[Value]) -> Result<()> {
+        self.write(&|session| session.execute(sql, values).map(drop))
+    }
+
     /// Returns the state after the transaction. Leaves `body` out if the stamp has changed, as by an earlier attempt.
     fn commit(&mut self, body: Body<'_>) -> Result<State> {
         Ok(self.session.run_transaction(|session| {
@@ -449,12 +437,12 @@ impl Writer {
     fn retry(&mut self, mut attempt: impl FnMut(&mut Self) -> Result<State>) -> Result<()> {
         let began = Instant::now();
         self.stamp = self.stamp.wrapping_add(1);
-        while !self.gate.is_halted.load(Ordering::SeqCst) && !self.host.is_stopping() {
+        while !self.gate.must_end() {
             match attempt(self) {
                 Ok(state) if state.stamp == self.stamp => {
                     (self.state, self.has_leftovers) = (state, false);
                     self.gate.order.update(|turns| turns.set_stuck(false));
-                    self.gate.outage.note_leader();
+                    self.gate.note_leader();
                     return Ok(());
                 }
                 Ok(_) => {
@@ -475,23 +463,6 @@ impl Writer {
     }
 }
 
-fn entry_row(path: &Path, entry: &Entry, is_deleted: bool) -> Vec<Value> {
-    let (path, content) = (path.as_os_str().as_bytes(), entry.content);
-    let mut row = params![path, entry.mode, entry.user, entry.group, entry.modified].to_vec();
-    row.extend_from_slice(params![
-        content.id,
-        content.size,
-        content.hash,
-        entry.link,
-        now(),
-        is_deleted
-    ]);
-    row
-}
-
 fn superseded() -> Failure {
-    Failure {
-        cause: Cause::Retry,
-        message: "another host or a restore has changed the stored files".to_owned(),
-    }
+    Failure::with_cause(Cause::Retry, "another host or a restore has changed the stored files")
 }

@@ -3,10 +3,11 @@
 use std::ops::Range;
 use std::sync::LazyLock;
 
-use dqlitepy::{Connection as Session, Result, params};
+use dqlitepy::{Connection as Session, Result, Row, params};
 
 use crate::file::patch::Patch;
 use crate::stored::batch::Call;
+use crate::stored::store::rows;
 
 pub(crate) const INSERT: &str = "INSERT INTO chunks VALUES (?1, ?2, ?3, ?4, ?5)";
 /// The rows of the content ?1 that have bytes from ?2 to ?3.
@@ -73,29 +74,17 @@ pub(crate) fn read(session: &Session, is_mutable: bool, content: i64, mut wanted
 pub(crate) fn changed_since(session: &Session, content: i64, size: i64, head: i64) -> Result<Vec<Range<i64>>> {
     let sql = "SELECT start, min(?2, start + length(data) + zeros) FROM chunks INDEXED BY versions \
                WHERE content = ?1 AND version > 0 AND version > ?3 AND start < ?2 ORDER BY start";
-    let (mut rows, mut parts) = (
-        session.query(sql, params![content, size, head])?,
-        Vec::<Range<i64>>::new(),
-    );
-    while let Some(row) = rows.next_row()? {
-        let (start, end) = (row.get(0)?, row.get(1)?);
-        let joined = parts.pop_if(|last| last.end == start);
-        parts.push(joined.map_or(start, |last| last.start)..end);
-    }
-    rows.close().map(|()| parts)
+    let part = |row: &Row<'_>| Ok(row.get(0)?..row.get(1)?);
+    let changed = rows(session, sql, params![content, size, head], part)?;
+    let runs = changed.chunk_by(|one, next| one.end == next.start);
+    Ok(runs.map(|run| run[0].start..run[run.len() - 1].end).collect())
 }
 
 /// Returns the calls that apply patches, and give each row that they write this version.
 pub(crate) fn patching(patches: impl Iterator<Item = Patch>, version: i64) -> impl Iterator<Item = Call> {
     // Equal statements follow each other, so that they share their requests in a large transaction too.
-    let [
-        mut disowned,
-        mut removed,
-        mut shortened,
-        mut split,
-        mut overwritten,
-        mut added,
-    ] = [const { Vec::new() }; 6];
+    let mut stages = [const { Vec::new() }; 6];
+    let [disowned, removed, shortened, split, overwritten, added] = &mut stages;
     for patch in patches {
         let (content, floor) = (patch.result.id, patch.floor);
         if patch.base.size > 0 {
@@ -136,7 +125,5 @@ pub(crate) fn patching(patches: impl Iterator<Item = Patch>, version: i64) -> im
         }
         add(end, &[], patch.result.size - end);
     }
-    [disowned, removed, shortened, split, overwritten, added]
-        .into_iter()
-        .flatten()
+    stages.into_iter().flatten()
 }

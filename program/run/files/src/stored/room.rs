@@ -5,6 +5,8 @@
 
 use dqlitepy::{Connection as Session, Result, params};
 
+use crate::stored::store::{rows, value};
+
 /// How many contents a transaction releases, and how many rows it collects.
 pub(crate) const COLLECTED: usize = 64;
 /// How many pages a transaction moves or wipes. A node tries up to 1 MiB on a full disk too.
@@ -38,21 +40,19 @@ pub(crate) fn deleted(session: &Session) -> Result<Vec<Deleted>> {
     let sql = "SELECT content, max(0, max(size)), max(deleted), min(created) FROM entries AS gone NOT INDEXED \
                WHERE id > (SELECT pruned FROM state) AND deleted NOTNULL AND content <> 0 GROUP BY content \
                HAVING NOT EXISTS (SELECT 1 FROM entries WHERE content = gone.content AND deleted ISNULL) ORDER BY 3 DESC";
-    let (mut rows, mut all) = (session.query(sql, &[])?, Vec::new());
-    while let Some(row) = rows.next_row()? {
-        all.push(Deleted {
+    rows(session, sql, &[], |row| {
+        Ok(Deleted {
             content: row.get(0)?,
             size: row.get(1)?,
             time: row.get(2)?,
             created: row.get(3)?,
-        });
-    }
-    rows.close().map(|()| all)
+        })
+    })
 }
 
 pub(crate) fn stored_bytes(session: &Session, content: i64) -> Result<u64> {
     let sql = "SELECT coalesce(sum(length(data)), 0) FROM chunks WHERE content = ?";
-    session.query_row(sql, params![content], |row| row.get(0))
+    value(session, sql, params![content])
 }
 
 /// The deleted entries stay, because they tell the waiting hosts what to remove.
@@ -70,7 +70,7 @@ pub(crate) fn release(session: &Session, contents: &[i64]) -> Result<()> {
 
 pub(crate) fn has_unused(session: &Session, except: Unfinished) -> Result<bool> {
     let sql = format!("SELECT EXISTS ({UNUSED})");
-    session.query_row(&sql, params![except.background, except.after], |row| row.get(0))
+    value(session, &sql, params![except.background, except.after])
 }
 
 pub(crate) fn collect(session: &Session, except: Unfinished) -> Result<()> {
@@ -92,10 +92,7 @@ pub(crate) fn overlong(session: &Session) -> Result<Vec<[i64; 2]>> {
     let sql = "SELECT content, published FROM (SELECT content, max(size) AS published FROM entries \
                WHERE size > 0 AND id <= (SELECT head FROM state) GROUP BY content) AS file \
                WHERE EXISTS (SELECT 1 FROM chunks WHERE content = file.content AND start >= published)";
-    session
-        .prepare(sql)?
-        .query_map(&[], |row| Ok([row.get(0)?, row.get(1)?]))?
-        .collect()
+    rows(session, sql, &[], |row| Ok([row.get(0)?, row.get(1)?]))
 }
 
 /// Deletes some of the last rows beyond a content's size. Returns how many.
@@ -150,7 +147,7 @@ pub(crate) fn fill(session: &Session, free: i64) -> Result<()> {
 /// Returns the content of an unfinished wipe.
 pub(crate) fn filler(session: &Session) -> Result<Option<i64>> {
     let sql = "SELECT (SELECT content FROM chunks WHERE content = ?)";
-    session.query_row(sql, params![FILLER], |row| row.get(0))
+    value(session, sql, params![FILLER])
 }
 
 /// Leaves the filled pages to `collect`, which overwrites them with zeros.

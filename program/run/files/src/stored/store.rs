@@ -5,7 +5,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dqlitepy::{Connection as Session, Node, OptionalExtension, ReadMode, Result, Row, params};
+use dqlitepy::{Connection as Session, FromSql, Node, OptionalExtension, ReadMode, Result, Row, Value, params};
 
 use crate::file::entry::{Content, Entry, now};
 use crate::file::tree::parents;
@@ -48,7 +48,7 @@ pub(crate) const MIGRATION: &str = "
     CREATE TRIGGER begun AFTER INSERT ON chunks WHEN new.start = 0 AND NOT EXISTS (SELECT 1 FROM entries WHERE content = new.content)
     BEGIN INSERT OR IGNORE INTO unused VALUES (new.content); END;
     UPDATE state SET format = 2;";
-pub(crate) const COLUMNS: &str = "path, mode, uid, gid, modified, content, size, hash, link";
+pub(crate) const COLUMNS: &str = "path, mode, uid, gid, modified, content, size, link, hash";
 pub(crate) const DISCARD_UNPUBLISHED: &str = "DELETE FROM entries WHERE id > (SELECT head FROM state)";
 
 /// Names one published state of the files. Its random parts tell it from the states after a restore.
@@ -89,11 +89,30 @@ pub(crate) fn open_session(node: &Node) -> Result<Session> {
     Ok(session)
 }
 
+/// Returns the first column of a query's first row.
+pub(crate) fn value<T: FromSql>(session: &Session, sql: &str, values: &[Value]) -> Result<T> {
+    session.query_row(sql, values, |row| row.get(0))
+}
+
+pub(crate) fn rows<T>(
+    session: &Session,
+    sql: &str,
+    values: &[Value],
+    map: fn(&Row<'_>) -> Result<T>,
+) -> Result<Vec<T>> {
+    session.prepare(sql)?.query_map(values, map)?.collect()
+}
+
+/// Returns the path in a row's first column.
+fn path_in(row: &Row<'_>) -> Result<PathBuf> {
+    Ok(OsString::from_vec(row.get(0)?).into())
+}
+
 /// Returns None if the database is empty.
 pub(crate) fn format(session: &Session) -> Result<Option<i64>> {
-    let exists: bool = session.query_row("SELECT count(*) > 0 FROM sqlite_schema", &[], |row| row.get(0))?;
+    let exists: bool = value(session, "SELECT count(*) > 0 FROM sqlite_schema", &[])?;
     exists
-        .then(|| session.query_row("SELECT format FROM state", &[], |row| row.get(0)))
+        .then(|| value(session, "SELECT format FROM state", &[]))
         .transpose()
 }
 
@@ -137,12 +156,12 @@ pub fn is_in_use(session: &Session) -> Result<bool> {
 
 /// Returns which file the active host cannot store, and why, from a session on `DATABASE`.
 pub fn problem(session: &Session) -> Result<Option<String>> {
-    session.query_row("SELECT problem FROM state", &[], |row| row.get(0))
+    value(session, "SELECT problem FROM state", &[])
 }
 
 /// Returns whether the files still have the format of 0.4, from a session on `DATABASE`.
 pub fn awaits_upgrade(session: &Session) -> Result<bool> {
-    session.query_row("SELECT format = 1 AND is_settled FROM state", &[], |row| row.get(0))
+    value(session, "SELECT format = 1 AND is_settled FROM state", &[])
 }
 
 /// Returns the number of regular files and their bytes.
@@ -154,7 +173,7 @@ pub fn totals(session: &Session) -> Result<(u64, u64)> {
 
 pub(crate) fn has_passed(session: &Session, position: Position) -> Result<bool> {
     let sql = "SELECT count(*) FROM rounds WHERE head = ? AND stamp = ?";
-    session.query_row(sql, params![position.head, position.stamp], |row| row.get(0))
+    value(session, sql, params![position.head, position.stamp])
 }
 
 /// Returns the next few entries after an id, up to `head`.
@@ -165,7 +184,7 @@ pub(crate) fn changes(session: &Session, after: i64, head: i64, with_content: bo
          FROM entries WHERE id > ?1 AND id <= ?2 ORDER BY id LIMIT 256"
     );
     let change = |row: &Row<'_>| {
-        let hash: Vec<u8> = row.get(7)?;
+        let hash: Vec<u8> = row.get(8)?;
         let content = Content {
             id: row.get(5)?,
             size: row.get(6)?,
@@ -177,27 +196,33 @@ pub(crate) fn changes(session: &Session, after: i64, head: i64, with_content: bo
             group: row.get(3)?,
             modified: row.get(4)?,
             content,
-            link: row.get(8)?,
+            link: row.get(7)?,
         };
         Ok(Change {
             id: row.get(9)?,
-            path: OsString::from_vec(row.get(0)?).into(),
+            path: path_in(row)?,
             entry: row.get::<_, bool>(10)?.then_some(entry),
             beginning: row.get::<_, Option<Vec<u8>>>(11)?.unwrap_or_default(),
         })
     };
-    session
-        .prepare(&sql)?
-        .query_map(params![after, head, with_content], change)?
-        .collect()
+    rows(session, &sql, params![after, head, with_content], change)
 }
 
 /// Returns the mode of a path, unless it is deleted.
 pub(crate) fn mode(session: &Session, path: &Path) -> Result<Option<u32>> {
     let sql = "SELECT mode FROM entries WHERE path = ? AND deleted IS NULL AND id <= (SELECT head FROM state)";
-    session
-        .query_row(sql, params![path.as_os_str().as_bytes()], |row| row.get(0))
-        .optional()
+    value(session, sql, params![path.as_os_str().as_bytes()]).optional()
+}
+
+pub(crate) fn paths_containing(session: &Session, [first, second, third]: [&[u8]; 3]) -> Result<Vec<PathBuf>> {
+    let sql = "SELECT path FROM entries WHERE instr(path, ?) OR instr(path, ?) OR instr(path, ?)";
+    rows(session, sql, params![first, second, third], path_in)
+}
+
+/// Removes an entry without a record of its deletion, which would make a host of 0.4 delete the file.
+pub(crate) fn forget(session: &Session, path: &Path) -> Result<()> {
+    let sql = "DELETE FROM entries WHERE path = ?";
+    session.execute(sql, params![path.as_os_str().as_bytes()]).map(drop)
 }
 
 /// Returns the calls that make the entries after the head visible, in place of the earlier ones of their paths.
@@ -223,11 +248,10 @@ pub(crate) fn moving(session: &Session) -> Result<Option<[String; 2]>> {
 
 pub(crate) fn set_moving(session: &Session, paths: Option<&[String; 2]>) -> Result<()> {
     session.execute("DELETE FROM moving", &[])?;
-    paths.map_or(Ok(()), |[from, to]| {
-        session
-            .execute("INSERT INTO moving VALUES (?, ?)", params![from, to])
-            .map(drop)
-    })
+    if let Some([from, to]) = paths {
+        session.execute("INSERT INTO moving VALUES (?, ?)", params![from, to])?;
+    }
+    Ok(())
 }
 
 /// Renames a directory with all that is below it.
@@ -268,17 +292,11 @@ pub fn revive(session: &mut Session, created_before: u64, deleted_after: u64) ->
             "SELECT max(time) / 1000000 FROM rounds WHERE head <= (SELECT pruned FROM state) AND time >= ? AND ? > 0";
         let mut unrevived = Unrevived {
             paths: Vec::new(),
-            forgotten_until: session.query_row(sql, params![deleted, created], |row| row.get(0))?,
+            forgotten_until: value(session, sql, params![deleted, created])?,
         };
-        let mut query =
-            session.prepare("SELECT id, path, size >= 0 FROM entries WHERE created <= ? AND deleted >= ?")?;
-        let found: Result<Vec<(i64, Vec<u8>, bool)>> = query
-            .query_map(params![created, deleted], |row| {
-                Ok((row.get(0)?, row.get(1)?, row.get(2)?))
-            })?
-            .collect();
-        for (id, path, mut can_return) in found? {
-            let path = PathBuf::from(OsString::from_vec(path));
+        let sql = "SELECT path, id, size >= 0 FROM entries WHERE created <= ? AND deleted >= ?";
+        let file = |row: &Row<'_>| Ok((path_in(row)?, row.get::<_, i64>(1)?, row.get::<_, bool>(2)?));
+        for (path, id, mut can_return) in rows(session, sql, params![created, deleted], file)? {
             for above in parents(&path) {
                 can_return &= mode(session, above)?.is_none_or(|mode| mode & libc::S_IFMT == libc::S_IFDIR);
             }
