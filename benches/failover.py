@@ -41,6 +41,8 @@ class Case:
     amid_large_transaction: bool = False
     after_reads: bool = False
     """Every node has a lease, whose promises delay the election."""
+    after_write: bool = False
+    """A write ends the pause."""
 
 
 def kill(node: Node) -> None:
@@ -71,6 +73,7 @@ CASES = {
     "follower-killed": Case(kill, restart, 0.1, 0.5, hits_leader=False),
     "unplugged": Case(unplug, plug, 1.0, 2.0),
     "unplugged-at-rest": Case(unplug, plug, 1.2, 2.0, pause=8.0),
+    "unplugged-after-rest": Case(unplug, plug, 1.0, 2.0, pause=8.0, after_write=True),
     "paused": Case(lambda node: node.worker.pause(), lambda node: node.worker.resume(), 1.0, 2.0),
     "killed-amid-64-MB": Case(kill, restart, 0.2, 1.0, amid_large_transaction=True),
     "stopped-amid-64-MB": Case(stop, restart, 0.5, 2.5, amid_large_transaction=True),
@@ -97,6 +100,8 @@ def one_round(three: Cluster, case: Case, number: int) -> float:
         large = other.worker.send("exec", sql=f"UPDATE large SET a = printf('%.*c', 1000000, char({97 + number % 26}))")
         time.sleep(random.uniform(0.0, 2.0))
     term = three.status(leader)["term"]
+    if case.after_write:
+        write(survivor)
     case.fault(victim)
     began = time.monotonic()
     write(survivor)
