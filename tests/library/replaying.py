@@ -47,7 +47,7 @@ def as_distant(address):
     try:
         socket.socket(socket.AF_INET6).close()
     except OSError:
-        pytest.skip("the kernel has no IPv6")
+        pytest.skip("needs IPv6")
     return "[::ffff:{}]:{}".format(*support.host_and_port(address))
 
 

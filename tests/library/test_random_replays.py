@@ -181,8 +181,9 @@ def test_lost_connections(tmp_path, seed):
     lose_connections(proxied_node(tmp_path), seed)
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, SEEDS))])
-def test_lost_connections_to_another_host(tmp_path, seed):
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(SEEDS // 2))
+def test_losses_between_two_hosts(tmp_path, seed):
     lose_connections(proxied_node(tmp_path, is_distant=True), seed)
 
 

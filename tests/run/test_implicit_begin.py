@@ -1,4 +1,4 @@
-"""The Python driver sends BEGIN together with a transaction's first statement to a leader on another host."""
+"""BEGIN and the library's own requests travel with the caller's statements to a leader on another host."""
 
 from contextlib import closing
 
@@ -14,9 +14,11 @@ INSERT = "db.execute('INSERT INTO t VALUES (?)', [next(numbers)])"
 FIRST_STATEMENTS = [
     (INSERT, 1, 2),
     ("assert db.execute('INSERT INTO t VALUES (?) RETURNING 7', [next(numbers)]).fetchall() == [(7,)]", 1, 2),
-    ("db.executemany('INSERT INTO t VALUES (?)', [[next(numbers)], [next(numbers)]])", 2, 4),
+    ("db.executemany('INSERT INTO t VALUES (?)', [[next(numbers)], [next(numbers)]])", 2, 2),
+    ("db.executemany('INSERT INTO t VALUES (?)', [[next(numbers)]])", 1, 2),
 ]
-WRITER, QUERY_SQL = "request 208", "request 9"
+BATCH = FIRST_STATEMENTS[2][0]
+EXEC, QUERY_SQL = "request 5", "request 9"
 
 
 class Host:
@@ -35,11 +37,11 @@ class Scene:
         options |= {"addresses": f"{self.net.host(1)}:9001", "database": database}
         self.far(f"options = {options!r}; db = libdqlitepy.connect(**options); numbers = itertools.count()")
 
-    def round_trips(self, code):
-        """Leaves out the renewals of the connection's token and of replay's survey, which follow the clock."""
+    def round_trips(self, code, writes=1):
+        """Leaves out a bulk request that continues the previous one, because a busy leader may stop early."""
         with self.net.counting(2) as counts:
             self.far(code)
-        return counts["exchanges"] - counts[WRITER] - counts[QUERY_SQL]
+        return counts["exchanges"] - max(counts[EXEC] - writes, 0)
 
     def committed(self):
         return self.near.sql("SELECT count(*) FROM t")[0][0]
@@ -75,6 +77,36 @@ def test_begin_takes_no_round_trip(scene, tmp_path, options):
         scene.far(f"{code}; db.rollback()")
         assert scene.round_trips(f"{code}; db.commit()") == round_trips, code
         assert scene.committed() == before + rows
+
+
+def test_a_batch_takes_one_round_trip(scene):
+    scene.connect("batches", replay=True)
+    scene.far(f"{BATCH}; db.rollback()")
+    assert scene.round_trips(f"{INSERT}; {BATCH}; {BATCH}; {INSERT}; db.commit()", writes=4) == 5
+    assert scene.round_trips(f"db.isolation_level = None; {BATCH}") == 2
+    assert scene.committed() == 8
+
+
+def test_renewals_take_no_round_trip(scene):
+    """The token and the survey last five seconds. One connection spends them idle, and the other waiting for the lock."""
+    scene.connect("renewed", replay=True, timeout=600, busy_timeout=600)
+    scene.far(f"{INSERT}; db.commit(); idle, db = db, libdqlitepy.connect(**options)")
+    scene.far("db.execute('PRAGMA busy_timeout = 600000')")
+    scene.start_waiting_insert()
+    scene.near("time.sleep(5.2); db.execute('ROLLBACK')")
+    scene.far.receive()
+    assert scene.round_trips("db.commit()") == 1
+    with scene.net.counting(2) as counts:
+        scene.far(f"db = idle; {INSERT}; db.commit()")
+    assert (counts["exchanges"], counts[QUERY_SQL], scene.committed()) == (2, 1, 4)
+
+
+def test_the_round_trips_of_a_resolved_conflict(scene):
+    scene.connect("conflict", replay=True)
+    scene.far(f"{INSERT}; db.commit(); db.execute('BEGIN DEFERRED'); db.execute('SELECT a FROM t WHERE a = 0').fetchall()")
+    scene.near("db.execute('INSERT INTO t VALUES (-1)')")
+    # The write and the probe after its error; on the new connection OPEN, BEGIN, the read, PREPARE, the write and COMMIT.
+    assert (scene.round_trips(f"{INSERT}; db.commit()", writes=2), scene.committed()) == (8, 3)
 
 
 def test_begin_takes_no_round_trip_in_a_task(scene):

@@ -198,10 +198,10 @@ fn run_batch(
     deadline: Instant,
 ) -> Result<i64> {
     let inside = begin.is_some() || core.in_transaction();
-    let (start, end) = if inside {
-        (SAVEPOINT, RELEASE)
+    let (begin, savepoint) = if inside {
+        (begin, Some(SAVEPOINT))
     } else {
-        ("BEGIN IMMEDIATE", "COMMIT")
+        (Some("BEGIN IMMEDIATE"), None)
     };
     let control = |core: &mut Session, sql: &str| core.exec(&Statement::of(sql), deadline).map(drop);
     let parameters = core.prepare(statement, deadline)?;
@@ -211,31 +211,34 @@ fn run_batch(
         width: parameters as usize,
         value: &|set, at| sets[set][at].as_value(),
     };
-    let start = Statement::of(start);
-    core.after_begin(begin, &start, Params::NONE, deadline, |core| {
-        core.exec(&start, deadline)
-    })?;
-    if !inside {
-        // The caller has seen nothing, so `exec_batch` can repeat the whole transaction.
-        core.replay.stop_recording();
+    let mut has_started = false;
+    let done = core.batch_after_begin(begin, savepoint, statement, sets, deadline, |core| {
+        match savepoint {
+            Some(savepoint) => core.exec_deferred(savepoint, deadline)?,
+            // The caller has seen nothing, so `exec_batch` can repeat the whole transaction.
+            None => core.replay.stop_recording(),
+        }
+        has_started = true;
+        let rows = core.exec_many(statement, sets, deadline)?;
+        match inside {
+            true => core.exec_deferred(RELEASE, deadline)?,
+            false => control(core, "COMMIT")?,
+        }
+        Ok(rows)
+    });
+    if done.is_ok() || !has_started {
+        return done;
     }
-    let failure = match core.exec_many(statement, sets, deadline) {
-        Ok(rows) => match control(core, end) {
-            Ok(()) => return Ok(rows),
-            Err(error) => error,
-        },
-        Err(error) => error,
-    };
     // A transaction that is gone already needs nothing; ours alone is ended here, the caller's is told.
     if !inside {
         core.roll_back(deadline);
     } else if core.is_inside() {
-        let taken = control(core, ROLLBACK_TO).and_then(|()| control(core, RELEASE));
+        let taken = control(core, ROLLBACK_TO).and_then(|()| core.exec_deferred(RELEASE, deadline));
         if taken.is_err() {
             core.drop_connection("a part of a batch could not be taken back");
         }
     }
-    Err(failure)
+    done
 }
 
 /// Returns the error for a batch whose automatically opened transaction was rolled back. Nothing was committed, so the caller may

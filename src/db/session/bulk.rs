@@ -10,6 +10,7 @@ use super::failure::{Failed, ended, refused, unexpected};
 use super::{Attempt, Changes};
 use crate::db::sql::value::check_count;
 use crate::db::sql::{Kind as Sql, Statement};
+use crate::error::Result;
 use crate::limits;
 use crate::memory;
 use crate::wire::{Params, Request, Response, Value, When};
@@ -45,6 +46,27 @@ impl<'a> Sets<'a> {
     pub(super) fn values(self, set: usize) -> impl Iterator<Item = Value<'a>> {
         (0..self.width).map(move |at| (self.value)(set, at))
     }
+
+    pub(super) fn suit_bulk(self, statement: &Statement<'_>) -> bool {
+        self.count > 1 && self.width > 0 && fits(statement)
+    }
+
+    /// Fills `values` for the request that begins with the set `next`, and returns the number of its sets.
+    pub(super) fn fill(self, values: &mut Vec<Value<'a>>, next: usize, is_bulk: bool) -> Result<usize> {
+        let (mut taken, mut bytes) = (0, 0);
+        values.clear();
+        while taken == 0 || (is_bulk && next + taken < self.count) {
+            memory::reserve(values, self.width, "values")?;
+            values.extend(self.values(next + taken));
+            bytes += size_of_set(&values[taken * self.width..]);
+            if taken > 0 && bytes > limits::BULK_BYTES {
+                break;
+            }
+            taken += 1;
+        }
+        values.truncate(taken * self.width);
+        Ok(taken)
+    }
 }
 
 impl Connection {
@@ -57,21 +79,11 @@ impl Connection {
     ) -> Attempt<Changes> {
         let prepared = self.prepared(statement, deadline)?;
         check_count(prepared.parameters, sets.width).map_err(Failed::Refused)?;
-        let is_bulk = self.keeps_receipts() && sets.count > 1 && sets.width > 0 && fits(statement);
+        let is_bulk = self.keeps_receipts() && sets.suit_bulk(statement);
         let (mut values, mut next, mut total) = (Vec::new(), 0, Changes::default());
         while next < sets.count {
-            let (mut sent, mut bytes, mut done) = (0, 0, 1);
-            values.clear();
-            while sent == 0 || (is_bulk && next + sent < sets.count) {
-                memory::reserve(&mut values, sets.width, "values").map_err(Failed::Refused)?;
-                values.extend(sets.values(next + sent));
-                bytes += size_of_set(&values[sent * sets.width..]);
-                if sent > 0 && bytes > limits::BULK_BYTES {
-                    break;
-                }
-                sent += 1;
-            }
-            let (db, stmt, params) = (prepared.db, prepared.id, Params::new(&values[..sent * sets.width]));
+            let (sent, mut done) = (sets.fill(&mut values, next, is_bulk).map_err(Failed::Refused)?, 1);
+            let (db, stmt, params) = (prepared.db, prepared.id, Params::new(&values));
             let changes = match is_bulk {
                 true => self.send_bulk(
                     statement,

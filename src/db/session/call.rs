@@ -1,6 +1,7 @@
 //! Describes what a caller wants of a statement. A call can be sent any number of times, on any connection.
 
 use super::bulk::Sets;
+use super::connection::begin::First;
 use super::connection::chain::Write;
 use super::connection::describe::Description;
 use super::connection::pipeline::Begun;
@@ -25,7 +26,9 @@ pub(in crate::db) enum Call<'a> {
     /// they should be sent one by one.
     Chained(Params<'a>, &'a [Write<'a>]),
     /// Runs BEGIN, and may already send this statement, which has to be the next call.
-    Begin(&'a Statement<'a>, Params<'a>),
+    Begin(Option<First<'a>>),
+    /// Sets or releases a batch's savepoint, and may leave that to the next request.
+    Deferred,
     /// Runs BEGIN and these independent statements.
     Group(&'a [Statement<'a>], &'a mut Begun),
     /// Compiles the statement, and counts its parameters.

@@ -220,10 +220,15 @@ impl Session {
             .only_compiles()
             .then(|| self.settings.foreign_keys.for_compiling(statement));
         let effect = compiled.as_ref().unwrap_or(statement);
+        self.leader.skip_release_before(effect);
         self.leader.apply(&self.settings, &mut self.state, deadline)?;
         self.state.check_counters(effect).map_err(Failed::Refused)?;
+        let is_distant_begin = matches!(effect.kind, Sql::Begin | Sql::BeginReadOnly | Sql::Savepoint(_))
+            && matches!(call, Call::Begin(_) | Call::Exec(_) | Call::Query(..))
+            && !self.is_inside()
+            && self.leader.saves_round_trips();
         if self.replay.is_on() {
-            survey::before(self, effect, deadline)?;
+            survey::before(self, effect, is_distant_begin, deadline)?;
         }
         if failure::may_change(effect) {
             self.leader.check_returning(effect, deadline)?;
@@ -234,12 +239,22 @@ impl Session {
             .leader
             .set_foreign_keys(&self.settings.foreign_keys, effect, deadline)?
         {
+            None if is_distant_begin => self.send_begin(statement, call, deadline),
             None => self.send(statement, call, deadline),
             Some(dropping) => {
                 let done = self.send(statement, call, deadline);
                 self.leader.check_cascade(dropping, statement, done, deadline)
             }
         }
+    }
+
+    fn send_begin(&mut self, begin: &Statement<'_>, call: &Call<'_>, deadline: Instant) -> Attempt<Changes> {
+        let needs_more = |next| self.settings.foreign_keys.are_off_for(next) || self.state.may_refuse(next);
+        let first = match call {
+            Call::Begin(first) => first.filter(|first| !needs_more(first.statement)),
+            _ => None,
+        };
+        survey::renew_with_begin(self, begin, first, deadline)
     }
 
     pub(super) fn send_to_copy(
@@ -274,14 +289,8 @@ impl Session {
                 let later = later.iter().take_while(|(next, _)| !self.state.may_refuse(next));
                 return self.leader.exec_chained(statement, *params, later, deadline);
             }
-            Call::Begin(next, params) => {
-                let needs_more =
-                    |next: &Statement<'_>| self.settings.foreign_keys.are_off_for(next) || self.state.may_refuse(next);
-                return match self.leader.saves_round_trips() && !needs_more(next) {
-                    true => self.leader.begin_before(statement, next, *params, deadline),
-                    false => self.leader.exec(statement, None, deadline),
-                };
-            }
+            Call::Begin(_) => return on.exec(statement, None, deadline),
+            Call::Deferred => return on.exec_deferred(statement, deadline),
             Call::Group(all, begun) => return on.begin_group(statement, all, begun, deadline),
             Call::Prepare(count) => **count = on.prepared(statement, deadline)?.parameters,
             Call::Describe(description) => **description = on.describe(statement, deadline)?,

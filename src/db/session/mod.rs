@@ -39,9 +39,10 @@ use crate::db::sql::{Kind as Sql, Statement, parameters, statements};
 use crate::error::{Error, Kind, Result};
 use crate::metrics::{self, Metrics};
 use crate::statements::restriction::Restriction;
-use crate::wire::{Params, Rows, Value, Writer};
+use crate::wire::{Params, Rows, Value, When, Writer};
 use bulk::Sets;
 use call::Call;
+use connection::begin::First;
 use connection::chain::Write;
 use connection::describe::Description;
 use connection::pipeline::Begun;
@@ -387,8 +388,55 @@ impl Session {
         deadline: Instant,
         run: impl FnOnce(&mut Self) -> Result<T>,
     ) -> Result<T> {
+        let first = First {
+            savepoint: None,
+            statement,
+            params,
+            when: When::InTransaction,
+        };
+        self.begin_and_run(begin, Some(first), deadline, run)
+    }
+
+    /// Like `after_begin`, where `run` has to call `exec_deferred` for `savepoint`, and then `exec_many`.
+    pub(super) fn batch_after_begin<T>(
+        &mut self,
+        begin: Option<&str>,
+        savepoint: Option<&str>,
+        statement: &Statement<'_>,
+        sets: Sets<'_>,
+        deadline: Instant,
+        run: impl FnOnce(&mut Self) -> Result<T>,
+    ) -> Result<T> {
+        let (mut values, mut first, is_bulk) = (Vec::new(), None, sets.suit_bulk(statement));
+        if !self.in_transaction() && self.leader.saves_round_trips() {
+            sets.fill(&mut values, 0, is_bulk)?;
+            let when = if is_bulk { When::Bulk } else { When::InTransaction };
+            first = Some(First {
+                savepoint,
+                statement,
+                params: Params::new(&values),
+                when,
+            });
+        }
+        self.begin_and_run(begin, first, deadline, run)
+    }
+
+    /// Sets or releases a batch's savepoint. The next call may be the one that sends it, and a failure then ends the transaction.
+    pub(super) fn exec_deferred(&mut self, sql: &str, deadline: Instant) -> Result<()> {
+        self.execute(&Statement::of(sql), &mut Call::Deferred, deadline)
+            .map(drop)
+    }
+
+    #[inline]
+    fn begin_and_run<T>(
+        &mut self,
+        begin: Option<&str>,
+        first: Option<First<'_>>,
+        deadline: Instant,
+        run: impl FnOnce(&mut Self) -> Result<T>,
+    ) -> Result<T> {
         if let Some(begin) = begin.filter(|_| !self.in_transaction()) {
-            self.execute(&Statement::of(begin), &mut Call::Begin(statement, params), deadline)?;
+            self.execute(&Statement::of(begin), &mut Call::Begin(first), deadline)?;
         }
         let done = run(self);
         if begin.is_some() && self.leader.has_request_ahead() {

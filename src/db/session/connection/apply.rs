@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use super::statements::exec_sql;
 use super::{Connection, Role};
 use crate::db::session::Attempt;
 use crate::db::session::failure::Failed;
@@ -9,7 +10,7 @@ use crate::db::session::settings::{Fence, Settings};
 use crate::db::session::state::ConnectionState;
 use crate::db::sql::Statement;
 use crate::error::{Error, Kind};
-use crate::wire::Value;
+use crate::wire::{Request, Value};
 
 /// Makes the leader refuse last_insert_rowid() and changes(), even inside a view, because only the main connection has their
 /// values. Other leaders ignore it. See src/statements/authorizer.rs.
@@ -51,10 +52,15 @@ impl Connection {
     fn send_difference(&mut self, settings: &Settings, state: &mut ConnectionState, deadline: Instant) -> Attempt<()> {
         self.conn()?;
         let (is_leader, limit) = (self.role != Role::Copy, settings.busy.limit());
+        let defers = settings.defers_commands && self.saves_round_trips();
+        let set = |on: &mut Self, sql: &str| match defers {
+            true => on.defer(&exec_sql(sql)),
+            false => on.command(sql, &[], deadline),
+        };
         if self.live.applied.column_info != settings.column_info {
             // Not a flag of OPEN: with an unknown one, older leaders would keep no receipts.
             let sql = format!("PRAGMA dqlitepy_column_info = {}", u8::from(settings.column_info));
-            self.command(&sql, &[], deadline)?;
+            set(self, &sql)?;
             self.live.applied.column_info = settings.column_info;
         }
         if is_leader && self.live.applied.fence != settings.fence {
@@ -70,13 +76,17 @@ impl Connection {
             }
             self.repeat_pragmas(state, deadline)?;
             if is_leader && let Some(rowid) = state.rowid_to_restore(self.keeps_receipts()) {
-                self.send_writer(rowid, deadline)?;
+                let last_rowid = rowid.cast_unsigned();
+                match defers {
+                    true => self.defer(&Request::Writer { last_rowid })?,
+                    false => self.send_writer(rowid, deadline)?,
+                }
             }
             self.live.applied.has_state = true;
         }
         if is_leader && self.live.applied.busy_limit != limit {
             let value = limit.map_or("-1".to_owned(), |time| time.as_millis().to_string());
-            self.command(&format!("PRAGMA dqlitepy_busy_timeout = {value}"), &[], deadline)?;
+            set(self, &format!("PRAGMA dqlitepy_busy_timeout = {value}"))?;
             self.live.applied.busy_limit = limit;
         }
         Ok(())

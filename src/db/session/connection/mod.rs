@@ -1,6 +1,7 @@
 //! Holds one connection of a session, with everything that ends with it. Its methods send a statement once, and never repeat it.
 
 mod apply;
+pub(super) mod begin;
 mod cache;
 mod cascade;
 pub(super) mod chain;
@@ -270,7 +271,15 @@ impl Connection {
     /// Renews the token, and sets last_insert_rowid() to `last_rowid` unless that is 0.
     fn send_writer(&mut self, last_rowid: i64, deadline: Instant) -> Attempt<()> {
         let last_rowid = last_rowid.cast_unsigned();
-        let reason = match self.conn()?.call(&Request::Writer { last_rowid }, deadline) {
+        let broken = |broken| not_run(&broken);
+        self.conn()?
+            .send(&Request::Writer { last_rowid }, deadline)
+            .map_err(broken)?;
+        self.receive_token(broken, deadline)
+    }
+
+    fn receive_token(&mut self, classify: impl FnOnce(Broken) -> Failed, deadline: Instant) -> Attempt<()> {
+        let reason = match self.conn()?.answer("WRITER", deadline) {
             Ok(Response::Writer(writer)) => {
                 self.live.token = Some((writer, Instant::now()));
                 return Ok(());
@@ -280,7 +289,7 @@ impl Connection {
                 message,
             }) => String::from_utf8_lossy(message),
             Ok(_) => "the leader has changed".into(),
-            Err(broken) => return Err(not_run(&broken)),
+            Err(broken) => return Err(classify(broken)),
         };
         Err(Failed::NotRun(Error::new(Kind::Retry, reason)))
     }

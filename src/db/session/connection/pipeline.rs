@@ -1,4 +1,4 @@
-//! Sends statements behind their BEGIN without waiting for its answer (ADR 7).
+//! Sends the statements of a group commit behind their BEGIN without waiting for its answer (ADR 7).
 //!
 //! BEGIN may fail, and a statement may end the transaction. The later ones would then run in autocommit mode. To prevent that, each
 //! request tells the leader to run it only inside a transaction.
@@ -6,14 +6,12 @@
 use std::time::Instant;
 
 use super::Connection;
-use super::cache::Prepared;
 use super::statements::{exec_sql, query_sql};
-use crate::db::session::failure::{Failed, cause_of, ended, may_end_transaction, unexpected};
+use crate::db::session::failure::{Failed, cause_of, ended, may_end_transaction};
 use crate::db::session::{Attempt, Changes};
-use crate::db::sql::{Kind as Sql, Statement};
+use crate::db::sql::Statement;
 use crate::error::{Error, Kind, Result};
-use crate::limits;
-use crate::wire::{Params, Request, Response, Value, When};
+use crate::wire::{Params, Value, When};
 
 /// The query that detects whether the schema may have deferred foreign keys.
 const DEFERS: &str = "SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE sql LIKE '%DEFERRED%')";
@@ -36,41 +34,6 @@ impl Begun {
 }
 
 impl Connection {
-    /// Runs `begin`, and sends `next` with it if that statement's request is certain. Requires `saves_round_trips`.
-    pub(in crate::db::session) fn begin_before(
-        &mut self,
-        begin: &Statement<'_>,
-        next: &Statement<'_>,
-        params: Params<'_>,
-        deadline: Instant,
-    ) -> Attempt<Changes> {
-        let request = match (&next.kind, self.live.cache.get(next.text)) {
-            (Sql::Savepoint(_), _) => Some(exec_sql(next.text)),
-            (Sql::Insert | Sql::Change, Some(Prepared { db, id: stmt, .. })) => Some(match next.rows {
-                true => Request::Query { db, stmt, params },
-                false => Request::Exec { db, stmt, params },
-            }),
-            _ => None,
-        };
-        // The leader reads nothing while BEGIN waits for the lock, and each retry would send a large request again.
-        let Some(request) = request.filter(|request| request.room() <= limits::PIPELINE_BYTES) else {
-            return self.exec(begin, None, deadline);
-        };
-        let broken = |broken| ended(begin, broken);
-        self.conn()?
-            .send_ahead(&exec_sql(begin.text), &request, deadline)
-            .map_err(broken)?;
-        let begun = self.receive_changes("EXEC_SQL", begin, deadline);
-        if begun.as_ref().is_err_and(|failed| !failed.ends_connection()) {
-            // The connection stays in use, so the refusal of the statement has to be read too.
-            let response = self.conn()?.query(&request, deadline).map_err(broken)?;
-            if !matches!(response, Response::Failure { .. }) {
-                return Err(unexpected(begin, request.name(), &response));
-            }
-        }
-        begun
-    }
-
     /// Runs `begin` and `all`, and leaves their results in `begun`.
     pub(in crate::db::session) fn begin_group(
         &mut self,

@@ -12,7 +12,7 @@ use crate::db::sql::value::check_count;
 use crate::db::sql::{Kind as Sql, Statement};
 use crate::error::Error;
 use crate::memory;
-use crate::wire::{Params, Request, Response, Value};
+use crate::wire::{Params, Request, Response, Value, When};
 
 /// SQLite's error for BEGIN inside a transaction.
 const INSIDE: &str = "cannot start a transaction within a transaction";
@@ -51,6 +51,42 @@ impl Connection {
         ) {
             Ok(()) => self.ask_changes(statement, returned, deadline),
             Err(failed) => self.exec_if_without_columns(statement, failed, deadline),
+        }
+    }
+
+    /// Sets or releases a batch's savepoint inside a transaction. To another host, it travels with the next request.
+    pub(in crate::db::session) fn exec_deferred(
+        &mut self,
+        statement: &Statement<'_>,
+        deadline: Instant,
+    ) -> Attempt<Changes> {
+        if !self.saves_round_trips() {
+            return self.exec(statement, None, deadline);
+        }
+        // If the batch was sent with BEGIN, so was its savepoint.
+        if !self.has_request_ahead() {
+            self.defer(&exec_sql(statement.text))?;
+        }
+        Ok(Changes::default())
+    }
+
+    pub(super) fn defer(&mut self, request: &Request<'_>) -> Attempt<()> {
+        let when = if self.is_inside() {
+            When::InTransaction
+        } else {
+            When::Always
+        };
+        self.conn().map(|conn| conn.defer(request, when))
+    }
+
+    /// Call it before each statement. A commit must not travel behind a deferred RELEASE, and releases all savepoints anyway.
+    #[inline]
+    pub(in crate::db::session) fn skip_release_before(&mut self, statement: &Statement<'_>) {
+        if let Some(conn) = &mut self.live.conn
+            && conn.has_deferred()
+            && self.transaction.is_committed_by(&statement.kind)
+        {
+            conn.discard_deferred();
         }
     }
 
@@ -235,6 +271,16 @@ impl Connection {
         sql: &str,
         deadline: Instant,
     ) -> Attempt<[i64; N]> {
+        self.receive_integers(Some(&query_sql(sql, Params::NONE)), sql, deadline)
+    }
+
+    /// Sends `request`, if any, and receives the only row of `sql`.
+    pub(super) fn receive_integers<const N: usize>(
+        &mut self,
+        request: Option<&Request<'_>>,
+        sql: &str,
+        deadline: Instant,
+    ) -> Attempt<[i64; N]> {
         let (mut found, mut count) = ([0; N], 0);
         let mut take = |column: usize, value: Value<'_>| {
             if let (Some(place), Value::Integer(number)) = (found.get_mut(column), value) {
@@ -242,12 +288,7 @@ impl Connection {
             }
             Ok(())
         };
-        self.receive_values(
-            Some(&query_sql(sql, Params::NONE)),
-            &Statement::READ,
-            &mut take,
-            deadline,
-        )?;
+        self.receive_values(request, &Statement::READ, &mut take, deadline)?;
         let wrong = || Failed::Ended(Error::internal(format!("the answer to {sql} makes no sense")));
         (count == N).then_some(found).ok_or_else(wrong)
     }

@@ -43,6 +43,8 @@ pub(in crate::db) struct Replay {
     pub(in crate::db) lease: Option<LeaseCheck>,
     /// The `Connection::number` of the last survey.
     surveyed_connection: u64,
+    /// Whether that leader has answered the whole survey, so that the next one needs no second query and can travel with BEGIN.
+    can_join_survey: bool,
     /// The result of the last survey, and its time.
     origin: Option<(Origin, Instant)>,
     yields_until: Option<Instant>,

@@ -70,7 +70,7 @@ pub(in crate::db::session) fn after(
             }
         }
         _ if was_locked_out => {}
-        Call::Exec(None) | Call::Begin(..) => record.push(recorded(Method::Exec), sql, [], seen),
+        Call::Exec(None) | Call::Begin(_) | Call::Deferred => record.push(recorded(Method::Exec), sql, [], seen),
         Call::Exec(Some(params)) | Call::Chained(params, _) => {
             record.push(recorded(Method::ExecWith), sql, params.iter(), seen);
         }

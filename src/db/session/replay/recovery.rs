@@ -101,7 +101,7 @@ fn replay_transaction(
         // Only now, because a restore may have had the lock before the replay. The twin would see its own changes of the schema.
         let mut outsider = session.sibling();
         outsider.settings.fence = None;
-        confirm(session, &mut outsider, &origin, deadline)
+        confirm(session, &mut outsider, None, &origin, deadline)
     });
     if let Some(Cause::Leader { is_silence }) = twin.leader.transaction.cause_of_loss() {
         lost_leaders.note(is_silence, &twin.leader);
@@ -144,11 +144,13 @@ pub(in crate::db::session) fn resolve_conflict(session: &mut Session, busy_left:
     let moved = twin_of(session, &open).and_then(|(mut twin, origin)| {
         session.replay.check_premises()?;
         let busy = mem::replace(&mut twin.settings.busy, Busy::Limit(busy_left));
-        begin_again(&mut twin, &open, true, deadline)?;
+        twin.settings.defers_commands = true;
+        let survey = lock_and_survey(session, &mut twin, &open, deadline)?;
         twin.settings.busy = busy;
-        repeat_transaction(&mut twin, &open, false, deadline)
-            .and_then(|()| confirm(session, &mut twin, &origin, deadline))
+        let survey = repeat_transaction(&mut twin, &open, false, deadline)
+            .and_then(|()| confirm(session, &mut twin, survey, &origin, deadline))
             .inspect_err(|_| release_lock(&mut twin, deadline))?;
+        session.replay.can_join_survey = survey.is_whole();
         // The leader is not new, so there is nobody to yield to.
         (session.replay.surveyed_connection, session.replay.yields_until) = (twin.leader.number, None);
         (session.leader, session.state) = (twin.leader, twin.state);
@@ -212,21 +214,54 @@ fn reconnect(session: &mut Session, lost_leaders: &mut LostLeaders, deadline: In
     }
 }
 
-/// Checks what equal results do not show. `surveyor` asks for the database's identity.
-fn confirm(session: &Session, surveyor: &mut Session, origin: &Origin, deadline: Instant) -> Replayed<survey::Survey> {
-    let mut found = None;
-    let mut ask = |session: &mut Session| survey::ask(&mut session.leader, deadline).map(|it| found = Some(it));
-    surveyor.run(
-        &Statement::READ,
-        &mut Call::Requests(&mut ask),
-        Instant::now(),
-        deadline,
-    )?;
+/// Checks what equal results do not show. `surveyor` asks for the database's identity, unless it was `found` under the write lock.
+fn confirm(
+    session: &Session,
+    surveyor: &mut Session,
+    mut found: Option<survey::Survey>,
+    origin: &Origin,
+    deadline: Instant,
+) -> Replayed<survey::Survey> {
+    if found.is_none() {
+        let mut ask = |session: &mut Session| survey::ask(&mut session.leader, deadline).map(|it| found = Some(it));
+        surveyor.run(
+            &Statement::READ,
+            &mut Call::Requests(&mut ask),
+            Instant::now(),
+            deadline,
+        )?;
+    }
     // Another thread may have read the version while this one was waiting for the write lock.
     session.replay.check_premises()?;
     found
         .filter(|it| origin.continues_in(&it.origin))
         .ok_or(Obstacle::OtherDatabase)
+}
+
+/// Begins the transaction again with the write lock. Returns a survey if that could share the round trip.
+fn lock_and_survey(
+    session: &Session,
+    twin: &mut Session,
+    open: &Recording,
+    deadline: Instant,
+) -> Result<Option<survey::Survey>> {
+    let had_begin = open
+        .record
+        .texts()
+        .next()
+        .is_some_and(|text| Statement::of(text).kind == Sql::Begin);
+    if !(had_begin && session.replay.can_join_survey) {
+        return begin_again(twin, open, true, deadline).map(|_| None);
+    }
+    let (begin, mut found) = (Statement::of("BEGIN IMMEDIATE"), None);
+    // The leader of another term may be too old for the survey.
+    let mut lock =
+        |twin: &mut Session| match twin.leader.saves_round_trips() && twin.leader.term() == session.leader.term() {
+            true => survey::ask_with_begin(&mut twin.leader, &begin, None, true, deadline).map(|it| found = it),
+            false => twin.leader.exec(&begin, None, deadline).map(drop),
+        };
+    twin.run(&begin, &mut Call::Requests(&mut lock), Instant::now(), deadline)?;
+    Ok(found)
 }
 
 fn begin_again(twin: &mut Session, open: &Recording, wants_lock: bool, deadline: Instant) -> Result<Changes> {

@@ -7,12 +7,11 @@ use crate::net::Cause;
 use crate::wire::{Request, When};
 
 impl Conn {
-    /// Sends `begin` and `first` in one packet. The node runs `first` only inside a transaction. Read the answer to `begin` next,
-    /// and then call `first` as usual, which only waits for its answer.
-    pub fn send_ahead(&mut self, begin: &Request<'_>, first: &Request<'_>, deadline: Instant) -> Result<(), Broken> {
-        self.queue(begin, When::Always)?;
-        self.queue(first, When::InTransaction)?;
-        self.flush(begin.name(), deadline)?;
+    /// Sends the queued requests and `first`, which has the condition `when`. Read the answers to the queued ones next, and then call
+    /// `first` as usual, which only waits for its answer.
+    pub fn send_ahead(&mut self, first: &Request<'_>, when: When, deadline: Instant) -> Result<(), Broken> {
+        self.queue(first, when)?;
+        self.flush(first.name(), deadline)?;
         self.ahead = Some((first.kind(), first.room()));
         Ok(())
     }

@@ -2,6 +2,7 @@
 
 mod ahead;
 pub(super) mod cluster_id;
+mod deferred;
 mod flags;
 mod greeting;
 pub(super) mod interrupt;
@@ -84,6 +85,7 @@ pub struct Conn {
     early: Vec<greeting::EarlyAnswer>,
     /// The type and size of the request that `send_ahead` has sent.
     ahead: Option<(u8, usize)>,
+    deferred: deferred::Deferred,
 }
 
 /// An owned message body, moved out of the connection's buffer.
@@ -164,6 +166,7 @@ impl Conn {
             is_distant: OnceLock::new(),
             early: Vec::new(),
             ahead: None,
+            deferred: deferred::Deferred::default(),
         }
     }
 
@@ -237,14 +240,18 @@ impl Conn {
 
     /// Like `call`, but the node runs the request only if the condition `when` holds.
     pub fn call_when(&mut self, request: &Request<'_>, when: When, deadline: Instant) -> Result<Response<'_>, Broken> {
-        self.queue(request, when)?;
-        self.flush(request.name(), deadline)?;
+        if self.has_request_ahead() {
+            self.catch_up(request)?;
+        } else {
+            self.queue(request, when)?;
+            self.flush(request.name(), deadline)?;
+        }
         self.answer(request.name(), deadline)
     }
 
     fn make_room_for(&mut self, request: &Request<'_>) -> Result<(), Broken> {
         self.runs_statement = matches!(request, Request::Query { .. } | Request::QuerySql { .. });
-        let size = request.room();
+        let size = request.room() + self.deferred.encoded.len();
         self.out.try_reserve(size).map_err(|_| {
             self.keep_unsent_reset();
             self.drop_queued();
@@ -389,6 +396,9 @@ impl Conn {
     /// Sends the queued requests. All earlier requests must have been answered.
     pub fn flush(&mut self, name: &str, deadline: Instant) -> Result<(), Broken> {
         self.check_silent()?;
+        if self.has_deferred() {
+            self.queue_deferred();
+        }
         self.write_queued(name, deadline)
     }
 
@@ -495,6 +505,9 @@ impl Conn {
 
     /// Receives the header of the next message without consuming it.
     fn header(&mut self, deadline: Instant) -> Result<Header, Broken> {
+        if self.deferred.unanswered != 0 {
+            self.receive_deferred(deadline)?;
+        }
         self.make_room();
         self.fill(HEADER_LEN, deadline)?;
         let mut bytes = [0; HEADER_LEN];
