@@ -2,7 +2,10 @@
 the clock. Each one succeeds or fails by itself."""
 
 import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 
+import libdqlitepy
 import pytest
 from dqlitepy._ffi import ffi, get_library
 
@@ -168,3 +171,18 @@ def test_more_writers_than_one_transaction_takes(node):
     assert node.query("SELECT count(*) AS c, count(DISTINCT n) AS d, sum(length(a)) AS s FROM t") == [
         {"c": 500, "d": 500, "s": 50 * 300_000 + 450}
     ]
+
+
+def test_the_writes_of_threads_with_their_own_nodes_reach_the_leader_together(node, tmp_path, address):
+    """The manual recommends this, because a lock in dqlitepy lets only one call of each Node into the library."""
+    node.exec("CREATE TABLE t (n INTEGER); BEGIN IMMEDIATE")
+    with ExitStack() as stack:
+        own = [support.running_node(address, tmp_path / "node") for _ in range(THREADS)]
+        for it in own:
+            stack.callback(support.end, it)
+            it.exec("PRAGMA busy_timeout = 600000")
+        with ThreadPoolExecutor(THREADS) as pool, libdqlitepy.Client([address]) as client:
+            writes = [pool.submit(it.exec, "INSERT INTO t VALUES (1)") for it in own]
+            support.wait_until(lambda: sum(it.state == "waiting" for it in client.sessions().sessions) == THREADS)
+            node.exec("COMMIT")
+        assert sorted(it.result() for it in writes) == [(number + 1, 1) for number in range(THREADS)]
