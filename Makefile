@@ -96,7 +96,7 @@ asan: setup ## build with the address sanitizer and that of undefined behaviour,
 tsan: setup ## build with the thread sanitizer over Rust, its library and C, and run the C tests of threads on it
 	scripts/tsan
 
-leave-one-out: setup ## build without each fix of the engine in turn: its test must fail (two hours); FIXES="deaf store/send-in-parts"
+leave-one-out: setup ## build without each fix of the engine in turn: its test must fail (two hours); FIXES="deaf raft/one-vote-per-term"
 	scripts/leave-one-out $(FIXES)
 
 cures: leave-one-out ## the same as leave-one-out
@@ -194,7 +194,7 @@ bench-wagtail: setup shell ## a Django site's requests under run, on a plain fil
 
 bench-counts: setup lib ## system calls, wake-ups and short delays of statements, writes and idle nodes, on a quiet machine
 	CHECK_BENCHMARKS=1 JOBS=1 tests-c/run reads replication turn writers
-	CHECK_BENCHMARKS=1 RUST_MIN_STACK=8388608 DQLITEPY_TEST_OPTIMIZED=1 $(CARGO) test --release --locked --lib \
+	CHECK_BENCHMARKS=1 DQLITEPY_TEST_OPTIMIZED=1 $(CARGO) test --release --locked --lib \
 	  --package=libdqlitepy --package=dqlitepy-client -- --test-threads=1 ::timed_
 	build/venv/bin/python benches/idle.py
 

@@ -175,7 +175,9 @@ BUGS = {
     "late_grant": "lost update|stale pages|wrong pages",
     "lease_without_margin": "two instances",
     "older_term": "committed entry",
+    "omitted_shared_page": "the run ended with signal 6",  # a debug assertion of the page store
     "other_cluster": "lost update|stale pages|wrong pages",
+    "overtaking_entry": r"node \d+ has failed: broken invariant",
     "pending_grant": "former instance",
     "replay_of_conflict_without_first_read": "lost update|stale pages|wrong pages",
     "replay_of_unknown_commit": "wrong outcome",

@@ -3,6 +3,7 @@
 
 pub mod boundary;
 mod codec;
+mod commit;
 mod consensus;
 pub mod lz4;
 mod receipts;

@@ -23,33 +23,28 @@ struct page_command {
 
 raft_term applied_term;
 
-int glue_encode_entry(struct exec *const execs[], unsigned n, const struct command_frames *frames, struct raft_buffer *buf)
+int glue_encode_entry(const struct glue_commit *commit, struct raft_buffer *buf)
 {
 	struct page_command *command = allocate(sizeof *command);
 	command->header[0] = 1;
 	command->header[1] = COMMAND_FRAMES;
 	for (size_t i = 0; i < sizeof command->database; i++) {
-		command->database[i] = frames->filename[i];
+		command->database[i] = commit->execs[0]->leader->db->filename[i];
 	}
-	for (; command->count < n; command->count++) {
-		const struct leader *leader = execs[command->count]->leader;
+	for (; command->count < commit->n; command->count++) {
+		const struct leader *leader = commit->execs[command->count]->leader;
 		const struct link *link = (const struct link *)((const char *)leader - offsetof(struct link, leader));
 		command->transactions[command->count] = leader->conn->transaction;
 		glue_placement_count(leader->raft, link->home->id);
 	}
-	for (uint32_t i = 0; i < frames->frames.n_pages; i++) {
-		put(&command->writes, frames->frames.page_numbers[i], stamp_of(frames->frames.pages[i]));
+	for (uint32_t i = 0; i < commit->pages->n_pages; i++) {
+		put(&command->writes, commit->pages->page_numbers[i], stamp_of(commit->pages->pages[i]));
 	}
-	if (n > 1) {
+	if (commit->n > 1) {
 		reach(ENTRY_SHARED);
 	}
 	*buf = (struct raft_buffer){ command, sizeof *command };
 	return 0;
-}
-
-int glue_encode(struct exec *exec, const struct command_frames *frames, struct raft_buffer *buf)
-{
-	return glue_encode_entry(&exec, 1, frames, buf);
 }
 
 const char *glue_changed_by(const struct raft_buffer *command)

@@ -1,5 +1,5 @@
 /*
- * Declares the C side of the simulated page protocol. The engine's leader.c and the glue for versions, pages, proofs and shared
+ * Declares the C side of the simulated page protocol. The engine's leader.c and the glue for versions, pages, proofs, commits and shared
  * entries run unchanged, and so do the page store and its VFS. There are stand-ins for SQLite (sqlite.c, pager.c) and for the gateway.
  */
 #ifndef DQLITEPY_SIMULATION_PAGES_H

@@ -219,19 +219,11 @@ int VfsPoll(sqlite3 *conn, struct vfsTransaction *transaction)
 	return code;
 }
 
-bool glue_is_fenced_off(const struct leader *leader)
+/* Of the refusals that have a message, the simulation has only those of fences. */
+int sqlite3_set_errmsg(sqlite3 *conn, int code, const char *message)
 {
-	char reason[GLUE_ERRMSG_SIZE];
-	bool is_refused = glue_file_check_fences(leader->conn->glue.file, here->process->glue.store, reason) != SQLITE_OK;
-	if (is_refused) {
-		reach(FENCED_OFF);
-	}
-	return is_refused;
-}
-
-bool glue_is_too_large(struct exec *exec, unsigned pages)
-{
-	return glue_is_fenced_off(exec->leader);
+	reach(FENCED_OFF);
+	return SQLITE_OK;
 }
 
 int glue_vfs_abort(sqlite3 *conn)
@@ -250,8 +242,9 @@ void glue_take_back(sqlite3 *conn)
 	}
 }
 
-enum glue_patience glue_statement_must_wait(struct glue_connection *connection)
+enum glue_patience glue_statement_must_wait(struct glue_connection *connection, bool is_coming)
 {
+	(void)is_coming;
 	return GLUE_BLOCKS;
 }
 

@@ -1,5 +1,6 @@
 //! Applies committed log entries to the databases.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
@@ -8,7 +9,7 @@ use super::Store;
 use super::answers::Answer;
 use super::blocks::Access;
 use super::catalog::Catalog;
-use super::command::{Command, Part};
+use super::command::{Command, Part, is_intact};
 use super::database::{Database, Inner, Staged, State};
 use super::fault::{Fault, Result, Wait};
 use super::history::{MOST_LISTED, Step};
@@ -86,6 +87,11 @@ impl Change {
             self.pages[at as usize].1 = filled.ok_or(Fault::Malformed("a page tree"))?;
         }
         Ok(())
+    }
+
+    fn has_pages_of(&self, command: &Command<'_>) -> bool {
+        let numbers: BTreeSet<u32> = self.pages.iter().map(|(number, _)| *number).collect();
+        numbers == command.pages().map(|(number, _)| number).collect()
     }
 
     fn note_first_page(&mut self, page: &Page) {
@@ -169,6 +175,10 @@ impl Store {
             Some(change) => change,
             None => self.copied_change(command, entry.index, reuses_frames.then_some(&inner.state.tree))?,
         };
+        debug_assert!(
+            change.has_pages_of(command) || !is_intact(entry.bytes),
+            "the leader applies other pages than its followers"
+        );
         let old_size = inner.state.tree.size;
         let stated = command.part.map(|part| part.size);
         let size = stated.or(change.header.map(|(size, _)| size)).unwrap_or(old_size);
@@ -209,6 +219,8 @@ impl Store {
             }
         }
         self.finish(inner, if is_own { entry.own } else { 0 }, applied.has_deleted);
+        debug_assert!(inner.is_chain());
+        debug_assert_eq!(inner.state.tree.size, size);
         catalog.unsaved += applied.pages;
         catalog.account(&database.name, entry.index, before, inner.state.share());
         if applied.has_deleted {
@@ -274,12 +286,16 @@ impl Store {
     }
 
     fn change_state(&self, state: &mut State, change: Change, size: u32, entry: &Committed<'_>) -> Result<()> {
+        let positions = change
+            .pages
+            .iter()
+            .map(|(number, _)| u64::from(*number).wrapping_sub(1));
         if change.deletes {
             let mut tree = Tree::default();
             self.change_tree(&mut tree, change, size, entry)?;
             state.tree = tree;
-        } else if self.is_in_files() {
-            // Loading a node can fail halfway.
+        } else if self.is_in_files() && state.tree.may_load(size, positions) {
+            // Loading a node can fail halfway. The clone costs a copy of each node on the way to a page.
             let mut tree = state.tree.clone();
             self.change_tree(&mut tree, change, size, entry)?;
             state.tree = tree;

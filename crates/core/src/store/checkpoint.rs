@@ -104,6 +104,8 @@ impl Checkpoint {
         let mut out = Words::default();
         out.words([FORMAT, self.image.len() as u64]);
         for (name, tree) in &self.image {
+            debug_assert!(!tree.root.is_in_memory(), "a record precedes its pages");
+            debug_assert!(tree.root.slot().is_none_or(|slot| self.claim.0.lock().has(slot)));
             out.blob(name);
             out.words([tree.size.into()]);
             out.words(tree.root.words());

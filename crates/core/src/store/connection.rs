@@ -476,6 +476,7 @@ impl Connection {
         };
         self.is_behind = false;
         let mut inner = self.database.inner.lock();
+        debug_assert!(inner.has_writer, "a commit has lost the write lock");
         inner.has_writer = false;
         let transaction = Arc::new(committed?);
         if !inner.submit(&transaction) {

@@ -146,6 +146,15 @@ impl Inner {
         }
     }
 
+    /// The invariant of `pending`: each transaction builds on the one before it, unless writes are blocked until all have ended.
+    pub(super) fn is_chain(&self) -> bool {
+        let follow = |id, next: &Arc<Transaction>| (next.base == id).then_some(next.id);
+        match self.is_broken {
+            true => !self.pending.is_empty(),
+            false => self.pending.iter().try_fold(self.state.id, follow).is_some(),
+        }
+    }
+
     fn newest_id(&self) -> u64 {
         self.pending.back().map_or(self.state.id, |last| last.id)
     }
@@ -168,6 +177,7 @@ impl Inner {
         if id != self.newest_id() {
             return Err(Busy::Outdated);
         }
+        debug_assert!(self.is_chain());
         self.has_writer = true;
         Ok(())
     }
@@ -179,6 +189,7 @@ impl Inner {
         if is_current {
             self.pending.push_back(Arc::clone(transaction));
         }
+        debug_assert!(self.is_chain());
         is_current
     }
 
@@ -188,6 +199,7 @@ impl Inner {
             self.pending.remove(at);
             self.is_broken = (self.is_broken || at < self.pending.len()) && !self.pending.is_empty();
         }
+        debug_assert!(self.is_chain());
     }
 
     /// Records the log index range of a committed transaction that spans several log entries, for use by incremental backups. If

@@ -84,6 +84,10 @@ impl Entry {
         (place, sum)
     }
 
+    pub(super) fn is_in_memory(&self) -> bool {
+        matches!(self.place, Place::Page(_) | Place::Node(_))
+    }
+
     pub(super) fn slot(&self) -> Option<u32> {
         match self.place {
             Place::Stored { slot, .. } => Some(slot),
@@ -116,6 +120,7 @@ pub(super) fn sum_of(children: &[Entry]) -> u64 {
 /// Encodes a node of the page tree into `block`, and returns the block's checksum. The encoding is the number of children,
 /// followed by three 64-bit words per child. Each child must already be on disk, or be a hole (all zeros).
 pub(super) fn encode(children: &[Entry], block: &mut Page) -> u32 {
+    debug_assert!(children.len() <= FANOUT);
     block.fill(0);
     let words = children.iter().flat_map(Entry::words);
     let (places, _) = block.as_chunks_mut::<8>();

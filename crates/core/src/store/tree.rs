@@ -156,6 +156,22 @@ impl Tree {
         Ok(())
     }
 
+    /// Returns false if resizing the tree and putting pages at `positions` needs only nodes in memory, and so cannot fail.
+    pub(super) fn may_load(&self, size: u32, mut positions: impl Iterator<Item = u64>) -> bool {
+        fn is_in_memory(entry: &Entry, level: u32, position: u64) -> bool {
+            match &entry.place {
+                _ if level == 0 => true,
+                Place::Node(children) => children
+                    .get(child_at(position, level))
+                    .is_none_or(|child| is_in_memory(child, level - 1, position)),
+                _ => false,
+            }
+        }
+        let height = self.height();
+        let keeps_shape = size >= self.size && height_for(size) == height;
+        !(keeps_shape && positions.all(|position| is_in_memory(&self.root, height, position)))
+    }
+
     /// Returns true if the page at `position` is in memory, and no other tree or transaction shares it.
     pub(super) fn owns(&self, position: u64) -> bool {
         let leaf = (1..=self.height())

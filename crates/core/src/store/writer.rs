@@ -79,6 +79,7 @@ impl<'a> Writer<'a> {
             self.blocks.damage.ask_for_replacement();
             return Err(Fault::DamagedNode);
         }
+        debug_assert!(!children.iter().any(Entry::is_in_memory), "a node precedes its child");
         let mut block = [0; PAGE_SIZE];
         let check = node::encode(&children, &mut block);
         let slot = self.append(&block)?;
@@ -89,6 +90,7 @@ impl<'a> Writer<'a> {
 
     fn append(&mut self, block: &Page) -> Result<u32> {
         let slot = self.file.slots.allocate(&self.claim)?;
+        debug_assert_eq!(self.file.slots.holders(slot).len(), 1, "a block in use is overwritten");
         if self.buffer.len() >= BUFFER || slot != self.first_slot + (self.buffer.len() / PAGE_SIZE) as u32 {
             self.flush()?;
             self.first_slot = slot;
