@@ -125,6 +125,7 @@ fn main() {
         fetches_pages: false,
         block_size: 0,
         snapshot_compression: true,
+        packed_log: 0,
         caller_threads: false,
         extensions: std::ptr::null(),
         readers_have_extensions: false,

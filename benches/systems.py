@@ -188,6 +188,7 @@ class Postgres(System):
     def __init__(self, stack: ExitStack, parent: Path, program: Path) -> None:
         super().__init__(stack, parent, 3)
         port, (first, *others) = free_port(), self.disks
+        self.ports: list[str] = []
         self.servers = [self.serve(first, port, "initdb", "--auth=trust", "--no-locale")]
         copying = ("pg_basebackup", "-R", "-c", "fast", "-h", "127.0.0.1", "-p", port)
         self.servers += [self.serve(disk, free_port(), *copying) for disk in others]
@@ -203,7 +204,16 @@ class Postgres(System):
             tools / "postgres", *options, ending=signal.SIGQUIT, stderr=subprocess.DEVNULL, user="postgres", cwd="/"
         )
         wait_until(lambda: subprocess.call([tools / "pg_isready", "-q", "-h", disk, "-p", port]) == 0, 60, "PostgreSQL")
+        self.ports.append(port)
         return server.pid
+
+    def checkpoint(self) -> None:
+        """A replica can write its pages only after it has replayed the primary's checkpoint."""
+        assert postgres.PROGRAMS
+        lagging = "value SELECT count(*) FROM pg_stat_replication WHERE replay_lsn < pg_current_wal_lsn()"
+        for port in self.ports:
+            run(postgres.PROGRAMS.parent / "psql", "-X", "-h", "127.0.0.1", "-p", port, "-U", "postgres", "-c", "CHECKPOINT")
+            wait_until(lambda: not ask(self.hosts[0], lagging), 60, "the replicas")
 
     def load(self, schema: schemas.Schema, records: int) -> None:
         super().load(schema, records)

@@ -20,9 +20,13 @@ from systems import Counters, Library, Postgres, Sqlite, System, ask, build_host
 from targets import Figure, check, number, print_table
 
 MODES = {"memory": "memory mode", "file": "file mode"}
-SYSTEMS = {**MODES, "sqlite": "SQLite", "postgres": "PostgreSQL"}
+SYSTEMS = {**MODES, "packed": "packed log", "sqlite": "SQLite", "postgres": "PostgreSQL"}
 TARGET_MEGABYTES = 30
 MAX_ROUNDS = 2000
+# PostgreSQL checkpoints every five minutes, which at ten writes a second is after this many.
+WRITES_BETWEEN_CHECKPOINTS = 3000
+WRITES_IN_A_STEADY_TURN = 100
+PACKED_KILOBYTES = {"tpcb": 13, "ycsb-a": 11.5, "kubernetes": 34}
 
 
 class Workload(NamedTuple):
@@ -53,6 +57,7 @@ FIGURES = {
     "entries": ("log entries for a write", "entries", "writes"),
     "wakeups": ("wake-ups", "wakeups", "transactions"),
 }
+TITLES = {name: title for name, (title, _, _) in FIGURES.items()} | {"tail": "99th percentile of a write in us"}
 
 
 class Case(NamedTuple):
@@ -78,6 +83,11 @@ class Measurement:
             self.cold.restart()
         # Most pages stay cold if only a tenth of the records is used.
         self.command = f"run {given.seconds} {records // 10 // self.rounds if workload.is_cold else sys.maxsize}"
+        self.is_steady = bool(given.steady)
+        self.latencies: list[float] = []
+        if self.is_steady:
+            self.command, self.sums_turns = f"pace {given.steady} {WRITES_IN_A_STEADY_TURN}", True
+            self.rounds = WRITES_BETWEEN_CHECKPOINTS // WRITES_IN_A_STEADY_TURN
         self.host = system.hosts[0 if case.clients[0] == "L" else -1]
         ask(self.host, f"connect {workload.command} {records} {case.clients[1:]}")
         ask(self.host, self.command)
@@ -89,12 +99,18 @@ class Measurement:
             self.cold.drop_kernel_cache()
         before = self.system.counters()
         done = ask(self.host, self.command)
+        self.latencies += done.pop("latencies", [])
+        if self.is_steady and isinstance(self.system, Postgres):
+            # The time before the first checkpoint is not counted. It leaves the segments that the WAL then recycles.
+            done["snapshot"] = (len(self.turns) + 1) % self.rounds == 0
+            if done["snapshot"]:
+                self.system.checkpoint()
         done["seconds"] += self.system.settle()
         self.turns.append(done | {key: value - before[key] for key, value in self.system.counters().items()})
 
     def counted_turns(self) -> list[Counters]:
         """A sum must reach from the end of one snapshot to the end of another, to contain the right share of their cost."""
-        if not (self.sums_turns and isinstance(self.system, Library)):
+        if not (self.sums_turns and any("snapshot" in turn for turn in self.turns)):
             return self.turns
         ends = [at + 1 for at, turn in enumerate(self.turns) if turn["snapshot"]]
         return self.turns[ends[0] : ends[-1]] if ends else []
@@ -106,7 +122,8 @@ class Measurement:
         turns = self.counted_turns()
         if self.sums_turns:
             turns = [{key: sum(turn[key] for turn in turns) for key in turns[0]}]
-        return {
+        tail = {"tail": statistics.quantiles(self.latencies, n=100)[-1]} if self.latencies else {}
+        return tail | {
             name: statistics.median(ratios)
             for name, (_, over, under) in FIGURES.items()
             if (ratios := [turn[over] / turn[under] for turn in turns if over in turn and turn[under]])
@@ -134,6 +151,8 @@ def start(stack: ExitStack, folder: Path, programs: dict[str, Path], kinds: list
     for kind in kinds:
         if kind in MODES:
             yield from ((MODES[kind] + build, Library(stack, folder, program, kind)) for build, program in programs.items())
+        elif kind == "packed":
+            yield SYSTEMS[kind], Library(stack, folder, programs[""], kind)
         else:
             yield SYSTEMS[kind], (Sqlite if kind == "sqlite" else Postgres)(stack, folder, programs[""])
 
@@ -161,14 +180,25 @@ def describe(clients: str) -> str:
     return who + (" on a follower" if clients[0] == "F" else "")
 
 
-def report(results: Results) -> None:
-    for clients, (figure, (title, _, _)) in itertools.product(dict.fromkeys(it.clients for it in results), FIGURES.items()):
+def report(results: Results, is_steady: bool) -> None:
+    for clients, (figure, title) in itertools.product(dict.fromkeys(it.clients for it in results), TITLES.items()):
         rows = {
             f"{WORKLOADS[case.workload].title}, {case.megabytes} MB": cells
             for case, systems in results.items()
             if case.clients == clients and (cells := {name: number(it[figure]) for name, it in systems.items() if figure in it})
         }
-        print_table(f"{title}, {describe(clients)}", rows)
+        print_table(f"{title}, {'steady rate' if is_steady else describe(clients)}", rows)
+
+
+def steady_targets(results: Results) -> Iterator[Figure]:
+    for case, systems in results.items():
+        packed, plain = systems.get(SYSTEMS["packed"]), systems.get(SYSTEMS["file"])
+        if packed and case.megabytes == TARGET_MEGABYTES and case.workload in PACKED_KILOBYTES:
+            name = f"{WORKLOADS[case.workload].title}, packed log"
+            yield Figure(f"{name}: KB for a write", packed["bytes"], "<=", PACKED_KILOBYTES[case.workload])
+            if plain:
+                yield Figure(f"{name}: processor time / plain log", packed["time"] / plain["time"], "<", 1.1)
+                yield Figure(f"{name}: 99th percentile / plain log", packed["tail"] / plain["tail"], "<", 1.1)
 
 
 def targets(results: Results) -> Iterator[Figure]:
@@ -188,17 +218,24 @@ def targets(results: Results) -> Iterator[Figure]:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--workloads", nargs="+", choices=WORKLOADS, default=list(WORKLOADS))
+    parser.add_argument("--workloads", nargs="+", choices=WORKLOADS)
     parser.add_argument("--megabytes", nargs="+", type=int, default=[TARGET_MEGABYTES, 300])
-    parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=list(SYSTEMS))
+    parser.add_argument("--systems", nargs="+", choices=SYSTEMS)
     parser.add_argument("--clients", nargs="+", help="L1 is one client on the leader's host, and F16 are 16 on a follower's")
     parser.add_argument("--rounds", type=int, default=5, help="the least number of turns")
     parser.add_argument("--seconds", type=float, default=0.2, help="for each turn")
     parser.add_argument("--quick", action="store_true", help="do not wait for snapshots, and so leave out their cost")
+    parser.add_argument("--steady", type=int, metavar="RATE", help="one client's writes a second, from checkpoint to checkpoint")
     parser.add_argument("--library", type=Path, default=Path(__file__).parents[1] / "target/release/libdqlitepy.so")
     parser.add_argument("--earlier", type=Path, metavar="LIBRARY", help="another build, for columns of its own")
     parser.add_argument("--dir", default="/dev/shm", help="for the disks' images")
     given = parser.parse_args()
+    given.workloads = given.workloads or list(PACKED_KILOBYTES if given.steady else WORKLOADS)
+    given.systems = given.systems or [it for it in SYSTEMS if it != ("memory" if given.steady else "packed")]
+    if given.steady is not None:
+        if given.steady < 1 or given.clients or given.quick or not set(given.workloads) <= set(PACKED_KILOBYTES):
+            parser.error(f"--steady needs a rate above 0, no --clients or --quick, and one of {', '.join(PACKED_KILOBYTES)}")
+        given.clients = ["L1"]
     if min(given.megabytes) < 10 or given.rounds < 1:
         parser.error("the least is 10 MB, which is one branch of TPC-B, and one round")
     if not all(re.fullmatch(r"[LF][1-9]\d*", it) for it in given.clients or ()):
@@ -209,8 +246,8 @@ def main() -> int:
         folder = Path(name).resolve()
         folder.chmod(0o755)  # for PostgreSQL's user
         results = measure_all(Path(builds), folder, given)
-    report(results)
-    return check(list(targets(results)))
+    report(results, bool(given.steady))
+    return check(list((steady_targets if given.steady else targets)(results)))
 
 
 if __name__ == "__main__":

@@ -22,7 +22,8 @@
  *   Any function may be called from any thread. After fork() the parent's handles return DQLITEPY_MISUSE in the child, which
  *   can make its own: sessions and clients by address, queues and nodes. It keeps the default timeouts and the settings of
  *   dqlitepy_set_tls, whose files it reads again. A child that is forked inside a callback must not return from it.
- *   Short statements run on the calling thread, if 4 MiB of its stack are left, with its signals blocked meanwhile.
+ *   Short statements run on the calling thread, with its signals blocked meanwhile. If less than 4 MiB of its stack are left,
+ *   they use a stack of the library, on which no callback and no extension runs.
  *   The library writes nothing to stdout or stderr, and changes no signal handler or mask of the host.
  */
 #ifndef DQLITEPY_H
@@ -3491,6 +3492,7 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
  * that index. The field is null if the node runs libdqlitepy 0.2.
  *
  * Since 0.3, `recovered_from` lists the ids of the clusters that the node's cluster was recovered from, newest first.
+ * Since 0.8.0, `recovered_at` has the last log index that it got from each of them, or null where the node does not know that.
  *
  * Since 0.3, `doubt` shows whether the node refuses to vote because it may have lost acknowledged writes. Normally the field is
  * null. Otherwise it is an object such as `{"reason": "...", "waits_for": "answers", "members": ["10.0.0.1:9001"]}`. If
@@ -3501,6 +3503,8 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
  * are null if the node runs go-dqlite or libdqlitepy 0.2. `storage` has these members:
  *
  * - `mode`: "memory" or "file".
+ * - `packed_log`: true if the node's log is packed. Since 0.8.0.
+ * - `lost_entries`: true if the node has found, since its start, that no voter has the entries of its damaged log. Since 0.8.0.
  * - `changed_index`: the index of the last log entry that changed a database.
  * - `checksum`: the checksum of all databases after that entry. It is the same on all healthy members.
  * - `differs`: true if the node has found a member with another checksum.
@@ -4165,6 +4169,7 @@ int dqlitepy_pager_close(dqlitepy_handle pager);
  *   start, or can start only by moving damaged files aside.
  * - `commands`: POSIX shell commands. The `advice` texts refer to them.
  * - `storage`: "file" if the directory uses DQLITEPY_STORAGE_FILE, and otherwise "memory". Since 0.3.
+ * - `packed_log`: true if the log is packed, which releases before 0.8 cannot read. Since 0.8.0.
  *
  * To compare the directories of one cluster, look for the highest `last_term`, and break ties by the highest `last_index`. That
  * directory has every acknowledged write.

@@ -1,11 +1,12 @@
 /*
- * Arguments: "memory" or "file" with ADDRESS FOLDER MEMBERS, "sqlite" with FILE, or "postgres" with CONNINFO.
+ * Arguments: "memory", "file" or "packed" with ADDRESS FOLDER MEMBERS, "sqlite" with FILE, or "postgres" with CONNINFO.
  * Each line of input is a command, and gets one line of JSON:
  *
  *   script SQL                                    runs the SQL
  *   value SQL                                     returns the query's integer
  *   connect WORKLOAD PARAMETER RECORDS CLIENTS    replaces the clients
  *   run SECONDS TRANSACTIONS                      runs them until either limit, and returns what they have done
+ *   pace RATE WRITES                              lets one client write at this rate, and also returns each write's microseconds
  *   wakeups                                       returns how often the process's threads have slept
  *   metric NAME                                   returns a metric of the node
  */
@@ -54,7 +55,9 @@ static double now(void)
 static void start_node(const char *mode, const char *address, const char *folder, const char *members)
 {
 	must(dqlitepy_node_create_with_cluster(dqlitepy_generate_node_id(address), address, folder, members, &node));
-	must(dqlitepy_node_set_storage(node, strcmp(mode, "file") == 0 ? DQLITEPY_STORAGE_FILE : DQLITEPY_STORAGE_MEMORY));
+	must(dqlitepy_node_set_storage(node, strcmp(mode, "memory") == 0 ? DQLITEPY_STORAGE_MEMORY : DQLITEPY_STORAGE_FILE));
+	/* An earlier build may lack the function for settings. */
+	setenv("DQLITEPY_PACKED_LOG", strcmp(mode, "packed") == 0 ? "yes" : "no", 1);
 	must(dqlitepy_node_start(node));
 }
 
@@ -100,6 +103,24 @@ static void run_clients(double seconds)
 	printf("{\"transactions\": %ld, \"writes\": %ld, \"seconds\": %f}\n", (long)done, writes, now() - began);
 }
 
+static void pace_client(struct client *client, double rate, long writes)
+{
+	double began = now();
+	long transactions = 0;
+	printf("{\"latencies\": [");
+	for (long written = 0; written < writes; transactions++) {
+		long before = client->writes;
+		double start = now();
+		workload(&load, client);
+		double taken = now() - start;
+		if (client->writes > before) {
+			printf("%s%.0f", written++ > 0 ? "," : "", taken * 1e6);
+			usleep(taken < 1 / rate ? (1 / rate - taken) * 1e6 : 0);
+		}
+	}
+	printf("], \"transactions\": %ld, \"writes\": %ld, \"seconds\": %f}\n", transactions, writes, now() - began);
+}
+
 static void print_metric(const char *name)
 {
 	char *text, start[80];
@@ -114,7 +135,7 @@ static void answer(const char *target, const char *line)
 {
 	char name[16];
 	long count;
-	double seconds;
+	double seconds, rate;
 	if (strncmp(line, "script ", 7) == 0 || strncmp(line, "value ", 6) == 0) {
 		struct client own = { 0 };
 		load.backend->open(&own, target);
@@ -127,6 +148,8 @@ static void answer(const char *target, const char *line)
 		puts("null");
 	} else if (sscanf(line, "run %lf %ld", &seconds, &limit) == 2) {
 		run_clients(seconds);
+	} else if (sscanf(line, "pace %lf %ld", &rate, &count) == 2) {
+		pace_client(&clients[0], rate, count);
 	} else if (strcmp(line, "wakeups") == 0) {
 		struct rusage usage;
 		getrusage(RUSAGE_SELF, &usage);

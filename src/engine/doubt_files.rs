@@ -85,10 +85,10 @@ pub(crate) fn mark_with_end(dir: &Path, reason: &str, lost_term: bool, known_end
 }
 
 /// Logs an error if log entries are permanently lost: the `in-doubt` file shows that the log once reached beyond `last_index`.
-/// Call it when the member has recovered all that it can from its peers.
-fn report_loss(dir: &Path, last_index: u64) {
+/// Call it when the member has recovered all that it can from its peers. Returns true after a loss.
+fn report_loss(dir: &Path, last_index: u64) -> bool {
     let Some(mark) = read(dir).filter(|mark| mark.known_end > last_index) else {
-        return;
+        return false;
     };
     let files = fs::read_dir(dir).into_iter().flatten().flatten();
     let mut aside: Vec<String> = files.filter_map(|file| file.file_name().into_string().ok()).collect();
@@ -107,6 +107,7 @@ fn report_loss(dir: &Path, last_index: u64) {
             aside.join(", ")
         }
     ));
+    true
 }
 
 /// Replaces a file atomically and durably. The caller holds the directory's lock, so the temporary file needs no unique name.
@@ -181,15 +182,15 @@ unsafe extern "C" fn glue_doubt_read(dir: *const c_char, reason: *mut u8, size: 
 
 /// Logs an error if log entries after `last_index` are permanently lost. It detects this from the file `in-doubt`, which records
 /// the last log index before a possible loss.
-/// Logs an error if the mark says that the log once reached beyond `last_index`.
+/// Returns true after a loss.
 ///
 /// # Safety
 /// `dir` is NUL-terminated.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn glue_doubt_report_loss(dir: *const c_char, last_index: u64) {
+unsafe extern "C" fn glue_doubt_report_loss(dir: *const c_char, last_index: u64) -> bool {
     // SAFETY: the caller's promise.
     let dir = unsafe { path_of(dir) };
-    let _ = catch_unwind(|| report_loss(dir, last_index));
+    catch_unwind(|| report_loss(dir, last_index)).unwrap_or(false)
 }
 
 /// Deletes the `in-doubt` file durably. Errors are only reported, because a leftover file is safe: it only delays the member's voting

@@ -23,6 +23,7 @@ mod snapshots;
 mod sql_functions;
 pub(crate) mod sqlite;
 mod sqlite_heap;
+mod stacks;
 mod statements;
 mod status;
 mod sys;
@@ -114,6 +115,7 @@ impl Engine {
             block_size: options.block_size.unwrap_or(0),
             caller_threads: options.caller_threads,
             snapshot_compression: options.snapshot_compression,
+            packed_log: options.packed_log.map_or(0, |is_on| if is_on { 1 } else { -1 }),
             prepare: Some(callbacks::prepare),
             connect: Some(callbacks::connect),
             lost: Some(callbacks::lost),

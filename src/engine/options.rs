@@ -30,6 +30,8 @@ pub(crate) struct Options<'a> {
     pub(crate) memory_limit: Option<u64>,
     /// The storage mode. None keeps the data directory's current mode.
     pub(crate) storage: Option<StorageMode>,
+    /// Whether file mode packs the log. None keeps the data directory's format.
+    pub(crate) packed_log: Option<bool>,
     /// Whether file mode sets space aside for a full disk.
     pub(crate) keeps_reserve: bool,
     /// Selects how this node catches up when it lags. If false, it receives a whole snapshot. If true, it fetches only the pages

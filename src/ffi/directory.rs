@@ -25,6 +25,7 @@ use crate::render::Tree;
 ///   start, or can start only by moving damaged files aside.
 /// - `commands`: POSIX shell commands. The `advice` texts refer to them.
 /// - `storage`: "file" if the directory uses DQLITEPY_STORAGE_FILE, and otherwise "memory". Since 0.3.
+/// - `packed_log`: true if the log is packed, which releases before 0.8 cannot read. Since 0.8.0.
 ///
 /// To compare the directories of one cluster, look for the highest `last_term`, and break ties by the highest `last_index`. That
 /// directory has every acknowledged write.
@@ -182,6 +183,7 @@ fn describe(directory: &node::Directory) -> Tree {
             "storage",
             Tree::text(if directory.is_in_file_mode { "file" } else { "memory" }),
         ),
+        ("packed_log", Tree::Flag(directory.has_packed_log)),
         ("members", Tree::list(&directory.members, member)),
         ("term", Tree::Number(directory.term)),
         ("voted_for", Tree::Number(directory.voted_for)),

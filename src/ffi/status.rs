@@ -30,6 +30,7 @@ use crate::render::Tree;
 /// that index. The field is null if the node runs libdqlitepy 0.2.
 ///
 /// Since 0.3, `recovered_from` lists the ids of the clusters that the node's cluster was recovered from, newest first.
+/// Since 0.8.0, `recovered_at` has the last log index that it got from each of them, or null where the node does not know that.
 ///
 /// Since 0.3, `doubt` shows whether the node refuses to vote because it may have lost acknowledged writes. Normally the field is
 /// null. Otherwise it is an object such as `{"reason": "...", "waits_for": "answers", "members": ["10.0.0.1:9001"]}`. If
@@ -40,6 +41,8 @@ use crate::render::Tree;
 /// are null if the node runs go-dqlite or libdqlitepy 0.2. `storage` has these members:
 ///
 /// - `mode`: "memory" or "file".
+/// - `packed_log`: true if the node's log is packed. Since 0.8.0.
+/// - `lost_entries`: true if the node has found, since its start, that no voter has the entries of its damaged log. Since 0.8.0.
 /// - `changed_index`: the index of the last log entry that changed a database.
 /// - `checksum`: the checksum of all databases after that entry. It is the same on all healthy members.
 /// - `differs`: true if the node has found a member with another checksum.
@@ -154,6 +157,10 @@ pub unsafe extern "C" fn dqlitepy_client_status(
                     "recovered_from",
                     Tree::list(&status.recovered_from, |id| Tree::Text(id.to_string())),
                 ),
+                (
+                    "recovered_at",
+                    Tree::list(&status.recovered_at, |index| index.map_or(Tree::Null, Tree::Number)),
+                ),
                 ("tls", tls.map_or(Tree::Null, Tree::text)),
                 ("certificate_expiry", expiry.map_or(Tree::Null, Tree::Number)),
                 ("secret_ids", Tree::list(secret_ids, |id| Tree::text(id))),
@@ -246,5 +253,7 @@ fn storage(store: &StoreReport) -> Tree {
         ("damaged_pages", Tree::Number(figures.damaged)),
         ("repaired_pages", Tree::Number(figures.repaired)),
         ("mismatches", Tree::Number(figures.mismatches)),
+        ("packed_log", Tree::Flag(figures.has_packed_log)),
+        ("lost_entries", Tree::Flag(figures.has_lost_entries)),
     ])
 }

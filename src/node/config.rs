@@ -110,6 +110,8 @@ pub(crate) struct Options {
     /// The storage mode: memory or file. None keeps the data directory's current mode, or selects memory mode for a new
     /// directory.
     pub(crate) storage: Option<StorageMode>,
+    /// Whether the log is packed. None keeps the data directory's format, unless the node runs in memory mode.
+    pub(crate) packed_log: Option<bool>,
     /// Whether a new directory gets file mode if `storage` is None.
     pub(crate) prefers_files: bool,
     /// Whether the node needs a certificate, and by default refuses connections without TLS.
@@ -153,6 +155,7 @@ impl Default for Options {
             note: Arc::default(),
             memory_limit: None,
             storage: None,
+            packed_log: None,
             prefers_files: false,
             requires_tls: false,
             waives_tls: false,

@@ -105,6 +105,10 @@ pub(crate) static ALL: &[Setting] = &[
     // Default: that of `dir`; a new one gets `memory`, or `file` in `open`
     parsed("storage", |it, to| StorageMode::parse(to.text, to.key).map(|mode| it.options.storage = Some(mode)))
         .value(|it| it.options.storage.map(storage_text)).reloadable(STORAGE, "storage"), // Reload: only to `file`
+    // whether the [log is packed](../operating/storage.md#the-packed-log); `yes` selects file mode.
+    // Default: that of `dir`; a new one gets `no`
+    switch("packed_log", |it, on| it.options.packed_log = Some(on))
+        .value(|it| it.options.packed_log.and_then(text)).reloadable(24, "packed_log"),
     // the [memory limit](limits.md#the-memory-limit) in MiB. Default: that of the cgroup
     parsed("memory_limit_mb", |it, to| memory_limit(to).map(|bytes| it.options.memory_limit = bytes))
         .value(|it| optional(it.options.memory_limit)).reloadable(MEMORY_LIMIT, "memory limit"), // Reload: only upwards

@@ -1,12 +1,13 @@
 """In file mode a full disk can be emptied: starts, elections, reads and deletions work on it (tmpfs; needs root)."""
 
+import os
 import subprocess
 from contextlib import ExitStack, closing, contextmanager
 
 import libdqlitepy
 import pytest
 from support import program, wait_until
-from support.log_formats import PACKED, is_packed
+from support.log_formats import MARK, PACKED, is_packed
 from support.storage import content, fill, stored
 
 from .disk_faults import fill as fill_with_other_file
@@ -128,24 +129,44 @@ def test_a_few_small_writes_pass_on_a_full_disk(tmp_path, log_format):
             connection.execute("DROP TABLE t")
 
 
-def test_a_full_disk_does_not_keep_a_packed_node_from_starting_after_a_failed_way_back(tmp_path, monkeypatch):
+@pytest.mark.parametrize("has_reserve", [True, False])
+def test_unpacking_on_a_full_disk_uses_the_reserve_or_keeps_the_mark(tmp_path, monkeypatch, has_reserve):
     monkeypatch.setenv(PACKED, "yes")
-    with on_disks(tmp_path, [100]) as one:
+    with on_disks(tmp_path, [200]) as one:
+        node, reserve = one[1], one[1].dir / "reserve"
         with closing(one.connect()) as connection:
-            fill(connection, 25)
-        node = one[1]
+            fill(connection, 10)
+        wait_until(lambda: reserve.exists() and reserve.stat().st_size == 32 << 20, 30)
         node.stop()
         node.kill()
+        if not has_reserve:
+            os.truncate(reserve, 1 << 20)
         fill_with_other_file(node)
         node.variables[PACKED] = "no"
-        reply = node.begin().wait()
-        print(reply)
-        assert is_packed(node.dir) == ("No space" in (reply.error or "")), reply
-        node.restart(**{PACKED: ""})
-        assert content(one) == (25 * 256, 0)
-        (node.dir / "ballast").unlink()
-        node.restart(**{PACKED: "no"})
-        assert content(one) == (25 * 256, 0) and not is_packed(node.dir)
+        if not has_reserve:
+            assert "unpacking the log" in node.begin().wait().error and is_packed(node.dir)
+            (node.dir / "ballast").unlink()
+        node.restart()
+        assert content(one) == (10 * 256, 0) and not is_packed(node.dir)
+
+
+def test_recover_sets_a_packed_log_aside_within_its_volume(tmp_path):
+    """Root has made the marks in a user's directories."""
+    with on_disks(tmp_path, [100] * 4) as cluster:
+        # A voter and the stand-by are no majority.
+        survivors = {role: cluster[number] for number, (_, role) in cluster.members().items()}.values()
+        for node in survivors:
+            os.chown(node.dir, 1, 1)
+            node.restart(**{PACKED: "yes"})
+        cluster.settle().open_db().exec("CREATE TABLE t(a)")
+        for node in cluster.nodes:
+            node.kill()
+        done = program.run("recover", "--yes", *(node.dir for node in survivors))
+        assert done.returncode == 0, done.stderr
+        [aside] = tmp_path.glob("*/*.before-recover-*")
+        assert is_packed(aside) and not is_packed(aside.parent)
+        marks = [path for file in tmp_path.rglob(f"{MARK}/format-2") for path in (file, file.parent)]
+        assert [path.stat().st_uid for path in marks] == [1] * 6
 
 
 def test_doctor_counts_the_reserve_as_room(tmp_path):

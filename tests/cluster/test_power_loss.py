@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from support import wait_until
+from support.log_formats import PACKED, is_packed
 from support.seeds import chosen_seed
 
 from . import lossy_disk
@@ -126,12 +127,35 @@ def run(make_cluster, make_disk, seed, cuts):
         print(f"seed {seed}: {cuts} cuts, {len(rows)} rows")
 
 
-def test_a_node_keeps_what_it_acknowledged(cluster, make_disk):
+def test_a_node_keeps_what_it_acknowledged(cluster, make_disk, log_format):
     for number, done in enumerate(range(0, ROUNDS, CUTS)):
         run(cluster, make_disk, SEED + number, min(CUTS, ROUNDS - done))
 
 
-def test_the_first_start(cluster, make_disk):
+def test_a_switch_of_the_format(cluster, make_disk, monkeypatch):
+    """The power fails during starts that pack the log or unpack it. No packed segment is ever without its mark."""
+    rng, rows = random.Random(SEED), set()
+    monkeypatch.setenv(PACKED, "yes")
+    with node_on_disk(cluster(1, options=OPTIONS), make_disk) as (node, disk):
+        storm = Storm(node.cluster, SEED, LOAD, print)
+        storm.prepare()
+        for number in range(min(CUTS, ROUNDS)):
+            wait_for_writes(node.cluster, rng.randrange(50, 300))
+            cut_power(disk, rng, rng.randrange(REQUESTS))
+            kill_and_restore(disk, node)
+            packs = number % 2 == 1
+            monkeypatch.setenv(PACKED, "yes" if packs else "no")
+            for _ in range(3):
+                cut_start(disk, node, rng, rng.randrange(START))
+                if is_packed(disk.files / "data") == packs:
+                    break
+            node.start()
+            assert is_packed(disk.files / "data") == packs
+            rows = check(storm, node, rows)
+            storm.start_writers(node)
+
+
+def test_the_first_start(cluster, make_disk, log_format):
     """It is interrupted after any number of writes and flushes, and the next one succeeds."""
     rng = random.Random(SEED)
     with node_on_disk(cluster(1, options=OPTIONS), make_disk) as (node, disk):
@@ -148,7 +172,7 @@ def test_the_first_start(cluster, make_disk):
 
 @pytest.mark.long
 @pytest.mark.parametrize("first", range(0, ROUNDS, CUTS))
-def test_a_member_of_three(cluster, make_disk, first):
+def test_a_member_of_three(cluster, make_disk, first, log_format):
     """It comes back, and in the end all hold the same."""
     rng = random.Random(SEED + first)
     with node_on_disk(cluster(3, options=OPTIONS), make_disk) as (node, disk):

@@ -158,7 +158,7 @@ def run(work, rng, chosen):
 
 
 @pytest.mark.parametrize("part", range(PARTS))
-def test_any_damage(tmp_path, part):
+def test_any_damage(tmp_path, part, log_format):
     rng, end = random.Random(f"{SEED}-{part}"), time.monotonic() + SECONDS / PARTS
     chosen = itertools.takewhile(lambda _: time.monotonic() < end, cases(rng))
     if not SECONDS:
@@ -167,7 +167,7 @@ def test_any_damage(tmp_path, part):
         run(tmp_path / "cluster", rng, itertools.islice(chosen, CASES_PER_CLUSTER))
 
 
-def test_the_cases_that_lose_acknowledged_writes_without_a_check(tmp_path):
+def test_the_cases_that_lose_acknowledged_writes_without_a_check(tmp_path, log_format):
     chosen = [("open segment", "missing", "behind"), ("open segment", "older", "behind"), ("metadata1", "flipped", "up")]
     run(tmp_path / "cluster", random.Random(SEED), chosen)
 
@@ -211,7 +211,7 @@ def test_a_member_that_has_lost_all_files_of_raft(tmp_path):
         trial.check(cluster[1])
 
 
-def test_a_torn_write_puts_no_member_in_doubt(tmp_path):
+def test_a_torn_write_puts_no_member_in_doubt(tmp_path, log_format):
     """The power fails on all members during a write, and one never returns. The other two continue."""
     with voters(tmp_path) as cluster:
         trial = Trial(cluster, random.Random(SEED))
@@ -235,7 +235,7 @@ def test_a_torn_write_puts_no_member_in_doubt(tmp_path):
         assert leader.query("SELECT name FROM sqlite_master") == [{"name": "t"}]
 
 
-def test_a_truncated_log_is_no_damage(tmp_path):
+def test_a_truncated_log_is_no_damage(tmp_path, log_format):
     """A former leader's log becomes shorter than its manifest has recorded."""
     with voters(tmp_path, auto_recovery=0, **SLOW_TIMERS) as cluster:
         leader, followers = cluster.settle(), cluster.followers()

@@ -3,10 +3,14 @@
 import fcntl
 import os
 import struct
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
 import support
+from support.damage import in_order
+from support.program import servers
+from support.storage import change, fill
 
 import libdqlitepy as db
 
@@ -82,3 +86,21 @@ def test_segments_are_written_before_they_are_needed(tmp_path):
         connection.close()
     finally:
         node.close()
+
+
+def test_with_little_memory_only_the_part_before_the_checkpoint_is_written(tmp_path):
+    """This limit makes a checkpoint close each segment after 4 MiB."""
+    needs_writes_in_place(tmp_path)
+    with servers(tmp_path, 1, "--storage=file", "--memory-limit-mb=80") as one, closing(one.connect()) as connection:
+        fill(connection, 1)
+
+        def zeros():
+            change(connection, "id <= 64")
+            # The newest one may not be complete yet.
+            with suppress(FileNotFoundError, IndexError):
+                spare = in_order(one[1].dir, "open-*")[-2]
+                written = sum(length for length, is_written in extents(spare) if is_written)
+                return spare.read_bytes()[0] == 0 and written
+            return 0
+
+        assert 4 << 20 < support.wait_until(zeros, 60, "a segment with zeros") < 5 << 20

@@ -280,10 +280,11 @@ bool glue_doubt_read(const char *dir, void *reason, size_t size, bool *lost_term
 	return directories[here->id].is_marked;
 }
 
-void glue_doubt_report_loss(const char *dir, uint64_t last_index)
+bool glue_doubt_report_loss(const char *dir, uint64_t last_index)
 {
 	(void)dir;
 	(void)last_index;
+	return false;
 }
 
 void glue_doubt_unmark(const char *dir)

@@ -49,8 +49,9 @@ def put(path: Path, data: bytes | None) -> None:
 
 
 def in_order(directory: Path, pattern: str) -> list[Path]:
-    """The matching files, from the oldest to the newest."""
-    return sorted(directory.glob(pattern), key=lambda path: [int(number) for number in re.findall(r"\d+", path.name)])
+    """The matching files, from the oldest to the newest. The mark of a packed log is a folder."""
+    files = (path for path in directory.glob(pattern) if not path.is_dir())
+    return sorted(files, key=lambda path: [int(number) for number in re.findall(r"\d+", path.name)])
 
 
 def inspect(directory: Path) -> Any:

@@ -19,7 +19,7 @@ ALWAYS_IN_CI = (
     "bindings/python/tests/test_random_calls.py::test_random_programs_in_a_cluster[Driver",
     "bindings/python/tests/test_shared_model.py",
     "bindings/python/tests/test_turns_model.py",
-    "tests/cluster/test_power_loss.py::test_a_node_keeps_what_it_acknowledged[ext4]",
+    "tests/cluster/test_power_loss.py::test_a_node_keeps_what_it_acknowledged[ext4-",
     "tests/extension/test_against_a_file.py::test_random_operations_give_the_results_of_a_file",
     "tests/hrana/test_model.py",
     "tests/lease_jobs/test_jobs.py::test_each_way_freezes_once",

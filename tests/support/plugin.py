@@ -101,6 +101,13 @@ def address() -> str:
     return free_address()
 
 
+@pytest.fixture(params=["plain", "packed"])
+def log_format(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Runs the test a second time, with a packed log on each node that it starts."""
+    if request.param == "packed":
+        monkeypatch.setenv("DQLITEPY_PACKED_LOG", "yes")
+
+
 @pytest.fixture
 def three(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """Three voters in processes on the loopback network. An indirect parameter gives their options."""

@@ -101,12 +101,17 @@ class StoredNode(Node):
         wait_until(lambda: text in self.log(), 60, lambda: f"{text!r} in the log of {self}: {self.log()}")
 
 
+def mode_variables(mode: str) -> dict[str, str]:
+    """The mode is "memory", "file", or "packed" for file mode with a packed log."""
+    return {"DQLITEPY_STORAGE": "file", "DQLITEPY_PACKED_LOG": "yes"} if mode == "packed" else {"DQLITEPY_STORAGE": mode}
+
+
 def stored(work: Path, modes: list[str], variables: dict[str, str] | None = None, **options: Any) -> Any:
     """Returns a settled cluster with a member in each of the modes. Use it in a with statement."""
     cluster = Cluster(work, len(modes), options, node=StoredNode)
     try:
         for node, mode in zip(cluster.nodes, modes, strict=True):
-            node.variables = {"DQLITEPY_STORAGE": mode, **(variables or {})}
+            node.variables = mode_variables(mode) | (variables or {})
         cluster.start().settle()
     except BaseException:
         cluster.close()

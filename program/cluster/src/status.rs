@@ -215,7 +215,7 @@ fn row(member: &Member) -> Vec<String> {
         member.databases().map(describe),
         answer.and_then(|it| it.version.clone()),
         answer.and_then(|it| it.tls.clone()),
-        storage.map(|it| it.mode.clone()),
+        storage.map(|it| it.mode.clone() + if it.packed_log { ", packed" } else { "" }),
         // The first digits of a checksum suffice for a comparison by eye.
         storage.map(|it| format!("{:.8} at {}", it.checksum, it.changed_index)),
     ];

@@ -140,6 +140,8 @@ pub struct Storage {
     repaired_pages: u64,
     mismatches: u64,
     pub disk: Disk,
+    pub packed_log: bool,
+    pub lost_entries: bool,
 }
 
 #[derive(Clone, Copy, Default, Deserialize, PartialEq, Serialize)]

@@ -30,6 +30,8 @@ pub enum Fault {
     /// Holds the address of a running voter to which it has no working connection.
     BrokenLink(String),
     NoData,
+    /// No voter had the entries of its damaged log.
+    LostEntries,
     /// Holds the number of log entries that it has not applied.
     Lags(u64),
     /// Its databases are being replaced by another member's.
@@ -52,6 +54,7 @@ impl fmt::Display for Fault {
             Self::OtherNode(id) => write!(f, "leads to another node, {id}"),
             Self::BrokenLink(other) => write!(f, "cannot reach {other}"),
             Self::NoData => f.write_str("has no data"),
+            Self::LostEntries => f.write_str("has lost writes that no voter has, and that may have been acknowledged"),
             Self::Lags(entries) => write!(f, "has not applied {entries} log entries"),
             Self::Repairing => f.write_str("does not serve while its databases are being repaired"),
             Self::Damaged(1) => f.write_str("has a damaged page"),
@@ -75,6 +78,7 @@ impl Fault {
             Self::OtherNode(_) => "other node",
             Self::BrokenLink(_) => "broken link",
             Self::NoData | Self::Lags(_) => "catching up",
+            Self::LostEntries => "lost writes",
             Self::Repairing => "repairing",
             Self::Damaged(_) => "damaged",
             Self::Differs(_) => "differs",
@@ -104,6 +108,10 @@ impl Fault {
             }
             Self::NoData | Self::Lags(_) => {
                 "It catches up by itself. If this lasts, check its log, its disk and the network."
+            }
+            Self::LostEntries => {
+                "Read its log, check the databases, and restore a backup if they lack writes (docs/operating/faults.md). Then \
+                 restart it, which ends this fault."
             }
             Self::Repairing => {
                 "Keep the other members running until it has their pages. Check its memory and its disk."
@@ -281,7 +289,8 @@ fn data_fault(member: &Member, members: &[Member]) -> Option<Fault> {
         Disk::Failing => Some(Fault::DiskFailing),
         Disk::Missing => Some(Fault::PagesMissing),
         Disk::Ok if storage.unrepaired_pages > 0 => Some(Fault::Damaged(storage.unrepaired_pages)),
-        Disk::Ok => (other.is_some() || storage.differs).then_some(Fault::Differs(other)),
+        Disk::Ok if other.is_some() || storage.differs => Some(Fault::Differs(other)),
+        Disk::Ok => storage.lost_entries.then_some(Fault::LostEntries),
     }
 }
 

@@ -74,6 +74,15 @@ pub struct ServerOptions {
     /// Where the node keeps its databases [default: as the directory does; memory for a new one]
     #[arg(long, value_name = "MODE", env = "DQLITEPY_STORAGE")]
     pub storage: Option<StorageMode>,
+    /// yes: write a smaller log, in file mode; no: convert it back [default: as the directory does; no for a new one]
+    #[arg(
+        long,
+        value_name = "SWITCH",
+        env = "DQLITEPY_PACKED_LOG",
+        hide_possible_values = true
+    )]
+    #[arg(value_parser = clap::builder::BoolishValueParser::new())]
+    pub packed_log: Option<bool>,
     /// End sessions whose transaction is idle for this time; the same for each member [default: never]
     #[arg(long, value_name = "MS", env = "DQLITEPY_IDLE_TRANSACTION_TIMEOUT_MS")]
     pub idle_transaction_timeout_ms: Option<u32>,
@@ -110,6 +119,7 @@ impl ServerOptions {
             ("sticky_leader", text(Some(self.sticky_leader))),
             ("memory_limit_mb", text(self.memory_limit_mb)),
             ("storage", word(self.storage)),
+            ("packed_log", text(self.packed_log)),
             ("idle_transaction_timeout_ms", text(self.idle_transaction_timeout_ms)),
             ("slow_statement_ms", text(self.slow_statement_ms)),
         ];

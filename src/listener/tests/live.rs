@@ -83,6 +83,7 @@ impl Live {
             keeps_reserve: true,
             sessions: crate::monitoring::Limits::default(),
             storage: None,
+            packed_log: None,
             fetches_pages: false,
             extensions: &engine::extensions::Extensions::default(),
             strangers: visit::Limits {

@@ -11,7 +11,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use dqlitepy_os::unnamed_file;
 
 use super::copies;
-use super::reading::is_left_by_root;
+use super::reading::{Reading, is_left_by_root};
 use super::yaml::mapping;
 pub(crate) use super::yaml::{Entry, parse, sequence};
 use crate::client::Member;
@@ -19,6 +19,7 @@ use crate::engine::store::failures;
 use crate::engine::store::files::{OUTVOTED, PAGES, is_foreign_meta};
 use crate::error::{Error, Result};
 use crate::raft_log::manifest::MANIFEST;
+use crate::raft_log::mark;
 use crate::raft_log::names::{Kind, kind_of};
 
 pub(crate) const INFO: &str = "info.yaml";
@@ -160,6 +161,15 @@ pub(crate) fn sync(dir: &Path) -> Result<()> {
 pub(crate) fn failed(dir: &Path, verb: &'static str, name: &str, error: &std::io::Error) -> Error {
     failures::report(dir, verb, name, error);
     Error::internal(format!("{verb} {}: {error}", dir.join(name).display()))
+}
+
+/// Returns true if the directory has the mark of a packed log. Fails for that of an unknown format, whose files would look damaged.
+pub(crate) fn read_format_mark(dir: &Path) -> Result<bool> {
+    // Other checks explain a directory that cannot be used.
+    if !dir.join(mark::MARK).exists() {
+        return Ok(false);
+    }
+    mark::read(&Reading::Strict.of(dir)).map_err(|error| Error::internal(format!("{}: {error}", dir.display())))
 }
 
 /// Returns true if the directory has a Raft log, snapshot or metadata file. The node must then not create a new cluster, because

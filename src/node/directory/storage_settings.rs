@@ -3,11 +3,12 @@
 use std::env;
 
 use crate::engine::store::StorageMode;
-use crate::error::Result;
-use crate::node::config::Config;
+use crate::error::{Error, Result};
+use crate::node::config::{Config, switch_of_environment};
 use crate::node::directory::files;
 
 const MODE: &str = "DQLITEPY_STORAGE";
+const PACKED: &str = "DQLITEPY_PACKED_LOG";
 const SCRUB: &str = "DQLITEPY_SCRUB_SECONDS";
 
 pub(super) fn variable(name: &str) -> Option<String> {
@@ -15,12 +16,21 @@ pub(super) fn variable(name: &str) -> Option<String> {
     (!value.trim().is_empty()).then_some(value)
 }
 
-/// Returns `config` with two settings from environment variables: the storage mode (memory or file), and the interval between
+/// Returns `config` with three settings from environment variables: the storage mode, the log's format, and the interval between
 /// scans for damaged pages. A value that is already set in `config` takes precedence.
 pub(crate) fn decide(mut config: Config) -> Result<Config> {
     let options = &mut config.options;
     if let (None, Some(mode)) = (options.storage, variable(MODE)) {
         options.storage = Some(StorageMode::parse(&mode, MODE)?);
+    }
+    if options.packed_log.is_none() {
+        options.packed_log = switch_of_environment(PACKED)?;
+    }
+    if options.packed_log == Some(true) && *options.storage.get_or_insert(StorageMode::File) != StorageMode::File {
+        return Err(Error::invalid(format!(
+            "a packed log needs file mode, but memory mode is chosen. What to do: leave out either packed_log ({PACKED}) or \
+             storage ({MODE})"
+        )));
     }
     options.prefers_files &= options.storage.is_none();
     if let (None, Some(seconds)) = (options.scrub_interval, variable(SCRUB)) {

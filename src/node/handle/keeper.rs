@@ -17,6 +17,7 @@ use parking_lot::{Condvar, Mutex};
 use crate::client::{Connector, Wake};
 use crate::engine::lock_file::LockFile;
 use crate::engine::store::StorageMode;
+use crate::engine::store::files::has_packed_log;
 use crate::error::{Error, Kind, Result};
 use crate::log;
 use crate::node::config::Goal;
@@ -244,6 +245,7 @@ impl Keeper {
                 true => StorageMode::File,
                 false => StorageMode::Memory,
             });
+            config.options.packed_log = Some(has_packed_log(&config.dir));
             self.claims.announce_serving(&config);
             if self.state.lock().is_departing {
                 self.claims.withdraw_serving();

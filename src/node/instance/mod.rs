@@ -169,6 +169,7 @@ impl Instance {
             weight: set.weight,
             memory_limit: set.memory_limit,
             storage: set.storage,
+            packed_log: set.packed_log,
             keeps_reserve: set.keeps_reserve,
             fetches_pages: true,
             extensions: &set.extensions,

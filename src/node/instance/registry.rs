@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 
 use crate::engine::lock_file::LockFile;
 use crate::engine::store::StorageMode;
+use crate::engine::store::files::has_packed_log;
 use crate::error::{Error, Kind, Result};
 use crate::fork::PerProcess;
 use crate::limits;
@@ -206,8 +207,16 @@ impl Instance {
         ))
     }
 
-    /// Returns an error if `config` asks for another storage mode than this node has.
+    /// Returns an error if `config` asks for another storage mode or log format than this node has.
     fn storage_refusal(&self, config: &Config) -> Option<Error> {
+        let is_packed = has_packed_log(&config.dir);
+        if config.options.packed_log == Some(!is_packed) {
+            return Some(Error::invalid(format!(
+                "the node of this process in {} has a {} log: leave packed_log out, or stop the node first",
+                config.dir.display(),
+                if is_packed { "packed" } else { "plain" }
+            )));
+        }
         let (has, wants) = match (self.storage()?.store.is_in_files(), config.options.storage?) {
             (true, StorageMode::Memory) => ("file", "memory"),
             (false, StorageMode::File) => ("memory", "file"),

@@ -51,6 +51,7 @@ pub(crate) fn complete(config: &Config) -> Result<Config> {
 /// are removed.
 fn start(config: &Config) -> Result<Arc<Instance>> {
     let config = &storage_settings::for_directory(complete(config)?)?;
+    files::read_format_mark(&config.dir)?;
     let mut warnings = Vec::from_iter(healing::restore_own_files(&config.dir)?);
     let known = files::load_info(&config.dir)?;
     let is_new_directory = known.is_none();

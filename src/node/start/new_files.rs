@@ -8,6 +8,7 @@ use crate::error::{Error, Kind, Result};
 use crate::net::{self, Address, ListenSocket};
 use crate::node::config::{Config, Goal};
 use crate::node::directory::files::{self, Created, Entry};
+use crate::raft_log::mark::MARK;
 
 /// A record of the data directory's content before startup, so that a failed start can remove what it added.
 pub(crate) struct NewFiles {
@@ -37,6 +38,9 @@ impl NewFiles {
                 if !before.contains(&name) {
                     let _ = fs::remove_file(self.dir.join(name));
                 }
+            }
+            if !before.iter().any(|name| name == MARK) {
+                let _ = fs::remove_dir_all(self.dir.join(MARK));
             }
         }
         self.created.undo();

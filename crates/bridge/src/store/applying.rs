@@ -131,6 +131,12 @@ extern "C" fn glue_store_is_in_files(storage: &Storage) -> bool {
     or_default(|| storage.store.is_in_files())
 }
 
+/// The bytes of changed pages at which the store wants a checkpoint.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_unsaved_limit(storage: &Storage) -> u64 {
+    or_default(|| storage.store.unsaved_limit().saturating_mul(crate::pages::PAGE_SIZE) as u64)
+}
+
 /// The bytes of replaced pages that only readers and snapshots keep in memory.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_surplus(storage: &Storage) -> u64 {

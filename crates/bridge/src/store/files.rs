@@ -11,10 +11,12 @@ use std::sync::Arc;
 use dqlitepy_core::store::{CHECKPOINT_FORMAT, Disk, Fault, Space};
 use parking_lot::RwLock;
 
+use super::kernel_cache::KernelCache;
 use super::{failures, reserve};
 use crate::fork;
 use crate::lz4::Decompressor;
 use crate::pages::{PAGE_SIZE, Page};
+use crate::raft_log::mark::MARK;
 pub use crate::raft_log::names::PAGES;
 use crate::raft_log::names::doubtful_meta;
 use crate::raft_log::survey::snapshots::is_meta_of;
@@ -34,6 +36,7 @@ pub struct PageFile {
     /// Every change of the file holds the read lock, and `write_again` holds the write lock.
     changing: RwLock<()>,
     keeps_reserve: bool,
+    pub(super) kernel_cache: KernelCache,
 }
 
 /// The text in the file's first block, which holds no page. It keeps SQLite from mistaking the file for a database.
@@ -48,6 +51,11 @@ fn offset(slot: u32) -> u64 {
 pub fn is_in_file_mode(dir: &Path) -> bool {
     dir.join(PAGES).exists()
         || snapshots_in(dir).is_ok_and(|snapshots| snapshots.iter().any(|it| is_checkpoint(&it.path)))
+}
+
+/// Returns true if the directory of a running node has a packed log. Its start has refused the mark of any other format.
+pub fn has_packed_log(dir: &Path) -> bool {
+    dir.join(MARK).is_dir()
 }
 
 /// Returns true if this snapshot file holds no pages itself, and refers to the page file.
@@ -70,6 +78,7 @@ impl PageFile {
             direct: RwLock::new(None),
             changing: RwLock::new(()),
             keeps_reserve: true,
+            kernel_cache: KernelCache::default(),
         }
     }
 
@@ -101,6 +110,7 @@ impl PageFile {
         if is_new {
             File::open(&self.dir)?.sync_all()?;
         }
+        self.kernel_cache.examine(&file);
         *self.file.write() = Some(file);
         self.open_direct();
         Ok(())
@@ -192,30 +202,11 @@ fn is_unexpected(error: &io::Error) -> bool {
     !failures::is_unsupported(error) && Fault::of_write(error) != Fault::DiskFull
 }
 
-/// Reads a block only if the kernel has cached it.
-fn read_cached(file: &File, into: &mut Page, offset: u64) -> io::Result<()> {
-    let part = libc::iovec {
-        iov_base: into.as_mut_ptr().cast(),
-        iov_len: PAGE_SIZE,
-    };
-    // The system call has no wrapper in every C library. It takes the offset in two halves, of which 64-bit systems ignore one.
-    // SAFETY: the kernel writes at most `iov_len` bytes to the buffer.
-    let read = unsafe {
-        let (fd, low, high) = (file.as_raw_fd(), offset as usize, (offset >> 32) as usize);
-        libc::syscall(libc::SYS_preadv2, fd, &raw const part, 1, low, high, libc::RWF_NOWAIT)
-    };
-    // A file system without this flag, or a fault of the disk, is left to a read that may block.
-    match read == PAGE_SIZE as libc::c_long {
-        true => Ok(()),
-        false => Err(ErrorKind::WouldBlock.into()),
-    }
-}
-
 impl Disk for PageFile {
     fn read(&self, slot: u32, into: &mut Page, may_block: bool) -> io::Result<()> {
         self.with(|file| match may_block {
             true => file.read_exact_at(into, offset(slot)),
-            false => read_cached(file, into, offset(slot)),
+            false => self.kernel_cache.read(file, into, offset(slot)),
         })
     }
 

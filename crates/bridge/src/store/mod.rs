@@ -8,6 +8,7 @@ mod catch_up;
 pub mod failures;
 pub mod files;
 mod heap;
+mod kernel_cache;
 pub mod lease_functions;
 mod locks;
 mod outcome;
@@ -67,6 +68,7 @@ pub struct Storage {
     /// Whether this node's dqlite instance has stopped. The data directory must not be accessed afterwards, because another node
     /// may be using it.
     is_closed: AtomicBool,
+    has_lost_entries: AtomicBool,
 }
 
 impl Storage {
@@ -116,6 +118,7 @@ impl Storage {
             catch_up: Mutex::default(),
             ended_writers: Mutex::default(),
             is_closed: AtomicBool::new(false),
+            has_lost_entries: AtomicBool::new(false),
         })
     }
 

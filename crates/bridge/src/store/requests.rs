@@ -3,14 +3,16 @@
 use std::ffi::{CStr, c_char, c_int};
 use std::ptr::{self, NonNull};
 use std::slice;
+use std::sync::atomic::Ordering::Relaxed;
 
 use dqlitepy_core::store::{Answer, Fault, LARGEST_VERSION, Pin, Wait};
 
 use super::Storage;
+use super::files::has_packed_log;
 use super::outcome::{Outcome, Reason, reported, sqlite_code};
 use super::transactions::File;
 use crate::boundary::{caught, or_default, or_fail_node};
-use crate::pages::{Commit, FENCED_OFF, LEASE_LOST, PAGE_SIZE, Page, Position, Version};
+use crate::pages::{Commit, FENCED_OFF, LEASE_LOST, PAGE_SIZE, Page, Position, StoreFigures, Version};
 
 /// The extent of a database's recorded changes. crates/core/src/store/history.rs explains the fields.
 #[repr(C)]
@@ -118,7 +120,20 @@ extern "C" fn glue_store_dump(storage: &Storage, name: Text) -> Option<Box<Answe
 /// The answer to STORE.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_report(storage: &Storage) -> Option<Box<Answer>> {
-    or_default(|| Some(Box::new(storage.store.report(storage.budget.room()))))
+    or_default(|| {
+        let figures = StoreFigures {
+            has_packed_log: has_packed_log(&storage.dir),
+            has_lost_entries: storage.has_lost_entries.load(Relaxed),
+            ..storage.store.figures()
+        };
+        Some(Box::new(storage.store.report(figures, storage.budget.room())))
+    })
+}
+
+/// Makes the answers to STORE say that log entries are lost for good.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_note_lost_entries(storage: &Storage) {
+    or_default(|| storage.has_lost_entries.store(true, Relaxed));
 }
 
 /// Answers a REPLICA request, with which another member asks for this node's checksums or pages. `question` is the request's body,

@@ -69,6 +69,9 @@ impl DiskState {
 pub struct StoreFigures {
     pub folder_backups: FolderBackups,
     pub is_in_files: bool,
+    pub has_packed_log: bool,
+    /// Whether damage has taken log entries from the node, since its start, that no voter could supply.
+    pub has_lost_entries: bool,
     /// Whether the node refuses reads, because its databases are being replaced by another member's.
     pub is_unsound: bool,
     /// Whether the last comparison found a member whose databases have a different checksum.
@@ -89,6 +92,7 @@ impl StoreFigures {
     pub fn words(&self) -> [u64; Self::WORDS] {
         let flags = u64::from(self.is_in_files) | u64::from(self.is_unsound) << 1 | u64::from(self.differs) << 2;
         let flags = flags | (self.disk as u64) << 3 | (self.folder_backups as u64) << 5;
+        let flags = flags | u64::from(self.has_packed_log) << 7 | u64::from(self.has_lost_entries) << 8;
         [flags, self.damaged, self.repaired, self.unrepaired, self.mismatches]
     }
 
@@ -99,6 +103,8 @@ impl StoreFigures {
             differs: flags & 4 != 0,
             disk: DiskState::ALL[(flags >> 3 & 3) as usize],
             folder_backups: FolderBackups::ALL[(flags >> 5 & 3) as usize],
+            has_packed_log: flags >> 7 & 1 != 0,
+            has_lost_entries: flags >> 8 & 1 != 0,
             damaged,
             repaired,
             unrepaired,

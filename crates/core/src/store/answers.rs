@@ -206,8 +206,8 @@ impl Store {
     /// * whether large transactions are allowed
     /// * the log index of the last change
     /// * the combined checksum of all databases, and the checksum of each one
-    pub fn report(&self, room: [u64; 2]) -> Answer {
-        let (figures, takes_large) = (self.figures(), self.check_large_transactions().is_ok());
+    pub fn report(&self, figures: StoreFigures, room: [u64; 2]) -> Answer {
+        let takes_large = self.check_large_transactions().is_ok();
         let catalog = self.catalog.lock();
         let ((changed, checksum), databases) = (catalog.newest_checksum(), catalog.summaries());
         let names: usize = databases.iter().map(|database| database.name.len() + 2 * 8).sum();

@@ -270,6 +270,8 @@ impl Store {
             is_unsound: !self.is_sound(),
             differs: members.differs,
             mismatches: members.mismatches,
+            // The store does not know the log.
+            ..StoreFigures::default()
         }
     }
 

@@ -114,7 +114,12 @@ impl Store {
         // Only a checkpoint that succeeds shows that the disk works again.
         let has_failed = || matches!(self.checkpoint_failure(), Some(Fault::DiskFull | Fault::Write(_)));
         let shortens_log = self.is_tight() && unsaved >= space::segment() / if is_idle { 16 } else { 4 };
-        is_owed || unsaved >= self.most_unsaved / 2 || shortens_log || (is_idle && (has_shrunk() || has_failed()))
+        is_owed || unsaved >= self.unsaved_limit() || shortens_log || (is_idle && (has_shrunk() || has_failed()))
+    }
+
+    /// Returns the number of changed pages at which the store wants a checkpoint. As many again may change while it is written.
+    pub fn unsaved_limit(&self) -> usize {
+        self.most_unsaved / 2
     }
 
     /// Returns the number of unused blocks that are worth giving back.

@@ -3,7 +3,7 @@
 //! The engine would keep 8192 entries of any size, up to 8 GB, and read them at every start. Useful are only a part for members
 //! that are a little behind, and on the disk the log from the previous snapshot to this one, in case this one is damaged.
 
-use super::schedule::{MB, Sizes};
+use super::schedule::{LAST_ROOM, MB, SEGMENT, Sizes};
 
 /// The bytes that an entry takes beside its content.
 const ENTRY_ON_DISK: u64 = 32;
@@ -43,6 +43,8 @@ pub struct Occasion {
     entries: u64,
     is_wanted_by_store: bool,
     is_in_files: bool,
+    /// In file mode, the bytes of changed pages at which the store wants a checkpoint.
+    unsaved_limit: u64,
     /// The timer asks, some seconds after a write.
     is_timed: bool,
 }
@@ -85,7 +87,7 @@ impl Growth {
         } else if occasion.threshold != 0 {
             occasion.entries >= occasion.threshold
         } else if occasion.is_in_files {
-            self.sizes.log >= LOG_BETWEEN_CHECKPOINTS
+            self.sizes.log >= log_between_checkpoints(occasion.unsaved_limit)
         } else {
             self.sizes.is_due() || (occasion.is_timed && self.sizes.frees_disk())
         }
@@ -119,6 +121,12 @@ impl Growth {
     }
 }
 
+/// A checkpoint closes the open segment, and wastes the zeros in the rest of it. So it is due just before a segment is full, and
+/// before the store would ask for it in the middle of the next one.
+fn log_between_checkpoints(unsaved_limit: u64) -> u64 {
+    unsaved_limit.clamp(SEGMENT, LOG_BETWEEN_CHECKPOINTS) / SEGMENT * SEGMENT - LAST_ROOM
+}
+
 /// Returns the bytes of applied entries that stay in memory. In file mode the size of the data says nothing about the memory.
 pub fn trailing_bytes(data: u64, allowance: u64, is_in_files: bool) -> u64 {
     let share = if is_in_files { 0 } else { data / TRAILING_SHARE };
@@ -147,6 +155,7 @@ mod tests {
             restored(MB),
             Occasion {
                 is_in_files: true,
+                unsaved_limit: 16 * MB,
                 ..Occasion::default()
             },
         );

@@ -7,10 +7,10 @@
 pub(super) const MB: u64 = 1 << 20;
 
 /// The size of a log segment. A snapshot closes the open segment, which wastes its remaining preallocated space.
-const SEGMENT: u64 = 8 * MB;
+pub(super) const SEGMENT: u64 = 8 * MB;
 
 /// The free space in bytes below which a log segment counts as full.
-const LAST_ROOM: u64 = MB / 4;
+pub(super) const LAST_ROOM: u64 = MB / 4;
 
 /// A new snapshot is due when `last snapshot + log > 1.2 * database size + slack`. This is the maximum of `slack`, in bytes. Small
 /// databases get less slack, so that they start quickly.

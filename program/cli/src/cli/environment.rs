@@ -16,10 +16,11 @@ use super::values::{Kind, SECONDS};
 const PREFIX: &str = "DQLITEPY_";
 
 /// The variables that no option stands for.
-pub(super) const WITHOUT_OPTION: [(&str, Kind); 16] = [
+pub(super) const WITHOUT_OPTION: [(&str, Kind); 17] = [
     (crate::config::VARIABLE, Kind::File),
     ("DQLITEPY_ASSERT", Kind::Word),
     ("DQLITEPY_METADATA_SERVICE", Kind::Word),
+    ("DQLITEPY_PACKED_LOG", Kind::Word),
     ("DQLITEPY_READ_MODE", Kind::Word),
     ("DQLITEPY_REPLAY", Kind::Word),
     ("DQLITEPY_RUN_PARTS", Kind::Folder),

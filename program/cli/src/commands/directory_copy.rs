@@ -9,6 +9,10 @@ use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_base::terminal::{Bar, Unit};
 use rustix::fs::{Access, AtFlags, CWD, StatxAttributes, StatxFlags, access, statx};
 
+/// The only folder that belongs to a node. It keeps earlier releases from taking a packed log for a damaged one, so the log must
+/// never be without it.
+const FORMAT_MARK: &str = "open-0";
+
 /// Returns the folder for the former content of `directory`: beside it if possible, and otherwise inside it.
 /// `is_moved` says that the content is moved and not copied, which cannot leave a volume.
 pub(super) fn destination(directory: &Path, time: u64, is_moved: bool) -> PathBuf {
@@ -33,6 +37,7 @@ pub(super) fn move_away(from: &Path, to: &Path) -> io::Result<()> {
     }
     let files = fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()?;
     create_like(from, to)?;
+    copy_mark(from, to)?;
     for file in files
         .iter()
         .filter(|file| file.path().is_file() && !is_certificate(file))
@@ -40,7 +45,35 @@ pub(super) fn move_away(from: &Path, to: &Path) -> io::Result<()> {
         fs::rename(file.path(), to.join(file.file_name()))?;
     }
     fs::File::open(to)?.sync_all()?;
-    fs::File::open(from)?.sync_all()
+    fs::File::open(from)?.sync_all()?;
+    match from.join(FORMAT_MARK) {
+        mark if mark.is_dir() => fs::remove_dir_all(mark),
+        _ => Ok(()),
+    }
+}
+
+fn copy_mark(from: &Path, to: &Path) -> io::Result<()> {
+    let (mark, copy) = (from.join(FORMAT_MARK), to.join(FORMAT_MARK));
+    if !mark.is_dir() {
+        return Ok(());
+    }
+    create_like(&mark, &copy)?;
+    for file in fs::read_dir(mark)? {
+        let file = file?;
+        if !is_foreign(&file.path()) {
+            copy_file(&file, &copy)?;
+        }
+    }
+    fs::File::open(copy)?.sync_all()?;
+    fs::File::open(to)?.sync_all()
+}
+
+fn copy_file(file: &fs::DirEntry, folder: &Path) -> io::Result<()> {
+    let target = folder.join(file.file_name());
+    fs::copy(file.path(), &target)?;
+    fs::File::open(&target)?.sync_all()?;
+    // The target of a link may be a file that the directory's owner must not read.
+    copy_owner(&fs::canonicalize(file.path())?, &target)
 }
 
 fn create_like(model: &Path, folder: &Path) -> io::Result<()> {
@@ -117,6 +150,7 @@ fn is_foreign(path: &Path) -> bool {
 fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir(to)?;
     fs::set_permissions(to, fs::metadata(from)?.permissions())?;
+    copy_mark(from, to)?;
     let mut files = fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()?;
     files.retain(|file| !is_foreign(&file.path()));
     let size = |file: &fs::DirEntry| file.metadata().map_or(0, |found| found.len());
@@ -124,11 +158,7 @@ fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
     let bar = Bar::new("copy", Unit::Bytes);
     let mut done = 0;
     for file in files {
-        let target = to.join(file.file_name());
-        fs::copy(file.path(), &target)?;
-        fs::File::open(&target)?.sync_all()?;
-        // The target of a link may be a file that the directory's owner must not read.
-        copy_owner(&fs::canonicalize(file.path())?, &target)?;
+        copy_file(&file, to)?;
         done += size(&file);
         if !bar.update(done, total) {
             return Err(io::ErrorKind::Interrupted.into());

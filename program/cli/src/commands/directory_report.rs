@@ -10,6 +10,7 @@ pub(super) struct Directory {
     pub(super) running: bool,
     pub(super) node: Option<Identity>,
     pub(super) storage: String,
+    pub(super) packed_log: bool,
     pub(super) members: Vec<Member>,
     term: u64,
     voted_for: u64,

@@ -103,7 +103,8 @@ fn describe(found: &Directory) -> String {
     let mut lines = vec![format!("{}: {name}, {state}", found.path)];
     let mut line = |name: &str, content: String| lines.push(format!("  {name:<11}{content}"));
 
-    line("storage", format!("{} mode", found.storage));
+    let packed = if found.packed_log { ", packed log" } else { "" };
+    line("storage", format!("{} mode{packed}", found.storage));
     let is_data = |name: &str| !matches!(name, "" | "./") && !TLS_FILES.contains(&name);
     let caveat = if found.problems.iter().any(|it| it.severe && is_data(&it.file)) {
         "; entries after a damaged part of the log are unusable"

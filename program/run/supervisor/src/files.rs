@@ -48,6 +48,7 @@ pub(super) fn select(options: &Run, rule: &Rule) -> Result<Selection> {
     )?;
     let is_in_memory = || match options.node.storage {
         Some(mode) => matches!(mode, StorageMode::Memory),
+        None if options.node.packed_log == Some(true) => false,
         None => {
             ["info.yaml", "metadata1"]
                 .iter()

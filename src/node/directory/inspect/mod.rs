@@ -19,6 +19,7 @@ use crate::node::directory::doubt;
 use crate::node::directory::files::{self, Entry};
 use crate::node::directory::reading::{Reading, unless_vanished};
 use crate::raft_log::manifest::{Manifest, VOTE_FILES};
+use crate::raft_log::mark::MARK;
 pub(crate) use crate::raft_log::survey::Problem;
 use crate::raft_log::survey::log::{self, Log};
 use crate::raft_log::survey::snapshots::{Snapshot, State};
@@ -40,6 +41,8 @@ pub(crate) struct Directory {
     pub(crate) running: bool,
     /// Whether the directory uses file storage mode. Also true during a conversion from file mode to memory mode.
     pub(crate) is_in_file_mode: bool,
+    /// Whether the directory has packed segments or their mark.
+    pub(crate) has_packed_log: bool,
     /// The node's id, address and role in info.yaml.
     pub(crate) node: Option<Entry>,
     /// The newest member list: from the log, else from the snapshot, else from cluster.yaml.
@@ -113,6 +116,12 @@ pub(crate) fn damage_of_locked(dir: &Path) -> Result<Option<Damage>> {
     Ok(read(dir, false, Reading::Strict)?.and_then(|directory| directory.damage))
 }
 
+/// Returns the index of the last log entry, or 0 if the log cannot be read. The caller must hold the directory's lock.
+pub(crate) fn last_index_of_locked(dir: &Path) -> u64 {
+    let directory = read(dir, false, Reading::Strict).ok().flatten();
+    directory.map_or(0, |it| it.last().1)
+}
+
 /// Returns true if a quick check finds that the stored term or vote is damaged, or that the whole log is missing. Reads only
 /// small files.
 pub(crate) fn is_suspicious(dir: &Path) -> Result<bool> {
@@ -163,6 +172,7 @@ fn read(dir: &Path, running: bool, reading: Reading) -> Result<Option<Directory>
     // First, because a running node records only what its files already hold.
     let manifest = Manifest::read(&Reading::Strict.of(dir));
     let names = list(dir)?;
+    let is_marked = files::read_format_mark(dir)?;
     let node = files::load_info(dir);
     if node.as_ref().is_ok_and(Option::is_none) && !files::has_raft_state(dir)? {
         let hint = match dir.join(".dqlitepy").is_dir() {
@@ -198,6 +208,7 @@ fn read(dir: &Path, running: bool, reading: Reading) -> Result<Option<Directory>
         .filter(|it| it.state == State::Whole)
         .cloned()
         .collect();
+    directory.has_packed_log = is_marked || log.segments.iter().any(|it| it.is_packed);
     directory.log = log;
     directory.members = members(dir, &directory);
     let findings = Findings {
@@ -221,6 +232,16 @@ fn read(dir: &Path, running: bool, reading: Reading) -> Result<Option<Directory>
         ..Problem::damage(doubt::MARK, &what)
     });
     directory.problems.extend(in_doubt);
+    if directory.has_packed_log && !is_marked {
+        directory.problems.push(Problem {
+            severe: false,
+            advice: "Start the node with this release, and with --packed-log yes to keep the format".to_owned(),
+            ..Problem::damage(
+                MARK,
+                "is missing, so an earlier release would take the packed log for damage",
+            )
+        });
+    }
     // A running node may have renamed or removed a segment while the names were listed, which looks like a gap.
     if directory.running && directory.problems.iter().any(|problem| problem.severe) && list(dir)? != names {
         return Ok(None);
