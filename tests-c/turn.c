@@ -1,7 +1,7 @@
 /*
  * Short statements run on the thread that calls: it looks after the engine meanwhile, and nobody but the clock notices. Here:
  * that they do; and what must hold on such a thread as it does on the engine's own: an assertion ends the node and not the
- * caller, a thread with little stack is spared, signals and their mask stay the host's, the engine does not wait for its turn.
+ * caller, little stack is no obstacle, signals and their mask stay the host's, the engine does not wait for its turn.
  */
 #include "check.h"
 #include "system_calls.h"
@@ -27,7 +27,7 @@
 #include <sys/vfs.h>
 #include <unistd.h>
 
-enum { MANY = 1000, SMALL_STACK = 512 << 10 };
+enum { MANY = 1000, SMALL_STACK = 256 << 10 };
 
 /* ---- what happens where ---- */
 
@@ -238,13 +238,13 @@ static void *run_job(void *arg)
 	return NULL;
 }
 
-static void on_small_stack(struct job *job)
+static void on_stack_of(size_t size, void *(*body)(void *), void *arg)
 {
 	pthread_attr_t attr;
 	pthread_t thread;
 	pthread_attr_init(&attr);
-	CHECK_INT(pthread_attr_setstacksize(&attr, SMALL_STACK), 0);
-	CHECK_INT(pthread_create(&thread, &attr, run_job, job), 0);
+	CHECK_INT(pthread_attr_setstacksize(&attr, size), 0);
+	CHECK_INT(pthread_create(&thread, &attr, body, arg), 0);
 	CHECK_INT(pthread_join(thread, NULL), 0);
 	pthread_attr_destroy(&attr);
 }
@@ -256,15 +256,46 @@ static void on_small_stack(struct job *job)
 static void small_stacks_are_spared(void)
 {
 	dqlitepy_handle node = running_node(path_in_test_dir("node"), free_address());
-	struct job plain = { .node = node, .sql = "SELECT 1 AS n", .want = "[{\"n\":1}]", .times = MANY };
 	struct job deep = { .node = node, .sql = LIKE("24000"), .want = "[{\"n\":0}]", .times = 10 };
-	many(node, plain.sql, 100);
 	/* Alike, and quick: the deep one is begun where these are. */
 	many(node, LIKE("3"), 100);
-	on_small_stack(&deep);
-	on_small_stack(&plain);
+	on_stack_of(SMALL_STACK, run_job, &deep);
 	CHECK_JSON(node, deep.sql, deep.want);
 	dqlitepy_node_destroy(node);
+}
+
+/* A busy machine can keep the loop awake, which hides its wake-ups but not its work. */
+static int wakes_nobody(void *arg)
+{
+	const struct job *job = arg;
+	long woken = -switches("dqlite-loop") - switches("dqlite-sql");
+	struct work before = work_so_far();
+	many(job->node, job->sql, job->times);
+	struct work after = work_so_far();
+	woken += switches("dqlite-loop") + switches("dqlite-sql");
+	return woken < job->times / 10 && after.engine - before.engine < (after.caller - before.caller) / 10;
+}
+
+static void *run_job_alone(void *job)
+{
+	WAIT_UNTIL(3, wakes_nobody, job);
+	return NULL;
+}
+
+/* A single quiet round is enough, so this needs no idle machine. Rust's threads have 2 MiB. */
+static void small_stacks_wake_nobody(void)
+{
+	static const size_t sizes[] = { SMALL_STACK, 2 << 20 };
+	const char *dir = memory_dir();
+	dqlitepy_handle node = running_node(dir, free_address());
+	CHECK_EXEC(node, "CREATE TABLE t(a); INSERT INTO t VALUES (1)");
+	for (size_t i = 0; i < sizeof sizes / sizeof *sizes; i++) {
+		on_stack_of(sizes[i], run_job_alone, &(struct job){ node, "SELECT a FROM t WHERE rowid = 1", NULL, 200 });
+		if (!getenv("CHECK_UNDER"))
+			on_stack_of(sizes[i], run_job_alone, &(struct job){ node, "UPDATE t SET a = a + 1", NULL, 200 });
+	}
+	dqlitepy_node_destroy(node);
+	remove_dir(dir);
 }
 
 /* ---- threads that the engine must not wait for ---- */
@@ -415,6 +446,21 @@ static void an_assertion_spares_the_caller(void)
 	CHECK_INT(prctl(PR_SET_NAME, "caller"), 0);
 	fail_while_writing(dir, "caller");
 	remove_dir(dir);
+}
+
+static void *fail_on_this_thread(void *nothing)
+{
+	an_assertion_spares_the_caller();
+	return nothing;
+}
+
+/* The next thread gets the same stack of the library. */
+static void an_assertion_spares_a_borrowed_stack(void)
+{
+	on_stack_of(SMALL_STACK, fail_on_this_thread, NULL);
+	dqlitepy_handle node = running_node(path_in_test_dir("next"), free_address());
+	on_stack_of(SMALL_STACK, run_job_alone, &(struct job){ node, "SELECT 1", NULL, 200 });
+	dqlitepy_node_destroy(node);
 }
 
 static void an_assertion_of_the_submitter_ends_the_call(void)
@@ -636,9 +682,11 @@ int main(int argc, char **argv)
 		{ "it_can_be_turned_off", it_can_be_turned_off, 0 },
 		{ "nor_by_queues", nor_by_queues, 0 },
 		{ "small_stacks_are_spared", small_stacks_are_spared, 0 },
+		{ "small_stacks_wake_nobody", small_stacks_wake_nobody, 0 },
 		{ "nice_threads_are_spared", nice_threads_are_spared, 0 },
 		{ "arithmetic_is_the_engines", arithmetic_is_the_engines, 0 },
 		{ "an_assertion_spares_the_caller", an_assertion_spares_the_caller, 60 },
+		{ "an_assertion_spares_a_borrowed_stack", an_assertion_spares_a_borrowed_stack, 60 },
 		{ "an_assertion_of_the_submitter_ends_the_call", an_assertion_of_the_submitter_ends_the_call, 60 },
 		{ "signals_stay_the_hosts", signals_stay_the_hosts, 0 },
 		{ "links_break_in_silence", links_break_in_silence, 60 },
