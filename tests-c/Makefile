@@ -14,7 +14,7 @@ shared := -Llib -ldqlitepy -Wl,-rpath,'$$ORIGIN/lib' -lpthread
 %: %.o check.o three_nodes.o
 	$(CC) $(CFLAGS) $^ -o $@ $(shared) -lm
 
-lost refusals replication turn writers: system_calls.o
+cold_reads lost refusals replication turn writers: system_calls.o
 
 # The header in strict C99 and C++11, in two translation units.
 abi: $(here)/abi.c $(here)/abi_b.c $(ROOT)/include/dqlitepy.h $(here)/prototypes.h settings

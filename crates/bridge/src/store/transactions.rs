@@ -34,7 +34,7 @@ const POLLS: c_int = 2;
 unsafe extern "C" {
     /// Returns a value such as `RESTARTS` that says what the connection's statement does when a page is not in memory. Defined in
     /// vendor/glue/leader/disk_reads.c.
-    fn glue_statement_must_wait(connection: *mut c_void) -> c_int;
+    fn glue_statement_must_wait(connection: *mut c_void, is_coming: bool) -> c_int;
     /// Charges the budget of the connection's statement. Returns true if that has to stop. Defined in interrupt.c.
     fn glue_budget_is_spent(connection: *mut c_void) -> bool;
 }
@@ -102,8 +102,10 @@ impl File {
                 return self.code(read);
             }
             self.missed = number;
+            let file = self.storage.file.as_ref();
+            let is_coming = file.is_none_or(|file| file.kernel_cache.fetches_missed_blocks());
             // SAFETY: the pointer is NULL, or the glue keeps it valid until it resets it.
-            wait = match unsafe { glue_statement_must_wait(self.owner) } {
+            wait = match unsafe { glue_statement_must_wait(self.owner, is_coming) } {
                 RESTARTS => return ffi::SQLITE_INTERRUPT,
                 // The failed read has made the kernel fetch the page. The glue limits how long this goes on.
                 POLLS => Wait::No,

@@ -1,0 +1,90 @@
+//! Reads a file's blocks only if the kernel has cached them, so that the event loop does not wait for the disk.
+//!
+//! RWF_NOWAIT does that in one call. overlayfs and tmpfs refuse the flag, but tell through a mapping what is in memory.
+
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::FileExt;
+use std::ptr::null_mut;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use crate::pages::{PAGE_SIZE, Page};
+
+/// What is known about the file system of one file.
+#[derive(Default)]
+pub(super) struct KernelCache {
+    refuses_nowait: AtomicBool,
+    /// A plain read does not block if `is_resident` says so.
+    shows_residence: AtomicBool,
+}
+
+impl KernelCache {
+    /// Examines a file that was just opened. May block.
+    pub(super) fn examine(&self, file: &File) {
+        /// No block lies here. gVisor calls every page resident, and so does Linux for a file that the user cannot write.
+        const BEYOND_THE_END: u64 = 1 << 45;
+        // Others, such as NFS and FUSE, may ask their server even about a cached block.
+        let is_local = rustix::fs::fstatfs(file)
+            .is_ok_and(|found| matches!(found.f_type, libc::OVERLAYFS_SUPER_MAGIC | libc::TMPFS_MAGIC));
+        self.shows_residence
+            .store(is_local && !is_resident(file, BEYOND_THE_END), Relaxed);
+    }
+
+    /// Returns true if a failed read makes the kernel fetch the block, so that polling can succeed.
+    pub(super) fn fetches_missed_blocks(&self) -> bool {
+        !self.refuses_nowait.load(Relaxed)
+    }
+
+    /// Fails only with `WouldBlock`: a fault of the disk is left to a read that may block.
+    pub(super) fn read(&self, file: &File, into: &mut Page, offset: u64) -> io::Result<()> {
+        let is_read = match read_nowait(file, into, offset).map_err(|error| error.raw_os_error()) {
+            // Old kernels and seccomp filters refuse the whole call.
+            Err(Some(libc::EOPNOTSUPP | libc::ENOSYS | libc::EINVAL | libc::EPERM)) => {
+                self.refuses_nowait.store(true, Relaxed);
+                // If the kernel evicts the block between the two calls, this one read waits.
+                self.shows_residence.load(Relaxed)
+                    && is_resident(file, offset)
+                    && file.read_exact_at(into, offset).is_ok()
+            }
+            read => read == Ok(PAGE_SIZE),
+        };
+        is_read.then_some(()).ok_or(ErrorKind::WouldBlock.into())
+    }
+}
+
+fn read_nowait(file: &File, into: &mut Page, offset: u64) -> io::Result<usize> {
+    let part = libc::iovec {
+        iov_base: into.as_mut_ptr().cast(),
+        iov_len: PAGE_SIZE,
+    };
+    // The system call has no wrapper in every C library. It takes the offset in two halves, of which 64-bit systems ignore one.
+    // SAFETY: the kernel writes at most `iov_len` bytes to the buffer.
+    let read = unsafe {
+        let (fd, low, high) = (file.as_raw_fd(), offset as usize, (offset >> 32) as usize);
+        libc::syscall(libc::SYS_preadv2, fd, &raw const part, 1, low, high, libc::RWF_NOWAIT)
+    };
+    usize::try_from(read).map_err(|_| io::Error::last_os_error())
+}
+
+/// A lasting mapping would save two calls, but take as much address space as the file is long.
+fn is_resident(file: &File, offset: u64) -> bool {
+    let mut state = 0;
+    // SAFETY: the mapping is new, and is never accessed. It has one page, for which mincore writes one byte.
+    unsafe {
+        let start = offset as libc::off_t & -libc::sysconf(libc::_SC_PAGESIZE);
+        let page = libc::mmap(
+            null_mut(),
+            1,
+            libc::PROT_NONE,
+            libc::MAP_PRIVATE,
+            file.as_raw_fd(),
+            start,
+        );
+        if page != libc::MAP_FAILED {
+            libc::mincore(page, 1, &raw mut state);
+            libc::munmap(page, 1);
+        }
+    }
+    state & 1 != 0
+}

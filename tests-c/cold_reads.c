@@ -1,0 +1,175 @@
+/* Lookups beyond file mode's cache, on file systems that refuse RWF_NOWAIT. */
+#include "check.h"
+#include "system_calls.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <glob.h>
+#include <linux/magic.h>
+#include <sched.h>
+#include <stdatomic.h>
+#include <stdbool.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mount.h>
+#include <sys/prctl.h>
+#include <sys/stat.h>
+#include <sys/syscall.h>
+#include <sys/uio.h>
+#include <sys/vfs.h>
+#include <unistd.h>
+
+enum { ROWS = 1000, LOOKUPS = 100 };
+
+static atomic_bool all_is_resident;
+/* Repeated attempts to read one block, and plain reads on the thread pool and with the loop lock. */
+static atomic_int polls, pool_reads, locked_reads;
+
+/* Refuses the flag itself, because a later kernel may accept it. */
+long on_system_call(long number, const long *arguments)
+{
+	static __thread long offset, attempts;
+	if (number != SYS_preadv2) {
+		return real_system_call(number, arguments);
+	}
+	attempts = arguments[3] == offset ? attempts + 1 : 1;
+	offset = arguments[3];
+	polls += attempts > 2;
+	errno = EOPNOTSUPP;
+	return -1;
+}
+
+ssize_t pread64(int fd, void *into, size_t size, off64_t offset)
+{
+	char name[16] = "";
+	prctl(PR_GET_NAME, name);
+	pool_reads += strcmp(name, "dqlite-sql") == 0;
+	locked_reads += strcmp(name, "dqlite-loop") == 0 || strcmp(name, "caller") == 0;
+	return preadv(fd, &(struct iovec){ into, size }, 1, offset);
+}
+
+int mincore(void *start, size_t size, unsigned char *states)
+{
+	int result = (int)syscall(SYS_mincore, start, size, states);
+	*states |= all_is_resident;
+	return result;
+}
+
+static dqlitepy_handle start_node(const char *address)
+{
+	dqlitepy_handle node = 0;
+	CHECK_OK(dqlitepy_node_create(1, address, "node", &node));
+	CHECK_OK(dqlitepy_node_set_storage(node, DQLITEPY_STORAGE_FILE));
+	CHECK_OK(dqlitepy_node_set_option(node, "snapshot_params", "8,8,static"));
+	CHECK_OK(dqlitepy_node_start(node));
+	CHECK_OK(dqlitepy_node_open_db(node, "test.db"));
+	return node;
+}
+
+static int has_checkpoint(void *node)
+{
+	glob_t found;
+	CHECK_EXEC(*(dqlitepy_handle *)node, "UPDATE counter SET n = n + 1");
+	int result = glob("node/snapshot-*-[1-9][0-9]*-*[0-9]", 0, NULL, &found);
+	globfree(&found);
+	return result == 0;
+}
+
+/* Reads rows that a restart has removed from the node's cache, and with `evicts` also from the kernel's. */
+static void look_up(bool evicts)
+{
+	const char *address = free_address();
+	dqlitepy_handle node = start_node(address);
+	CHECK_EXEC(node, "CREATE TABLE t(id INTEGER PRIMARY KEY, n, filling); CREATE TABLE counter AS SELECT 0 AS n");
+	CHECK_EXEC(node, "WITH s(i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM s LIMIT 1000) INSERT INTO t SELECT i, -i, zeroblob(3000) FROM s");
+	WAIT_UNTIL(10, has_checkpoint, &node);
+	dqlitepy_node_destroy(node);
+	node = start_node(address);
+	CHECK_JSON(node, "SELECT n FROM t WHERE id = 0", "[{\"n\":0}]");
+	int pages = open("node/pages", O_RDONLY);
+	CHECK(fsync(pages) == 0 && prctl(PR_SET_NAME, "caller") == 0);
+	polls = pool_reads = locked_reads = 0;
+	for (int i = 1; i <= LOOKUPS; i++) {
+		char sql[60];
+		char row[60];
+		/* Descending keys start no read-ahead. */
+		int id = ROWS - 9 * i;
+		(void)snprintf(sql, sizeof sql, "SELECT n FROM t WHERE id = %d", id);
+		(void)snprintf(row, sizeof row, "[{\"n\":%d}]", -id);
+		CHECK(!evicts || posix_fadvise(pages, 0, 0, POSIX_FADV_DONTNEED) == 0);
+		CHECK_JSON(node, sql, row);
+	}
+	CHECK_INT(polls, 0);
+	close(pages);
+	dqlitepy_node_destroy(node);
+}
+
+static long file_system_of(const char *path)
+{
+	struct statfs found;
+	return statfs(path, &found) == 0 ? found.f_type : 0;
+}
+
+static void look_up_on_tmpfs(void)
+{
+	char dir[] = "/dev/shm/dqlitepy-cold-XXXXXX";
+	if (file_system_of("/dev/shm") != TMPFS_MAGIC || mkdtemp(dir) == NULL) {
+		check_skip("no file system in memory at /dev/shm");
+	}
+	CHECK_INT(chdir(dir), 0);
+	look_up(false);
+	CHECK(system("rm -r node") == 0 && rmdir(dir) == 0);
+}
+
+static void enter_overlayfs(void)
+{
+	CHECK(chdir(test_dir()) == 0 && mkdir("node", 0700) == 0 && mkdir("upper", 0700) == 0 && mkdir("work", 0700) == 0);
+	if (file_system_of(".") != OVERLAYFS_SUPER_MAGIC &&
+	    (unshare(CLONE_NEWNS) != 0 || mount(NULL, "/", NULL, MS_REC | MS_PRIVATE, NULL) != 0 ||
+	     mount("overlay", "node", "overlay", 0, "lowerdir=node,upperdir=upper,workdir=work") != 0)) {
+		check_skip("needs mounts: %s", strerror(errno));
+	}
+}
+
+static void tmpfs_needs_no_other_thread(void)
+{
+	look_up_on_tmpfs();
+	CHECK(locked_reads >= LOOKUPS && pool_reads == 0);
+}
+
+static void cached_pages_of_overlayfs_need_no_other_thread(void)
+{
+	enter_overlayfs();
+	look_up(false);
+	CHECK(locked_reads >= LOOKUPS && pool_reads == 0);
+}
+
+static void the_pool_reads_the_disk_below_overlayfs(void)
+{
+	if (file_system_of(test_dir()) == TMPFS_MAGIC) {
+		check_skip("the file system of %s has no disk", test_dir());
+	}
+	enter_overlayfs();
+	look_up(true);
+	CHECK(pool_reads >= LOOKUPS && locked_reads == 0);
+}
+
+static void a_kernel_that_calls_all_pages_resident_is_not_believed(void)
+{
+	all_is_resident = true;
+	look_up_on_tmpfs();
+	CHECK(pool_reads >= LOOKUPS && locked_reads == 0);
+}
+
+int main(int argc, char **argv)
+{
+	static const struct test tests[] = {
+		{ "tmpfs_needs_no_other_thread", tmpfs_needs_no_other_thread, 0 },
+		{ "cached_pages_of_overlayfs_need_no_other_thread", cached_pages_of_overlayfs_need_no_other_thread, 0 },
+		{ "the_pool_reads_the_disk_below_overlayfs", the_pool_reads_the_disk_below_overlayfs, 0 },
+		{ "a_kernel_that_calls_all_pages_resident_is_not_believed", a_kernel_that_calls_all_pages_resident_is_not_believed, 0 },
+		{ NULL, NULL, 0 },
+	};
+	return check_main(argc, argv, tests);
+}
