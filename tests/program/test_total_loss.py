@@ -128,12 +128,7 @@ def test_a_drill_does_not_vouch_for_later_writes(node: Cluster, folder: Folder, 
     assert "--from-cluster" in messages
 
 
-OUTGROWN = pytest.mark.xfail(
-    strict=True, reason="A cluster recovered from an old copy can expire newer backups (docs/reference/known-faults.md)"
-)
-
-
-@pytest.mark.parametrize("own_writes", [0, pytest.param(40, marks=OUTGROWN)])
+@pytest.mark.parametrize("own_writes", [0, 40])
 def test_a_recovered_copy_does_not_vouch_for_later_writes(node: Cluster, folder: Folder, own_writes: int) -> None:
     back_up(node, folder.name)
     old, write = f"--from-cluster={status(node)['cluster_id']}", "UPDATE note SET text = random();"
@@ -157,6 +152,41 @@ def test_a_recovered_copy_does_not_vouch_for_later_writes(node: Cluster, folder:
     assert query_backup(folder, NOTES, "--database=app.db", old) == ["late"]
     assert query_backup(folder, NOTES, "--database=late.db") == ["late"]
     assert "--from-cluster" in messages
+
+
+DIVERGED = pytest.mark.xfail(
+    strict=True, reason="A recovery from a diverged log can expire newer backups (docs/reference/known-faults.md)"
+)
+
+
+@pytest.mark.parametrize("case", ["complete", "one_write_behind", "earlier_release", pytest.param("diverged", marks=DIVERGED)])
+def test_only_a_recovery_with_all_stored_writes_is_recorded(node: Cluster, folder: Folder, case: str) -> None:
+    back_up(node, folder.name)
+    assert node[1].stop() == 0
+    shutil.copytree(node[1].dir, "copy")
+    if case != "complete":
+        node[1].serve()
+        sql(node, "UPDATE note SET text = 'late'")
+        ok("backup", node.list, folder.name)
+        assert node[1].stop() == 0
+        shutil.rmtree(node[1].dir)
+        shutil.move("copy", node[1].dir)
+    if case == "diverged":
+        node[1].serve()
+        sql(node, "UPDATE note SET text = random();" * 10)
+        assert node[1].stop() == 0
+    # The second recovery has a longer log, but no more of the first cluster's.
+    for _ in range(2):
+        ok("recover", node[1].dir, "--yes")
+    if case == "earlier_release":
+        identity = node[1].dir / "cluster-id"
+        identity.write_text("".join(line for line in identity.read_text().splitlines(True) if "inherits" not in line))
+        identity.with_suffix(".copy").unlink()
+    node[1].serve()
+    done = run("backup", node.list, folder.name)
+    assert done.returncode == 0, done.stderr
+    is_recorded = any(folder.root.glob("v2/.clusters/*.descends"))
+    assert (is_recorded, "--from-cluster" in done.stderr) == (case == "complete", case != "complete")
 
 
 def test_restore_from_is_recorded_without_a_backup_of_the_node(node: Cluster, folder: Folder) -> None:

@@ -19,6 +19,7 @@ use crate::node::config::Goal;
 use crate::node::directory::cluster_identity::ClusterIdentity;
 use crate::node::directory::disk_probe::DiskProbe;
 use crate::node::directory::files::{self, Entry, Join};
+use crate::node::directory::inspect::last_index_of_locked;
 use crate::node::directory::tls_settings::{self, Unreached};
 use crate::node::instance::address_check::AddressCheck;
 use crate::node::instance::background::Background;
@@ -64,6 +65,8 @@ pub(crate) struct EngineCallbacks {
     /// and when it ends. If the count has changed, the task discards its results, because they concern the old cluster.
     moves: Mutex<u64>,
     identity: ClusterIdentity,
+    /// Where the log ended before a recovery added its own entries.
+    recovered_at: Mutex<u64>,
     /// The addresses in our member list at which a node of a different cluster has answered.
     foreign: Mutex<Vec<String>>,
     /// Whether the leader no longer lists this node as a member.
@@ -115,6 +118,7 @@ impl EngineCallbacks {
         let callbacks = Self {
             identity: ClusterIdentity::load(&dir),
             foreign: Mutex::default(),
+            recovered_at: Mutex::new(0),
             removed: AtomicBool::new(false),
             has_data: AtomicBool::new(false),
             traffic: Arc::default(),
@@ -216,6 +220,9 @@ impl EngineCallbacks {
                 former.sort();
                 former.dedup();
                 let mut identity = Identity::recovered(self.identity.get(), former);
+                if let Some(id) = self.identity.id() {
+                    identity.inherit(id, *self.recovered_at.lock());
+                }
                 // The lost members may have missed the last change of the certificates.
                 for tls in tls_settings::former(&self.dir).iter().chain(&self.tls) {
                     identity.sign_recovery(&self.me.address, tls);
@@ -471,6 +478,7 @@ impl engine::Owner for EngineCallbacks {
         }
         if plan == Plan::Recover {
             files::remove_join(&self.dir)?;
+            *self.recovered_at.lock() = last_index_of_locked(&self.dir);
             return Ok(Start::Alone);
         }
         Ok(Start::AsIs)

@@ -30,8 +30,12 @@ pub fn of_store(store: &dyn Store, lineage: &Succession) -> Result<Newest> {
     let all = Catalog::load_each(store, &databases(store)?, lineage, Scope::Newest)?;
     let states = all.iter().filter_map(Catalog::newest);
     let own = states.filter(|it| it.history.id.cluster == lineage.cluster);
+    let indexes = own.map(|it| match it.state().index {
+        0 if !it.state().is_deletion() => u64::MAX,
+        index => index,
+    });
     Ok(Newest {
         hash: of_catalogs(&all),
-        index: own.map(|it| it.state().index).max(),
+        index: indexes.max(),
     })
 }

@@ -127,8 +127,8 @@ pub trait Source: Send + Sync {
     /// Returns the addresses of all members.
     fn members(&self) -> Result<Vec<String>>;
 
-    /// Returns the ids of the clusters that this one was recovered from.
-    fn recovered_from(&self) -> Result<Vec<ClusterId>>;
+    /// Returns the clusters that this one was recovered from, each with the last log index that it got, if that is known.
+    fn recovered_from(&self) -> Result<BTreeMap<ClusterId, Option<u64>>>;
 
     /// Makes the leader keep the present state of all databases. Returns None if its release cannot do that.
     fn hold(&self, cluster: ClusterId) -> Result<Option<Hold>>;
@@ -265,11 +265,15 @@ impl Source for Remote {
         Ok(members.into_iter().map(|member| member.address).collect())
     }
 
-    fn recovered_from(&self) -> Result<Vec<ClusterId>> {
+    fn recovered_from(&self) -> Result<BTreeMap<ClusterId, Option<u64>>> {
         let client = self.connection.client()?;
         let status = client.status(&client.leader()?)?;
         let ids = status["recovered_from"].as_array().into_iter().flatten();
-        Ok(ids.filter_map(|id| ClusterId::parse(id.as_str()?).ok()).collect())
+        let source = |(at, id): (usize, &serde_json::Value)| {
+            let index = status["recovered_at"][at].as_u64();
+            Some((ClusterId::parse(id.as_str()?).ok()?, index))
+        };
+        Ok(ids.enumerate().filter_map(source).collect())
     }
 
     fn read(

@@ -17,7 +17,7 @@ use crate::variation::keeps;
 /// The newest backups of a lineage.
 pub struct Newest {
     pub hash: String,
-    /// The last entry of the raft log that the lineage's newest cluster has stored.
+    /// The last entry of the raft log that the lineage's newest cluster has stored, or `u64::MAX` if a leader has not told it.
     pub index: Option<u64>,
 }
 
@@ -158,8 +158,8 @@ impl Owners {
         Ok(())
     }
 
-    /// Before a cluster's first claim, records the last owner from which it was recovered. A recovery continues the raft log,
-    /// so an owner that has stored a later entry has writes that the cluster lacks, and gets no record.
+    /// Before a cluster's first claim, records the last owner from which it was recovered. An owner that has stored a later
+    /// log entry than the recovery had gets no record, and neither does one for which that is unknown: the cluster may lack its writes.
     pub fn record_recovery(
         &mut self,
         store: &dyn Store,
@@ -168,9 +168,9 @@ impl Owners {
         digest: Digest,
     ) -> Result<()> {
         let sources = live.recovered_from()?;
-        if let Some(source) = self.all().into_iter().find(|owner| sources.contains(owner))
+        if let Some(source) = self.all().into_iter().find(|owner| sources.contains_key(owner))
             && self.last_claim(cluster).is_none()
-            && digest(store, &self.lineage(source))?.index <= live.survey()?.index
+            && digest(store, &self.lineage(source))?.index <= sources[&source]
         {
             let descent = Descent {
                 cluster,

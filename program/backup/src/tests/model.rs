@@ -270,8 +270,8 @@ impl Model {
         let source = self.id(PRODUCTION);
         if self.below(2) == 0 {
             let mut recovered = self.world.state().clusters[&self.id(PRODUCTION)].clone();
+            recovered.recovered_from.insert(source, Some(recovered.index));
             recovered.index += 1;
-            recovered.recovered_from.push(source);
             self.found(PRODUCTION, recovered);
         } else {
             // The new cluster may come from a drill, after which the old one has continued.

@@ -41,7 +41,7 @@ pub(super) struct Cluster {
     pub(super) cannot_hold: bool,
     pub(super) fails_holds: bool,
     pub(super) holds: BTreeMap<u64, BTreeMap<String, Database>>,
-    pub(super) recovered_from: Vec<ClusterId>,
+    pub(super) recovered_from: BTreeMap<ClusterId, Option<u64>>,
     pub(super) databases: BTreeMap<String, Database>,
 }
 
@@ -274,7 +274,7 @@ impl Source for Address {
         Ok(vec![self.leader()?])
     }
 
-    fn recovered_from(&self) -> Result<Vec<ClusterId>> {
+    fn recovered_from(&self) -> Result<BTreeMap<ClusterId, Option<u64>>> {
         Ok(self.world.state().running(self.id())?.recovered_from.clone())
     }
 

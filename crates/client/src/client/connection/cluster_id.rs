@@ -61,6 +61,8 @@ pub struct Identity {
     replaced: Vec<(ClusterId, String)>,
     /// Signatures of `ClusterId::replacement` for those predecessors, newest first.
     proofs: Vec<String>,
+    /// The index of the last log entry that this cluster has of each predecessor. Releases before 0.8 neither write nor copy it.
+    inherited: Vec<(ClusterId, u64)>,
 }
 
 impl Identity {
@@ -74,6 +76,7 @@ impl Identity {
             id,
             replaced: Vec::new(),
             proofs: Vec::new(),
+            inherited: Vec::new(),
         }
     }
 
@@ -85,14 +88,30 @@ impl Identity {
         identity.replaced = addresses.into_iter().map(|address| (former.id, address)).collect();
         identity.replaced.extend(former.replaced);
         identity.proofs = former.proofs;
+        identity.inherited = former.inherited;
         identity.shorten();
         identity
+    }
+
+    /// Notes where the log ended before the recovery from `former`. That also limits what is left of the earlier predecessors.
+    pub fn inherit(&mut self, former: ClusterId, last_index: u64) {
+        self.inherited.iter_mut().for_each(|it| it.1 = it.1.min(last_index));
+        self.inherited.insert(0, (former, last_index));
+        self.shorten();
+    }
+
+    /// Returns, for each cluster of `recovered_from`, the last log index that this one has of it, if that is known.
+    pub fn recovered_at(&self) -> Vec<Option<u64>> {
+        let index = |id| self.inherited.iter().find(|it| it.0 == id).map(|it| it.1);
+        self.recovered_from().into_iter().map(index).collect()
     }
 
     fn shorten(&mut self) {
         while self.to_string().len() > LONGEST_TEXT {
             if self.proofs.pop().is_none() {
                 self.replaced.pop();
+                let known = self.recovered_from();
+                self.inherited.retain(|(id, _)| known.contains(id));
             }
         }
     }
@@ -158,8 +177,18 @@ impl Identity {
             .clone()
             .filter_map(|line| Some(line.strip_prefix("proof ")?.to_owned()))
             .collect();
+        let position = |line: &str| {
+            let (id, index) = line.strip_prefix("inherits ")?.split_once(' ')?;
+            Some((ClusterId::parse(id).ok()?, index.parse().ok()?))
+        };
+        let inherited = lines.clone().filter_map(position).collect();
         let replaced = lines.filter_map(member).collect();
-        (id != ClusterId::UNKNOWN && text.len() <= LONGEST_TEXT).then_some(Self { id, replaced, proofs })
+        (id != ClusterId::UNKNOWN && text.len() <= LONGEST_TEXT).then_some(Self {
+            id,
+            replaced,
+            proofs,
+            inherited,
+        })
     }
 }
 
@@ -169,6 +198,9 @@ impl fmt::Display for Identity {
         self.replaced
             .iter()
             .try_for_each(|(id, address)| writeln!(f, "replaces {id} {address}"))?;
+        for (id, index) in &self.inherited {
+            writeln!(f, "inherits {id} {index}")?;
+        }
         self.proofs.iter().try_for_each(|proof| writeln!(f, "proof {proof}"))
     }
 }
@@ -216,8 +248,24 @@ mod tests {
         for _ in 0..200 {
             let former = identity.id;
             identity = Identity::recovered(Some(identity), vec!["a:1".to_owned()]);
+            identity.inherit(former, 7);
+            assert_eq!(identity.recovered_at()[0], Some(7));
             assert!(Identity::parse(&identity.to_string()).unwrap().replaces(former, "a:1"));
         }
+    }
+
+    #[test]
+    fn each_predecessor_has_the_shortest_log_since_its_end() {
+        let mut identity = Identity::random();
+        for last_index in [None, Some(5), Some(9), Some(7)] {
+            let former = identity.id;
+            identity = Identity::recovered(Some(identity), vec!["a:1".to_owned(), "b:1".to_owned()]);
+            if let Some(index) = last_index {
+                identity.inherit(former, index);
+            }
+        }
+        let parsed = Identity::parse(&identity.to_string()).unwrap();
+        assert_eq!(parsed.recovered_at(), [Some(7), Some(7), Some(5), None]);
     }
 
     #[test]

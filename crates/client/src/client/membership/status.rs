@@ -28,6 +28,7 @@ pub struct Status {
     pub setup: Option<Setup>,
     pub cluster_id: Option<ClusterId>,
     pub recovered_from: Vec<ClusterId>,
+    pub recovered_at: Vec<Option<u64>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,6 +85,7 @@ impl Client {
             setup,
             cluster_id: node.cluster_id(),
             recovered_from: node.identity.as_ref().map(Identity::recovered_from).unwrap_or_default(),
+            recovered_at: node.identity.as_ref().map(Identity::recovered_at).unwrap_or_default(),
             profile: node.profile,
         })
     }
