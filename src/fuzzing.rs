@@ -12,6 +12,7 @@ const TARGETS: &[(&str, Target)] = &[
     ("reply", crate::wire::fuzz::reply),
     ("rows", crate::wire::fuzz::rows),
     ("deltas", crate::wire::link::codec::fuzz::deltas),
+    ("packed", crate::raft_log::packing::fuzz::packed),
     ("json", crate::render::fuzz::json),
     ("address", address::address),
     ("yaml", crate::node::fuzz::yaml),

@@ -76,7 +76,7 @@ extern "C" fn files_new(members: Option<&Bytes>) -> Box<Log> {
 
 #[unsafe(no_mangle)]
 extern "C" fn files_start(log: &mut Log, term: &mut u64, vote: &mut u64, last: *mut u64, is_unclear: &mut bool) -> u64 {
-    let (process, loaded) = expect(Process::start(&log.disk, Trailing::Entries(below(50)), random()));
+    let (process, loaded) = expect(Process::start(&log.disk, Trailing::Entries(below(50)), None, random()));
     let start = &loaded.start;
     (*term, *vote, *is_unclear) = (start.vote.term, start.vote.voted_for, start.unclear_write().is_some());
     // SAFETY: the pointer is valid. `found_entry` counts on from there.

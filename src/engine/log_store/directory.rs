@@ -8,7 +8,7 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd, FromRawFd};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -34,6 +34,8 @@ pub(super) struct Directory {
     handle: OpenFile,
     segment_size: usize,
     pub(super) has_direct_io: AtomicBool,
+    /// The most bytes of a new segment that are filled with zeros.
+    pub(super) most_zeros: AtomicUsize,
     /// Set when the node fails, because its successor may take over the directory.
     pub(super) is_abandoned: AtomicBool,
     /// The device and inode of the lock file. The node keeps it open, so no later file gets the same numbers.
@@ -61,19 +63,25 @@ impl Directory {
             .read(true)
             .custom_flags(libc::O_DIRECTORY)
             .open(path)?;
-        Ok(Self {
-            handle: OpenFile {
-                file,
-                name: "the data directory".to_owned(),
-                dir: path.into(),
-            },
+        let handle = OpenFile {
+            file,
+            name: "the data directory".to_owned(),
+            dir: path.into(),
+        };
+        Ok(Self::of(handle, segment_size))
+    }
+
+    fn of(handle: OpenFile, segment_size: usize) -> Self {
+        Self {
+            handle,
             segment_size,
             has_direct_io: AtomicBool::new(false),
             is_abandoned: AtomicBool::new(false),
             lock: OnceLock::new(),
             info: OnceLock::new(),
             last_allocation: Mutex::new(None),
-        })
+            most_zeros: AtomicUsize::new(segment_size),
+        }
     }
 
     /// Remembers the lock file, which the node holds now. Fails if the path has led to another directory meanwhile.
@@ -136,10 +144,9 @@ impl Directory {
         if flags == libc::O_WRONLY {
             self.may_change()?;
         }
-        // As in file_owner.rs. With O_EXCL the name cannot be a link to another file of root's.
-        let is_roots = flags & libc::O_EXCL != 0 && crate::sys::user() == 0;
-        if is_roots && let Some(owner) = self.handle.file.metadata().ok().filter(|owner| owner.uid() != 0) {
-            let _ = fchown(&file, Some(owner.uid()), Some(owner.gid()));
+        // With O_EXCL the name cannot be a link to another file of root's.
+        if flags & libc::O_EXCL != 0 {
+            self.give_to_owner(&file);
         }
         Ok(OpenFile {
             file,
@@ -148,7 +155,22 @@ impl Directory {
         })
     }
 
-    fn create_segment(&self, name: &str, with_zeros: bool) -> io::Result<Box<dyn File>> {
+    /// Gives what root has created to the directory's owner, as in file_owner.rs.
+    fn give_to_owner(&self, file: &fs::File) {
+        if crate::sys::user() == 0
+            && let Some(owner) = self.handle.file.metadata().ok().filter(|owner| owner.uid() != 0)
+        {
+            let _ = fchown(file, Some(owner.uid()), Some(owner.gid()));
+        }
+    }
+
+    /// Follows no link, so that root changes nothing outside the directory.
+    fn open_folder(&self, name: &str) -> io::Result<Self> {
+        let handle = self.open_with(name, libc::O_RDONLY | libc::O_DIRECTORY | libc::O_NOFOLLOW)?;
+        Ok(Self::of(handle, self.segment_size))
+    }
+
+    fn create_segment(&self, name: &str, zeros: usize) -> io::Result<Box<dyn File>> {
         let segment = self.open_with(name, libc::O_WRONLY | libc::O_CREAT | libc::O_EXCL | libc::O_DSYNC)?;
         let allocated = segment.with(ALLOCATING, |file| {
             if self.has_direct_io.load(SeqCst) {
@@ -157,9 +179,9 @@ impl Directory {
             }
             // SAFETY: the call takes only numbers.
             match call(|| unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, self.segment_size as libc::off_t) }) {
-                Ok(_) if !with_zeros => Ok(()),
+                Ok(_) => write_zeros(file, zeros),
                 Err(error) if !is_unsupported(&error) => Err(error),
-                _ => write_zeros(file, self.segment_size),
+                Err(_) => write_zeros(file, self.segment_size),
             }
         });
         allocated.inspect_err(|_| drop(self.remove(name)))?;
@@ -186,19 +208,13 @@ impl Files for Directory {
         })
     }
 
-    fn segment_size(&self) -> usize {
-        self.segment_size
-    }
-}
-
-impl Disk for Directory {
     /// Opens the directory anew, because some file systems hide newer files from a descriptor that is only rewound.
-    fn list(&self) -> io::Result<Vec<String>> {
+    fn list_folder(&self, folder: &str) -> io::Result<Vec<String>> {
         /// The offsets of the record's length and of the name in the kernel's `linux_dirent64`.
         const LENGTH: usize = 16;
         const NAME: usize = 19;
         let (mut names, mut buffer) = (Vec::new(), [0_u8; 32 << 10]);
-        self.open_with(".", libc::O_RDONLY)?.with("listing", |file| {
+        self.open_with(folder, libc::O_RDONLY)?.with("listing", |file| {
             loop {
                 // SAFETY: the kernel writes at most so many bytes.
                 let size = call(|| unsafe {
@@ -210,7 +226,6 @@ impl Disk for Directory {
                     )
                 })?;
                 if size == 0 {
-                    names.retain(|name: &String| !is_foreign_meta(&self.handle.dir, name));
                     return Ok(names);
                 }
                 let mut rest = &buffer[..size as usize];
@@ -223,6 +238,18 @@ impl Disk for Directory {
         })
     }
 
+    fn segment_size(&self) -> usize {
+        self.segment_size
+    }
+}
+
+impl Disk for Directory {
+    fn list(&self) -> io::Result<Vec<String>> {
+        let mut names = self.list_folder(".")?;
+        names.retain(|name| !is_foreign_meta(&self.handle.dir, name));
+        Ok(names)
+    }
+
     fn open(&self, name: &str, access: Access) -> io::Result<Box<dyn File>> {
         let flags = match access {
             Access::Read => libc::O_RDONLY,
@@ -233,11 +260,19 @@ impl Disk for Directory {
     }
 
     /// The first write waits for the first segment, so that gets its zeros later (vendor/glue/storage/segment_preparation.c).
-    fn allocate(&self, name: &str) -> io::Result<Box<dyn File>> {
+    fn allocate(&self, name: &str, expected: usize) -> io::Result<Box<dyn File>> {
         let last = self.last_allocation.lock().replace(Instant::now());
         let with_zeros = last.is_some_and(|last| last.elapsed() >= HEAVY_LOAD) && self.gains_by_zeros();
-        match self.create_segment(name, with_zeros) {
-            Err(_) if with_zeros => self.create_segment(name, false),
+        let zeros = if with_zeros {
+            expected
+                .min(self.most_zeros.load(SeqCst))
+                .next_multiple_of(4096)
+                .min(self.segment_size)
+        } else {
+            0
+        };
+        match self.create_segment(name, zeros) {
+            Err(_) if zeros > 0 => self.create_segment(name, 0),
             created => created,
         }
     }
@@ -255,6 +290,31 @@ impl Disk for Directory {
         // SAFETY: `at` passes a string.
         let remove = |at, name| unsafe { libc::unlinkat(at, name, 0) };
         self.at("removing", name, remove).map(drop)
+    }
+
+    fn create_folder(&self, folder: &str, file: &str, content: &[u8]) -> io::Result<()> {
+        if if_found(self.stat(folder))?.is_none() {
+            self.may_change()?;
+            // SAFETY: `at` passes a string.
+            self.at("creating", folder, |at, name| unsafe { libc::mkdirat(at, name, 0o700) })?;
+        }
+        let folder = self.open_folder(folder)?;
+        if if_found(folder.size(file))?.is_some_and(|size| size > 0) {
+            return Ok(());
+        }
+        self.give_to_owner(&folder.handle.file);
+        if_found(folder.remove(file))?;
+        let file = folder.open(file, Access::Create)?;
+        file.write_at(&[content], 0)?;
+        file.sync()?;
+        folder.sync()
+    }
+
+    fn remove_folder(&self, folder: &str, file: &str) -> io::Result<()> {
+        if_found(self.open_folder(folder)?.remove(file))?;
+        // SAFETY: `at` passes a string.
+        let remove = |at, name| unsafe { libc::unlinkat(at, name, libc::AT_REMOVEDIR) };
+        self.at("removing", folder, remove).map(drop)
     }
 
     fn sync(&self) -> io::Result<()> {

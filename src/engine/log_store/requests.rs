@@ -134,11 +134,12 @@ extern "C" fn glue_queue_next_step(log: &Log) -> NextStep {
     })
 }
 
+/// Lowers `size` to the number of bytes to write.
 #[unsafe(no_mangle)]
-extern "C" fn glue_queue_fill(log: &Log, buffer: *mut u8, size: usize, reason: &mut Reason) -> Outcome {
+extern "C" fn glue_queue_fill(log: &Log, buffer: *mut u8, size: &mut usize, reason: &mut Reason) -> Outcome {
     // SAFETY: the glue passes so many initialised bytes, which no write is using.
-    let buffer = unsafe { slice::from_raw_parts_mut(buffer, size) };
-    vital(log, reason, |queue| queue.fill(buffer))
+    let buffer = unsafe { slice::from_raw_parts_mut(buffer, *size) };
+    vital(log, reason, |queue| queue.fill(buffer).map(|filled| *size = filled))
 }
 
 #[unsafe(no_mangle)]

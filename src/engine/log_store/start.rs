@@ -1,6 +1,6 @@
 //! Opens, loads and frees a node's log store, and stores its votes. These calls block.
 
-use std::ffi::{CStr, OsStr, c_char};
+use std::ffi::{CStr, OsStr, c_char, c_int};
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
@@ -169,16 +169,35 @@ extern "C" fn glue_files_recover(log: &Log, configuration: &Piece, reason: &mut 
     reported(reason, || log.store.recover(&log.take_over()?, configuration.bytes()))
 }
 
-/// Makes the first changes to the loaded directory, and accepts requests from now on.
+/// Makes the first changes to the loaded directory, and accepts requests from now on. `wish` is 1 for a packed log, -1 for a plain
+/// one, and 0 to let the directory decide. `packs` gets the result. `make_room` returns true if it has freed disk space.
 #[unsafe(no_mangle)]
-extern "C" fn glue_files_start(log: &Log, block_size: usize, has_direct_io: bool, reason: &mut Reason) -> Outcome {
+extern "C" fn glue_files_start(
+    log: &Log,
+    block_size: usize,
+    has_direct_io: bool,
+    wish: c_int,
+    make_room: extern "C" fn() -> bool,
+    packs: &mut bool,
+    reason: &mut Reason,
+) -> Outcome {
     const STACK: usize = 256 << 10;
+    const MOST_RETRIES: usize = 16;
     reported(reason, || {
         log.directory.has_direct_io.store(has_direct_io, SeqCst);
+        let start = log.take_over()?;
+        let mut retries = 0..MOST_RETRIES;
+        *packs = loop {
+            match log.store.choose_format(&start, (wish != 0).then_some(wish > 0)) {
+                Err(error) if error.kind() == ErrorKind::StorageFull && retries.next().is_some() && make_room() => {}
+                chosen => break chosen?,
+            }
+        };
         *log.queue.lock() = Some(Queue::new(
-            log.take_over()?.next_index,
+            start.next_index,
             block_size,
             log.directory.segment_size(),
+            *packs,
         ));
         // The thread inherits the blocked signals of the event loop. Without it a node only notices less damage.
         let (builder, store) = (
@@ -190,6 +209,12 @@ extern "C" fn glue_files_start(log: &Log, block_size: usize, has_direct_io: bool
         }
         Ok(())
     })
+}
+
+/// Says that a checkpoint closes the open segment after so many bytes of pages. With little memory, that is before it is full.
+#[unsafe(no_mangle)]
+extern "C" fn glue_files_expect_checkpoints(log: &Log, bytes: usize) {
+    or_default(|| log.directory.most_zeros.store(bytes.saturating_add(bytes / 8), SeqCst));
 }
 
 #[unsafe(no_mangle)]

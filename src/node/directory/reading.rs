@@ -70,6 +70,15 @@ impl Files for Reader<'_> {
         }
     }
 
+    fn list_folder(&self, folder: &str) -> io::Result<Vec<String>> {
+        let path = self.dir.join(folder);
+        let name = |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
+        match fs::read_dir(&path).and_then(|entries| entries.map(name).collect()) {
+            Err(error) if self.reading.tolerates(&error) => Ok(Vec::new()),
+            listed => listed.map_err(|error| failed(&path, &error)),
+        }
+    }
+
     fn read(&self, name: &str) -> io::Result<Vec<u8>> {
         let path = self.dir.join(name);
         // Opening a pipe or a device could block.

@@ -20,7 +20,7 @@ pub fn encode(base: Option<&Page>, page: &Page, out: &mut Vec<u8>) {
     let old = base.unwrap_or(&[0; PAGE_SIZE]).as_chunks::<8>().0;
     let new = page.as_chunks::<8>().0;
     let mut end = 0;
-    while let Some(first) = (end..WORDS).find(|at| old[*at] != new[*at]) {
+    while let Some(first) = next_change(old, new, end) {
         end = (first..WORDS).find(|at| old[*at] == new[*at]).unwrap_or(WORDS);
         out.extend(((end - first) as u16).to_le_bytes());
         out.extend((first as u16).to_le_bytes());
@@ -28,6 +28,24 @@ pub fn encode(base: Option<&Page>, page: &Page, out: &mut Vec<u8>) {
     }
     out.extend([0, 0]);
     out.extend(XxHash3_64::oneshot(page).to_le_bytes());
+}
+
+/// Returns the first word from `at` on that differs. The base is seldom in the processor's cache, and with one branch for each cache
+/// line more lines are loaded at once.
+#[inline]
+fn next_change(old: &[[u8; 8]], new: &[[u8; 8]], mut at: usize) -> Option<usize> {
+    const LINE: usize = 8;
+    while let (Some(old), Some(new)) = (old[at..].first_chunk::<LINE>(), new[at..].first_chunk::<LINE>()) {
+        let mut difference = 0;
+        for word in 0..LINE {
+            difference |= u64::from_ne_bytes(old[word]) ^ u64::from_ne_bytes(new[word]);
+        }
+        if difference != 0 {
+            break;
+        }
+        at += LINE;
+    }
+    (at..WORDS).find(|at| old[*at] != new[*at])
 }
 
 /// Returns true if the next delta in `from` needs a base.

@@ -9,6 +9,7 @@ pub const SEGMENT_SIZE: usize = 8 << 20;
 pub trait Files {
     fn size(&self, name: &str) -> io::Result<u64>;
     fn read(&self, name: &str) -> io::Result<Vec<u8>>;
+    fn list_folder(&self, folder: &str) -> io::Result<Vec<String>>;
 
     /// Only tests have smaller segments.
     fn segment_size(&self) -> usize {
@@ -28,10 +29,14 @@ pub enum Access {
 pub trait Disk: Files + Send + Sync {
     fn list(&self) -> io::Result<Vec<String>>;
     fn open(&self, name: &str, access: Access) -> io::Result<Box<dyn File>>;
-    /// Creates a file of `segment_size` zeros, whose writes are durable when they end.
-    fn allocate(&self, name: &str) -> io::Result<Box<dyn File>>;
+    /// Creates a file of `segment_size` zeros, whose writes are durable when they end. About `expected` bytes will be used.
+    fn allocate(&self, name: &str, expected: usize) -> io::Result<Box<dyn File>>;
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     fn remove(&self, name: &str) -> io::Result<()>;
+    /// Creates a folder with one file, or completes it. Only the folder's own name still needs `sync`.
+    fn create_folder(&self, folder: &str, file: &str, content: &[u8]) -> io::Result<()>;
+    /// Removes a folder that has at most this file.
+    fn remove_folder(&self, folder: &str, file: &str) -> io::Result<()>;
     fn sync(&self) -> io::Result<()>;
 
     /// Fails if the files are no longer this node's. The functions above check that themselves, but those of `File` do not.

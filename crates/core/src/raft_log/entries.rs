@@ -8,6 +8,8 @@ use super::disk::File;
 
 /// The number at the beginning of segments, vote files and .meta files.
 pub const FORMAT: u64 = 1;
+/// The number at the beginning of a segment that may have `PACKED` entries.
+pub(super) const PACKED_FORMAT: u64 = 2;
 /// The offset of a segment's first batch.
 pub(super) const FIRST_BATCH: usize = 8;
 /// The bytes of a batch before the headers of its entries.
@@ -18,6 +20,8 @@ const ENTRY_HEADER: usize = 16;
 pub const COMMAND: u8 = 1;
 /// The type of an entry that holds the full member list.
 pub const CHANGE: u8 = 3;
+/// The type of a command as `packing` stores it. Raft never sees it.
+pub(super) const PACKED: u8 = 4;
 
 #[derive(Clone, Copy, PartialEq)]
 pub struct LogEntry<'a> {
@@ -40,9 +44,10 @@ pub fn word(bytes: &[u8], at: usize) -> Option<u64> {
 }
 
 /// Reads a segment up to its first incomplete or corrupt batch. Returns the entries read and the byte offset at which they end.
+/// Commands may be packed, unless the segment comes from `packing::plain`.
 pub fn read(segment: &[u8]) -> (impl Iterator<Item = LogEntry<'_>> + Clone, usize) {
     let mut end = 0;
-    if word(segment, 0) == Some(FORMAT) {
+    if has_format(segment) {
         end = FIRST_BATCH;
         while let Some(size) = verified_size(&segment[end..]) {
             end += size;
@@ -51,9 +56,13 @@ pub fn read(segment: &[u8]) -> (impl Iterator<Item = LogEntry<'_>> + Clone, usiz
     (of_segment(&segment[..end]), end)
 }
 
+fn has_format(segment: &[u8]) -> bool {
+    matches!(word(segment, 0), Some(FORMAT | PACKED_FORMAT))
+}
+
 /// Returns true if a file's first bytes have the format number or, since that may be damaged, an intact header of a batch.
 pub fn begins_segment(bytes: &[u8]) -> bool {
-    word(bytes, 0) == Some(FORMAT) || bytes.get(FIRST_BATCH..).and_then(header).is_some()
+    has_format(bytes) || bytes.get(FIRST_BATCH..).and_then(header).is_some()
 }
 
 /// Returns the entries of a segment that `read` has verified.
@@ -80,16 +89,32 @@ pub(super) fn of_batches(mut bytes: &[u8]) -> impl Iterator<Item = LogEntry<'_>>
 
 /// Encodes `count` entries as one batch, which must fill `into` exactly.
 pub(super) fn encode<'a>(entries: impl Iterator<Item = LogEntry<'a>>, count: usize, into: &mut [u8]) {
-    let (header, data) = into.split_at_mut(BATCH_HEADER + count * ENTRY_HEADER);
-    let mut at = 0;
-    for (entry, place) in entries.zip(header[BATCH_HEADER..].chunks_mut(ENTRY_HEADER)) {
-        let words = [entry.term, u64::from(entry.kind) | ((entry.data.len() as u64) << 32)];
-        place.copy_from_slice(words.map(u64::to_le_bytes).as_flattened());
-        data[at..][..entry.data.len()].copy_from_slice(entry.data);
-        at += entry.data.len();
+    let (header, data) = into.split_at_mut(header_size(count));
+    let mut end = 0;
+    for (at, entry) in entries.enumerate() {
+        describe(entry, at, header);
+        data[end..][..entry.data.len()].copy_from_slice(entry.data);
+        end += entry.data.len();
     }
+    debug_assert_eq!(end, data.len(), "the entries fill their batch");
+    complete(header, checksum(data, 0));
+}
+
+pub(super) fn header_size(count: usize) -> usize {
+    BATCH_HEADER + count * ENTRY_HEADER
+}
+
+/// Writes the term, type and size of a batch's entry number `at` to the batch's header.
+pub(super) fn describe(entry: LogEntry<'_>, at: usize, header: &mut [u8]) {
+    let words = [entry.term, u64::from(entry.kind) | ((entry.data.len() as u64) << 32)];
+    header[header_size(at)..][..ENTRY_HEADER].copy_from_slice(words.map(u64::to_le_bytes).as_flattened());
+}
+
+/// Writes the count and the checksums to a header that describes all its entries.
+pub(super) fn complete(header: &mut [u8], data_checksum: u32) {
+    let count = (header.len() - BATCH_HEADER) / ENTRY_HEADER;
     header[8..BATCH_HEADER].copy_from_slice(&(count as u64).to_le_bytes());
-    let sums = [checksum(&header[8..], 0), checksum(data, 0)];
+    let sums = [checksum(&header[8..], 0), data_checksum];
     header[..8].copy_from_slice(sums.map(u32::to_le_bytes).as_flattened());
 }
 
@@ -110,7 +135,7 @@ pub(super) fn outline(bytes: &[u8]) -> Option<Outline> {
     let data = count.checked_mul(16)?.checked_add(16)?;
     let mut size = data;
     for entry in bytes.get(16..data)?.chunks(16) {
-        let kind_and_size = word(entry, 8).filter(|word| matches!(*word as u8, 1..=3))?;
+        let kind_and_size = word(entry, 8).filter(|word| matches!(*word as u8, COMMAND..=PACKED))?;
         size = size.checked_add(usize::try_from(kind_and_size >> 32).ok()?)?;
     }
     Some(Outline {

@@ -8,10 +8,10 @@ use super::disk::{Access, if_found};
 use super::entries::{self, LogEntry};
 use super::manifest::{Manifest, Run, Vote};
 use super::names::{self, Closed};
-use super::survey::log::{self, Segment};
+use super::survey::log::{self, Content, Segment};
 use super::survey::snapshots::{self, Snapshot, State};
 use super::survey::{self, damage, votes};
-use super::{LogStore, damaged, sync_file};
+use super::{LogStore, damaged, mark, packing, sync_file};
 use crate::consensus::leap;
 use crate::variation::keeps;
 
@@ -24,7 +24,7 @@ pub enum Trailing {
 
 pub struct Loaded {
     pub start: Start,
-    /// The verified segments from `start.first_index` on. Each has entries.
+    /// The verified segments from `start.first_index` on. Each is plain and has entries.
     pub segments: Vec<Vec<u8>>,
 }
 
@@ -43,6 +43,9 @@ pub struct Start {
     pub first_index: u64,
     pub next_index: u64,
     pub(super) last_term: u64,
+    pub(super) is_marked: bool,
+    /// Whether a loaded segment is packed. A copy of the directory may have lost the mark.
+    pub(super) has_packed: bool,
     /// Whether the last vote is lost, so that `vote` has a new term in which the node cannot have voted.
     leaps: bool,
     /// Whether a crash has left the log that a leader's snapshot replaces.
@@ -89,12 +92,18 @@ impl LogStore {
     /// Reads the directory, and fails with `ErrorKind::InvalidData` after damage. `trailing` gets the size of the snapshot's file.
     pub fn load(&self, trailing: impl FnOnce(u64) -> Trailing, random: u64) -> io::Result<Loaded> {
         let (disk, mut names) = (&*self.disk, self.disk.list()?);
+        let is_marked = mark::read(disk)?;
         let manifest = Manifest::read(disk);
         let snapshots = snapshots::read(disk, &names, |_, _| Ok(State::Whole))?;
         let snapshot = snapshots.iter().rfind(|snapshot| snapshot.is_listed());
         let enclosing = enclosing_last(&names::closed_segments(&names));
         if let Some(snapshot) = snapshot {
-            let skipped = self.unnecessary(&names::closed_segments(&names), snapshot, trailing(snapshot.bytes));
+            let skipped = self.unnecessary(
+                &names::closed_segments(&names),
+                snapshot,
+                trailing(snapshot.bytes),
+                is_marked,
+            );
             names = names::segments(&names)[skipped..]
                 .iter()
                 .map(|(_, name)| (*name).to_owned())
@@ -102,7 +111,7 @@ impl LogStore {
         }
         let mut contents = Vec::new();
         let log = log::read(disk, &names, &snapshots, false, &manifest, |mut content| {
-            content.shrink_to_fit();
+            content.stored.shrink_to_fit();
             contents.push(content);
         })?;
         let has_log = survey::has_log(&snapshots, &log);
@@ -144,6 +153,7 @@ impl LogStore {
         if start.leaps {
             start.vote.term = leap(start.last_term, random);
         }
+        (start.is_marked, start.has_packed) = (is_marked, used.iter().any(|segment| segment.is_packed));
         start.leftovers = self.remains_of(&snapshots);
         for segment in log.segments {
             if segment.is_unused {
@@ -156,9 +166,17 @@ impl LogStore {
     }
 
     /// Returns how many of the first segments need not be read, because the snapshot has their entries.
-    fn unnecessary(&self, segments: &[Closed<'_>], snapshot: &Snapshot, trailing: Trailing) -> usize {
-        let size = |segment: &Closed<'_>| self.disk.size(segment.name).unwrap_or(0);
-        let last_term = |it: &Closed<'_>| entries::last_term(&*self.disk.open(it.name, Access::Read).ok()?, size(it));
+    fn unnecessary(&self, segments: &[Closed<'_>], snapshot: &Snapshot, trailing: Trailing, is_marked: bool) -> usize {
+        let stored = |segment: &Closed<'_>| self.disk.size(segment.name).unwrap_or(0);
+        // The limit is for memory, which holds the entries unpacked. A file beyond the limit need not be read to know that.
+        let size = |segment: &Closed<'_>| match (stored(segment), trailing) {
+            (size, Trailing::Bytes(most)) if is_marked && size <= most => self
+                .disk
+                .read(segment.name)
+                .map_or(size, |bytes| packing::original_size(&bytes) as u64),
+            (size, _) => size,
+        };
+        let last_term = |it: &Closed<'_>| entries::last_term(&*self.disk.open(it.name, Access::Read).ok()?, stored(it));
         // This segment shows whether the log agrees with the snapshot, or where the open segments begin.
         let Some(needed) = segments.iter().rposition(|it| it.first <= snapshot.index) else {
             return 0;
@@ -283,7 +301,7 @@ fn enclosing_last(segments: &[Closed<'_>]) -> Option<(u64, String)> {
 }
 
 /// Joins the segments that continue the snapshot.
-fn join(snapshot: Option<&Snapshot>, used: &[&Segment], contents: Vec<Vec<u8>>) -> io::Result<Loaded> {
+fn join(snapshot: Option<&Snapshot>, used: &[&Segment], contents: Vec<Content>) -> io::Result<Loaded> {
     let (index, term) = snapshot.map_or((0, 0), |snapshot| (snapshot.index, snapshot.term));
     let without_log = |has_replaced_log| Loaded {
         segments: Vec::new(),
@@ -309,15 +327,23 @@ fn join(snapshot: Option<&Snapshot>, used: &[&Segment], contents: Vec<Vec<u8>>) 
                 segment.name, start.next_index
             )));
         }
-        for (at, entry) in (first..).zip(entries::of_segment(&content)) {
+        for (at, entry) in (first..).zip(entries::of_segment(&content.stored)) {
             if at == index && entry.term != term && keeps("compare_snapshot_term") {
                 return Ok(without_log(true));
             }
             (start.next_index, start.last_term) = (at + 1, start.last_term.max(entry.term));
         }
-        start.runs.extend(Run::of(first, &content));
-        start.last_write = segment.open.then(|| LastWrite::of(&segment.name, &content)).flatten();
-        loaded.segments.push(content);
+        start.runs.extend(Run::of(first, &content.stored));
+        start.last_write = segment
+            .open
+            .then(|| LastWrite::of(&segment.name, &content.stored))
+            .flatten();
+        loaded.segments.push(content.unpacked.unwrap_or(content.stored));
     }
+    debug_assert_eq!(
+        loaded.entries().filter(|entry| entry.kind != entries::PACKED).count() as u64,
+        loaded.start.next_index - loaded.start.first_index,
+        "raft gets one plain entry for each index"
+    );
     Ok(loaded)
 }

@@ -9,7 +9,9 @@ pub mod entries;
 mod first_index;
 mod loading;
 pub mod manifest;
+pub mod mark;
 pub mod names;
+pub mod packing;
 mod queue;
 mod segments;
 #[cfg(any(test, feature = "simulated"))]
@@ -44,6 +46,8 @@ pub struct LogStore {
     pub recorder: Recorder,
     /// The newest vote on the disk.
     vote: Mutex<Vote>,
+    /// The stored bytes that the next packed segment will probably have. None if segments are plain.
+    expected_size: Mutex<Option<usize>>,
     is_stopping: AtomicBool,
 }
 
@@ -53,12 +57,15 @@ impl LogStore {
             recorder: Recorder::new(Arc::clone(&disk)),
             disk,
             vote: Mutex::default(),
+            expected_size: Mutex::new(None),
             is_stopping: AtomicBool::new(false),
         }
     }
 
     /// Removes what a crash has left of new files. Call it before anything is written, because a full disk may need the room.
     pub fn remove_drafts(&self) -> io::Result<()> {
+        // A directory in an unknown format stays as it is.
+        mark::read(&*self.disk)?;
         for name in self
             .disk
             .list()?

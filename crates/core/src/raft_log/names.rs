@@ -6,6 +6,8 @@ pub const VOTE_FILES: [&str; 2] = ["metadata1", "metadata2"];
 
 /// The file that holds the pages of all databases in file mode.
 pub const PAGES: &str = "pages";
+/// The folder that `mark` keeps. It has no `Kind`, because it is no part of the log and no repair may move it.
+pub const MARK: &str = "open-0";
 /// The prefix of files that are not complete yet. Every start removes them.
 pub(super) const DRAFT: &str = "tmp-";
 
@@ -54,7 +56,7 @@ pub fn kind_of(name: &str) -> Option<Kind> {
     }
     match name.split_once('-') {
         None => VOTE_FILES.contains(&name).then_some(Kind::Vote),
-        Some(("open", counter)) => number(counter).map(Kind::OpenSegment),
+        Some(("open", counter)) => number(counter).filter(|_| name != MARK).map(Kind::OpenSegment),
         Some(("snapshot", _)) => match name.strip_suffix(".meta") {
             Some(stem) => parse_snapshot(stem).map(Kind::Snapshot),
             // The node's snapshot with such a name is found by its .meta file, which is written first.

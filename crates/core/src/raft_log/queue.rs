@@ -8,10 +8,14 @@ use std::collections::VecDeque;
 use std::io::ErrorKind;
 use std::mem::take;
 use std::ops::Range;
+// The model checks the invariants in an optimized build too.
+#[cfg(test)]
+use std::{assert as debug_assert, assert_eq as debug_assert_eq};
 
 use super::disk::File;
-use super::entries::{self, BATCH_HEADER, COMMAND, FIRST_BATCH, FORMAT, LogEntry};
+use super::entries::{self, BATCH_HEADER, COMMAND, FIRST_BATCH, FORMAT, LogEntry, PACKED_FORMAT};
 use super::manifest::recorder::Recorder;
+use super::packing::Packer;
 use super::segments::{Job, Lane, OpenSegment};
 use super::{first_index, tail};
 use crate::store::is_intact;
@@ -25,7 +29,7 @@ const MOST_ENTRIES: usize = 1 << 18;
 const NOT_FINISHED: &str = "a log segment could not get its final name; start the node again, which finishes it";
 const NOT_TRUNCATED: &str = "log entries that the leader does not have could not be removed (is the disk full, or does the process \
                              lack descriptors?); start the node again, which removes them";
-const FLIPPED: &str =
+pub(super) const FLIPPED: &str =
     "a new log entry does not match its checksum; check this machine's memory, and start the node again";
 const MISPLACED: &str = "a log entry does not follow the one before it; start the node again, and please report this";
 
@@ -35,7 +39,7 @@ pub trait Append {
 }
 
 pub enum Step {
-    /// Call `fill` with a buffer of `size` bytes, write it to `file` at `offset`, and call `write_ended`.
+    /// Call `fill` with a buffer of `size` bytes, write the filled part to `file` at `offset`, and call `write_ended`.
     Write { offset: usize, size: usize },
     /// Run the job, and pass it to `job_ended`.
     Run(Job),
@@ -67,6 +71,8 @@ struct Write {
     entries: usize,
     /// The place of its batch in the buffer.
     batch: Range<usize>,
+    /// The bytes that packing has taken off the batch.
+    saved: usize,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -100,6 +106,8 @@ pub struct Queue<A> {
     current: Option<OpenSegment>,
     /// The bytes of the current segment's last block, which the next write repeats.
     last_block: Vec<u8>,
+    /// Belongs to the current segment. None if segments are plain.
+    packer: Option<Packer>,
     full: VecDeque<OpenSegment>,
     /// Whether one of the unfinished segments may hold a refused write.
     has_remains: bool,
@@ -115,8 +123,9 @@ pub struct Queue<A> {
 }
 
 impl<A: Append> Queue<A> {
-    /// Continues a log that has only closed segments. Writes are multiples of `block_size`, which is one of 512.
-    pub fn new(next_index: u64, block_size: usize, segment_size: usize) -> Self {
+    /// Continues a log that has only closed segments. Writes are multiples of `block_size`, which is one of 512. `packs` is
+    /// the result of `LogStore::choose_format`.
+    pub fn new(next_index: u64, block_size: usize, segment_size: usize, packs: bool) -> Self {
         Self {
             block_size,
             segment_size,
@@ -133,6 +142,7 @@ impl<A: Append> Queue<A> {
             last_install: 0,
             current: None,
             last_block: Vec::with_capacity(block_size),
+            packer: packs.then(Packer::default),
             full: VecDeque::new(),
             has_remains: false,
             spares: VecDeque::new(),
@@ -231,7 +241,48 @@ impl<A: Append> Queue<A> {
         }
     }
 
+    /// States what holds between any two calls.
+    fn assert_invariants(&self) {
+        if let Some(it) = &self.current {
+            debug_assert_eq!(
+                it.first + it.entries,
+                self.next_written,
+                "the current segment ends the log"
+            );
+            debug_assert!(it.used <= it.original, "packing enlarges no segment");
+            debug_assert!(
+                self.packer.is_some() || it.used == it.original,
+                "a plain segment saves nothing"
+            );
+            debug_assert_eq!(
+                self.last_block.len(),
+                it.used.max(FIRST_BATCH) % self.block_size,
+                "a write repeats the last block"
+            );
+        }
+        debug_assert!(
+            self.write
+                .as_ref()
+                .is_none_or(|it| self.current.is_some() && (1..=self.waiting.len()).contains(&it.appends)),
+            "a write keeps its segment and its appends"
+        );
+        debug_assert!(
+            self.full
+                .iter()
+                .chain(&self.current)
+                .chain(&self.spares)
+                .is_sorted_by(|one, next| one.counter < next.counter),
+            "segments are used in the order in which a start reads them"
+        );
+        debug_assert!(self.spares.iter().all(|it| it.used == 0), "spares are blank");
+        debug_assert!(
+            self.waiting.front().is_none_or(|it| it.changes >= self.begun_changes),
+            "no change overtakes an append"
+        );
+    }
+
     pub fn next_step(&mut self) -> Option<Step> {
+        self.assert_invariants();
         if self.write.is_none() && !self.has_failed {
             self.begin_change();
             if let Some(step) = self.begin_write() {
@@ -242,6 +293,7 @@ impl<A: Append> Queue<A> {
             self.full.extend(self.current.take());
         }
         if let Some(job) = self.next_job() {
+            debug_assert!(!self.is_running[job.lane() as usize], "a lane runs one job at a time");
             self.is_running[job.lane() as usize] = true;
             return Some(Step::Run(job));
         }
@@ -277,7 +329,7 @@ impl<A: Append> Queue<A> {
 
     /// Returns true if the append can be written to the current segment.
     fn fits(&self, waiting: &Waiting<A>) -> bool {
-        let has_room = |it: &OpenSegment| it.used + BATCH_HEADER + waiting.size <= self.segment_size;
+        let has_room = |it: &OpenSegment| it.original + BATCH_HEADER + waiting.size <= self.segment_size;
         waiting.changes == self.begun_changes && self.current.as_ref().is_some_and(has_room)
     }
 
@@ -304,22 +356,29 @@ impl<A: Append> Queue<A> {
             });
             self.wants_spares = true;
             self.last_block.clear();
-            self.last_block.extend(FORMAT.to_le_bytes());
+            let format = if self.packer.is_some() { PACKED_FORMAT } else { FORMAT };
+            self.last_block.extend(format.to_le_bytes());
+            if let Some(packer) = self.packer.as_mut().filter(|_| keeps("empty_slots")) {
+                packer.begin_segment();
+            }
         }
         let start = self.last_block.len();
-        let offset = self.current.as_ref()?.used.max(FIRST_BATCH) - start;
+        let segment = self.current.as_ref()?;
+        let (offset, original) = (segment.used.max(FIRST_BATCH) - start, segment.original.max(FIRST_BATCH));
+        debug_assert!(offset.is_multiple_of(self.block_size), "a write begins at a block");
         let mut write = Write {
             appends: 0,
             entries: 0,
             batch: start..start + BATCH_HEADER,
+            saved: 0,
         };
         for next in self
             .waiting
             .iter()
             .take_while(|next| next.changes == self.begun_changes)
         {
-            let fits =
-                offset + write.batch.end + next.size <= self.segment_size && write.entries + next.count <= MOST_ENTRIES;
+            let fits = original + write.batch.len() + next.size <= self.segment_size
+                && write.entries + next.count <= MOST_ENTRIES;
             // An append that is larger than a segment makes its file grow.
             if !fits && write.appends > 0 {
                 break;
@@ -363,25 +422,38 @@ impl<A: Append> Queue<A> {
         self.current.as_ref().map(|segment| &*segment.file)
     }
 
-    /// Encodes the bytes for `Step::Write`. After an error the node must not continue.
-    pub fn fill(&self, buffer: &mut [u8]) -> Result<(), &'static str> {
-        let (write, segment) = self.write.as_ref().zip(self.current.as_ref()).ok_or(MISPLACED)?;
+    /// Encodes the bytes for `Step::Write`, once, and returns their number. After an error the node must not continue.
+    pub fn fill(&mut self, buffer: &mut [u8]) -> Result<usize, &'static str> {
+        let (write, segment) = self.write.as_mut().zip(self.current.as_ref()).ok_or(MISPLACED)?;
         if self.waiting[0].first != self.next_written {
             return Err(MISPLACED);
         }
-        let (start, (used, padding)) = (write.batch.start, buffer.split_at_mut(write.batch.end));
+        let appended = self.waiting.range(..write.appends).flat_map(|it| it.append.entries());
+        let batch = &mut buffer[write.batch.clone()];
+        if let Some(packer) = &mut self.packer {
+            write.saved = batch.len() - packer.encode(appended, write.entries, batch)?;
+            write.batch.end -= write.saved;
+        } else {
+            entries::encode(appended, write.entries, batch);
+            // The copy has its checksum by now, so a bit that flips later is found too.
+            if !entries::of_batches(batch).all(|it| it.kind != COMMAND || is_intact(it.data)) {
+                return Err(FLIPPED);
+            }
+        }
+        let size = write.batch.end.next_multiple_of(self.block_size);
+        let (start, (used, padding)) = (write.batch.start, buffer[..size].split_at_mut(write.batch.end));
         padding.fill(0);
         used[..start].copy_from_slice(&self.last_block);
-        let appended = self.waiting.range(..write.appends).flat_map(|it| it.append.entries());
-        entries::encode(appended, write.entries, &mut used[start..]);
         match segment.used {
             0 => first_index::store(used, segment.first),
             _ => tail::store_count(used, start),
         }
         .ok_or(FLIPPED)?;
-        // The copy has its checksum by now, so a bit that flips later is found too.
-        let is_whole = entries::of_batches(&used[start..]).all(|it| it.kind != COMMAND || is_intact(it.data));
-        is_whole.then_some(()).ok_or(FLIPPED)
+        debug_assert!(
+            entries::header(&used[start..]).is_some_and(|it| (it.count, it.size) == (write.entries, write.batch.len())),
+            "each write is one batch"
+        );
+        Ok(size)
     }
 
     /// `buffer` still has what `fill` has encoded.
@@ -397,6 +469,7 @@ impl<A: Append> Queue<A> {
         }
         let (begins_segment, end) = (segment.used == 0, write.batch.end);
         segment.used = segment.used.max(FIRST_BATCH) + write.batch.len();
+        segment.original = segment.original.max(FIRST_BATCH) + write.batch.len() + write.saved;
         segment.entries += write.entries as u64;
         self.next_written += write.entries as u64;
         recorder.log_written(
@@ -415,6 +488,7 @@ impl<A: Append> Queue<A> {
 
     /// Returns an error if the node must not continue. Raft decides that itself after a snapshot.
     pub fn job_ended(&mut self, job: Job, status: i32) -> Result<(), &'static str> {
+        debug_assert!(self.is_running[job.lane() as usize], "only a running job ends");
         self.is_running[job.lane() as usize] = false;
         if !matches!(job.lane(), Lane::Spares) {
             (self.has_freed, self.awaits_room) = (true, false);

@@ -16,6 +16,8 @@ pub struct OpenSegment {
     /// The entries and the bytes of the writes that have succeeded.
     pub(super) entries: u64,
     pub(super) used: usize,
+    /// What `used` would be without packing. It ends the segment, because a start holds the unpacked entries in memory.
+    pub(super) original: usize,
 }
 
 /// Work that blocks. `LogStore::run` does it.
@@ -70,7 +72,8 @@ impl LogStore {
 
     fn prepare(&self, counter: u64) -> io::Result<OpenSegment> {
         let name = names::open(counter);
-        let file = self.disk.allocate(&name)?;
+        let expected = self.expected_size.lock().unwrap_or(self.disk.segment_size());
+        let file = self.disk.allocate(&name, expected)?;
         // A torn write in a file that is too short would count as damage.
         sync_file(&*file, "sync_prepared_file")
             .and_then(|()| self.sync_names("sync_prepared_name"))
@@ -81,6 +84,7 @@ impl LogStore {
             first: 0,
             entries: 0,
             used: 0,
+            original: 0,
         })
     }
 
@@ -89,6 +93,12 @@ impl LogStore {
         if segment.entries == 0 {
             self.disk.remove(&name)?;
             return self.sync_names("sync_refused_segment");
+        }
+        // A segment that a snapshot has ended early says little about the next one.
+        if let Some(expected) = &mut *self.expected_size.lock()
+            && segment.original > self.disk.segment_size() / 2
+        {
+            *expected = self.disk.segment_size().min(segment.used + segment.used / 8);
         }
         let closed = names::closed(segment.first, segment.first + segment.entries - 1);
         self.close_segment(&*segment.file, segment.used, &name, &closed)

@@ -8,7 +8,7 @@
 use std::ops::Range;
 
 use super::crc::{POLYNOMIAL, checksum};
-use super::entries::{FIRST_BATCH, Outline, header, outline, word};
+use super::entries::{FIRST_BATCH, FORMAT, Outline, PACKED_FORMAT, header, outline, word};
 
 const SECTOR: usize = 512;
 /// The bytes in the header of a batch of log entries that tell how many disk sectors of the batch's data are not all zeros. They
@@ -70,7 +70,7 @@ pub(super) fn judge(segment: &[u8], at: usize, has_counts: bool, prepared: usize
     // go-dqlite writes several batches at once, so the rest of its interrupted write can look like damage.
     let mut later = (8..rest.len()).step_by(8);
     if segment.len() < prepared
-        || !matches!(word(segment, 0), Some(0 | 1))
+        || !matches!(word(segment, 0), Some(0 | FORMAT | PACKED_FORMAT))
         || later.any(|from| header(&rest[from..]).is_some())
     {
         return Tail::Damaged;

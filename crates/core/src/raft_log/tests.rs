@@ -8,10 +8,11 @@ use std::sync::Arc;
 
 use dqlitepy_random::seeds_in;
 
-use super::entries::{CHANGE, LogEntry, word};
+use super::entries::{CHANGE, COMMAND, LogEntry, word};
 use super::simulated::{FAILED, Image, Process, Random, SimulatedDisk, Snapshot};
 use super::{Append, Disk, Files, Job, Loaded, LogStore, Queue, Step, Trailing};
 use crate::variation::LEFT_OUT;
+use formats::Switching;
 
 const BARRIER: u8 = 2;
 /// A member list without members. Its first word is 1, like the id of the first entry.
@@ -25,6 +26,8 @@ macro_rules! require {
     };
 }
 
+mod formats;
+
 /// An entry's data begins with its id, which is its place in `World::issued`.
 #[derive(Clone, Default)]
 struct Entry {
@@ -34,13 +37,23 @@ struct Entry {
     data: Vec<u8>,
 }
 
+impl Entry {
+    fn kind(&self) -> u8 {
+        if self.data.len() > crate::pages::PAGE_SIZE {
+            COMMAND
+        } else {
+            BARRIER
+        }
+    }
+}
+
 struct Request(Vec<(usize, Entry)>);
 
 impl Append for Request {
     fn entries(&self) -> impl Iterator<Item = LogEntry<'_>> {
         self.0.iter().map(|(_, it)| LogEntry {
             term: it.term,
-            kind: BARRIER,
+            kind: it.kind(),
             data: &it.data,
         })
     }
@@ -65,6 +78,8 @@ struct World {
     /// The images after the changes of the last step.
     recent: Vec<Image>,
     starts: u64,
+    /// None if the log stays plain.
+    switching: Option<Switching>,
 }
 
 impl World {
@@ -94,6 +109,7 @@ impl World {
             votes: vec![(1, 0)],
             recent: Vec::new(),
             starts: 0,
+            switching: None,
         }
     }
 
@@ -135,6 +151,7 @@ impl World {
         }
         for (index, entry) in (start.first_index..).zip(loaded.entries()) {
             add(index, entry.term, entry.data)?;
+            require!(index == 1 || entry.kind == self.issued[word(entry.data, 0).unwrap() as usize].kind());
         }
         let snapshot = start.snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
         require!(snapshot >= self.snapshot && start.first_index <= snapshot + 1);
@@ -142,6 +159,7 @@ impl World {
         require!(self.votes.contains(&(start.vote.term, start.vote.voted_for)));
         let is_installed = found.get(&snapshot).is_some_and(|id| self.storing == Some((*id, true)));
         require!(is_installed || (snapshot..=self.acknowledged).all(|index| found.get(&index) == self.log.get(&index)));
+        self.switching.as_ref().map_or(Ok(()), |it| it.check(disk))?;
         Ok(found)
     }
 
@@ -172,13 +190,17 @@ impl World {
     /// Returns None if the disk refuses the start or the process ends amid it.
     fn start(&mut self) -> Verdict<Option<Process<Request>>> {
         let trailing = self.trailing();
-        let started = Process::start(&self.disk, trailing, self.random.fork());
+        let wish = self.switching.as_mut().and_then(|it| it.wish(&mut self.random));
+        let started = Process::start(&self.disk, trailing, wish, self.random.fork());
         self.check_crashes()?;
         let (process, loaded) = match started {
             Err(error) if error.kind() != ErrorKind::StorageFull => return Err(error.to_string()),
             Ok(started) if self.random.chance(850) => started,
             _ => return Ok(None),
         };
+        if let Some(switching) = &mut self.switching {
+            switching.is_marked = wish.or(Some(loaded.start.is_marked));
+        }
         self.log = self.compare(&self.disk, &loaded)?;
         self.snapshot = loaded.start.snapshot.map_or(0, |snapshot| snapshot.index);
         (self.acknowledged, self.committed) = (self.last(), self.committed.max(self.snapshot));
@@ -190,6 +212,11 @@ impl World {
     fn issue(&mut self, index: u64, previous: usize) -> usize {
         let (id, most) = (self.issued.len(), [4, 4, 100, 400][self.random.below(4) as usize]);
         let mut data = vec![[0, 0x77, 0x99][id % 3]; 8 + 8 * self.random.below(most) as usize];
+        if let Some(switching) = &mut self.switching
+            && self.random.chance(700)
+        {
+            data = switching.command(&mut self.random);
+        }
         data[..8].copy_from_slice(&(id as u64).to_le_bytes());
         self.issued.push(Entry {
             term: self.term,
@@ -339,7 +366,7 @@ impl World {
             process.store.cancel_snapshot();
             process.queue.close(FAILED);
             while self.advance(&mut process)? {}
-            let is_open = |name: &String| name.starts_with("open-");
+            let is_open = |name: &String| name.starts_with("open-") && !name.starts_with(super::mark::MARK);
             require!(refusals > 0 || self.is_installing() || !self.disk.list().unwrap().iter().any(is_open));
         }
         Ok(())
@@ -347,8 +374,7 @@ impl World {
 }
 
 /// Returns the number of starts that were checked.
-fn run(seed: u64) -> Verdict<u64> {
-    let mut world = World::new(seed);
+fn run(mut world: World) -> Verdict<u64> {
     for _ in 0..6 {
         world.live()?;
         let at = world.random.below(world.recent.len() as u64) as usize;
@@ -363,7 +389,7 @@ fn run(seed: u64) -> Verdict<u64> {
 
 #[test]
 fn a_crash_after_any_request_keeps_what_was_acknowledged() {
-    let run = |seed| run(seed).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+    let run = |seed| run(World::new(seed)).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
     let starts: u64 = seeds_in("DQLITEPY_TEST_LOG_SEEDS", 0..10).map(run).sum();
     eprintln!("{starts} starts");
 }
@@ -398,7 +424,7 @@ const RULES: &[(&str, u64)] = &[
 fn the_model_finds_each_planted_bug() {
     let is_missed = |(rule, first): &&(&'static str, u64)| {
         LEFT_OUT.set(rule);
-        let found = (*first..first + 1000).find_map(|seed| Some((seed, run(seed).err()?)));
+        let found = (*first..first + 1000).find_map(|seed| Some((seed, run(World::new(seed)).err()?)));
         eprintln!("{rule}: {found:?}");
         found.is_none()
     };
@@ -447,7 +473,7 @@ fn a_recovery_appends_its_members_in_a_new_term() {
 
 #[test]
 fn on_a_full_disk_an_append_waits_for_the_running_snapshot() {
-    let mut queue = Queue::new(2, 512, 2048);
+    let mut queue = Queue::new(2, 512, 2048, false);
     let is_refused = |queue: &mut Queue<Request>| {
         assert!(matches!(queue.next_step(), Some(Step::Run(Job::Prepare(..)))));
         queue
@@ -467,7 +493,7 @@ fn on_a_full_disk_an_append_waits_for_the_running_snapshot() {
 #[test]
 fn a_stray_segment_within_the_log_deletes_nothing() {
     let disk = World::new(0).disk;
-    let (mut process, _) = Process::start(&disk, Trailing::Entries(0), Random::at(0)).unwrap();
+    let (mut process, _) = Process::start(&disk, Trailing::Entries(0), None, Random::at(0)).unwrap();
     let entry = Entry {
         term: 1,
         ..Entry::default()

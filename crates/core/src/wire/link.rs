@@ -284,5 +284,6 @@ fn check_wal(wal: &[u8]) -> Result {
 
 pub mod codec;
 pub mod samples;
+pub(crate) mod slots;
 #[cfg(test)]
 mod tests;

@@ -7,11 +7,11 @@ use crate::engine::store::files::is_checkpoint;
 use crate::error::{Error, Result};
 use crate::node::directory::reading::Reading::Salvaging;
 use crate::node::directory::reading::unless_vanished;
-use crate::raft_log::Files;
 use crate::raft_log::entries::{self, COMMAND};
 use crate::raft_log::manifest::Manifest;
 use crate::raft_log::survey::log::Log;
 use crate::raft_log::survey::snapshots::{Snapshot, State};
+use crate::raft_log::{Files, packing};
 use crate::store::{Fault, Salvage};
 
 pub(super) struct Replayed {
@@ -96,7 +96,8 @@ fn replay(dir: &Path, snapshot: Option<&Snapshot>, log: &Log) -> Result<Option<S
         if !(segment.first_index.saturating_sub(1)..=segment.last_index).contains(&salvage.applied().0) {
             continue;
         }
-        let bytes = unless_vanished(Salvaging.of(dir).read(&segment.name))?.unwrap_or_default();
+        let bytes =
+            unless_vanished(Salvaging.of(dir).read(&segment.name).and_then(packing::plain))?.unwrap_or_default();
         for (index, entry) in (segment.first_index..).zip(entries::read(&bytes).0) {
             let (applied, term) = salvage.applied();
             // A crash may have left the log that a leader's snapshot has replaced.

@@ -123,6 +123,23 @@ impl Recorder {
         facts.runs.retain(|run| run.last < index);
         facts.end = facts.end.min(index.saturating_sub(1));
         drop(facts);
+        self.store_forgetting()
+    }
+
+    /// Durably removes the digest of the segment that begins at `first`. Call this before rewriting the segment.
+    pub(in crate::raft_log) fn forget_segment(&self, first: u64) -> io::Result<()> {
+        self.facts.lock().runs.retain(|run| run.first != first);
+        self.store_forgetting()
+    }
+
+    pub(in crate::raft_log) fn segment_rewritten(&self, run: Option<Run>) {
+        let mut facts = self.facts.lock();
+        facts.runs.extend(run);
+        facts.runs.sort_unstable_by_key(|run| run.first);
+        self.changed(facts, true);
+    }
+
+    fn store_forgetting(&self) -> io::Result<()> {
         // After a failed sync the kernel may have dropped a line that counts as written.
         self.stored.lock().iter_mut().for_each(|stored| stored.lines.fill(None));
         self.write(keeps("sync_manifest")).or_else(|_| {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::Random;
-use crate::raft_log::disk::{Access, Disk, File, Files};
+use crate::raft_log::disk::{Access, Disk, File, Files, if_found};
 
 const SECTOR: usize = 512;
 
@@ -199,6 +199,13 @@ impl Files for SimulatedDisk {
         Ok(self.content(name)?.to_vec())
     }
 
+    /// A folder is an empty file here, and its files have their paths as names.
+    fn list_folder(&self, folder: &str) -> io::Result<Vec<String>> {
+        self.content(folder)?;
+        let within = |name: &String| Some(name.strip_prefix(folder)?.strip_prefix('/')?.to_owned());
+        Ok(self.list()?.iter().filter_map(within).collect())
+    }
+
     fn segment_size(&self) -> usize {
         self.segment_size
     }
@@ -221,7 +228,7 @@ impl Disk for SimulatedDisk {
         }))
     }
 
-    fn allocate(&self, name: &str) -> io::Result<Box<dyn File>> {
+    fn allocate(&self, name: &str, _expected: usize) -> io::Result<Box<dyn File>> {
         self.create(name, true)
     }
 
@@ -235,6 +242,20 @@ impl Disk for SimulatedDisk {
         self.change(false, |State { image, .. }, _| {
             image.find(name).map(|inode| image.name(inode, Some(name), None))
         })
+    }
+
+    fn create_folder(&self, folder: &str, file: &str, content: &[u8]) -> io::Result<()> {
+        for (name, content) in [(folder, &[][..]), (&format!("{folder}/{file}"), content)] {
+            if self.content(name).is_err() {
+                self.create(name, false)?.write_at(&[content], 0)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn remove_folder(&self, folder: &str, file: &str) -> io::Result<()> {
+        if_found(self.remove(&format!("{folder}/{file}")))?;
+        self.remove(folder)
     }
 
     fn sync(&self) -> io::Result<()> {

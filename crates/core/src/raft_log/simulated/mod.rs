@@ -46,12 +46,23 @@ pub struct Process<A> {
 }
 
 impl<A: Append> Process<A> {
-    pub fn start(disk: &SimulatedDisk, trailing: Trailing, mut random: Random) -> io::Result<(Self, Loaded)> {
+    pub fn start(
+        disk: &SimulatedDisk,
+        trailing: Trailing,
+        wish: Option<bool>,
+        mut random: Random,
+    ) -> io::Result<(Self, Loaded)> {
         let store = LogStore::new(Arc::new(disk.clone()));
         store.remove_drafts()?;
         let loaded = store.load(|_| trailing, random.below(u64::MAX))?;
         store.take_over(&loaded.start)?;
-        let queue = Queue::new(loaded.start.next_index, 512 << random.below(2), disk.segment_size());
+        let packs = store.choose_format(&loaded.start, wish)?;
+        let queue = Queue::new(
+            loaded.start.next_index,
+            512 << random.below(2),
+            disk.segment_size(),
+            packs,
+        );
         let process = Self {
             store,
             queue,
@@ -74,7 +85,8 @@ impl<A: Append> Process<A> {
             match step {
                 Step::Write { offset, size } => {
                     let mut buffer = vec![0xee; size];
-                    self.queue.fill(&mut buffer)?;
+                    let filled = self.queue.fill(&mut buffer)?;
+                    buffer.truncate(filled);
                     self.running.push((Work::Write(offset, buffer), None));
                 }
                 Step::Run(job) => self.running.push((Work::Job(job), None)),

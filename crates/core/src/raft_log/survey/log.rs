@@ -10,10 +10,10 @@ use super::snapshots::{Snapshot, State};
 use super::{Member, configuration};
 use crate::raft_log::disk::Files;
 use crate::raft_log::entries::{self, CHANGE};
-use crate::raft_log::first_index;
 use crate::raft_log::manifest::Manifest;
 use crate::raft_log::names::{self, Place};
 use crate::raft_log::tail::{self, Tail};
+use crate::raft_log::{first_index, packing};
 
 #[derive(Debug, Default)]
 pub struct Log {
@@ -33,6 +33,7 @@ pub struct Log {
 pub struct Segment {
     pub name: String,
     pub open: bool,
+    pub is_packed: bool,
     /// The index of the first entry; 0 for an open segment without entries.
     pub first_index: u64,
     /// The number of readable entries.
@@ -57,6 +58,13 @@ pub struct Segment {
     pub is_unused: bool,
 }
 
+/// The readable part of a segment.
+pub struct Content {
+    pub stored: Vec<u8>,
+    /// The same batches as a plain segment, if they are packed.
+    pub unpacked: Option<Vec<u8>>,
+}
+
 /// A summary of the readable entries in one segment.
 #[derive(Default)]
 struct Batches {
@@ -66,6 +74,9 @@ struct Batches {
     begins_with_members: bool,
     /// The offset at which reading stopped.
     end: usize,
+    /// Whether the batch there has valid checksums, but cannot be unpacked. No crash leaves that.
+    is_malformed: bool,
+    unpacked: Option<Vec<u8>>,
 }
 
 /// Reads the log segments among the files `names`, and passes the readable part of each to `keep`.
@@ -75,7 +86,7 @@ pub fn read(
     snapshots: &[Snapshot],
     running: bool,
     manifest: &Manifest,
-    mut keep: impl FnMut(Vec<u8>),
+    mut keep: impl FnMut(Content),
 ) -> io::Result<Log> {
     let places = names::segments(names);
     let mut log = Log::default();
@@ -88,7 +99,8 @@ pub fn read(
     let mut torn: Option<usize> = None;
     for (at, &(place, name)) in places.iter().enumerate() {
         let mut bytes = files.read(name)?;
-        let mut found = batches(&bytes);
+        let mut found = batches(&bytes)?;
+        let is_packed = found.unpacked.is_some();
         let has_rest = !tail::is_blank(&bytes[found.end..]);
         let from_here = format!("is damaged from byte {} on", found.end);
         // The closed segment must have at least `readable` undamaged entries.
@@ -101,7 +113,7 @@ pub fn read(
                 return Ok(false);
             };
             let other = files.read(other)?;
-            Ok(batches(&other).entries >= readable && !entries::differ(&bytes, &other))
+            Ok(batches(&other)?.entries >= readable && !entries::differ(&bytes, &other))
         };
         let (expected_index, is_copy);
         let mut tail = None;
@@ -119,10 +131,10 @@ pub fn read(
                     let earlier = &mut log.segments[earlier];
                     earlier.damage = Some(format!("is damaged from byte {} on", earlier.readable));
                 }
-                let is_torn = has_rest && !running;
+                let is_torn = has_rest && !running && !found.is_malformed;
                 torn = is_torn.then_some(at).or(torn);
                 tail = is_torn.then(|| tail::judge(&bytes, found.end, manifest.is_current(), files.segment_size()));
-                let damage = (tail == Some(Tail::Damaged)).then_some(from_here);
+                let damage = (found.is_malformed || tail == Some(Tail::Damaged)).then_some(from_here);
                 // A running node may have added to the previous segment since that was read.
                 let stored = first_index::stored(&bytes, before + 1).filter(|_| found.entries > 0 && !running);
                 let first = stored.unwrap_or(before + 1);
@@ -162,6 +174,7 @@ pub fn read(
         log.segments.push(Segment {
             name: name.to_owned(),
             open: matches!(place, Place::Open(_)),
+            is_packed,
             first_index,
             entries: found.entries,
             bytes: bytes.len() as u64,
@@ -176,25 +189,32 @@ pub fn read(
             is_unused,
         });
         bytes.truncate(found.end);
-        keep(bytes);
+        keep(Content {
+            stored: bytes,
+            unpacked: found.unpacked,
+        });
     }
     log.end_behind_damage = last_members.proven_end;
     log.last_members = last_members.finish(manifest.end().max(before));
     Ok(log)
 }
 
-fn batches(bytes: &[u8]) -> Batches {
-    let (entries, end) = entries::read(bytes);
+fn batches(bytes: &[u8]) -> io::Result<Batches> {
+    let verified = &bytes[..entries::read(bytes).1];
     let mut found = Batches {
-        end,
+        end: verified.len(),
         ..Batches::default()
     };
-    for entry in entries {
+    if packing::is_packed(verified) {
+        let (plain, end) = packing::unpack(verified)?;
+        (found.unpacked, found.end, found.is_malformed) = (Some(plain), end, end < verified.len());
+    }
+    for entry in entries::of_segment(&bytes[..found.end]) {
         if entry.kind == CHANGE {
             found.members = configuration(entry.data).or(found.members);
             found.begins_with_members |= found.entries == 0;
         }
         (found.entries, found.last_term) = (found.entries + 1, entry.term);
     }
-    found
+    Ok(found)
 }

@@ -5,19 +5,16 @@
 
 use std::collections::BTreeMap;
 
-use twox_hash::XxHash3_64;
-
-use super::{APPEND_ENTRIES, frames};
-use crate::pages::{PAGE_SIZE, Page, delta, new_page};
-use crate::variation::{keeps, random, tunable};
-use crate::wire::cursor::{Cursor, put_u32};
+use super::APPEND_ENTRIES;
+use super::slots::{self, Keys};
+use crate::pages::{PAGE_SIZE, Page, delta};
+use crate::variation::{keeps, random};
+use crate::wire::cursor::Cursor;
 
 /// The type of an AppendEntries message with deltas. It has no payload, because its header holds everything.
 const WITH_DELTAS: u64 = 200;
 /// The limit for the size of the entries in such a message.
 pub const LARGEST_ENTRIES: usize = (delta::MOST_PAGES + 2) * PAGE_SIZE;
-/// The number of pages that each end of a connection keeps (1 MiB).
-const SLOTS: usize = 256;
 /// The high 24 bits of a token. dqlite leaves arbitrary bytes in its place.
 const MARK: u64 = 0xde_17a5;
 const PREAMBLE: usize = 16;
@@ -35,15 +32,8 @@ struct Sender {
     /// Random, so that a late answer of the member's previous process does not count for this connection.
     token: u64,
     is_accepted: bool,
-    slots: Vec<Slot>,
-    pages_sent: u64,
-}
-
-struct Slot {
-    /// Stands for the database and the page number. A collision only makes a delta longer.
-    key: u64,
-    used_at: u64,
-    page: Box<Page>,
+    keys: Keys,
+    slots: Vec<Box<Page>>,
 }
 
 impl Codec {
@@ -76,8 +66,8 @@ impl Codec {
         out.try_reserve_exact(2 * head.len() + size + PAGE_SIZE).ok()?;
         out.extend_from_slice(head);
         for entry in entries {
-            if sender.put_entry(entry, out).is_none() {
-                sender.slots.clear();
+            if slots::put_entry(entry, out, |key, page, out| sender.put_page(key, page, out)).is_none() {
+                sender.forget_pages();
                 return None;
             }
         }
@@ -97,7 +87,7 @@ impl Codec {
     /// Notes that the last result of `encode` was not sent, although the connection lasts.
     pub fn note_unsent(&mut self, connection: usize) {
         if let Some(sender) = self.senders.get_mut(&connection).filter(|_| keeps("unsent_deltas")) {
-            sender.slots.clear();
+            sender.forget_pages();
         }
     }
 
@@ -115,26 +105,10 @@ impl Codec {
         let count = Cursor::at(message, 4 * 8).u32("the number of entries").ok()? as usize;
         let from = &mut message.get(6 * 8 + 16 * count..)?;
         for _ in 0..count {
-            let [before, pages, after] = [length(from)?, length(from)?, length(from)?];
-            entries
-                .split_off_mut(..before)?
-                .copy_from_slice(from.split_off(..before)?);
-            for _ in 0..pages {
-                let (into, at) = (
-                    entries.split_off_mut(..PAGE_SIZE)?,
-                    usize::from(*from.split_off_first()?),
-                );
-                if at == slots.len() {
-                    slots.try_reserve(1).ok()?;
-                    slots.push(new_page()?);
-                }
-                let page = slots.get_mut(at)?;
-                delta::apply(from, page)?;
-                into.copy_from_slice(&page[..]);
-            }
-            entries
-                .split_off_mut(..after)?
-                .copy_from_slice(from.split_off(..after)?);
+            slots::take_entry(from, slots, |piece| {
+                entries.split_off_mut(..piece.len())?.copy_from_slice(piece);
+                Some(())
+            })?;
         }
         (entries.is_empty() && from.len() < 8).then_some(())
     }
@@ -145,53 +119,20 @@ pub fn token_in(header: &[u8]) -> Option<u64> {
     Some(u64::from_le_bytes(*header.last_chunk()?)).filter(|word| word >> 40 == MARK)
 }
 
-fn length(from: &mut &[u8]) -> Option<usize> {
-    Some(u32::from_le_bytes(from.split_off(..4)?.try_into().ok()?) as usize)
-}
-
 impl Sender {
     /// Returns None if memory is short.
-    fn put_entry(&mut self, entry: &[u8], out: &mut Vec<u8>) -> Option<()> {
-        let mut from = Cursor::at(entry, 8);
-        let found = frames(&mut from).unwrap_or_default();
-        let after = from.rest();
-        let before = &entry[..entry.len() - after.len() - found.pages.len() * PAGE_SIZE];
-        for length in [before.len(), found.pages.len(), after.len()] {
-            put_u32(length as u32, out);
-        }
-        out.extend_from_slice(before);
-        let database = XxHash3_64::oneshot(found.database);
-        for (number, page) in found.numbers.iter().zip(found.pages) {
-            self.put_page(database ^ u64::from_le_bytes(*number), page, out)?;
-        }
-        out.extend_from_slice(after);
-        Some(())
-    }
-
     fn put_page(&mut self, key: u64, page: &Page, out: &mut Vec<u8>) -> Option<()> {
-        let known = self.slots.iter().position(|slot| slot.key == key);
-        let at = known.or_else(|| self.free_slot())?;
-        let slot = &mut self.slots[at];
+        let (at, is_known) = self.keys.choose(key)?;
+        let slot = slots::slot(&mut self.slots, at)?;
         out.push(at as u8);
-        delta::encode(known.map(|_| &*slot.page), page, out);
-        self.pages_sent += 1;
-        (slot.key, slot.used_at) = (key, self.pages_sent);
-        slot.page.copy_from_slice(page);
+        delta::encode(is_known.then_some(slot), page, out);
+        slot.copy_from_slice(page);
         Some(())
     }
 
-    /// Returns a new slot, or the least recently used one.
-    fn free_slot(&mut self) -> Option<usize> {
-        if self.slots.len() >= tunable(SLOTS) {
-            return (0..self.slots.len()).min_by_key(|at| self.slots[*at].used_at);
-        }
-        self.slots.try_reserve(1).ok()?;
-        self.slots.push(Slot {
-            key: 0,
-            used_at: 0,
-            page: new_page()?,
-        });
-        Some(self.slots.len() - 1)
+    fn forget_pages(&mut self) {
+        self.keys.truncate(0);
+        self.slots.clear();
     }
 }
 

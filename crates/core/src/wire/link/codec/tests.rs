@@ -1,6 +1,7 @@
 //! Tests the sizes and limits of the codec. The simulator and the fuzz target cover lost messages and connections.
 
 use super::fuzz::{Ends, entry};
+use super::slots::SLOTS;
 use super::*;
 
 const PAGE: Page = [7; PAGE_SIZE];
