@@ -1,16 +1,14 @@
-//! One node, one database, a few rows:  cargo run --example hello -- DIRECTORY [ADDRESS]
+//! One node, one database, a few rows:  cargo run --example hello -- [URI]
 
 use std::env;
 
-use dqlitepy::{Node, Result, Value};
+use dqlitepy::{Result, Value};
+
+const DEFAULT_URI: &str = "file:hello.db?dir=hello-data&address=127.0.0.1:9001";
 
 fn main() -> Result<()> {
-    let mut arguments = env::args().skip(1);
-    let directory = arguments.next().unwrap_or_else(|| "hello-data".to_owned());
-    let address = arguments.next().unwrap_or_else(|| "127.0.0.1:9001".to_owned());
-
-    let node = Node::start(1, &address, &directory)?;
-    let mut db = node.open("hello.db")?;
+    let uri = env::args().nth(1).unwrap_or_else(|| DEFAULT_URI.to_owned());
+    let mut db = dqlitepy::open(&uri)?;
     db.execute(
         "CREATE TABLE IF NOT EXISTS greeting (id INTEGER PRIMARY KEY, text TEXT)",
         &[],
@@ -37,5 +35,5 @@ fn main() -> Result<()> {
         }
     }
     drop(db);
-    node.stop()
+    dqlitepy::shutdown()
 }
