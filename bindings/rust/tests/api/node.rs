@@ -1,14 +1,70 @@
 //! Tests a node's options, states, probes, metrics and directory.
 
 use std::net::TcpStream;
+use std::sync::mpsc;
 use std::time::Duration;
 
 use dqlitepy::{Bootstrap, Client, ErrorKind, MetricsFormat, Node, NodeState, Probe, Storage, Trailing};
 
 use crate::support::{TestResult, content, eventually, free_address, interrupted, kind, single};
 
+/// A shared node names the settings in which a further handle differs. So each setter is compared with its key.
 #[test]
 fn options_reach_the_node() -> TestResult {
+    type Setter = fn(&Node) -> dqlitepy::Result<()>;
+    #[rustfmt::skip]
+    let options: [(&str, &str, &str, Setter); 12] = [
+        ("voters", "1", "number of voters", |it| it.set_voters(1)),
+        ("standbys", "2", "number of standbys", |it| it.set_standbys(2)),
+        ("failure_domain", "5", "failure domain", |it| it.set_failure_domain(5)),
+        ("weight", "4", "weight", |it| it.set_weight(4)),
+        ("memory_limit_mb", "256", "memory limit", |it| it.set_memory_limit(256 << 20)),
+        ("network_latency_ms", "30", "network latency", |it| it.set_network_latency(Duration::from_millis(30))),
+        ("busy_timeout_ms", "60000", "busy timeout", |it| it.set_busy_timeout(Duration::from_secs(60))),
+        ("auto_recovery", "no", "auto_recovery", |it| it.set_auto_recovery(false)),
+        ("snapshot_compression", "no", "snapshot compression", |it| it.set_snapshot_compression(false)),
+        ("snapshot_params", "4,8,dynamic", "snapshot schedule", |it| it.set_snapshot_params(4, Trailing::Dynamic(8))),
+        ("block_size", "8192", "block size", |it| it.set_block_size(8192)),
+        ("sticky_leader", "yes", "sticky_leader", |it| it.set_sticky_leader(true)),
+    ];
+    let (directory, address) = (tempfile::tempdir()?, free_address()?);
+    let handle = || {
+        let node = Node::new(1, &address, &directory, &[])?;
+        node.set_shared(true).map(|()| node)
+    };
+    let first = handle()?;
+    for (key, value, ..) in options {
+        first.set_option(key, value)?;
+    }
+    first.launch()?;
+    let (sender, warnings) = mpsc::channel();
+    let path = directory.path().display().to_string();
+    dqlitepy::set_log_callback(move |_, message| {
+        if message.contains(&path) && message.contains("different settings") {
+            let _ = sender.send(message.to_owned());
+        }
+    })?;
+    for (_, _, omitted, _) in options {
+        let node = handle()?;
+        for (.., set) in options.iter().filter(|it| it.2 != omitted) {
+            set(&node)?;
+        }
+        let message = match node.launch() {
+            Ok(()) => warnings.recv_timeout(Duration::from_secs(60))?,
+            Err(refusal) => refusal.to_string(),
+        };
+        let named: Vec<_> = options
+            .iter()
+            .map(|it| it.2)
+            .filter(|it| message.contains(it))
+            .collect();
+        assert_eq!(named, [omitted], "{message}");
+    }
+    Ok(dqlitepy::remove_log_callback()?)
+}
+
+#[test]
+fn options_show_in_the_status_and_are_fixed_by_the_start() -> TestResult {
     let (directory, address) = (tempfile::tempdir()?, free_address()?);
     let id = dqlitepy::generate_node_id(&address)?;
     let node = Node::new(id, &address, &directory, &[])?;

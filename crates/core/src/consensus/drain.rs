@@ -231,6 +231,7 @@ mod tests {
             let mut drain = Drain::begin(false, 0);
             // The end of each connection's transaction. Those of the first one are short.
             let mut ends = [20, 400, 800, 1200, 1600];
+            let mut transfer = None;
             for now in 0..=LONGEST_DRAIN_MS {
                 let kind = |at| match at {
                     0 => (0, OpenWork::Write, 21),
@@ -240,7 +241,7 @@ mod tests {
                     drain.note_open(at, kind(at).0, kind(at).1, now);
                 }
                 if drain.step(false, now) == Transfer {
-                    assert!(ends[0] <= now);
+                    transfer = Some(now);
                     break;
                 }
                 for (at, end) in (0..).zip(&mut ends) {
@@ -250,6 +251,7 @@ mod tests {
                     }
                 }
             }
+            assert!(transfer.is_some_and(|now| ends[0] <= now), "{transfer:?}, {ends:?}");
         }
     }
 
