@@ -23,6 +23,9 @@ pub const CHANGE: u8 = 3;
 /// The type of a command as `packing` stores it. Raft never sees it.
 pub(super) const PACKED: u8 = 4;
 
+pub(super) const FLIPPED: &str =
+    "a new log entry does not match its checksum; check this machine's memory, and start the node again";
+
 #[derive(Clone, Copy, PartialEq)]
 pub struct LogEntry<'a> {
     pub term: u64,

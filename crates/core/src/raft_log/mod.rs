@@ -18,6 +18,7 @@ mod segments;
 pub mod simulated;
 mod snapshots;
 pub mod survey;
+mod switching;
 mod tail;
 #[cfg(test)]
 mod tests;

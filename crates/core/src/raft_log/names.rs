@@ -6,7 +6,7 @@ pub const VOTE_FILES: [&str; 2] = ["metadata1", "metadata2"];
 
 /// The file that holds the pages of all databases in file mode.
 pub const PAGES: &str = "pages";
-/// The folder that `mark` keeps. It has no `Kind`, because it is no part of the log and no repair may move it.
+/// The folder that `mark` describes. It has no `Kind`, because it is no part of the log and no repair may move it.
 pub const MARK: &str = "open-0";
 /// The prefix of files that are not complete yet. Every start removes them.
 pub(super) const DRAFT: &str = "tmp-";

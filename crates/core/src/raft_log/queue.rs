@@ -13,7 +13,7 @@ use std::ops::Range;
 use std::{assert as debug_assert, assert_eq as debug_assert_eq};
 
 use super::disk::File;
-use super::entries::{self, BATCH_HEADER, COMMAND, FIRST_BATCH, FORMAT, LogEntry, PACKED_FORMAT};
+use super::entries::{self, BATCH_HEADER, COMMAND, FIRST_BATCH, FLIPPED, FORMAT, LogEntry, PACKED_FORMAT};
 use super::manifest::recorder::Recorder;
 use super::packing::Packer;
 use super::segments::{Job, Lane, OpenSegment};
@@ -29,8 +29,6 @@ const MOST_ENTRIES: usize = 1 << 18;
 const NOT_FINISHED: &str = "a log segment could not get its final name; start the node again, which finishes it";
 const NOT_TRUNCATED: &str = "log entries that the leader does not have could not be removed (is the disk full, or does the process \
                              lack descriptors?); start the node again, which removes them";
-pub(super) const FLIPPED: &str =
-    "a new log entry does not match its checksum; check this machine's memory, and start the node again";
 const MISPLACED: &str = "a log entry does not follow the one before it; start the node again, and please report this";
 
 /// The owner's request to append entries.

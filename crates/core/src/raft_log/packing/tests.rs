@@ -46,7 +46,7 @@ fn a_command_that_contradicts_its_seal_is_refused() {
         command("a", &[2, 3, 4, 5].map(|it| (it, noise(it)))),
     ] {
         entry[2..4].copy_from_slice(&[0xa5, 0xe1]);
-        assert_eq!(segment_of(&[entry]), Err(crate::raft_log::queue::FLIPPED));
+        assert_eq!(segment_of(&[entry]), Err(entries::FLIPPED));
     }
 }
 

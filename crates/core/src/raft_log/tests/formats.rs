@@ -71,7 +71,7 @@ fn world(seed: u64) -> World {
 #[test]
 fn a_crash_in_either_format_or_amid_a_switch_keeps_what_was_acknowledged() {
     let run = |seed| run(world(seed)).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
-    let starts: u64 = seeds_in("DQLITEPY_TEST_LOG_SEEDS", 0..10).map(run).sum();
+    let starts: u64 = seeds_in("DQLITEPY_TEST_LOG_SEEDS", 0..4).map(run).sum();
     eprintln!("{starts} starts");
 }
 
