@@ -5,10 +5,13 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <glob.h>
+#include <linux/filter.h>
 #include <linux/magic.h>
+#include <linux/seccomp.h>
 #include <sched.h>
 #include <stdatomic.h>
 #include <stdbool.h>
+#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -162,6 +165,24 @@ static void a_kernel_that_calls_all_pages_resident_is_not_believed(void)
 	CHECK(pool_reads >= LOOKUPS && locked_reads == 0);
 }
 
+/* SystemCallFilter=@system-service lacks mincore. */
+static void a_service_survives_the_filter_of_systemd(void)
+{
+	struct sock_filter rules[] = {
+		BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, nr)),
+		BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_mincore, 0, 1),
+		BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_KILL_PROCESS),
+		BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
+	};
+	struct sock_fprog filter = { sizeof rules / sizeof *rules, rules };
+	CHECK(setenv("INVOCATION_ID", "1", 1) == 0 && prctl(PR_SET_NO_NEW_PRIVS, 1L, 0L, 0L, 0L) == 0);
+	if (prctl(PR_SET_SECCOMP, (long)SECCOMP_MODE_FILTER, &filter) != 0) {
+		check_skip("needs seccomp: %s", strerror(errno));
+	}
+	look_up_on_tmpfs();
+	CHECK(pool_reads >= LOOKUPS && locked_reads == 0);
+}
+
 int main(int argc, char **argv)
 {
 	static const struct test tests[] = {
@@ -169,6 +190,7 @@ int main(int argc, char **argv)
 		{ "cached_pages_of_overlayfs_need_no_other_thread", cached_pages_of_overlayfs_need_no_other_thread, 0 },
 		{ "the_pool_reads_the_disk_below_overlayfs", the_pool_reads_the_disk_below_overlayfs, 0 },
 		{ "a_kernel_that_calls_all_pages_resident_is_not_believed", a_kernel_that_calls_all_pages_resident_is_not_believed, 0 },
+		{ "a_service_survives_the_filter_of_systemd", a_service_survives_the_filter_of_systemd, 0 },
 		{ NULL, NULL, 0 },
 	};
 	return check_main(argc, argv, tests);

@@ -27,8 +27,10 @@ impl KernelCache {
         // Others, such as NFS and FUSE, may ask their server even about a cached block.
         let is_local = rustix::fs::fstatfs(file)
             .is_ok_and(|found| matches!(found.f_type, libc::OVERLAYFS_SUPER_MAGIC | libc::TMPFS_MAGIC));
-        self.shows_residence
-            .store(is_local && !is_resident(file, BEYOND_THE_END), Relaxed);
+        self.shows_residence.store(
+            is_local && !is_filtered_service() && !is_resident(file, BEYOND_THE_END),
+            Relaxed,
+        );
     }
 
     /// Returns true if a failed read makes the kernel fetch the block, so that polling can succeed.
@@ -51,6 +53,12 @@ impl KernelCache {
         };
         is_read.then_some(()).ok_or(ErrorKind::WouldBlock.into())
     }
+}
+
+/// systemd's `SystemCallFilter=@system-service` kills a process that calls mincore. The default filters of containers allow it.
+fn is_filtered_service() -> bool {
+    // SAFETY: this request takes no argument, and changes nothing.
+    std::env::var_os("INVOCATION_ID").is_some() && unsafe { libc::prctl(libc::PR_GET_SECCOMP) } > 0
 }
 
 fn read_nowait(file: &File, into: &mut Page, offset: u64) -> io::Result<usize> {
