@@ -2,15 +2,15 @@
 
 use std::time::Instant;
 
-use super::Connection;
 use super::cascade::{CHANGED_ROWS, Dropping};
 use super::statements::{exec_sql, query_sql};
+use super::{Connection, Role};
 use crate::db::session::failure::{Failed, code, refused};
 use crate::db::session::{Attempt, Changes, Session};
 use crate::db::sql::{Kind as Sql, Statement};
 use crate::error::{Error, Result};
 use crate::statements::restriction::Restriction;
-use crate::wire::{Params, Response};
+use crate::wire::{Params, Response, Value};
 
 /// A no-op statement that returns no columns, because SQLite ignores an unknown PRAGMA.
 const WITHOUT_COLUMNS: &str = "PRAGMA dqlitepy_no_columns";
@@ -24,6 +24,11 @@ const SCHEMA_COUNTS: &str = "WITH t AS (SELECT name FROM main.sqlite_master WHER
         WHERE type = 'trigger'), \
     (SELECT count(*) FROM t, pragma_foreign_key_list(t.name, 'main') AS k WHERE lower(k.[table]) NOT IN \
         (SELECT lower(name) FROM t))";
+
+/// More parameters need an encoding with a longer count, of which dqlite 1.11 reads only the first byte.
+const FEW_PARAMETERS: usize = 255;
+/// For 256 values that byte is 0, so such a leader binds nothing.
+const BINDS_MANY: &str = "SELECT ?256 IS NOT NULL";
 
 const CONSTRAINT_FOREIGNKEY: i32 = 787;
 
@@ -88,6 +93,29 @@ impl Connection {
             Response::Failure { code, message } => Err(refused(&Statement::READ, code, message)),
             _ => Ok(()),
         }
+    }
+
+    /// Refuses parameters that the leader would misread. Bulk, chained and joined requests need no check: only our leaders get them.
+    #[inline]
+    pub(super) fn check_parameters(&mut self, params: Params<'_>, deadline: Instant) -> Attempt<()> {
+        if params.len() <= FEW_PARAMETERS || self.keeps_receipts() || self.role == Role::Copy || self.live.binds_many {
+            return Ok(());
+        }
+        self.probe_parameters(deadline)
+    }
+
+    #[cold]
+    fn probe_parameters(&mut self, deadline: Instant) -> Attempt<()> {
+        static VALUES: [Value<'static>; FEW_PARAMETERS + 1] = [Value::Integer(1); FEW_PARAMETERS + 1];
+        let probe = query_sql(BINDS_MANY, Params::new(&VALUES));
+        if self.receive_integers(Some(&probe), BINDS_MANY, deadline)? != [1] {
+            return Err(Failed::Refused(Error::misuse(
+                "the leader runs an old version of dqlite, which misreads more than 255 parameters; nothing was changed. \
+                 Use fewer, or upgrade all members",
+            )));
+        }
+        self.live.binds_many = true;
+        Ok(())
     }
 
     /// Like `integers`, for a query with functions of the node. Returns None if the leader lacks them, or this client may only read.

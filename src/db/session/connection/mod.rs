@@ -74,6 +74,8 @@ struct Live {
     applied: apply::Applied,
     switch: foreign_keys::Switch,
     has_more_rows: bool,
+    /// Whether a leader without receipts has shown that it reads more than 255 parameters.
+    binds_many: bool,
     /// The answers to the next calls of a chain, each with its `reported_rowid`.
     answers: VecDeque<(Attempt<Changes>, Option<i64>)>,
 }

@@ -35,6 +35,7 @@ impl Connection {
         }
         let Prepared { db, id: stmt, .. } = self.prepared_for(statement, params, deadline)?;
         let params = params.unwrap_or(Params::NONE);
+        self.check_parameters(params, deadline)?;
         if !statement.rows {
             return self.exec_request(&Request::Exec { db, stmt, params }, statement, deadline);
         }
@@ -103,6 +104,7 @@ impl Connection {
         if !statement.rows {
             return self.exec(statement, bound, deadline);
         }
+        self.check_parameters(params, deadline)?;
         // In one round trip, unless it is prepared already. That way is not safe for a write.
         if keep == Keep::No && matches!(statement.kind, Sql::Read) && self.live.cache.get(statement.text).is_none() {
             match self.receive(Some(&query_sql(statement.text, params)), statement, receiver, deadline) {
