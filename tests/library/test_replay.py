@@ -292,9 +292,11 @@ def test_no_replay_after_the_limit_for_idle_transactions(tmp_path):
 @pytest.mark.parametrize("code", [4, 7, 9, 13, 18])
 def test_no_replay_after_a_limit_or_a_cancelled_statement(scene, code):
     db = scene.begin()
-    scene.proxy.failures[wire.QUERY] = code
+    # A query to another host is not prepared.
+    scene.proxy.failures = dict.fromkeys([wire.QUERY, wire.QUERY_SQL], code)
     with pytest.raises((libdqlitepy.Error, MemoryError), match="refused by the proxy"):
         db.execute("SELECT ?", [1])
+    scene.proxy.failures = {}
     scene.fail("interrupted or met a limit")
 
 
