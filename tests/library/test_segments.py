@@ -104,3 +104,19 @@ def test_with_little_memory_only_the_part_before_the_checkpoint_is_written(tmp_p
             return 0
 
         assert 4 << 20 < support.wait_until(zeros, 60, "a segment with zeros") < 5 << 20
+
+
+def test_a_packed_segment_gets_only_the_zeros_that_it_will_use(tmp_path):
+    needs_writes_in_place(tmp_path)
+    with servers(tmp_path, 1, "--storage=file", "--packed-log=yes") as one, closing(one.connect()) as connection:
+        connection.execute("CREATE TABLE padded (a BLOB)")
+
+        def zeros():
+            connection.execute("INSERT INTO padded VALUES (zeroblob(900000)), (randomblob(100000))")
+            with suppress(FileNotFoundError, IndexError):
+                spare = in_order(one[1].dir, "open-[1-9]*")[-2]
+                written = sum(length for length, is_written in extents(spare) if is_written)
+                return spare.read_bytes()[0] == 0 and written
+            return 0
+
+        assert 512 << 10 < support.wait_until(zeros, 60, "a segment with zeros") < 2 << 20
