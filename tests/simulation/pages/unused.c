@@ -20,6 +20,7 @@
 RETURNS(VfsDatabaseSize, 0)
 RETURNS(VfsDatabaseSizeLimit, -1)
 RETURNS(__wrap_glue_file_admits_polled, 1)
+RETURNS(__wrap_glue_file_has_large_commit, 0)
 RETURNS(__wrap_glue_file_parts, 0)
 RETURNS(bind__params, 0)
 RETURNS(glue_adopt, 1)

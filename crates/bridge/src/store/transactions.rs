@@ -240,6 +240,11 @@ extern "C" fn glue_file_has_committed(file: &File) -> bool {
     or_fail_node(|| file.connection.has_committed())
 }
 
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_has_large_commit(file: &File) -> bool {
+    or_fail_node(|| file.connection.has_large_commit())
+}
+
 /// The page numbers and pages of a committed transaction. Mirrors dqlite's `struct vfsTransaction`.
 #[repr(C)]
 struct Polled {

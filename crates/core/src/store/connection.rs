@@ -468,6 +468,11 @@ impl Connection {
         self.committed.is_some()
     }
 
+    /// Returns true if that transaction is so large that it may be sent in parts.
+    pub fn has_large_commit(&self) -> bool {
+        matches!(&self.committed, Some(Ok(it)) if written::is_large(it.count()))
+    }
+
     /// Adds the transaction that SQLite has committed, if any, to the database's pending queue, and returns that transaction.
     /// Releases the write lock. On an error, the transaction is discarded.
     pub fn submit(&mut self) -> Result<Option<Arc<Transaction>>> {

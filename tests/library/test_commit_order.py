@@ -1,0 +1,61 @@
+"""No log entry overtakes a transaction on which it builds (docs/internals/commit.md)."""
+
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+from support.storage import faulty_disk, stored
+
+# While the file exists, a write of the log waits on the thread pool.
+HELD_LOG = r"""
+    #define _GNU_SOURCE
+    #include <dlfcn.h>
+    #include <errno.h>
+    #include <linux/aio_abi.h>
+    #include <stdarg.h>
+    #include <stdlib.h>
+    #include <sys/syscall.h>
+    #include <unistd.h>
+
+    long syscall(long number, ...) {
+        static long (*real)(long, ...);
+        long a[6];
+        va_list list;
+        va_start(list, number);
+        for (int i = 0; i < 6; i++) a[i] = va_arg(list, long);
+        va_end(list);
+        if (number == SYS_io_submit && access(getenv("HELD_LOG"), F_OK) == 0) {
+            if ((*(struct iocb **)a[2])->aio_rw_flags & RWF_NOWAIT) return errno = EAGAIN, -1;
+            for (int i = 0; i < 6000 && access(getenv("HELD_LOG"), F_OK) == 0; i++) usleep(10000);
+        }
+        real = real ? real : dlsym(RTLD_NEXT, "syscall");
+        return real(number, a[0], a[1], a[2], a[3], a[4], a[5]);
+    }
+"""
+
+
+def test_a_short_statement_with_many_pages_waits_for_a_shared_entry(tmp_path: Path) -> None:
+    held = tmp_path / "held"
+    with stored(tmp_path, ["file"], faulty_disk(tmp_path, HELD_LOG) | {"HELD_LOG": str(held)}) as one:
+        with ExitStack() as stack, ThreadPoolExecutor(3) as pool:
+            *small, large = (stack.enter_context(closing(one.connect(check_same_thread=False))) for _ in range(3))
+            large.executescript("CREATE TABLE small (x); CREATE TABLE source (x); CREATE TABLE copies (x)")
+            # SQLite cannot be stopped in a program without jumps and reads, so one attempt writes 9 MB.
+            copies = "INSERT INTO copies VALUES (new.x);" * 150
+            large.execute(f"CREATE TRIGGER copy AFTER INSERT ON source BEGIN {copies} END")
+            for connection in small:
+                connection.execute("INSERT INTO small VALUES (1)")
+            held.touch()
+            try:
+                # The first write occupies the disk, and the second waits in a shared entry.
+                writes = [pool.submit(connection.execute, "INSERT INTO small VALUES (1)") for connection in small]
+                assert not wait(writes, 0.5).done
+                writes.append(pool.submit(large.execute, "INSERT INTO source VALUES (?)", (b"x" * 60_000,)))
+                assert not wait(writes, 2).done
+            finally:
+                held.unlink()
+            assert [write.result().rowcount for write in writes] == [1, 1, 1]
+        one[1].restart()
+        with closing(one.connect()) as connection:
+            assert connection.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
+            assert connection.execute("SELECT count(*), (SELECT count(*) FROM copies) FROM small").fetchone() == (4, 150)
