@@ -482,6 +482,9 @@ with_rules! {
     fn glue_rules_doubt_is_over(rules, stored: &LogEnd) -> bool {
         rules.doubt.is_over(*stored)
     }
+    fn glue_rules_doubt_surviving_index(rules, stored: &LogEnd) -> u64 {
+        rules.doubt.surviving_index(*stored)
+    }
     fn glue_rules_doubt_has_heard_all(rules) -> bool {
         rules.doubt.has_heard_all()
     }

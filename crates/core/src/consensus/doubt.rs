@@ -321,6 +321,13 @@ impl Doubt {
         stored.term > self.last_term || self.may_vote_for(stored) || self.end_by_leader.is_some_and(|end| stored >= end)
     }
 
+    /// Returns the index at which the best remaining log ended, once the doubt is over. A new leader's entries do not count, because
+    /// they take the indexes of lost ones.
+    pub fn surviving_index(&self, stored: LogEnd) -> u64 {
+        let before_election = self.end_by_peers.filter(|_| stored.term > self.last_term);
+        before_election.unwrap_or(stored).index
+    }
+
     pub fn has_heard_all(&self) -> bool {
         self.end_by_peers.is_some()
     }
