@@ -129,3 +129,14 @@ def test_writes_that_all_members_have_lost_fail_the_check_until_their_next_start
         assert done.returncode == 1 and "has lost writes" in done.stderr and "restore a backup" in done.stderr, done
         restart([])
         wait_until(lambda: check(cluster).returncode == 0, 30, lambda: check(cluster).stderr)
+
+
+def test_extract_does_not_need_a_readable_mark(tmp_path):
+    with stored(tmp_path, ["packed"]) as one:
+        model = Model(one).write()
+        one[1].kill()
+        shutil.rmtree(one[1].dir / MARK)
+        (one[1].dir / MARK).touch()
+        done = program.run("extract", one[1].dir, tmp_path / "out")
+        assert done.returncode == 0, done.stderr
+        model.check(tmp_path / "out")

@@ -164,12 +164,12 @@ pub(crate) fn failed(dir: &Path, verb: &'static str, name: &str, error: &std::io
 }
 
 /// Returns true if the directory has the mark of a packed log. Fails for that of an unknown format, whose files would look damaged.
-pub(crate) fn read_format_mark(dir: &Path) -> Result<bool> {
+pub(crate) fn read_format_mark(dir: &Path, reading: Reading) -> Result<bool> {
     // Other checks explain a directory that cannot be used.
     if !dir.join(mark::MARK).exists() {
         return Ok(false);
     }
-    mark::read(&Reading::Strict.of(dir)).map_err(|error| Error::internal(format!("{}: {error}", dir.display())))
+    mark::read(&reading.of(dir)).map_err(|error| Error::internal(format!("{}: {error}", dir.display())))
 }
 
 /// Returns true if the directory has a Raft log, snapshot or metadata file. The node must then not create a new cluster, because

@@ -12,7 +12,7 @@ pub(crate) mod holder;
 pub(super) mod inspect;
 pub(super) mod lock_watch;
 pub(super) mod node_id;
-mod reading;
+pub(crate) mod reading;
 pub(super) mod storage_settings;
 pub(super) mod tls_settings;
 mod yaml;

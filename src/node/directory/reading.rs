@@ -14,7 +14,7 @@ const FILLER: u8 = 0xff;
 
 /// What an I/O error of the disk means.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reading {
+pub(crate) enum Reading {
     /// The call fails. A start must not give up data because of an error that may pass.
     Strict,
     /// The block counts as damaged.

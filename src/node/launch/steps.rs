@@ -11,6 +11,7 @@ use crate::node::config::Config;
 use crate::node::directory::extension_settings;
 use crate::node::directory::files::{self, Entry};
 use crate::node::directory::node_id;
+use crate::node::directory::reading::Reading;
 use crate::node::directory::storage_settings;
 use crate::node::directory::tls_settings;
 use crate::node::instance::Instance;
@@ -51,7 +52,7 @@ pub(crate) fn complete(config: &Config) -> Result<Config> {
 /// are removed.
 fn start(config: &Config) -> Result<Arc<Instance>> {
     let config = &storage_settings::for_directory(complete(config)?)?;
-    files::read_format_mark(&config.dir)?;
+    files::read_format_mark(&config.dir, Reading::Strict)?;
     let mut warnings = Vec::from_iter(healing::restore_own_files(&config.dir)?);
     let known = files::load_info(&config.dir)?;
     let is_new_directory = known.is_none();

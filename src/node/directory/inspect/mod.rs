@@ -172,7 +172,7 @@ fn read(dir: &Path, running: bool, reading: Reading) -> Result<Option<Directory>
     // First, because a running node records only what its files already hold.
     let manifest = Manifest::read(&Reading::Strict.of(dir));
     let names = list(dir)?;
-    let is_marked = files::read_format_mark(dir)?;
+    let is_marked = files::read_format_mark(dir, reading)?;
     let node = files::load_info(dir);
     if node.as_ref().is_ok_and(Option::is_none) && !files::has_raft_state(dir)? {
         let hint = match dir.join(".dqlitepy").is_dir() {
