@@ -5,6 +5,7 @@ import re
 import subprocess
 import sys
 from contextlib import closing
+from pathlib import Path
 
 import libdqlitepy
 import pytest
@@ -185,3 +186,21 @@ def test_an_earlier_release_refuses_a_packed_directory_until_it_is_unpacked(tmp_
         cluster.start().leader()
         model.check()
         assert not list(tmp_path.glob("*/corrupt-*"))
+
+
+def test_a_start_does_not_hold_a_packed_log_twice(tmp_path):
+    """Random bytes are as large packed as unpacked."""
+    with stored(tmp_path, ["packed"]) as one:
+        node = one[1]
+
+        def peak_mb(packs):
+            node.restart(**{PACKED: packs})
+            status = Path(f"/proc/{node.worker.process.pid}/status").read_text()
+            return int(re.findall(r"VmHWM:\s*(\d+)", status)[0]) >> 10
+
+        with closing(one.connect()) as connection:
+            connection.execute(WRITE)
+            for _ in range(60):
+                connection.execute("INSERT INTO t VALUES (randomblob(500000))")
+        _, packed, _, plain = map(peak_mb, ["yes", "yes", "no", "no"])
+        assert packed < plain + 12

@@ -79,6 +79,23 @@ impl LastWrite {
     }
 }
 
+/// What a start needs of a segment. Its packed bytes are freed at once, because they could double the log's memory.
+struct Kept {
+    plain: Vec<u8>,
+    run: Option<Run>,
+    last_write: Option<LastWrite>,
+}
+
+impl Kept {
+    fn of(segment: &Segment, Content { stored, unpacked }: Content) -> Self {
+        let run = Run::of(segment.first_index, &stored);
+        let last_write = segment.open.then(|| LastWrite::of(&segment.name, &stored)).flatten();
+        let mut plain = unpacked.unwrap_or(stored);
+        plain.shrink_to_fit();
+        Self { plain, run, last_write }
+    }
+}
+
 impl Start {
     /// Returns the segment and the offset of an unreadable last write that may have been acknowledged. The caller must put the
     /// member in doubt before `take_over` drops it.
@@ -110,9 +127,8 @@ impl LogStore {
                 .collect();
         }
         let mut contents = Vec::new();
-        let log = log::read(disk, &names, &snapshots, false, &manifest, |mut content| {
-            content.stored.shrink_to_fit();
-            contents.push(content);
+        let log = log::read(disk, &names, &snapshots, false, &manifest, |segment, content| {
+            contents.push(Kept::of(segment, content));
         })?;
         let has_log = survey::has_log(&snapshots, &log);
         let votes = votes::read(disk, has_log, &manifest);
@@ -301,7 +317,7 @@ fn enclosing_last(segments: &[Closed<'_>]) -> Option<(u64, String)> {
 }
 
 /// Joins the segments that continue the snapshot.
-fn join(snapshot: Option<&Snapshot>, used: &[&Segment], contents: Vec<Content>) -> io::Result<Loaded> {
+fn join(snapshot: Option<&Snapshot>, used: &[&Segment], contents: Vec<Kept>) -> io::Result<Loaded> {
     let (index, term) = snapshot.map_or((0, 0), |snapshot| (snapshot.index, snapshot.term));
     let without_log = |has_replaced_log| Loaded {
         segments: Vec::new(),
@@ -327,18 +343,15 @@ fn join(snapshot: Option<&Snapshot>, used: &[&Segment], contents: Vec<Content>) 
                 segment.name, start.next_index
             )));
         }
-        for (at, entry) in (first..).zip(entries::of_segment(&content.stored)) {
+        for (at, entry) in (first..).zip(entries::of_segment(&content.plain)) {
             if at == index && entry.term != term && keeps("compare_snapshot_term") {
                 return Ok(without_log(true));
             }
             (start.next_index, start.last_term) = (at + 1, start.last_term.max(entry.term));
         }
-        start.runs.extend(Run::of(first, &content.stored));
-        start.last_write = segment
-            .open
-            .then(|| LastWrite::of(&segment.name, &content.stored))
-            .flatten();
-        loaded.segments.push(content.unpacked.unwrap_or(content.stored));
+        start.runs.extend(content.run);
+        start.last_write = content.last_write;
+        loaded.segments.push(content.plain);
     }
     debug_assert_eq!(
         loaded.entries().filter(|entry| entry.kind != entries::PACKED).count() as u64,

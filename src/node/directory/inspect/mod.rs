@@ -195,7 +195,7 @@ fn read(dir: &Path, running: bool, reading: Reading) -> Result<Option<Directory>
     let Some(snapshots) = content::snapshots(dir, &names, reading)? else {
         return Ok(None);
     };
-    let log = log::read(&reading.of(dir), &names, &snapshots, running, &manifest, |_| {});
+    let log = log::read(&reading.of(dir), &names, &snapshots, running, &manifest, |_, _| {});
     let Some(log) = unless_vanished(log)? else {
         return Ok(None);
     };

@@ -86,7 +86,7 @@ pub fn read(
     snapshots: &[Snapshot],
     running: bool,
     manifest: &Manifest,
-    mut keep: impl FnMut(Content),
+    mut keep: impl FnMut(&Segment, Content),
 ) -> io::Result<Log> {
     let places = names::segments(names);
     let mut log = Log::default();
@@ -189,10 +189,8 @@ pub fn read(
             is_unused,
         });
         bytes.truncate(found.end);
-        keep(Content {
-            stored: bytes,
-            unpacked: found.unpacked,
-        });
+        let (stored, unpacked) = (bytes, found.unpacked);
+        keep(&log.segments[at], Content { stored, unpacked });
     }
     log.end_behind_damage = last_members.proven_end;
     log.last_members = last_members.finish(manifest.end().max(before));
