@@ -10,6 +10,11 @@ from support.storage import stored
 from .page_files import check
 
 
+def wait_for_stored_voters(cluster):
+    """The damage also takes the log's member lists."""
+    wait_until(lambda: all((node.dir / "cluster.yaml").read_text().count("Role: 0") == 3 for node in cluster.nodes))
+
+
 def kill_and_damage(*nodes):
     for node in nodes:
         wait_until(lambda node=node: damage.is_recorded(node.dir), what="the manifest")
@@ -27,6 +32,7 @@ def start(*nodes):
 
 def test_the_entries_of_a_new_leader_do_not_hide_a_loss(tmp_path):
     with stored(tmp_path, ["file"] * 3) as cluster:
+        wait_for_stored_voters(cluster)
         leader, (follower, absent) = cluster.leader().open_db(), cluster.followers()
         leader.exec("CREATE TABLE t(a)")
         cluster.settle()
@@ -41,6 +47,7 @@ def test_the_entries_of_a_new_leader_do_not_hide_a_loss(tmp_path):
 
 def test_entries_that_an_intact_majority_lacks_are_no_loss(tmp_path):
     with stored(tmp_path, ["file"] * 3) as cluster, ExitStack() as stack, ThreadPoolExecutor() as pool:
+        wait_for_stored_voters(cluster)
         connections = [stack.enter_context(closing(cluster.connect(f"{number}.db"))) for number in range(4)]
         for connection in connections:
             for statement in ("CREATE TABLE t(a)", "BEGIN", "INSERT INTO t VALUES (zeroblob(600000))"):
