@@ -1,4 +1,5 @@
 // Stores two rows in one transaction, and reads them. The URI's key `cluster` adds other hosts.
+// CMake finds the library after `make install`:
 //
 //   cmake -B build && cmake --build build && build/hello 'file:hello.db?dir=hello-data&address=127.0.0.1:9001'
 #include <iostream>

@@ -210,8 +210,7 @@ pub(super) fn advice(members: &[Member]) -> Vec<String> {
     lines
 }
 
-pub const MIXED_MODES_REMEDY: &str =
-    "Restart the members one by one with the same `--storage`. Until then, all databases have to fit into memory.";
+pub const MIXED_MODES_REMEDY: &str = "Restart the members one by one with the same `--storage`, preferably `file`. Until then, all databases have to fit into memory.";
 
 /// Lists the members of each storage mode, if there are several modes.
 pub fn mixed_modes(members: &[Member]) -> Option<String> {

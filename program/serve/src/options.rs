@@ -75,13 +75,8 @@ pub struct ServerOptions {
     #[arg(long, value_name = "MODE", env = "DQLITEPY_STORAGE")]
     pub storage: Option<StorageMode>,
     /// yes: write a smaller log, in file mode; no: convert it back [default: as the directory does; no for a new one]
-    #[arg(
-        long,
-        value_name = "SWITCH",
-        env = "DQLITEPY_PACKED_LOG",
-        hide_possible_values = true
-    )]
-    #[arg(value_parser = clap::builder::BoolishValueParser::new())]
+    #[arg(long, value_name = "SWITCH", env = "DQLITEPY_PACKED_LOG")]
+    #[arg(value_parser = |word: &str| dqlitepy_common::setting::switch(word).ok_or("it must be yes or no"))]
     pub packed_log: Option<bool>,
     /// End sessions whose transaction is idle for this time; the same for each member [default: never]
     #[arg(long, value_name = "MS", env = "DQLITEPY_IDLE_TRANSACTION_TIMEOUT_MS")]

@@ -193,6 +193,10 @@ extern "C" fn glue_files_start(
                 chosen => break chosen?,
             }
         };
+        if *packs != start.is_marked {
+            let format = if *packs { "packed" } else { "unpacked" };
+            log::info(format_args!("the log is {format} from now on (setting: packed_log)"));
+        }
         *log.queue.lock() = Some(Queue::new(
             start.next_index,
             block_size,

@@ -43,7 +43,7 @@ pub struct Start {
     pub first_index: u64,
     pub next_index: u64,
     pub(super) last_term: u64,
-    pub(super) is_marked: bool,
+    pub is_marked: bool,
     /// Whether a loaded segment is packed. A copy of the directory may have lost the mark.
     pub(super) has_packed: bool,
     /// Whether the last vote is lost, so that `vote` has a new term in which the node cannot have voted.
