@@ -55,6 +55,7 @@ raft: alone/raft.o $(raft_objects)
 # The log store is Rust, so this program contains the library itself, with its wrappers. That of pipe2 would close the
 # pipes of check.c in each test's process.
 replaced := unlinkat fallocate fdatasync raft_realloc glue_io_getevents glue_fill_snapshot glue_read_snapshot glue_store_make_room \
+	glue_store_unsaved_limit glue_store_is_in_files \
 	glue_monitor_count_sync glue_log_buffer glue_may_replace_pages
 storage: alone/storage.o alone/storage_node.o alone/check.o $(ENGINE_BUILD)/../../../libdqlitepy.a
 	$(CC) $(CFLAGS) $^ $$(sed -n '/pipe2/d; s/^cargo:rustc-link-arg=//p' $(ENGINE_BUILD)/../output) $(replaced:%=-Wl,--wrap=%) \

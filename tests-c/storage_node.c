@@ -32,9 +32,23 @@ void make_node(void)
 __typeof__(glue_fill_snapshot) __wrap_glue_fill_snapshot;
 __typeof__(glue_read_snapshot) __wrap_glue_read_snapshot;
 __typeof__(glue_store_make_room) __wrap_glue_store_make_room;
+__typeof__(glue_store_unsaved_limit) __wrap_glue_store_unsaved_limit;
+__typeof__(glue_store_is_in_files) __wrap_glue_store_is_in_files;
 __typeof__(glue_monitor_count_sync) __wrap_glue_monitor_count_sync;
 __typeof__(glue_log_buffer) __wrap_glue_log_buffer;
 __typeof__(glue_may_replace_pages) __wrap_glue_may_replace_pages;
+
+uint64_t __wrap_glue_store_unsaved_limit(const struct glue_store *store)
+{
+	(void)store;
+	return UINT64_MAX;
+}
+
+bool __wrap_glue_store_is_in_files(const struct glue_store *store)
+{
+	(void)store;
+	return false;
+}
 
 bool __wrap_glue_may_replace_pages(struct glue_node *of)
 {

@@ -16,12 +16,14 @@ const SIZE: usize = 8 << 20;
 /// Callers keep their stack while they wait for the loop lock or the disk, so there are more than can run.
 const MOST: usize = 16;
 
+type PooledStack = (DefaultStack, Fibre);
+
 /// Callers take the first free stack, so the later ones are mapped only for concurrent calls. Nobody waits for these locks.
-static POOL: PerProcess<[Mutex<Option<(DefaultStack, Fibre)>>; MOST]> = PerProcess::new();
+static POOL: PerProcess<[Mutex<Option<PooledStack>>; MOST]> = PerProcess::new();
 
 /// Maps a stack with a guard page.
 #[cold]
-fn map() -> Option<(DefaultStack, Fibre)> {
+fn map() -> Option<PooledStack> {
     let stack = DefaultStack::new(SIZE).ok()?;
     let bottom = stack.base().get() - SIZE;
     // A huge page would take 2 MiB for the few KB that most statements use.

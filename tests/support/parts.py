@@ -16,6 +16,7 @@ ALWAYS_IN_CI = (
     "tests/run/test_stored_services.py",
     # A model of each area.
     "bindings/python/tests/test_held_leases.py::test_random_grants",
+    "bindings/python/tests/test_joined_inserts.py",
     "bindings/python/tests/test_random_calls.py::test_random_programs_in_a_cluster[Driver",
     "bindings/python/tests/test_shared_model.py",
     "bindings/python/tests/test_turns_model.py",
@@ -27,6 +28,8 @@ ALWAYS_IN_CI = (
     "tests/library/test_conflicts.py",
     "tests/library/test_damaged_member.py::test_any_damage",
     "tests/library/test_frozen_writers.py::test_a_thawed_transaction_fails_only_if_a_result_differs[0]",
+    "tests/library/test_joined_requests.py::test_random_transactions[",
+    "tests/library/test_packed_log_faults.py::test_a_switch_is_interrupted",
     "tests/library/test_random_pools.py",
     "tests/library/test_random_replays.py::test_lost_connections",
     "tests/library/test_receipts.py::test_writers_see_no_error_while_leaders_are_killed[transactions]",
@@ -47,10 +50,15 @@ ALWAYS_IN_CI = (
     "tests/program/test_check.py",
     # A race that no model meets reliably.
     "tests/run/test_mount_edges.py::test_an_open_during_another_hosts_removal",
-    # The counts of wake-ups and log entries.
+    "tests/library/test_commit_order.py",
+    # The counts of wake-ups, round trips, bytes and log entries.
+    "tests/library/test_log_size.py",
+    "tests/run/test_implicit_begin.py",
+    "tests/run/test_orm_round_trips.py",
     "tests/library/test_wide_tables.py",
     # A cluster with go-dqlite, and the first pages that a user follows.
     "tests/interop/test_mixed.py::test_upgrade_in_place_and_back",
+    "tests/manual/test_binding_examples.py::test_threads_write_under",
     "tests/manual/test_walkthroughs.py::test_the_commands_work",
     # This division itself.
     "tests/build/test_release_check.py",
