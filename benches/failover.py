@@ -26,6 +26,7 @@ from support.waiting import wait_until
 from takeover import TAKEOVERS
 from targets import print_table
 
+FILE_MODE = 2
 ROWS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 64) SELECT i FROM n"
 
 
@@ -43,6 +44,8 @@ class Case:
     """Every node has a lease, whose promises delay the election."""
     after_write: bool = False
     """A write ends the pause."""
+    is_like_open: bool = False
+    """The nodes are shared and use file mode. With `after_reads`, these are the defaults of `open`."""
 
 
 def kill(node: Node) -> None:
@@ -74,6 +77,7 @@ CASES = {
     "unplugged": Case(unplug, plug, 1.0, 2.0),
     "unplugged-at-rest": Case(unplug, plug, 1.2, 2.0, pause=8.0),
     "unplugged-after-rest": Case(unplug, plug, 1.0, 2.0, pause=8.0, after_write=True),
+    "unplugged-like-open": Case(unplug, plug, 1.0, 2.0, after_reads=True, is_like_open=True),
     "paused": Case(lambda node: node.worker.pause(), lambda node: node.worker.resume(), 1.0, 2.0),
     "killed-amid-64-MB": Case(kill, restart, 0.2, 1.0, amid_large_transaction=True),
     "stopped-amid-64-MB": Case(stop, restart, 0.5, 2.5, amid_large_transaction=True),
@@ -117,7 +121,7 @@ def one_round(three: Cluster, case: Case, number: int) -> float:
 
 def measure(case: Case, rounds: int) -> list[float]:
     # The log must not grow by 64 MB a round.
-    options = {"snapshot_params": [512, 512, 0]}
+    options = {"shared": 1, "storage": FILE_MODE} if case.is_like_open else {"snapshot_params": [512, 512, 0]}
     with tempfile.TemporaryDirectory() as folder, Cluster(folder, 3, options, network=Namespaces) as three:
         leader = three.start().settle().open_db()
         leader.exec(f"{orm_table('t', a='integer')}; CREATE TABLE large(a)")

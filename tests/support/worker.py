@@ -83,6 +83,7 @@ OPTIONS = {
     "voters": declare("node_set_voters", HANDLE, c_uint),
     "standbys": declare("node_set_standbys", HANDLE, c_uint),
     "leader_priority": declare("node_set_leader_priority", HANDLE, c_int),
+    "storage": declare("node_set_storage", HANDLE, c_int),
     "shared": declare("node_set_shared", HANDLE, c_int),
     "bootstrap": declare("node_set_bootstrap", HANDLE, c_int),
     "auto_recovery": declare("node_set_auto_recovery", HANDLE, c_int),
