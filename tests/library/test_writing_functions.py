@@ -105,6 +105,19 @@ def test_random_functions_do_what_they_do_on_a_file(extension, address, tmp_path
                 assert rows(other, "PRAGMA integrity_check") == [("ok",)]
 
 
+@pytest.mark.parametrize(("calls", "size"), [(3000, 1), (1500, 3000), (3000, 3000)])
+def test_thousands_of_commits_in_one_select_survive_a_restart(extension, address, tmp_path, calls, size):
+    """Their pages spill to a temporary file. Only in the last case are the final versions enough for an entry in parts."""
+    insert = f"INSERT INTO t VALUES (printf('%.{size}c', 'x'))"
+    for starts in (1, 2):
+        with db.Node(address, tmp_path, extensions=[extension], storage="file") as node:
+            one = db.connect(node, autocommit=True)
+            one.execute("CREATE TABLE IF NOT EXISTS t(a)")
+            assert one.execute(f"{NUMBERS.format(calls)} SELECT sum(run(?)) FROM n", (insert,)).fetchall() == [(calls,)]
+            assert rows(one, "SELECT a, count(*) FROM t GROUP BY a") == [("x" * size, calls * starts)]
+            assert rows(one, "PRAGMA integrity_check") == [("ok",)]
+
+
 CALLERS = [
     "SELECT {}",
     "VALUES ({})",

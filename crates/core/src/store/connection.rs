@@ -405,6 +405,9 @@ impl Connection {
                 .items
                 .sort_unstable_by_key(|item| (item.number, Reverse(item.slot)));
             pages.items.dedup_by_key(|item| item.number);
+            if let Err(fault) = pages.load_unless_large(&self.store.blocks) {
+                self.committed = Some(Err(fault));
+            }
         }
     }
 

@@ -11,13 +11,15 @@ use super::blocks::{Access, Blocks};
 use super::fault::Result;
 use super::image::Name;
 use super::tree::Tree;
-use super::written::Transaction;
+use super::written::{LARGE, Transaction};
 use crate::pages::Page;
 
 /// The limit on the total number of pages in transactions that were submitted to Raft but are not applied yet. Once it is
 /// reached, a new transaction may not build on their changes. Otherwise each of its page reads would have to search all those
 /// pages.
 const MOST_PENDING: usize = 1000;
+// Nothing may run behind a large transaction, because its entry would come between the parts.
+const _: () = assert!(MOST_PENDING <= LARGE);
 
 #[derive(Clone)]
 pub(super) struct State {

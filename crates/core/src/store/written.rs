@@ -14,7 +14,7 @@ use crate::variation::tunable;
 
 /// The number of pages (8 MiB) above which a transaction is *large*. A large transaction is split into several log entries if all
 /// members store their databases on disk (file mode).
-const LARGE: usize = 2048;
+pub(super) const LARGE: usize = 2048;
 
 /// The step size, in pages, of the store's counter of uncommitted pages in memory. A transaction adds this many pages at a time.
 const COUNTED_AT_ONCE: usize = 64;
@@ -115,6 +115,22 @@ impl Written {
 
     pub(super) fn has_spilled(&self) -> bool {
         self.items.iter().any(|item| item.frame.is_none())
+    }
+
+    /// Reads spilled pages back if too few remain to be sent in parts. A single log entry takes its pages from memory, and so do
+    /// the writers that run behind it.
+    pub(super) fn load_unless_large(&mut self, blocks: &Blocks) -> Result<()> {
+        if is_large(self.items.len()) {
+            return Ok(());
+        }
+        let mut page = [0; PAGE_SIZE];
+        for at in 0..self.items.len() {
+            if self.items[at].frame.is_none() {
+                self.read(&self.items[at], &mut page)?;
+                self.items[at].frame = Some(blocks.frame(&page)?);
+            }
+        }
+        Ok(())
     }
 
     /// Returns a new list of the pages from index `first` on, without copying their content. They stay readable in `self` too.
