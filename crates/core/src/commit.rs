@@ -84,6 +84,8 @@ pub fn admit(facts: &Facts) -> Verdict {
         Stage::New if facts.lacks_room => Verdict::NoRoom,
         _ if facts.is_fenced_off => Verdict::FencedOff,
         Stage::New if facts.may_split && facts.is_out_of_turn => Verdict::OutOfTurn,
+        // The shared entry would come between the parts, and no node could apply that log. Callers already avoid this case.
+        Stage::New if facts.may_split && facts.log == Log::GathersSame => Verdict::OutOfTurn,
         Stage::New if facts.may_split => Verdict::Split,
         Stage::New if facts.pages > MOST_PAGES => Verdict::TooLarge,
         Stage::New if shares => Verdict::Gather,
@@ -109,7 +111,8 @@ mod tests {
         (b"y.......", New, ANY, NoRoom),
         (b"ny......", New, ANY, FencedOff),
         (b"nny....y", New, ANY, OutOfTurn),
-        (b"nny....n", New, ANY, Split),
+        (b"nny....n", New, &[Log::GathersSame], OutOfTurn),
+        (b"nny....n", New, &[Log::Idle, Log::Writing, Log::GathersOther], Split),
         (b"nnny....", New, ANY, TooLarge),
         (b"nnnny...", New, OPEN, Gather),
         (b"nnnnyy..", New, SHUT, Retry),
