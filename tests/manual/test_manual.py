@@ -13,14 +13,14 @@ MESSAGES_OF_OTHERS = {"disk I/O error", "file is not a database", "invalid value
 BUDGETS = {
     "Start": 2650,
     "Concepts": 1700,
-    "Library": 7500,
+    "Library": 7600,
     "Unchanged programs": 6150,
     "Tools": 2600,
-    "Running a cluster": 4750,
+    "Running a cluster": 4950,
     "Protecting the data": 3850,
     "Monitoring": 1500,
-    "Reference": 7700,
-    "Contributors": 29950,
+    "Reference": 8350,
+    "Contributors": 31100,
 }
 
 
