@@ -4,34 +4,7 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-from support.storage import faulty_disk, stored
-
-# While the file exists, a write of the log waits on the thread pool.
-HELD_LOG = r"""
-    #define _GNU_SOURCE
-    #include <dlfcn.h>
-    #include <errno.h>
-    #include <linux/aio_abi.h>
-    #include <stdarg.h>
-    #include <stdlib.h>
-    #include <sys/syscall.h>
-    #include <unistd.h>
-
-    long syscall(long number, ...) {
-        static long (*real)(long, ...);
-        long a[6];
-        va_list list;
-        va_start(list, number);
-        for (int i = 0; i < 6; i++) a[i] = va_arg(list, long);
-        va_end(list);
-        if (number == SYS_io_submit && access(getenv("HELD_LOG"), F_OK) == 0) {
-            if ((*(struct iocb **)a[2])->aio_rw_flags & RWF_NOWAIT) return errno = EAGAIN, -1;
-            for (int i = 0; i < 6000 && access(getenv("HELD_LOG"), F_OK) == 0; i++) usleep(10000);
-        }
-        real = real ? real : dlsym(RTLD_NEXT, "syscall");
-        return real(number, a[0], a[1], a[2], a[3], a[4], a[5]);
-    }
-"""
+from support.storage import HELD_LOG, faulty_disk, stored
 
 
 def test_a_short_statement_with_many_pages_waits_for_a_shared_entry(tmp_path: Path) -> None:
