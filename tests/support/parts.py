@@ -22,6 +22,7 @@ ALWAYS_IN_CI = (
     "bindings/python/tests/test_turns_model.py",
     "tests/cluster/test_power_loss.py::test_a_node_keeps_what_it_acknowledged[ext4-",
     "tests/extension/test_against_a_file.py::test_random_operations_give_the_results_of_a_file",
+    "tests/extension/test_mixed_commits.py",
     "tests/hrana/test_model.py",
     "tests/lease_jobs/test_jobs.py::test_each_way_freezes_once",
     "tests/library/test_attempts.py",
