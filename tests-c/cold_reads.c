@@ -114,24 +114,27 @@ static long file_system_of(const char *path)
 	return statfs(path, &found) == 0 ? found.f_type : 0;
 }
 
+static void mount_at_node(const char *type, const char *options)
+{
+	if (unshare(CLONE_NEWNS) != 0 || mount(NULL, "/", NULL, MS_REC | MS_PRIVATE, NULL) != 0 ||
+	    mount(type, "node", type, 0, options) != 0) {
+		check_skip("needs mounts: %s", strerror(errno));
+	}
+}
+
+/* A container's /dev/shm has no room for this node beside those of other tests. */
 static void look_up_on_tmpfs(void)
 {
-	char dir[] = "/dev/shm/dqlitepy-cold-XXXXXX";
-	if (file_system_of("/dev/shm") != TMPFS_MAGIC || mkdtemp(dir) == NULL) {
-		check_skip("no file system in memory at /dev/shm");
-	}
-	CHECK_INT(chdir(dir), 0);
+	CHECK(chdir(test_dir()) == 0 && mkdir("node", 0700) == 0);
+	mount_at_node("tmpfs", "mode=0700");
 	look_up(false);
-	CHECK(system("rm -r node") == 0 && rmdir(dir) == 0);
 }
 
 static void enter_overlayfs(void)
 {
 	CHECK(chdir(test_dir()) == 0 && mkdir("node", 0700) == 0 && mkdir("upper", 0700) == 0 && mkdir("work", 0700) == 0);
-	if (file_system_of(".") != OVERLAYFS_SUPER_MAGIC &&
-	    (unshare(CLONE_NEWNS) != 0 || mount(NULL, "/", NULL, MS_REC | MS_PRIVATE, NULL) != 0 ||
-	     mount("overlay", "node", "overlay", 0, "lowerdir=node,upperdir=upper,workdir=work") != 0)) {
-		check_skip("needs mounts: %s", strerror(errno));
+	if (file_system_of(".") != OVERLAYFS_SUPER_MAGIC) {
+		mount_at_node("overlay", "lowerdir=node,upperdir=upper,workdir=work");
 	}
 }
 
