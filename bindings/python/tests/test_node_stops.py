@@ -96,7 +96,8 @@ def test_a_handover_without_a_majority_does_not_use_up_its_timeout(tmp_path):
         )
         client = stack.enter_context(db.Client(addresses))
         wait_until(lambda: [member.role for member in client.cluster()] == [db.VOTER] * 3, 30)
-        for node in early:
+        # The leader goes last, or the two others could elect the remaining node.
+        for node in reversed(early):
             lib.dqlitepy_node_destroy(node.handle)  # without a handover
         with before_timer(NODE_TIMEOUT):
             with pytest.raises(db.NoLeaderError):
