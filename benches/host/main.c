@@ -115,7 +115,7 @@ static void pace_client(struct client *client, double rate, long writes)
 		double taken = now() - start;
 		if (client->writes > before) {
 			printf("%s%.0f", written++ > 0 ? "," : "", taken * 1e6);
-			usleep(taken < 1 / rate ? (1 / rate - taken) * 1e6 : 0);
+			usleep(taken < 1 / rate ? (useconds_t)((1 / rate - taken) * 1e6) : 0);
 		}
 	}
 	printf("], \"transactions\": %ld, \"writes\": %ld, \"seconds\": %f}\n", transactions, writes, now() - began);
