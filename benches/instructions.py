@@ -26,7 +26,7 @@ KINDS |= {INSIDE: (200, 1200), REPLAY: (200, 1200)}
 # What a count may grow: threads meet in different ways in each run, which the client's part hardly feels.
 SLACK = {"client": 1.03, "all": 1.10}
 # The node would move these statements to another thread whenever valgrind makes them too slow.
-QUICK = ("select1", "insert", INSIDE, REPLAY)
+QUICK = ("select1", "insert", "rows_10", INSIDE, REPLAY)
 SLOW_CLOCK = run.BUILD / "slow_clock.so"
 
 
