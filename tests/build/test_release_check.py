@@ -126,6 +126,8 @@ def test_a_part_resumes_and_stays_passed_until_one_of_its_inputs_changes(project
     assert project.check(FAULT="pytest.skip('no tool')") == (1, "FAILED", "passed")
     assert project.check() == (0, "passed", "passed")
     assert "1 passed" in project.said and "==== library" not in project.said
+    skip, step = (project.top / FAILURES).read_text().splitlines()
+    assert skip.endswith(": no tool") and step == "10203 run step: Python tests, with skips"
 
     project.commit()
     project.git("clone", "-q", ".", tmp_path / "clone")
@@ -183,6 +185,25 @@ def test_a_failure_stays_on_record_after_its_part_has_passed(project):
     failed = ["tests/run/test_a.py::test_long", "tests-c/reads::stale", "db::lost", "step: Python tests"]
     assert (project.top / FAILURES).read_text().splitlines() == [f"10203 run {case}" for case in failed]
     assert f"10203 run {failed[0]}" in project.said
+
+
+@pytest.mark.parametrize(
+    ("end", "remark"),
+    [
+        ("exit 1", ""),
+        ("exit 77", ", skipped"),
+        # The parent of scripts/measure is scripts/test. The sleep stands for a case that hangs.
+        ("kill $(cut -d ' ' -f 4 /proc/$PPID/stat); exec sleep 60", ", interrupted"),
+    ],
+    ids=["failed", "skipped", "interrupted"],
+)
+def test_a_step_that_does_not_pass_records_the_cases_of_its_programs(project, end, remark):
+    project.append("tests/support/parts.py", 'PARTS["fuzzers"] = Part("")')
+    output = "fuzz: rows: FOUND something\nFAILED a.py::test_it[b c] - why"
+    (project.top / "scripts/fuzz").write_text(f"#!/bin/sh\necho '{output}'\n{end}\n")
+    assert project.check("fuzzers")[0] == 1
+    failed = ["fuzz/rows", "a.py::test_it[b c]", f"step: fuzzers{remark}"]
+    assert (project.top / FAILURES).read_text().splitlines() == [f"10203 fuzzers {case}" for case in failed]
 
 
 def test_no_part_is_recorded_for_sources_that_it_has_not_tested(project):
