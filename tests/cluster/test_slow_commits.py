@@ -3,6 +3,7 @@
 import pytest
 from support import wait_until
 from support.harness import SLOW_TIMERS
+from support.network import run
 
 from . import storm
 from .own_copy import connect, fresh_index, neighbour, with_table
@@ -57,12 +58,14 @@ def test_a_large_commit_of_the_extension_may_outlast_its_timeout(distant):
 
 def test_a_writer_behind_a_commit_that_is_lost_keeps_nothing_of_it(distant):
     """The first writer dies with the leader, so the next leader has exactly the state before both commits."""
-    leader, follower, _ = with_table(three := distant(3))
+    leader, follower, _ = with_table(three := distant(3, options=SLOW_TIMERS))
     second = neighbour(leader)
     second.ok("sqlite_query", sql="PRAGMA busy_timeout = 60000")
     second.ok("sqlite_query", sql="SELECT * FROM t")
     last = three.status(leader)["last_index"]
-    three.net.shape(2, 3, mbit=0.15)
+    # The bucket drops all full packets. A slow link would also lose heartbeats, and let the entry arrive in the end.
+    qdisc = ["tc", "-n", three.net.name(leader.number), "qdisc"]
+    run(*qdisc, "add", "dev", "eth0", "root", "tbf", "rate", "1gbit", "burst", "1000", "limit", "1m")
     leader.worker.send("exec", sql="INSERT INTO t VALUES (randomblob(240000))")
     wait_until(lambda: three.status(leader)["last_index"] == last + 1)
     behind = second.send("sqlite_exec", sql="INSERT INTO t SELECT count(*) FROM t")
@@ -71,7 +74,7 @@ def test_a_writer_behind_a_commit_that_is_lost_keeps_nothing_of_it(distant):
     # The kernel would send the rest of the entries.
     three.net.reset(leader.number)
     leader.kill()
-    three.net.shape()
+    run(*qdisc, "del", "dev", "eth0", "root")
     assert behind.ok() == [2, 1]
     assert follower.query("SELECT a FROM t") == [{"a": 0}, {"a": 1}]
     assert follower.query("PRAGMA integrity_check") == [{"integrity_check": "ok"}]
