@@ -411,10 +411,12 @@ class Shop:
             assert result == result_of(self.theirs, step)
         for side in (self.ours, self.theirs):
             assert result_of(side, roll_back) is None
-        self.theirs.connection.execute("DROP TABLE IF EXISTS temp.scratch")
-        if self.may_have_temporary or MAKE_SCRATCH in description:
-            result_of(self.ours, lambda side: run_statement(side, STATE, ()))  # their loss is reported once
-        self.may_have_temporary = False
+        has_new_table = MAKE_SCRATCH in description and result != LOST  # made on the new leader, so it must stay
+        if not has_new_table:
+            self.theirs.connection.execute("DROP TABLE IF EXISTS temp.scratch")
+            if self.may_have_temporary or MAKE_SCRATCH in description:
+                result_of(self.ours, lambda side: run_statement(side, STATE, ()))  # their loss is reported once
+        self.may_have_temporary = has_new_table
         if description[:1] == ("foreign_keys",):
             self.compare(description, step, other)  # a failed request may count or not
         self.compare("rollback", roll_back, other)
