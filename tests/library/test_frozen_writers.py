@@ -146,6 +146,8 @@ def check_locked(db):
 @pytest.mark.parametrize("hosts", [4], indirect=True)
 @pytest.mark.parametrize("role", [libdqlitepy.VOTER, libdqlitepy.STANDBY])
 def test_a_member_keeps_the_lock_until_it_freezes_even_if_it_then_becomes_a_spare(hosts, other, role):
+    # Hosts that join together can all be voters for a moment.
+    wait_until(lambda: sorted(it.role for it in hosts.client.cluster()) == [*3 * [libdqlitepy.VOTER], libdqlitepy.STANDBY])
     members = {it.address: it for it in hosts.client.cluster()}
     follower = next(it for it in hosts.followers if members[it.address].role == role)
     follower(LOCK)
