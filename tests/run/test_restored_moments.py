@@ -48,8 +48,9 @@ def test_each_restore_of_a_killed_backup_is_one_moment(hosts, tmp_path):
     # The host was lost between the uploads of two databases.
     for name in ("dqlitepy-run", "app.db_*"):
         max(store.glob(f"v2/{name}/*/*.lz4")).unlink()
-    for mark in store.glob("v2/*/*/*.mark"):
-        mark.unlink()
+    # These may confirm the removed steps, which a real backup does only after their upload.
+    for confirmation in [*store.glob("v2/*/*/*.mark"), *store.glob("v2/.clusters/*.heartbeat")]:
+        confirmation.unlink()
     steps = [path.name.split("-")[1] for path in sorted(store.glob("v2/other.db_*/*/*.lz4"))[-4:]]
     times = [datetime.strptime(step, "%Y%m%dT%H%M%S.%f%z").isoformat() for step in steps]
     for options in [(), *(("--restore-time", moment) for moment in times)]:
