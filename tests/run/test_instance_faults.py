@@ -55,7 +55,8 @@ def lease(cluster, column):
 
 @pytest.mark.long
 def test_the_files_of_a_former_instance_change_no_database(hosts):
-    cluster, first, _ = three(hosts, *SHORT)
+    # The former instance must not be killed before its last upload.
+    cluster, first, _ = three(hosts, *SHORT, "--stop-timeout", "10m")
     assert [upload(first, name, "old") for name in "ab"] == [200, 200]
     with superseded(first) as second:
         for name, value in [("a", "stale"), ("b", None), ("c", "stale")]:
