@@ -118,7 +118,7 @@ def follow(report: str) -> None:
         subprocess.run(["sh", "-c", line], check=True, timeout=60)
 
 
-def compare(node: Node, place: Path) -> str:
+def compare(node: Node, place: Path, *, has_hidden_loss: bool = False) -> str:
     """Compares the verdict with the start of a copy, follows the advice, and returns the report."""
     before = {path.name: path.stat().st_mtime_ns for path in node.directory.iterdir()}
     verdict = run("doctor", node.directory)
@@ -134,7 +134,7 @@ def compare(node: Node, place: Path) -> str:
         assert repaired is not None, report + said
         assert "are damaged" not in said, report + said
         assert repaired >= (rows or 0), report
-        if "up to" not in report.partition("What to do")[2] and not options:
+        if "up to" not in report.partition("What to do")[2] and not options and not has_hidden_loss:
             assert repaired >= ROWS, report
         assert run("doctor", node.directory).returncode == 0
     return report
@@ -171,9 +171,20 @@ def test_one_damaged_file(whole: Node, tmp_path: Path, file: str, kind: str) -> 
 def test_several_damaged_files(whole: Node, tmp_path: Path, seed: int) -> None:
     node, rng = whole.copy(tmp_path), random.Random(chosen_seed(seed))
     paths = sorted({node.files(pattern)[index] for pattern, index in FILES.values()})
-    for path in rng.sample(paths, 3):
+    end_of_log, chosen = node.files("open-*")[0], rng.sample(paths, 3)
+    for path in chosen:
         damage(path, rng.choice(list(KINDS)), rng)
-    compare(node, tmp_path)
+    # Only the manifest shows that this segment has existed. The next test has that case.
+    compare(node, tmp_path, has_hidden_loss=not end_of_log.exists() and node.directory / "manifest" in chosen)
+
+
+@pytest.mark.xfail(strict=True, reason="docs/reference/known-faults.md")
+def test_a_damaged_manifest_allows_no_assurance(whole: Node, tmp_path: Path) -> None:
+    node = whole.copy(tmp_path)
+    node.files("open-*")[0].unlink()
+    node.files("0*")[-1].write_bytes(b"")
+    (node.directory / "manifest").write_bytes(b"?" * 1024)
+    assert "nothing is lost" not in run("doctor", node.directory).stdout
 
 
 @pytest.mark.parametrize("patterns", ["*.meta", "snapshot-*", "metadata?", "0* open-* snapshot-* cluster.yaml"])
