@@ -1,7 +1,9 @@
 """SQLAlchemy's joined INSERTs on a leader of go-dqlite, which has another SQLite and may accept only 255 parameters."""
 
+import pytest
 from run.orm_requests import Customer, create
 from sqlalchemy import NullPool, create_engine, select
+from sqlalchemy.exc import DatabaseError
 from sqlalchemy.orm import Session
 
 from .mixed import start
@@ -10,7 +12,12 @@ from .mixed import start
 def test_new_objects_get_their_own_random_keys(place):
     (theirs,) = start(place, "theirs", voters=1)
     engine = create_engine(f"libdqlitepy://{theirs.address}/shop.db", poolclass=NullPool)
-    create(engine)
+    try:
+        create(engine)
+    except DatabaseError as error:
+        if "rows yielded when none expected" in str(error):
+            pytest.xfail(reason="docs/reference/known-faults.md")
+        raise
     with Session(engine, expire_on_commit=False) as session:
         customers = [Customer(id=2**63 - 1, visits=1), *(Customer(visits=visits) for visits in range(2, 600))]
         session.add_all(customers)

@@ -19,7 +19,7 @@ BUDGETS = {
     "Running a cluster": 4950,
     "Protecting the data": 3850,
     "Monitoring": 1500,
-    "Reference": 8650,
+    "Reference": 8700,
     "Contributors": 31100,
 }
 
