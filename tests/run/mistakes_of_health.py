@@ -93,6 +93,7 @@ def the_backup_is_added_with_a_store_of_root(site):
 def the_store_is_given_to_root(site):
     host = with_backup(site)
     host.sh(f"until dqlitepy status 2>&1 | grep 's old'; do sleep 1; done; chown root {STORE}; chmod 700 {STORE}")
+    site.upload()  # the member that runs the backup reports only writes that it cannot store
     assert "Permission denied" in host.sh(*advised(site.reported(host, host.ip, "backup", "succeeded")))
     host.sh(f"chown dqlitepy {STORE}")
 
