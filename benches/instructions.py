@@ -83,6 +83,7 @@ def main():
     for _ in range(0 if given.write else 2):
         doubtful = [kind for kind in found if any(is_over(kind, part) for part in found[kind])]
         for kind, parts in measure(given.library, doubtful).items():
+            print(f"{kind:12} counted again, because {found[kind]} exceeded a limit")
             found[kind] = {part: min(number, found[kind][part]) for part, number in parts.items()}
     if given.write:
         limits.update(found)
