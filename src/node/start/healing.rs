@@ -36,7 +36,7 @@ pub(crate) fn restore_own_files(dir: &Path) -> Result<Option<String>> {
         files::replace(dir, name, &content)?;
         names.push(format!("{name} is missing or changed"));
     }
-    let outcome = "The start has restored them from their copies";
+    let outcome = "The start has restored them from their copies, and nothing is lost";
     Ok(Some(aside.warn(&names.join("; "), outcome)))
 }
 
@@ -111,7 +111,7 @@ pub(crate) fn heal(config: &Config) -> Result<Option<String>> {
     repair(&damage, &mut aside).map_err(|error| failed(dir, &error))?;
     let outcome = match is_in_doubt {
         true => "The node gets what it lacks from the other members, and does not vote until that is safe",
-        false => "The repair has dropped no write: the rest of the directory holds the same",
+        false => "Nothing is lost: the rest of the directory holds the same",
     };
     Ok(Some(aside.warn(&damage.description, outcome)))
 }

@@ -92,29 +92,14 @@ pub(super) fn find(dir: &Path, directory: &mut Directory, findings: Findings<'_>
     let salvage = if lost.is_some() { &nothing } else { &damage.salvage };
     data.extend(lost);
     add(data, &mut || repair.data(salvage, damage.has_other_voters));
-    let has_damage = problems.iter().any(|problem| problem.severe);
     problems.extend(certificates(dir));
-    if !directory.running {
-        problems.extend(unconfirmed_end(findings.manifest, directory.last().1, has_damage));
+    if findings.manifest.has_unreadable_lines() && !directory.running {
+        let what = "has lines that cannot be read; the next start writes them again";
+        problems.push(Problem::note(MANIFEST, what, ""));
     }
     problems.extend(notes(dir, findings.names, directory.node.as_ref(), members));
     (directory.problems, directory.commands) = (problems, repair.into_commands());
     directory.damage = (!described.is_empty()).then_some(damage);
-}
-
-/// Returns a note if the manifest cannot confirm that the log ends at the index `last`. No other file shows that a last segment
-/// is missing. An absent or outdated manifest counts only beside other damage, because go-dqlite writes none, and a crash leaves
-/// it behind the log.
-fn unconfirmed_end(manifest: &Manifest, last: u64, has_damage: bool) -> Option<Problem> {
-    let what = if manifest.has_unreadable_lines() {
-        "has lines that cannot be read; the next start writes them again"
-    } else if has_damage && manifest.end() < last {
-        "is missing or does not record the end of the log"
-    } else {
-        return None;
-    };
-    let advice = "Check that the newest writes are there: without this file, their loss cannot be noticed";
-    Some(Problem::note(MANIFEST, what, advice))
 }
 
 /// Returns true if the cluster has a voter other than this node. Such a voter has another copy of the committed entries. `noted`

@@ -80,13 +80,13 @@ impl<'a> Repair<'a> {
         self.set_aside(names);
         let restore = |name| format!("sed '$d' {name}.copy > {name} && sync {name}");
         self.steps.extend(names.iter().map(restore));
-        "Start the node, which restores it from the copy, or run the commands below. This loses nothing".to_owned()
+        "Start the node, which restores it from the copy, or run the commands below. Nothing is lost".to_owned()
     }
 
     pub(crate) fn votes(&mut self) -> String {
         self.set_aside(&VOTE_FILES);
         "Start the node with auto-recovery, or run the commands below. It then continues in a term in which it cannot have \
-         voted. This loses nothing"
+         voted, and nothing is lost"
             .to_owned()
     }
 
@@ -99,7 +99,7 @@ impl<'a> Repair<'a> {
         if !salvage.is_lossy && !needs_doubt {
             self.apply(salvage);
             return "Run the commands below; a start with auto-recovery repairs only the files that it needs. The other files hold \
-                    the same, so this loses nothing"
+                    the same, so nothing is lost"
                 .to_owned();
         }
         let others = self.members.iter().filter(|member| member.id != me.id);
