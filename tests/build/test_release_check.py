@@ -47,6 +47,10 @@ def test_the_previous_release_is_the_second_of_the_changelog():
     assert re.findall(r"^## (\d+\.\d+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)[1] == PREVIOUS_RELEASE
 
 
+def test_each_recorded_failure_has_its_cause():
+    assert [line for line in (ROOT / FAILURES).read_text().splitlines() if not re.search(r"(^| )# \w", line)] == []
+
+
 def test_no_fixture_imports_a_module_of_cases():
     """The runner would not repeat the fixture's users after an edit of that module."""
     conftests = [*ROOT.glob("tests/**/conftest.py"), *ROOT.glob("bindings/python/tests/conftest.py")]
@@ -206,8 +210,24 @@ def test_a_step_that_does_not_pass_records_the_cases_of_its_programs(project, en
     assert (project.top / FAILURES).read_text().splitlines() == [f"10203 fuzzers {case}" for case in failed]
 
 
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("end", "reason"),
+    [("kill $PPID", "ended outside its steps"), ("kill -9 $(cut -d ' ' -f 4 /proc/$PPID/stat) $PPID", "killed")],
+    ids=["interrupted", "killed"],
+)
+def test_an_attempt_that_ends_before_its_first_step_is_recorded(project, end, reason):
+    project.append("scripts/fetch-tools", 'eval "$END"')
+    assert project.check("run") == (0, "passed", "missing")
+    assert project.check("run", END=end)[0] != 0
+    assert project.check("--status") == (1, "missing", "missing")
+    assert project.check("run") == (0, "passed", "missing")
+    assert (project.top / FAILURES).read_text() == f"10203 run attempt: {reason}\n"
+
+
 def test_no_part_is_recorded_for_sources_that_it_has_not_tested(project):
     assert project.check("nothing") == project.check(PYTEST_ADDOPTS="-k costly") == (2,)
     assert project.check(FAULT="open('src/lib.rs', 'w').close()") == (1, "FAILED", "FAILED")
     assert "changed while it ran" in project.said and "commit src/lib.rs first" in project.said
+    assert (project.top / FAILURES).read_text() == "10203 run attempt: src/lib.rs changed\n"
     assert project.check("--status") == (1, "missing", "missing")

@@ -64,6 +64,16 @@ def test_a_release_gets_the_cases_that_apply_to_it(tmp_path, release, chosen):
     assert re.findall(r"::test_(.)", subprocess.check_output(command, cwd=tmp_path, text=True)) == list(chosen)
 
 
+@pytest.mark.parametrize(("release", "chosen"), [("0.2.0", "a"), ("0.3.0", ""), ("0.4.0", "b")])
+def test_the_part_older_runs_a_case_only_with_its_newest_release(tmp_path, release, chosen):
+    cases = "".join(f"@pytest.mark.release(until='{to}')\ndef test_{name}(): pass\n" for name, to in (("a", 0.2), ("b", 0.4)))
+    needs_build = "pytestmark = pytest.mark.skipif(False, reason='CLUSTER_EARLIER_LIBRARY')"
+    (tmp_path / "test_it.py").write_text(f"import pytest\n{needs_build}\n{cases}")
+    command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "-p", "support.selection", "--release", release]
+    done = subprocess.run([*command, "--part", "older"], cwd=tmp_path, capture_output=True, text=True)
+    assert "deselected" in done.stdout and re.findall(r"::test_(.)", done.stdout) == list(chosen)
+
+
 def test_a_resumed_run_repeats_only_the_cases_that_did_not_pass(tmp_path):
     (tmp_path / "test_it.py").write_text("def test_one(): pass\ndef test_two(): open('repaired').close()")
     command = [sys.executable, "-m", "pytest", "-q", "-p", "support.plugin", "--record=times", "test_it.py"]

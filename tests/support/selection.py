@@ -139,6 +139,10 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         choose(config, items, choice, uses_released_build if choice == "only" else needs_released_build)
     if release := config.getoption("release"):
         choose(config, items, "only", lambda item: applies_to(item, release))
+        if part == "older":
+            # Each case gets only its newest release. A success with an older one would keep its failure from being repeated.
+            major, minor = release.split(".")[:2]
+            choose(config, items, "without", lambda item: applies_to(item, f"{major}.{int(minor) + 1}"))
     if config.getoption("quick"):
         choose_quick(config, items)
     is_worker = hasattr(config, "workerinput")
