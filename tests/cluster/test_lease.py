@@ -129,9 +129,8 @@ def last_index(node):
 
 
 @pytest.mark.long
+@pytest.mark.release(since="0.3")  # the leaders of 0.2 prove their lease with entries
 def test_reads_without_a_lease_write_nothing(three):
-    if EARLIER and three[1].library == Path(EARLIER):
-        pytest.skip("earlier leaders prove their lease with entries")
     before = last_index(three[1])
     for _ in range(5):
         assert three[1].query("SELECT a FROM t") == [{"a": "old"}]
