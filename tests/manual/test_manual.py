@@ -11,15 +11,15 @@ DOCS = ROOT / "docs"
 # Of SQLite, the kernel, and the parser of the command line.
 MESSAGES_OF_OTHERS = {"disk I/O error", "file is not a database", "invalid value", "Transport endpoint is not connected"}
 BUDGETS = {
-    "Start": 2650,
-    "Concepts": 1700,
+    "Start": 2600,
+    "Concepts": 1650,
     "Library": 7600,
     "Unchanged programs": 6150,
-    "Tools": 2600,
+    "Tools": 2550,
     "Running a cluster": 4950,
     "Protecting the data": 3850,
     "Monitoring": 1500,
-    "Reference": 8700,
+    "Reference": 9100,
     "Contributors": 31100,
 }
 
@@ -65,6 +65,7 @@ def test_each_part_keeps_its_budget():
     parts["Contributors"] = [*DOCS.glob("internals/**/*.md"), *parts_of(DOCS / "internals/README.md")["Formats"]]
     words = {part: sum(map(words_in, pages)) for part, pages in parts.items()}
     assert {part: count for part, count in words.items() if count > BUDGETS[part]} == {}
+    assert sum(BUDGETS.values()) - BUDGETS["Contributors"] < 40_000, "the limit of the users' pages"
 
 
 def product_source():

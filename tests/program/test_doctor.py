@@ -187,6 +187,14 @@ def test_a_damaged_manifest_allows_no_assurance(whole: Node, tmp_path: Path) -> 
     assert "nothing is lost" not in run("doctor", node.directory).stdout
 
 
+@pytest.mark.xfail(strict=True, reason="docs/reference/known-faults.md")
+def test_a_missing_manifest_is_reported(whole: Node, tmp_path: Path) -> None:
+    node = whole.copy(tmp_path)
+    node.files("open-*")[0].unlink()
+    (node.directory / "manifest").unlink()
+    assert "No problems found" not in run("doctor", node.directory).stdout
+
+
 @pytest.mark.parametrize("patterns", ["*.meta", "snapshot-*", "metadata?", "0* open-* snapshot-* cluster.yaml"])
 def test_a_copy_that_left_files_out(whole: Node, tmp_path: Path, patterns: str) -> None:
     node = whole.copy(tmp_path)
