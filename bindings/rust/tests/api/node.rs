@@ -2,11 +2,11 @@
 
 use std::net::TcpStream;
 use std::sync::mpsc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dqlitepy::{Bootstrap, Client, ErrorKind, MetricsFormat, Node, NodeState, Probe, Storage, Trailing};
 
-use crate::support::{TestResult, content, eventually, free_address, interrupted, kind, single};
+use crate::support::{ENDLESS, TestResult, content, eventually, free_address, interrupted, kind, single};
 
 /// A shared node names the settings in which a further handle differs. So each setter is compared with its key.
 #[test]
@@ -119,6 +119,35 @@ fn options_show_in_the_status_and_are_fixed_by_the_start() -> TestResult {
     assert_eq!(report["node"]["id"], id);
     assert_eq!(dqlitepy::directory_addresses(&directory)?, [address.as_str()]);
     assert!(client.metrics(MetricsFormat::Json)?.starts_with('{'));
+    Ok(())
+}
+
+#[test]
+fn timeouts_bootstrap_and_bind_address_take_effect() -> TestResult {
+    let (directory, address, absent) = (tempfile::tempdir()?, free_address()?, free_address()?);
+    let (short, default) = (Duration::from_secs(1), Duration::from_secs(30));
+    let node = Node::new(2, &address, &directory, &[&absent, &address])?;
+    node.set_start_timeout(short)?;
+    let began = Instant::now();
+    let refusal = kind(node.launch());
+    assert!(matches!(refusal, Some(ErrorKind::NoLeader | ErrorKind::Timeout)));
+    assert!(began.elapsed() < default, "the default has ended the start");
+
+    // The second of a list founds a cluster only by force.
+    let (directory, address, bind) = (tempfile::tempdir()?, free_address()?, free_address()?);
+    let node = Node::new(2, &address, &directory, &[&absent, &address])?;
+    node.set_bootstrap(Bootstrap::Force)?;
+    node.set_bind_address(&bind)?;
+    node.set_timeout(short)?;
+    node.launch()?;
+    assert!(TcpStream::connect(&bind).is_ok() && TcpStream::connect(&address).is_err());
+
+    // On a busy machine, opening may exceed the short timeout too.
+    let db = eventually("the database", || node.open("test.db").ok())?;
+    let began = Instant::now();
+    let endless: dqlitepy::Result<i64> = db.query_row(ENDLESS, &[], |row| row.get(0));
+    assert_eq!(kind(endless), Some(ErrorKind::Timeout));
+    assert!(began.elapsed() < default, "the default has ended the call");
     Ok(())
 }
 

@@ -26,6 +26,11 @@ fn certificates_reach_nodes_clients_and_connections() -> TestResult {
     let opened = reply(&queue, queue.open_with_tls(&[&address], "test.db", &tls)?)??;
     assert!(matches!(opened, Reply::Connection(_)));
 
+    node.shut_down()?;
+    node.set_tls_plain(true)?;
+    node.launch()?;
+    assert_eq!(Client::new(&[&address])?.status(&address)?["tls"], "optional");
+
     // Each argument arrives in its place. On loopback the handshake is not needed, so the files have to show it.
     for wrong in [
         Tls::new(&key, &certificate, None)?,
