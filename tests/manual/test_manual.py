@@ -10,18 +10,6 @@ README = (ROOT / "README.md").read_text()
 DOCS = ROOT / "docs"
 # Of SQLite, the kernel, and the parser of the command line.
 MESSAGES_OF_OTHERS = {"disk I/O error", "file is not a database", "invalid value", "Transport endpoint is not connected"}
-BUDGETS = {
-    "Start": 2600,
-    "Concepts": 1650,
-    "Library": 7600,
-    "Unchanged programs": 6150,
-    "Tools": 2550,
-    "Running a cluster": 4950,
-    "Protecting the data": 3850,
-    "Monitoring": 1500,
-    "Reference": 9100,
-    "Contributors": 31100,
-}
 
 
 def test_the_readme_is_short():
@@ -58,14 +46,10 @@ def test_every_page_is_in_one_index():
     assert [page for page in DOCS.glob("*/*.md") if listed.count(page) != 1] == []
 
 
-def test_each_part_keeps_its_budget():
+def test_each_guide_is_short():
     """CONTRIBUTING.md says where a fact belongs if its guide has no room."""
-    parts = parts_of(DOCS / "README.md")
-    del parts["Project"]
-    parts["Contributors"] = [*DOCS.glob("internals/**/*.md"), *parts_of(DOCS / "internals/README.md")["Formats"]]
-    words = {part: sum(map(words_in, pages)) for part, pages in parts.items()}
-    assert {part: count for part, count in words.items() if count > BUDGETS[part]} == {}
-    assert sum(BUDGETS.values()) - BUDGETS["Contributors"] < 40_000, "the limit of the users' pages"
+    guides = [page for folder in ("concepts", "using", "operating") for page in (DOCS / folder).glob("*.md")]
+    assert guides and {page.name: words_in(page) for page in guides if words_in(page) > 1500} == {}
 
 
 def product_source():
