@@ -4,7 +4,7 @@ The archive gets a directory for each storage mode. In each, a node with the id 
 STATEMENTS, and was killed. So a part of the data is in snapshots or the page file, and the rest is only in the log.
 A release with leases has also granted LEASES, with the numbers 1 to 3. scripts/build-released builds the libraries.
 The mode `shared` is a shared node in memory mode. With it come a `secret`, and tokens from the program beside the library.
-The mode `open` is a node of `dqlitepy_open`, with its default id and settings.
+The mode `open` is a node of `dqlitepy_open`, with its default id and settings. `packed` is file mode with a packed log.
 The tokens expire after ten years, the longest possible time. Then write the archive again.
 """
 
@@ -66,12 +66,14 @@ def fill_through_open(call, directory):
 
 
 def fill_through_node(call, directory, mode, has_leases):
-    os.environ["DQLITEPY_STORAGE"] = "memory" if mode == "shared" else mode
+    os.environ["DQLITEPY_STORAGE"] = {"shared": "memory", "packed": "file"}.get(mode, mode)
     node = ctypes.c_uint64()
     call("node_create", ctypes.c_uint64(1), ADDRESS.encode(), directory.encode(), ctypes.byref(node))
     call("node_set_snapshot_params", node, 8, 8, 0)
     if mode == "shared":
         call("node_set_shared", node, 1)
+    if mode == "packed":
+        call("node_set_option", node, b"packed_log", b"yes")
     call("node_start", node)
     if has_leases:
         grant_leases(call, node)

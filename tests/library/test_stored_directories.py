@@ -18,8 +18,8 @@ DATA = Path(__file__).with_name("data")
 MODES = ("memory", "file")
 # Several releases share a version, so their commits name them. Those of 0.2 have storage format 1, and no file mode.
 STORED = [(release, "memory") for release in ("17726af", "14b2c6d", "04c4cbb")]
-WITH_FILE_MODE = ("0.3.0", "c8d048e5", "8ca97bfe", "815d2fb8", "f8473849", "e734c0ee", "385fb9b0")
-STORED += [(release, mode) for release in WITH_FILE_MODE for mode in MODES]
+WITH_FILE_MODE = ("0.3.0", "c8d048e5", "8ca97bfe", "815d2fb8", "f8473849", "e734c0ee", "385fb9b0", "2dada292")
+STORED += [(release, mode) for release in WITH_FILE_MODE for mode in MODES] + [("2dada292", "packed")]
 
 
 def unpack(release, folder):
@@ -45,7 +45,8 @@ def check(node):
 @pytest.mark.parametrize(("release", "mode"), STORED)
 def test_a_directory_has_all_its_data_and_takes_more(tmp_path, address, release, mode, opened_as):
     unpack(release, tmp_path)
-    assert (tmp_path / mode / "pages").exists() == (mode == "file")
+    assert (tmp_path / mode / "pages").exists() == (mode != "memory")
+    assert (tmp_path / mode / "open-0").exists() == (mode == "packed")
     for starts in (1, 2):
         with closing(start_node(address, tmp_path / mode, node_id=1, storage=opened_as, auto_recovery=False)) as node:
             check(node)
@@ -54,8 +55,9 @@ def test_a_directory_has_all_its_data_and_takes_more(tmp_path, address, release,
                 assert small.execute("SELECT count(*) FROM starts").fetchall() == [(starts,)]
 
 
-def test_a_directory_of_open_has_all_its_data_and_takes_more(tmp_path, address):
-    unpack("385fb9b0", tmp_path)
+@pytest.mark.parametrize("release", ["385fb9b0", "2dada292"])
+def test_a_directory_of_open_has_all_its_data_and_takes_more(tmp_path, address, release):
+    unpack(release, tmp_path)
     program = """if True:
         import sys, libdqlitepy
         with libdqlitepy.open("small.db", dir=sys.argv[1], address=sys.argv[2]) as small:

@@ -10,7 +10,7 @@ from .file_hosts import active, start, stored, tree
 
 
 @pytest.mark.parametrize("kept", ["node and folder", "node", "store"])
-@pytest.mark.parametrize("release", ["815d2fb8", "f8473849", "e734c0ee", "385fb9b0"])  # the first has files of format 1
+@pytest.mark.parametrize("release", ["815d2fb8", "f8473849", "e734c0ee", "385fb9b0", "2dada292"])  # the first has format 1
 def test_a_folder_has_all_its_files_and_takes_more(host, tmp_path, release, kept):
     with tarfile.open(ROOT / f"tests/library/data/folder-{release}.tar.xz") as archive:
         archive.extractall(tmp_path)

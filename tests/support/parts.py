@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 FAILURES = "tests/release-failures.txt"
 # The version of the last commit in scripts/build-released.
-PREVIOUS_RELEASE = "0.7"
+PREVIOUS_RELEASE = "0.8"
 
 # CI runs these cases whatever they cost, unless they are marked `long`. Each entry is the beginning of their names.
 ALWAYS_IN_CI = (
