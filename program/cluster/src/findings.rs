@@ -87,6 +87,7 @@ pub fn findings(members: &[Member]) -> Vec<Finding> {
             .flat_map(|host| [outside(host), backup(host), secret(host)])
             .flatten(),
     );
+    found.extend(hosts.iter().find_map(left_data));
     found.extend(hosts.iter().filter_map(sql).flatten().flatten());
     if hosts.len() == members.len() {
         found.extend(lone_program(&hosts));
@@ -189,6 +190,7 @@ fn backup((address, note): &Host<'_>) -> Option<Finding> {
         has_succeeded,
         has_failed,
         has_conflict,
+        ..
     } = note.backup.as_ref()?;
     let log = unit(note).map_or("that host's log".to_owned(), |unit| {
         format!("`journalctl -u {unit}` on that host")
@@ -214,6 +216,14 @@ fn backup((address, note): &Host<'_>) -> Option<Finding> {
         is_fault,
         text: format!("the backup of {address} {state}"),
         remedy,
+    })
+}
+
+fn left_data((address, note): &Host<'_>) -> Option<Finding> {
+    note.backup.as_ref()?.has_left_data.then(|| Finding {
+        is_fault: false,
+        text: format!("the backup store of {address} has writes of an earlier cluster that this one may lack"),
+        remedy: "run `dqlitepy status --check --backup STORE`, which says how to restore them".to_owned(),
     })
 }
 

@@ -54,6 +54,8 @@ pub struct BackupState {
     /// An attempt has failed since the last success.
     pub has_failed: bool,
     pub has_conflict: bool,
+    /// The store has data of an earlier cluster that this one may lack.
+    pub has_left_data: bool,
 }
 
 impl Note {

@@ -209,6 +209,7 @@ impl NodeBackup {
                 has_succeeded: it.confirmed().is_some(),
                 has_failed: it.has_failed(),
                 has_conflict: it.has_conflict(),
+                has_left_data: it.has_left_data(),
             });
         }
     }

@@ -23,6 +23,7 @@ pub struct Metrics {
     /// An attempt has failed since `confirmed` last advanced.
     has_failed: AtomicBool,
     has_conflict: AtomicBool,
+    has_left_data: AtomicBool,
 }
 
 impl Metrics {
@@ -34,6 +35,7 @@ impl Metrics {
             failures: AtomicU64::new(0),
             has_failed: AtomicBool::new(false),
             has_conflict: AtomicBool::new(false),
+            has_left_data: AtomicBool::new(false),
         }
     }
 
@@ -70,6 +72,15 @@ impl Metrics {
 
     pub fn has_conflict(&self) -> bool {
         self.has_conflict.load(Ordering::Relaxed)
+    }
+
+    /// Records whether the store has data of an earlier cluster that this one may lack.
+    pub fn set_left_data(&self, has_left_data: bool) {
+        self.has_left_data.store(has_left_data, Ordering::Relaxed);
+    }
+
+    pub fn has_left_data(&self) -> bool {
+        self.has_left_data.load(Ordering::Relaxed)
     }
 
     pub fn count_failure(&self) {
