@@ -9,6 +9,7 @@ mod expiry;
 mod findings;
 pub mod leases;
 mod note;
+mod refusal;
 pub mod sessions;
 mod status;
 mod survey;

@@ -15,6 +15,7 @@ use serde::Serialize;
 
 use super::findings::{Finding, backup_summary, findings};
 use super::leases::Leases;
+use super::refusal;
 use super::survey::{Database, Member, PATIENCE_MS, Survey};
 use super::survival::{self, hazards};
 use super::verdict::{self, Verdict};
@@ -52,6 +53,8 @@ pub fn status(options: Status, local: &[Finding]) -> Result<i32> {
     let own = connect::own_address(&cluster.addresses);
     let _running = Running::client(&client);
     loop {
+        // First, because the search for a leader takes its whole timeout then.
+        let refusal = refusal::of(&cluster.addresses).inspect(|it| warn(&format!("Fault: {it}")));
         let mut found = match look(&client, &addresses) {
             Err(failure) if watch.is_some() && failure.is_interrupt() => return Ok(0),
             found => found?,
@@ -59,6 +62,7 @@ pub fn status(options: Status, local: &[Finding]) -> Result<i32> {
         let removed = own.as_deref().and_then(|it| survival::removed(it, &found.survey));
         found.verdict.faults.extend(removed.iter().map(|it| it.text.clone()));
         found.verdict.faults.extend(local.iter().map(|it| it.text.clone()));
+        found.verdict.faults.extend(refusal);
         found.verdict.healthy = found.verdict.faults.is_empty();
         if watch.is_some() && io::stdout().is_terminal() && !cluster.json {
             // Moves the cursor to the upper left corner and clears the screen.

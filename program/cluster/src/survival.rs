@@ -79,8 +79,9 @@ fn missing_voters(members: &[Member], leader: &Member) -> Option<Finding> {
     let absent = Vec::from_iter(absent.map(String::as_str)).join(" and ");
     Some(fault(
         format!("{text}: it lacks {absent} from the list of {address}"),
-        "start or replace the missing hosts (docs/operating/clusters.md). To keep a smaller cluster, restart each member with a \
-         shorter list",
+        "start the missing hosts, or run `dqlitepy status DIR` there. A host that has run alone refuses to join, because clusters \
+         cannot be merged, and may have the only copy of its rows: save them with `dqlitepy extract DIR FOLDER` before you replace \
+         a host (docs/operating/clusters.md). To keep a smaller cluster, restart each member with a shorter list",
     ))
 }
 
@@ -152,7 +153,7 @@ pub(super) fn way_back(survey: &Survey) -> Option<String> {
     };
     Some(format!(
         "{cause}What to do: start the members that are down. If the data of a majority is lost for good, stop all nodes, and use \
-         dqlitepy recover with the data of {} (docs/operating/clusters.md)",
+         dqlitepy recover with the data of {}, and with --backup STORE if there is a backup (docs/operating/clusters.md)",
         names(&kept)
     ))
 }

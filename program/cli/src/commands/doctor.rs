@@ -14,6 +14,9 @@ use super::directory_report::{Directory, Problem};
 /// Room that a node needs beside its next snapshot: three segments that are written ahead, and one that grows.
 const SEGMENTS: u64 = 32 << 20;
 
+/// The file in which a node with intact data records that another cluster continues in its place.
+const REFUSAL: &str = "replaced";
+
 const TLS_FILES: [&str; 5] = ["cluster.crt", "cluster.key", "clients.crt", "admins.crt", "readers.crt"];
 
 /// Examines the directories. The exit code is 1 if something is damaged in one of them.
@@ -105,7 +108,7 @@ fn describe(found: &Directory) -> String {
 
     let packed = if found.packed_log { ", packed log" } else { "" };
     line("storage", format!("{} mode{packed}", found.storage));
-    let is_data = |name: &str| !matches!(name, "" | "./") && !TLS_FILES.contains(&name);
+    let is_data = |name: &str| !matches!(name, "" | "./" | REFUSAL) && !TLS_FILES.contains(&name);
     let caveat = if found.problems.iter().any(|it| it.severe && is_data(&it.file)) {
         "; entries after a damaged part of the log are unusable"
     } else {
@@ -144,7 +147,10 @@ fn describe(found: &Directory) -> String {
     for (n, problem) in found.problems.iter().enumerate() {
         let kind = if problem.severe { "Damage" } else { "Note" };
         let blank = if problem.file.is_empty() { "" } else { " " };
-        lines.push(format!("  {kind}: {}{blank}{}.", problem.file, problem.what));
+        lines.push(match problem.file.as_str() {
+            REFUSAL => format!("  Refusal: {}.", problem.what),
+            file => format!("  {kind}: {file}{blank}{}.", problem.what),
+        });
         let is_repeated = found
             .problems
             .get(n + 1)
