@@ -1,5 +1,5 @@
 //! Blocks clients in other processes from opening databases while this process restores them from a backup, or while a lone
-//! node's start looks for another cluster. The block is called a *hold*.
+//! node's start looks for another cluster. The block is called a *hold*. A node that waits to found a cluster refuses everything.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -11,6 +11,8 @@ use crate::wire::{Header, Refused, Request};
 /// reaching one.
 pub(super) const OPEN: u8 = 3;
 const DUMP: u8 = 15;
+/// The type code of the request that adds a member.
+const ADD: u8 = 12;
 /// The dqlite engine's error code for "not the leader". A client that receives it searches for the leader again and retries the
 /// request until the client's timeout expires.
 pub(super) const NOT_LEADER: u64 = 10250;
@@ -21,10 +23,23 @@ pub(crate) struct Hold {
     /// databases are blocked.
     exception: Mutex<Option<String>>,
     is_unchecked: AtomicBool,
+    /// The code and the message with which every request fails.
+    refusal: Option<(u64, String)>,
 }
 
 impl Hold {
-    /// Blocks all databases while it is unknown whether the node may serve, independently of a restore.
+    pub(crate) fn refusing_all(code: u64, message: String) -> Self {
+        Self {
+            refusal: Some((code, message)),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn is_unchecked(&self) -> bool {
+        self.is_unchecked.load(Ordering::Acquire)
+    }
+
+    /// Blocks all databases and new members while it is unknown whether the node may serve, independently of a restore.
     pub(crate) fn set_unchecked(&self, is_unchecked: bool) {
         self.is_unchecked.store(is_unchecked, Ordering::Release);
     }
@@ -44,14 +59,18 @@ impl Hold {
 
     /// Fails if a restore is blocking clients and the request opens or dumps a database. The database named in `begin` is exempt.
     pub(super) fn check(&self, header: Header, body: &[u8]) -> Result<(), Refused> {
-        if !matches!(header.kind, OPEN | DUMP) {
-            return Ok(());
+        if let Some((code, message)) = self.refusal.clone() {
+            return Err(Refused { code, message });
         }
-        if self.is_unchecked.load(Ordering::Acquire) {
+        // With a second member, this cluster would win against a lone node that has acknowledged writes.
+        if matches!(header.kind, OPEN | DUMP | ADD) && self.is_unchecked() {
             return Err(Refused {
                 code: NOT_LEADER,
                 message: "the node is starting, and asks the listed nodes for their clusters".to_owned(),
             });
+        }
+        if !matches!(header.kind, OPEN | DUMP) {
+            return Ok(());
         }
         match (&*self.exception.lock(), Request::decode(header, body)?) {
             (Some(exception), Request::Open { name, .. } | Request::Dump { name }) if name != exception.as_bytes() => {

@@ -75,6 +75,8 @@ pub enum Detail {
     None,
     /// A node accepts connections but does not answer.
     Stalled,
+    /// A start waits for something that may not happen without an operator, such as a corrected list.
+    NeedsOperator,
     /// The leader has answered that it could not finish the statement.
     LeaderAnswered,
     /// The library has refused to repeat a statement, and its caller should not do so either.

@@ -51,6 +51,11 @@ impl ClusterIdentity {
         self.stored.lock().as_ref().map(|stored| stored.identity.id)
     }
 
+    /// Returns true if the cluster has had no other member. A change of the address keeps that, and a recovery ends it.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.stored.lock().as_ref().is_some_and(|stored| stored.alone)
+    }
+
     /// Generates and stores a random identity for a cluster that has none. `alone` is true if this node is the only member.
     pub(crate) fn create(&self, alone: bool) -> Result<()> {
         self.store(Identity::random(), alone)

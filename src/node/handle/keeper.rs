@@ -26,7 +26,7 @@ use crate::node::directory::{files, lock_watch};
 use crate::node::handle::{Node, Phase, destroyed};
 use crate::node::instance::end_of_drain;
 use crate::node::launch::complete;
-use crate::node::membership::split_cluster::is_verdict;
+use crate::node::membership::lone_node::is_verdict;
 use crate::sys;
 
 /// The interval between attempts to start the node.

@@ -59,7 +59,7 @@ pub(crate) fn check(node: &Instance) -> Result<()> {
     // The address can begin to lead here between the test connection and the question, as the name of a new container does. This
     // node has then answered itself, which only a second test connection shows.
     for limit in [FIRST_LOOK, SECOND_LOOK] {
-        let is_sent = !check.has_seen() && look(check.word, &me.address, &address, node.tls(), limit);
+        let is_sent = !check.has_seen() && signal(check.word, &me.address, &address, node.tls(), limit);
         if check.has_seen() {
             return Ok(());
         }
@@ -94,10 +94,10 @@ pub(crate) fn check(node: &Instance) -> Result<()> {
     )))
 }
 
-/// Opens a Raft connection to `address`, to test whether that address leads back to this node. Sends `word` as the node id and
+/// Opens a Raft connection to `address` that carries no messages. Sends `word` as the node id and
 /// `name` as the sender's address. Waits up to `limit` for the other side to close the connection. Returns true if the request was
 /// sent.
-fn look(word: u64, name: &str, address: &Address, tls: Option<&Tls>, limit: Duration) -> bool {
+pub(super) fn signal(word: u64, name: &str, address: &Address, tls: Option<&Tls>, limit: Duration) -> bool {
     let deadline = Instant::now() + limit;
     let mut bytes = VERSION.to_le_bytes().to_vec();
     Request::Connect {

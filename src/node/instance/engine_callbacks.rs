@@ -12,6 +12,7 @@ use crate::engine::cipher::Ended;
 use crate::engine::lock_file::LockFile;
 use crate::engine::{self, Dialled, Piece, Progress, Reach, Stage, Start, Status};
 use crate::error::{Error, Kind, Result};
+use crate::listener::Hold;
 use crate::log;
 use crate::net::{self, Address};
 use crate::node::config::Config;
@@ -27,6 +28,7 @@ use crate::node::instance::newcomers::Newcomers;
 use crate::node::instance::outage::{self, News, Outage};
 use crate::node::instance::start_check::StartCheck;
 use crate::node::instance::traffic::Traffic;
+use crate::node::instance::withdrawals::Withdrawals;
 use crate::node::start::Plan;
 use crate::tls::Tls;
 use crate::wire::{Profile, link};
@@ -76,6 +78,8 @@ pub(crate) struct EngineCallbacks {
     traffic: Arc<Traffic>,
     address_check: AddressCheck,
     newcomers: Newcomers,
+    pub(crate) withdrawals: Withdrawals,
+    pub(super) hold: OnceLock<Arc<Hold>>,
     /// The rate limiter for log lines about refused Raft messages.
     refused: Mutex<Refused>,
     /// The device and inode of the data directory at startup, to detect that it was moved or replaced.
@@ -138,6 +142,8 @@ impl EngineCallbacks {
             moves: Mutex::default(),
             address_check: AddressCheck::new(),
             newcomers: Newcomers::default(),
+            withdrawals: Withdrawals::default(),
+            hold: OnceLock::new(),
             refused: Mutex::default(),
             place: OnceLock::new(),
             lock_file: OnceLock::new(),
@@ -230,6 +236,8 @@ impl EngineCallbacks {
                 self.identity.set(identity)?;
                 self.keep(std::slice::from_ref(&self.me), self.moves()).map(drop)
             }
+            // The node has moved, and its former address must not count as another member.
+            Plan::Recover => self.keep(std::slice::from_ref(&self.me), self.moves()).map(drop),
             _ => Ok(()),
         }
     }
@@ -591,6 +599,7 @@ impl engine::Owner for EngineCallbacks {
             leader_priority: self.background.leader_priority(),
             is_new: self.is_new(),
             is_empty: !self.has_data() && self.others.lock().is_empty(),
+            is_unchecked: self.hold.get().is_some_and(|it| it.is_unchecked()),
             certificate_expiry: tls.map(|tls| u64::try_from(tls.not_after()).unwrap_or_default()),
             accepts_plain: tls.is_none_or(Tls::accepts_plain),
             node_id: Some(self.me.id),

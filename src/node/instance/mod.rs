@@ -10,6 +10,7 @@ pub(super) mod outage;
 mod registry;
 mod start_check;
 pub(super) mod traffic;
+pub(super) mod withdrawals;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -127,6 +128,7 @@ impl Instance {
             .start_check
             .get_or_init(|| StartCheck::new(config, dir.clone()));
         callbacks.note.get_or_init(|| Arc::clone(&config.options.note));
+        callbacks.hold.get_or_init(|| Arc::clone(&config.hold));
         let place = me.address.clone();
         let instance = Self {
             background,
@@ -212,7 +214,7 @@ impl Instance {
         let background = Arc::clone(&self.background);
         let admit = move |id: u64, address: &str| {
             background.hurry();
-            if callbacks.address_check().sees(id) {
+            if callbacks.address_check().sees(id) || callbacks.withdrawals.receive(id, address, &config) {
                 return false;
             }
             // No node dials itself, but a client may say that it is this one, whom every list of members names.

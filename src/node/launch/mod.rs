@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 
 use crate::client::{Wake, WakeSlot};
-use crate::error::{Error, Kind, Result};
+use crate::error::{Detail, Error, Kind, Result};
 use crate::limits;
 use crate::log;
 use crate::node::config::{Config, Goal};
@@ -100,15 +100,19 @@ impl<T: Started> Launch<T> {
     /// Starts the node. A normal start (`Goal::Serve`) is retried while it fails with `Kind::NoLeader`, which means that the
     /// node's host name does not resolve yet or that the configured peers do not answer. Such a failure has no side effects.
     pub(crate) fn start_here(&self, config: &Config) -> Result<Arc<Instance>> {
+        let pause = |obstacle: Error| {
+            let (before, is_urgent) = (self.obstacle(), obstacle.detail() == Detail::NeedsOperator);
+            if before.is_none_or(|it| is_urgent && it.detail() != Detail::NeedsOperator) {
+                log::warn_if(is_urgent, format_args!("{obstacle}"));
+            }
+            self.pause(obstacle, RETRY)
+        };
         loop {
-            let obstacle = match steps::start_or_attach(config) {
+            let obstacle = match steps::start_or_attach(config, &pause) {
                 Err(error) if error.kind() == Kind::NoLeader && config.goal == Goal::Serve => error,
                 done => return done,
             };
-            if self.obstacle().is_none() {
-                log::info(format_args!("{obstacle}"));
-            }
-            self.pause(obstacle, RETRY)?;
+            pause(obstacle)?;
         }
     }
 

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use crate::client::is_stall;
 use crate::db::OutdatedIndexes;
-use crate::error::{Error, Result};
+use crate::error::{Error, Kind, Result};
 use crate::log;
 use crate::metrics::Metrics;
-use crate::node::config::Config;
+use crate::node::config::{Bootstrap, Config, Goal};
 use crate::node::directory::extension_settings;
 use crate::node::directory::files::{self, Entry};
 use crate::node::directory::node_id;
@@ -16,18 +16,18 @@ use crate::node::directory::storage_settings;
 use crate::node::directory::tls_settings;
 use crate::node::instance::Instance;
 use crate::node::membership::join;
+use crate::node::membership::lone_node;
 use crate::node::membership::maintenance;
 use crate::node::membership::member_checks;
-use crate::node::membership::split_cluster;
 use crate::node::replica;
 use crate::node::start::healing;
 use crate::node::start::new_files::{NewFiles, listen};
 use crate::node::start::occupied;
 use crate::node::start::reachability;
-use crate::node::start::{Plan, plan};
+use crate::node::start::{Pause, Plan, lists, plan};
 
 /// Starts a node. If this process already runs a node on the directory of `config`, attaches to that node instead.
-pub(crate) fn start_or_attach(config: &Config) -> Result<Arc<Instance>> {
+pub(crate) fn start_or_attach(config: &Config, pause: Pause<'_>) -> Result<Arc<Instance>> {
     let name_holder = |error: Error| match Instance::running_at(&config.address.to_string()) {
         Some(other) => error.with(format!(
             "the node of this process in {} has this address until it is stopped",
@@ -35,7 +35,7 @@ pub(crate) fn start_or_attach(config: &Config) -> Result<Arc<Instance>> {
         )),
         None => error,
     };
-    Instance::attach_to_running(config)?.map_or_else(|| start(config).map_err(name_holder), Ok)
+    Instance::attach_to_running(config)?.map_or_else(|| start(config, pause).map_err(name_holder), Ok)
 }
 
 /// Adds the settings that come from the environment, the process and the directory's certificates.
@@ -50,7 +50,7 @@ pub(crate) fn complete(config: &Config) -> Result<Config> {
 
 /// Starts a node, repairing damaged files if possible. If the engine fails to start in a new directory, the files created so far
 /// are removed.
-fn start(config: &Config) -> Result<Arc<Instance>> {
+fn start(config: &Config, pause: Pause<'_>) -> Result<Arc<Instance>> {
     let config = &storage_settings::for_directory(complete(config)?)?;
     files::read_format_mark(&config.dir, Reading::Strict)?;
     let mut warnings = Vec::from_iter(healing::restore_own_files(&config.dir)?);
@@ -58,12 +58,19 @@ fn start(config: &Config) -> Result<Arc<Instance>> {
     let is_new_directory = known.is_none();
     occupied::check(config, known.as_ref())?;
     warnings.extend(healing::before_start(config)?);
-    let instance = match open(config, known)? {
+    // The operator may correct the certificates while the start waits, and no background thread reads them yet.
+    let pause = &|obstacle| {
+        if let Some(tls) = &config.tls {
+            tls.refresh();
+        }
+        pause(obstacle)
+    };
+    let instance = match open(config, known, pause)? {
         Ok(instance) => instance,
         Err(error) => {
             let refused = |refusal: Error| refusal.with(format!("the engine said: {error}"));
             warnings.push(healing::heal(config).map_err(refused)?.ok_or(error)?);
-            open(config, files::load_info(&config.dir)?)??
+            open(config, files::load_info(&config.dir)?, pause)??
         }
     };
     if !warnings.is_empty() {
@@ -87,9 +94,32 @@ fn start(config: &Config) -> Result<Arc<Instance>> {
     Ok(instance)
 }
 
+fn waits_to_found(config: &Config, error: &Error) -> bool {
+    error.kind() == Kind::NoLeader && config.goal == Goal::Serve && config.options.bootstrap == Bootstrap::Unanimous
+}
+
+/// Blocks until the listed hosts have answered, or the directory has other files. Returns the last obstacle, with which the start
+/// begins anew, because its checks of the directory are outdated by then.
+fn await_hosts(
+    config: &Config,
+    me: &Entry,
+    known: Option<&Entry>,
+    mut obstacle: Error,
+    pause: Pause<'_>,
+) -> Result<Error> {
+    let names = files::list(&config.dir).ok();
+    loop {
+        pause(obstacle.clone())?;
+        match Plan::make(config, me, known) {
+            Err(error) if waits_to_found(config, &error) && files::list(&config.dir).ok() == names => obstacle = error,
+            _ => return Ok(obstacle),
+        }
+    }
+}
+
 /// Decides how the node starts (`Plan`), and starts dqlite. Returns `Err(_)` if a precondition fails. Returns `Ok(Err(_))` if
 /// dqlite itself fails to start, which may be caused by damaged files.
-fn open(config: &Config, known: Option<Entry>) -> Result<Result<Arc<Instance>>> {
+fn open(config: &Config, known: Option<Entry>, pause: Pause<'_>) -> Result<Result<Arc<Instance>>> {
     // Before the port is bound, so that members which start together do not wait for each other's answers.
     let foreign = member_checks::before_start(config, known.as_ref())?;
     let (mut listener, mut bound, address) = listen(config, known.as_ref())?;
@@ -107,6 +137,10 @@ fn open(config: &Config, known: Option<Entry>) -> Result<Result<Arc<Instance>>> 
             (listener, bound, _) = listen(config, Some(&me))?;
             plan
         }
+        Err(error) if waits_to_found(config, &error) => {
+            let _listener = lists::announce_founder(config, listener)?;
+            return Err(await_hosts(config, &me, known.as_ref(), error, pause)?);
+        }
         plan => plan?,
     };
     plan::check_pinned(config, plan)?;
@@ -114,15 +148,19 @@ fn open(config: &Config, known: Option<Entry>) -> Result<Result<Arc<Instance>>> 
     let fresh = NewFiles::look(&config.dir, created)?;
     // The host's other processes must not write to a node that is about to be refused.
     let lists_others = config.cluster.iter().any(|it| it.to_string() != me.address);
-    let may_be_split = plan == Plan::Restart && lists_others && files::load_cluster(&config.dir).len() <= 1;
+    let may_be_split =
+        matches!(plan, Plan::Restart | Plan::Recover) && lists_others && files::load_cluster(&config.dir).len() <= 1;
     config.hold.set_unchecked(may_be_split);
     match Instance::open(config, me, known, plan, foreign, (listener, bound), join::follow) {
         Ok(instance) => {
-            if plan == Plan::Restart
+            if may_be_split {
+                lone_node::await_turn(&instance, pause)?;
+            } else if plan == Plan::Restart
                 && let Ok(status) = instance.status()
                 && let Some(other) =
-                    split_cluster::find(&instance, &status, &Arc::default()).filter(|other| other.is_certain)
+                    lone_node::find(&instance, &status, &Arc::default()).filter(|other| other.is_certain)
             {
+                // cluster.yaml names members that the log lacks.
                 return Err(other.yield_to(&instance));
             }
             config.hold.set_unchecked(false);

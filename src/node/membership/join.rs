@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::client::{Client, Identity, Member, WakeSlot};
 use crate::client::{members, members_of};
-use crate::error::{Error, Result};
+use crate::error::{Detail, Error, Result};
 use crate::log;
 use crate::metrics::Metrics;
 use crate::net::Address;
@@ -13,6 +13,7 @@ use crate::node::directory::files;
 use crate::node::directory::files::entry;
 use crate::node::instance::Instance;
 use crate::node::instance::address_check;
+use crate::node::start::lists;
 use crate::sys;
 
 /// The timeout of one attempt to join. The background thread retries.
@@ -30,6 +31,9 @@ pub(crate) fn attempt(node: &Instance, slot: &Arc<WakeSlot>) -> Result<()> {
             "the node at {} waits to join a cluster, but knows no member of it: start it with a cluster list",
             me.address
         )));
+    }
+    if node.callbacks().is_new() && node.callbacks().others().is_empty() {
+        check_list(node, slot)?;
     }
     let pinned = node.config().options.cluster_id;
     let client = Client::new(peers)
@@ -63,6 +67,15 @@ pub(crate) fn attempt(node: &Instance, slot: &Arc<WakeSlot>) -> Result<()> {
     node.callbacks().learn(&entries);
     files::store_cluster(node.dir(), &entries)?;
     files::remove_join(node.dir())
+}
+
+/// Fails if no listed host will found a cluster, and logs that once.
+fn check_list(node: &Instance, slot: &Arc<WakeSlot>) -> Result<()> {
+    lists::check_any_founder(node.config(), &node.me().address, slot).inspect_err(|error| {
+        if error.detail() == Detail::NeedsOperator && node.background().why_unjoined().as_ref() != Some(error) {
+            log::warn(format_args!("{error}"));
+        }
+    })
 }
 
 fn is(member: &Member, node: &Instance) -> bool {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::client::{self, Connector, Member, Role, Targets, WakeSlot};
 use crate::engine::Status;
-use crate::error::{Error, Kind, Result};
+use crate::error::{Kind, Result};
 use crate::limits;
 use crate::log;
 use crate::metrics::Metrics;
@@ -16,8 +16,9 @@ use crate::node::instance::Instance;
 use crate::node::instance::background::Background;
 use crate::node::membership::join;
 use crate::node::membership::leadership::Leadership;
+use crate::node::membership::lone_node;
 use crate::node::membership::member_checks::MemberChecks;
-use crate::node::membership::split_cluster::{self, SplitDetector};
+use crate::node::membership::split_cluster::SplitDetector;
 
 /// The interval between two checks of the member list while a change is expected.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -53,9 +54,8 @@ pub(crate) fn run(background: &Background, instance: &Weak<Instance>) {
             // Once for all of it: each time the engine is asked wakes two threads.
             known.moves = node.callbacks().moves();
             if let Ok(status) = node.status() {
-                match background.call(|slot| Ok(known.find_split(&node, &status, slot))) {
-                    Ok(Some(other)) => node.callbacks().lose(other),
-                    Ok(None) => {
+                match background.call(|slot| Ok(known.end_if_split(&node, &status, slot))) {
+                    Ok(false) => {
                         let done = background.call(|slot| look_after(&node, &status, &mut known, slot));
                         let checked = background.call(|slot| known.checks.run(&node, &status, slot));
                         let wants_to_lead = background.call(|slot| Ok(known.leadership.look(&node, &status, slot)));
@@ -63,7 +63,7 @@ pub(crate) fn run(background: &Background, instance: &Weak<Instance>) {
                             && known.is_at_rest(&node, &status);
                     }
                     // It stops.
-                    Err(_) => {}
+                    Ok(true) | Err(_) => {}
                 }
             }
         } else {
@@ -119,13 +119,12 @@ struct Maintenance {
 }
 
 impl Maintenance {
-    fn find_split(&mut self, node: &Arc<Instance>, status: &Status, slot: &Arc<WakeSlot>) -> Option<Error> {
-        match split_cluster::find(node, status, slot) {
+    /// Returns true if the node has stopped serving because of another cluster.
+    fn end_if_split(&mut self, node: &Arc<Instance>, status: &Status, slot: &Arc<WakeSlot>) -> bool {
+        match lone_node::find(node, status, slot) {
             Some(other) if other.is_certain => {
-                let verdict = other.yield_to(node);
-                // At once, because the engine would still acknowledge the writes of other processes.
-                node.close_listener();
-                return Some(verdict);
+                other.yield_to(node);
+                return true;
             }
             Some(other) if !self.warned_of_split => {
                 self.warned_of_split = true;
@@ -143,7 +142,11 @@ impl Maintenance {
             }
             _ => {}
         }
-        self.split_detector.look(node, status, &self.members, slot)
+        let Some(verdict) = self.split_detector.look(node, status, &self.members, slot) else {
+            return false;
+        };
+        node.callbacks().lose(verdict);
+        true
     }
 
     /// Returns true if the cluster is stable. The background thread can then sleep until dqlite reports a change.

@@ -4,9 +4,7 @@
 //! had merely lost its data while the other nodes were down, two clusters exist once they return. The newer cluster must then
 //! stop and report why.
 //!
-//! While the founder is its cluster's only member, `find` reports a split if another cluster has several members or lists the
-//! founder. An unrelated single node may be about to be added, so it counts only under the unanimous bootstrap, which adds none.
-//! Of such nodes, the first one in the list that has data continues, or else the first one. The others store their refusal.
+//! While the founder is its cluster's only member, `lone_node` detects that.
 //!
 //! Once this node's cluster has several members, `SplitDetector` takes over. It concludes that this cluster is the newer one if
 //! both of these conditions hold:
@@ -21,15 +19,11 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::client::{Client, Conn, Connector, Member, Report, Survey, WakeSlot, members, who_leads};
+use crate::client::{Conn, Member, WakeSlot, members, who_leads};
 use crate::engine::Status;
-use crate::error::{Error, Kind, Result};
+use crate::error::{Error, Result};
 use crate::log;
 use crate::metrics::Metrics;
-use crate::net::Address;
-use crate::node::config::Bootstrap;
-use crate::node::directory::cluster_identity;
-use crate::node::directory::files::REPLACED;
 use crate::node::instance::Instance;
 
 /// The timeout for asking a node in the configured cluster list which cluster it belongs to.
@@ -46,131 +40,6 @@ const FOR_THE_OTHERS: Duration = Duration::from_secs(2);
 /// dqlite's default election timeout. If the option `network_latency_ms` is set, the timeout is derived from that option instead.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
 const TIMEOUT_IN_LATENCIES: u64 = 15;
-
-const FOUNDED: &str = "this node founded a cluster of its own";
-
-/// A separate cluster that contains a node from this node's configured address list. `find` reports it while this node is the
-/// only member of its own cluster.
-pub(crate) struct OtherCluster {
-    /// The error to report if this node stops serving because it has detected a separate cluster.
-    verdict: Error,
-    /// True if this node must stop. False if the mistake may be the other node's.
-    pub(crate) is_certain: bool,
-    pub(crate) address: String,
-    /// True if the other node may be waiting to be added to this cluster.
-    pub(crate) can_be_added: bool,
-}
-
-impl OtherCluster {
-    /// Returns the error with which the node stops, and under the unanimous bootstrap stores it. Otherwise a restart would serve
-    /// while the other host is down, and one write could make an empty node win against the real data.
-    pub(crate) fn yield_to(self, node: &Instance) -> Error {
-        let identity = node.callbacks().identity().get();
-        let Some(identity) = identity.filter(|_| node.config().options.bootstrap == Bootstrap::Unanimous) else {
-            return self.verdict;
-        };
-        let lasting = format!(
-            "{}. Then, or if the list was wrong, delete {}",
-            self.verdict.message(),
-            node.dir().join(REPLACED).display()
-        );
-        match cluster_identity::note_replacement(node.dir(), identity.id, &lasting) {
-            Ok(()) => Error::misuse(lasting),
-            Err(error) => self
-                .verdict
-                .with(format!("a restart will forget this refusal: {error}")),
-        }
-    }
-}
-
-pub(crate) fn find(node: &Instance, status: &Status, slot: &Arc<WakeSlot>) -> Option<OtherCluster> {
-    let (me, config) = (&node.me().address, node.config());
-    let listed: Vec<String> = config.cluster.iter().map(ToString::to_string).collect();
-    let others: Vec<String> = listed.iter().filter(|it| *it != me).cloned().collect();
-    if !status.lone || others.is_empty() {
-        return None;
-    }
-    let connector = Connector::new(None, Vec::new()).secured(config.tls.clone());
-    let survey = connector
-        .for_call(slot)
-        .survey(&others, soon() + LOOK, |_| false)
-        .ok()?;
-    let client = Client::with(connector).for_call(slot);
-    client.set_timeout(LOOK.as_millis() as u32);
-    let is_older = |it: &Report| it.members.len() > 1 || it.lists(me);
-    let is_unanimous = config.options.bootstrap == Bootstrap::Unanimous;
-    let clusters = survey.reports.iter().filter(|it| !it.members.is_empty());
-    let (other, comes_first) = clusters
-        .map(|it| {
-            (
-                it,
-                is_unanimous && !is_older(it) && precedes(&it.address, me, &listed, &client),
-            )
-        })
-        .min_by_key(|(it, first)| (!is_older(it), it.node.is_empty(), !first, place(&listed, &it.address)))?;
-    // They may have joined this cluster since.
-    let status = node.status().ok().filter(|status| status.lone)?;
-    // Entries that are not applied yet may be data.
-    let is_empty = status.blank || (status.applied_index >= status.last_index && !node.callbacks().has_data());
-    let yields = if is_empty == other.node.is_empty() {
-        comes_first
-    } else {
-        is_unanimous && is_empty
-    };
-    Some(OtherCluster {
-        verdict: verdict(node, is_empty, other, &survey),
-        is_certain: is_older(other) || yields,
-        address: other.address.clone(),
-        can_be_added: !is_unanimous && other.node.is_empty(),
-    })
-}
-
-fn place(list: &[String], address: &str) -> usize {
-    list.iter().position(|it| it == address).unwrap_or(usize::MAX)
-}
-
-/// Returns true if `other` comes before `me`. If their lists disagree, as when each host lists itself first, the addresses decide.
-fn precedes(other: &str, me: &str, listed: &[String], client: &Client) -> bool {
-    let is_first_in = |list: &[String]| place(list, other) < place(list, me);
-    let status = Address::parse_peer(other, "address").and_then(|it| client.status(&it));
-    let theirs = status.ok().and_then(|it| it.setup).unwrap_or_default().cluster;
-    if theirs.iter().any(|it| it == me) && is_first_in(&theirs) != is_first_in(listed) {
-        return other < me;
-    }
-    is_first_in(listed)
-}
-
-fn verdict(node: &Instance, is_empty: bool, other: &Report, survey: &Survey) -> Error {
-    let (me, dir) = (&node.me().address, node.dir().display());
-    let content = |address: &String, is_empty| format!("{address} {}", if is_empty { "is empty" } else { "has data" });
-    let answered = survey
-        .reports
-        .iter()
-        .map(|it| content(&it.address, it.node.is_empty() || it.members.is_empty()));
-    let silent = survey
-        .silent
-        .iter()
-        .map(|(address, _)| format!("{address} does not answer"));
-    let hosts: Vec<String> = [content(me, is_empty)]
-        .into_iter()
-        .chain(answered)
-        .chain(silent)
-        .collect();
-    Error::misuse(format!(
-        "{FOUNDED} ({me}) while {} belongs to another one ({}); it serves no more, because clusters cannot be merged: {}. What to \
-         do: stop this host's program, rename {dir}, and start it with an empty data directory, into which you copy only the \
-         *.crt and *.key files, if any. It then joins the other cluster. `dqlitepy extract RENAMED FOLDER` saves what was written \
-         here as SQLite files. To keep this host's data instead, stop all hosts, and empty the others in that way",
-        other.address,
-        list(&other.members),
-        hosts.join(", ")
-    ))
-}
-
-/// Returns true for a verdict of `find`. No automatic restart may follow it, which would succeed whenever the other host is down.
-pub(crate) fn is_verdict(error: &Error) -> bool {
-    error.kind() == Kind::Misuse && error.message().starts_with(FOUNDED)
-}
 
 /// Detects that the nodes in the configured address list have formed two separate clusters. It periodically looks for a leader
 /// outside this node's cluster.
@@ -366,7 +235,7 @@ fn two_clusters(node: &Instance, own: &[Member], other: &Seen) -> Error {
     ))
 }
 
-fn list(members: &[Member]) -> String {
+pub(super) fn list(members: &[Member]) -> String {
     let addresses: Vec<&str> = members.iter().map(|member| member.address.as_str()).collect();
     addresses.join(", ")
 }

@@ -12,8 +12,8 @@
 use crate::client::{Client, Member, ask_unless_absent, members};
 use crate::error::{Error, Kind, Result};
 use crate::net::Address;
-use crate::node::config::Config;
-use crate::node::config::Goal;
+use crate::node::config::{Bootstrap, Config, Goal};
+use crate::node::directory::cluster_identity::ClusterIdentity;
 use crate::node::directory::files::{self, Entry, Join};
 use crate::node::directory::inspect::inspect;
 use crate::node::start::Plan;
@@ -46,11 +46,15 @@ pub(crate) fn plan(config: &Config, me: &Entry, former: &Entry) -> Result<Option
         return Ok(None);
     }
     let in_log = if has_log { inspect(dir)?.members } else { Vec::new() };
+    // Clones of one directory share the node's id, so a list with that id proves nothing. `lone_node` decides which continues.
+    let is_checked_later = config.goal == Goal::Serve
+        && config.options.bootstrap == Bootstrap::Unanimous
+        && ClusterIdentity::load(dir).is_alone();
     if let [only] = in_log.as_slice()
         && only.id == me.id
         // A damaged log may have lost the others.
         && !knows_others
-        && !is_listed_elsewhere(config, me)?
+        && (is_checked_later || !is_listed_elsewhere(config, me)?)
     {
         check_gone(config, former)?;
         return Ok(Some(Plan::Recover));

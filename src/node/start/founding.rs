@@ -7,7 +7,7 @@ use crate::error::{Error, Kind, Result};
 use crate::log;
 use crate::node::config::Bootstrap;
 use crate::node::config::Config;
-use crate::node::start::Plan;
+use crate::node::start::{Plan, lists};
 
 /// The timeout for asking the nodes in the configured cluster list whether they belong to a cluster.
 const SURVEY: Duration = Duration::from_secs(2);
@@ -64,6 +64,7 @@ pub(crate) fn decide(config: &Config, address: &str) -> Result<Plan> {
     match mode {
         _ if silent.is_empty() => {}
         Bootstrap::Unanimous => {
+            lists::check_only_founder(config, address, &survey)?;
             return Err(Error::new(
                 Kind::NoLeader,
                 format!(
@@ -86,7 +87,7 @@ fn reason_to_wait(config: &Config, address: &str, why: &Error) -> Option<Error> 
     if why.kind() == Kind::Timeout {
         return is_stalled(address, why).then(|| stall(address));
     }
-    has_other_tls(address, config.tls.as_deref()).then(|| {
+    (has_other_tls(address, config.tls.as_deref()) && !lists::is_founder(config, address)).then(|| {
         Error::new(
             Kind::NoLeader,
             format!("{address} has other TLS settings ({why}). What to do: give both the same secret or certificates"),

@@ -3,12 +3,18 @@
 pub(super) mod address_change;
 pub(super) mod founding;
 pub(super) mod healing;
+pub(super) mod lists;
 pub(super) mod new_files;
 pub(super) mod occupied;
 pub(super) mod plan;
 pub(super) mod reachability;
 mod recovery;
 mod short_names;
+
+use crate::error::{Error, Result};
+
+/// Records why a start waits, and sleeps until its next attempt. Fails if the start is cancelled.
+pub(crate) type Pause<'a> = &'a dyn Fn(Error) -> Result<()>;
 
 /// The way in which a node starts. `Plan::make` chooses it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,6 +8,7 @@ use crate::net::Address;
 use crate::node::config::Config;
 use crate::node::directory::files::{self, Entry, Join};
 use crate::node::directory::inspect::inspect;
+use crate::node::start::lists;
 
 /// The state that another node reports: its leader, its member list, and whether that node may vote.
 struct Answer {
@@ -51,7 +52,7 @@ fn check_others(config: &Config, others: &[String], former: Option<&Entry>) -> R
         let Some(answer) = ask(other)? else {
             // The former address of a container often passes to an unrelated node.
             let is_former = former.is_some_and(|former| former.address == *other);
-            if !is_former && has_other_tls(other, config.tls.as_deref()) {
+            if !is_former && has_other_tls(other, config.tls.as_deref()) && !lists::is_founder(config, other) {
                 return Err(Error::misuse(format!(
                     "a node runs at {other} and may lead the cluster, but cannot be asked with this node's TLS settings. \
                      What to do: if the cluster works, start this node with its present secret or certificates. \

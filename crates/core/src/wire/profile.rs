@@ -33,6 +33,7 @@ const NOTE: u64 = 1 << 25;
 const NODE_ID: u64 = 1 << 26;
 const CHAINS: u64 = 1 << 27;
 const SETUP: u64 = 1 << 30;
+const UNCHECKED: u64 = 1 << 33;
 const PREFERRED: u64 = 256;
 const URGENT: u64 = 512;
 const ORDERED_FILES: u64 = 4096;
@@ -57,6 +58,8 @@ pub struct Profile {
     pub is_new: bool,
     /// The node has no data and knows no other member.
     pub is_empty: bool,
+    /// The node is its cluster's only member, and does not know yet whether that cluster may continue.
+    pub is_unchecked: bool,
     /// The expiry time of the node's certificate, in seconds since 1970. None without TLS.
     pub certificate_expiry: Option<u64>,
     /// The node accepts connections without TLS.
@@ -147,6 +150,7 @@ impl Profile {
             (self.is_new, NEW),
             (!self.extensions.is_empty(), EXTENSIONS),
             (self.is_empty, EMPTY),
+            (self.is_unchecked, UNCHECKED),
             (self.certificate_expiry.is_some(), TLS),
             (self.accepts_plain, PLAIN),
             (true, FENCES),
@@ -241,6 +245,7 @@ impl Profile {
         Ok(Some(Self {
             is_new: flags & NEW != 0,
             is_empty: flags & EMPTY != 0,
+            is_unchecked: flags & UNCHECKED != 0,
             certificate_expiry: (flags & TLS != 0).then_some(expiry),
             accepts_plain: flags & PLAIN != 0,
             serves_leases: flags & LEASES != 0,

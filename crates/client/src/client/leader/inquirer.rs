@@ -97,6 +97,11 @@ impl Inquirer {
         if self.needs_proof(address) && node.identity.as_ref().is_some_and(|it| !contacts.admits(address, it)) {
             return Err(Error::internal(FOREIGN));
         }
+        if node.profile.as_ref().is_some_and(|it| it.is_unchecked) {
+            return Err(Error::internal(
+                "has run alone, and waits for the hosts before it in its list, whose data would take precedence",
+            ));
+        }
         match &node.leader {
             None => Ok(Answer::Unknown(conn)),
             Some(leader) if leader == address || (is_listed && node.claims_to_lead) => {

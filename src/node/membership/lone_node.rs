@@ -1,0 +1,265 @@
+//! Decides whether a *lone node*, whose cluster has never had another member, may serve beside the other hosts of its list.
+//!
+//! It stops if another cluster has several members or lists it. An unrelated single node may be about to be added, so it counts
+//! only under the unanimous bootstrap, which adds none. Of such nodes, the first one in the list that has data continues, or else
+//! the first one. The others store their refusal. Ids decide nothing, because clones of one directory share them.
+//!
+//! Under that bootstrap, a lone node takes no clients and no members until each host before it in the list has no cluster or has
+//! withdrawn. So at most one of them acknowledges writes. The first host waits for nobody, so that it can grow into a cluster.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::client::{Client, Connector, Report, Survey, WakeSlot};
+use crate::engine::Status;
+use crate::error::{Detail, Error, Kind, Result};
+use crate::log;
+use crate::net::Address;
+use crate::node::config::Bootstrap;
+use crate::node::directory::files::{self, REPLACED};
+use crate::node::directory::{cluster_identity, doubt};
+use crate::node::instance::{Instance, withdrawals};
+use crate::node::membership::split_cluster::list;
+use crate::node::start::Pause;
+
+/// The timeout for asking the listed hosts. A host that is down delays the start of the first one by that much.
+const LOOK: Duration = Duration::from_millis(600);
+/// The same for a start that cannot continue without their answers.
+const LONG_LOOK: Duration = Duration::from_secs(2);
+
+const FOUNDED: &str = "this node founded a cluster of its own";
+
+/// A separate cluster that contains a node from this node's configured address list. `find` reports it while this node is the
+/// only member of its own cluster.
+pub(crate) struct OtherCluster {
+    /// The error to report if this node stops serving because it has detected a separate cluster.
+    verdict: Error,
+    /// True if this node must stop. False if the mistake may be the other node's.
+    pub(crate) is_certain: bool,
+    pub(crate) address: String,
+    /// True if the other node may be waiting to be added to this cluster.
+    pub(crate) can_be_added: bool,
+    /// Whether this node had no data at the comparison.
+    was_empty: bool,
+    /// The listed hosts that have not decided yet whether they may serve.
+    waiting: Vec<String>,
+}
+
+impl OtherCluster {
+    /// Ends the node's service and returns the reason. Under the unanimous bootstrap it also stores the reason. Otherwise a restart
+    /// would serve while the other host is down, and one write could make an empty node win against the real data.
+    pub(crate) fn yield_to(self, node: &Instance) -> Error {
+        let lasting = format!(
+            "{}. Then, or if the list was wrong, delete {}",
+            self.verdict.message(),
+            node.dir().join(REPLACED).display()
+        );
+        let id = node.callbacks().identity().id().filter(|_| is_unanimous(node));
+        let stored = id.map(|id| cluster_identity::note_replacement(node.dir(), id, &lasting));
+        let verdict = match &stored {
+            None => self.verdict,
+            Some(Ok(())) => Error::misuse(lasting),
+            Some(Err(error)) => self
+                .verdict
+                .with(format!("a restart will forget this refusal: {error}")),
+        };
+        // At once, because the engine would still acknowledge the writes of other processes.
+        node.close_listener();
+        node.callbacks().lose(verdict.clone());
+        if self.was_empty && node.callbacks().has_data() {
+            // If the file stays, the others still wait, and the write can be extracted.
+            let _ = files::remove(node.dir(), REPLACED);
+            log::error(format_args!(
+                "the node at {} has got its first write just before its refusal. What to do: keep its directory, and restart it",
+                node.me().address
+            ));
+        } else if stored == Some(Ok(())) {
+            withdrawals::send(&node.me().address, &self.waiting, node.config());
+        }
+        verdict
+    }
+}
+
+/// Blocks until the starting node may serve, and fails if it never may. Its port answers meanwhile, so that an empty first host
+/// learns that it must not found a cluster.
+pub(crate) fn await_turn(node: &Instance, pause: Pause<'_>) -> Result<()> {
+    let (slot, mut limit) = (Arc::default(), LOOK);
+    loop {
+        node.check()?;
+        let obstacle = match node.status().and_then(|status| look(node, &status, limit, &slot)) {
+            Ok(None) => return Ok(()),
+            Ok(Some((_, Some(other)))) if other.is_certain => return Err(other.yield_to(node)),
+            Ok(Some((survey, _))) => match earlier_hosts(node, &survey) {
+                Some(obstacle) => obstacle,
+                None => return Ok(()),
+            },
+            // An engine that applies a long log may answer late.
+            Err(error) => {
+                pause(Error::new(
+                    Kind::Timeout,
+                    format!("the node is still starting: {error}"),
+                ))?;
+                continue;
+            }
+        };
+        limit = LONG_LOOK;
+        pause(obstacle)?;
+    }
+}
+
+/// Returns the reason to wait, if a host before this one in the list may have a cluster that serves.
+fn earlier_hosts(node: &Instance, survey: &Survey) -> Option<Error> {
+    let (me, listed) = (&node.me().address, listed(node));
+    // A spare that has just started lists no members, but has an id.
+    let clusters = survey
+        .reports
+        .iter()
+        .filter(|it| !it.members.is_empty() || it.node.identity.is_some());
+    let silent = survey
+        .silent
+        .iter()
+        .filter(|(it, _)| !node.callbacks().withdrawals.contains(it));
+    let awaited: Vec<String> = clusters
+        .map(|it| (&it.address, "it has another cluster"))
+        .chain(silent.map(|(address, why)| (address, why.message())))
+        .filter(|(address, _)| place(&listed, address) < place(&listed, me))
+        .map(|(address, why)| format!("{address} ({why})"))
+        .collect();
+    (is_unanimous(node) && !awaited.is_empty()).then(|| {
+        let message = format!(
+            "the node at {me} has run alone, and does not serve while a host before it in the list may have other data; it waits \
+             for {}. What to do: start those hosts, with empty data directories if this host's data is to continue. Or put {me} \
+             first in the list of all hosts",
+            awaited.join(", ")
+        );
+        Error::new(Kind::NoLeader, message).with_detail(Detail::NeedsOperator)
+    })
+}
+
+fn is_unanimous(node: &Instance) -> bool {
+    node.config().options.bootstrap == Bootstrap::Unanimous
+}
+
+fn listed(node: &Instance) -> Vec<String> {
+    node.config().cluster.iter().map(ToString::to_string).collect()
+}
+
+/// The log shows this only until the node changes its address, and a directory of go-dqlite has no `cluster-id`.
+fn is_lone(node: &Instance, status: &Status) -> Result<bool> {
+    // That file learns of a second member later than the log, which in turn may have lost it through damage.
+    let is_marked = || node.callbacks().identity().is_alone() && doubt::read(node.dir()).is_none();
+    Ok(status.lone || (is_marked() && node.members()?.len() == 1))
+}
+
+/// Looks for another cluster among the listed hosts of a running node.
+pub(crate) fn find(node: &Instance, status: &Status, slot: &Arc<WakeSlot>) -> Option<OtherCluster> {
+    look(node, status, LOOK, slot).ok()??.1
+}
+
+/// Returns None unless this is a lone node that lists other hosts.
+fn look(
+    node: &Instance,
+    status: &Status,
+    limit: Duration,
+    slot: &Arc<WakeSlot>,
+) -> Result<Option<(Survey, Option<OtherCluster>)>> {
+    let (me, listed) = (&node.me().address, listed(node));
+    let others: Vec<String> = listed.iter().filter(|it| *it != me).cloned().collect();
+    if others.is_empty() || !is_lone(node, status)? {
+        return Ok(None);
+    }
+    let connector = Connector::new(None, Vec::new()).secured(node.config().tls.clone());
+    let survey = connector
+        .for_call(slot)
+        .survey(&others, Instant::now() + limit, |_| false)?;
+    let client = Client::with(connector).for_call(slot);
+    client.set_timeout(limit.as_millis() as u32);
+    let is_older = |it: &Report| it.members.len() > 1 || it.lists(me);
+    let is_unanimous = is_unanimous(node);
+    let clusters = survey.reports.iter().filter(|it| !it.members.is_empty());
+    let strongest = clusters
+        .map(|it| {
+            (
+                it,
+                is_unanimous && !is_older(it) && precedes(&it.address, me, &listed, &client),
+            )
+        })
+        .min_by_key(|(it, first)| (!is_older(it), it.node.is_empty(), !first, place(&listed, &it.address)));
+    let Some((other, comes_first)) = strongest else {
+        return Ok(Some((survey, None)));
+    };
+    // They may have joined this cluster since.
+    let status = node.status()?;
+    if !is_lone(node, &status)? {
+        return Ok(None);
+    }
+    // Entries that are not applied yet may be data.
+    let is_empty = status.blank || (status.applied_index >= status.last_index && !node.callbacks().has_data());
+    let yields = if is_empty == other.node.is_empty() {
+        comes_first
+    } else {
+        is_unanimous && is_empty
+    };
+    let waits = |it: &&Report| it.node.profile.as_ref().is_some_and(|profile| profile.is_unchecked);
+    let other = OtherCluster {
+        verdict: verdict(node, is_empty, other, &survey),
+        is_certain: is_older(other) || yields,
+        address: other.address.clone(),
+        can_be_added: !is_unanimous && other.node.is_empty(),
+        was_empty: is_empty,
+        waiting: survey
+            .reports
+            .iter()
+            .filter(waits)
+            .map(|it| it.address.clone())
+            .collect(),
+    };
+    Ok(Some((survey, Some(other))))
+}
+
+fn place(list: &[String], address: &str) -> usize {
+    list.iter().position(|it| it == address).unwrap_or(usize::MAX)
+}
+
+/// Returns true if `other` comes before `me`. If their lists disagree, as when each host lists itself first, the addresses decide.
+fn precedes(other: &str, me: &str, listed: &[String], client: &Client) -> bool {
+    let is_first_in = |list: &[String]| place(list, other) < place(list, me);
+    let status = Address::parse_peer(other, "address").and_then(|it| client.status(&it));
+    let theirs = status.ok().and_then(|it| it.setup).unwrap_or_default().cluster;
+    if theirs.iter().any(|it| it == me) && is_first_in(&theirs) != is_first_in(listed) {
+        return other < me;
+    }
+    is_first_in(listed)
+}
+
+fn verdict(node: &Instance, is_empty: bool, other: &Report, survey: &Survey) -> Error {
+    let (me, dir) = (&node.me().address, node.dir().display());
+    let content = |address: &String, is_empty| format!("{address} {}", if is_empty { "is empty" } else { "has data" });
+    let answered = survey
+        .reports
+        .iter()
+        .map(|it| content(&it.address, it.node.is_empty() || it.members.is_empty()));
+    let silent = survey
+        .silent
+        .iter()
+        .map(|(address, _)| format!("{address} does not answer"));
+    let hosts: Vec<String> = [content(me, is_empty)]
+        .into_iter()
+        .chain(answered)
+        .chain(silent)
+        .collect();
+    Error::misuse(format!(
+        "{FOUNDED} ({me}) while {} belongs to another one ({}); it serves no more, because clusters cannot be merged: {}. What to \
+         do: stop this host's program, rename {dir}, and start it with an empty data directory, into which you copy only the \
+         *.crt and *.key files, if any. It then joins the other cluster. `dqlitepy extract RENAMED FOLDER` saves what was written \
+         here as SQLite files. To keep this host's data instead, stop all hosts, and empty the others in that way",
+        other.address,
+        list(&other.members),
+        hosts.join(", ")
+    ))
+}
+
+/// Returns true for a verdict of `find`. No automatic restart may follow it, which would succeed whenever the other host is down.
+pub(crate) fn is_verdict(error: &Error) -> bool {
+    error.kind() == Kind::Misuse && error.message().starts_with(FOUNDED)
+}
