@@ -30,7 +30,7 @@ pub struct Status {
     /// Exit with 1 if the loss of a host or a restart of all could cost data or the service: if too few members vote, or a listed host runs outside the cluster; if a member could not start again, has a certificate near its end, is unreachable, cannot reach another voter, lags, is in doubt, belongs to another cluster, has an address that leads to another node, has damaged or differing data, or a full or failing disk; if settings that must agree differ, a backup fails, a secret's file is unusable, a --sql-cert has expired, members cannot reach each other's --sql port, or this host's environment file has an ignored line; or if the program of `run` works on no host, cannot be taken over by a waiting host, has its databases outside the folder, or has files that need --mount
     #[arg(long, conflicts_with = "watch")]
     check: bool,
-    /// With --check, also fail unless this store has a recent backup of each database
+    /// With --check, also plan a restore from this store, show its warnings, and fail unless it would bring the newest data. A continuous backup gets 30 s, or --timeout, to catch up
     #[arg(long, value_name = "STORE", requires = "check", conflicts_with = "watch")]
     pub backup: Option<String>,
 }
@@ -43,7 +43,7 @@ struct Report {
     survey: Survey,
 }
 
-/// `local` has the faults that the caller has found on this host.
+/// `local` has the faults and warnings that the caller has found on this host.
 pub fn status(options: Status, local: &[Finding]) -> Result<i32> {
     let Status {
         cluster, watch, check, ..
@@ -61,7 +61,13 @@ pub fn status(options: Status, local: &[Finding]) -> Result<i32> {
         };
         let removed = own.as_deref().and_then(|it| survival::removed(it, &found.survey));
         found.verdict.faults.extend(removed.iter().map(|it| it.text.clone()));
-        found.verdict.faults.extend(local.iter().map(|it| it.text.clone()));
+        for finding in local {
+            match finding.is_fault {
+                true => found.verdict.faults.push(finding.text.clone()),
+                false if finding.remedy.is_empty() => found.verdict.warnings.push(finding.text.clone()),
+                false => found.verdict.warnings.push(finding.to_string()),
+            }
+        }
         found.verdict.faults.extend(refusal);
         found.verdict.healthy = found.verdict.faults.is_empty();
         if watch.is_some() && io::stdout().is_terminal() && !cluster.json {
