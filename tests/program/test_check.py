@@ -134,7 +134,7 @@ def test_two_reinstalled_hosts_lead_to_a_recovery(tmp_path):
 
         def advises(server):
             said = run("status", "--timeout=1", server.dir).stderr
-            return "There is no data on" in said and f"recover with the data of {survivor.address} (" in said
+            return "There is no data on" in said and f"recover with the data of {survivor.address}," in said
 
         for server in (survivor, lost[0]):
             wait_until(lambda it=server: advises(it), 10, lambda it=server: run("status", "--timeout=1", it.dir))
