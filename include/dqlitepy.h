@@ -7,6 +7,7 @@
  *   1. What most programs need
  *        to begin      dqlitepy_open
  *        to write      dqlitepy_session_exec, dqlitepy_session_exec_values, dqlitepy_session_run_transaction
+ *        from threads  dqlitepy_session_run_exclusive
  *        to read       dqlitepy_session_query_values, dqlitepy_rows_step, dqlitepy_rows_row, dqlitepy_rows_close
  *        to end        dqlitepy_session_close, dqlitepy_shutdown
  *        for errors    dqlitepy_last_error, dqlitepy_free
@@ -525,10 +526,12 @@ typedef struct {
 } dqlitepy_value;
 
 /**
- * Runs the statements of a transaction for dqlitepy_session_run_transaction, on the caller's thread.
+ * Runs the statements of a transaction for dqlitepy_session_run_transaction or dqlitepy_session_run_exclusive, on the caller's
+ * thread.
  *
  * It must close its rows and return. It must not commit, and must have no other effects that may not happen twice.
- * Return the first failure: it may have ended the transaction, and later statements would then commit one by one.
+ * Since 0.9.0, it may skip a failed statement: if that has ended the transaction, as with ON CONFLICT ROLLBACK, all later ones and
+ * the commit fail with DQLITEPY_TRANSACTION_LOST. Its own COMMIT fails with DQLITEPY_MISUSE.
  * If it returns a failure although no call has failed, the last error is SQLITE_ABORT.
  *
  * @param data the pointer that was given with the callback
@@ -858,7 +861,8 @@ int dqlitepy_rows_close(dqlitepy_handle rows);
  * If the callback or the commit returns DQLITEPY_TRANSACTION_LOST, the transaction runs again: ten times at most, and only until
  * the session's timeout has passed. It is not repeated if dqlitepy_session_interrupt, an operator or a limit has ended it.
  *
- * @param session a session without a transaction. Statements of other threads would become a part of this one
+ * @param session a session without a transaction. Statements of other threads would become a part of this one, and be
+ *   rolled back with it. If threads share the session, use dqlitepy_session_run_exclusive
  * @param callback runs the statements
  * @param data is passed to the callback; may be NULL
  * @note Blocks as dqlitepy_session_exec, for each statement.
@@ -870,6 +874,24 @@ int dqlitepy_rows_close(dqlitepy_handle rows);
 int dqlitepy_session_run_transaction(dqlitepy_handle session,
                                      dqlitepy_transaction_callback callback,
                                      void *data);
+
+/**
+ * Runs a callback as dqlitepy_session_run_transaction does, and owns the session meanwhile, so that threads can share it.
+ *
+ * The calls of other threads and of queues wait until this one returns, or fail with DQLITEPY_TIMEOUT after the session's timeout.
+ * So the callback must not wait for such a call, nor use a statement handle that another thread runs outside a callback.
+ * dqlitepy_session_interrupt and dqlitepy_session_close still take effect at once.
+ *
+ * @param session a session on which no thread begins transactions in another way
+ * @param callback runs the statements
+ * @param data is passed to the callback; may be NULL
+ * @note Waits for other threads up to the session's timeout, and then blocks as dqlitepy_session_run_transaction.
+ * @return as dqlitepy_session_run_transaction. DQLITEPY_TIMEOUT: other threads have kept the session, and nothing was changed
+ * @since 0.9.0
+ */
+int dqlitepy_session_run_exclusive(dqlitepy_handle session,
+                                   dqlitepy_transaction_callback callback,
+                                   void *data);
 
 /**
  * Closes a session. An open transaction is rolled back.
@@ -4227,8 +4249,8 @@ int dqlitepy_directory_extract(const char *path,
  * as a data directory's cluster.yaml.
  *
  * @param path NUL-terminated UTF-8 path
- * @param csv_out receives a string such as "10.0.0.1:9001,10.0.0.2:9001"; NULL on failure. You can pass it to
- *   dqlitepy_client_create or dqlitepy_session_open_addresses. The caller frees it with dqlitepy_free
+ * @param csv_out receives a string such as "10.0.0.1:9001,10.0.0.2:9001"; NULL on failure. The caller frees it with
+ *   dqlitepy_free. To connect, use dqlitepy_directory_cluster, because another cluster may have taken these addresses
  * @note Does not block, unless the disk does not answer.
  * @return DQLITEPY_OK, DQLITEPY_INVALID (no address was found, or the given file cannot be read or parsed) or DQLITEPY_INTERNAL
  *   (the data directory's info.yaml is unreadable or damaged)
@@ -4236,6 +4258,24 @@ int dqlitepy_directory_extract(const char *path,
  */
 int dqlitepy_directory_addresses(const char *path,
                                  char **csv_out);
+
+/**
+ * Returns the address list with which a client or a session reaches the cluster of a data directory, and no other.
+ *
+ * The list has the addresses of dqlitepy_directory_addresses. If the directory has a cluster id, the entry
+ * "member=NODE_ID@CLUSTER_ID" follows. With it a client accepts only that cluster, and one that a recovery has made of it. A leader
+ * without a cluster id, such as go-dqlite, must have that node as a member, or a follower with that cluster id.
+ *
+ * @param path NUL-terminated UTF-8 path of a data directory, or of a file in the format of its cluster.yaml
+ * @param csv_out receives the list for dqlitepy_client_create or dqlitepy_session_open_addresses; NULL on failure. The caller
+ *   frees it with dqlitepy_free
+ * @note Does not block, unless the disk does not answer.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID (no address was found, or the given file cannot be read or parsed) or DQLITEPY_INTERNAL
+ *   (the data directory's info.yaml is unreadable or damaged)
+ * @since 0.9.0
+ */
+int dqlitepy_directory_cluster(const char *path,
+                               char **csv_out);
 
 /* dqlitepy:cdef:end */
 

@@ -159,6 +159,7 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_rows_row(rows: u64, values: *mut RawValue, count: u64) -> c_int;
     pub(crate) fn dqlitepy_rows_close(rows: u64) -> c_int;
     pub(crate) fn dqlitepy_session_run_transaction(session: u64, callback: TransactionCallback, data: *mut c_void) -> c_int;
+    pub(crate) fn dqlitepy_session_run_exclusive(session: u64, callback: TransactionCallback, data: *mut c_void) -> c_int;
     pub(crate) fn dqlitepy_session_close(session: u64) -> c_int;
     pub(crate) fn dqlitepy_shutdown() -> c_int;
     pub(crate) fn dqlitepy_last_error() -> *mut c_char;
@@ -339,4 +340,5 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_directory_verify(path: *const c_char, json_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_directory_extract(path: *const c_char, target: *const c_char, json_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_directory_addresses(path: *const c_char, csv_out: *mut *mut c_char) -> c_int;
+    pub(crate) fn dqlitepy_directory_cluster(path: *const c_char, csv_out: *mut *mut c_char) -> c_int;
 }
