@@ -1,15 +1,18 @@
-//! Decides when to rebuild indexes whose entries an earlier release has computed differently.
+//! Decides when to rebuild indexes whose entries an earlier release or go-dqlite has computed differently.
 //!
 //! Releases before 0.8 had SQLite 3.54.1. Its successor has other results for some dates, numbers and JSON texts, in functions and
 //! in conversions. In the first builds of 0.2.0, LIKE and GLOB also matched blobs. An index that depends on such a result has wrong
 //! entries: queries miss rows, and writes report a damaged database.
+//!
+//! go-dqlite uses its system's SQLite, which may differ in more results, such as the text of a REAL. A program's own SQLite writes the
+//! same header, so the evidence for go-dqlite is the data directory or a member.
 //!
 //! A node checks all databases once after its upgrade, and a database also when it is first opened, because it may come from a
 //! backup. The rebuild waits until all members are upgraded, because an old leader would find the rebuilt indexes damaged.
 
 use std::collections::{HashSet, VecDeque};
 use std::fs;
-use std::io::Write;
+use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,12 +21,13 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::client::{Broken, Connector, WakeSlot, has_older_member};
-use crate::db::reindex::{self, EARLIER_SQLITE, INDEXES, is_permanent};
+use crate::db::reindex::{self, EARLIER_SQLITE, INDEXES, Outcome, is_permanent};
 use crate::db::session::Session;
 use crate::db::transport::PagedSession;
 use crate::engine::checksum::checksum;
 use crate::error::{Error, Kind, Result};
 use crate::fork::PerProcess;
+use crate::log;
 use crate::pages::{Field, Page, Position};
 use crate::sys;
 use crate::wire::{Request, Response};
@@ -36,6 +40,15 @@ const CHECKED_WITH: &str = "3.55/";
 const ALL: &str = "/";
 /// Takes the place of a name in the queue, and stands for the question whether a new node has joined older members.
 const JOINED: &str = "//";
+/// Takes the place of a name, and says that go-dqlite has written the databases for which `ALL` will stand.
+const FROM_GO_DQLITE: &str = "/go-dqlite";
+/// Precedes the name of a database that needs its operator. Each start checks it again until it is listed as checked.
+const BLOCKED: &str = "/blocked/";
+
+/// go-dqlite writes none of these files. Each release through which a program's own SQLite can write leaves some of them.
+const OWN_FILES: [&str; 5] = ["cluster-id", "manifest", "info.yaml.copy", "cluster.yaml.copy", NOTE];
+/// Only members that report no release are older than this one.
+const ANY_RELEASE: &str = "0.0";
 
 /// The longest time that a caller waits for a check, and the interval between the attempts in the background.
 const SHORT: Duration = Duration::from_secs(5);
@@ -49,7 +62,7 @@ const MOST_OPENED: usize = 1 << 14;
 pub(crate) struct OutdatedIndexes {
     connector: Arc<Connector>,
     wake: Arc<WakeSlot>,
-    note: PathBuf,
+    note: Note,
     /// The names of the databases opened since this node started.
     opened: Mutex<HashSet<String>>,
     /// The databases that are left to the background thread, which runs while there are any.
@@ -69,21 +82,39 @@ impl OutdatedIndexes {
         Arc::new(Self {
             connector,
             wake,
-            note: dir.join(NOTE),
+            note: Note(dir.join(NOTE)),
             opened: Mutex::default(),
             postponed: Mutex::default(),
         })
     }
 
+    /// Records that only go-dqlite has used the directory, if that is so. Call it before a start adds its own files.
+    pub(crate) fn note_origin(dir: &Path) {
+        let has = |name: &str| dir.join(name).try_exists().ok();
+        if ["info.yaml", "metadata1"].map(has) == [Some(true); 2]
+            && OWN_FILES.iter().all(|name| has(name) == Some(false))
+        {
+            Note(dir.join(NOTE)).add_durably(FROM_GO_DQLITE);
+        }
+    }
+
     /// Checks all databases in the background if the directory or the cluster comes from an earlier release. Remote clients need this.
     pub(crate) fn check_all(self: &Arc<Self>, is_new_directory: bool, has_peers: bool) {
         if is_new_directory {
-            self.note(ALL);
+            self.note.add(ALL);
             if has_peers {
                 self.postpone(JOINED);
             }
-        } else if !self.is_noted(ALL) {
+        } else if !self.note.has(ALL) {
             self.postpone(ALL);
+        } else {
+            let noted = self.note.read();
+            for database in noted
+                .lines()
+                .filter_map(|line| line.strip_prefix(CHECKED_WITH)?.strip_prefix(BLOCKED))
+            {
+                self.postpone(database);
+            }
         }
     }
 
@@ -139,12 +170,16 @@ impl OutdatedIndexes {
             match database {
                 JOINED if is_mixed()? => {
                     // The older members may be removed instead of upgraded.
-                    let _ = fs::remove_file(&self.note);
+                    let has_go_dqlite = has_older_member(&connector, ANY_RELEASE, deadline)?;
+                    let _ = fs::remove_file(&self.note.0);
+                    if has_go_dqlite {
+                        self.note.add_durably(FROM_GO_DQLITE);
+                    }
                     self.postpone(ALL);
                     Ok(true)
                 }
                 JOINED => Ok(true),
-                _ if self.is_noted(database) => Ok(true),
+                _ if self.note.has(database) => Ok(true),
                 _ if is_mixed()? => Ok(false),
                 ALL => self.rebuild_all(&connector),
                 _ => self.rebuild(database, deadline).map(|()| true),
@@ -164,7 +199,7 @@ impl OutdatedIndexes {
             };
         }
         if is_done {
-            self.note(ALL);
+            self.note.add(ALL);
         }
         Ok(is_done)
     }
@@ -192,15 +227,18 @@ impl OutdatedIndexes {
         Ok(Session::new(connector, database.to_owned(), self.wake.child()?))
     }
 
-    /// Returns true if an earlier release may have computed index entries of the database. Those of a program's own SQLite must
-    /// stay as they are, because that program would find rebuilt ones damaged.
+    /// Returns true if an earlier release or go-dqlite may have computed index entries of the database. Those of a program's own
+    /// SQLite must stay as they are, because that program would find rebuilt ones damaged.
     fn needs_check(&self, database: &str, deadline: Instant) -> Result<bool> {
-        if self.session(database)?.texts(INDEXES, deadline)?.is_empty() || self.is_noted(database) {
+        if self.session(database)?.texts(INDEXES, deadline)?.is_empty() || self.note.has(database) {
             return Ok(false);
+        }
+        if self.note.has(FROM_GO_DQLITE) && !self.note.has(ALL) {
+            return Ok(true);
         }
         let version = self.last_writer(database, deadline.min(Instant::now() + SHORT))?;
         // During the upgrade, a new leader may have written to the database.
-        Ok(version == EARLIER_SQLITE || (version > EARLIER_SQLITE && !self.is_noted(ALL)))
+        Ok(version == EARLIER_SQLITE || (version > EARLIER_SQLITE && !self.note.has(ALL)))
     }
 
     /// Returns the version of SQLite in the database's header.
@@ -214,37 +252,59 @@ impl OutdatedIndexes {
     }
 
     fn rebuild(&self, database: &str, deadline: Instant) -> Result<()> {
-        reindex::repair(&mut self.session(database)?, deadline)?;
-        self.note(database);
+        match reindex::repair(&mut self.session(database)?, deadline)? {
+            Outcome::Done => self.note.add(database),
+            Outcome::Blocked => self.note.add(&format!("{BLOCKED}{database}")),
+        }
         Ok(())
     }
+}
 
-    fn is_noted(&self, database: &str) -> bool {
-        self.noted()
+/// The path of the file `NOTE`.
+struct Note(PathBuf);
+
+impl Note {
+    fn has(&self, name: &str) -> bool {
+        self.read()
             .lines()
-            .any(|line| line.strip_prefix(CHECKED_WITH) == Some(database))
+            .any(|line| line.strip_prefix(CHECKED_WITH) == Some(name))
     }
 
-    /// Returns the lines of `NOTE`, or none if its checksum is wrong, because a corrupted name could match an unchecked database.
-    fn noted(&self) -> String {
-        let text = fs::read_to_string(&self.note).unwrap_or_default();
+    /// Returns no lines if the checksum is wrong, because a corrupted name could match an unchecked database.
+    fn read(&self) -> String {
+        let text = fs::read_to_string(&self.0).unwrap_or_default();
         let names = &text[..text.trim_end().rfind('\n').map_or(0, |at| at + 1)];
         if with_checksum(names) == text { names } else { "" }.to_owned()
     }
 
-    /// Records that the database was checked. A failed or overwritten record only causes another check after a restart.
-    fn note(&self, database: &str) {
+    /// A failed or overwritten record only causes another check after a restart.
+    fn add(&self, name: &str) {
+        let _ = self.write(name);
+    }
+
+    /// For evidence that a later start cannot find again.
+    fn add_durably(&self, name: &str) {
+        if let Err(error) = self.write(name).and_then(|file| file.sync_all()) {
+            log::warn(format_args!(
+                "cannot write {}: {error}. Indexes may stay out of date: run REINDEX when no member runs go-dqlite any more",
+                self.0.display()
+            ));
+        }
+    }
+
+    fn write(&self, name: &str) -> io::Result<fs::File> {
         static WRITING: PerProcess<Mutex<()>> = PerProcess::new();
         let _alone = WRITING.get().lock();
-        let text = with_checksum(&format!("{}{CHECKED_WITH}{database}\n", self.noted()));
         let mut options = fs::File::options();
         options.write(true).create(true).truncate(false);
-        // Truncated last, so that readers do not find it empty.
-        if let Ok(mut file) = options.mode(0o600).custom_flags(libc::O_NOFOLLOW).open(&self.note) {
-            let _ = file
-                .write_all(text.as_bytes())
-                .and_then(|()| file.set_len(text.len() as u64));
+        let mut file = options.mode(0o600).custom_flags(libc::O_NOFOLLOW).open(&self.0)?;
+        if !self.has(name) {
+            let text = with_checksum(&format!("{}{CHECKED_WITH}{name}\n", self.read()));
+            file.write_all(text.as_bytes())?;
+            // Truncated last, so that readers do not find it empty.
+            file.set_len(text.len() as u64)?;
         }
+        Ok(file)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Repairs one database whose index entries an earlier release has computed differently. `outdated_indexes` says why.
+//! Repairs one database whose index entries another SQLite has computed differently. `outdated_indexes` says why.
 
 use std::fs::File;
 use std::io::Read;
@@ -28,6 +28,13 @@ pub(super) const INDEXES: &str = "
             OR c.dflt_value GLOB '*.[0-9]*'
     )) ORDER BY i.tbl_name";
 
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Outcome {
+    Done,
+    /// Something stays out of date until an operator has decided about the rows. The log says what.
+    Blocked,
+}
+
 /// Returns true if the error comes from the schema or the rows, so that another attempt would fail too.
 pub(super) fn is_permanent(error: &Error) -> bool {
     // SQLITE_ERROR, SQLITE_CORRUPT, SQLITE_TOOBIG, SQLITE_CONSTRAINT and SQLITE_NOTADB.
@@ -46,7 +53,7 @@ pub(super) fn after_restore(session: &mut Session, source: &Path, deadline: Inst
         if found.is_empty() || has_older_member(session.connector(), env!("CARGO_PKG_VERSION"), deadline)? {
             return Ok(());
         }
-        repair(session, deadline)
+        repair(session, deadline).map(drop)
     });
     if let Err(error) = repaired {
         log::warn(format_args!(
@@ -57,11 +64,12 @@ pub(super) fn after_restore(session: &mut Session, source: &Path, deadline: Inst
 }
 
 /// Repairs the tables that have one of `INDEXES`. Permanent errors are only logged.
-pub(super) fn repair(session: &mut Session, deadline: Instant) -> Result<()> {
+pub(super) fn repair(session: &mut Session, deadline: Instant) -> Result<Outcome> {
     // Rows that break a CHECK, whose result may have changed too, are none of the indexes' faults.
     session.exec(&Statement::of("PRAGMA ignore_check_constraints = ON"), deadline)?;
     let found = session.texts(INDEXES, deadline)?;
     let found: Vec<_> = found.iter().filter_map(|pair| pair.split_once('\0')).collect();
+    let mut outcome = Outcome::Done;
     for indexes in found.chunk_by(|one, next| one.0 == next.0) {
         let table = indexes[0].0;
         match repair_table(session, table, indexes.iter().map(|it| it.1), deadline) {
@@ -70,45 +78,86 @@ pub(super) fn repair(session: &mut Session, deadline: Instant) -> Result<()> {
                 "the indexes of the table {table:?} in the database {:?} cannot be checked or updated: {error}",
                 session.database()
             )),
-            other => other?,
+            other => outcome = outcome.max(other?),
         }
     }
-    Ok(())
+    Ok(outcome)
 }
 
 fn repair_table<'a>(
     session: &mut Session,
     table: &str,
-    mut indexes: impl Iterator<Item = &'a str>,
+    indexes: impl Iterator<Item = &'a str>,
     deadline: Instant,
-) -> Result<()> {
+) -> Result<Outcome> {
+    let mut outcome = Outcome::Done;
     if session.texts(&format!("PRAGMA integrity_check({})", quoted(table)), deadline)? != ["ok"] {
-        indexes.try_for_each(|index| rebuild(session, index, deadline))?;
+        for index in indexes {
+            outcome = outcome.max(rebuild(session, table, index, deadline)?);
+        }
     }
-    update_stored_columns(session, table, deadline)
+    Ok(outcome.max(update_stored_columns(session, table, deadline)?))
 }
 
-fn rebuild(session: &mut Session, index: &str, deadline: Instant) -> Result<()> {
-    let rebuilt = session.exec(&Statement::of(&format!("REINDEX main.{}", quoted(index))), deadline);
-    let database = session.database();
-    match rebuilt {
-        Ok(_) => log::info(format_args!(
-            "rebuilt the index {index:?} of the database {database:?}, because results of SQLite have changed"
-        )),
+fn literal(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}
+
+fn rebuild(session: &mut Session, table: &str, index: &str, deadline: Instant) -> Result<Outcome> {
+    let subject = format!("the index {index:?} of the database {:?}", session.database());
+    match session.exec(&Statement::of(&format!("REINDEX main.{}", quoted(index))), deadline) {
+        Ok(_) => {
+            log::info(format_args!(
+                "rebuilt {subject}, because results of SQLite have changed"
+            ));
+            Ok(Outcome::Done)
+        }
         // For example, rows of a unique index have become equal.
-        Err(error) if is_permanent(&error) => log::warn(format_args!(
-            "the index {index:?} of the database {database:?} is out of date and cannot be rebuilt: {error}. \
-             Drop it, correct the rows, and create it again"
-        )),
-        Err(error) => return Err(error),
+        Err(error) if is_permanent(&error) => {
+            let definition = format!(
+                "SELECT sql FROM sqlite_schema WHERE type = 'index' AND name = {}",
+                literal(index)
+            );
+            let query = duplicates_query(table, &session.texts(&definition, deadline)?.concat());
+            let hint = query.map_or(String::new(), |query| format!(". This lists the duplicates: {query}"));
+            log::warn(format_args!(
+                "{subject} is out of date and cannot be rebuilt: {error}. Drop it, correct the rows, and create it again{hint}"
+            ));
+            Ok(Outcome::Blocked)
+        }
+        Err(error) => Err(error),
     }
-    Ok(())
+}
+
+/// Returns a query for the keys that several rows share, if `definition` is a CREATE UNIQUE INDEX. The keys themselves are users' data,
+/// which does not belong in a log.
+fn duplicates_query(table: &str, definition: &str) -> Option<String> {
+    let mut tokens = Tokens::new(definition);
+    tokens.nth(1).filter(|token| token.is("unique"))?;
+    let mut end = tokens.find(|token| token.class == Class::Open)?.end();
+    let (mut keys, mut condition, mut depth) = (String::new(), None, 1);
+    for token in tokens {
+        depth += i32::from(token.class == Class::Open) - i32::from(token.class == Class::Close);
+        let gap = if token.start > end { " " } else { "" };
+        end = token.end();
+        match &mut condition {
+            None if depth == 0 => condition = Some(String::new()),
+            None if depth == 1 && (token.is("asc") || token.is("desc")) => {}
+            None => keys.extend([gap, token.text]),
+            Some(condition) => condition.extend([gap, token.text]),
+        }
+    }
+    let rows = format!("{} NOT INDEXED {}", quoted(table), condition?.trim());
+    Some(format!(
+        "SELECT {keys}, count(*) FROM {} GROUP BY {keys} HAVING count(*) > 1",
+        rows.trim()
+    ))
 }
 
 /// Any UPDATE computes a row's stored generated columns again, but changes their indexes only if it names their inputs. So this
 /// updates all inputs of the rows with outdated results, unless that could change other data.
-fn update_stored_columns(session: &mut Session, table: &str, deadline: Instant) -> Result<()> {
-    let (name, text) = (quoted(table), format!("'{}'", table.replace('\'', "''")));
+fn update_stored_columns(session: &mut Session, table: &str, deadline: Instant) -> Result<Outcome> {
+    let (name, text) = (quoted(table), literal(table));
     let mut ask = |sql: String| session.texts(&sql, deadline);
     let definition = ask(format!(
         "SELECT sql FROM sqlite_schema WHERE type = 'table' AND name = {text}"
@@ -117,7 +166,7 @@ fn update_stored_columns(session: &mut Session, table: &str, deadline: Instant) 
     if is_outdated.is_empty()
         || ask(format!("SELECT 1 FROM {name} NOT INDEXED WHERE {is_outdated} LIMIT 1"))?.is_empty()
     {
-        return Ok(());
+        return Ok(Outcome::Done);
     }
     let inputs = ask(format!(
         "SELECT printf('\"%w\" = \"%w\"', name, name) FROM pragma_table_info({text})"
@@ -127,26 +176,60 @@ fn update_stored_columns(session: &mut Session, table: &str, deadline: Instant) 
         "UPDATE OR ABORT {name} NOT INDEXED SET {} WHERE {is_outdated}",
         inputs.join(", ")
     );
-    let dependents = ask(format!(
-        "SELECT name FROM sqlite_schema WHERE type = 'trigger' AND tbl_name = {text} COLLATE NOCASE AND sql LIKE '%update%'
-         UNION SELECT t.name FROM sqlite_schema AS t, pragma_foreign_key_list(t.name) AS k, pragma_table_xinfo({text}) AS c
+    let mut dependents = ask(format!(
+        "SELECT DISTINCT t.name FROM sqlite_schema AS t, pragma_foreign_key_list(t.name) AS k, pragma_table_xinfo({text}) AS c
          WHERE k.[table] = {text} COLLATE NOCASE AND k.[to] = c.name COLLATE NOCASE AND c.hidden"
     ))?;
+    // A trigger with invalid UTF-8 could not be created again as it was.
+    let triggers = ask(format!("SELECT sql {}", triggers_of(table)))?;
+    dependents.extend(
+        triggers
+            .into_iter()
+            .filter(|sql| sql.contains(char::REPLACEMENT_CHARACTER)),
+    );
     let columns = format!(
         "the generated columns of the table {table:?} in the database {:?}",
         session.database()
     );
-    if dependents.is_empty() {
-        session.exec(&Statement::of(&update), deadline)?;
-        log::info(format_args!(
-            "updated {columns}, because results of SQLite have changed"
-        ));
+    let advice = if dependents.is_empty() {
+        match run_without_triggers(session, table, &update, deadline) {
+            Ok(()) => {
+                log::info(format_args!(
+                    "updated {columns}, because results of SQLite have changed"
+                ));
+                return Ok(Outcome::Done);
+            }
+            Err(error) if is_permanent(&error) => format!("Remove the obstacle ({error})"),
+            Err(error) => return Err(error),
+        }
     } else {
-        log::warn(format_args!(
-            "{columns} are out of date. Check the effect on {dependents:?}, and run {update}"
-        ));
-    }
-    Ok(())
+        format!("Check the effect on {dependents:?}")
+    };
+    log::warn(format_args!("{columns} are out of date. {advice}, and run {update}"));
+    Ok(Outcome::Blocked)
+}
+
+fn triggers_of(table: &str) -> String {
+    let table = literal(table);
+    format!("FROM sqlite_schema WHERE type = 'trigger' AND tbl_name = {table} COLLATE NOCASE ORDER BY rowid")
+}
+
+/// Drops the table's triggers, runs `update`, and creates them again in their order, all in one transaction.
+fn run_without_triggers(session: &mut Session, table: &str, update: &str, deadline: Instant) -> Result<()> {
+    let triggers = triggers_of(table);
+    let mut steps = || {
+        session.exec(&Statement::of("BEGIN IMMEDIATE"), deadline)?;
+        let drops = session.texts(
+            &format!("SELECT printf('DROP TRIGGER main.\"%w\"', name) {triggers}"),
+            deadline,
+        )?;
+        let creations = session.texts(&format!("SELECT sql {triggers}"), deadline)?;
+        let (drops, creations) = (drops.iter().map(String::as_str), creations.iter().map(String::as_str));
+        let mut script = drops.chain([update]).chain(creations).chain(["COMMIT"]);
+        script.try_for_each(|sql| session.exec(&Statement::of(sql), deadline).map(drop))
+    };
+    // The ROLLBACK fails only if the transaction or its connection has already ended.
+    steps().inspect_err(|_| drop(session.exec(&Statement::of("ROLLBACK"), deadline)))
 }
 
 /// Returns a condition for each stored generated column of a CREATE TABLE, which holds if its value differs from its expression.

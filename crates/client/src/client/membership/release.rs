@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::client::connection::queries::members;
 use crate::client::leader::connector::Connector;
+use crate::client::leader::introduction::introduce;
 use crate::error::Result;
 use crate::wire::{Request, Response};
 
@@ -21,6 +22,10 @@ pub fn has_older_member(connector: &Connector, version: &str, deadline: Instant)
     for member in members(&mut leader, deadline)? {
         let deadline = deadline.min(Instant::now() + ANSWER);
         let mut conn = connector.dial(&member.address, deadline)?;
+        // dqlite 1.11 would not answer the next request at all.
+        if introduce(&mut conn, deadline)?.profile.is_none() {
+            return Ok(true);
+        }
         let answer = conn.call(&Request::Status, deadline);
         let answer = answer.map_err(|broken| broken.into_error().at(&member.address))?;
         if !matches!(answer, Response::Status(it) if numbers(&String::from_utf8_lossy(it.version)).ge(numbers(version)))
