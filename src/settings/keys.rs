@@ -175,11 +175,15 @@ impl Settings {
             .or_else(|| path.file_name()?.to_str())
             .unwrap_or_default();
         db::check_name(database)?;
-        let members = value("cluster")
+        let mut members = value("cluster")
             .map(|it| it.with(net::parse_csv))
             .transpose()?
             .unwrap_or_default();
         let node = node(&get, &beside, &members)?;
+        // That is the default, and must compare as equal to it.
+        if matches!((&node, &members[..]), (Some(node), [only]) if *only == node.config.address) {
+            members.clear();
+        }
         let requires_tls = value("require_tls").map(Value::switch).transpose()?;
         let refuses_plain = node.as_ref().is_some_and(|it| it.config.accepts_plain == Some(false));
         let cluster = Cluster {

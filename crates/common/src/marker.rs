@@ -191,6 +191,8 @@ fn stray_syntax(value: &str) -> Option<&'static str> {
         Some("what looks like a comment")
     } else if value.contains(|it: char| it.is_control() || is_invisible(it)) {
         Some("an invisible character")
+    } else if value != value.trim() {
+        Some("the blank at its start or end")
     } else if value.starts_with(['=', '>', '`', '“', '„', '‘', '«']) || value.ends_with([',', '\\', '"']) {
         Some("the punctuation at its start or end")
     } else {

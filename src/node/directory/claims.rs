@@ -4,8 +4,9 @@
 //! the value. Unlike a file, a claim needs no space on the disk and ends with its process. The offsets are a format between
 //! releases (docs/reference/data-directory.md).
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::ops::Range;
+use std::os::unix::fs::MetadataExt;
 
 use twox_hash::XxHash3_64;
 
@@ -24,6 +25,9 @@ const FIRST: i64 = 1 << 60;
 const SERVING: Range<i64> = FIRST..FIRST + 1;
 const HANDLES: Range<i64> = FIRST + 2..FIRST + 3;
 const WIDTH: i64 = 1 << 52;
+/// The node's process claims the start of this range plus the number of its network namespace. Another container cannot see that
+/// process in /proc.
+const NETWORKS: Range<i64> = FIRST + 254 * WIDTH..FIRST + 255 * WIDTH;
 /// A process with a memory limit also claims the start of this range plus that limit, because hashes have no order.
 const LIMITS: Range<i64> = FIRST + 255 * WIDTH..FIRST + 256 * WIDTH;
 
@@ -118,6 +122,15 @@ impl Claims {
         self.withdraw();
         let at = STARTS + sys::since_boot().as_nanos() as i64;
         sys::share_bytes(&self.0, at..at + 1);
+        if let Some(network) = network_of("thread-self") {
+            let at = NETWORKS.start + i64::from(network);
+            sys::share_bytes(&self.0, at..at + 1);
+        }
+    }
+
+    /// Returns the number of the node's network namespace, if its process claims one.
+    pub(super) fn network(&self) -> Option<u32> {
+        (sys::locked_byte(&self.0, NETWORKS)? - NETWORKS.start).try_into().ok()
     }
 
     /// Says that the node runs with these settings, and belongs to a cluster.
@@ -148,6 +161,15 @@ impl Drop for Claims {
         // Closing is not enough while a new child still has the descriptor.
         self.withdraw();
     }
+}
+
+/// Returns the number of the network namespace of an entry in /proc, as `lsns` shows it.
+pub(super) fn network_of(process: &str) -> Option<u32> {
+    fs::metadata(format!("/proc/{process}/ns/net"))
+        .ok()?
+        .ino()
+        .try_into()
+        .ok()
 }
 
 fn refusal(config: &Config, difference: &str) -> Error {

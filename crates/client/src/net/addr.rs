@@ -207,6 +207,9 @@ fn split(text: &str) -> Checked<(&str, &str)> {
     if text.contains(|c: char| c.is_whitespace() || c.is_control()) {
         return Err("it contains a blank or a control character".into());
     }
+    if let Some((scheme, _)) = text.split_once("://") {
+        return Err(format!("it is a URL, so remove {scheme}:// and any path"));
+    }
     if let Some(rest) = text.strip_prefix('[') {
         let (host, rest) = rest.split_once(']').ok_or("the bracket is not closed")?;
         let port = rest.strip_prefix(':').ok_or("there is no port after the bracket")?;

@@ -334,11 +334,20 @@ impl Tls {
         Ok(Session::new(connection.into(), identity, Some(pools)))
     }
 
+    /// Returns the name for which the certificate of `host` has to be valid.
+    pub fn server_name(host: &str) -> Result<ServerName<'static>> {
+        ServerName::try_from(host.strip_suffix('.').unwrap_or(host).to_owned()).map_err(|_| {
+            Error::invalid(format!(
+                "{host} is no name that a certificate can be valid for. What to do: use a name whose last part is not a number, \
+                 or the IP address"
+            ))
+        })
+    }
+
     /// Creates the client-side TLS session for a connection to `host`, a DNS name or an IP address.
     pub fn dial(&self, host: &str) -> Result<Session> {
         let current = self.current();
-        let name = ServerName::try_from(host.to_owned())
-            .map_err(|_| Error::invalid(format!("{host} is no name that a certificate can be valid for")))?;
+        let name = Self::server_name(host)?;
         let connection = ClientConnection::new(Arc::clone(&current.client), name).map_err(internal)?;
         Ok(Session::new(connection.into(), Arc::clone(&current.identity), None))
     }

@@ -82,6 +82,8 @@ pub(crate) fn certs(options: &Certs) -> Result<i32> {
             ),
         };
         let (names, key) = ([shared_name.as_slice(), &order.names].concat(), new_key()?);
+        // A name in a certificate has no final dot, and is valid for addresses with and without one.
+        let names: Vec<String> = names.iter().map(|name| without_root(name).to_owned()).collect();
         let title = if secrets.is_some() { &order.names[0] } else { &names[0] };
         // Everybody trusts the members' authority.
         let chain = authority.sign(order.kind, title, &names, &key, Some(options.days))? + &trusted(&MEMBER)?;
@@ -140,6 +142,12 @@ fn orders(options: &Certs) -> Result<Vec<Order<'_>>> {
     ] {
         for argument in arguments {
             let names = names(argument)?;
+            if *kind == MEMBER {
+                names
+                    .iter()
+                    .chain(&options.shared_name)
+                    .try_for_each(|name| check_host(name))?;
+            }
             orders.push(Order {
                 kind,
                 argument,
@@ -235,6 +243,29 @@ fn names(member: &str) -> Result<Vec<String>> {
     }
     Err(Failure::new(format!(
         "{member:?} is no address of a member: write db1:9001, or db1,10.0.0.1 for a host with several names"
+    )))
+}
+
+fn without_root(name: &str) -> &str {
+    name.strip_suffix('.').unwrap_or(name)
+}
+
+/// Refuses a name against which TLS cannot verify a certificate. Nobody verifies the names of clients.
+fn check_host(name: &str) -> Result<()> {
+    let is_label = |it: &str| (1..=63).contains(&it.len()) && !it.starts_with('-') && !it.ends_with('-');
+    let is_number = |label: &str| label.bytes().all(|byte| byte.is_ascii_digit());
+    let mut labels = without_root(name).split('.');
+    let reason = if name.parse::<IpAddr>().is_ok() {
+        return Ok(());
+    } else if !labels.clone().all(is_label) {
+        "a part of it is empty, is longer than 63 characters, or begins or ends with '-'"
+    } else if labels.next_back().is_some_and(is_number) {
+        "its last part is a number"
+    } else {
+        return Ok(());
+    };
+    Err(Failure::new(format!(
+        "no certificate can be valid for the host name {name:?}, because {reason}. What to do: use another name, or the IP address"
     )))
 }
 
