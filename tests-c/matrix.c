@@ -120,6 +120,7 @@ static const struct callee {
 	CALLEE(set_tls, "ifff"),
 	CALLEE(session_open_tls, "ilDfffH"),
 	CALLEE(directory_addresses, "idT"),
+	CALLEE(directory_cluster, "idT"),
 	CALLEE(directory_inspect, "idT"),
 	CALLEE(directory_verify, "idT"),
 	CALLEE(directory_extract, "iddT"),

@@ -115,8 +115,8 @@ pub unsafe extern "C" fn dqlitepy_directory_extract(
 /// as a data directory's cluster.yaml.
 ///
 /// @param path NUL-terminated UTF-8 path
-/// @param csv_out receives a string such as "10.0.0.1:9001,10.0.0.2:9001"; NULL on failure. You can pass it to
-///   dqlitepy_client_create or dqlitepy_session_open_addresses. The caller frees it with dqlitepy_free
+/// @param csv_out receives a string such as "10.0.0.1:9001,10.0.0.2:9001"; NULL on failure. The caller frees it with
+///   dqlitepy_free. To connect, use dqlitepy_directory_cluster, because another cluster may have taken these addresses
 /// @note Does not block, unless the disk does not answer.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID (no address was found, or the given file cannot be read or parsed) or DQLITEPY_INTERNAL
 ///   (the data directory's info.yaml is unreadable or damaged)
@@ -131,6 +131,33 @@ pub unsafe extern "C" fn dqlitepy_directory_addresses(path: *const c_char, csv_o
         // SAFETY: the caller's promise.
         let path = Path::new(unsafe { args::text(path, "path") }?);
         *out = alloc::handed_over(node::addresses(path)?.join(",").into_bytes())?;
+        Ok(())
+    }))
+}
+
+/// Returns the address list with which a client or a session reaches the cluster of a data directory, and no other.
+///
+/// The list has the addresses of dqlitepy_directory_addresses. If the directory has a cluster id, the entry
+/// "member=NODE_ID@CLUSTER_ID" follows. With it a client accepts only that cluster, and one that a recovery has made of it. A leader
+/// without a cluster id, such as go-dqlite, must have that node as a member, or a follower with that cluster id.
+///
+/// @param path NUL-terminated UTF-8 path of a data directory, or of a file in the format of its cluster.yaml
+/// @param csv_out receives the list for dqlitepy_client_create or dqlitepy_session_open_addresses; NULL on failure. The caller
+///   frees it with dqlitepy_free
+/// @note Does not block, unless the disk does not answer.
+/// @return DQLITEPY_OK, DQLITEPY_INVALID (no address was found, or the given file cannot be read or parsed) or DQLITEPY_INTERNAL
+///   (the data directory's info.yaml is unreadable or damaged)
+/// @since 0.9.0
+///
+/// # Safety
+/// `path` is NULL or a NUL-terminated string, `csv_out` is NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_directory_cluster(path: *const c_char, csv_out: *mut *mut c_char) -> c_int {
+    // SAFETY: the caller's promise.
+    guard(with(unsafe { args::out_text(csv_out, "csv_out") }, |out| {
+        // SAFETY: the caller's promise.
+        let path = Path::new(unsafe { args::text(path, "path") }?);
+        *out = alloc::handed_over(node::target::list(path)?.into_bytes())?;
         Ok(())
     }))
 }

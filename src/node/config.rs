@@ -45,6 +45,14 @@ pub(crate) struct Config {
 }
 
 impl Config {
+    /// Returns the advice for running without a certificate, given the key `tls_plain`.
+    pub(crate) fn way_without_tls(accepts_plain: Option<bool>) -> &'static str {
+        match accepts_plain {
+            Some(false) => "remove tls_plain=no instead, which demands a certificate",
+            _ => "set require_tls=no instead",
+        }
+    }
+
     pub(crate) fn new(id: u64, address: &str, dir: &str, cluster: Vec<Address>) -> Result<Self> {
         if id == 0 {
             return Err(Error::invalid(

@@ -14,7 +14,7 @@ use crate::client::Connector;
 use crate::engine::extensions::Extension;
 use crate::error::{Error, Result};
 use crate::net::{self, Address};
-use crate::node::{Bootstrap, Config, Node};
+use crate::node::{Bootstrap, Config, Node, target};
 use crate::tls::{self, Tls};
 use crate::{fork, sys};
 
@@ -98,13 +98,17 @@ impl Cluster {
     fn client(&self, addresses: Vec<Address>, tls: Option<Arc<Tls>>) -> Result<Arc<Connector>> {
         let tls = if tls.is_some() { tls } else { tls::of_process()? };
         if self.requires_tls && tls.is_none() {
-            return Err(Error::invalid(
+            return Err(Error::invalid(format!(
                 "this client has no certificate. What to do: run `dqlitepy certs certs --client app` where you made the members' \
                  certificates, and set tls_cert=certs/app/cluster.crt and tls_key=certs/app/cluster.key. For a cluster without \
-                 TLS, set require_tls=no instead",
-            ));
+                 TLS, {}",
+                Config::way_without_tls(self.config().and_then(|it| it.accepts_plain))
+            )));
         }
-        let connector = Connector::new(None, addresses).secured(tls).pinned(self.id);
+        let mut connector = Connector::new(None, addresses).secured(tls).pinned(self.id);
+        if let Some(dir) = self.dir() {
+            connector = connector.expecting(target::follow(dir));
+        }
         Ok(Arc::new(connector.with_host_node(self.host_node())))
     }
 

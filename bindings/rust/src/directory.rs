@@ -35,3 +35,11 @@ pub fn directory_addresses(path: impl AsRef<Path>) -> Result<Vec<String>> {
     let addresses = unsafe { text_output(|out| ffi::dqlitepy_directory_addresses(path.as_ptr(), out)) }?;
     Ok(addresses.split(',').map(str::to_owned).collect())
 }
+
+/// Returns the comma-separated list with which a client or a connection reaches the cluster of a data directory, and no other.
+/// `dqlitepy_directory_cluster` in dqlitepy.h describes it. Since 0.9.
+pub fn directory_cluster(path: impl AsRef<Path>) -> Result<String> {
+    let path = c_path(path.as_ref())?;
+    // SAFETY: the path lives through the call, which writes a string for us to free.
+    unsafe { text_output(|out| ffi::dqlitepy_directory_cluster(path.as_ptr(), out)) }
+}

@@ -54,7 +54,7 @@ pub use client::{Client, Member, Placement, Role};
 pub use columns::{Column, Description};
 pub use connection::{Connection, ForeignKeys, REPLAY_LIMIT, ReadMode};
 pub use convert::{FromSql, ToSql};
-pub use directory::{directory_addresses, extract_directory, inspect_directory, verify_directory};
+pub use directory::{directory_addresses, directory_cluster, extract_directory, inspect_directory, verify_directory};
 pub use error::{Error, ErrorKind, OptionalExtension, Outcome, Result};
 pub use host::Host;
 pub use interrupt::InterruptHandle;

@@ -175,6 +175,9 @@ impl Survey {
             ask_all(&mut members, addresses);
         }
         await_connections(&mut members, addresses);
+        if let Some(ours) = connect::list::directory_id(addresses).filter(|_| leader.is_none()) {
+            members.iter_mut().for_each(|member| member.discard_if_foreign(ours));
+        }
         let newest = leader_of(&members).and_then(Member::last_index);
         for member in &mut members {
             member.behind = newest
@@ -294,9 +297,8 @@ fn ask_outsiders(members: &[Member], addresses: &str) -> Vec<Member> {
 }
 
 fn given(addresses: &str) -> Vec<Member> {
-    let addresses = addresses.split(',').map(str::trim);
-    let addresses = addresses.filter(|address| !address.is_empty() && !address.starts_with("cluster_id="));
-    addresses
+    connect::list::addresses(addresses)
+        .into_iter()
         .map(|address| Member {
             address: address.to_owned(),
             ..Member::default()
@@ -345,6 +347,14 @@ impl Member {
                 self.answer = Some(Answer { response_ms, ..answer });
             }
             Err(failure) => (self.reachable, self.answer, self.error) = (false, None, Some(failure.message)),
+        }
+    }
+
+    /// Keeps the state of a node that has taken this member's port out of the report.
+    fn discard_if_foreign(&mut self, ours: &str) {
+        if let Some(its) = self.cluster_id().filter(|its| *its != ours) {
+            self.error = Some(format!("a node of another cluster, {its}, has this address"));
+            (self.id, self.reachable, self.answer) = (None, false, None);
         }
     }
 

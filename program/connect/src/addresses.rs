@@ -11,7 +11,7 @@ use super::certificate::choose_certificate;
 use super::marker::Marker;
 use super::session::Connection;
 
-/// Resolves the CLUSTER argument to comma-separated addresses, and selects the certificate. The argument is a list of
+/// Resolves the CLUSTER argument to a client's address list (see `list`), and selects the certificate. The argument is a list of
 /// addresses, a data directory or the folder of `run` that contains it, a cluster.yaml or a marker.
 pub fn prepare(cluster: &str, options: &Connect) -> Result<String> {
     if let Some(marker) = Marker::read(cluster) {
@@ -25,7 +25,7 @@ pub fn prepare(cluster: &str, options: &Connect) -> Result<String> {
     let path = &*dqlitepy_folder::data_directory(Path::new(cluster));
     let (addresses, dir) = if path.exists() {
         let dir = if path.is_dir() { Some(path) } else { path.parent() };
-        (dqlitepy::directory_addresses(path)?.join(","), dir)
+        (dqlitepy::directory_cluster(path)?, dir)
     } else if cluster.contains("://") {
         return Err(Failure::new(format!(
             "{cluster} is a URL. What to do: write a member's address as host:port, as in its --address"

@@ -8,6 +8,7 @@ use dqlitepy_base::failure::{Failure, Result};
 
 use super::arguments::Connect;
 use super::authority::{CERTIFICATE, KEY, MEMBER};
+use super::list;
 use super::publisher::following_identity;
 use super::session::client;
 
@@ -31,7 +32,7 @@ pub(super) fn choose_certificate(options: &Connect, dir: Option<&Path>, addresse
         return Ok(());
     }
     // While a cluster moves to TLS, some members do not speak it yet, and all accept connections without it.
-    if !dir.join("tls-only").exists() && !needs_tls(addresses)? {
+    if !dir.join("tls-only").exists() && !needs_tls(&list::addresses(addresses).join(","))? {
         return Ok(());
     }
     set_tls(&certificate.to_string_lossy(), &key.to_string_lossy(), None).map_err(|failure| {

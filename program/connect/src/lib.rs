@@ -6,6 +6,7 @@ mod addresses;
 mod arguments;
 pub mod authority;
 mod certificate;
+pub mod list;
 mod marker;
 mod paths;
 mod publisher;

@@ -13,6 +13,7 @@ use tempfile::NamedTempFile;
 
 use super::arguments::Connect;
 use super::certificate::choose_certificate;
+use super::list;
 
 pub struct Marker {
     /// The marker's path. Its folder contains no symbolic links, as in the path that SQLite gives the extension.
@@ -39,7 +40,9 @@ impl Marker {
     /// Prepares connections as `crate::prepare` does. A certificate in `options` takes precedence over the marker's.
     pub fn prepare(&self, options: &Connect) -> Result<String> {
         let addresses: Vec<&str> = ["address", "cluster"].iter().filter_map(|key| self.get(key)).collect();
-        let addresses = addresses.join(",");
+        // The directory does not exist before the first start, and may belong to another user.
+        let stored = self.file("dir").and_then(|dir| dqlitepy::directory_cluster(dir).ok());
+        let addresses = list::with_addresses(&stored.unwrap_or_default(), &addresses);
         let mut options = options.clone();
         if options.cert.is_none() {
             [options.cert, options.ca] = ["tls_cert", "tls_ca"].map(|key| self.file(key));

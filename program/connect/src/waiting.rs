@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use dqlitepy_base::terminal::warn;
 
+use super::list;
 use super::session::client;
 
 /// How long an operation runs before the members are asked for a leader, and how long they get to name one.
@@ -56,7 +57,8 @@ fn watch() {
             && watched().is_some_and(|(current, _)| current == began)
         {
             warn(&format!(
-                "Waiting for a leader at {addresses}. Ctrl-C cancels; --timeout limits the wait."
+                "Waiting for a leader at {}. Ctrl-C cancels; --timeout limits the wait.",
+                list::addresses(&addresses).join(",")
             ));
             set(None);
         }

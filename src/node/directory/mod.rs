@@ -14,5 +14,6 @@ pub(super) mod lock_watch;
 pub(super) mod node_id;
 pub(crate) mod reading;
 pub(super) mod storage_settings;
+pub(crate) mod target;
 pub(super) mod tls_settings;
 mod yaml;

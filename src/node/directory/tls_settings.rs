@@ -94,7 +94,7 @@ pub(crate) fn decide(config: &Config) -> Result<Config> {
         shared.set_accepts_plain(plain == Some(true));
         Some(shared.for_node(pools(dir, named))?)
     } else if config.options.requires_tls {
-        return Err(lacks_certificate(&config));
+        return Err(lacks_certificate(&config, plain.filter(|_| !by_environment)));
     } else {
         check_not_demanded(by_environment && plain == Some(false), dir, named)?;
         None
@@ -105,7 +105,7 @@ pub(crate) fn decide(config: &Config) -> Result<Config> {
     Ok(config)
 }
 
-fn lacks_certificate(config: &Config) -> Error {
+fn lacks_certificate(config: &Config, accepts_plain: Option<bool>) -> Error {
     let others = config.cluster.iter().filter(|other| **other != config.address);
     let members: Vec<_> = [&config.address]
         .into_iter()
@@ -114,11 +114,11 @@ fn lacks_certificate(config: &Config) -> Error {
         .collect();
     Error::invalid(format!(
         "the node at {} has no certificate, so everyone who reaches it would control the data. What to do: run `dqlitepy certs \
-         certs {}` once, and copy the files of each host's folder in certs into its dir, here {}. On a trusted network, set \
-         require_tls=no instead",
+         certs {}` once, and copy the files of each host's folder in certs into its dir, here {}. On a trusted network, {}",
         config.address,
         members.join(" "),
-        config.dir.display()
+        config.dir.display(),
+        Config::way_without_tls(accepts_plain)
     ))
 }
 

@@ -24,7 +24,7 @@ use crate::metrics::Metrics;
 use crate::net::Address;
 use crate::node::config::{Config, Goal};
 use crate::node::directory::disk_probe::DiskProbe;
-use crate::node::directory::{files, tls_settings};
+use crate::node::directory::{files, target, tls_settings};
 use crate::node::handle::backend::Backend;
 use crate::node::instance::{Instance, end_of_drain};
 use crate::node::launch::{Launch, Started};
@@ -466,6 +466,7 @@ impl Node {
         let addresses = [&config.address].into_iter().chain(others).cloned().collect();
         Ok(Connector::new(None, addresses)
             .secured(config.tls)
+            .expecting(target::follow(&config.dir))
             .pinned(config.options.cluster_id))
     }
 

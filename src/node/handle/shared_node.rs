@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::client::{ClusterId, Conn, Connector, Local, ReadIndex, Wake, WakeSlot, introduce};
+use crate::client::{ClusterId, Conn, Connector, Expected, Local, Membership, ReadIndex, Wake, WakeSlot, introduce};
 use crate::engine::store::StorageMode;
 use crate::engine::store::files::is_in_file_mode;
 use crate::error::{Error, Kind, Result};
@@ -17,10 +17,9 @@ use crate::metrics::Metrics;
 use crate::net::{Address, Stream, Waker};
 use crate::node::config::Config;
 use crate::node::directory::claims::Claims;
-use crate::node::directory::cluster_identity::ClusterIdentity;
 use crate::node::directory::disk_probe::DiskProbe;
 use crate::node::directory::files::{self, Entry};
-use crate::node::directory::{holder, node_id};
+use crate::node::directory::{holder, node_id, target};
 use crate::node::handle::keeper::{Keeper, Place};
 use crate::node::handle::{Node, Phase};
 use crate::node::instance::{Instance, end_of_drain};
@@ -50,14 +49,14 @@ pub(crate) struct SharedNode {
 struct Stored {
     read_at: Instant,
     members: Vec<Entry>,
-    cluster_id: Option<ClusterId>,
+    membership: Option<Membership>,
 }
 
 impl Stored {
     fn read(dir: &Path) -> Self {
         Self {
             members: files::load_cluster(dir),
-            cluster_id: ClusterIdentity::load(dir).id(),
+            membership: target::membership(dir),
             read_at: Instant::now(),
         }
     }
@@ -118,10 +117,13 @@ impl SharedNode {
 
     /// Creates a connector that stays valid when the node moves.
     pub(super) fn connector(self: &Arc<Self>, metrics: Arc<Metrics>) -> Connector {
+        let node = Arc::clone(self);
+        let membership = move || (!node.is_in_process()).then(|| node.stored().membership)?;
         // A start that does not wait may have returned before it could compare the ids.
         let options = &self.config.options;
         Connector::counted(Some(Arc::<Self>::clone(self)), Vec::new(), metrics)
             .pinned(options.cluster_id.filter(|_| !options.awaits_members))
+            .expecting(Expected::Current(Arc::new(membership)))
             .secured(self.config.tls.clone())
             .with_host_node(Some(self.me.address.clone()))
     }
@@ -148,7 +150,7 @@ impl SharedNode {
 
     /// Does not wait for the disk.
     pub(super) fn last_cluster_id(&self) -> Option<ClusterId> {
-        self.stored.lock().cluster_id
+        self.stored.lock().membership.map(|it| it.cluster)
     }
 
     fn stored(&self) -> Stored {
@@ -322,8 +324,10 @@ impl Local for SharedNode {
             // The next call tries again.
             let _ = self.keeper.pin_data();
         }
-        self.instance()
-            .map_or_else(|| self.stored().cluster_id, |it| it.callbacks().identity().id())
+        self.instance().map_or_else(
+            || self.stored().membership.map(|it| it.cluster),
+            |it| it.callbacks().identity().id(),
+        )
     }
 
     /// A `ReadIndex` ends with its node, and sessions outlive that.

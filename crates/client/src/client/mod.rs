@@ -17,6 +17,7 @@ pub use connection::stall::{ask_unless_absent, has_other_tls, is_stall, is_stall
 pub use connection::{Body, Broken, Conn, Incoming};
 pub use leader::connector::Connector;
 pub use leader::dialer::Local;
+pub use leader::expected::{Expected, Membership};
 pub use leader::inquirer::Opening;
 pub use leader::introduction::introduce;
 pub use leader::read_index::{BootClock, ReadIndex};

@@ -119,9 +119,8 @@ fn leader_of_others(directory: &str) -> Result<Option<String>> {
     if addresses.is_empty() {
         return Ok(None);
     }
-    // For the directory's certificate.
-    connect::prepare(directory, &Connect::default())?;
-    Ok(connect::client(&addresses.join(","), LEADER_MS)?.leader().ok())
+    let others = connect::list::with_addresses(&connect::prepare(directory, &Connect::default())?, &addresses);
+    Ok(connect::client(&others, LEADER_MS)?.leader().ok())
 }
 
 fn move_to(address: &str, directory: &str, leader: &str, options: &Recover) -> Result<i32> {

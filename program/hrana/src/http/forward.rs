@@ -216,11 +216,11 @@ impl Forwarder {
 fn cluster(directory: &str, chooses_certificate: bool) -> Option<(Client, String)> {
     let known = match chooses_certificate {
         true => dqlitepy_connect::prepare(directory, &Connect::default()).ok()?,
-        false => dqlitepy::directory_addresses(directory).ok()?.join(","),
+        false => dqlitepy::directory_cluster(directory).ok()?,
     };
     Some((
         dqlitepy_connect::client(&known, SILENCE.as_millis() as u32).ok()?,
-        known,
+        dqlitepy_connect::list::addresses(&known).join(","),
     ))
 }
 

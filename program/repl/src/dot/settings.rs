@@ -118,7 +118,10 @@ pub(super) fn show(shell: &mut Shell, _: &[String]) -> Result<()> {
         ("timer", on(shell.timer).to_owned()),
         ("width", widths.join(" ")),
         ("database", shell.database.label.clone()),
-        ("cluster", shell.connection.addresses.clone()),
+        (
+            "cluster",
+            connect::list::addresses(&shell.connection.addresses).join(","),
+        ),
     ];
     let lines: Vec<String> = settings
         .iter()

@@ -43,7 +43,7 @@ impl Member {
     /// Prefers the node's certificate, because the environment may name the program's, which lacks a member's rights.
     pub(super) fn client(&self, timeout: Duration) -> Result<Client> {
         let [certificate, key] = [CERTIFICATE, KEY].map(|name| self.directory.join(name));
-        let members = dqlitepy::directory_addresses(&self.directory)?.join(",");
+        let members = dqlitepy::directory_cluster(&self.directory)?;
         let client = match certificate.exists() {
             true => Client::with_tls(
                 &[&members],

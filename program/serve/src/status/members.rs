@@ -69,7 +69,7 @@ pub(super) struct Oldest {
 pub(super) fn ask(node: &Node, directory: &str, last: Option<&Cluster>) -> Option<Cluster> {
     // Selects the directory's certificate, which the members may have begun to demand since the last time.
     let addresses = match last.is_some_and(|last| last.verdict.healthy) {
-        true => dqlitepy::directory_addresses(directory).ok()?.join(","),
+        true => dqlitepy::directory_cluster(directory).ok()?,
         false => connect::prepare(directory, &Connect::default()).ok()?,
     };
     let client = connect::client(&addresses, LEADER_MS).ok()?;

@@ -12,6 +12,7 @@ use crate::client::connection::cluster_id::{ClusterId, Identity};
 use crate::client::connection::queries::Member;
 use crate::client::connection::stall::is_stalled;
 use crate::client::leader::dialer::Dialer;
+use crate::client::leader::expected::{Expected, Membership, OTHER_CLUSTER};
 use crate::client::leader::introduction::Introduction;
 use crate::client::leader::survey::{Report, Survey, survey};
 use crate::error::{Error, Result};
@@ -28,27 +29,34 @@ const VOTE: Duration = Duration::from_secs(1);
 /// later fails to answer in time.
 const REMEMBER: Duration = Duration::from_secs(10);
 
-/// Splits a client's comma-separated address list into the addresses and the id of its `cluster_id=` entry, if any.
-pub(super) fn parse_list(csv: &str) -> Result<(Vec<Address>, Option<ClusterId>)> {
-    let (mut entries, mut pinned) = (Vec::new(), None);
+/// Splits a client's comma-separated address list into the addresses, its `cluster_id=` entry and its `member=` entry.
+pub(super) fn parse_list(csv: &str) -> Result<(Vec<Address>, Option<ClusterId>, Option<Membership>)> {
+    let (mut entries, mut pinned, mut expected) = (Vec::new(), None, None);
     for entry in csv.split(',') {
-        let Some(id) = entry.trim().strip_prefix(PIN) else {
+        let contradicts = if let Some(id) = entry.trim().strip_prefix(PIN) {
+            let id = ClusterId::parse(id)?;
+            pinned.replace(id).is_some_and(|other| other != id)
+        } else if let Some(member) = Membership::parse(entry).transpose()? {
+            expected
+                .replace(member)
+                .is_some_and(|other| other.cluster != member.cluster)
+        } else {
             entries.push(entry);
             continue;
         };
-        let id = ClusterId::parse(id)?;
-        if pinned.replace(id).is_some_and(|other| other != id) {
+        if contradicts {
             return Err(Error::invalid(format!("the address list {csv:?} pins two clusters")));
         }
         // Messages count the entries.
         entries.push("");
     }
-    Ok((parse_csv(&entries.join(","))?, pinned))
+    Ok((parse_csv(&entries.join(","))?, pinned, expected))
 }
 
 pub(super) struct ClusterChoice {
     listed: Vec<String>,
     pub(super) pinned: Option<ClusterId>,
+    pub(super) expected: Expected,
     /// The cluster of the last leader that was accepted.
     known: Mutex<Option<ClusterId>>,
     /// Saved reports in which nodes name their cluster, each with its time. Reports are saved whenever they cause the client to
@@ -58,18 +66,22 @@ pub(super) struct ClusterChoice {
 }
 
 impl ClusterChoice {
-    pub(crate) fn new(listed: &[String], pinned: Option<ClusterId>) -> Self {
+    pub(crate) fn new(listed: &[String], pinned: Option<ClusterId>, expected: Expected) -> Self {
         Self {
             listed: listed.to_vec(),
             pinned,
+            expected,
             known: Mutex::default(),
             refusals: Mutex::default(),
         }
     }
 
-    /// Fails if the client was given a cluster id and `node` reports a different one. The error is `Kind::Misuse`, so the leader
+    /// Fails if the client was given a cluster id and `node` reports a different one. If the error is `Kind::Misuse`, the leader
     /// search does not retry.
     pub(super) fn check_node(&self, node: &Introduction) -> Result<()> {
+        if let Some(identity) = &node.identity {
+            self.expected.check(identity, None)?;
+        }
         match (self.pinned, node.cluster_id()) {
             (Some(pinned), Some(id)) if id != pinned => Err(Error::misuse(format!(
                 "belongs to the cluster {id}, not to the pinned cluster {pinned}"
@@ -82,6 +94,10 @@ impl ClusterChoice {
     pub(super) fn excludes(&self, node: &Introduction) -> bool {
         let chosen = self.pinned.or(*self.known.lock());
         chosen.zip(node.cluster_id()).is_some_and(|(chosen, id)| chosen != id)
+            || self
+                .expected
+                .get()
+                .is_some_and(|it| node.cluster_id() != Some(it.cluster))
     }
 
     /// Fails if the leader at `address` belongs to the wrong cluster. The right cluster is the one whose id the client was given,
@@ -94,8 +110,24 @@ impl ClusterChoice {
         leader: &Introduction,
         deadline: Instant,
     ) -> Result<()> {
+        if let Some(identity) = &leader.identity
+            && self.listed.iter().any(|it| it == address)
+        {
+            self.expected.check(identity, Some(address))?;
+        }
         match (self.pinned, &leader.identity) {
             (Some(pinned), None) => check_followers(dialer, its_members, address, pinned, deadline),
+            (None, None) => match self.expected.get() {
+                Some(Membership { node, cluster }) if its_members.iter().all(|it| it.id != node) => {
+                    check_followers(dialer, its_members, address, cluster, deadline).map_err(|error| {
+                        Error::new(
+                            error.kind(),
+                            format!("{OTHER_CLUSTER}: it has no id, and no member {node}"),
+                        )
+                    })
+                }
+                _ => Ok(()),
+            },
             (None, Some(identity)) if self.listed.len() > 1 => {
                 let known = *self.known.lock();
                 if known != Some(identity.id) {
@@ -297,11 +329,13 @@ mod tests {
     #[test]
     fn a_list_pins_one_cluster() {
         let id = Identity::random().id;
-        let (addresses, pinned) = parse_list(&format!("a:1, cluster_id={id} ,b:1")).unwrap();
+        let (addresses, pinned, _) = parse_list(&format!("a:1, cluster_id={id} ,b:1")).unwrap();
         assert_eq!((addresses.len(), pinned), (2, Some(id)));
         let other = Identity::random().id;
         for wrong in [
             format!("cluster_id={id}"),
+            format!("a:1,member={id}"),
+            format!("a:1,member=1@{id},member=1@{other}"),
             "a:1,cluster_id=1".to_owned(),
             format!("a:1,cluster_id={id},cluster_id={other}"),
         ] {

@@ -16,6 +16,7 @@ use crate::client::connection::{Broken, Conn, before_fallback};
 use crate::client::leader::cluster_choice::{ClusterChoice, parse_list};
 use crate::client::leader::contacts::Contacts;
 use crate::client::leader::dialer::{Dialer, Local};
+use crate::client::leader::expected::Expected;
 use crate::client::leader::host_node::HostNode;
 use crate::client::leader::inquirer::{Answer, Found, Inquirer, Opening};
 use crate::client::leader::introduction::introduce;
@@ -65,15 +66,31 @@ impl Connector {
         Self::counted(local, addresses, Metrics::new())
     }
 
-    /// Creates a connector from a comma-separated address list. An entry `cluster_id=ID` restricts it to that cluster.
+    /// Creates a connector from a comma-separated address list. An entry `cluster_id=` or `member=` restricts it to a cluster.
     pub fn of_list(csv: &str) -> Result<Self> {
-        let (addresses, pinned) = parse_list(csv)?;
-        Ok(Self::new(None, addresses).pinned(pinned))
+        let (addresses, pinned, member) = parse_list(csv)?;
+        Ok(Self::new(None, addresses)
+            .pinned(pinned)
+            .expecting(Expected::Fixed(member)))
     }
 
     /// Makes the connector accept only a leader of the cluster `id`.
     pub fn pinned(mut self, id: Option<ClusterId>) -> Self {
-        self.choice = Arc::new(ClusterChoice::new(&self.dialer.contacts.listed, id));
+        self.choice = Arc::new(ClusterChoice::new(
+            &self.dialer.contacts.listed,
+            id,
+            self.choice.expected.clone(),
+        ));
+        self
+    }
+
+    /// Makes the connector accept only the cluster of a data directory.
+    pub fn expecting(mut self, expected: Expected) -> Self {
+        self.choice = Arc::new(ClusterChoice::new(
+            &self.dialer.contacts.listed,
+            self.choice.pinned,
+            expected,
+        ));
         self
     }
 
@@ -88,7 +105,7 @@ impl Connector {
                 tls: None,
                 call: Arc::default(),
             },
-            choice: Arc::new(ClusterChoice::new(&contacts.listed, None)),
+            choice: Arc::new(ClusterChoice::new(&contacts.listed, None, Expected::Fixed(None))),
             remembered: Arc::default(),
             led_last: Arc::default(),
             host_node: None,

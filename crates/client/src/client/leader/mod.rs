@@ -4,6 +4,7 @@ pub(super) mod cluster_choice;
 pub(super) mod connector;
 mod contacts;
 pub(super) mod dialer;
+pub(super) mod expected;
 mod host_node;
 pub(super) mod inquirer;
 pub(super) mod introduction;

@@ -301,6 +301,14 @@ impl<'a> Search<'a> {
         if kind == Kind::Interrupted {
             return Error::new(kind, format!("tried {}{votes}", tried.join("; ")));
         }
+        let mut refusals = self.candidates.iter().filter(|it| it.is_final).flat_map(|it| &it.why);
+        if kind == Kind::Invalid && refusals.all(|why| why.kind() == Kind::Misuse) {
+            return Error::invalid(format!(
+                "the wrong cluster answers; tried {}. What to do: if another project has taken the port, give each its own \
+                 address. Otherwise correct the addresses or cluster_id, which `dqlitepy status ADDRESS` shows",
+                tried.join("; ")
+            ));
+        }
         if kind == Kind::Invalid {
             return Error::invalid(format!(
                 "no connection is possible with these settings; tried {}. Check the certificate, the key and the trusted \

@@ -3,6 +3,7 @@
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
+use crate::client::connection::cluster_id::ClusterId;
 use crate::client::connection::queries::{Member, members, unexpected};
 use crate::client::connection::{Broken, Conn};
 use crate::client::leader::dialer::Dialer;
@@ -92,13 +93,14 @@ impl Client {
         let (mut conn, leader) = self.connector.leader(deadline)?;
         let (leaders, others): (Vec<_>, Vec<_>) =
             (members(&mut conn, deadline)?.into_iter()).partition(|member| member.address == leader);
+        let cluster = introduce(&mut conn, deadline)?.cluster_id();
         let limit = deadline.min(Instant::now() + FOLLOWER_ANSWER);
         let asked: Vec<_> = (others.iter())
-            .map(|member| ask_in_background(self.connector.dialer(), member.address.clone(), limit))
+            .map(|member| ask_in_background(self.connector.dialer(), member.address.clone(), cluster, limit))
             .collect();
         let mut all = Vec::new();
         for member in leaders {
-            let (leads, sessions) = (true, sessions_if_supported(&mut conn, deadline));
+            let (leads, sessions) = (true, sessions_if_supported(&mut conn, cluster, deadline));
             if let Some(refusal) = sessions.as_ref().err().filter(|error| error.kind() == Kind::Invalid) {
                 return Err(refusal.clone());
             }
@@ -125,9 +127,14 @@ impl Client {
     }
 }
 
-fn ask_in_background(dialer: Dialer, address: String, deadline: Instant) -> mpsc::Receiver<Result<Vec<SessionInfo>>> {
+fn ask_in_background(
+    dialer: Dialer,
+    address: String,
+    cluster: Option<ClusterId>,
+    deadline: Instant,
+) -> mpsc::Receiver<Result<Vec<SessionInfo>>> {
     let (sender, answer) = mpsc::channel();
-    let ask = move || sessions_if_supported(&mut dialer.dial(&address, deadline)?, deadline);
+    let ask = move || sessions_if_supported(&mut dialer.dial(&address, deadline)?, cluster, deadline);
     drop(sys::spawn("dqlite-probe", move || drop(sender.send(ask()))));
     answer
 }
@@ -135,8 +142,13 @@ fn ask_in_background(dialer: Dialer, address: String, deadline: Instant) -> mpsc
 /// Returns the connected node's sessions. First checks that the node describes itself with a `Profile` in its LEADER response. If
 /// it does not, this fails without sending the SESSIONS request. Such a node may run an old dqlite that would never answer that
 /// request.
-fn sessions_if_supported(conn: &mut Conn, deadline: Instant) -> Result<Vec<SessionInfo>> {
-    match introduce(conn, deadline)?.profile {
+fn sessions_if_supported(conn: &mut Conn, cluster: Option<ClusterId>, deadline: Instant) -> Result<Vec<SessionInfo>> {
+    let node = introduce(conn, deadline)?;
+    // Any node may have taken the port of a stopped member.
+    if let Some((its, _)) = node.cluster_id().zip(cluster).filter(|(its, ours)| its != ours) {
+        return Err(Error::misuse(format!("it belongs to another cluster, {its}")));
+    }
+    match node.profile {
         Some(_) => ask_sessions(conn, 0, deadline),
         None => Err(unsupported("go-dqlite or libdqlitepy 0.2")),
     }

@@ -1,0 +1,73 @@
+//! Describes the cluster that a client expects because it has got its addresses from a data directory.
+//!
+//! Unlike a pinned id, the user has not asked for this check. So it accepts all that the directory's cluster can become: the
+//! result of a recovery, and a cluster whose running members report no id.
+
+use std::fmt;
+use std::sync::Arc;
+
+use crate::client::connection::cluster_id::{ClusterId, Identity};
+use crate::error::{Error, Kind, Result};
+
+/// A node and its cluster. It displays as an entry of a client's address list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Membership {
+    pub node: u64,
+    pub cluster: ClusterId,
+}
+
+impl Membership {
+    /// Returns None if the entry is of another kind.
+    pub(super) fn parse(entry: &str) -> Option<Result<Self>> {
+        let ids = entry.trim().strip_prefix("member=")?.split_once('@');
+        let parsed = ids.and_then(|(node, cluster)| node.parse().ok().zip(ClusterId::parse(cluster).ok()));
+        let parsed = parsed.map(|(node, cluster)| Self { node, cluster });
+        Some(parsed.ok_or_else(|| Error::invalid(format!("{entry:?} is not member=NODE_ID@CLUSTER_ID"))))
+    }
+}
+
+impl fmt::Display for Membership {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "member={}@{}", self.node, self.cluster)
+    }
+}
+
+#[derive(Clone)]
+pub enum Expected {
+    Fixed(Option<Membership>),
+    /// Asks the directory, whose node may join a cluster at any time.
+    Current(Arc<dyn Fn() -> Option<Membership> + Send + Sync>),
+}
+
+impl Expected {
+    pub(super) fn get(&self) -> Option<Membership> {
+        match self {
+            Self::Fixed(membership) => *membership,
+            Self::Current(read) => read(),
+        }
+    }
+
+    /// Fails unless the node belongs to the expected cluster, or to one that a recovery has made of it. That recovery must have
+    /// replaced the member at `listed`, because a former member's host may run a copy that was recovered for a drill.
+    pub(super) fn check(&self, node: &Identity, listed: Option<&str>) -> Result<()> {
+        let Some(Membership { cluster, .. }) = self.get() else {
+            return Ok(());
+        };
+        let is_successor =
+            node.recovered_from().contains(&cluster) && listed.is_none_or(|it| node.replaces(cluster, it));
+        if node.id == cluster || is_successor {
+            return Ok(());
+        }
+        // The search for the leader continues only if the expectation can change.
+        let kind = match self {
+            Self::Fixed(_) => Kind::Misuse,
+            Self::Current(_) => Kind::Internal,
+        };
+        Err(Error::new(
+            kind,
+            format!("{OTHER_CLUSTER}: its id is {}, not {cluster}", node.id),
+        ))
+    }
+}
+
+pub(super) const OTHER_CLUSTER: &str = "belongs to another cluster than that of the data directory";

@@ -1,0 +1,56 @@
+//! Turns a data directory into what a client needs to reach its cluster and no other: the members' addresses, and the ids.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::client::{Expected, Membership};
+use crate::error::Result;
+use crate::limits;
+use crate::node::directory::cluster_identity::ClusterIdentity;
+use crate::node::directory::disk_probe::DiskProbe;
+use crate::node::directory::files;
+use crate::node::directory::inspect::addresses;
+
+/// How long ids are used before the directory is read again.
+const FRESH: Duration = Duration::from_millis(200);
+
+/// Returns a client's address list for a data directory, or for a file in the format of cluster.yaml.
+pub(crate) fn list(path: &Path) -> Result<String> {
+    let mut entries = addresses(path)?;
+    // A link leads to the directory. A file of another name may list any cluster.
+    let file = path
+        .canonicalize()
+        .ok()
+        .filter(|it| it.ends_with("cluster.yaml") || it.ends_with(files::INFO));
+    let dir = file.as_deref().and_then(Path::parent).unwrap_or(path);
+    entries.extend(membership(dir).map(|it| it.to_string()));
+    Ok(entries.join(","))
+}
+
+/// Returns None if the directory has no cluster id, like a new one or one of go-dqlite.
+pub(crate) fn membership(dir: &Path) -> Option<Membership> {
+    Some(Membership {
+        cluster: ClusterIdentity::load(dir).id()?,
+        node: files::load_info(dir).ok().flatten().map_or(0, |me| me.id),
+    })
+}
+
+/// Follows the directory's cluster. The last one stays if the directory is deleted, or its disk hangs.
+pub(crate) fn follow(dir: &Path) -> Expected {
+    let last = Mutex::new((membership(dir), Instant::now()));
+    let (dir, disk) = (dir.to_owned(), DiskProbe::default());
+    Expected::Current(Arc::new(move || {
+        let (known, read_at) = *last.lock();
+        if known.is_some() && read_at.elapsed() < FRESH {
+            return known;
+        }
+        let dir = dir.clone();
+        let found = disk.within(limits::QUICK, move || membership(&dir)).flatten();
+        let mut last = last.lock();
+        *last = (found.or(last.0), Instant::now());
+        last.0
+    }))
+}
