@@ -2,25 +2,28 @@
 
 use std::time::Instant;
 
-use crate::db::handles::session::{Mode, SharedSession};
-use crate::error::{Error, Kind, Result};
+use crate::db::handles::session::SharedSession;
+use crate::db::session::Session;
+use crate::error::{Kind, Result};
 
 /// The transaction itself may be what ends its connection.
 const MOST_ATTEMPTS: u32 = 10;
 
 impl SharedSession {
+    /// Like `run_transaction`, but the calls of other threads wait until it returns.
+    pub(crate) fn run_exclusive<F: Copy + Eq>(&self, body: impl Fn() -> Option<F>, lost: F) -> Result<Option<F>> {
+        let _owner = self.own(self.deadline())?;
+        self.run_transaction(body, lost)
+    }
+
     /// Commits unless `body` returns a failure, which is passed on. `lost` is its failure for a lost transaction.
     pub(crate) fn run_transaction<F: Copy + Eq>(&self, body: impl Fn() -> Option<F>, lost: F) -> Result<Option<F>> {
-        if self.in_transaction()? {
-            return Err(Error::misuse(
-                "this call begins a transaction of its own: commit or roll back the open one first",
-            ));
-        }
         let (deadline, interrupts, mut attempts) = (self.deadline(), self.interrupts(), 0);
         loop {
             attempts += 1;
-            self.begin(Mode::Immediate)?;
-            let outcome = body().map_or_else(|| self.commit().map(|()| None), |failure| Ok(Some(failure)));
+            self.call_sql("BEGIN", Session::begin_managed)?;
+            let commit = || self.call_sql("COMMIT", Session::commit_managed);
+            let outcome = body().map_or_else(|| commit().map(|()| None), |failure| Ok(Some(failure)));
             let is_lost = match &outcome {
                 Ok(None) => return outcome,
                 Ok(Some(failure)) => *failure == lost,
@@ -28,8 +31,11 @@ impl SharedSession {
             };
             let may_repeat = is_lost && self.state().is_ok_and(|state| !state.was_stopped);
             // Later writes would join a transaction that stays open, and be lost with it.
-            let is_open = || self.in_transaction().unwrap_or(false);
-            if is_open() && self.rollback().is_err() && is_open() {
+            let rolled_back = self.call_sql("ROLLBACK", |core, deadline| {
+                core.roll_back_managed(deadline);
+                Ok(())
+            });
+            if rolled_back.is_err() && !self.is_closed() {
                 self.abandon_transaction();
             }
             if !may_repeat || self.interrupts() != interrupts || attempts == MOST_ATTEMPTS || Instant::now() >= deadline

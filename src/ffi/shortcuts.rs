@@ -1,4 +1,4 @@
-//! Exports calls that each replace several others: SQL with values, and a whole transaction.
+//! Exports calls that each replace several others: SQL with values, and a callback as a transaction.
 
 use std::ffi::{c_char, c_int, c_void};
 
@@ -8,10 +8,12 @@ use crate::ffi::guard::{check_memory, explained, guard_code_on, guard_on, with};
 use crate::ffi::queue::text_and_values;
 use crate::ffi::{args, dqlitepy_handle, dqlitepy_value, object, ret, rows_handle};
 
-/// Runs the statements of a transaction for dqlitepy_session_run_transaction, on the caller's thread.
+/// Runs the statements of a transaction for dqlitepy_session_run_transaction or dqlitepy_session_run_exclusive, on the caller's
+/// thread.
 ///
 /// It must close its rows and return. It must not commit, and must have no other effects that may not happen twice.
-/// Return the first failure: it may have ended the transaction, and later statements would then commit one by one.
+/// Since 0.9.0, it may skip a failed statement: if that has ended the transaction, as with ON CONFLICT ROLLBACK, all later ones and
+/// the commit fail with DQLITEPY_TRANSACTION_LOST. Its own COMMIT fails with DQLITEPY_MISUSE.
 /// If it returns a failure although no call has failed, the last error is SQLITE_ABORT.
 ///
 /// @param data the pointer that was given with the callback
@@ -110,7 +112,8 @@ pub unsafe extern "C" fn dqlitepy_session_query_values(
 /// If the callback or the commit returns DQLITEPY_TRANSACTION_LOST, the transaction runs again: ten times at most, and only until
 /// the session's timeout has passed. It is not repeated if dqlitepy_session_interrupt, an operator or a limit has ended it.
 ///
-/// @param session a session without a transaction. Statements of other threads would become a part of this one
+/// @param session a session without a transaction. Statements of other threads would become a part of this one, and be
+///   rolled back with it. If threads share the session, use dqlitepy_session_run_exclusive
 /// @param callback runs the statements
 /// @param data is passed to the callback; may be NULL
 /// @note Blocks as dqlitepy_session_exec, for each statement.
@@ -127,13 +130,54 @@ pub unsafe extern "C" fn dqlitepy_session_run_transaction(
     callback: dqlitepy_transaction_callback,
     data: *mut c_void,
 ) -> c_int {
+    // SAFETY: the caller's promise.
+    unsafe { run_callback(session, callback, data, false) }
+}
+
+/// Runs a callback as dqlitepy_session_run_transaction does, and owns the session meanwhile, so that threads can share it.
+///
+/// The calls of other threads and of queues wait until this one returns, or fail with DQLITEPY_TIMEOUT after the session's timeout.
+/// So the callback must not wait for such a call, nor use a statement handle that another thread runs outside a callback.
+/// dqlitepy_session_interrupt and dqlitepy_session_close still take effect at once.
+///
+/// @param session a session on which no thread begins transactions in another way
+/// @param callback runs the statements
+/// @param data is passed to the callback; may be NULL
+/// @note Waits for other threads up to the session's timeout, and then blocks as dqlitepy_session_run_transaction.
+/// @return as dqlitepy_session_run_transaction. DQLITEPY_TIMEOUT: other threads have kept the session, and nothing was changed
+/// @since 0.9.0
+///
+/// # Safety
+/// As for dqlitepy_session_run_transaction.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_session_run_exclusive(
+    session: dqlitepy_handle,
+    callback: dqlitepy_transaction_callback,
+    data: *mut c_void,
+) -> c_int {
+    // SAFETY: the caller's promise.
+    unsafe { run_callback(session, callback, data, true) }
+}
+
+/// # Safety
+/// As for dqlitepy_session_run_transaction.
+unsafe fn run_callback(
+    session: dqlitepy_handle,
+    callback: dqlitepy_transaction_callback,
+    data: *mut c_void,
+    is_exclusive: bool,
+) -> c_int {
     guard_code_on(session, || {
         check_memory()?;
         let callback = callback.ok_or_else(|| Error::invalid("callback is NULL"))?;
         // SAFETY: the caller's promise.
         let call = || unsafe { callback(data, session) };
         let body = || Some(explained(session, call)).filter(|code| *code != ret::DQLITEPY_OK);
-        let failure = object::<SharedSession>(session)?.run_transaction(body, ret::DQLITEPY_TRANSACTION_LOST)?;
+        let (shared, lost) = (object::<SharedSession>(session)?, ret::DQLITEPY_TRANSACTION_LOST);
+        let failure = match is_exclusive {
+            true => shared.run_exclusive(body, lost)?,
+            false => shared.run_transaction(body, lost)?,
+        };
         Ok(failure.unwrap_or(ret::DQLITEPY_OK))
     })
 }

@@ -137,14 +137,19 @@ pub(super) fn run(
     }
     check_total(values, sql.text())?;
     // A request that travels together with its BEGIN cannot ask for the counters.
-    if let Some(begin) = begin
-        && !session.in_transaction()?
-    {
-        session.exec(begin)?;
-    }
+    begin_unless_open(session, begin)?;
     let rows = start(session, Arc::clone(sql), &as_values(values)?, Keep::AndCount, None)?;
     let counters = rows.look(|part| Ok(part.counters()))?;
     Ok(rows.with_changes(counters.map(|(rowid, count)| numbers(&statement, rowid, count))))
+}
+
+/// Looks only when it has the session, because another thread's transaction may end during the wait.
+fn begin_unless_open(session: &SharedSession, begin: Option<&str>) -> Result<()> {
+    let Some(begin) = begin else { return Ok(()) };
+    session.call_sql(begin, |core, deadline| match core.in_transaction() {
+        true => Ok(()),
+        false => core.exec(&Statement::of(begin), deadline).map(drop),
+    })
 }
 
 pub(super) fn as_values(values: &[Owned]) -> Result<Vec<Value<'_>>> {
@@ -158,10 +163,7 @@ pub(crate) fn exec_batch(
     begin: Option<&str>,
 ) -> Result<i64> {
     if sets.is_empty() {
-        return match begin {
-            Some(begin) if !session.in_transaction()? => session.exec(begin).map(|_| 0),
-            _ => Ok(0),
-        };
+        return begin_unless_open(session, begin).map(|()| 0);
     }
     let statement = sql.get();
     if statement.controls_transaction() || statement.kind == Sql::Read {

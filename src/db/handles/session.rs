@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard, ReentrantMutex};
+use parking_lot::{Mutex, ReentrantMutex, ReentrantMutexGuard};
 
 use crate::client::{Cancel, Change, Changed, Client, Conn, Connector, ReadIndex, WakeSlot};
 use crate::db::handles::feed::Feed;
@@ -75,6 +75,8 @@ pub(crate) struct SharedSession {
     keeper: Mutex<Weak<Keeper>>,
     /// Is closed with the node's handle, if the session has one. Leases outlive `wake`.
     node_calls: Arc<WakeSlot>,
+    /// Locked first by each call, and by `run_exclusive` across all its calls.
+    owner: ReentrantMutex<()>,
     /// Locked together with `core` during a call. It knows its owner, so a callback of that call does not wait for itself.
     caller: ReentrantMutex<()>,
     metrics: Arc<Metrics>,
@@ -154,6 +156,7 @@ impl SharedSession {
             connector,
             keeper: Mutex::default(),
             node_calls: Arc::default(),
+            owner: ReentrantMutex::new(()),
             caller: ReentrantMutex::new(()),
             wake,
             timeout,
@@ -481,7 +484,11 @@ impl SharedSession {
     }
 
     /// Like `call`, for a statement. An unfinished result does not prevent it, because its rows are received first.
-    pub(super) fn call_sql<T>(&self, sql: &str, body: impl FnOnce(&mut Session, Instant) -> Result<T>) -> Result<T> {
+    pub(in crate::db) fn call_sql<T>(
+        &self,
+        sql: &str,
+        body: impl FnOnce(&mut Session, Instant) -> Result<T>,
+    ) -> Result<T> {
         self.call_after(|session, deadline| session.keep_unread_rows(sql, deadline), body)
     }
 
@@ -526,7 +533,7 @@ impl SharedSession {
         }
         let mut core = self.core.lock();
         core.drop_connection("its rollback has failed");
-        core.roll_back(self.deadline());
+        core.roll_back_managed(self.deadline());
         self.in_transaction.store(core.in_transaction(), Ordering::Release);
     }
 
@@ -543,11 +550,12 @@ impl SharedSession {
             ));
         }
         let deadline = self.deadline();
+        let _owner = self.own(deadline)?;
         let mut core = loop {
             if self.is_streaming() {
                 make_free(self, deadline)?;
             }
-            let core = self.turn(deadline)?;
+            let core = self.turn(deadline, |until| self.core.try_lock_until(until))?;
             if !self.is_streaming() {
                 break core;
             }
@@ -569,8 +577,14 @@ impl SharedSession {
         done
     }
 
-    /// Locks the session, waiting for earlier calls until the deadline.
-    fn turn(&self, deadline: Instant) -> Result<MutexGuard<'_, Session>> {
+    /// Keeps the calls of other threads out, after waiting for earlier ones until the deadline.
+    pub(in crate::db) fn own(&self, deadline: Instant) -> Result<ReentrantMutexGuard<'_, ()>> {
+        let wait = || self.turn(deadline, |until| self.owner.try_lock_until(until));
+        self.owner.try_lock().map_or_else(wait, Ok)
+    }
+
+    /// Waits for one of the session's locks until the deadline, or until the call is cancelled.
+    fn turn<G>(&self, deadline: Instant, lock_until: impl Fn(Instant) -> Option<G>) -> Result<G> {
         let mut pause = CANCEL_LOOK;
         loop {
             let until = match Cancel::of_this_thread()? {
@@ -578,8 +592,8 @@ impl SharedSession {
                 None => deadline,
             };
             pause = LONGEST_LOOK.min(2 * pause);
-            if let Some(core) = self.core.try_lock_until(until) {
-                return Ok(core);
+            if let Some(guard) = lock_until(until) {
+                return Ok(guard);
             }
             if until == deadline {
                 return Err(Error::new(

@@ -35,6 +35,9 @@ impl Session {
         call: &mut Call<'_>,
         deadline: Instant,
     ) -> Result<Changes> {
+        if self.is_managed {
+            return self.execute_managed(statement, call, deadline);
+        }
         let (began, was_inside) = (Instant::now(), self.is_inside());
         if !call.continues() {
             (self.place, self.select_wrote) = (local_reads::place_for(self, statement, call), false);

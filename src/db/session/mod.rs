@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | the session | `settings` has what the caller has chosen, and `state` what its SQL has left |
 //! | a connection | `connection`, once for the leader and once for the local copy (`local_reads`) |
-//! | a transaction | `transaction`, and the record in `replay` |
+//! | a transaction | `transaction`, `managed`, and the record in `replay` |
 //! | a call | `call`, `lost_leaders`, and the policy's `Tries` |
 
 pub(super) mod bulk;
@@ -18,6 +18,7 @@ mod execute;
 pub(super) mod foreign_keys;
 pub(super) mod local_reads;
 mod lost_leaders;
+mod managed;
 pub(super) mod part;
 mod receipts;
 pub(super) mod replay;
@@ -106,6 +107,8 @@ pub(crate) struct Session {
     pub(super) place: Place,
     /// Whether that statement is a SELECT that runs as a write.
     pub(super) select_wrote: bool,
+    /// Whether the transaction is that of a caller's function, which only the library may commit.
+    is_managed: bool,
 }
 
 impl Session {
@@ -126,6 +129,7 @@ impl Session {
             undecided: Arc::default(),
             place: Place::Leader,
             select_wrote: false,
+            is_managed: false,
         }
     }
 

@@ -3,7 +3,7 @@
 use crate::Result;
 
 /// The functions with which the header begins.
-const ESSENTIALS: [&str; 12] = [
+const ESSENTIALS: [&str; 13] = [
     "dqlitepy_open",
     "dqlitepy_session_exec",
     "dqlitepy_session_exec_values",
@@ -12,6 +12,7 @@ const ESSENTIALS: [&str; 12] = [
     "dqlitepy_rows_row",
     "dqlitepy_rows_close",
     "dqlitepy_session_run_transaction",
+    "dqlitepy_session_run_exclusive",
     "dqlitepy_session_close",
     "dqlitepy_shutdown",
     "dqlitepy_last_error",
