@@ -128,6 +128,20 @@ extern "C" fn glue_monitor_count_statement(node: Node, times: &Times, writes: bo
     with(node, |monitor| monitor.count_statement(times, writes))
 }
 
+/// Notes a statement that has succeeded inside a transaction.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_monitor_note_success(times: &mut Times, writes: bool, sql: *const c_char) {
+    // SAFETY: the glue passes NULL or a C string.
+    let text = || {
+        if sql.is_null() {
+            c""
+        } else {
+            unsafe { CStr::from_ptr(sql) }
+        }
+    };
+    caught(|| times.note_success(writes, || text().to_bytes()));
+}
+
 #[unsafe(no_mangle)]
 extern "C" fn glue_monitor_count_sync(node: Node, took_ns: u64) {
     with(node, |monitor| monitor.count_sync(took_ns));

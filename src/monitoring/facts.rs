@@ -14,6 +14,9 @@ const COMMIT_FENCED: u8 = 213;
 const VERSION: u8 = 210;
 const FETCH: u8 = 211;
 
+/// With this statement a driver says that it has begun the transaction only for a write that has failed. Any leader can run it.
+const DECLARES_EMPTY: &[u8] = b"SELECT 'dqlitepy: empty transaction'";
+
 /// The timestamps of a session's events, in nanoseconds of the monotonic clock. 0 means that the event has not happened.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, Default)]
@@ -38,9 +41,16 @@ pub(crate) struct Times {
     pub(super) probed: u64,
     /// The number of such probes.
     pub(super) probes: u32,
+    /// Whether the client has declared its transaction empty, and no write has succeeded since.
+    pub(super) is_empty: bool,
 }
 
 impl Times {
+    /// Notes a statement that has succeeded inside a transaction.
+    pub(crate) fn note_success<'a>(&mut self, writes: bool, sql: impl FnOnce() -> &'a [u8]) {
+        self.is_empty = !writes && (self.is_empty || sql() == DECLARES_EMPTY);
+    }
+
     /// Returns the duration of the latest statement, in nanoseconds. The statement must have ended.
     pub(super) fn total(&self) -> u64 {
         self.ended.saturating_sub(self.statement)

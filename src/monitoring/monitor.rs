@@ -23,6 +23,10 @@ const LOG_AGAIN: Duration = Duration::from_secs(60);
 /// should be free before writers give up, which is after 5 s as a rule.
 const FROZEN: Duration = Duration::from_secs(2);
 
+/// How long an empty transaction may be idle while it blocks others. A program that has caught the error of its first write may
+/// still read and update under the lock, but one that has raised it never ends the transaction.
+const EMPTY_IDLE: Duration = Duration::from_secs(2);
+
 /// The shortest and the longest interval between two checks of the sessions.
 const TICKS: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
 
@@ -71,6 +75,8 @@ pub(crate) enum Verdict {
     /// Ask the member on the session's host for a sign of life, and keep checking.
     ProbeHost,
     /// Close the connection without a reason, so that the client may replay or repeat its transaction.
+    Disconnect,
+    /// The same, also for the waiting sessions of its host.
     DisconnectFrozen,
 }
 
@@ -200,6 +206,16 @@ impl Monitor {
             times.blocking = facts.now;
         }
         let blocks = facts.holds_lock && times.blocking != 0;
+        if blocks && times.is_empty && facts.state() == State::IdleInTransaction && facts.in_state() >= EMPTY_IDLE {
+            let session = self.describe(facts, texts());
+            log::warn(format_args!(
+                "{}: disconnects a writer of {:?} that has not rolled back after a failed write: {}",
+                self.node,
+                database(&session),
+                holder(&session)
+            ));
+            return Verdict::Disconnect;
+        }
         let is_unanswered = times.probes > 0 && self.is_silent(facts, facts.suspected_host, facts.since(times.probed));
         if !(is_unanswered && facts.may_be_frozen()) {
             (times.probed, times.probes) = (facts.now, 0);
