@@ -72,6 +72,12 @@ pub(crate) fn mark(dir: &Path, reason: &str, lost_term: bool) -> Result<()> {
 /// Like `mark`, writes the `in-doubt` file to record a possible loss of log entries. Also records `known_end`, which is the index
 /// of the last log entry that the member is known to have stored.
 pub(crate) fn mark_with_end(dir: &Path, reason: &str, lost_term: bool, known_end: u64) -> Result<()> {
+    replace(dir, MARK, text_of_mark(dir, reason, lost_term, known_end).as_bytes())
+        .map_err(|error| Error::internal(format!("writing {}: {error}", dir.join(MARK).display())))
+}
+
+/// Returns what `mark_with_end` writes.
+pub(crate) fn text_of_mark(dir: &Path, reason: &str, lost_term: bool, known_end: u64) -> String {
     let earlier = read(dir);
     let end = match earlier.as_ref().map_or(0, |mark| mark.known_end).max(known_end) {
         0 => String::new(),
@@ -79,9 +85,7 @@ pub(crate) fn mark_with_end(dir: &Path, reason: &str, lost_term: bool, known_end
     };
     let lost_term = lost_term || earlier.as_ref().is_some_and(|mark| mark.lost_term);
     let reason = earlier.as_ref().map_or(reason, |mark| &mark.reason);
-    let text = format!("{}{reason}{end}\n", if lost_term { LOST_TERM } else { LOST_LOG });
-    replace(dir, MARK, text.as_bytes())
-        .map_err(|error| Error::internal(format!("writing {}: {error}", dir.join(MARK).display())))
+    format!("{}{reason}{end}\n", if lost_term { LOST_TERM } else { LOST_LOG })
 }
 
 /// Logs an error if log entries are permanently lost: the `in-doubt` file shows that the log once reached beyond `last_index`.
