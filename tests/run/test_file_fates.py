@@ -7,6 +7,7 @@ from support import wait_until
 from support.seeds import chosen_seed
 
 from .file_hosts import active, script, set_aside, start, stored_paths
+from .hosts import unmount_below
 
 
 @pytest.mark.parametrize("chooser", [0, pytest.param(1, marks=pytest.mark.long)])
@@ -88,7 +89,7 @@ def test_a_choice_passes_a_host_without_files(hosts):
 @pytest.mark.parametrize("end", ["kill", pytest.param("stop", marks=pytest.mark.long)])
 def test_random_changes_while_run_is_down_lose_no_content(host, end):
     chance = random.Random(chosen_seed(1))
-    actions = ["keep", "delete", "shorten", "rename", "append"] * 3
+    actions = ["keep", "delete", "shorten", "rename", "append", "overwrite", "overwrite longer"] * 3
     chance.shuffle(actions)
     before = {f"f{number}": chance.randbytes(chance.choice([20, 9000, 70_000])) for number in range(len(actions))}
     for name, content in before.items():
@@ -105,11 +106,24 @@ def test_random_changes_while_run_is_down_lose_no_content(host, end):
             path.unlink()
         elif action == "rename":
             path.rename(f"{path}-moved")
+        elif "overwrite" in action:  # as `cp` does it, with the same inode
+            other = bytearray(content + b"more" * ("longer" in action))
+            other[chance.choice([0, len(content) - 1])] ^= 1
+            path.write_bytes(other)
         elif action != "keep":
             path.write_bytes(content[:10] if action == "shorten" else content + b"more")
     # After a kill, the changes may be the program's. After a stop, missing files return.
     expected = files() if end == "kill" else before | files()
-    rescued = ("shorten", "delete" if end == "kill" else "append")
+    rescued = ("shorten", "overwrite", "overwrite longer", "delete" if end == "kill" else "append")
     script(active(start(host, lease="6s").ready()), "commit()")
     assert files() == expected and stored_paths(host) == sorted(expected)
     assert set_aside(host) == {name: before[name] for name, action in zip(before, actions, strict=True) if action in rescued}
+
+
+def test_an_earlier_copy_destroys_no_file_that_was_synced_through_the_mount(host):
+    script(active(start(host, "--mount", lease="6s").ready()), "Path('balance').write_text('new'); commit()")
+    host.kill()
+    unmount_below(host.folder)
+    (host.folder / "balance").write_text("old")
+    script(active(start(host, "--mount", lease="6s").ready()), "commit()")
+    assert set_aside(host) == {"balance": b"new"}

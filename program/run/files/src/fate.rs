@@ -1,6 +1,8 @@
 //! Chooses between a local and a stored file, without I/O. Content is destroyed only if the cluster has had it, or if it was
 //! never promised.
 
+pub(crate) mod evidence;
+
 /// How the folder relates to the stored files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Standing {
@@ -49,7 +51,7 @@ pub(crate) enum Fact {
     Ordered,
     Directory,
     EqualsIndexed,
-    /// The file has the indexed inode, and is neither shorter nor older than its entry.
+    /// The file is longer than its entry, and begins with that content.
     Grown,
     /// The mount has made the last change of the indexed file, and no `close` has promised to keep it.
     LeftByMount,
@@ -120,7 +122,7 @@ pub(crate) fn decide<E>(
         Vacate { .. } => (SetAside, Reason::OnlyCopy),
 
         // A copy of a large store after each kill would delay the program's start.
-        Publish { .. } if standing == Continues && is(Grown)? => (Keep, Reason::Newer),
+        Publish { .. } if standing == Continues && (is(LeftByMount)? || is(Grown)?) => (Keep, Reason::Newer),
         Publish { .. } if is(OfDatabase)? => (Keep, Reason::NotReplicated),
         Publish { has_moved } if has_moved || is(EqualsIndexed).unwrap_or(false) => (Keep, Reason::Equal),
         Publish { .. } => (RescueStored, Reason::OnlyCopy),

@@ -1,5 +1,6 @@
-//! Checks every combination of a standing, an occasion and the facts, also with each fact unreadable.
+//! Checks every combination of a standing, an occasion and the facts, also with each fact unreadable, and of their signs.
 
+use super::evidence::{self, FolderSign, FolderSign::*, Sign, Sign::*};
 use super::{Fact, Fact::*, Fate::*, Likeness, Occasion, Occasion::*, Standing, Standing::*, decide};
 
 const FACTS: u32 = Needed as u32 + 1;
@@ -12,7 +13,8 @@ fn check(standing: Standing, occasion: Occasion, facts: u32, unreadable: u32) {
     let is = |fact| read(fact) == Some(true);
     let cluster_had_it = is(EqualsIndexed) && (standing != Restored || is(Directory));
     let may_destroy = cluster_had_it || (standing == Replaced && is(LeftByMount));
-    let stored_survives = is(EqualsIndexed) || is(OfDatabase) || (standing == Continues && is(Grown));
+    let stored_survives =
+        is(EqualsIndexed) || is(OfDatabase) || (standing == Continues && (is(Grown) || is(LeftByMount)));
     let is_right = match (occasion, fate) {
         (Stored(Likeness::Equal) | Vacate { is_occupied: true } | Publish { has_moved: true }, _) => fate == Keep,
         (Stored(Likeness::Other { can_patch, can_repair }), Patch) => {
@@ -69,5 +71,72 @@ fn content_is_destroyed_only_if_the_cluster_has_had_it_or_it_was_never_promised(
                 (0..=FACTS).for_each(|unreadable| check(standing, *occasion, facts, unreadable));
             }
         }
+    }
+}
+
+#[test]
+fn each_standing_needs_its_signs() {
+    // The signs that must be seen, and those that must not. The first row that fits counts.
+    let table: [(Standing, &[FolderSign], &[FolderSign]); 5] = [
+        (Continues, &[WasLastActive, IsIntact, IsPresent], &[]),
+        (Rebooted, &[WasLastActive, HasBooted], &[]),
+        (Stopped, &[WasLastActive], &[]),
+        (Replaced, &[WasStoring, WasActiveHere], &[HasBooted]),
+        (Follows, &[], &[]),
+    ];
+    for signs in 0..2 << WasActiveHere as u32 {
+        let sees = |sign: &FolderSign| signs >> *sign as u32 & 1 == 1;
+        let row = table
+            .iter()
+            .find(|(_, with, without)| with.iter().all(sees) && !without.iter().any(sees));
+        assert_eq!(
+            Some(evidence::standing(|sign| sees(&sign))),
+            row.map(|row| row.0),
+            "{signs:#b}"
+        );
+    }
+}
+
+#[test]
+fn each_fact_needs_its_signs_and_unreadable_content_proves_nothing() {
+    // A fact holds if any of its rows fits.
+    let table: [(Fact, &[Sign], &[Sign]); 12] = [
+        (Indexed, &[HasEntry], &[]),
+        (Ordered, &[MountOrders], &[]),
+        (Directory, &[Exists, IsDirectory], &[]),
+        (EqualsIndexed, &[Exists, HasEntry, HasIndexedContent], &[]),
+        (Grown, &[Exists, HasEntry, BeginsWithIndexedContent], &[]),
+        (LeftByMount, &[Exists, HasEntry, HasMountsCtime], &[HasSqliteHeader]),
+        (Unflushed, &[Exists, WasMounted], &[HasEntry]),
+        (Unflushed, &[Exists, HasEntry, WasBusy], &[]),
+        (
+            Unflushed,
+            &[Exists, HasEntry, AttributesWereBusy, HasIndexedContent],
+            &[],
+        ),
+        (OfDatabase, &[Exists, BelongsToDatabase], &[]),
+        (Needed, &[Exists, LeadsToNode], &[]),
+        (Needed, &[Exists, BelongsToDatabase], &[IsStoredCompanion]),
+    ];
+    for signs in 0..2 << LeadsToNode as u32 {
+        let sees = |sign: &Sign| signs >> *sign as u32 & 1 == 1;
+        for (fact, ..) in table {
+            let mut rows = table.iter().filter(|row| row.0 as u32 == fact as u32);
+            let holds = rows.any(|(_, with, without)| with.iter().all(sees) && !without.iter().any(sees));
+            assert_eq!(
+                evidence::is::<()>(fact, |sign| Ok(sees(&sign))),
+                Ok(holds),
+                "{fact:?}, {signs:#b}"
+            );
+        }
+        let unreadable = |sign| match sign {
+            HasIndexedContent | BeginsWithIndexedContent => Err(()),
+            _ => Ok(sees(&sign)),
+        };
+        assert!(
+            ![EqualsIndexed, Grown]
+                .map(|fact| evidence::is(fact, unreadable))
+                .contains(&Ok(true))
+        );
     }
 }

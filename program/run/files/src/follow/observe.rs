@@ -7,11 +7,12 @@ use std::path::Path;
 
 use dqlitepy_folder::lock;
 
-use crate::fate::{Fact, Occasion, Standing, Verdict, decide};
-use crate::file::entry::{SECOND, changed};
+use crate::fate::evidence::{self, FolderSign, Sign};
+use crate::fate::{Occasion, Standing, Verdict, decide};
+use crate::file::entry::{Known, SECOND, changed};
 use crate::file::kinds::is_sqlite;
 use crate::file::tree::{Place, parents};
-use crate::local::replica::Replica;
+use crate::local::replica::{Replica, begins_with};
 use crate::ordering::busy::{ATTRIBUTES, ORDERED, WATCHED};
 use crate::ordering::order::shape;
 
@@ -22,26 +23,23 @@ pub(super) type Local<'a> = Option<(&'a Place, &'a Metadata)>;
 pub(super) fn standing(replica: &Replica, writer: i64) -> Standing {
     let index = &replica.index;
     let is_file = |path: &Path| !replica.selection.excludes(path) && matches!(replica.find(path), Ok(Some(_)));
-    // A folder without any of its files was rather emptied by an operator, who expects them back. A missing volume is no
-    // deletion either.
-    let is_present = || {
-        let names = replica.root.list(Path::new("")).unwrap_or_default();
-        replica.count_volumes() >= index.volumes && names.iter().any(|(name, _)| is_file(name))
-    };
-    let has_all_synced_writes = || {
-        let busy = lock(&replica.gate.order.busy);
-        let (is_noted, cluster) = (busy.may_discard && !busy.may_have(WATCHED), busy.cluster);
-        drop(busy);
-        is_noted && index.writer != 0 && cluster != 0 && cluster == replica.cluster()
-    };
-    match index.writer == writer {
-        true if index.is_intact && is_present() => Standing::Continues,
-        true if index.has_booted => Standing::Rebooted,
-        true => Standing::Stopped,
-        // A power loss may have kept the bytes of an edit, and lost its ctime.
-        false if !index.has_booted && has_all_synced_writes() => Standing::Replaced,
-        false => Standing::Follows,
-    }
+    evidence::standing(|sign| match sign {
+        FolderSign::WasLastActive => index.writer == writer,
+        FolderSign::IsIntact => index.is_intact,
+        FolderSign::HasBooted => index.has_booted,
+        FolderSign::IsPresent => {
+            let names = replica.root.list(Path::new("")).unwrap_or_default();
+            replica.count_volumes() >= index.volumes && names.iter().any(|(name, _)| is_file(name))
+        }
+        FolderSign::WasStoring => {
+            let busy = lock(&replica.gate.order.busy);
+            busy.may_discard && !busy.may_have(WATCHED)
+        }
+        FolderSign::WasActiveHere => {
+            let cluster = lock(&replica.gate.order.busy).cluster;
+            index.writer != 0 && cluster != 0 && cluster == replica.cluster()
+        }
+    })
 }
 
 pub(super) fn fate(
@@ -51,7 +49,9 @@ pub(super) fn fate(
     path: &Path,
     local: Local<'_>,
 ) -> io::Result<Verdict> {
-    let verdict = decide(standing, occasion, |fact| is(replica, path, local, fact))?;
+    let verdict = decide(standing, occasion, |fact| {
+        evidence::is(fact, |sign| sees(replica, path, local, sign))
+    })?;
     log::trace!(
         "{}: {verdict:?} for {standing:?} and {occasion:?}",
         replica.display(path)
@@ -59,38 +59,36 @@ pub(super) fn fate(
     Ok(verdict)
 }
 
-fn is(replica: &Replica, path: &Path, local: Local<'_>, fact: Fact) -> io::Result<bool> {
+fn sees(replica: &Replica, path: &Path, local: Local<'_>, sign: Sign) -> io::Result<bool> {
+    use Sign::*;
     let (index, busy) = (&replica.index, || lock(&replica.gate.order.busy));
     let is_busy = |key| busy().may_have(key);
-    Ok(match (fact, index.get(path), local) {
-        (Fact::Indexed, known, _) => known.is_some(),
-        (Fact::Ordered, ..) => replica.is_ordered(),
-        (_, _, None) | (Fact::EqualsIndexed | Fact::Grown | Fact::LeftByMount, None, _) => false,
-        (Fact::Directory, _, Some((_, found))) => found.is_dir(),
-        (Fact::EqualsIndexed, Some(known), Some((place, found))) => replica.holds(path, place, found, &known.entry)?,
-        (Fact::Grown, Some(known), Some((_, found))) => {
-            let (size, modified) = shape(found);
-            found.ino() == known.inode && size >= known.entry.content.size && modified >= known.entry.modified
+    Ok(match (sign, index.get(path), local) {
+        (HasEntry, known, _) => known.is_some(),
+        (Exists, ..) => local.is_some(),
+        (MountOrders, ..) => replica.is_ordered(),
+        (WasMounted, ..) => is_busy(ORDERED),
+        (AttributesWereBusy, ..) => is_busy(ATTRIBUTES),
+        (LeadsToNode, ..) => replica.selection.leads_to_private(path),
+        (_, _, None) => false,
+        (IsDirectory, _, Some((_, found))) => found.is_dir(),
+        (HasSqliteHeader, _, Some((place, found))) => is_sqlite(place, found),
+        (BelongsToDatabase, _, Some((place, found))) => replica.belongs_to_database(path, place, found),
+        (_, None, _) => false,
+        (HasIndexedContent, Some(known), Some((place, found))) => replica.holds(path, place, found, &known.entry)?,
+        (BeginsWithIndexedContent, Some(Known { entry, .. }), Some((place, found))) => {
+            let is_longer = found.is_file() && entry.has_kind_of(found) && shape(found).0 > entry.content.size;
+            is_longer && begins_with(place, found, &entry.content)?
         }
-        (Fact::LeftByMount, Some(known), Some((place, found))) => {
-            let is_as_left = found.is_file() && found.ino() == known.inode && busy().is_as_left(found);
-            // A file that is about to be imported may have been synced to this disk only.
-            is_as_left && !is_sqlite(place, found)
+        (HasMountsCtime, Some(known), Some((_, found))) => {
+            found.is_file() && found.ino() == known.inode && busy().is_as_left(found)
         }
-        (Fact::Unflushed, None, _) => is_busy(ORDERED),
-        (Fact::Unflushed, Some(known), Some((place, found))) => {
+        (WasBusy, Some(known), _) => {
             index.is_unflushed(path)
                 || is_busy(known.inode)
                 || parents(path).any(|above| index.get(above).is_some_and(|it| is_busy(it.inode)))
-                || (is_busy(ATTRIBUTES) && replica.holds(path, place, found, &known.entry).unwrap_or(true))
         }
-        (Fact::OfDatabase, _, Some((place, found))) => replica.belongs_to_database(path, place, found),
-        (Fact::Needed, known, Some((place, found))) => {
-            // This host may have written a stored WAL before its database arrived, and became one with it.
-            let is_stored_companion = || known.is_some_and(|it| it.is_unchanged(found)) && replica.is_companion(path);
-            replica.selection.leads_to_private(path)
-                || (replica.belongs_to_database(path, place, found) && !is_stored_companion())
-        }
+        (IsStoredCompanion, Some(known), Some((_, found))) => known.is_unchanged(found) && replica.is_companion(path),
     })
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, Metadata};
-use std::io::{self, BufRead, BufReader};
+use std::io::{self, BufRead, BufReader, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,8 +12,8 @@ use dqlitepy_base::failure::{Cause, Failure, Result};
 use dqlitepy_folder::protocol::{is_hot_journal, stamp};
 use dqlitepy_folder::{Databases, Host, Rule, lock};
 
-use crate::file::entry::{Entry, Known, SECOND, now};
-use crate::file::hash::{Blocks, Hasher, as_sum, blocks, term};
+use crate::file::entry::{Content, Entry, Known, SECOND, now};
+use crate::file::hash::{BLOCK, Blocks, Hasher, as_sum, term};
 use crate::file::kinds::{accompanies_database, is_placeholder, is_sqlite};
 use crate::file::selection::{Selection, is_wanted};
 use crate::file::tree::{Directory, Place};
@@ -319,22 +319,31 @@ impl Replica {
         {
             return Ok(known.entry.content.hash == hash);
         }
-        // This way skips holes.
-        if sum.is_some()
-            && found.is_file()
-            && let Ok(file) = place.open(false)
-        {
-            return Ok(Some(file.sum(blocks(0..entry.content.size), |_| true)?) == sum);
-        }
-        let Ok(Some((source, _))) = place.read(found) else {
-            return Ok(false);
-        };
-        let (mut source, mut hash) = (BufReader::with_capacity(64 << 10, source), Hasher::like(&hash));
-        while let bytes @ [_, ..] = source.fill_buf()? {
-            hash.update(bytes);
-            let length = bytes.len();
-            source.consume(length);
-        }
-        Ok(hash.result() == entry.content.hash)
+        begins_with(place, found, &entry.content)
     }
+}
+
+/// Returns whether the first bytes of a file or link are `content`. It must not be shorter.
+pub(crate) fn begins_with(place: &Place, found: &Metadata, content: &Content) -> io::Result<bool> {
+    // This way skips holes.
+    if let Some(sum) = as_sum(&content.hash)
+        && found.is_file()
+        && let Ok(file) = place.open(false)
+    {
+        let whole = content.size / BLOCK;
+        let mut rest = file.block(whole)?;
+        rest.truncate((content.size % BLOCK) as usize);
+        return Ok(file.sum(0..whole, |_| true)? + term(whole, &rest) == sum);
+    }
+    let Ok(Some((source, _))) = place.read(found) else {
+        return Ok(false);
+    };
+    let mut source = BufReader::with_capacity(64 << 10, source.take(content.size as u64));
+    let mut hash = Hasher::like(&content.hash);
+    while let bytes @ [_, ..] = source.fill_buf()? {
+        hash.update(bytes);
+        let length = bytes.len();
+        source.consume(length);
+    }
+    Ok(hash.result() == content.hash)
 }
