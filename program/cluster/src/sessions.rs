@@ -1,6 +1,7 @@
 //! Implements `dqlitepy sessions` and `dqlitepy end`, which find and end the clients that block a cluster.
 
 use std::cmp::Reverse;
+use std::time::Duration;
 
 use clap::Args;
 use dqlitepy::{Client, Session, SessionState, Sessions};
@@ -13,6 +14,8 @@ use serde_json::json;
 
 /// The most characters of a statement that the table shows.
 const STATEMENT_WIDTH: usize = 60;
+/// A writer that pauses for less is probably between two statements.
+const IDLE: Duration = Duration::from_secs(2);
 
 #[derive(Args, Debug)]
 pub struct ListSessions {
@@ -116,6 +119,21 @@ pub fn list(options: &ListSessions) -> Result<i32> {
     Ok(0)
 }
 
+/// Returns a warning for each idle holder of a write lock that others wait for.
+pub(super) fn idle_holders(sessions: &[Session]) -> impl Iterator<Item = String> {
+    let is_idle = |it: &&Session| it.state == SessionState::IdleInTransaction && it.in_state >= IDLE;
+    let is_awaited = |it: &&Session| sessions.iter().any(|other| other.waits_for == Some(it.id));
+    sessions.iter().filter(is_idle).filter(is_awaited).map(|holder| {
+        format!(
+            "writers of {:?} wait for session {id}, which has the write lock and has been idle for {}. What to do: find its \
+             program with `dqlitepy sessions CLUSTER`, or roll it back with `dqlitepy end CLUSTER {id}`",
+            holder.database.as_deref().unwrap_or_default(),
+            seconds(holder.in_state),
+            id = holder.id,
+        )
+    })
+}
+
 fn row(session: &Session, paths: &Paths) -> Vec<String> {
     let lock = match (session.write_lock, session.waits_for) {
         (Some(held), _) => Some(format!("held for {}", seconds(held))),
@@ -145,7 +163,7 @@ fn process(session: &Session) -> Option<String> {
     Some(words.into_iter().flatten().collect::<Vec<_>>().join(" ")).filter(|text| !text.is_empty())
 }
 
-fn seconds(time: std::time::Duration) -> String {
+fn seconds(time: Duration) -> String {
     format!("{:.1} s", time.as_secs_f64())
 }
 
