@@ -16,7 +16,8 @@ module C
   end
 end
 
-# A session has one transaction, so threads that share this object take turns.
+# A session has one transaction, so threads that share this object take turns. A monitor does the job of
+# dqlitepy_session_run_exclusive here, because `break`, `throw` and Thread#kill would jump out of its callback.
 class Database < Monitor
   def initialize(uri)
     super()
@@ -26,6 +27,8 @@ class Database < Monitor
   # Runs one statement with texts for its parameters, and returns the texts in its first column.
   def run(sql, *values)
     synchronize do
+      # An error that the block has rescued may have ended its transaction, and this statement would then commit alone.
+      raise @failure if @failure
       statement, used = outputs { |out, tail| C.dqlitepy_session_prepare(@session, sql, sql.bytesize, out, tail) }
       raise ArgumentError, "more than one statement" if used < sql.rstrip.bytesize
       values.each.with_index(1) { |value, at| check C.dqlitepy_statement_bind_text(statement, at, value, value.bytesize) }
@@ -36,6 +39,9 @@ class Database < Monitor
         result << (Fiddle::Pointer.new(text)[0, size].force_encoding("UTF-8") unless text.zero?)
       end
       result
+    rescue => error
+      @failure = error if @in_block
+      raise
     ensure
       C.dqlitepy_rows_close(rows) if rows
       C.dqlitepy_statement_finalize(statement) if statement
@@ -46,10 +52,14 @@ class Database < Monitor
   def transaction
     synchronize do
       run("BEGIN IMMEDIATE")
-      yield
-      committed = run("COMMIT")
-    ensure
-      C.dqlitepy_session_rollback(@session) unless committed
+      begin
+        @in_block = true
+        yield
+        committed = run("COMMIT")
+      ensure
+        @in_block = @failure = nil
+        C.dqlitepy_session_rollback(@session) unless committed
+      end
     end
   end
 

@@ -66,6 +66,9 @@ def command_of(tmp_path_factory):
         source = EXAMPLES / example
         if build := {".go": build_go, ".java": build_java}.get(source.suffix):
             return build(tmp_path_factory.mktemp("example"), [source, *drivers])
+        if drivers:  # a copy outside the repository
+            text, source = "".join(path.read_text() for path in (source, *drivers)), tmp_path_factory.mktemp("copy") / example
+            source.write_text(text)
         return [{".lua": "luajit", ".rb": "ruby", ".js": "node"}[source.suffix], source]
 
     return command
@@ -203,6 +206,14 @@ def test_a_failed_transaction_says_why_and_leaves_nothing(example, command_of, s
     # A second process shares the node, and finds the write lock free.
     assert run(*command_of(example), uri(tmp_path, address), lines="d\n").stdout == "ok\n"
     assert [ask(owner, "e"), ask(owner, "list")] == ["ok", "a  d e"]
+
+
+VALUES = {"notes.js": "values.js", "notes-queue.js": "values.js", "notes.go": "values.go", "Notes.java": "Values.java"}
+
+
+@pytest.mark.parametrize("example", [pytest.param(name, marks=pytest.mark.needs(*TOOLS[name])) for name in VALUES])
+def test_a_copy_handles_all_values_and_stores_no_half(example, command_of, start, address, tmp_path):
+    assert answer(start(*command_of(example, DRIVERS / VALUES[example]), uri(tmp_path, address))) == "ok"
 
 
 def loop_wake_ups(process):
