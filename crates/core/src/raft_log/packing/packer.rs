@@ -5,7 +5,7 @@
 use lz4_flex::block::{compress_into, get_maximum_output_size};
 
 use super::{Decoder, Failure, SIZES, room_in};
-use crate::pages::delta;
+use crate::pages::{PAGE_SIZE, delta};
 use crate::raft_log::crc::checksum;
 use crate::raft_log::entries::{self, COMMAND, FLIPPED, LogEntry, PACKED};
 use crate::store::is_intact;
@@ -17,8 +17,41 @@ const MISPACKED: &str = "a packed log entry does not unpack to its original, and
 /// Larger buffers are freed after their batch.
 const KEPT_BUFFER: usize = 512 << 10;
 
+/// Recognizes bulk writes. Their pages are new, so packing them would add half to their processor time, and save little.
+#[derive(Default)]
+struct Bulk {
+    /// The large commands since the last one that had short deltas, modulo `ROUND`.
+    count: usize,
+}
+
+impl Bulk {
+    /// The bytes above which a command is large. Below, the commit itself costs more than packing.
+    const LARGE: usize = 16 * PAGE_SIZE;
+    /// Only the first `TRIED` of each `ROUND` large commands are packed. One is too few, because it may only fill the slots.
+    const TRIED: usize = 2;
+    const ROUND: usize = 32;
+
+    /// Counts a command of this size, and returns true if it stays plain.
+    fn skips(&mut self, size: usize) -> bool {
+        // Such a command would push its own pages out of the slots.
+        if size > SLOTS * PAGE_SIZE {
+            return true;
+        }
+        let before = self.count;
+        self.count = (before + usize::from(size > Self::LARGE)) % Self::ROUND;
+        size > Self::LARGE && before >= Self::TRIED
+    }
+
+    fn note_deltas(&mut self, size: usize, deltas: usize) {
+        if size > Self::LARGE && deltas <= size / 2 {
+            self.count = 0;
+        }
+    }
+}
+
 #[derive(Default)]
 pub(in crate::raft_log) struct Packer {
+    bulk: Bulk,
     keys: Keys,
     deltas: Vec<u8>,
     decoder: Decoder,
@@ -91,9 +124,9 @@ impl Packer {
         }
     }
 
-    /// Returns the packed size, or None if the command stays plain: it is too large, it would grow, or memory is short.
+    /// Returns the packed size, or None if the command stays plain: it belongs to a bulk write, it would grow, or memory is short.
     fn pack(&mut self, command: &[u8], into: &mut [u8]) -> Option<usize> {
-        if !self.decoder.has_room(command.len()) {
+        if !self.decoder.has_room(command.len()) || self.bulk.skips(command.len()) {
             return None;
         }
         self.deltas.clear();
@@ -110,6 +143,7 @@ impl Packer {
             delta::encode(base.map(|base| &**base), page, out);
             Some(())
         })?;
+        self.bulk.note_deltas(command.len(), self.deltas.len());
         let block = room_in(&mut self.decoder.buffer, get_maximum_output_size(self.deltas.len()))?;
         let length = compress_into(&self.deltas, block).ok()?;
         let packed = into.get_mut(..SIZES + length.next_multiple_of(8))?;

@@ -34,9 +34,26 @@ fn a_known_page_costs_only_its_change_and_noise_stays_plain() {
 
 #[test]
 fn commands_beyond_a_segment_stay_plain() {
-    let pages: Vec<_> = (2..800).map(|number| (number, [number as u8; PAGE_SIZE])).collect();
-    let sizes = packed_sizes(&vec![command("a", &pages); 3]);
-    assert!(matches!(sizes[..], [Some(_), Some(_), None]), "{sizes:?}");
+    let pages: Vec<_> = (2..252).map(|number| (number, [number as u8; PAGE_SIZE])).collect();
+    let sizes = packed_sizes(&vec![command("a", &pages); 9]);
+    assert!(matches!(sizes[..], [.., Some(_), None]), "{sizes:?}");
+}
+
+#[test]
+fn bulk_writes_stay_plain_until_their_pages_repeat() {
+    let write = |first: u64, count| {
+        command(
+            "a",
+            &Vec::from_iter((first..first + count).map(|it| (it, [7; PAGE_SIZE]))),
+        )
+    };
+    let mut commands = vec![write(2, 257)];
+    commands.extend((1..=10).map(|at| write(100 * at, 20)));
+    commands.push(write(2, 3));
+    commands.extend(vec![write(2, 20); 26]);
+    let sizes = packed_sizes(&commands);
+    let packed: Vec<_> = (0..sizes.len()).filter(|at| sizes[*at].is_some()).collect();
+    assert_eq!(packed, [1, 2, 11, 34, 35, 36, 37]);
 }
 
 #[test]
