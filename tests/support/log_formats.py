@@ -11,6 +11,7 @@ from . import damage
 from .seeds import chosen_seed
 
 MARK = "open-0"
+GUARD = "999999999999999-999999999999999"
 PACKED = "DQLITEPY_PACKED_LOG"
 Statement = tuple[str, tuple[Any, ...]]
 

@@ -9,6 +9,7 @@ use std::path::Path;
 use crate::error::Result;
 use crate::node::directory::files::{self, DirectoryLock};
 use crate::raft_log::entries;
+use crate::raft_log::mark::GUARD;
 use crate::raft_log::names::{self, Kind};
 
 pub(super) fn migrate(dir: &Path) -> Result<()> {
@@ -45,7 +46,7 @@ pub(super) fn migrate(dir: &Path) -> Result<()> {
 fn indexes(name: &str) -> Option<(u64, u64)> {
     let (first, last) = name.split_once('-')?;
     let (first, last): (u64, u64) = (first.parse().ok()?, last.parse().ok()?);
-    (name == format!("{first}-{last}") && (1..=last).contains(&first)).then_some((first, last))
+    (name != GUARD && name == format!("{first}-{last}") && (1..=last).contains(&first)).then_some((first, last))
 }
 
 /// Fails if the file begins like a segment, but has another number of readable entries.

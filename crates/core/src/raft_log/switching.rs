@@ -2,10 +2,10 @@
 
 use std::io;
 
-use super::disk::if_found;
+use super::disk::{Access, if_found};
 use super::loading::Start;
 use super::manifest::Run;
-use super::mark::{MARK, PACKED, TEXT};
+use super::mark::{GUARD, GUARD_TEXT, MARK, PACKED, TEXT};
 use super::{LogStore, entries, names, packing};
 use crate::variation::keeps;
 
@@ -14,12 +14,19 @@ impl LogStore {
     /// segments are to be packed. Otherwise the directory has neither a mark nor an intact packed segment now.
     pub fn choose_format(&self, start: &Start, wish: Option<bool>) -> io::Result<bool> {
         let packs = wish.unwrap_or(start.is_marked);
+        let has_guard = if_found(self.disk.size(GUARD))?.is_some();
         if packs {
+            if !has_guard {
+                // Only its name counts, so the text needs no sync.
+                self.disk
+                    .open(GUARD, Access::Create)?
+                    .write_at(&[GUARD_TEXT.as_bytes()], 0)?;
+            }
             // Also if the mark exists, because a crash may have left it empty.
             self.disk.create_folder(MARK, PACKED, TEXT.as_bytes())?;
             self.sync_names("sync_mark")?;
             *self.expected_size.lock() = Some(0);
-        } else if start.is_marked || start.has_packed {
+        } else if start.is_marked || start.has_packed || has_guard {
             self.unpack_log().map_err(|error| {
                 let advice = "nothing is lost, and the node still starts in file mode with packed_log on";
                 io::Error::new(error.kind(), format!("unpacking the log: {error}; {advice}"))
@@ -45,6 +52,7 @@ impl LogStore {
                 self.recorder.segment_rewritten(Run::of(segment.first, &plain));
             }
         }
+        if_found(self.disk.remove(GUARD))?;
         if_found(self.disk.remove_folder(MARK, PACKED))?;
         self.sync_names("sync_removed_mark")
     }

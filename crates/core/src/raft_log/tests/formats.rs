@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::pages::{PAGE_SIZE, Page};
-use crate::raft_log::mark::{self, MARK};
+use crate::raft_log::mark::{self, GUARD, MARK};
 use crate::raft_log::packing::fuzz::{command, with_packed};
 use crate::raft_log::{Access, entries, names, packing};
 use crate::variation::LOWERED;
@@ -38,11 +38,12 @@ impl Switching {
         command(["a", "b"][database as usize], &pages)
     }
 
-    /// An earlier release must never find a packed segment without the mark.
+    /// An earlier release must never find a packed segment without the mark, or dqlite without the guard.
     pub(super) fn check(&self, disk: &SimulatedDisk) -> Verdict {
-        let is_marked = mark::read(disk).unwrap();
-        require!(self.is_marked.is_none_or(|expected| expected == is_marked));
-        require!(is_marked || packed_segments(disk).is_empty());
+        for is_marked in [mark::read(disk).unwrap(), disk.size(GUARD).is_ok()] {
+            require!(self.is_marked.is_none_or(|expected| expected == is_marked));
+            require!(is_marked || packed_segments(disk).is_empty());
+        }
         Ok(())
     }
 }

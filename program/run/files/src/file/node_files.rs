@@ -20,7 +20,7 @@ pub(crate) const LOCK: &str = "dqlite-lock";
 const RECOVERY: &str = ".before-recover-";
 /// The names of docs/reference/data-directory.md, and the beginnings and endings of names.
 const NAMES: &str = "info.yaml cluster.yaml join replaced cluster-id in-doubt starts handed-over like-indexes metadata1 \
-    metadata2 pages reserve manifest .probe outvoted";
+    metadata2 pages reserve manifest .probe outvoted 999999999999999-999999999999999";
 const BEGINNINGS: [&str; 8] = [
     "run.",
     "tmp-",
