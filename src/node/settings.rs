@@ -106,7 +106,7 @@ pub(crate) static ALL: &[Setting] = &[
     parsed("storage", |it, to| StorageMode::parse(to.text, to.key).map(|mode| it.options.storage = Some(mode)))
         .value(|it| it.options.storage.map(storage_text)).reloadable(STORAGE, "storage"), // Reload: only to `file`
     // whether the [log is packed](../operating/storage.md#the-packed-log); `yes` selects file mode.
-    // Default: that of `dir`; a new one gets `no`
+    // Default: that of `dir`; a new one in file mode gets `yes`
     switch("packed_log", |it, on| it.options.packed_log = Some(on))
         .value(|it| it.options.packed_log.and_then(text)).reloadable(24, "packed_log"),
     // the [memory limit](limits.md#the-memory-limit) in MiB. Default: that of the cgroup

@@ -104,8 +104,7 @@ def address() -> str:
 @pytest.fixture(params=["plain", "packed"])
 def log_format(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """Runs the test a second time, with a packed log on each node that it starts."""
-    if request.param == "packed":
-        monkeypatch.setenv("DQLITEPY_PACKED_LOG", "yes")
+    monkeypatch.setenv("DQLITEPY_PACKED_LOG", "yes" if request.param == "packed" else "no")
 
 
 @pytest.fixture

@@ -129,8 +129,11 @@ class StoredNode(Node):
 
 
 def mode_variables(mode: str) -> dict[str, str]:
-    """The mode is "memory", "file", or "packed" for file mode with a packed log."""
-    return {"DQLITEPY_STORAGE": "file", "DQLITEPY_PACKED_LOG": "yes"} if mode == "packed" else {"DQLITEPY_STORAGE": mode}
+    """The mode is "memory", "file", or "packed" for file mode with a packed log. "file" is plain, unless the whole run packs."""
+    if mode not in ("file", "packed"):
+        return {"DQLITEPY_STORAGE": mode}
+    packs = "yes" if mode == "packed" else os.environ.get("DQLITEPY_PACKED_LOG", "no")
+    return {"DQLITEPY_STORAGE": "file", "DQLITEPY_PACKED_LOG": packs}
 
 
 def stored(work: Path, modes: list[str], variables: dict[str, str] | None = None, **options: Any) -> Any:

@@ -74,7 +74,7 @@ pub struct ServerOptions {
     /// Where the node keeps its databases [default: as the directory does; memory for a new one]
     #[arg(long, value_name = "MODE", env = "DQLITEPY_STORAGE")]
     pub storage: Option<StorageMode>,
-    /// yes: write a smaller log, in file mode; no: convert it back [default: as the directory does; no for a new one]
+    /// yes: write a smaller log, in file mode; no: convert it back [default: as the directory does; yes for a new one in file mode]
     #[arg(long, value_name = "SWITCH", env = "DQLITEPY_PACKED_LOG")]
     #[arg(value_parser = |word: &str| dqlitepy_common::setting::switch(word).ok_or("it must be yes or no"))]
     pub packed_log: Option<bool>,

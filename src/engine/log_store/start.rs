@@ -193,7 +193,8 @@ extern "C" fn glue_files_start(
                 chosen => break chosen?,
             }
         };
-        if *packs != start.is_marked {
+        // A new log has at most the entry that names its founder, and no format to change.
+        if *packs != start.is_marked && start.next_index > 2 {
             let format = if *packs { "packed" } else { "unpacked" };
             log::info(format_args!("the log is {format} from now on (setting: packed_log)"));
         }

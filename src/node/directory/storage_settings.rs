@@ -39,12 +39,15 @@ pub(crate) fn decide(mut config: Config) -> Result<Config> {
     Ok(config)
 }
 
-/// Applies `prefers_files`. Only the process that starts the node can, because another one may fill the directory until then.
+/// Applies the defaults of a new directory: `prefers_files`, and a packed log in file mode. Only the process that starts the node
+/// can, because another one may fill the directory until then.
 pub(crate) fn for_directory(mut config: Config) -> Result<Config> {
-    let dir = &config.dir;
+    let (dir, options) = (&config.dir, &mut config.options);
+    let wants_files = options.prefers_files || options.storage == Some(StorageMode::File);
     let is_unnamed = || matches!(files::load_info(dir), Ok(None));
-    if config.options.prefers_files && (!dir.exists() || (is_unnamed() && !files::has_raft_state(dir)?)) {
-        config.options.storage = Some(StorageMode::File);
+    if wants_files && (!dir.exists() || (is_unnamed() && !files::has_raft_state(dir)?)) {
+        options.storage = Some(StorageMode::File);
+        options.packed_log.get_or_insert(true);
     }
     Ok(config)
 }
