@@ -10,6 +10,7 @@ use crate::metrics::Metrics;
 use crate::node::config::{Bootstrap, Config, Goal};
 use crate::node::directory::extension_settings;
 use crate::node::directory::files::{self, Entry};
+use crate::node::directory::inspect::set_aside;
 use crate::node::directory::node_id;
 use crate::node::directory::reading::Reading;
 use crate::node::directory::storage_settings;
@@ -20,6 +21,7 @@ use crate::node::membership::lone_node;
 use crate::node::membership::maintenance;
 use crate::node::membership::member_checks;
 use crate::node::replica;
+use crate::node::start::foreign_files;
 use crate::node::start::healing;
 use crate::node::start::new_files::{NewFiles, listen};
 use crate::node::start::occupied;
@@ -53,7 +55,9 @@ pub(crate) fn complete(config: &Config) -> Result<Config> {
 fn start(config: &Config, pause: Pause<'_>) -> Result<Arc<Instance>> {
     let config = &storage_settings::for_directory(complete(config)?)?;
     files::read_format_mark(&config.dir, Reading::Strict)?;
-    let mut warnings = Vec::from_iter(healing::restore_own_files(&config.dir)?);
+    foreign_files::check(&config.dir)?;
+    let mut warnings = Vec::from_iter(set_aside::check(&config.dir)?);
+    warnings.extend(healing::restore_own_files(&config.dir)?);
     let known = files::load_info(&config.dir)?;
     let is_new_directory = known.is_none();
     occupied::check(config, known.as_ref())?;

@@ -40,7 +40,7 @@ pub struct PageFile {
 }
 
 /// The text in the file's first block, which holds no page. It keeps SQLite from mistaking the file for a database.
-const HEADER: &[u8] = b"dqlitepy page file, storage format 2\n";
+pub const HEADER: &[u8] = b"dqlitepy page file, storage format 2\n";
 
 fn offset(slot: u32) -> u64 {
     (u64::from(slot) + 1) * PAGE_SIZE as u64

@@ -9,7 +9,7 @@ use super::disk::File;
 /// The number at the beginning of segments, vote files and .meta files.
 pub const FORMAT: u64 = 1;
 /// The number at the beginning of a segment that may have `PACKED` entries.
-pub(super) const PACKED_FORMAT: u64 = 2;
+pub const PACKED_FORMAT: u64 = 2;
 /// The offset of a segment's first batch.
 pub(super) const FIRST_BATCH: usize = 8;
 /// The bytes of a batch before the headers of its entries.

@@ -9,6 +9,7 @@ use std::path::Path;
 use super::inspect_by;
 use super::pages::PageRanges;
 use super::replay::{Replayed, newest_state};
+use super::set_aside;
 use crate::error::{Error, Result};
 use crate::node::directory::reading::Reading;
 use crate::node::directory::{doubt, files};
@@ -55,6 +56,12 @@ pub(crate) fn extract(dir: &Path, target: &Path) -> Result<Extraction> {
     }
     let directory = inspect_by(dir, Reading::Salvaging)?;
     let Replayed { sources, mut problems } = newest_state(dir, &directory)?;
+    let moved = set_aside::find(dir, &files::list(dir)?).filter(|it| it.severe);
+    problems.extend(
+        moved
+            .map(|it| format!("{} {}", it.file, it.what))
+            .filter(|it| !problems.contains(it)),
+    );
     if doubt::read(dir).is_some() {
         problems.push("the member is in doubt, so it may lack writes that it has acknowledged".to_owned());
     }

@@ -8,6 +8,7 @@ mod problems;
 mod repair;
 mod replay;
 mod salvage;
+pub(crate) mod set_aside;
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -219,6 +220,15 @@ fn read(dir: &Path, running: bool, reading: Reading) -> Result<Option<Directory>
         manifest: &manifest,
     };
     problems::find(dir, &mut directory, findings);
+    if let Some(problem) = set_aside::find(dir, &names) {
+        // The usual advice and commands would give up writes that are intact.
+        directory.problems.retain(|it| !it.file.starts_with("corrupt-"));
+        if problem.severe {
+            directory.commands.clear();
+            directory.problems.retain(|it| !it.severe);
+        }
+        directory.problems.push(problem);
+    }
     directory
         .problems
         .extend(cluster_identity::replacement(dir).map(|(reason, advice)| Problem {
