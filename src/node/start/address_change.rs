@@ -9,13 +9,14 @@
 //! the directory is an outdated copy, because the node cannot vote until it has caught up. go-dqlite's leaders support all these
 //! steps.
 
-use crate::client::{Client, Member, ask_unless_absent, members};
+use crate::client::{Client, Expected, Member, ask_unless_absent, members};
 use crate::error::{Error, Kind, Result};
 use crate::net::Address;
 use crate::node::config::{Bootstrap, Config, Goal};
 use crate::node::directory::cluster_identity::ClusterIdentity;
 use crate::node::directory::files::{self, Entry, Join};
 use crate::node::directory::inspect::inspect;
+use crate::node::directory::target;
 use crate::node::start::Plan;
 
 /// Returns the node's stored entry (id, address and role) if the node now starts at a different address. `known` is the content
@@ -103,9 +104,10 @@ fn replace_in_cluster(config: &Config, me: &Entry) -> Result<Plan> {
         &config.dir,
         format!("changing the address of node {} to {}", me.id, me.address),
     );
-    let client = Client::new(others(config, me)?)
+    let mut client = Client::new(others(config, me)?)
         .pinned(config.options.cluster_id)
         .secured(config.tls.clone());
+    client.connector = client.connector.expecting(Expected::Fixed(target::membership(dir)));
     let members = client.cluster().map_err(|error| {
         let error = error.at(&doing);
         match error.kind() {

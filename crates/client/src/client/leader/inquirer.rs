@@ -127,7 +127,7 @@ impl Inquirer {
             Some(local) => local.address() != address,
             None => node.identity.is_some() || self.choice.pinned.is_some() || expected.is_some(),
         };
-        let members = match needs_members {
+        let members = match needs_members || (node.identity.is_none() && self.choice.expected.get().is_some()) {
             true => members(&mut conn, deadline)?,
             false => Vec::new(),
         };
