@@ -6,6 +6,7 @@
 mod callbacks;
 pub(crate) mod checksum;
 pub(crate) mod cipher;
+mod compilation;
 pub(crate) mod doubt_files;
 pub(crate) mod extensions;
 mod file_owner;

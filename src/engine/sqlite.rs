@@ -67,6 +67,7 @@ pub(super) fn make_ready() -> Result<()> {
     // waits for this function first, as `install` requires.
     super::fork::initialize_once(|| unsafe {
         super::sqlite_heap::install();
+        super::compilation::install();
         ffi::sqlite3_initialize();
         temporary_files::install();
         literal_paths::install();

@@ -8,6 +8,7 @@
 //! | `text` | what the first words of a statement say |
 //! | `hash` | which texts count as the same statement |
 //! | `admission` | which statements run where they arrive |
+//! | `complexity` | how much compiling a statement may cost |
 //! | `cache` | which compiled statements are kept |
 //! | `authorizer` | which statements are refused while they are compiled |
 //! | `restriction` | what restricted sessions and readers may use |
@@ -18,6 +19,7 @@
 pub(crate) mod admission;
 pub(crate) mod authorizer;
 pub(crate) mod cache;
+pub(crate) mod complexity;
 pub(crate) mod functions;
 mod hash;
 pub(crate) mod nested_writes;
