@@ -61,6 +61,7 @@ fn start(config: &Config, pause: Pause<'_>) -> Result<Arc<Instance>> {
     let known = files::load_info(&config.dir)?;
     let is_new_directory = known.is_none();
     occupied::check(config, known.as_ref())?;
+    OutdatedIndexes::note_origin(&config.dir);
     warnings.extend(healing::before_start(config)?);
     // The operator may correct the certificates while the start waits, and no background thread reads them yet.
     let pause = &|obstacle| {
