@@ -642,6 +642,7 @@ static void an_open_segment_around_a_snapshot(void)
 	append_and_crash(4);
 	CHECK_INT(link(log, kept[0]), 0);
 	CHECK_INT(rename(open, kept[1]), 0);
+	CHECK_INT(unlink(path_in_test_dir(".probe")), 0);
 	CHECK_INT(unlink(path_in_test_dir("manifest")), 0);
 	check_log(4, 1, 3);
 	put_snapshot(6, 2, SMALL, INSTALLED, &request, &snapshot);
@@ -920,6 +921,7 @@ static void a_snapshot_whose_log_was_not_removed(void)
 	CHECK_INT(io.load(&io, &(raft_term){ 0 }, &(raft_id){ 0 }, &(struct raft_snapshot *){ 0 }, &first, &entries, &(size_t){ 0 }), RAFT_CORRUPT);
 	close_storage();
 	/* Before a snapshot from the leader, the manifest would have forgotten the log. */
+	CHECK_INT(unlink(path_in_test_dir(".probe")), 0);
 	CHECK_INT(unlink(path_in_test_dir("manifest")), 0);
 	for (unsigned start = 0; start < 2; start++) {
 		open_storage();

@@ -99,7 +99,7 @@ def test_a_member_without_its_term_passes_a_leap_that_its_files_do_not_know(thre
     kill(a, b, c)
     far = 2**24
     for node in (a, c):
-        (node.dir / "manifest").unlink()
+        (node.dir / ".probe").unlink()  # so that the recorded votes do not count
         for version in (1, 2):
             (node.dir / f"metadata{version}").write_bytes(struct.pack("<4Q", 1, version, far, 0))
         node.serve()

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 import support
 from support import godqlite
-from support.damage import flipped, in_order, inspect, is_recorded, unrecord_last_write
+from support.damage import checksum, flipped, in_order, inspect, is_recorded, unrecord_last_write
 from support.seeds import chosen_seed
 
 import libdqlitepy as db
@@ -124,15 +124,13 @@ def run(whole, place, address, seed, count, seconds, **options):
 def check(case):
     """A lone node serves all rows, or it names a file and changes nothing."""
     names = [name.removesuffix(".meta") for name in case["damaged"]]
-    # Without the manifest, a log that has lost its end looks whole.
-    is_unchecked = "manifest" in names or ".probe" in names
     if "error" in case:
         is_named = any(name in case["error"] for name in names) or "are missing" in case["error"]
         assert is_named and case["unchanged"], case
         return
     assert all(name in case["said"] for name in case["aside"]), case
     assert case["recovers"] or all("cluster" in name or "info" in name for name in case["aside"]), case
-    assert case["rows"] == ROWS or (is_unchecked and len(names) > 1), case
+    assert case["rows"] == ROWS, case
 
 
 def is_unchanged_copy(place, to):
@@ -188,7 +186,9 @@ def test_an_earlier_release_judges_damage_alike(copy, tmp_path, address):
         pytest.skip("the cases use the Python package, which needs a library of 0.3 or later")
     arguments = (copy, tmp_path / "place", address, os.environ.get("DAMAGE_SEED", str(chosen_seed(2))), CASE_COUNT, 2 * CASE_COUNT)
     for ours, theirs in zip(run(*arguments), run(*arguments, variables={"DQLITEPY_LIBRARY": earlier}), strict=True):
-        assert ours.get("rows") == theirs.get("rows"), (ours, theirs)
+        # Before 0.9, a log that had lost its end looked whole without these files.
+        if not {"manifest", ".probe"} & ours["damaged"].keys():
+            assert ours.get("rows") == theirs.get("rows"), (ours, theirs)
 
 
 def rows_of(node):
@@ -305,12 +305,7 @@ def remove_first_index(segment):
     data = bytearray(segment.read_bytes())
     assert any(data[33:36])
     data[33:36] = bytes(3)
-    checksum = 0
-    for byte in data[16 : 24 + 16 * words(segment, 3)[2]]:
-        checksum ^= byte << 24
-        for _ in range(8):
-            checksum = checksum << 1 ^ (0x104C11DB7 if checksum >> 31 else 0)
-    data[8:12] = checksum.to_bytes(4, "little")
+    data[8:12] = checksum(data[16 : 24 + 16 * words(segment, 3)[2]]).to_bytes(4, "little")
     segment.write_bytes(data)
     segment.with_name(".probe").unlink()
 

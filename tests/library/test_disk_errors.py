@@ -145,8 +145,10 @@ class Trial:
             self.node.worker.call("stop")
         self.node.kill()
         self.add_foreign(self.rng.sample(FOREIGN, 2))
-        if self.rng.random() < 0.5:
-            (self.node.dir / self.rng.choice([".probe", "manifest"])).unlink(missing_ok=True)
+        if (chance := self.rng.random()) < 0.25:
+            (self.node.dir / ".probe").unlink(missing_ok=True)
+        elif chance < 0.5:
+            damage.remove_evidence(self.node.dir)
 
 
 @contextmanager
@@ -194,13 +196,13 @@ def test_a_sandbox_without_the_optional_calls_is_no_fault(tmp_path, preload, cod
 
 
 def stop_and_copy(trial):
-    """Leaves the directory like `cp old/* new`, with writes behind the last snapshot."""
+    """Leaves the directory without a manifest, as go-dqlite does, and with writes behind the last snapshot."""
     trial.node.options["snapshot_params"] = [1000, 1000, 0]
     trial.restart()
     for _ in range(5):
         trial.write()
     trial.node.stop()
-    (trial.node.dir / ".probe").unlink()
+    damage.remove_evidence(trial.node.dir)
 
 
 @pytest.mark.parametrize("names", [["2026-5"], FOREIGN], ids=["one", "all"])

@@ -21,7 +21,7 @@ from pathlib import Path
 
 import pytest
 from support import LIBRARY, PROGRAM, free_address, wait_until
-from support.damage import KINDS, in_order, is_recorded, put, unrecord_last_write
+from support.damage import KINDS, in_order, is_recorded, put, remove_evidence, unrecord_last_write
 from support.program import all_vote, run, servers
 from support.seeds import chosen_seed
 
@@ -118,7 +118,7 @@ def follow(report: str) -> None:
         subprocess.run(["sh", "-c", line], check=True, timeout=60)
 
 
-def compare(node: Node, place: Path, *, has_hidden_loss: bool = False) -> str:
+def compare(node: Node, place: Path) -> str:
     """Compares the verdict with the start of a copy, follows the advice, and returns the report."""
     before = {path.name: path.stat().st_mtime_ns for path in node.directory.iterdir()}
     verdict = run("doctor", node.directory)
@@ -134,7 +134,7 @@ def compare(node: Node, place: Path, *, has_hidden_loss: bool = False) -> str:
         assert repaired is not None, report + said
         assert "are damaged" not in said, report + said
         assert repaired >= (rows or 0), report
-        if "up to" not in report.partition("What to do")[2] and not options and not has_hidden_loss:
+        if "up to" not in report.partition("What to do")[2] and not options:
             assert repaired >= ROWS, report
         assert run("doctor", node.directory).returncode == 0
     return report
@@ -171,14 +171,11 @@ def test_one_damaged_file(whole: Node, tmp_path: Path, file: str, kind: str) -> 
 def test_several_damaged_files(whole: Node, tmp_path: Path, seed: int) -> None:
     node, rng = whole.copy(tmp_path), random.Random(chosen_seed(seed))
     paths = sorted({node.files(pattern)[index] for pattern, index in FILES.values()})
-    end_of_log, chosen = node.files("open-*")[0], rng.sample(paths, 3)
-    for path in chosen:
+    for path in rng.sample(paths, 3):
         damage(path, rng.choice(list(KINDS)), rng)
-    # Only the manifest shows that this segment has existed. The next test has that case.
-    compare(node, tmp_path, has_hidden_loss=not end_of_log.exists() and node.directory / "manifest" in chosen)
+    compare(node, tmp_path)
 
 
-@pytest.mark.xfail(strict=True, reason="docs/reference/known-faults.md")
 def test_a_damaged_manifest_allows_no_assurance(whole: Node, tmp_path: Path) -> None:
     node = whole.copy(tmp_path)
     node.files("open-*")[0].unlink()
@@ -187,7 +184,6 @@ def test_a_damaged_manifest_allows_no_assurance(whole: Node, tmp_path: Path) -> 
     assert "nothing is lost" not in run("doctor", node.directory).stdout
 
 
-@pytest.mark.xfail(strict=True, reason="docs/reference/known-faults.md")
 def test_a_missing_manifest_is_reported(whole: Node, tmp_path: Path) -> None:
     node = whole.copy(tmp_path)
     node.files("open-*")[0].unlink()
@@ -239,7 +235,7 @@ def test_a_file_that_is_put_back_after_further_writes(whole: Node, tmp_path: Pat
     old = node.files("0*")[-1]
     content = old.read_bytes()
     old.unlink()
-    (node.directory / "manifest").unlink()  # as the commands of doctor do, which accept the loss
+    remove_evidence(node.directory)
     rows = node.start(sql="INSERT INTO t VALUES (3);")[1]
     for _ in range(restarts):
         rows = node.start(sql="INSERT INTO t VALUES (4);")[1]

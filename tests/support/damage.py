@@ -74,4 +74,25 @@ def unrecord_last_write(directory: Path) -> None:
     """Makes the manifest as it is when a node ends right after a write: without the facts about that write."""
     manifest, last = directory / "manifest", inspect(directory)["last_index"]
     lines = manifest.read_text().splitlines(keepends=True)
-    manifest.write_text("".join(line for line in lines if not re.match(rf"(end|log \d+) {last} ", line)))
+    kept = [line for line in lines if not re.match(rf"(end|log \d+) {last} ", line)]
+    manifest.write_text("".join([manifest_line(directory, "end 1"), *kept]))
+
+
+def checksum(data: bytes, crc: int = 0) -> int:
+    """The CRC of docs/reference/data-directory.md."""
+    for byte in data:
+        crc ^= byte << 24
+        for _ in range(8):
+            crc = crc << 1 ^ (0x104C11DB7 if crc >> 31 else 0)
+    return crc
+
+
+def manifest_line(directory: Path, fact: str) -> str:
+    text, token = fact.ljust(119), int((directory / ".probe").read_text(), 16)
+    return f"{text}{checksum(text.encode(), token):08x}\n"
+
+
+def remove_evidence(directory: Path) -> None:
+    """Lets a start accept the log as it is, like the commands of doctor."""
+    for name in ("info.yaml.copy", ".probe", "manifest"):
+        (directory / name).unlink(missing_ok=True)

@@ -18,7 +18,7 @@ use crate::client::Member;
 use crate::engine::store::failures;
 use crate::engine::store::files::{OUTVOTED, PAGES, is_foreign_meta};
 use crate::error::{Error, Result};
-use crate::raft_log::manifest::MANIFEST;
+use crate::raft_log::manifest::{EVIDENCE, MANIFEST, WITNESSES};
 use crate::raft_log::mark;
 use crate::raft_log::names::{Kind, kind_of};
 
@@ -60,6 +60,10 @@ pub(crate) fn load_info(dir: &Path) -> Result<Option<Entry>> {
 
 /// Writes cluster.yaml and info.yaml of a new node, with one sync of the directory for both.
 pub(crate) fn store_new(dir: &Path, me: &Entry) -> Result<()> {
+    // `rm DIR/*` leaves `.probe`, which would make the new node miss the manifest of the former one.
+    if !has_raft_state(dir)? {
+        WITNESSES.iter().try_for_each(|name| remove(dir, name))?;
+    }
     put(dir, CLUSTER, &sequence(std::slice::from_ref(me)))?;
     store_info(dir, me)
 }
@@ -145,7 +149,7 @@ pub(crate) fn remove(dir: &Path, name: &str) -> Result<()> {
 
 /// Removes raft's log, snapshots and metadata, and the manifest that describes them.
 pub(crate) fn remove_raft_state(dir: &Path) -> Result<()> {
-    remove(dir, MANIFEST)?;
+    EVIDENCE.iter().try_for_each(|name| remove(dir, name))?;
     for name in list(dir)?.iter().filter(|name| is_raft_file(name)) {
         fs::remove_file(dir.join(name)).map_err(|error| failed(dir, "removing", name, &error))?;
     }
@@ -449,6 +453,7 @@ fn replacement(dir: &Path, name: &str) -> Option<String> {
     let found = match fs::read(dir.join(name)) {
         // The operator deletes `REPLACED` to undo a mistaken recovery.
         Err(error) if error.kind() == ErrorKind::NotFound => return (name != REPLACED).then_some(copy),
+        Err(error) if Reading::Salvaging.tolerates(&error) => return Some(copy),
         other => other.ok().filter(|found| found != copy.as_bytes())?,
     };
     // go-dqlite's guide for restoring a cluster copies one directory to all members, which keep their own info.yaml.

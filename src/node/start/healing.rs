@@ -18,7 +18,7 @@ use crate::node::config::Config;
 use crate::node::directory::doubt;
 use crate::node::directory::files::{self, DirectoryLock, Join};
 use crate::node::directory::inspect::{self, Damage, Prefix};
-use crate::raft_log::manifest::{MANIFEST, VOTE_FILES};
+use crate::raft_log::manifest::{EVIDENCE, VOTE_FILES};
 
 /// Restores info.yaml and the other small files from their checksummed copies where they differ. Returns a warning if any file
 /// was restored.
@@ -37,7 +37,7 @@ pub(crate) fn restore_own_files(dir: &Path) -> Result<Option<String>> {
         names.push(format!("{name} is missing or changed"));
     }
     let outcome = "The start has restored them from their copies, and nothing is lost";
-    Ok(Some(aside.warn(&names.join("; "), outcome)))
+    Ok((!names.is_empty()).then(|| aside.warn(&names.join("; "), outcome)))
 }
 
 /// Repairs the damage that dqlite would not notice at startup: a wrong term or vote, and a log that is missing altogether.
@@ -55,30 +55,41 @@ pub(crate) fn before_start(config: &Config) -> Result<Vec<String>> {
     if inspect::is_suspicious(&config.dir)? {
         warnings.extend(heal(config)?);
     }
-    if lacks_votes {
-        warnings.extend(suspend_voting(&config.dir)?);
+    let (dir, waits) = (&config.dir, "The node does not vote until that is safe");
+    let what = "metadata1 and metadata2 are missing; they held the node's term and vote";
+    if lacks_votes && suspend_voting(dir, what, true)? {
+        warnings.push(Aside::new(dir).warn(what, waits));
+    }
+    if let Some(note) = inspect::omitted_manifest(dir)
+        && files::has_raft_log(dir)?
+    {
+        let what = format!("{} {}", note.file, note.what);
+        let outcome = if suspend_voting(dir, &what, false)? {
+            waits
+        } else {
+            &note.advice
+        };
+        let warning = format!("{}: {what}. {outcome}", dir.display());
+        log::warn(format_args!("{warning}"));
+        warnings.push(warning);
     }
     Ok(warnings)
 }
 
-/// Suspends this member's voting after its stored term and vote were deleted, and returns a warning. Returns None if there is no
-/// other voter. The suspension is needed because the member could otherwise vote twice in the same term.
+/// Suspends this member's voting because of `what`. Returns false if there is no other voter. With `lost_term`, the member could
+/// otherwise vote twice in the same term.
 ///
 /// This runs even with auto-recovery off, because it drops no data, and because the manual repair steps that `dqlitepy doctor`
 /// prints assume that the next start suspends voting.
-fn suspend_voting(dir: &Path) -> Result<Option<String>> {
+fn suspend_voting(dir: &Path, what: &str, lost_term: bool) -> Result<bool> {
     let (Some(me), Some(_lock)) = (files::load_info(dir)?, DirectoryLock::take(dir)) else {
-        return Ok(None);
+        return Ok(false);
     };
     let members = files::load_cluster(dir);
     if !members.iter().any(|member| inspect::is_other_voter(member, &me)) || !files::has_raft_log(dir)? {
-        return Ok(None);
+        return Ok(false);
     }
-    let what = "metadata1 and metadata2 are missing; they held the node's term and vote";
-    doubt::mark_with_end(dir, what, true, 0)?;
-    Ok(Some(
-        Aside::new(dir).warn(what, "The node does not vote until that is safe"),
-    ))
+    doubt::mark_with_end(dir, what, lost_term, 0).map(|()| true)
 }
 
 /// Repairs raft's files. Returns a warning after a repair, or None if no damage was found.
@@ -87,9 +98,16 @@ pub(crate) fn heal(config: &Config) -> Result<Option<String>> {
     let Some(_lock) = DirectoryLock::take(dir) else {
         return Ok(None);
     };
-    // A lack of memory or descriptors is no damage, and the engine reports it too.
-    let Ok(Some(damage)) = inspect::damage_of_locked(dir) else {
-        return Ok(None);
+    let damage = match inspect::damage_of_locked(dir) {
+        Ok(Some(damage)) => damage,
+        Err(error) if !inspect::unreadable_files(dir).is_empty() => {
+            return Err(error.with(format!(
+                "a start gives up no file for an error that may pass. If it stays, `dqlitepy doctor {}` says what to do",
+                dir.display()
+            )));
+        }
+        // A lack of memory or descriptors is no damage, and the engine reports it too.
+        _ => return Ok(None),
     };
     if let Some(reason) = refusal(&damage, config.options.auto_recovery) {
         let (place, what) = (dir.display(), &damage.description);
@@ -156,7 +174,7 @@ fn repair(damage: &Damage, aside: &mut Aside<'_>) -> io::Result<()> {
     }
     File::open(dir)?.sync_all()?;
     if salvage.is_lossy {
-        aside.rename(MANIFEST)?;
+        EVIDENCE.iter().try_for_each(|name| aside.rename(name))?;
     }
     File::open(dir)?.sync_all()
 }

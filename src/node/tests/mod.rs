@@ -164,7 +164,9 @@ fn a_large_write_that_a_crash_cut_off_is_dropped() {
     let file = std::fs::OpenOptions::new().write(true).open(large).unwrap();
     file.set_len(9_000_000).unwrap();
     // It may have recorded that the write has ended.
-    std::fs::remove_file(crashed.join("manifest")).unwrap();
+    for name in crate::raft_log::manifest::EVIDENCE {
+        std::fs::remove_file(crashed.join(name)).unwrap();
+    }
 
     let node = Node::new(7, &address, crashed.path(), Vec::new()).unwrap();
     node.start().unwrap();

@@ -11,3 +11,11 @@ pub fn checksum(bytes: &[u8], crc: u32) -> u32 {
     digest.update(bytes);
     digest.finalize() as u32
 }
+
+/// Returns the `crc` with which `checksum` gives `sum` for these bytes. The CRC is linear, so its steps can be undone.
+pub(super) fn seed_of(bytes: &[u8], sum: u32) -> u32 {
+    (0..8 * bytes.len()).fold(sum ^ checksum(bytes, 0), |crc, _| match crc & 1 {
+        0 => crc >> 1,
+        _ => ((crc ^ POLYNOMIAL) >> 1) | (1 << 31),
+    })
+}

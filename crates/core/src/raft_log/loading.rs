@@ -111,6 +111,10 @@ impl LogStore {
         let (disk, mut names) = (&*self.disk, self.disk.list()?);
         let is_marked = mark::read(disk)?;
         let manifest = Manifest::read(disk);
+        // A lack of memory or descriptors must not be called damage.
+        if let Some(loss) = manifest.loss() {
+            return Err(io::Error::new(loss.kind(), format!("the manifest {loss}")));
+        }
         let snapshots = snapshots::read(disk, &names, |_, _| Ok(State::Whole))?;
         let snapshot = snapshots.iter().rfind(|snapshot| snapshot.is_listed());
         let enclosing = enclosing_last(&names::closed_segments(&names));

@@ -27,6 +27,7 @@ macro_rules! require {
 }
 
 mod formats;
+mod pairs;
 
 /// An entry's data begins with its id, which is its place in `World::issued`.
 #[derive(Clone, Default)]
@@ -399,6 +400,7 @@ const RULES: &[(&str, u64)] = &[
     ("compare_snapshot_term", 1),
     ("forget_before_snapshot", 1),
     ("forget_before_truncation", 0),
+    ("manifest_before_token", 0),
     ("position_behind_snapshot", 30),
     ("remove_replaced_log", 58),
     ("snapshot_within_log", 1),
@@ -510,6 +512,7 @@ fn a_stray_segment_within_the_log_deletes_nothing() {
     while process.begin_work().unwrap() {
         process.advance().unwrap();
     }
+    disk.remove(".probe").unwrap();
     disk.remove("manifest").unwrap();
     for index in 3..10 {
         process.store.create_segment(index, 1, &MEMBERS).unwrap();

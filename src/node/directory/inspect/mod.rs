@@ -9,6 +9,7 @@ mod repair;
 mod replay;
 mod salvage;
 pub(crate) mod set_aside;
+mod unreadable;
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -31,6 +32,7 @@ use problems::Findings;
 pub(crate) use problems::is_other_voter;
 pub(crate) use salvage::Prefix;
 use salvage::Salvage;
+pub(crate) use unreadable::unreadable_files;
 
 /// The maximum number of attempts to read a directory while its running node renames or removes files.
 const ATTEMPTS: usize = 5;
@@ -92,7 +94,10 @@ impl Directory {
 /// Inspects a data directory written by this library or by go-dqlite. Reads the whole log and the newest snapshot, so it may be
 /// slow.
 pub(crate) fn inspect(dir: &Path) -> Result<Directory> {
-    inspect_by(dir, Reading::Strict)
+    inspect_by(dir, Reading::Strict).or_else(|error| {
+        let salvaged = inspect_by(dir, Reading::Salvaging).ok();
+        salvaged.filter(|it| it.damage.is_some()).ok_or(error)
+    })
 }
 
 fn inspect_by(dir: &Path, reading: Reading) -> Result<Directory> {
@@ -123,13 +128,19 @@ pub(crate) fn last_index_of_locked(dir: &Path) -> u64 {
     directory.map_or(0, |it| it.last().1)
 }
 
-/// Returns true if a quick check finds that the stored term or vote is damaged, or that the whole log is missing. Reads only
-/// small files.
+/// Returns true if a quick check finds that the stored term or vote is damaged, or that the whole log or the manifest is missing.
+/// Reads only small files.
 pub(crate) fn is_suspicious(dir: &Path) -> Result<bool> {
     let (manifest, has_log) = (Manifest::read(&Reading::Strict.of(dir)), files::has_raft_log(dir)?);
     let votes = votes::read(&Reading::Strict.of(dir), has_log, &manifest);
     // The first entry only lists the founder, so a founding may be repeated.
-    Ok(votes.problems.iter().any(|problem| problem.severe) || (manifest.end() > 1 && !has_log))
+    let lacks_log = manifest.end() > 1 && !has_log;
+    Ok(votes.problems.iter().any(|problem| problem.severe) || lacks_log || manifest.loss().is_some())
+}
+
+/// Returns a note if an earlier release has left the directory without a manifest.
+pub(crate) fn omitted_manifest(dir: &Path) -> Option<Problem> {
+    survey::damage::of_manifest(&Manifest::read(&Reading::Strict.of(dir))).filter(|problem| !problem.severe)
 }
 
 /// Returns true if both of Raft's term-and-vote files are missing, although the file `manifest` records that the node has stored
@@ -193,15 +204,26 @@ fn read(dir: &Path, running: bool, reading: Reading) -> Result<Option<Directory>
     for name in &names {
         directory.bytes += std::fs::metadata(dir.join(name)).map_or(0, |found| found.len());
     }
-    let Some(snapshots) = content::snapshots(dir, &names, reading)? else {
+    let Some(mut snapshots) = content::snapshots(dir, &names, reading)? else {
         return Ok(None);
     };
     let log = log::read(&reading.of(dir), &names, &snapshots, running, &manifest, |_, _| {});
-    let Some(log) = unless_vanished(log)? else {
+    let Some(mut log) = unless_vanished(log)? else {
         return Ok(None);
     };
+    let unreadable = match reading {
+        Reading::Strict => Vec::new(),
+        Reading::Salvaging => unreadable_files(dir),
+    };
+    unreadable::mark(&unreadable, &mut snapshots, &mut log.segments);
     let has_log = survey::has_log(&snapshots, &log);
-    let votes = votes::read(&Reading::Strict.of(dir), has_log, &manifest);
+    let votes = votes::read(&reading.of(dir), has_log, &manifest);
+    // A start fails with this error, unless it sets both files aside.
+    if let (Some(error), Reading::Strict) = (&votes.error, reading)
+        && !votes.problems.iter().any(|problem| problem.severe)
+    {
+        return Err(Error::internal(error.to_string()));
+    }
     (directory.term, directory.voted_for) = (votes.newest.term, votes.newest.voted_for);
     directory.node = node.as_ref().ok().cloned().flatten();
     directory.snapshots = snapshots
@@ -218,6 +240,7 @@ fn read(dir: &Path, running: bool, reading: Reading) -> Result<Option<Directory>
         votes: votes.problems,
         snapshots: &snapshots,
         manifest: &manifest,
+        unreadable: &unreadable,
     };
     problems::find(dir, &mut directory, findings);
     if let Some(problem) = set_aside::find(dir, &names) {

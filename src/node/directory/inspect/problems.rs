@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::net::Address;
 use crate::node::directory::files::{self, Entry};
 use crate::node::directory::{doubt, tls_settings};
-use crate::raft_log::manifest::{MANIFEST, Manifest};
+use crate::raft_log::manifest::{MANIFEST, Manifest, VOTE_FILES};
 use crate::raft_log::survey::damage;
 use crate::raft_log::survey::log::Segment;
 use crate::raft_log::survey::snapshots::Snapshot;
@@ -26,13 +26,26 @@ pub(super) struct Findings<'a> {
     /// All snapshots, including incomplete ones.
     pub(super) snapshots: &'a [Snapshot],
     pub(super) manifest: &'a Manifest,
+    /// The files for which the disk returns errors.
+    pub(super) unreadable: &'a [Problem],
 }
 
 /// Fills in `directory.problems`, the repair commands in `directory.commands`, and `directory.damage`.
-pub(super) fn find(dir: &Path, directory: &mut Directory, findings: Findings<'_>) {
+pub(super) fn find(dir: &Path, directory: &mut Directory, mut findings: Findings<'_>) {
     let segments = &directory.log.segments;
     let used: Vec<&Segment> = segments.iter().filter(|segment| !segment.is_unused).collect();
     let mut data = damage::data(findings.snapshots, &used, findings.manifest);
+    let mut salvage = salvage::plan(findings.snapshots, segments, findings.manifest);
+    for problem in findings.unreadable {
+        let is_vote = VOTE_FILES.contains(&problem.file.as_str());
+        let found = if is_vote { &mut findings.votes } else { &mut data };
+        found.retain(|other| other.file != problem.file);
+        found.push(problem.clone());
+        // A start may read a file that it does not need.
+        if !is_vote && !salvage.aside.contains(&problem.file) {
+            salvage.aside.push(problem.file.clone());
+        }
+    }
     let mut own_files: Vec<&str> = files::restorable(dir).into_iter().map(|(name, _)| name).collect();
     if directory.running {
         // The node may be writing or removing these.
@@ -54,19 +67,25 @@ pub(super) fn find(dir: &Path, directory: &mut Directory, findings: Findings<'_>
     let described: Vec<String> = severe
         .map(|problem| format!("{} {}", problem.file, problem.what))
         .collect();
-    let mut salvage = salvage::plan(findings.snapshots, segments, findings.manifest);
     salvage.known_end = salvage.known_end.max(directory.log.end_behind_damage);
-    let has_only_copy = |me| salvage.is_lossy && was_only_voter(dir, me, &noted, directory.log.last_members.as_deref());
+    let last_members = directory
+        .log
+        .last_members
+        .as_deref()
+        .filter(|_| !salvage.has_unknown_end);
+    let has_only_copy = |me| salvage.is_lossy && was_only_voter(dir, me, &noted, last_members);
+    // Only the manifest would show that the files of the term have existed.
+    let lacks_term = salvage.has_unknown_end && directory.term == 0 && salvage.reach > 0;
     let damage = Damage {
         description: described.join("; "),
-        of_votes: findings.votes.iter().any(|problem| problem.severe),
+        of_votes: lacks_term || findings.votes.iter().any(|problem| problem.severe),
         has_other_voters: me
             .is_some_and(|me| has_other_voters(dir, me, &noted, &directory.members) && !has_only_copy(me)),
         salvage,
         members: members.clone(),
     };
 
-    let mut repair = Repair::new(dir, me, members, findings.names);
+    let mut repair = Repair::new(dir, me, members, findings.names, !findings.unreadable.is_empty());
     let mut problems = Vec::new();
     let mut add = |mut found: Vec<Problem>, plan: &mut dyn FnMut() -> String| {
         let mut advice = None;
@@ -91,7 +110,7 @@ pub(super) fn find(dir: &Path, directory: &mut Directory, findings: Findings<'_>
     let lost = lost_log(dir, directory, &noted);
     let salvage = if lost.is_some() { &nothing } else { &damage.salvage };
     data.extend(lost);
-    add(data, &mut || repair.data(salvage, damage.has_other_voters));
+    add(data, &mut || repair.data(salvage, &damage));
     problems.extend(certificates(dir));
     if findings.manifest.has_unreadable_lines() && !directory.running {
         let what = "has lines that cannot be read; the next start writes them again";

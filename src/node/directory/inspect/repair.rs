@@ -3,9 +3,12 @@
 
 use std::path::Path;
 
+use super::Damage;
 use super::salvage::Salvage;
+use crate::engine::doubt_files::{MARK, text_of_mark};
+use crate::engine::store::files::{PAGES, has_pages};
 use crate::node::directory::files::{self, Entry};
-use crate::raft_log::manifest::{MANIFEST, VOTE_FILES};
+use crate::raft_log::manifest::{EVIDENCE, VOTE_FILES};
 
 /// Collects shell commands that repair a directory. Each repair method adds commands and returns advice for the operator.
 pub(super) struct Repair<'a> {
@@ -18,11 +21,19 @@ pub(super) struct Repair<'a> {
     /// The repair commands add this prefix to the names of damaged files. Its format is `corrupt-<time>-`. A node uses the same
     /// format when it repairs its directory at startup.
     prefix: String,
+    /// Whether the disk returns errors for some files, so that a start repairs nothing.
+    has_read_errors: bool,
     steps: Vec<String>,
 }
 
 impl<'a> Repair<'a> {
-    pub(crate) fn new(dir: &'a Path, me: Option<&'a Entry>, members: &'a [Entry], names: &'a [String]) -> Self {
+    pub(crate) fn new(
+        dir: &'a Path,
+        me: Option<&'a Entry>,
+        members: &'a [Entry],
+        names: &'a [String],
+        has_read_errors: bool,
+    ) -> Self {
         let raft_files = names
             .iter()
             .map(String::as_str)
@@ -31,8 +42,9 @@ impl<'a> Repair<'a> {
             dir,
             me,
             members,
-            raft_files: raft_files.chain([MANIFEST]).collect(),
+            raft_files: raft_files.chain(EVIDENCE).collect(),
             prefix: files::aside_prefix(),
+            has_read_errors,
             steps: Vec::new(),
         }
     }
@@ -85,22 +97,40 @@ impl<'a> Repair<'a> {
 
     pub(crate) fn votes(&mut self) -> String {
         self.set_aside(&VOTE_FILES);
-        "Start the node with auto-recovery, or run the commands below. It then continues in a term in which it cannot have \
-         voted, and nothing is lost"
-            .to_owned()
+        format!(
+            "{}. The node then continues in a term in which it cannot have voted, which loses no write",
+            self.ways()
+        )
+    }
+
+    fn ways(&self) -> &'static str {
+        match self.has_read_errors {
+            true => "Check the disk. If the error stays, run the commands below and start the node",
+            false => "Start the node with auto-recovery, or run the commands below",
+        }
     }
 
     /// Adds commands that repair the snapshots and the log, and returns the advice for the operator.
-    pub(crate) fn data(&mut self, salvage: &Salvage, has_other_voters: bool) -> String {
+    pub(crate) fn data(&mut self, salvage: &Salvage, damage: &Damage) -> String {
+        let has_other_voters = damage.has_other_voters;
         let Some(me) = self.me else {
             return "Repair info.yaml first".to_owned();
         };
         let needs_doubt = has_other_voters && salvage.drops_unclear_write;
         if !salvage.is_lossy && !needs_doubt {
             self.apply(salvage);
-            return "Run the commands below; a start with auto-recovery repairs only the files that it needs. The other files hold \
-                    the same, so nothing is lost"
-                .to_owned();
+            let ways = match self.has_read_errors {
+                true => self.ways(),
+                false => "Run the commands below; a start with auto-recovery repairs only the files that it needs",
+            };
+            return format!("{ways}. The other files hold the same, so nothing is lost");
+        }
+        // The member finds the others in cluster.yaml, because the log that remains may not name them.
+        if has_other_voters
+            && (self.has_read_errors || salvage.has_unknown_end)
+            && files::load_cluster(self.dir).len() > 1
+        {
+            return self.continue_in_doubt(damage);
         }
         let others = self.members.iter().filter(|member| member.id != me.id);
         let addresses = others
@@ -134,6 +164,25 @@ impl<'a> Repair<'a> {
         }
     }
 
+    /// Adds a command that does what a start with auto-recovery would, and returns the advice for the operator.
+    fn continue_in_doubt(&mut self, damage: &Damage) -> String {
+        let text = text_of_mark(self.dir, &damage.description, damage.of_votes, damage.salvage.known_end);
+        let lines: Vec<String> = text.lines().map(quoted).collect();
+        let first = self.steps.len();
+        self.steps
+            .push(format!("printf '%s\\n' {} > {MARK} && sync {MARK}", lines.join(" ")));
+        self.apply(&damage.salvage);
+        self.set_aside(&EVIDENCE);
+        // As one command, so that nothing is dropped if the mark cannot be written.
+        let all = self.steps.split_off(first).join(" && sync . && ");
+        self.steps.push(all);
+        format!(
+            "{}. The node keeps the entries up to {}, gets the rest from the other members, and does not vote until that is safe",
+            self.ways(),
+            damage.salvage.reach
+        )
+    }
+
     /// Adds shell commands that let the node start with its remaining data, and returns advice for the operator. Used when no
     /// other member can supply the lost log entries.
     fn accept_loss(&mut self, me: &Entry, salvage: &Salvage) -> String {
@@ -144,13 +193,7 @@ impl<'a> Repair<'a> {
                 .to_owned();
         }
         if salvage.reach == 0 {
-            let others = [
-                "info.yaml",
-                "info.yaml.copy",
-                "cluster.yaml",
-                "cluster.yaml.copy",
-                "pages",
-            ];
+            let others = ["info.yaml", "cluster.yaml", "cluster.yaml.copy", "pages"];
             self.set_aside(&[&self.raft_files[..], &others].concat());
             return format!(
                 "No other member has the data, and the node can load none of it. First save what is intact with dqlitepy \
@@ -160,13 +203,18 @@ impl<'a> Repair<'a> {
             );
         }
         self.apply(salvage);
-        self.set_aside(&[MANIFEST]);
+        self.set_aside(&EVIDENCE);
         format!(
             "No other member has the data; dqlitepy extract saves what is intact. Put missing files back, or \
              restore the directory from a copy. Or run the \
-             commands below, after which the node starts with the entries up to {}; later writes are lost unless a backup \
+             commands below, after which the node starts with the entries up to {}; {}later writes are lost unless a backup \
              has them",
-            salvage.reach
+            salvage.reach,
+            if salvage.has_unknown_end {
+                "that may be all, but any "
+            } else {
+                ""
+            }
         )
     }
 
@@ -174,8 +222,16 @@ impl<'a> Repair<'a> {
         self.set_aside(&salvage.aside);
         for prefix in &salvage.prefixes {
             let (from, to, size) = (format!("{}{}", self.prefix, prefix.from), &prefix.to, prefix.size);
+            // The rest of the file may be unreadable.
+            self.steps.push(format!(
+                "cp -p --attributes-only {from} {to} && head -c {size} {from} > {to} && sync {to}"
+            ));
+        }
+        // The node would overwrite the pages of the snapshots that were set aside. The empty file keeps the storage mode.
+        if salvage.drops_all_snapshots && has_pages(self.dir) {
+            self.set_aside(&[PAGES]);
             self.steps
-                .push(format!("cp -p {from} {to} && truncate -s {size} {to} && sync {to}"));
+                .push(format!("cp -p --attributes-only {}{PAGES} {PAGES}", self.prefix));
         }
     }
 }

@@ -28,10 +28,8 @@ pub(super) fn newest_state(dir: &Path, directory: &Directory) -> Result<Replayed
     let log = &directory.log;
     let segments = log.segments.iter().filter(|it| !it.is_unused).map(|it| it.last_index);
     let ends = segments.chain(snapshots.iter().map(|it| it.index));
-    let end = ends.fold(
-        Manifest::read(&Salvaging.of(dir)).end().max(log.end_behind_damage),
-        u64::max,
-    );
+    let manifest = Manifest::read(&Salvaging.of(dir));
+    let end = ends.fold(manifest.end().max(log.end_behind_damage), u64::max);
 
     // `content::snapshots` verifies only the newest snapshot that is whole. A checkpoint has its own checksums.
     let whole = snapshots.iter().rfind(|it| it.state == State::Whole).map(|it| &it.name);
@@ -68,6 +66,10 @@ pub(super) fn newest_state(dir: &Path, directory: &Directory) -> Result<Replayed
         ));
         let causes = directory.problems.iter().filter(|it| it.severe);
         problems.extend(causes.map(|it| format!("{} {}", it.file, it.what)));
+    } else if let Some(loss) = manifest.loss() {
+        problems.push(format!(
+            "the manifest {loss}, so writes after log entry {reached} may be lost"
+        ));
     } else if let Some(last) = log
         .segments
         .iter()

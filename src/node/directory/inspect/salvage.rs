@@ -1,6 +1,6 @@
 //! Chooses what to keep from a damaged directory: the newest intact snapshot, and the log entries that follow it without a gap.
 
-use crate::raft_log::manifest::Manifest;
+use crate::raft_log::manifest::{MANIFEST, Manifest};
 use crate::raft_log::survey::damage::{self, overlapped};
 use crate::raft_log::survey::log::Segment;
 use crate::raft_log::survey::snapshots::{Snapshot, State};
@@ -15,8 +15,10 @@ pub(crate) struct Salvage {
     pub(crate) reach: u64,
     /// The highest log index that the node is known to have stored before the damage, or 0 if the files are undamaged.
     pub(crate) known_end: u64,
-    /// Whether the repair drops entries that the node had stored.
+    /// Whether entries that the node had stored may be missing after the repair.
     pub(crate) is_lossy: bool,
+    /// Whether the record of the log's end is lost, so that the log may as well be whole.
+    pub(crate) has_unknown_end: bool,
     /// Whether the repair drops the last write, which a crash has probably interrupted.
     pub(crate) drops_unclear_write: bool,
     /// Whether there are snapshots and none of them is kept.
@@ -39,12 +41,16 @@ pub(super) fn plan(snapshots: &[Snapshot], segments: &[Segment], manifest: &Mani
     let (copies, segments): (Vec<&Segment>, Vec<&Segment>) = used.partition(|segment| segment.open && segment.is_copy);
     let mut salvage = Salvage {
         aside: copies.iter().map(|segment| segment.name.clone()).collect(),
+        is_lossy: manifest.loss().is_some(),
+        has_unknown_end: manifest.loss().is_some(),
         ..Salvage::default()
     };
     let is_sound = !damage::data(snapshots, &segments, manifest)
         .iter()
-        .any(|problem| problem.severe);
+        .any(|problem| problem.severe && problem.file != MANIFEST);
     if is_sound {
+        let listed = snapshots.iter().filter(|it| it.is_listed()).map(|it| it.index);
+        salvage.reach = listed.chain(segments.iter().map(|it| it.last_index)).max().unwrap_or(0);
         return salvage;
     }
     // Such a snapshot may come from another cluster, and so may the older ones.

@@ -111,7 +111,9 @@ fn a_write_that_a_crash_has_cut_off_is_no_damage() {
     bytes[end - 2..].fill(0);
     fs::write(place(&copy).join(&open.name), bytes).unwrap();
     // It may have recorded that the write has ended.
-    fs::remove_file(place(&copy).join("manifest")).unwrap();
+    for name in crate::raft_log::manifest::EVIDENCE {
+        fs::remove_file(place(&copy).join(name)).unwrap();
+    }
     let after = inspect(place(&copy)).unwrap();
     assert_eq!(severe(place(&copy)), []);
     assert!(after.last() < before.last());

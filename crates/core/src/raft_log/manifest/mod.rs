@@ -7,18 +7,33 @@
 //!
 //! Each line has a checksum, which is seeded with a random number (the *token*). The file `.probe` stores that number. go-dqlite
 //! and version 0.2 of this library change the directory without updating the manifest, but they delete `.probe` at startup. So once
-//! another version has used the directory, the outdated manifest is ignored. docs/reference/data-directory.md describes the format.
+//! another version has used the directory, only the recorded end of the log counts.
+//!
+//! A log that has lost its end looks whole, so the loss of that record is damage too. The first and the last line both state the
+//! end, and two other files show that there was a manifest. docs/reference/data-directory.md describes the format.
 
 pub(super) mod recorder;
 
-use super::crc::checksum;
-use super::disk::Files;
+use std::io::{self, ErrorKind};
+
+use super::crc::{checksum, seed_of};
+use super::disk::{Files, if_found};
 use super::entries::{self, FORMAT, word};
 use super::names;
 pub use super::names::VOTE_FILES;
+use super::tail::is_blank;
+use crate::variation::keeps;
 
 pub const MANIFEST: &str = "manifest";
 const TOKEN: &str = ".probe";
+/// The node writes this file only while it has a token.
+const COPY: &str = "info.yaml.copy";
+/// The files that are written only when the manifest is durable, and so show that a missing one is lost.
+pub const WITNESSES: [&str; 2] = [COPY, TOKEN];
+/// What has to be removed, in this order, for a start to accept the log as it is.
+pub const EVIDENCE: [&str; 3] = [COPY, TOKEN, MANIFEST];
+/// Precedes the token of a release that never leaves `WITNESSES` without a manifest. Releases before 0.9 take it for a sign.
+const PROMISE: &str = "+";
 
 /// The size of a manifest line in bytes. It divides the sector size, so a power loss cannot leave a line half written.
 const LINE: usize = 128;
@@ -26,8 +41,23 @@ const LINE: usize = 128;
 /// Reads a random number from the file `.probe`. That number seeds the checksums in the file `manifest`. Returns None if `.probe`
 /// is missing or invalid. This happens after go-dqlite or version 0.2 of this library has used the directory.
 pub fn token(files: &dyn Files) -> Option<u32> {
-    let text = String::from_utf8(files.read(TOKEN).ok()?).ok()?;
-    u32::from_str_radix(text.strip_suffix('\n')?, 16).ok()
+    hexadecimal(&files.read(TOKEN).ok()?)
+}
+
+fn hexadecimal(line: &[u8]) -> Option<u32> {
+    u32::from_str_radix(str::from_utf8(line).ok()?.strip_suffix('\n')?, 16).ok()
+}
+
+/// Returns the token with which a manifest was written. A damaged line yields one too, so two lines have to agree.
+fn token_of_lines(bytes: &[u8]) -> Option<u32> {
+    let token = |line: &[u8]| {
+        let (text, sum) = line.split_at(LINE - 9);
+        Some(seed_of(text, hexadecimal(sum)?))
+    };
+    let tokens: Vec<u32> = bytes.chunks_exact(LINE).filter_map(token).collect();
+    // Before 0.9, a node without a log and a vote wrote only one line.
+    let is_confirmed = |token: &u32| bytes.len() == LINE || tokens.iter().filter(|it| *it == token).count() > 1;
+    tokens.iter().copied().find(is_confirmed)
 }
 
 /// Raft's stored term and vote: the content of the file `metadata1` or `metadata2`.
@@ -146,22 +176,105 @@ impl Fact {
     }
 }
 
-/// The parsed file `manifest`, which records what Raft's files in a data directory should contain. The value is empty if the file
-/// is missing, or if another dqlite implementation has used the directory since the file was written.
+/// The parsed file `manifest`, which records what Raft's files in a data directory should contain.
 #[derive(Debug, Default)]
 pub struct Manifest {
     /// The parsed lines of the manifest file. Each line states one fact about Raft's files. None marks a line that is damaged or
-    /// was lost in a power failure.
+    /// was lost in a power failure. Empty if the lines have another token than `.probe`.
     lines: Vec<Option<Fact>>,
+    /// The end that lines with another token record. Another engine may have changed any file, but has kept all committed entries.
+    former_end: u64,
+    /// The token in `.probe`, unless the lines have another one.
+    token: Option<u32>,
+    has_promise: bool,
+    record: Record,
+}
+
+/// The state of the record of the log's end.
+#[derive(Debug, Default)]
+enum Record {
+    /// Nothing shows that the directory had one.
+    #[default]
+    Absent,
+    Readable,
+    /// A release before 0.9 has left none. It does so on a full disk and in a repair, which cannot be told from a loss.
+    Omitted,
+    Lost(io::Error),
 }
 
 impl Manifest {
     pub fn read(files: &dyn Files) -> Self {
-        token(files).map_or_else(Self::default, |token| {
-            let bytes = files.read(MANIFEST).unwrap_or_default();
-            let lines = bytes.chunks(LINE).map(|line| Fact::parse(line, token)).collect();
-            Self { lines }
-        })
+        // The witnesses come first, because a running node writes them last.
+        let has_copy = !matches!(if_found(files.size(COPY)), Ok(None | Some(0)));
+        let probe = if_found(files.read(TOKEN));
+        let may_have_witness = has_copy || probe.is_err();
+        let probe = probe.ok().flatten().unwrap_or_default();
+        let bytes = match if_found(files.read(MANIFEST)) {
+            Ok(bytes) => bytes.unwrap_or_default(),
+            Err(error) => {
+                let record = Record::Lost(io::Error::new(error.kind(), format!("cannot be read ({error})")));
+                return Self {
+                    record,
+                    ..Self::default()
+                };
+            }
+        };
+        let (token, has_promise) = (hexadecimal(&probe), probe.starts_with(PROMISE.as_bytes()));
+        let mut manifest = Self {
+            has_promise,
+            ..Self::parse(&bytes, token)
+        };
+        if !manifest.is_current()
+            && let Some(other) = token_of_lines(&bytes).filter(|_| keeps("end_without_token"))
+        {
+            let former = Self::parse(&bytes, Some(other));
+            manifest = Self {
+                former_end: former.end(),
+                record: former.record,
+                ..Self::default()
+            };
+        }
+        if matches!(manifest.record, Record::Absent) && (token.is_some() || may_have_witness) && keeps("miss_manifest")
+        {
+            let lost = |what| Record::Lost(io::Error::new(ErrorKind::InvalidData, what));
+            manifest.record = match bytes.chunks(LINE).next().is_none_or(is_blank) {
+                true if token.is_some() && !has_promise => Record::Omitted,
+                _ if bytes.is_empty() => lost("is missing or empty"),
+                _ => lost("is damaged"),
+            };
+        }
+        manifest
+    }
+
+    fn parse(bytes: &[u8], token: Option<u32>) -> Self {
+        let parse = |token| bytes.chunks(LINE).map(|line| Fact::parse(line, token)).collect();
+        let lines: Vec<_> = token.map_or_else(Vec::new, parse);
+        let has_end = match lines[..] {
+            // Before 0.9, the index 0 left the end to the last line. A power loss may leave that one blank.
+            [Some(Fact::End(0)), .., None] => bytes.chunks(LINE).next_back().is_some_and(is_blank),
+            [Some(Fact::End(_)), ..] | [.., Some(Fact::End(_) | Fact::Log(_))] => true,
+            _ => false,
+        };
+        let record = if has_end { Record::Readable } else { Record::Absent };
+        Self {
+            lines,
+            token,
+            record,
+            ..Self::default()
+        }
+    }
+
+    /// Says what has happened to the file, if the record of the log's end is lost. The log may then lack acknowledged entries.
+    pub fn loss(&self) -> Option<&io::Error> {
+        match &self.record {
+            Record::Lost(error) => Some(error),
+            _ => None,
+        }
+    }
+
+    /// Returns true if a release before 0.9 has either lost the manifest, or has left an intact log without one.
+    pub fn is_omitted(&self) -> bool {
+        matches!(self.record, Record::Omitted)
     }
 
     fn facts(&self) -> impl Iterator<Item = Fact> {
@@ -176,7 +289,7 @@ impl Manifest {
     }
 
     pub fn has_unreadable_lines(&self) -> bool {
-        self.lines.contains(&None)
+        self.lines.contains(&None) && self.loss().is_none()
     }
 
     /// Returns the highest log index that is known to have been on disk, or 0.
@@ -186,7 +299,7 @@ impl Manifest {
             Fact::Log(run) => run.last,
             Fact::Vote(_) => 0,
         };
-        self.facts().map(end).max().unwrap_or(0)
+        self.facts().map(end).fold(self.former_end, u64::max)
     }
 
     pub fn votes(&self) -> impl Iterator<Item = Vote> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use super::{Fact, LINE, MANIFEST, Manifest, Run, TOKEN, Vote, token};
+use super::{Fact, LINE, MANIFEST, Manifest, PROMISE, Run, TOKEN, Vote, WITNESSES, token};
 use crate::raft_log::disk::{Access, Disk, File, if_found};
 use crate::variation::keeps;
 
@@ -39,11 +39,23 @@ struct Facts {
     is_closed: bool,
 }
 
+impl Facts {
+    /// The last line repeats the end, so that one damaged line does not lose it.
+    fn lines(&self) -> Vec<Fact> {
+        let votes = self.votes.iter().copied().map(Fact::Vote);
+        let runs = self.runs.iter().copied().map(Fact::Log);
+        let end = Fact::End(self.end);
+        let again = self.runs.last().is_none_or(|run| run.last != self.end).then_some(end);
+        [end].into_iter().chain(votes).chain(runs).chain(again).collect()
+    }
+}
+
 /// The current content of the manifest file.
 struct Stored {
-    /// The random seed for the checksum of each line, and whether the directory has it yet.
+    /// The random seed for the checksum of each line.
     token: u32,
-    has_token: bool,
+    /// Whether the directory has the manifest, and the token with its `PROMISE`.
+    is_established: bool,
     /// The lines of the file. None marks a line whose content is unknown.
     lines: Vec<Option<Fact>>,
 }
@@ -60,11 +72,10 @@ impl Recorder {
 
     /// Records what a start has loaded. `end` is Raft's last index. `random` becomes the token if the directory has none.
     pub(in crate::raft_log) fn begin(&self, found: &Manifest, end: u64, votes: &[Vote], loaded: &[Run], random: u32) {
-        let token = token(&*self.disk);
         *self.stored.lock() = Some(Stored {
-            token: token.unwrap_or(random),
-            has_token: token.is_some(),
-            lines: token.map_or_else(Vec::new, |_| found.lines.clone()),
+            token: found.token.unwrap_or(random),
+            is_established: found.has_promise && found.is_current(),
+            lines: found.lines.clone(),
         });
         let older = found
             .runs()
@@ -145,7 +156,11 @@ impl Recorder {
         self.write(keeps("sync_manifest")).or_else(|_| {
             // A full disk must not keep the log from being cut. The next write creates the file again.
             let mut stored = self.stored.lock();
-            stored.as_mut().ok_or(ErrorKind::NotFound)?.lines.clear();
+            stored.as_mut().ok_or(ErrorKind::NotFound)?.is_established = false;
+            for name in WITNESSES {
+                if_found(self.disk.remove(name))?;
+            }
+            self.disk.sync()?;
             if_found(self.disk.remove(MANIFEST))?;
             self.disk.sync()
         })
@@ -186,37 +201,75 @@ impl Recorder {
                 self.wake.wait_for(&mut facts, PAUSE);
             }
         }
+        drop(facts);
+        // Only this process still knows the end, if the file was deleted meanwhile.
+        let _ = self.restore();
     }
 
-    fn open_empty(&self, name: &str) -> io::Result<Box<dyn File>> {
-        match if_found(self.disk.open(name, Access::Write))? {
-            Some(file) => file.set_len(0).map(|()| file),
-            None => self.disk.open(name, Access::Create),
+    /// Returns the present facts, which the file may not have yet.
+    pub fn recorded(&self) -> Manifest {
+        let lines = self.facts.lock().lines().into_iter().map(Some).collect();
+        Manifest {
+            lines,
+            ..Manifest::default()
         }
+    }
+
+    /// Writes the manifest and the token again if either is not as this node has left it. Returns true if that was necessary.
+    pub fn restore(&self) -> io::Result<bool> {
+        let mut guard = self.stored.lock();
+        let stored = guard.as_mut().ok_or(ErrorKind::NotFound)?;
+        if stored.is_established && Manifest::read(&*self.disk).lines == stored.lines {
+            return Ok(false);
+        }
+        let wanted = self.facts.lock().lines();
+        self.establish(stored, &wanted).map(|()| true)
+    }
+
+    fn open_or_create(&self, name: &str) -> io::Result<Box<dyn File>> {
+        if_found(self.disk.open(name, Access::Write))?.map_or_else(|| self.disk.open(name, Access::Create), Ok)
+    }
+
+    /// Writes the whole manifest and then the token, both durably.
+    fn establish(&self, stored: &mut Stored, facts: &[Fact]) -> io::Result<()> {
+        stored.is_established = false;
+        let text: String = facts.iter().map(|fact| fact.line(stored.token)).collect();
+        // The file is never emptied, so its first sector has either the former end or the new one.
+        let file = self.open_or_create(MANIFEST)?;
+        file.write_at(&[text.as_bytes()], 0)?;
+        file.set_len(text.len() as u64)?;
+        if keeps("manifest_before_token") {
+            file.sync()?;
+            self.disk.sync()?;
+        }
+        drop(file);
+        let is_valid = token(&*self.disk) == Some(stored.token);
+        let file = self.open_or_create(TOKEN)?;
+        if !is_valid {
+            file.set_len(0)?;
+        }
+        file.write_at(&[format!("{PROMISE}{:08x}\n", stored.token).as_bytes()], 0)?;
+        file.sync()?;
+        self.disk.sync()?;
+        (stored.is_established, stored.lines) = (true, facts.iter().copied().map(Some).collect());
+        Ok(())
     }
 
     /// Writes the changed lines.
     pub(crate) fn write(&self, syncs: bool) -> io::Result<()> {
         let mut guard = self.stored.lock();
         let stored = guard.as_mut().ok_or(ErrorKind::NotFound)?;
-        let wanted: Vec<Fact> = {
-            let facts = self.facts.lock();
-            let votes = facts.votes.iter().copied().map(Fact::Vote);
-            let runs = facts.runs.iter().copied().map(Fact::Log);
-            // While the last run says the same, a write of the log changes only that line.
-            let is_implied = facts.runs.last().is_some_and(|run| run.last == facts.end);
-            let end = Fact::End(if is_implied { 0 } else { facts.end });
-            [end].into_iter().chain(votes).chain(runs).collect()
-        };
-        let file = match stored.lines.is_empty() {
-            true => self.open_empty(MANIFEST)?,
-            false => self.disk.open(MANIFEST, Access::Write)?,
-        };
-        if !stored.has_token {
-            self.open_empty(TOKEN)?
-                .write_at(&[format!("{:08x}\n", stored.token).as_bytes()], 0)?;
-            stored.has_token = true;
+        let wanted = self.facts.lock().lines();
+        if !stored.is_established {
+            return self.establish(stored, &wanted);
         }
+        let file = match self.disk.open(MANIFEST, Access::Write) {
+            // Not with each write, because somebody may be emptying the whole directory.
+            Err(error) if error.kind() == ErrorKind::NotFound && syncs => {
+                return self.establish(stored, &wanted);
+            }
+            opened => opened?,
+        };
         if stored.lines.len() > wanted.len() {
             file.set_len((wanted.len() * LINE) as u64)?;
         }

@@ -121,6 +121,8 @@ pub struct State {
     pub changes_left: u64,
     /// If it is not None, it gets the image after each change.
     pub history: Option<Vec<Image>>,
+    /// The files with a bad block.
+    pub unreadable: Vec<String>,
 }
 
 #[derive(Clone)]
@@ -138,6 +140,7 @@ impl SimulatedDisk {
             refuses_only_appends: false,
             changes_left: u64::MAX,
             history: None,
+            unreadable: Vec::new(),
         };
         Self {
             state: Arc::new(Mutex::new(state)),
@@ -196,6 +199,9 @@ impl Files for SimulatedDisk {
     }
 
     fn read(&self, name: &str) -> io::Result<Vec<u8>> {
+        if self.state.lock().unreadable.iter().any(|it| it == name) {
+            return Err(ErrorKind::Other.into());
+        }
         Ok(self.content(name)?.to_vec())
     }
 

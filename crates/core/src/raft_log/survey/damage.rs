@@ -3,7 +3,7 @@
 use super::Problem;
 use super::log::Segment;
 use super::snapshots::{Snapshot, State};
-use crate::raft_log::manifest::Manifest;
+use crate::raft_log::manifest::{MANIFEST, Manifest};
 use crate::raft_log::names::{self, PAGES};
 
 /// Returns the problems found in the snapshots and log segments. A problem is severe only if the node needs the file to start.
@@ -37,7 +37,24 @@ pub fn data(snapshots: &[Snapshot], segments: &[&Segment], manifest: &Manifest) 
         let what = "ends in an unreadable write, which a crash has probably interrupted; the next start drops it";
         problems.push(Problem::note(&last.name, what, ""));
     }
+    problems.extend(of_manifest(manifest));
     problems
+}
+
+/// Returns a problem if nothing records where the log has to end, although something did.
+pub fn of_manifest(manifest: &Manifest) -> Option<Problem> {
+    const RESULT: &str = "so nothing shows whether the log still has its newest writes";
+    if manifest.is_omitted() {
+        let what = format!("is missing, as a release before 0.9 leaves it after a repair or on a full disk, {RESULT}");
+        return Some(Problem::note(
+            MANIFEST,
+            &what,
+            "If neither has happened, check that those writes are there",
+        ));
+    }
+    manifest
+        .loss()
+        .map(|loss| Problem::damage(MANIFEST, &format!("{loss}, {RESULT}")))
 }
 
 /// Returns true if the recorded log goes beyond the newest snapshot, whose index is `snapshot`, and has another term there. No
