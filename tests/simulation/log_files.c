@@ -9,6 +9,7 @@ typedef const struct raft_buffer *bytes;
 
 struct log_files *files_new(bytes members);
 uint64_t files_start(struct log_files *files, raft_term *term, raft_id *vote, raft_index *last, bool *is_unclear);
+bool files_have_packed_entry(const struct log_files *files);
 void files_crash(struct log_files *files, bool loses_power);
 void files_set_term(struct log_files *files, uint64_t term);
 void files_set_vote(struct log_files *files, uint64_t vote);
@@ -74,7 +75,7 @@ void crash_files(struct node *node, bool with_host)
 {
 	struct log *log = &logs[node->id];
 	if (log->files != NULL) {
-		reach(FILES_CRASHED);
+		reach(files_have_packed_entry(log->files) ? PACKED_FILES_CRASHED : FILES_CRASHED);
 		log->stored = raft_of(node)->last_stored;
 		files_crash(log->files, with_host);
 	}

@@ -3,11 +3,18 @@
 use std::ffi::{c_int, c_void};
 use std::fmt::Display;
 
-use dqlitepy_core::raft_log::entries::LogEntry;
+use dqlitepy_core::raft_log::entries::{self, LogEntry};
 use dqlitepy_core::raft_log::simulated::{Image, Process, Random, SimulatedDisk, Snapshot};
-use dqlitepy_core::raft_log::{Append, Files, LogStore, Trailing};
+use dqlitepy_core::raft_log::{Append, Disk, Files, LogStore, Trailing};
 
 use crate::world::{below, violation};
+
+/// Precedes each stored command. The simulator's commands are so short that none would be packed otherwise.
+const PADDING: [u8; 64] = [0; 64];
+
+fn padding(kind: u8) -> &'static [u8] {
+    if kind == entries::COMMAND { &PADDING } else { &[] }
+}
 
 /// `struct raft_buffer`
 #[repr(C)]
@@ -76,14 +83,15 @@ extern "C" fn files_new(members: Option<&Bytes>) -> Box<Log> {
 
 #[unsafe(no_mangle)]
 extern "C" fn files_start(log: &mut Log, term: &mut u64, vote: &mut u64, last: *mut u64, is_unclear: &mut bool) -> u64 {
-    let (process, loaded) = expect(Process::start(&log.disk, Trailing::Entries(below(50)), None, random()));
+    let wish = [None, Some(false), Some(true), Some(true)][below(4) as usize];
+    let (process, loaded) = expect(Process::start(&log.disk, Trailing::Entries(below(50)), wish, random()));
     let start = &loaded.start;
     (*term, *vote, *is_unclear) = (start.vote.term, start.vote.voted_for, start.unclear_write().is_some());
     // SAFETY: the pointer is valid. `found_entry` counts on from there.
     unsafe { last.write(start.first_index - 1) };
     loaded
         .entries()
-        .for_each(|it| found_entry(it.term, it.kind.into(), &Bytes::of(it.data)));
+        .for_each(|it| found_entry(it.term, it.kind.into(), &Bytes::of(&it.data[padding(it.kind).len()..])));
     if let Some(it) = &start.snapshot {
         let data = expect(log.disk.read(&it.name));
         found_snapshot(
@@ -96,6 +104,14 @@ extern "C" fn files_start(log: &mut Log, term: &mut u64, vote: &mut u64, last: *
     }
     log.process = Some(process);
     start.first_index
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn files_have_packed_entry(log: &Log) -> bool {
+    let has_one = |bytes: Vec<u8>| entries::read(&bytes).0.any(|it| it.kind == entries::PACKED);
+    expect(log.disk.list())
+        .iter()
+        .any(|name| log.disk.read(name).is_ok_and(has_one))
 }
 
 /// Ends the process after a few more changes of the disk.
@@ -131,7 +147,7 @@ extern "C" fn files_append(log: &mut Log, request: *mut c_void, entries: *const 
     let entries = unsafe { std::slice::from_raw_parts(entries, count) };
     let copies = entries
         .iter()
-        .map(|it| (it.0, it.1 as u8, it.2.get().to_vec()))
+        .map(|it| (it.0, it.1 as u8, [padding(it.1 as u8), it.2.get()].concat()))
         .collect();
     let queue = &mut log.process().queue;
     let first = queue.next_index();

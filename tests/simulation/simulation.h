@@ -298,6 +298,7 @@ bool has_recovered(micros since);
 	X(SILENCE, "silence noticed by the heartbeat thread") \
 	X(WRITES_LOST, "unsynced write dropped by a crash") \
 	X(FILES_CRASHED, "crash of a node with the log store") \
+	X(PACKED_FILES_CRASHED, "crash of a node with packed entries") \
 	X(WRITE_REFUSED, "write of the log store refused") \
 	X(WRITE_DROPPED, "acknowledged write lost by a disk") \
 	X(WRITE_MISPLACED, "write misplaced by a disk") \

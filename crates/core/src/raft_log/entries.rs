@@ -21,7 +21,7 @@ pub const COMMAND: u8 = 1;
 /// The type of an entry that holds the full member list.
 pub const CHANGE: u8 = 3;
 /// The type of a command as `packing` stores it. Raft never sees it.
-pub(super) const PACKED: u8 = 4;
+pub const PACKED: u8 = 4;
 
 pub(super) const FLIPPED: &str =
     "a new log entry does not match its checksum; check this machine's memory, and start the node again";
