@@ -67,6 +67,7 @@ def fill_through_open(call, directory):
 
 def fill_through_node(call, directory, mode, has_leases):
     os.environ["DQLITEPY_STORAGE"] = {"shared": "memory", "packed": "file"}.get(mode, mode)
+    os.environ["DQLITEPY_PACKED_LOG"] = "no"
     node = ctypes.c_uint64()
     call("node_create", ctypes.c_uint64(1), ADDRESS.encode(), directory.encode(), ctypes.byref(node))
     call("node_set_snapshot_params", node, 8, 8, 0)

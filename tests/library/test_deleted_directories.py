@@ -105,7 +105,7 @@ def test_with_shares_a_node_until_its_directory_is_deleted(start, address, tmp_p
 
 
 def contents(directory):
-    return {path.name: hashlib.sha256(path.read_bytes()).hexdigest() for path in directory.iterdir()}
+    return {path.name: path.is_dir() or hashlib.sha256(path.read_bytes()).hexdigest() for path in directory.rglob("*")}
 
 
 def refuses(node):

@@ -15,7 +15,8 @@ SEGMENT = 8 << 20
 @pytest.mark.parametrize(("limit_mb", "segments"), [(1000, 2), (200, 1), (160, 1)])
 def test_a_checkpoint_closes_only_full_segments(tmp_path, limit_mb, segments):
     """Each segment is filled with zeros first, so the unused part of one is written for nothing."""
-    with servers(tmp_path, 1, "--storage=file", f"--memory-limit-mb={limit_mb}") as one, closing(one.connect()) as connection:
+    options = ("--storage=file", "--packed-log=no", f"--memory-limit-mb={limit_mb}")
+    with servers(tmp_path, 1, *options) as one, closing(one.connect()) as connection:
         fill(connection, 1)
         # This stays below the second checkpoint, which would remove segments.
         for _ in range(150 * segments):

@@ -11,7 +11,7 @@ import libdqlitepy
 import pytest
 from support import LIBRARY, program, run_python, start_node, wait_until
 from support.harness import Cluster
-from support.log_formats import MARK, PACKED, Model, contents, is_packed, packed_segments
+from support.log_formats import GUARD, MARK, PACKED, Model, contents, is_packed, packed_segments
 from support.program import Server
 from support.storage import stored
 
@@ -35,19 +35,20 @@ def serve(server, *options, **more):
 
 def test_a_directory_keeps_its_format_until_the_setting_names_the_other(tmp_path):
     steps = [
-        ("--storage file", {}, False),
-        ("--packed-log yes", {}, True),
+        ("--storage file", {}, True),
         ("", {}, True),
         ("--packed-log no", {PACKED: "yes"}, False),
-        ("", {}, False),
+        ("--storage file", {}, False),
         ("", {PACKED: "on"}, True),
         ("--storage memory", {}, False),
+        ("--storage file", {}, False),
+        ("--packed-log yes", {}, True),
     ]
     with Cluster(tmp_path, 1, node=Server) as one:
         model, server = Model(one), one[1]
         for options, variables, expected in steps:
             serve(server, *options.split(), **variables)
-            assert is_packed(server.dir) == expected, options
+            assert is_packed(server.dir) == (server.dir / GUARD).exists() == expected, options
             model.write(3).check()
             assert program.status(one)["members"][0]["storage"]["packed_log"] == expected
             assert ("file, packed" in program.run("status", one.list).stdout) == expected
@@ -80,6 +81,14 @@ def test_each_way_packs_the_log(tmp_path, address, way):
         code, _, said = run_python(f"import os, sqlite3, libdqlitepy as db; {connections[way]}.execute({WRITE!r})")
     assert code == 0 and "no effect" not in said, said
     assert is_packed(directory) and packed_segments(directory) and (directory / "pages").exists()
+
+
+@pytest.mark.parametrize(("keys", "expected"), [({}, True), ({"packed_log": False}, False), ({"storage": "memory"}, False)])
+def test_open_packs_a_new_directory_unless_a_setting_forbids_it(tmp_path, address, keys, expected):
+    for given in (keys, {}):
+        code, _, said = run_python(f"import libdqlitepy as db; db.open('a', dir='{tmp_path}', address='{address}', **{given})")
+        assert code == 0, said
+        assert is_packed(tmp_path) == expected
 
 
 def test_a_setting_that_cannot_apply_is_refused(tmp_path, address, monkeypatch):
@@ -155,7 +164,19 @@ def test_an_unknown_format_is_named_and_left_alone(tmp_path):
         assert contents(node.dir) == before
 
 
-@pytest.mark.release(since="0.3")
+@pytest.mark.release(since="0.8")
+@pytest.mark.skipif(not EARLIER, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
+def test_an_earlier_release_opens_a_new_directory(tmp_path):
+    with stored(tmp_path, ["file"], {PACKED: ""}, auto_recovery=0) as one:
+        node, model = one[1], Model(one).write()
+        for node.library, packs, expected in [(EARLIER, "", True), (EARLIER, "no", False), (LIBRARY, "", False)]:
+            node.restart(**{PACKED: packs})
+            model.write().check()
+            assert is_packed(node.dir) == expected
+        assert not (node.dir / GUARD).exists()
+
+
+@pytest.mark.release(since="0.3", until="0.7")
 @pytest.mark.skipif(not EARLIER, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
 @pytest.mark.parametrize("ending", ["kill", "stop"])
 def test_an_earlier_release_refuses_a_packed_directory_until_it_is_unpacked(tmp_path, ending):
@@ -173,7 +194,7 @@ def test_an_earlier_release_refuses_a_packed_directory_until_it_is_unpacked(tmp_
         for node in cluster.nodes:
             before, node.library = contents(node.dir), EARLIER
             # 0.3 names a closed segment first. The mark then keeps it from repairing that.
-            assert re.search(f"{MARK}|unexpected format version 2", node.begin().wait().error)
+            assert re.search(f"{MARK}|{GUARD}|unexpected format version 2", node.begin().wait().error)
             node.kill()
             for command, *more in [["doctor"], ["extract", tmp_path / "out"], ["recover", "--yes"]] if ITS_PROGRAM else []:
                 assert subprocess.run([ITS_PROGRAM, command, node.dir, *more], capture_output=True, timeout=60).returncode != 0

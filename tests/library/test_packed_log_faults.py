@@ -2,6 +2,7 @@
 
 import errno
 import shutil
+import time
 from pathlib import Path
 
 import pytest
@@ -140,3 +141,23 @@ def test_extract_does_not_need_a_readable_mark(tmp_path):
         done = program.run("extract", one[1].dir, tmp_path / "out")
         assert done.returncode == 0, done.stderr
         model.check(tmp_path / "out")
+
+
+@pytest.mark.parametrize(("mode", "other_ran_last"), [("packed", True), ("packed", False), ("file", True)])
+def test_a_segment_that_another_program_has_set_aside_is_named(tmp_path, mode, other_ran_last):
+    """The log reaches its end again, as after a leader has sent the entries. tests/interop has the real go-dqlite."""
+    with stored(tmp_path, [mode]) as one:
+        node, model = one[1], Model(one).write(1)
+        node.stop()
+        node.kill()
+        segment = max(node.dir.glob("0*"))
+        aside = shutil.copy(segment, segment.with_name(f"corrupt-{time.time_ns()}-{segment.name}"))
+        if other_ran_last:
+            (node.dir / ".probe").unlink()
+        if mode == "packed" and other_ran_last:
+            assert aside.name in node.begin().wait().error
+            aside.unlink()
+        assert program.run("doctor", node.dir).returncode == 0
+        node.restart()
+        model.check()
+        assert not aside.exists() or aside.name in node.log()

@@ -91,7 +91,8 @@ def test_segments_are_written_before_they_are_needed(tmp_path):
 def test_with_little_memory_only_the_part_before_the_checkpoint_is_written(tmp_path):
     """This limit makes a checkpoint close each segment after 4 MiB."""
     needs_writes_in_place(tmp_path)
-    with servers(tmp_path, 1, "--storage=file", "--memory-limit-mb=80") as one, closing(one.connect()) as connection:
+    options = ("--storage=file", "--packed-log=no", "--memory-limit-mb=80")
+    with servers(tmp_path, 1, *options) as one, closing(one.connect()) as connection:
         fill(connection, 1)
 
         def zeros():

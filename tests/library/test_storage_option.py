@@ -144,7 +144,8 @@ def test_members_of_both_modes_show_the_same_checksums(tmp_path):
         done = program.run("status", "--check", cluster.list)
         assert done.returncode == 0, done.stderr
         for server, mode in zip(cluster.nodes, ["memory", "file"], strict=True):
-            assert re.search(rf"{server.address} .* \({after['b.db'][:8]}\) .* {mode} +{changed[:8]} at \d+", done.stdout), (
+            shown = "file, packed" if mode == "file" else mode
+            assert re.search(rf"{server.address} .* \({after['b.db'][:8]}\) .* {shown} +{changed[:8]} at \d+", done.stdout), (
                 done.stdout
             )
             assert mode_of(server.dir) == mode

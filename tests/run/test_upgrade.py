@@ -58,7 +58,7 @@ def test_a_rolling_upgrade(hosts, tmp_path):
 def test_a_downgraded_host_is_a_fault_under_one_instance(hosts):
     cluster = hosts(3)
     for host in cluster.nodes:
-        host.start("--one-instance")
+        host.start("--one-instance", "--packed-log=no")
     for host in cluster.nodes:
         host.ready()
     cluster.wait_for_voters()

@@ -6,7 +6,6 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
 
-use crate::consensus::STORED_SIZE;
 use crate::engine::store::files::{HEADER, PAGES};
 use crate::error::{Error, Result};
 use crate::node::directory::files;
@@ -88,7 +87,8 @@ fn recognizer(name: &str) -> Option<Recognizer> {
             ends_with_checksum
         }
         "cluster-id" | "replaced" => |it| it.get(..33).is_some_and(is_hexadecimal_line),
-        "starts" => |it| it.len() == STORED_SIZE && it[1..8] == [0; 7],
+        "starts" => |it| matches!(it, [0..=1, 0, 0, 0, 0, 0, 0, 0, ..]),
+        "like-indexes" => ends_with_checksum,
         "in-doubt" => |it| it.starts_with(b"may have lost: "),
         "outvoted" => |it| it.iter().all(|byte| byte.is_ascii_digit() || *byte == b'\n'),
         "reserve" | "handed-over" => |_| false,
