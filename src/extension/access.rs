@@ -34,6 +34,7 @@ pub(super) struct Access {
     handover: OnceLock<Arc<Handover>>,
     /// The error that prevents this process from running the configured node, if any.
     obstacle: OnceLock<Error>,
+    keeper: OnceLock<Arc<Keeper>>,
 }
 
 impl Access {
@@ -66,6 +67,7 @@ impl Access {
             ended: AtomicU64::new(0),
             handover: OnceLock::new(),
             obstacle: OnceLock::new(),
+            keeper: OnceLock::new(),
         });
         if cluster.adopted.is_none() {
             access.begin()?;
@@ -88,12 +90,16 @@ impl Access {
         let mut route = self.route.lock();
         self.decided
             .wait_while_until(&mut route, |route| route.is_none(), deadline);
-        route.clone().unwrap_or_else(|| {
-            Err(Error::new(
+        let decided = route.clone();
+        drop(route);
+        decided.unwrap_or_else(|| {
+            let starting = Error::new(
                 Kind::NoLeader,
                 "the node is still starting: it reads its data, or waits for the hosts in the setting cluster. A new cluster \
                  needs all of them, and an existing one a majority",
-            ))
+            );
+            let cause = self.keeper.get().and_then(|it| it.missing_members());
+            Err(cause.into_iter().fold(starting, Error::with))
         })
     }
 
@@ -161,6 +167,8 @@ impl Access {
         directory::open(dir).map_err(failed)?;
         let _ = self.handover.set(Arc::new(Handover::open(dir).map_err(failed)?));
         let access = Arc::clone(self);
-        Keeper::begin(node, Goal::Serve, move |place| access.follow(place, &client)).map(drop)
+        let keeper = Keeper::begin(node, Goal::Serve, move |place| access.follow(place, &client))?;
+        self.keeper.get_or_init(|| keeper);
+        Ok(())
     }
 }

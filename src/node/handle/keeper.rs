@@ -204,6 +204,19 @@ impl Keeper {
         matches!(*self.node.phase(), Phase::Starting(..) | Phase::Running(_))
     }
 
+    /// Returns the reason why the keeper's own node waits for other members, if it does.
+    pub(crate) fn missing_members(&self) -> Option<Error> {
+        match &*self.node.phase() {
+            Phase::Starting(launch, _) => launch.obstacle(),
+            Phase::Running(running) => {
+                let instance = running.backend.instance().filter(|it| it.background().waits())?;
+                let reason = instance.background().why_unjoined();
+                reason.or_else(|| Some(Error::new(Kind::NoLeader, "it has not joined its cluster yet")))
+            }
+            _ => None,
+        }
+    }
+
     fn is_in_use(&self) -> bool {
         !self.has_node() && files::check_unlocked(&self.dir).is_err()
     }

@@ -20,8 +20,8 @@ use crate::node::directory::claims::Claims;
 use crate::node::directory::disk_probe::DiskProbe;
 use crate::node::directory::files::{self, Entry};
 use crate::node::directory::{holder, node_id, target};
+use crate::node::handle::Node;
 use crate::node::handle::keeper::{Keeper, Place};
-use crate::node::handle::{Node, Phase};
 use crate::node::instance::{Instance, end_of_drain};
 use crate::node::launch::complete;
 use crate::node::start::{Plan, plan};
@@ -173,19 +173,6 @@ impl Drop for SharedNode {
     }
 }
 
-/// Returns the reason why the keeper's own node waits for other members, if it does.
-fn missing_members(keeper: &Keeper) -> Option<Error> {
-    match &*keeper.node.phase() {
-        Phase::Starting(launch, _) => launch.obstacle(),
-        Phase::Running(running) => {
-            let instance = running.backend.instance().filter(|it| it.background().waits())?;
-            let reason = instance.background().why_unjoined();
-            reason.or_else(|| Some(Error::new(Kind::NoLeader, "it has not joined its cluster yet")))
-        }
-        _ => None,
-    }
-}
-
 /// Without `awaits_members`, returns None as soon as the start depends on other hosts or processes.
 fn wait_until_serving(
     config: &Config,
@@ -229,7 +216,7 @@ fn wait_until_serving(
                     Err(error) => runner.iter().fold(waiting(error.message()), Error::with),
                 }
             }
-            Place::Undecided | Place::Elsewhere | Place::Unshared => match missing_members(keeper) {
+            Place::Undecided | Place::Elsewhere | Place::Unshared => match keeper.missing_members() {
                 Some(_) if is_hurried => return Ok(None),
                 Some(reason) => waiting(reason.message()),
                 None if keeper.has_node() => waiting("it reads its data"),
@@ -339,7 +326,7 @@ impl Local for SharedNode {
         let dir = self.config.dir.clone();
         let failure = self
             .failure()
-            .or_else(|| missing_members(&self.keeper))
+            .or_else(|| self.keeper.missing_members())
             .map(|error| format!("this host's node does not run: {error}"));
         failure.or_else(|| self.disk.within(limits::QUICK, move || holder::describe(&dir))?)
     }
